@@ -43,6 +43,9 @@ where
     E: Clone + Send + Sync + 'static,
 {
     /// Joins the work for `key`, or begins it.
+    ///
+    /// Earlier work can end at any moment before this call. So that it is not done again, work stores its result before it
+    /// ends. And the store is searched by the work itself, or under a lock that is held across this call.
     pub(crate) fn join<F>(
         self: &Arc<Self>,
         key: K,

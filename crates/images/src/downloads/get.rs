@@ -157,12 +157,12 @@ impl Inner {
         // Who has another password may get what this one does not.
         let source = format!("{} {:?}", item.address.url, item.address.password);
         loop {
-            if let Some(file) = self.on_disk(move |disk| disk.file(digest)).await? {
-                return Ok(Arc::new(file));
-            }
             let (inner, address) = (Arc::clone(self), item.address.clone());
             let flight = self.flights.join(digest, &source, |transferred| async move {
-                inner.verified(&address, digest, &transferred).await
+                match inner.on_disk(move |disk| disk.file(digest)).await? {
+                    Some(file) => Ok(Arc::new(file)),
+                    None => inner.verified(&address, digest, &transferred).await,
+                }
             });
             *slot.lock().expect("no panic inside") = Arc::clone(&flight.progress);
             match flight.outcome().await {

@@ -276,14 +276,19 @@ impl Inner {
         source: &Source,
         fetch: impl Future<Output = Result<Fetched, Error>> + Send + 'static,
     ) -> Result<Fetched, Error> {
-        if let Some((_, fetched)) = self.state().recent.iter().find(|(known, _)| *known == digest) {
-            return Ok(fetched.clone());
-        }
-        let key = format!("{}@{digest}", source.name());
-        let flight = self.documents.join(key, &source.name(), |_| async move { Ok((digest, fetch.await?)) });
-        let (_, fetched) = flight.outcome().await?;
-        self.remember(digest, &fetched);
-        Ok(fetched)
+        let flight = {
+            let state = self.state();
+            if let Some((_, fetched)) = state.recent.iter().find(|(known, _)| *known == digest) {
+                return Ok(fetched.clone());
+            }
+            let (inner, key) = (Arc::clone(self), format!("{}@{digest}", source.name()));
+            self.documents.join(key, &source.name(), |_| async move {
+                let fetched = fetch.await?;
+                inner.remember(digest, &fetched);
+                Ok((digest, fetched))
+            })
+        };
+        Ok(flight.outcome().await?.1)
     }
 
     fn remember(&self, digest: Digest, fetched: &Fetched) {
@@ -305,13 +310,12 @@ impl Inner {
         progress: &mut (impl FnMut(Progress) + Send),
     ) -> Result<(), Error> {
         // An image can have the same layer twice.
-        let mut missing: HashMap<Digest, Blob> =
+        let wanted: HashMap<Digest, Blob> =
             digests.iter().copied().zip(manifest.layers.iter().copied()).collect();
-        missing.retain(|layer, _| !self.state().layers.contains_key(layer));
-        let total_bytes = missing.values().map(|blob| blob.bytes).sum();
+        let begin = |(expected, blob)| Some((expected, blob, self.begin(source, expected, blob)?));
+        let started: Vec<_> = wanted.into_iter().filter_map(begin).collect();
+        let total_bytes = started.iter().map(|(_, blob, _)| blob.bytes).sum();
         let name = source.name();
-        let started: Vec<_> =
-            missing.iter().map(|(expected, blob)| (*expected, *blob, self.begin(source, *blob))).collect();
         let flights: Vec<_> = started.iter().map(|(_, _, flight)| Arc::clone(flight)).collect();
 
         let all = try_join_all(started.into_iter().map(|(expected, blob, mut flight)| {
@@ -320,7 +324,10 @@ impl Inner {
                 let found = loop {
                     match flight.outcome().await {
                         // Another registry could not give it. Perhaps this one can.
-                        Err(_) if !flight.is_from(name) => flight = self.begin(source, blob),
+                        Err(_) if !flight.is_from(name) => match self.begin(source, expected, blob) {
+                            Some(next) => flight = next,
+                            None => return Ok(()),
+                        },
                         outcome => break outcome?,
                     }
                 };
@@ -353,9 +360,16 @@ impl Inner {
         }
     }
 
-    fn begin(self: &Arc<Self>, source: &Source, blob: Blob) -> Arc<Flight<Digest, LayerProgress>> {
-        let (inner, own) = (Arc::clone(self), source.clone());
-        self.layers.join(blob.digest, &source.name(), |progress| inner.layer(own, blob, progress))
+    /// Joins or begins the work for a layer, unless the layer is there.
+    fn begin(
+        self: &Arc<Self>,
+        source: &Source,
+        layer: Digest,
+        blob: Blob,
+    ) -> Option<Arc<Flight<Digest, LayerProgress>>> {
+        let state = self.state();
+        let work = |progress| Arc::clone(self).layer(source.clone(), blob, progress);
+        (!state.layers.contains_key(&layer)).then(|| self.layers.join(blob.digest, &source.name(), work))
     }
 
     /// The layers that overlayfs needs for an image, lowest first: without those that a higher one hides altogether, and

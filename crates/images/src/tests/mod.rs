@@ -15,10 +15,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 
 use crate::document::Machine;
 use crate::net::{Connector, Eventually, Network};
@@ -28,9 +30,6 @@ use crate::{Image, Options, Reference, Store};
 
 use build::ImageParts;
 use registry::Server;
-
-/// Long enough for a busy machine to answer, and short enough to wait for in a test.
-const SILENCE: Duration = Duration::from_secs(2);
 
 /// A network on which there are only the test's own servers. No other address is ever connected to, whatever the code
 /// under test asks for.
@@ -102,7 +101,7 @@ impl Drop for Place {
 impl Place {
     fn new(wires: Wires) -> Self {
         let dir = tempfile::Builder::new().prefix("proffer-images-").tempdir().expect("a directory");
-        let options = Options { silence: SILENCE, reserve_bytes: 0, ..Options::default() };
+        let options = Options { reserve_bytes: 0, ..Options::default() };
         Self { dir, wires: Arc::new(wires), options, limits: Limits::default(), boot: "this".to_owned() }
     }
 
@@ -180,6 +179,31 @@ pub(crate) async fn until(what: &str, mut is_met: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
+}
+
+/// Lets `slow` take so many steps. Just before its next one, `fast` runs to its end; then `slow` does.
+pub(crate) async fn overtake<T>(
+    steps: usize,
+    slow: impl Future<Output = T>,
+    fast: impl Future<Output = T>,
+) -> [T; 2] {
+    struct Woken(Notify);
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.notify_one();
+        }
+    }
+    let woken = Arc::new(Woken(Notify::new()));
+    let waker = Waker::from(Arc::clone(&woken));
+    let mut slow = Box::pin(slow);
+    for _ in 0..steps {
+        if let Poll::Ready(early) = slow.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return [early, fast.await];
+        }
+        woken.0.notified().await;
+    }
+    let fast = fast.await;
+    [slow.await, fast]
 }
 
 /// Waits until everything that was pulled is durable.

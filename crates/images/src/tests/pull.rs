@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use super::build::{Archive, ImageParts, index, noise};
 use super::registry::{Manners, Server};
-use super::{Place, Wires, chain, is_root, pull, reference, small, until};
+use super::{Place, Wires, chain, is_root, overtake, pull, reference, small, until};
 use crate::document::Machine;
 use crate::{Digest, Mirror, Phase, Progress, Prune};
 
@@ -123,9 +123,7 @@ async fn everybody_shares_a_download_and_it_ends_with_the_last() {
     let server = Server::start().await;
     server.add("1", &small());
     let gate = Arc::new(Notify::new());
-    let mut place = Place::new(Wires::to(&server));
-    // On a busy machine an answer may take long, and is not asked for again here.
-    place.options.silence = std::time::Duration::from_secs(60);
+    let place = Place::new(Wires::to(&server));
     let store = place.open();
     let name = reference(&server.name("a:1"));
     let digest = store.resolve(&name).await.unwrap();
@@ -164,6 +162,26 @@ async fn everybody_shares_a_download_and_it_ends_with_the_last() {
     assert!(first.await.unwrap_err().is_cancelled());
     server.behave(Manners::default());
     store.pull(&name, digest, |_| ()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_that_is_overtaken_downloads_nothing_twice() {
+    if !is_root("a_pull_that_is_overtaken_downloads_nothing_twice") {
+        return;
+    }
+    let server = Server::start().await;
+    server.add("1", &small());
+    let name = server.name(&format!("a@{}", Digest::of(&small().manifest())));
+    for steps in 1..=6 {
+        let place = Place::new(Wires::to(&server));
+        let store = place.open();
+        let [slow, fast] =
+            overtake(steps, Box::pin(pull(&store, &name)), Box::pin(pull(&store, &name))).await;
+        assert_eq!(slow.unwrap().layers, fast.unwrap().layers);
+        // The manifest, the configuration and two layers.
+        let requests = server.requests();
+        assert_eq!(requests.len(), 4, "after {steps} steps: {requests:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,7 @@ use super::{Place, Wanted, archive, file, get, owner};
 use crate::tests::build::{Archive, noise};
 use crate::tests::registry::{Manners, Server};
 use crate::tests::secured::secure;
-use crate::tests::until;
+use crate::tests::{overtake, until};
 use crate::{Digest, Mirror, Phase, Prune};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,6 +79,21 @@ async fn tasks_that_ask_side_by_side_share_a_download() {
     let seen = seen.into_inner().unwrap();
     assert!(seen.iter().any(|progress| progress.phase == Phase::Downloading), "{seen:?}");
     assert!(seen.iter().all(|progress| progress.bytes <= 300_000), "{seen:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_that_is_overtaken_downloads_nothing_twice() {
+    let server = Server::start().await;
+    let wanted = [file(&server.add_file("/a", b"one"), b"one")];
+    for steps in 1..=4 {
+        let place = Place::new();
+        let downloads = place.open();
+        let [slow, fast] = ["slow", "fast"].map(|task| Box::pin(get(&place, &downloads, task, &wanted)));
+        for files in overtake(steps, slow, fast).await {
+            assert_eq!(files.unwrap(), ["a 644 one"]);
+        }
+        assert_eq!(server.requests(), ["/a"], "after {steps} steps");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
