@@ -62,6 +62,9 @@ pub enum Error {
     /// A host said nothing for too long.
     #[error("{host} has said nothing for {after:?}; try again, or use a mirror that is nearer")]
     Silent { host: String, after: Duration },
+    /// A host sends so slowly that it would keep others from their downloads for ever.
+    #[error("{host} has sent only {bytes} bytes in {within:?}; try again, or use a mirror that is nearer")]
+    Slow { host: String, bytes: usize, within: Duration },
     /// The registry leads to an address that it must not make this machine connect to.
     #[error("refused to connect to {host}: {address} is {why}")]
     Forbidden { host: String, address: IpAddr, why: &'static str },

@@ -13,7 +13,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use rustix::fs::FlockOperation;
 use tokio::sync::mpsc;
 
-use super::http::Answer;
+use super::http::{Answer, Pace};
 use super::registry::Registry;
 use crate::digest::Hasher;
 use crate::document::Blob;
@@ -43,13 +43,14 @@ pub(crate) async fn download(
     let mut part = worker::run("download", move || Part::open(path, blob.bytes)).await?;
     let mut from_before = part.bytes > 0;
     let mut failures = 0;
+    let mut pace = Pace::default();
     loop {
         done.store(part.bytes, Ordering::Relaxed);
         let before = part.bytes;
         let mut ended = Ok(());
         if part.bytes < blob.bytes {
             match registry.blob(blob.digest, part.bytes).await {
-                Ok(answer) => (part, ended) = receive(answer, part, blob, &what, done).await?,
+                Ok(answer) => (part, ended) = receive(answer, part, blob, &what, done, &mut pace).await?,
                 Err(error) => ended = Err(error),
             }
         }
@@ -90,6 +91,7 @@ async fn receive(
     blob: Blob,
     what: &str,
     done: &AtomicU64,
+    pace: &mut Pace,
 ) -> Result<(Part, Result<(), Error>), Error> {
     // A server that does not know ranges begins again, and so does a hasher.
     let skip = match answer.head.status {
@@ -114,7 +116,7 @@ async fn receive(
     });
     let read = async move {
         loop {
-            let Some(mut piece) = answer.chunk().await? else { return Ok(()) };
+            let Some(mut piece) = answer.paced_chunk(pace).await? else { return Ok(()) };
             let known = skip.saturating_sub(at).min(piece.len() as u64);
             at += piece.len() as u64;
             if at > blob.bytes {

@@ -3,7 +3,7 @@
 //! Redirects are followed here and not by a library, because each may lead elsewhere, and [`Reach`] is asked each time.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, HeaderValue, LOCATION, USER_AGENT};
@@ -21,6 +21,22 @@ use crate::Error;
 const REDIRECTS_MAX: usize = 10;
 /// Of an address that a registry gives.
 const URL_BYTES_MAX: usize = 16 << 10;
+
+/// A transfer is given up if it brings less than so many bytes in so many times the allowed silence.
+const PACE_BYTES: usize = 64 << 10;
+const PACE_SILENCES: u32 = 10;
+
+/// What a transfer has brought lately, in one answer or several.
+pub(crate) struct Pace {
+    since: Instant,
+    bytes: usize,
+}
+
+impl Default for Pace {
+    fn default() -> Self {
+        Self { since: Instant::now(), bytes: 0 }
+    }
+}
 
 /// Sends requests.
 #[derive(Clone)]
@@ -158,10 +174,23 @@ impl Answer {
         }
     }
 
+    /// The same, unless the transfer is too slow ever to end.
+    pub(crate) async fn paced_chunk(&mut self, pace: &mut Pace) -> Result<Option<Bytes>, Error> {
+        let Some(chunk) = self.chunk().await? else { return Ok(None) };
+        pace.bytes += chunk.len();
+        let within = self.silence * PACE_SILENCES;
+        if pace.bytes >= PACE_BYTES {
+            *pace = Pace::default();
+        } else if pace.since.elapsed() > within {
+            return Err(Error::Slow { host: self.host.clone(), bytes: pace.bytes, within });
+        }
+        Ok(Some(chunk))
+    }
+
     /// The whole body, or `None` if it is longer than `bytes_max`.
     pub(crate) async fn whole(&mut self, bytes_max: usize) -> Result<Option<Vec<u8>>, Error> {
-        let mut whole = Vec::new();
-        while let Some(chunk) = self.chunk().await? {
+        let (mut whole, mut pace) = (Vec::new(), Pace::default());
+        while let Some(chunk) = self.paced_chunk(&mut pace).await? {
             if whole.len() + chunk.len() > bytes_max {
                 return Ok(None);
             }

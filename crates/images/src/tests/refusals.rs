@@ -56,6 +56,27 @@ async fn silence_has_an_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_registry_that_trickles_is_given_up() {
+    if !is_root("a_registry_that_trickles_is_given_up") {
+        return;
+    }
+    let server = Server::start().await;
+    server.add("layer", &ImageParts::new(vec![Archive::new().file("a", &noise(10_000)).gzip()]));
+    let mut wordy = small();
+    wordy.config["author"] = json!(noise(10_000));
+    server.add("configuration", &wordy);
+    server.behave(Manners { trickle: true, ..Manners::default() });
+    let mut place = Place::new(Wires::to(&server));
+    place.options.silence = Duration::from_secs(1);
+    let store = place.open();
+    let names = ["a:layer", "a:configuration"].map(|name| server.name(name));
+    for slow in futures_util::future::join_all(names.iter().map(|name| error(&store, name))).await {
+        // On a busy machine the server may also fall silent.
+        assert!(slow.contains("bytes in 10s; try again") || slow.contains("nothing for 1s"), "{slow}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lies_about_a_blob_are_found() {
     if !is_root("lies_about_a_blob_are_found") {
         return;

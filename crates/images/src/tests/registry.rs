@@ -242,7 +242,7 @@ impl Shared {
             let pause = tokio::time::interval(std::time::Duration::from_millis(5));
             let bytes = stream::unfold((pause, rest), |(mut pause, mut rest)| async {
                 pause.tick().await;
-                Some((Ok::<_, Infallible>(rest.split_to(1)), (pause, rest)))
+                (!rest.is_empty()).then(|| (Ok::<_, Infallible>(rest.split_to(1)), (pause, rest)))
             });
             return Response::new(Body::from_stream(bytes));
         }
