@@ -8,7 +8,7 @@ use std::time::Duration;
 use proffer_tests::cluster::{Cluster, Options, is_root, ran, until};
 use registry::Registry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 use super::secured::{on_master, tokens};
 use super::{LIMIT, beside_others, good, json, ran_on};
@@ -272,10 +272,15 @@ async fn an_image_that_cannot_be_had_is_named_with_the_reason() {
     let Some(busybox) = busybox("an_image_that_cannot_be_had_is_named_with_the_reason") else { return };
     let registry = Registry::start(busybox).await;
     let cluster = cluster("cpus:4;mem:4GiB").await;
+    // A port of this test on which nobody listens.
+    let away = TcpSocket::new_v4().expect("a socket");
+    away.bind(([127, 0, 0, 1], 0).into()).expect("a port of the loopback");
     let cases = [
         (registry.image("lib/nothing:1"), "check the name and the tag"),
         (registry.image("lib/foreign:1"), "this machine is"),
-        (registry.image("lib/lies:1"), "the copy there is damaged"),
+        (registry.image("lib/foreign:1"), "; use an image that was built for this processor"),
+        (format!("{}/box", away.local_addr().expect("it is bound")), "; check the registry's name"),
+        (registry.image("lib/lies:1"), "the copy there is damaged; push the image again"),
         ("Redis".to_owned(), "upper-case letters"),
         ("oci:/etc/image".to_owned(), "--image-dirs"),
     ];

@@ -70,7 +70,7 @@ pub(crate) enum Unmade {
     Name(#[from] proffer_images::ReferenceError),
     #[error("{path} is on the agent's disk, and not in a directory from which tasks may take images (its --image-dirs)", path = .0.display())]
     Path(PathBuf),
-    #[error("{}", chain(.0))]
+    #[error("{}", with_remedy(.0))]
     Image(#[from] proffer_images::Error),
     #[error("{0}")]
     Download(#[from] proffer_images::DownloadError),
@@ -82,6 +82,13 @@ pub(crate) enum Unmade {
     Secrets(#[from] admin::Error),
     #[error("{0}")]
     Process(#[from] proffer_images::ProcessError),
+}
+
+fn with_remedy(error: &proffer_images::Error) -> String {
+    match error.remedy() {
+        Some(remedy) => format!("{}; {remedy}", chain(error)),
+        None => chain(error),
+    }
 }
 
 /// The makers, and what they have made for launches that have not ended.

@@ -131,6 +131,24 @@ pub enum Error {
 }
 
 impl Error {
+    /// What to do about an image that cannot be had, where the message does not say it. It belongs behind the causes.
+    pub fn remedy(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Unreachable { .. } => {
+                "check the registry's name, and that the node reaches it or has a mirror for it"
+            }
+            Self::Forbidden { .. } | Self::Redirect { .. } => {
+                "take the image from another registry or a mirror"
+            }
+            Self::Length { .. } | Self::Mismatch { .. } => "push the image again, or take it from elsewhere",
+            Self::MediaType { .. } => {
+                "use an OCI or Docker image whose layers are plain, gzip or zstd archives"
+            }
+            Self::Platform { .. } => "use an image that was built for this processor, or another node",
+            _ => return None,
+        })
+    }
+
     /// Whether the same request could succeed a little later.
     pub fn is_temporary(&self) -> bool {
         match self {
