@@ -37,7 +37,8 @@ impl Inner {
         let part = self.disk.part(blob.digest);
         let permit = self.downloads.acquire().await.expect("never closed");
         if matches!(source, Source::Registry(_)) {
-            self.disk.check_room(blob.bytes)?;
+            let there = std::fs::metadata(&part).map_or(0, |part| part.len());
+            self.disk.check_room(blob.bytes.saturating_sub(there))?;
         }
         let section = source.layer(blob, part.clone(), &progress.downloaded).await;
         let section = section.map_err(|error| self.or_full(error))?;

@@ -121,6 +121,8 @@ struct Inner {
     pause: Duration,
     leisure: Duration,
     state: Mutex<State>,
+    /// Held until the files of removed images are gone. Taken before `state`.
+    pruning: Mutex<()>,
     documents: Arc<Flights<String, (Digest, Fetched), ()>>,
     layers: Arc<Flights<Digest, Digest, LayerProgress>>,
     downloads: Semaphore,
@@ -136,6 +138,8 @@ struct State {
     /// Whether a thread makes layers durable.
     syncing: bool,
     holds: BTreeMap<String, Digest>,
+    /// How many images were removed since the store was opened.
+    removed: u64,
     /// Layers of images that are being pulled, and for how many pulls.
     pinned: HashMap<Digest, usize>,
     /// Manifests and configurations.
@@ -176,6 +180,7 @@ impl Store {
             pause: setup.pause,
             leisure: setup.leisure,
             state: Mutex::new(state),
+            pruning: Mutex::default(),
             documents: Arc::default(),
             layers: Arc::default(),
             downloads: Semaphore::new(DOWNLOADS_MAX),

@@ -103,6 +103,23 @@ impl Store {
         let inner = Arc::clone(&self.inner);
         worker::run("prune", move || inner.prune(what)).await
     }
+
+    /// Removes the longest unused images until `bytes` are gone, for a pull that has found the disk full. Blocks.
+    ///
+    /// Nothing is removed if others have made room since the count of removed images was `removed`, or if not even the
+    /// `compressed` layers would fit into an empty store.
+    pub(super) fn make_room(&self, removed: u64, compressed: u64, bytes: u64) -> Result<(), Error> {
+        let inner = &self.inner;
+        let _alone = inner.pruning.lock().expect("no panic inside");
+        if inner.state().removed != removed {
+            return Ok(());
+        }
+        let most = inner.disk.free_bytes()?.saturating_add(self.list()?.bytes);
+        if most < inner.options.reserve_bytes.saturating_add(compressed) {
+            return Ok(());
+        }
+        inner.prune_images(&mut Pruned::default(), |_, pruned| pruned.bytes < bytes)
+    }
 }
 
 impl State {
@@ -116,6 +133,7 @@ impl State {
 
 impl Inner {
     fn prune(&self, what: Prune) -> Result<Pruned, Error> {
+        let _alone = self.pruning.lock().expect("no panic inside");
         let now = SystemTime::now();
         // A clock that was set back makes nothing old.
         let is_old = |used: SystemTime| match what {
@@ -139,13 +157,23 @@ impl Inner {
         }
         pruned.bytes += self.prune_parts(is_old)?;
         pruned.bytes += self.prune_layers(|layer| Ok(is_old(self.disk.layer_used(layer)?)))?;
+        self.prune_images(&mut pruned, |used, pruned| is_old(used) && !is_enough(pruned))?;
+        Ok(pruned)
+    }
+
+    /// Removes images, the longest unused first, for as long as `goes_on` says so of the time of their last use.
+    fn prune_images(
+        &self,
+        pruned: &mut Pruned,
+        goes_on: impl Fn(SystemTime, &Pruned) -> bool,
+    ) -> Result<(), Error> {
         let mut images = Vec::new();
         for image in self.state().images.keys() {
             images.push((self.disk.used(*image)?, *image));
         }
         images.sort();
         for (used, image) in images {
-            if !is_old(used) || is_enough(&pruned) {
+            if !goes_on(used, pruned) {
                 break;
             }
             let before = self.state().unneeded();
@@ -155,7 +183,7 @@ impl Inner {
                 pruned.bytes += self.prune_layers(|layer| Ok(!before.contains(&layer)))?;
             }
         }
-        Ok(pruned)
+        Ok(())
     }
 
     /// Removes an image's record, unless somebody needs the image.
@@ -163,11 +191,13 @@ impl Inner {
         let mut state = self.state();
         let Some(record) = state.images.get(&image) else { return Ok(false) };
         let held = state.holds.values().any(|held| *held == image);
-        if held || record.layers.iter().any(|layer| state.pinned.contains_key(layer)) {
+        // One that only shares lower layers with a pull, as an older version does, can go: those layers stay.
+        if held || record.layers.last().is_some_and(|layer| state.pinned.contains_key(layer)) {
             return Ok(false);
         }
         self.disk.remove_image(image)?;
         state.images.remove(&image);
+        state.removed += 1;
         Ok(true)
     }
 

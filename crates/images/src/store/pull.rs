@@ -74,7 +74,7 @@ impl Store {
     /// told how far it is, several times a second.
     ///
     /// Calls for the same image share their downloads. If the future is dropped, and nobody else waits, the download
-    /// stops; the next one goes on where it was.
+    /// stops; the next one goes on where it was. If the disk is full, images that nobody holds are removed.
     ///
     /// # Errors
     /// If the image cannot be had, is for another processor, or has something in it that is not unpacked.
@@ -199,7 +199,23 @@ impl Inner {
         let (config, layers) = configuration(&what, &fetched.bytes, &manifest, &self.machine)?;
 
         let kept = Kept::new(self, &layers);
-        self.layers(source, &manifest, &layers, progress).await?;
+        let compressed = manifest.layers.iter().fold(0, |sum: u64, blob| sum.saturating_add(blob.bytes));
+        // How large layers are when unpacked is not known before, so each round makes twice as much room.
+        let mut room = compressed;
+        loop {
+            let removed = self.state().removed;
+            match self.layers(source, &manifest, &layers, progress).await {
+                Err(full @ Error::Full { .. }) => {
+                    let store = Store { inner: Arc::clone(self) };
+                    worker::run("prune", move || store.make_room(removed, compressed, room)).await?;
+                    if self.state().removed == removed {
+                        return Err(full);
+                    }
+                    room = room.saturating_mul(2);
+                }
+                ended => break ended?,
+            }
+        }
         let (own, names) = (Arc::clone(self), Names::of(reference, image));
         worker::run("record", move || {
             // Needed until the image is written, even if nobody waits for that any more.

@@ -278,8 +278,9 @@ async fn files_run_out_before_bytes_do() {
     }
     place.options.reserve_bytes = 32 << 20;
     let store = place.open();
-    pull(&store, &server.name("a:few")).await.unwrap();
+    store.hold("task", pull(&store, &server.name("a:few")).await.unwrap().digest).unwrap();
     let full = error(&store, &server.name("a:many")).await;
+    store.release("task").unwrap();
     assert!(full.contains("and images leave 33554432 free"), "{full}");
     assert_eq!(store.prune(Prune::UntilFree(50 << 20)).await.unwrap().images.len(), 0);
     assert_eq!(store.prune(Prune::UntilFree(60 << 20)).await.unwrap().images.len(), 1);
@@ -299,7 +300,7 @@ async fn a_full_disk_is_told_as_such_and_made_room_on() {
     server.add("large", &ImageParts::new(vec![layer(3_000_000)]));
     server.add("huge", &ImageParts::new(vec![layer(6_000_000)]));
     let store = place.open();
-    pull(&store, &server.name("a:small")).await.unwrap();
+    store.hold("task", pull(&store, &server.name("a:small")).await.unwrap().digest).unwrap();
     // The one has no room for its files, the other not even for its download.
     for tag in ["large", "huge"] {
         let full = error(&store, &server.name(&format!("a:{tag}"))).await;
@@ -313,7 +314,38 @@ async fn a_full_disk_is_told_as_such_and_made_room_on() {
     let store = place.open();
     let reserved = error(&store, &server.name("a:huge")).await;
     assert!(reserved.contains("and images leave 3145728 free"), "{reserved}");
+    store.release("task").unwrap();
     let pruned = store.prune(Prune::UntilFree(4 << 20)).await.unwrap();
     assert_eq!(pruned.images.len(), 1);
     pull(&store, &server.name("a:small")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pull_takes_the_room_of_images_that_nobody_holds() {
+    let test = "a_pull_takes_the_room_of_images_that_nobody_holds";
+    if !is_root(test) {
+        return;
+    }
+    let server = Server::start().await;
+    let place = Place::new(Wires::to(&server));
+    let Some(_disk) = SmallDisk::new(&place.path(), test, c"size=4m") else { return };
+    let store = place.open();
+    let mut versions = Vec::new();
+    for version in ["1", "2", "3", "4", "5", "6"] {
+        let own = Archive::new().file(version, &noise(1_000_000)).gzip();
+        let image = ImageParts::new(vec![Archive::new().file("base", "x").gzip(), own]);
+        server.add(version, &image);
+        // Several tasks want it at once, and one of the first version goes on running.
+        let name = server.name(&format!("a:{version}"));
+        futures_util::future::try_join_all((0..3).map(|_| pull(&store, &name))).await.unwrap();
+        versions.push(image.digest());
+        store.hold("task", versions[0]).unwrap();
+    }
+    let there = || versions.iter().map(|image| store.image(*image).is_some()).collect::<Vec<_>>();
+    assert_eq!(there(), [true, false, false, false, true, true]);
+
+    // Nothing goes for one that could never fit.
+    server.add("huge", &ImageParts::new(vec![Archive::new().file("a", &noise(12_000_000)).gzip()]));
+    assert!(error(&store, &server.name("a:huge")).await.contains("bytes left"));
+    assert_eq!(there(), [true, false, false, false, true, true]);
 }
