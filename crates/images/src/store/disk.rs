@@ -314,6 +314,10 @@ impl Disk {
         Ok(())
     }
 
+    pub(super) fn has_hold(&self, key: &str) -> bool {
+        self.holds.join(key).is_symlink() || self.dir.join(HOLDS).join(key).is_symlink()
+    }
+
     pub(super) fn release(&self, key: &str) -> Result<(), Error> {
         let path = self.holds.join(key);
         let removed = match fs::remove_file(&path) {

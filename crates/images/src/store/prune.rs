@@ -31,7 +31,7 @@ pub struct Listed {
     pub bytes: u64,
     /// What would be free without it: its layers that no other image has.
     pub own_bytes: u64,
-    /// When it was last pulled, asked for by a pull, or released.
+    /// When it was last pulled, asked for by a pull, released, or found to be held by a prune.
     pub used: SystemTime,
     /// How many keys hold it.
     pub holds: usize,
@@ -134,6 +134,7 @@ impl State {
 impl Inner {
     fn prune(&self, what: Prune) -> Result<Pruned, Error> {
         let _alone = self.pruning.lock().expect("no panic inside");
+        self.renew_holds();
         let now = SystemTime::now();
         // A clock that was set back makes nothing old.
         let is_old = |used: SystemTime| match what {
@@ -159,6 +160,21 @@ impl Inner {
         pruned.bytes += self.prune_layers(|layer| Ok(is_old(self.disk.layer_used(layer)?)))?;
         self.prune_images(&mut pruned, |used, pruned| is_old(used) && !is_enough(pruned))?;
         Ok(pruned)
+    }
+
+    /// Holds can end without a release: with the machine, or if somebody empties their place. So held images are noted as
+    /// used, and holds that are missing are written again.
+    fn renew_holds(&self) {
+        let state = self.state();
+        let held: HashSet<&Digest> = state.holds.values().collect();
+        held.into_iter()
+            .filter(|image| state.images.contains_key(image))
+            .for_each(|image| self.disk.touch(*image));
+        for (key, image) in state.holds.iter().filter(|(key, _)| !self.disk.has_hold(key)) {
+            if let Err(error) = self.disk.hold(key, *image) {
+                tracing::warn!(%error, key, "the hold of an image will not outlive this process");
+            }
+        }
     }
 
     /// Removes images, the longest unused first, for as long as `goes_on` says so of the time of their last use.

@@ -195,3 +195,24 @@ fn a_store_has_one_owner() {
     let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(place.path()).unwrap());
     assert_eq!(mode & 0o7777, 0o700, "setuid programs of layers are for nobody else");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_was_held_until_a_reboot_is_not_old() {
+    if !is_root("an_image_that_was_held_until_a_reboot_is_not_old") {
+        return;
+    }
+    let server = Server::start().await;
+    let mut place = Place::new(Wires::to(&server));
+    let holds = place.path().with_file_name("run");
+    place.options.holds = Some(holds.clone());
+    let (store, [oldest, others @ ..]) = filled(&place, &server).await;
+    store.hold("service", oldest).unwrap();
+    fs::remove_dir_all(&holds).unwrap();
+    store.prune(Prune::UntilFree(0)).await.unwrap();
+    assert!(holds.join("service").is_symlink(), "it is written again");
+
+    drop(store);
+    fs::remove_dir_all(&holds).unwrap();
+    let pruned = place.open().prune(Prune::UnusedFor(Duration::from_secs(1800))).await.unwrap();
+    assert_eq!(pruned.images, others);
+}
