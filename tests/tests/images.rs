@@ -183,12 +183,26 @@ async fn a_pull_goes_on_after_a_crash_and_ends_with_its_task() {
     let other = registry.image("lib/other:1");
     good(cluster.run(LIMIT, &["run", "--detach", "--name", "late", "--image", &other, "--", "true"]).await);
     until("the other pull waits", LIMIT, async || registry.is_asked().then_some(())).await;
+    until("its status says how far it is", LIMIT, async || {
+        good(cluster.run(LIMIT, &["task", "show", "late"]).await).contains("downloading, 0 of ").then_some(())
+    })
+    .await;
     good(cluster.run(LIMIT, &["kill", "late"]).await);
     until("it is over", LIMIT, async || {
         let listed = good(cluster.run(LIMIT, &["ps", "--all"]).await);
         listed.contains("killed_during_launch").then_some(())
     })
     .await;
+
+    // An operator's pull ends with the agent, and holds nothing afterwards.
+    let mut pull = cluster.proffer(&cluster.addresses(), &["image", "pull", &other]);
+    let pull = pull.kill_on_drop(true).spawn().expect("the program");
+    let hold = cluster.agents[0].dir.with_file_name("run").join("image-holds/pull-0");
+    until("the pull holds its image", LIMIT, async || hold.is_symlink().then_some(())).await;
+    cluster.agents[0].kill();
+    drop(pull);
+    cluster.agents[0].start();
+    until("the hold is gone", LIMIT, async || (!hold.is_symlink()).then_some(())).await;
     ran_on();
 }
 

@@ -9,10 +9,7 @@ use proffer_wire::agent::v1::data_chunk::Answer;
 use tokio::sync::watch;
 
 use super::{Gone, Outbound, Refusal, blocking};
-use crate::make::{Images, Unmade, words};
-
-/// Under which key a pulled image is held until it is whole.
-const KEY: &str = "pull";
+use crate::make::{Images, PULL_PREFIX, Unmade, words};
 
 fn refusal(error: impl Into<Unmade>) -> Refusal {
     Refusal::new("IMAGE_FAILED", error.into().to_string())
@@ -96,7 +93,7 @@ impl Held {
     fn new(store: &Store, image: proffer_images::Digest) -> Result<Self, proffer_images::Error> {
         static SERIAL: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let serial = SERIAL.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let key: Arc<str> = format!("{KEY}-{}-{serial}", std::process::id()).into();
+        let key: Arc<str> = format!("{PULL_PREFIX}{serial}").into();
         store.hold(&key, image)?;
         Ok(Self(store.clone(), key))
     }

@@ -57,7 +57,10 @@ impl Images {
             let (dir, holds) = (self.dir.clone(), Some(self.holds.clone()));
             let options = Options { mirrors, credentials, holds, ..Options::default() };
             let opened = tokio::task::spawn_blocking(move || Store::open(&dir, options)).await;
-            opened.expect("opening a store does not panic")
+            let store = opened.expect("opening a store does not panic")?;
+            // These requests have ended with the agent's last life.
+            release(&store, PULL_PREFIX, |_| true);
+            Ok(store)
         };
         self.store.get_or_try_init(open).await.cloned()
     }
@@ -205,6 +208,8 @@ fn resolved(launch: LaunchId, name: &Reference, image: Digest, news: &mpsc::Unbo
 
 /// How the keys begin of what is held for launches.
 const PREFIX: &str = "launch-";
+/// The same for images that an operator pulls, until they are whole.
+pub(crate) const PULL_PREFIX: &str = "pull-";
 
 /// Under which name an image is held for a launch.
 fn key(launch: LaunchId, volume: Option<usize>) -> String {

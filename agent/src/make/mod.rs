@@ -25,7 +25,7 @@ use crate::keys::Keys;
 use crate::session::chain;
 use compose::OfImage;
 use downloads::Files;
-pub(crate) use images::{Images, words};
+pub(crate) use images::{Images, PULL_PREFIX, words};
 
 pub use images::Settings;
 
