@@ -11,6 +11,7 @@ use crate::{Config, Digest, Error, User};
 /// Of the image's list of users, and of other files that are read here.
 const TEXT_BYTES_MAX: usize = 4 << 20;
 const USERS: &str = "/etc/passwd";
+const GROUPS: &str = "/etc/group";
 /// Up to this length a text is kept for the next container of the image.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 /// How many texts of an image are kept.
@@ -53,13 +54,13 @@ impl Image {
     /// If there is no such user or group.
     pub fn user(&self, text: &str) -> Result<User, Error> {
         let list = |path: &str| self.text(Path::new(path));
-        let found = User::find(text, &list(USERS)?, &list("/etc/group")?);
+        let found = User::find(text, &list(USERS)?, &list(GROUPS)?);
         found.map_err(|why| Error::document(&self.digest.to_string(), why.to_string()))
     }
 
-    /// Whether its list of users was read before, so that it need not be read from the disk again.
+    /// Whether its lists of users and groups are in memory, so that they need not be read from the disk again.
     pub fn is_read(&self) -> bool {
-        self.texts.get(Path::new(USERS)).is_some()
+        [USERS, GROUPS].iter().all(|list| self.texts.get(Path::new(list)).is_some())
     }
 
     /// Reads a small text file as a container of this image would see it; empty if there is none. Blocks.
