@@ -113,8 +113,8 @@ pub enum Error {
 impl Error {
     /// Whether a file system has no room for another file.
     pub(crate) fn is_no_room(&self) -> bool {
-        let Self::Path { source, .. } = self else { return false };
-        matches!(source.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
+        let (Self::Path { source, .. } | Self::System { source, .. }) = self else { return false };
+        matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 }
 

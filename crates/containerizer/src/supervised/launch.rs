@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::{self as pb, FailureKind};
 
-use super::prepare::Begun;
+use super::prepare::{Begun, Unfit};
 use crate::cgroup::Counters;
 use crate::{Cause, ContainerSpec, End, Event, InstanceId, KillCause, KillSent, Known, Oom};
 
@@ -73,8 +73,8 @@ pub(super) struct Launch {
     pub(super) resize_to: Option<(u64, u64)>,
     /// What to run, until it runs.
     pub(super) spec: Option<Box<ContainerSpec>>,
-    /// What was made for it before its turn.
-    pub(super) begun: Option<Box<Begun>>,
+    /// What was made for it before its turn, or why that failed.
+    pub(super) begun: Option<Box<Result<Begun, Unfit>>>,
     pub(super) phase: Phase,
     pub(super) told_started: bool,
     /// The caller has its start on record.

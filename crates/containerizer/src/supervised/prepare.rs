@@ -22,6 +22,7 @@ use crate::{ContainerSpec, InstanceId, Isolation, Probe, Supervision, Users};
 const AHEAD: usize = 4;
 
 /// Why a launch cannot be sent.
+#[derive(Debug)]
 pub(super) struct Unfit {
     pub(super) reason: Reason,
     pub(super) message: String,
@@ -59,8 +60,9 @@ pub(super) struct Begun {
 }
 
 impl Engine {
-    /// Begins launches that are sent next. One that cannot be begun is found out about when its turn has come.
-    pub(super) fn begin_next(&mut self, instance: InstanceId) {
+    /// Begins `first` and the launches that are sent after it. A failure is kept until the launch's turn: a second attempt
+    /// would take a cgroup that lacks some limits for a finished one.
+    pub(super) fn begin_next(&mut self, instance: InstanceId, first: LaunchId) {
         let Some(supervisor) = self.supervisors.get(&instance) else { return };
         let waits = |out: &Out| match out {
             Out::Launch(id) => self
@@ -74,11 +76,12 @@ impl Engine {
                 .map(|_| *id),
             Out::Ready { .. } => None,
         };
-        let next: Vec<LaunchId> = supervisor.out.iter().take(AHEAD).filter_map(waits).collect();
+        let first = [Out::Launch(first)];
+        let next: Vec<LaunchId> =
+            first.iter().chain(supervisor.out.iter().take(AHEAD)).filter_map(waits).collect();
         for id in next {
-            if let Ok(begun) = self.begin(id)
-                && let Some(launch) = self.launches.get_mut(&id)
-            {
+            let begun = self.begin(id);
+            if let Some(launch) = self.launches.get_mut(&id) {
                 launch.begun = Some(Box::new(begun));
             }
         }
@@ -120,7 +123,7 @@ impl Engine {
     pub(super) fn prepare(&mut self, id: LaunchId) -> Result<Out, Unfit> {
         let failed = |error: crate::Error| Unfit::of(&error);
         let begun = self.launches.get_mut(&id).and_then(|launch| launch.begun.take());
-        let begun = begun.map_or_else(|| self.begin(id), |begun| Ok(*begun))?;
+        let begun = begun.map_or_else(|| self.begin(id), |begun| *begun)?;
         let Begun { features, ids, account, mut descriptors } = begun;
         let Some(launch) = self.launches.get(&id) else {
             return Err(Unfit::new(Reason::LaunchFailed, "it is not on record".to_owned()));
@@ -149,7 +152,7 @@ impl Engine {
                 descriptors.push((Descriptor::MountDir, Arc::new(shared)));
             }
         }
-        if let Some(root) = self.attachments.finish_root(id).map_err(failed)? {
+        if let Some(root) = self.attachments.finish_root(id).map_err(|error| Unfit::of_disk(&error))? {
             descriptors.push((Descriptor::Root, Arc::new(root)));
         }
         let groups = spec.image.iter().filter(|_| ids.is_some()).flat_map(|image| &image.groups);

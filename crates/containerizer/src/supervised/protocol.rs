@@ -52,7 +52,7 @@ impl Engine {
                     if !self.launches.get(&id).is_some_and(|launch| matches!(launch.phase, Phase::Queued)) {
                         continue;
                     }
-                    self.begin_next(instance);
+                    self.begin_next(instance, id);
                     match self.prepare(id) {
                         Ok(ready) => {
                             if let Some(supervisor) = self.supervisors.get_mut(&instance) {

@@ -7,9 +7,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use proffer_containerizer::{ContainerSpec, Event, ImageFiles, Isolation};
 use proffer_types::Reason;
-use proffer_types::container::{File, Network};
+use proffer_types::container::{File, IoLimit, Network};
 
 use crate::bench::{Bench, FRAMEWORK, Program, until};
 
@@ -76,6 +78,7 @@ fn a_launch_of_an_image_that_was_prepared_before_starts() {
     bench.restart(&[Bench::known(&spec, false)]);
     assert_eq!(bench.of(spec.launch), Event::NotStarted { launch: spec.launch });
     bench.expect("recovery ends", |event| *event == Event::Recovered);
+    until("what was left is gone", || layers(&bench).is_empty());
     let spec = ContainerSpec { instance: bench.agent().assign(FRAMEWORK), image: Some(image), ..spec };
     bench.deliver(&spec);
     let event = bench.of(spec.launch);
@@ -90,15 +93,28 @@ fn a_launch_of_an_image_that_was_prepared_before_starts() {
 fn launches_that_are_killed_while_they_wait_leave_nothing() {
     let Some(mut bench) = Bench::real(Isolation::Linux) else { return };
     let image = image(&bench, "usual");
-    // The first of them waits for its supervisor, and all others for the first.
-    let specs: Vec<ContainerSpec> = (0..12)
-        .map(|_| ContainerSpec { image: Some(image.clone()), ..bench.spec(&Program::Script("exit 3")) })
-        .collect();
+    let first = bench.run(&Program::Gate(0));
+    let supervisor = Pid::from_raw(bench.supervisor_pid(first.instance));
+    kill(supervisor, Signal::SIGSTOP).expect("stopped");
+    // More than its socket takes: some are sent, some have their roots and wait, and some have nothing yet.
+    let specs = [(); 30].map(|()| {
+        let mut spec = ContainerSpec { image: Some(image.clone()), ..bench.spec(&Program::Script("exit 3")) };
+        spec.env.push(("LONG".into(), "x".repeat(60_000)));
+        spec
+    });
     specs.iter().for_each(|spec| bench.deliver(spec));
-    let killed = |at: usize| at % 3 == 1;
+    let killed = |at: usize| at % 2 == 1;
     for (_, spec) in specs.iter().enumerate().filter(|(at, _)| killed(*at)) {
         bench.agent().kill(spec.launch, 0);
     }
+    let [specs @ .., last] = &specs;
+    let event = bench.of(last.launch);
+    kill(supervisor, Signal::SIGCONT).expect("continued");
+    assert!(matches!(event, Event::LaunchFailed { reason: Reason::KilledDuringLaunch, .. }), "{event:?}");
+    bench.forget(last.launch);
+    bench.let_go(first.launch);
+    bench.end(first.launch);
+    bench.forget(first.launch);
     for (at, spec) in specs.iter().enumerate() {
         match bench.of(spec.launch) {
             Event::Started { .. } => {
@@ -113,6 +129,27 @@ fn launches_that_are_killed_while_they_wait_leave_nothing() {
         bench.forget(spec.launch);
     }
     until("nothing is left of any", || layers(&bench).is_empty());
+    bench.close();
+}
+
+#[test]
+fn a_limit_that_cannot_be_had_is_refused_to_all_that_come_together() {
+    let Some(mut bench) = Bench::real(Isolation::Linux) else { return };
+    let image = image(&bench, "usual");
+    let specs = [(); 6].map(|()| {
+        let mut spec = ContainerSpec { image: Some(image.clone()), ..bench.spec(&Program::Script("exit 3")) };
+        spec.container
+            .io
+            .limits
+            .insert("4095:7".into(), IoLimit { read_bytes: 1 << 20, ..IoLimit::default() });
+        spec
+    });
+    specs.iter().for_each(|spec| bench.deliver(spec));
+    for spec in &specs {
+        let event = bench.of(spec.launch);
+        assert!(matches!(event, Event::LaunchFailed { reason: Reason::ContainerRefused, .. }), "{event:?}");
+        bench.forget(spec.launch);
+    }
     bench.close();
 }
 
@@ -167,7 +204,7 @@ fn network(bench: &mut Bench) -> Option<String> {
             bench.forget(spec.launch);
             Some(output)
         }
-        Event::LaunchFailed { message, .. } => {
+        Event::LaunchFailed { message, .. } if message.contains("this node cannot have networks") => {
             eprintln!("SKIPPED: needs networks for containers: {message}");
             bench.forget(spec.launch);
             None
