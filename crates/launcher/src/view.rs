@@ -43,8 +43,7 @@ pub(crate) fn enter(plan: &Plan) -> Result<(), Failed> {
     // (CVE-2019-16884, CVE-2019-19921, CVE-2023-27561, CVE-2023-28642).
     let proc = sys::mount(Some(c"proc"), c"/proc", Some(c"proc"), quiet, Some(c"hidepid=invisible"));
     step(Step::MountProc, proc)?;
-    // User 0 of a user namespace is an ordinary user of the host, who owns nothing there.
-    step(Step::MaskProc, mask_proc(plan.uid == 0 && plan.user_namespace < 0))?;
+    step(Step::MaskProc, mask_proc(plan))?;
     let open = libc::MS_NOSUID | libc::MS_NODEV;
     // SAFETY: a C string of the arena.
     let options = unsafe { CStr::from_ptr(plan.open_to_all) };
@@ -189,20 +188,32 @@ const ROOT_READ_ONLY: [&CStr; 8] = [
     c"/proc/dynamic_debug",
     c"/proc/mtrr",
 ];
+/// Files that the host's user 0 alone could read.
+const HOST_ROOT_HIDDEN_FILES: [&CStr; 3] = [c"/proc/kcore", c"/proc/kmsg", c"/proc/timer_list"];
+/// What is hidden from user 0 of a user namespace too, because its permissions would not keep that user out.
 const ROOT_HIDDEN_DIRS: [&CStr; 3] = [c"/proc/acpi", c"/proc/asound", c"/proc/scsi"];
-const ROOT_HIDDEN_FILES: [&CStr; 5] =
-    [c"/proc/kcore", c"/proc/kmsg", c"/proc/latency_stats", c"/proc/sched_debug", c"/proc/timer_list"];
+const ROOT_HIDDEN_FILES: [&CStr; 2] = [c"/proc/latency_stats", c"/proc/sched_debug"];
 
 /// Masks files and directories of /proc by binding an empty file or directory of the template over them. The template is
 /// read-only and no code of the task has run yet, so nothing can be exchanged meanwhile (CVE-2025-31133, CVE-2025-52881; in
 /// youki CVE-2025-62161 and CVE-2025-62596).
-fn mask_proc(root: bool) -> Result<(), Errno> {
+fn mask_proc(plan: &Plan) -> Result<(), Errno> {
     let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
     let bind = |source, path| present(sys::mount(Some(source), path, None, libc::MS_BIND, None));
     for path in HIDDEN_FILES {
         bind(c"/dev/null", path)?;
     }
-    if !root {
+    if plan.uid != 0 {
+        return Ok(());
+    }
+    for path in ROOT_HIDDEN_DIRS {
+        bind(c"/run", path)?;
+    }
+    for path in ROOT_HIDDEN_FILES {
+        bind(c"/dev/null", path)?;
+    }
+    // User 0 of a user namespace is an ordinary user of the host, who owns nothing here.
+    if plan.user_namespace >= 0 {
         return Ok(());
     }
     // What is bound is as read-only as the mount that it is taken from, which costs less than to change each.
@@ -213,10 +224,7 @@ fn mask_proc(root: bool) -> Result<(), Errno> {
         bind(path, path)?;
     }
     remount(0)?;
-    for path in ROOT_HIDDEN_DIRS {
-        bind(c"/run", path)?;
-    }
-    for path in ROOT_HIDDEN_FILES {
+    for path in HOST_ROOT_HIDDEN_FILES {
         bind(c"/dev/null", path)?;
     }
     Ok(())

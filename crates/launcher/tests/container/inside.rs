@@ -188,6 +188,7 @@ fn what_is_masked_is_empty_for_everyone() {
         done
         [ $(id -u) = 0 ] && for path in acpi asound scsi; do
             [ -n "$(ls -A /proc/$path 2>/dev/null)" ] && echo "LISTED $path"
+            [ -d /proc/$path ] && ! grep -q " /proc/$path " /proc/self/mountinfo && echo "BARE $path"
         done
         for path in firmware kernel/debug kernel/tracing kernel/security fs/bpf fs/pstore devices/virtual/powercap; do
             [ -n "$(ls -A /sys/$path 2>/dev/null)" ] && echo "LISTED $path"
