@@ -1,5 +1,6 @@
 //! Tasks with images: their files, users and commands, networks of their own, and what becomes of them in a crash.
 
+mod networks;
 pub(super) mod registry;
 
 use std::path::Path;

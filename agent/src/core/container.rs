@@ -1,7 +1,7 @@
 //! What the containerizer, or an executor, is given for a launch: command, limits, checks and the environment that
 //! tasks may rely on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use proffer_containerizer::{
@@ -109,8 +109,10 @@ fn check(asked: &CheckAsked, order: &LaunchOrder) -> Check {
         ProbePort::Number(number) => number,
         // The spec has at least as many; a port that no socket can have is refused by the supervisor.
         ProbePort::Index(index) => {
-            let given = ports(order).nth(usize::try_from(index).unwrap_or(usize::MAX));
-            given.and_then(|port| u16::try_from(port).ok()).unwrap_or(0)
+            let index = usize::try_from(index).unwrap_or(usize::MAX);
+            // A check is made from inside the container's network.
+            let inside = order.spec.container.ports.get(index).map(|inside| inside.port);
+            inside.or_else(|| u16::try_from(ports(order).nth(index)?).ok()).unwrap_or(0)
         }
     };
     let (probe, good_codes) = match &asked.probe {
@@ -129,8 +131,19 @@ fn check(asked: &CheckAsked, order: &LaunchOrder) -> Check {
     Check { probe, delay_ms, interval_ms, timeout_ms, good_codes }
 }
 
+/// The ports that a launch holds. A variable `PORTn` of its own that names one of them puts that one in place n; the others fill
+/// the remaining places.
 fn ports(order: &LaunchOrder) -> impl Iterator<Item = u64> + '_ {
-    order.resources.entries().iter().flat_map(|entry| entry.quantities.ports().values())
+    let held = || order.resources.entries().iter().flat_map(|entry| entry.quantities.ports().values());
+    let mut unplaced: BTreeSet<u64> = held().collect();
+    let asked = |(place, _)| {
+        let name = format!("PORT{place}");
+        let port = order.env.get(&name).or_else(|| order.spec.env.get(&name))?.parse().ok()?;
+        unplaced.take(&port)
+    };
+    let places: Vec<Option<u64>> = held().enumerate().map(asked).collect();
+    let mut others = held().filter(move |port| unplaced.contains(port));
+    places.into_iter().filter_map(move |asked| asked.or_else(|| others.next()))
 }
 
 /// The whole environment: what every task gets, then what the spec asks for, then what the task asks for, each over
@@ -228,6 +241,14 @@ mod tests {
         assert!(env.contains(&"PROFFER_TASK_ID=a task".to_owned()));
         assert_eq!((spec.user.as_str(), spec.pids_max), ("daemon", TASK_PIDS_MAX));
         assert_eq!(spec.memory_bytes, 64 << 20);
+        for (asked, ports) in [
+            (&[("PORT0", "31011"), ("PORT2", "31007")][..], [31011, 31010, 31007]),
+            (&[("PORT1", "31007"), ("PORT2", "31007")], [31010, 31007, 31011]),
+            (&[("PORT0", "80"), ("PORT1", "x"), ("PORT3", "31007")], [31007, 31010, 31011]),
+        ] {
+            let order = LaunchOrder { env: map(asked), ..order.clone() };
+            assert_eq!(container_spec(&order, InstanceId(1), place).ports, ports, "{asked:?}");
+        }
         let mut bursts = TaskSpec::clone(&order.spec);
         bursts.burst.memory_bytes = Some(1 << 30);
         let bursts = LaunchOrder { spec: Arc::new(bursts), ..order.clone() };
