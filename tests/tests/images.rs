@@ -67,6 +67,22 @@ async fn a_task_has_files_user_and_command_of_its_image() {
     ];
     let said = good(cluster.run(LIMIT, &typed).await);
     assert!(said.starts_with("own\nbin\ndev\netc\nmnt\nproc\nsrv\nsys\ntmp\n"), "{said}");
+    // Files may take all of their 64 KiB, and a program stays one.
+    let typed = ["run", "--image", &image, "--file", &file, "--", "/etc/app/own.conf"];
+    std::fs::set_permissions(&own, std::os::unix::fs::PermissionsExt::from_mode(0o700)).expect("ours");
+    let program = |bytes: usize| {
+        b"#!/bin/sh\nwc -c < $0\n"
+            .iter()
+            .copied()
+            .chain(std::iter::repeat(b'#'))
+            .take(bytes)
+            .collect::<Vec<u8>>()
+    };
+    std::fs::write(&own, program(65_536)).expect("a file of ours");
+    assert_eq!(good(cluster.run(LIMIT, &typed).await), "65536\n");
+    std::fs::write(&own, program(65_537)).expect("a file of ours");
+    let refused = cluster.run(LIMIT, &typed).await;
+    assert!(refused.stderr.contains("more than 65536 bytes in all"), "{refused:?}");
     let next = good(cluster.run(LIMIT, &["run", "--image", &image, "--", "ls /srv /tmp"]).await);
     assert_eq!(next, "/srv:\nindex.html\n\n/tmp:\n");
     assert_eq!(registry.blobs_served(), 2, "the configuration and the layer, once each");

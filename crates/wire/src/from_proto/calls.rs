@@ -165,7 +165,8 @@ fn kept_spec(
 ) -> Option<Arc<TaskSpec>> {
     let spec = task_spec(given, &at.field("spec"), Attributions::Refused, problems)?;
     // There, every string and list has a length in front, so that many short ones take more than in the request.
-    let kept = spec.encoded_bytes();
+    // The contents of files have a limit of their own.
+    let kept = spec.encoded_bytes().saturating_sub(spec.container.file_bytes());
     if kept > SPEC_BYTES_MAX as u64 {
         let text = format_args!("takes {kept} bytes where it is kept, the limit is {SPEC_BYTES_MAX}");
         return problems.invalid(at.field("spec"), text);

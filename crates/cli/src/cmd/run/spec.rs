@@ -1,6 +1,7 @@
 //! What the tasks of a `run` are, by its arguments.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -70,7 +71,9 @@ fn container(args: &RunArgs) -> Result<Container, Failure> {
     let file = |(path, from): &(String, PathBuf)| {
         let content = std::fs::read(from)
             .map_err(|error| Failure::new(Code::Usage, format!("cannot read {}: {error}", from.display())))?;
-        Ok(File { path: path.clone(), content, mode: 0o644, owner: None })
+        // Readable by all in the container, because root of an image often becomes another user.
+        let is_program = from.metadata().is_ok_and(|found| found.mode() & 0o100 != 0);
+        Ok(File { path: path.clone(), content, mode: if is_program { 0o755 } else { 0o644 }, owner: None })
     };
     Ok(Container {
         terminal: args.tty,
