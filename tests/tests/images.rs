@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use proffer_tests::cluster::{Cluster, Options, is_root, ran, until};
-use registry::Registry;
+use registry::{Parts, Registry};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -86,6 +86,29 @@ async fn a_task_has_files_user_and_command_of_its_image() {
     let next = good(cluster.run(LIMIT, &["run", "--image", &image, "--", "ls /srv /tmp"]).await);
     assert_eq!(next, "/srv:\nindex.html\n\n/tmp:\n");
     assert_eq!(registry.blobs_served(), 2, "the configuration and the layer, once each");
+    ran_on();
+}
+
+#[tokio::test]
+async fn directories_that_an_image_only_names_are_there() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("directories_that_an_image_only_names_are_there") else { return };
+    let image = |name: &str, volumes: serde_json::Value| {
+        let script = "pwd; busybox stat -c '%n %u' . /var /var/data /srv; ls /srv";
+        let process = serde_json::json!({
+            "User": "web", "WorkingDir": "/app", "Volumes": volumes, "Cmd": ["/bin/sh", "-c", script],
+        });
+        Parts::new(name, vec![registry::layer(busybox)], process)
+    };
+    let few = ["/var/data/", "/srv", "/proc/x", "/etc/passwd"].map(|path| (path, serde_json::json!({})));
+    let many = (0..65).map(|n| (format!("/{n}"), serde_json::json!({})));
+    let registry =
+        Registry::serving(&[image("few", few.into_iter().collect()), image("many", many.collect())]).await;
+    let cluster = cluster("cpus:4;mem:4GiB").await;
+    let said = good(cluster.run(LIMIT, &["run", "--image", &registry.image("lib/few:1")]).await);
+    assert_eq!(said, "/app\n. 1000\n/var 0\n/var/data 1000\n/srv 0\nindex.html\n");
+    let refused = cluster.run(LIMIT, &["run", "--image", &registry.image("lib/many:1")]).await;
+    assert!(refused.code == Some(125) && refused.stderr.contains("more than 64 volumes"), "{refused:?}");
     ran_on();
 }
 

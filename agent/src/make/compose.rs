@@ -1,17 +1,20 @@
 //! What a container with an image is: what the image says of it, and what the task says, which counts more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use proffer_containerizer::{ContainerSpec, ImageFiles, Secret, Volume, VolumeFiles};
 use proffer_images::{Image, Overrides};
 use proffer_types::container::{Container, File, Network, UserNamespace, VolumeSource};
 use proffer_types::event::LaunchOrder;
+use proffer_types::limits::VOLUMES_MAX;
 
 use super::Unmade;
 
 /// Where systemd-resolved has the name servers that it asks. Its own address is the node's loopback.
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
+/// Of the paths of an image's working directory and volumes together. Other launches wait while they are made.
+pub(super) const DIRS_BYTES_MAX: usize = 8 << 10;
 
 /// What an image says of a launch's container.
 #[derive(Debug)]
@@ -41,11 +44,12 @@ impl OfImage {
         let is_own = |path: &str| asked.files.iter().any(|file| file.path == path);
         let files = system_files(asked, image, &user)?.into_iter().filter(|file| !is_own(&file.path));
         // With a name of its own, a launch hardly has files like another's.
-        let (usual, files) = match asked.hostname.is_empty() {
+        let (usual, files): (_, Vec<File>) = match asked.hostname.is_empty() {
             true => (files.collect(), own.collect()),
             false => (Vec::new(), files.chain(own).collect()),
         };
         let has_signal = asked.stop_signal == 0 && !image.config.stop_signal.is_empty();
+        let dirs = dirs(asked, &files, &process.working_dir, &image.config.volumes)?;
         Ok(Self {
             argv: process.argv,
             env: [("HOME".to_owned(), user.home)].into_iter().chain(process.env).collect(),
@@ -58,6 +62,7 @@ impl OfImage {
                 groups: user.groups,
                 usual,
                 files,
+                dirs,
                 secrets: Vec::new(),
                 volumes: Vec::new(),
             },
@@ -101,6 +106,26 @@ impl OfImage {
         });
         spec
     }
+}
+
+/// The directories that an image counts on and need not have: its working directory and its volumes, unless the task puts
+/// something else there.
+fn dirs(
+    asked: &Container,
+    files: &[File],
+    working: &str,
+    volumes: &[String],
+) -> Result<Vec<PathBuf>, Unmade> {
+    let named = || volumes.iter().map(String::as_str).chain([working]);
+    if volumes.len() > VOLUMES_MAX || named().map(str::len).sum::<usize>() > DIRS_BYTES_MAX {
+        return Err(Unmade::Volumes);
+    }
+    let mut dirs: BTreeSet<PathBuf> = named().map(|path| Path::new("/").join(path)).collect();
+    let files = files.iter().map(|file| file.path.as_str());
+    for taken in files.chain(asked.volumes.iter().map(|volume| volume.path.as_str())).chain(["/"]) {
+        dirs.remove(Path::new(taken));
+    }
+    Ok(dirs.into_iter().collect())
 }
 
 /// Puts an image's variables between those that every task has, and those that the task has asked for. The facts about the task

@@ -16,6 +16,7 @@ use std::time::Duration;
 use proffer_client::{access, admin};
 use proffer_containerizer::{ContainerSpec, Secret};
 use proffer_types::event::LaunchOrder;
+use proffer_types::limits::VOLUMES_MAX;
 use proffer_types::{LaunchId, Reason};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -23,7 +24,7 @@ use tokio::task::AbortHandle;
 use crate::core::Need;
 use crate::keys::Keys;
 use crate::session::chain;
-use compose::OfImage;
+use compose::{DIRS_BYTES_MAX, OfImage};
 use downloads::Files;
 pub(crate) use images::{Images, PULL_PREFIX, words};
 
@@ -76,6 +77,10 @@ pub(crate) enum Unmade {
     Download(#[from] proffer_images::DownloadError),
     #[error("make the directory {path}: {1}", path = .0.display())]
     Directory(PathBuf, std::io::Error),
+    #[error(
+        "the image names more than {VOLUMES_MAX} volumes, or paths of more than {DIRS_BYTES_MAX} bytes; build it with fewer"
+    )]
+    Volumes,
     #[error("only an agent of a secured cluster gets secrets: see `proffer init`")]
     NoKeys,
     #[error("{0}")]

@@ -210,6 +210,8 @@ pub struct ImageFiles {
     pub usual: Vec<File>,
     /// What is written over both.
     pub files: Vec<File>,
+    /// Directories that are made for the program's user if no layer has them, those above before those below.
+    pub dirs: Vec<PathBuf>,
     /// Files of `/run/secrets`, in memory. The program's user alone can read them, or everyone if that is root, who may become
     /// another user.
     pub secrets: Vec<Secret>,

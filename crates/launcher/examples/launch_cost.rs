@@ -188,6 +188,7 @@ fn make_roots(dir: &Path) -> Result<(), Box<dyn Error>> {
             RootFile { path: Path::new("/etc").join(name), bytes, mode: 0o644, uid: 0, gid: 0 }
         };
         let root = roots.make(RootSpec {
+            dirs: Vec::new(),
             layers: layers.clone(),
             upper: writes.then_some(RootUpper::own(upper)),
             ids: (request.body[1] == 1).then_some(IDS),

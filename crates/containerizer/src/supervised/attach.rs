@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
-use proffer_launcher::{IdRange, Making, RootFile, RootSpec, RootUpper, Roots, loopback_network};
+use proffer_launcher::{IdRange, Making, RootDir, RootFile, RootSpec, RootUpper, Roots, loopback_network};
 use proffer_network::{Maker, Port, Protocol};
 use proffer_types::LaunchId;
 use proffer_types::container::{ContainerPort, File, Network};
@@ -136,6 +136,11 @@ impl Attachments {
             ids,
             usual: image.usual.iter().map(file).collect(),
             files: image.files.iter().map(file).collect(),
+            dirs: image
+                .dirs
+                .iter()
+                .map(|path| RootDir { path: path.clone(), uid: image.uid, gid: image.gid })
+                .collect(),
             mounts: volumes::mounts(image, ids, &self.volume_dirs, roots)?,
         };
         self.making.insert(spec.launch, roots.begin(root).map_err(root_error)?);

@@ -47,6 +47,7 @@ fn image(bench: &Bench, usual: &str) -> ImageFiles {
         groups: Vec::new(),
         usual: vec![usual],
         files: Vec::new(),
+        dirs: Vec::new(),
         secrets: Vec::new(),
         volumes: Vec::new(),
     }

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use super::image::{End, Image, Images};
 use super::stage::Stage;
 use super::usual::Usual;
-use super::{Job, RootFile, RootMount, Upper, at, overlay, place, volumes};
+use super::{Job, RootDir, RootFile, RootMount, Upper, at, overlay, place, volumes};
 use crate::error::{Error, Step};
 
 pub(super) struct Maker {
@@ -25,13 +25,16 @@ impl Maker {
     }
 
     pub(super) fn make(&mut self, job: Job) -> Result<OwnedFd, Error> {
-        let Job { mut layers, upper, ids, usual, mut files, mounts, .. } = job;
+        let Job { mut layers, upper, ids, usual, mut files, mounts, dirs, .. } = job;
         if !self.usual.add(&mut self.stage, &mut self.images, &mut layers, &usual)? {
             files.extend(usual);
         }
         let image = self.images.get(&layers)?;
         // Before the layers are joined, since a file costs less in a directory than in an overlay.
         let written = upper.as_ref().map(Upper::make).transpose()?;
+        if let Some(written) = &written {
+            dirs.iter().try_for_each(|dir| provide(&mut self.stage, image, written, dir))?;
+        }
         for file in &files {
             write(&mut self.stage, image, written.as_ref(), file)?;
         }
@@ -58,6 +61,14 @@ impl Upper {
         };
         make().map_err(at(Step::RootUpper, &self.path))
     }
+}
+
+/// Makes a directory that the image lacks.
+fn provide(stage: &mut Stage, image: &mut Image, written: &OwnedFd, dir: &RootDir) -> Result<(), Error> {
+    // Something else is in its way, as the program will hear if it goes there.
+    let Ok(way) = image.way(stage, Step::RootFile, &dir.path, End::Directory) else { return Ok(()) };
+    let Some(way) = place::missing(way, dir.uid, dir.gid) else { return Ok(()) };
+    place::enter(written.as_fd(), &way).map(drop).map_err(at(Step::RootFile, &dir.path))
 }
 
 /// Writes a file where it will appear.

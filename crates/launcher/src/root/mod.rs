@@ -51,6 +51,16 @@ pub struct RootSpec {
     pub files: Vec<RootFile>,
     /// What else is mounted in it, in this order.
     pub mounts: Vec<RootMount>,
+    /// Directories that are made if the layers have nothing at their paths.
+    pub dirs: Vec<RootDir>,
+}
+
+/// An empty directory, with its owner as the container numbers users.
+#[derive(Clone, Debug)]
+pub struct RootDir {
+    pub path: PathBuf,
+    pub uid: u32,
+    pub gid: u32,
 }
 
 /// A place for two directories: what a container writes, and what overlayfs works with. Who gave it removes them when the
@@ -135,6 +145,7 @@ struct Job {
     usual: Vec<RootFile>,
     files: Vec<RootFile>,
     mounts: Vec<RootMount>,
+    dirs: Vec<RootDir>,
     answer: SyncSender<Result<OwnedFd, Error>>,
 }
 
@@ -202,7 +213,7 @@ impl Roots {
 
     /// Begins to make a root, while the caller does something else.
     pub fn begin(&self, spec: RootSpec) -> Result<Making, Error> {
-        let RootSpec { layers, upper, ids, usual, files, mut mounts } = spec;
+        let RootSpec { layers, upper, ids, usual, files, mut mounts, dirs } = spec;
         let upper = upper.map(|upper| self.open_upper(upper)).transpose()?;
         for mount in &mut mounts {
             if let RootSource::Path(path) = &mut mount.source {
@@ -210,7 +221,9 @@ impl Roots {
             }
         }
         let (answer, made) = sync_channel(1);
-        self.jobs.send(Job { layers, upper, ids, usual, files, mounts, answer }).map_err(|_| ended())?;
+        self.jobs
+            .send(Job { layers, upper, ids, usual, files, mounts, dirs, answer })
+            .map_err(|_| ended())?;
         Ok(Making { made, is_heard: false })
     }
 

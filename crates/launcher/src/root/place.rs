@@ -42,6 +42,8 @@ pub(super) struct Dir {
     mode: u32,
     uid: u32,
     gid: u32,
+    /// Whether the image has it.
+    is_there: bool,
 }
 
 /// Follows `path` below `root` as a program would whose root it is. Directories that are not there are to be made.
@@ -62,7 +64,7 @@ pub(super) fn follow(root: BorrowedFd<'_>, path: &Path) -> Result<Vec<Dir>, Errn
         let found = parent.map_or(Err(Errno::NOENT), |parent| openat(parent, &name, flags, Mode::empty()));
         let found = match found {
             Err(Errno::NOENT) => {
-                way.push((Dir { name, mode: 0o755, uid: 0, gid: 0 }, None));
+                way.push((Dir { name, mode: 0o755, uid: 0, gid: 0, is_there: false }, None));
                 continue;
             }
             found => found?,
@@ -71,7 +73,7 @@ pub(super) fn follow(root: BorrowedFd<'_>, path: &Path) -> Result<Vec<Dir>, Errn
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
                 let (mode, uid, gid) = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid);
-                way.push((Dir { name, mode, uid, gid }, Some(found)));
+                way.push((Dir { name, mode, uid, gid, is_there: true }, Some(found)));
             }
             FileType::Symlink if links == LINKS_MAX => return Err(Errno::LOOP),
             FileType::Symlink => {
@@ -113,7 +115,7 @@ pub(super) fn is_taken(way: &[Dir], name: Option<&OsStr>) -> bool {
 pub(super) fn enter(dir: BorrowedFd<'_>, way: &[Dir]) -> Result<OwnedFd, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut at = openat(dir, c".", flags, Mode::empty())?;
-    for Dir { name, mode, uid, gid } in way {
+    for Dir { name, mode, uid, gid, .. } in way {
         at = match openat(&at, name, flags, Mode::empty()) {
             Err(Errno::NOENT) => {
                 mkdirat(&at, name, Mode::from_raw_mode(mode & 0o1777))?;
@@ -161,6 +163,12 @@ pub(super) fn is_directory(root: BorrowedFd<'_>, way: &[Dir], name: &OsStr) -> R
 /// The same directories for another owner.
 pub(super) fn owned(way: Vec<Dir>, owner: u32) -> Vec<Dir> {
     way.into_iter().map(|dir| Dir { uid: owner, gid: owner, ..dir }).collect()
+}
+
+/// The same way with an owner for its last directory, if the image lacks that one.
+pub(super) fn missing(way: &[Dir], uid: u32, gid: u32) -> Option<Vec<Dir>> {
+    let (last, before) = way.split_last().filter(|(last, _)| !last.is_there)?;
+    Some([before, &[Dir { uid, gid, ..last.clone() }]].concat())
 }
 
 /// The way as a path below the root.
@@ -215,7 +223,7 @@ mod tests {
     #[test]
     fn what_the_launcher_mounts_is_taken() {
         let taken = |path: &str| {
-            let dir = |name: OsString| Dir { name, mode: 0, uid: 0, gid: 0 };
+            let dir = |name: OsString| Dir { name, mode: 0, uid: 0, gid: 0, is_there: false };
             is_taken(&names(Path::new(path)).into_iter().map(dir).collect::<Vec<_>>(), None)
         };
         let all =
