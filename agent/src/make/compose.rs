@@ -1,7 +1,9 @@
 //! What a container with an image is: what the image says of it, and what the task says, which counts more.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use proffer_containerizer::{ContainerSpec, ImageFiles, Secret, Volume, VolumeFiles};
 use proffer_images::{Image, Overrides};
@@ -162,11 +164,20 @@ fn system_files(asked: &Container, image: &Image, user: &proffer_images::User) -
         Network::None | Network::Bridge => hosts,
     };
     let resolver = read("/etc/resolv.conf");
-    let is_local = resolver.lines().any(|line| line.trim().starts_with("nameserver 127."));
     let resolver = match asked.network {
-        // The node's loopback cannot be reached.
-        Network::Bridge if is_local => read(RESOLVED),
-        _ => resolver,
+        Network::Bridge => {
+            for_bridge(&resolver).or_else(|| for_bridge(&read(RESOLVED))).unwrap_or_else(|| {
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| {
+                    tracing::warn!(
+                        "tasks in bridge networks cannot resolve names: add an IPv4 name server to \
+                         /etc/resolv.conf that is not on the loopback"
+                    )
+                });
+                resolver
+            })
+        }
+        Network::Host | Network::None => resolver,
     };
     let file = |path: &str, text: String| File {
         path: path.into(),
@@ -190,9 +201,27 @@ fn system_files(asked: &Container, image: &Image, user: &proffer_images::User) -
     Ok(files)
 }
 
+/// A resolv.conf without the name servers that a bridge network cannot reach: those on the node's loopback, and those of IPv6.
+/// `None` if no server is left.
+fn for_bridge(resolver: &str) -> Option<String> {
+    let is_reached = |line: &str| {
+        let address = line.trim().strip_prefix("nameserver")?.split_whitespace().next()?;
+        Some(address.parse::<Ipv4Addr>().is_ok_and(|address| !address.is_loopback()))
+    };
+    let kept = resolver.split_inclusive('\n').filter(|line| is_reached(line) != Some(false));
+    resolver.lines().any(|line| is_reached(line) == Some(true)).then(|| kept.collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bridge_network_gets_the_name_servers_that_it_reaches() {
+        let mixed = "search example\nnameserver\t127.0.0.1\nnameserver ::1\nnameserver 192.0.2.1 # second\n";
+        assert_eq!(for_bridge(mixed).as_deref(), Some("search example\nnameserver 192.0.2.1 # second\n"));
+        assert_eq!(for_bridge("# nameserver 192.0.2.1\nnameserver  127.0.0.53\noptions edns0"), None);
+    }
 
     fn pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {
         list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
