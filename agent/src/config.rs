@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use proffer_containerizer::Users;
+use proffer_containerizer::{Ipv4Net, Users, parse_subnet};
 use proffer_images::Mirror;
 use proffer_settings::{Problems, Reader, parse_bool, parse_dir};
 use proffer_telemetry::Format;
@@ -108,6 +108,9 @@ pub struct Flags {
     /// Directories of this node that tasks with images may have as volumes, with what is below them [default: none]
     #[arg(long, env = "PROFFER_VOLUME_DIRS", value_name = "DIR,…")]
     volume_dirs: Option<String>,
+    /// The addresses of tasks in bridge networks, as in 10.200.0.0/20 [default: a private range that this node has no route to]
+    #[arg(long, env = "PROFFER_BRIDGE_SUBNET", value_name = "ADDRESS/PREFIX")]
+    bridge_subnet: Option<String>,
     /// How long an executor of a framework may be without a connection, after its start or later, before it is ended
     /// [default: 60s]
     #[arg(long, env = "PROFFER_EXECUTOR_REGISTRATION_TIMEOUT", value_name = "DURATION")]
@@ -191,6 +194,8 @@ pub struct Config {
     pub enforce_disk: bool,
     /// Directories of this node that tasks may have.
     pub volume_dirs: Vec<PathBuf>,
+    /// The addresses of tasks in bridge networks, if the operator has chosen them.
+    pub bridge_subnet: Option<Ipv4Net>,
     /// Whether the node joins a cluster that is being secured only by `proffer join`.
     pub no_enrol: bool,
     /// Whether diagnostics may be served on an address that is not loopback.
@@ -256,6 +261,7 @@ impl Config {
             task_disk: reader.get("task-disk", parse_room).unwrap_or(defaults.task_disk),
             enforce_disk: reader.get("enforce-disk", parse_bool).unwrap_or(false),
             volume_dirs: reader.get("volume-dirs", parse_dirs).unwrap_or_default(),
+            bridge_subnet: reader.get("bridge-subnet", parse_subnet),
             no_enrol: reader.get("no-enrol", parse_bool).unwrap_or(false),
             insecure: reader.get("insecure", parse_bool).unwrap_or(false),
             log: reader
@@ -350,6 +356,7 @@ impl Default for Config {
             task_disk: 10 << 30,
             enforce_disk: false,
             volume_dirs: Vec::new(),
+            bridge_subnet: None,
             no_enrol: false,
             insecure: false,
             log: proffer_telemetry::DEFAULT_FILTER.into(),
@@ -384,6 +391,7 @@ impl Flags {
             ("task-disk", &self.task_disk),
             ("enforce-disk", &self.enforce_disk),
             ("volume-dirs", &self.volume_dirs),
+            ("bridge-subnet", &self.bridge_subnet),
             ("executor-registration-timeout", &self.executor_registration_timeout),
             ("no-enrol", &self.no_enrol),
             ("insecure", &self.insecure),

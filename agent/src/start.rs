@@ -230,6 +230,7 @@ fn options(config: &Config) -> Result<Options> {
         disk_default_bytes: config.task_disk,
         enforce_disk: config.enforce_disk,
         volume_dirs: config.volume_dirs.clone(),
+        bridge_subnet: config.bridge_subnet,
         users: users(config, isolation)?,
         seccomp: seccomp_profiles(config)?,
     })

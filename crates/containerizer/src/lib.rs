@@ -36,6 +36,7 @@ pub use error::{Error, LogError};
 pub use event::{Cause, End, Event, KillCause, KillSent, Oom};
 pub use gc::make_room;
 pub use logs::{Chunk, LogReader, Stream};
+pub use proffer_network::{Ipv4Net, parse_subnet};
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{
     ContainerSpec, GcPolicy, ImageFiles, InstanceId, Isolation, Known, LogLimits, Options, Secret, Usage,

@@ -96,6 +96,8 @@ pub struct Options {
     pub enforce_disk: bool,
     /// Directories of the node that tasks with images may have as volumes.
     pub volume_dirs: Vec<PathBuf>,
+    /// The addresses of containers in bridge networks; without it, a private range that the node does not use.
+    pub bridge_subnet: Option<crate::Ipv4Net>,
     /// The user ids of containers.
     pub users: Users,
     /// The profiles of system calls that tasks may name.

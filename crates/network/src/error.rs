@@ -22,10 +22,14 @@ pub enum Error {
         source: io::Error,
     },
     /// The chosen subnet is somebody's, or no private range is free.
-    #[error("the containers' subnet {subnet} overlaps {other}, which this node already uses: choose another")]
+    #[error(
+        "the containers' subnet {subnet} overlaps {other}, which this node already uses: choose another (--bridge-subnet)"
+    )]
     SubnetTaken { subnet: Ipv4Net, other: Ipv4Net },
     /// Every private range has routes.
-    #[error("this node has routes to every private range: choose a subnet for its containers")]
+    #[error(
+        "this node has routes to every private range: choose a subnet for its containers (--bridge-subnet)"
+    )]
     NoSubnet,
     /// Another agent of this machine has the same name.
     #[error(
@@ -58,7 +62,9 @@ pub enum Error {
     #[error("network {0} exists already")]
     Exists(u64),
     /// Every address is in use.
-    #[error("all {count} addresses of the containers' subnet {subnet} are in use: choose a larger subnet")]
+    #[error(
+        "all {count} addresses of the containers' subnet {subnet} are in use: choose a larger subnet (--bridge-subnet)"
+    )]
     Full { subnet: Ipv4Net, count: u32 },
     /// A file could not be read or written.
     #[error("{operation} {path}", path = path.display())]

@@ -74,7 +74,8 @@ mod sysctl;
 mod tests;
 
 pub use error::Error;
+pub use ipnet::Ipv4Net;
 pub use maker::{Made, Maker};
 pub use namespace::isolated;
-pub use options::Options;
+pub use options::{Options, parse_subnet};
 pub use ports::{Port, Protocol};

@@ -39,6 +39,24 @@ pub struct Options {
     pub link_local: bool,
 }
 
+/// Reads an [`Options::subnet`] as people type it.
+///
+/// # Errors
+/// With what it must be.
+pub fn parse_subnet(text: &str) -> Result<Ipv4Net, String> {
+    let subnet = text.trim().parse().ok().filter(|subnet| is_usable(*subnet));
+    subnet.ok_or_else(|| format!("must be {SUBNET_WANTED}"))
+}
+
+const SUBNET_WANTED: &str =
+    "the first address of a network of unicast addresses, and a prefix from 8 to 28, such as 10.200.0.0/20";
+
+fn is_usable(subnet: Ipv4Net) -> bool {
+    let first = subnet.network();
+    let is_unicast = !first.is_loopback() && !first.is_link_local() && (1..224).contains(&first.octets()[0]);
+    is_unicast && subnet == subnet.trunc() && PREFIXES.contains(&subnet.prefix_len())
+}
+
 impl Options {
     /// The defaults for an agent of this name that keeps its records in `directory`.
     pub fn new(name: impl Into<String>, directory: impl Into<PathBuf>) -> Self {
@@ -57,13 +75,8 @@ impl Options {
         if let Some(mtu) = self.mtu.filter(|mtu| !MTUS.contains(mtu)) {
             return invalid("MTU", mtu.to_string(), "576 to 65535");
         }
-        let Some(subnet) = self.subnet else { return Ok(()) };
-        let first = subnet.network();
-        let usable = !first.is_loopback() && !first.is_link_local() && (1..224).contains(&first.octets()[0]);
-        if subnet != subnet.trunc() || !PREFIXES.contains(&subnet.prefix_len()) || !usable {
-            let wanted = "the first address of a network of unicast addresses, and a prefix from 8 to 28, such as \
-                          10.200.0.0/20";
-            return invalid("subnet", subnet.to_string(), wanted);
+        if let Some(subnet) = self.subnet.filter(|subnet| !is_usable(*subnet)) {
+            return invalid("subnet", subnet.to_string(), SUBNET_WANTED);
         }
         Ok(())
     }

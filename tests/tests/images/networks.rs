@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proffer_tests::cluster::{Framework, info, spec, until};
+use proffer_tests::cluster::{Cluster, Framework, Options, info, spec, until};
 use proffer_types::TaskSpec;
 use proffer_types::container::{Check, Container, ContainerPort, Network, Probe, ProbePort};
 
@@ -55,4 +55,23 @@ async fn a_port_that_cannot_be_had_is_named_and_the_node_goes_on() {
     let said = good(cluster.run(LIMIT, &["run", "--image", &image, "--network", "none", "--", script]).await);
     assert!(said.starts_with("1\n") && said.contains("Connection refused"), "{said}");
     ran_on();
+}
+
+#[tokio::test]
+async fn an_operator_chooses_the_addresses_of_tasks() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("an_operator_chooses_the_addresses_of_tasks") else { return };
+    let mut cluster = Cluster::prepare(&Options { containerizer: "linux", ..Options::default() });
+    let refused = cluster.agents[0].run_to_end(&["--bridge-subnet", "203.0.113.65/28"]);
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("the first address of a network"),
+        "{refused:?}"
+    );
+    // A range for documentation, which no machine uses.
+    cluster.agents[0].flag("--bridge-subnet", "203.0.113.64/28");
+    let cluster = cluster.started().await;
+    let typed = ["run", "--network", "bridge", "--", busybox.to_str().expect("a text"), "ip", "address"];
+    let said = good(cluster.run(LIMIT, &typed).await);
+    assert!(said.contains("inet 203.0.113."), "{said}");
+    assert_eq!(cluster.end(), Vec::<String>::new());
 }

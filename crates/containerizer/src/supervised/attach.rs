@@ -63,7 +63,10 @@ impl Attachments {
             making: BTreeMap::new(),
             images: options.work_dir.join("images"),
             volume_dirs: options.volume_dirs.clone(),
-            networks: proffer_network::Options::new(options.agent_instance.clone(), records),
+            networks: proffer_network::Options {
+                subnet: options.bridge_subnet,
+                ..proffer_network::Options::new(options.agent_instance.clone(), records)
+            },
             disk: DiskLimits::new(options),
             roots: None,
             network: None,

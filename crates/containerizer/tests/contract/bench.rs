@@ -112,6 +112,7 @@ impl Bench {
             disk_default_bytes: 1 << 30,
             enforce_disk: false,
             volume_dirs: Vec::new(),
+            bridge_subnet: None,
             seccomp: Default::default(),
         };
         let bench = Self::new(Kind::Real { options: Box::new(options), dir, life: None });
