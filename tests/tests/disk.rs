@@ -10,7 +10,7 @@ use proffer_types::TaskSpec;
 use proffer_types::container::{Container, UserNamespace};
 
 use super::images::busybox;
-use super::images::registry::Registry;
+use super::images::registry::{Parts, Registry, digest};
 use super::{LIMIT, beside_others, good, ran_on};
 
 /// A disk with quotas, mounted at a directory.
@@ -65,6 +65,11 @@ async fn a_task_writes_no_more_than_it_holds() {
     };
     cluster.agents[0].flag("--enforce-disk", "true");
     cluster.agents[0].flag("--task-disk", "8MiB");
+    let large = vec![7; 12 << 20];
+    let sha256 = digest(&large);
+    let files = Registry::serving(&[Parts::new("large", vec![large], serde_json::json!({}))]).await;
+    let mirror = format!("files.example=http://{}", files.image("v2/lib/large/blobs"));
+    cluster.agents[0].flag("--image-mirrors", &mirror);
     let mut cluster = cluster.started().await;
     let script = "head -c 50000000 /dev/zero > /tmp/a; head -c 50000000 /dev/zero > b; cat /tmp/a b | wc -c";
     let written = async |flags: &[&str]| -> u64 {
@@ -74,6 +79,13 @@ async fn a_task_writes_no_more_than_it_holds() {
     let [held, usual] = [written(&["--disk", "20MiB"]).await, written(&[]).await];
     assert!((10 << 20..=20 << 20).contains(&held), "{held}");
     assert!((4 << 20..=8 << 20).contains(&usual), "{usual}");
+
+    // Downloads count too.
+    let url = format!("https://files.example/{sha256}#{},path=large", sha256.replace(':', "="));
+    let typed = ["run", "--disk", "30MiB", "--download", &url, "--", "wc", "-c", "large"];
+    assert_eq!(good(cluster.run(LIMIT, &typed).await), "12582912 large\n");
+    let refused = cluster.run(LIMIT, &["run", "--download", &url, "--", "true"]).await;
+    assert!(refused.stderr.contains("the task may write 8388608; give it more disk"), "{refused:?}");
 
     // With the host's user ids the kernel lets it change what its files count for, and on btrfs any task makes subvolumes.
     let script = "mkdir plain; btrfs subvolume create free; chattr -P plain; xfs_io -c 'chproj 0' plain

@@ -2,7 +2,7 @@
 //!
 //! A container has several directories on the agent's disk, which together may hold so many bytes and files. At the limit
 //! its programs get EDQUOT or ENOSPC, and nobody else notices. The crate knows nothing of containers: it limits directories,
-//! which it neither makes nor removes, and measures them where the disk cannot limit.
+//! which it neither makes nor removes, and measures those that have no limit.
 //!
 //! ```no_run
 //! use std::path::Path;

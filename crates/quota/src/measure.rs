@@ -1,4 +1,4 @@
-//! Counts what directories hold, for disks that limit nothing.
+//! Counts what directories hold that have no limit.
 
 use std::ffi::{CStr, CString};
 use std::io;

@@ -110,6 +110,6 @@ impl DiskLimits {
     }
 }
 
-fn failed(error: proffer_quota::Error) -> Error {
+pub(super) fn failed(error: proffer_quota::Error) -> Error {
     Error::System { operation: "limit what a task writes to the disk", source: std::io::Error::other(error) }
 }

@@ -27,6 +27,7 @@ impl Engine {
             Phase::Queued | Phase::Asked | Phase::Sent | Phase::Running => {
                 self.go_on_resizing(id);
                 self.press(id);
+                self.go_on_moving(id);
             }
             Phase::Emptying(_) => self.go_on_emptying(id),
             Phase::Removing { .. } => self.go_on_removing(id),
@@ -112,6 +113,9 @@ impl Engine {
         let Some(launch) = self.launches.get_mut(&id) else { return };
         launch.phase = Phase::Ended;
         (launch.spec, launch.begun) = (None, None);
+        if let Some(moving) = launch.moving.take() {
+            moving.abandon();
+        }
         let (forget, orphan) = (launch.forget, launch.orphan);
         self.shared.writes_no_more(id);
         if !orphan {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::{self as pb, FailureKind};
 
+use super::moved::Moving;
 use super::prepare::{Begun, Unfit};
 use crate::cgroup::Counters;
 use crate::{Cause, ContainerSpec, End, Event, InstanceId, KillCause, KillSent, Known, Oom};
@@ -75,6 +76,8 @@ pub(super) struct Launch {
     pub(super) spec: Option<Box<ContainerSpec>>,
     /// What was made for it before its turn, or why that failed.
     pub(super) begun: Option<Box<Result<Begun, Unfit>>>,
+    /// Its downloads, while they are put into its sandbox.
+    pub(super) moving: Option<Moving>,
     pub(super) phase: Phase,
     pub(super) told_started: bool,
     /// The caller has its start on record.
@@ -107,6 +110,7 @@ impl Launch {
             resize_to: None,
             spec: None,
             begun: None,
+            moving: None,
             phase,
             told_started: false,
             was_started: false,

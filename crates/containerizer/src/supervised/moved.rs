@@ -1,25 +1,107 @@
 //! Puts files that were made for a launch into its sandbox.
+//!
+//! There may be millions of them, and into a sandbox with a limit they must be copied. So a thread of its own does it, while
+//! other launches go on.
 
-use std::fs::{self, FileType};
-use std::io;
+use std::collections::HashMap;
+use std::fs::{self, File, FileType};
+use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+
+use crate::Error;
+
+/// How much is copied between two looks at whether it is still wanted.
+const PIECE_BYTES: u64 = 8 << 20;
+
+/// Files on their way. Dropping it stops the work, and waits until nothing is written any more.
+#[derive(Debug)]
+pub(super) struct Moving {
+    thread: Option<JoinHandle<Result<(), Error>>>,
+    stop: Arc<Stop>,
+}
+
+#[derive(Debug, Default)]
+struct Stop(AtomicBool);
+
+impl Stop {
+    fn check(&self) -> io::Result<()> {
+        if self.0.load(Ordering::Relaxed) { Err(io::Error::other("nobody waits for it")) } else { Ok(()) }
+    }
+}
+
+impl Moving {
+    /// `limit` is what the sandbox may hold (bytes).
+    pub(super) fn begin(
+        from: PathBuf,
+        sandbox: PathBuf,
+        owner: (u32, u32),
+        limit: Option<u64>,
+    ) -> Result<Self, Error> {
+        let stop = Arc::new(Stop::default());
+        let stopped = stop.clone();
+        let work = move || {
+            limit.map_or(Ok(()), |limit| check_size(&from, limit))?;
+            let moved = move_in(&from, &sandbox, owner, &stopped);
+            moved.map_err(|source| Error::Path { operation: "put files into", path: sandbox, source })
+        };
+        let thread = std::thread::Builder::new().name("mover".into()).spawn(work);
+        let thread = thread.map_err(|source| Error::System { operation: "start a thread", source })?;
+        Ok(Self { thread: Some(thread), stop })
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
+    /// Stops the work without waiting for it. For a launch that will never have its sandbox again.
+    pub(super) fn abandon(mut self) {
+        self.thread = None;
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), Error> {
+        self.thread.take().map_or(Ok(()), |thread| thread.join().expect("moving files does not panic"))
+    }
+}
+
+impl Drop for Moving {
+    fn drop(&mut self) {
+        self.stop.0.store(true, Ordering::Relaxed);
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// The kernel's error would not do: xfs tells a limit as a full disk, and ext4 lets root exceed it.
+fn check_size(from: &Path, limit: u64) -> Result<(), Error> {
+    let bytes = proffer_quota::measure(&[from], u64::MAX).map_err(super::disk::failed)?.bytes;
+    if bytes <= limit {
+        return Ok(());
+    }
+    let why = format!("they take {bytes} bytes, and the task may write {limit}; give it more disk (--disk)");
+    Err(Error::Refused { field: "container.downloads".into(), why })
+}
 
 /// Moves all that is in `from` into a sandbox, and gives it to the task's user. Nobody else reaches either yet, so what is there
 /// already was left by an agent that was killed meanwhile, and is replaced. Does nothing if it was done before.
-pub(super) fn move_in(from: &Path, sandbox: &Path, owner: (u32, u32)) -> io::Result<()> {
+fn move_in(from: &Path, sandbox: &Path, owner: (u32, u32), stop: &Stop) -> io::Result<()> {
     let entries = match fs::read_dir(from) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
+    let mut linked = HashMap::new();
     for entry in entries {
         let (entry, target) = entry.map(|entry| (entry.path(), sandbox.join(entry.file_name())))?;
-        give(&entry, owner)?;
+        give(&entry, owner, stop)?;
         remove(&target)?;
         match fs::rename(&entry, &target) {
             // What counts for different limits cannot be renamed from one to the other.
-            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => copy(&entry, &target)?,
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                copy(&entry, &target, &mut linked, stop)?
+            }
             renamed => renamed?,
         }
     }
@@ -37,17 +119,20 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-fn give(path: &Path, owner: (u32, u32)) -> io::Result<()> {
+fn give(path: &Path, owner: (u32, u32), stop: &Stop) -> io::Result<()> {
+    stop.check()?;
     if nix::unistd::geteuid().is_root() {
         lchown(path, Some(owner.0), Some(owner.1))?;
     }
     if fs::symlink_metadata(path)?.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), owner))?;
+        fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), owner, stop))?;
     }
     Ok(())
 }
 
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+/// `linked` has the copies of files with several names, by inode: each takes its room once.
+fn copy(from: &Path, to: &Path, linked: &mut HashMap<u64, PathBuf>, stop: &Stop) -> io::Result<()> {
+    stop.check()?;
     let found = fs::symlink_metadata(from)?;
     let kind: FileType = found.file_type();
     if kind.is_symlink() {
@@ -56,10 +141,19 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir(to)?;
         fs::read_dir(from)?.try_for_each(|entry| {
             let entry = entry?;
-            copy(&entry.path(), &to.join(entry.file_name()))
+            copy(&entry.path(), &to.join(entry.file_name()), linked, stop)
         })?;
+    } else if let Some(first) = linked.get(&found.ino()) {
+        return fs::hard_link(first, to);
     } else {
-        fs::copy(from, to)?;
+        if found.nlink() > 1 {
+            linked.insert(found.ino(), to.to_owned());
+        }
+        let (from, mut to) = (File::open(from)?, File::create_new(to)?);
+        while io::copy(&mut (&from).take(PIECE_BYTES), &mut to)? > 0 {
+            stop.check()?;
+        }
+        to.set_modified(found.modified()?)?;
     }
     if nix::unistd::geteuid().is_root() {
         lchown(to, Some(found.uid()), Some(found.gid()))?;
@@ -106,8 +200,13 @@ mod tests {
         fs::write(from.join("lib/tool"), "run").expect("a file");
         fs::set_permissions(from.join("lib/tool"), fs::Permissions::from_mode(0o750)).expect("ours");
         symlink("lib/tool", from.join("tool")).expect("a link");
+        fs::hard_link(from.join("lib/tool"), from.join("same")).expect("a link");
         let expected = listing(&from);
-        copy(&from, &copied).expect("a copy");
+        let made = std::time::UNIX_EPOCH;
+        File::open(from.join("lib/tool")).and_then(|tool| tool.set_modified(made)).expect("ours");
+        copy(&from, &copied, &mut HashMap::new(), &Stop::default()).expect("a copy");
+        assert_eq!(copied.join("same").metadata().expect("copied").nlink(), 2);
+        assert_eq!(copied.join("lib/tool").metadata().and_then(|tool| tool.modified()).ok(), Some(made));
         assert_eq!(listing(&copied), expected);
 
         // An agent was killed before it had moved everything, and has made all of it anew.
@@ -115,9 +214,12 @@ mod tests {
         fs::write(sandbox.join("lib/half"), "ru").expect("a file");
         fs::write(sandbox.join("tool"), "").expect("a file");
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-        move_in(&from, &sandbox, owner).expect("moved");
+        let moved = |limit| Moving::begin(from.clone(), sandbox.clone(), owner, limit)?.finish();
+        move_in(&from, &sandbox, owner, &Stop(true.into())).expect_err("it is not wanted");
+        assert!(matches!(moved(Some(1)), Err(Error::Refused { .. })));
+        moved(None).expect("moved");
         assert_eq!(listing(&sandbox), expected);
         assert!(!from.exists());
-        move_in(&from, &sandbox, owner).expect("done before");
+        moved(Some(1)).expect("done before");
     }
 }

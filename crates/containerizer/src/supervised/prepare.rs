@@ -5,6 +5,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::to_supervisor::Message as Order;
@@ -14,12 +15,15 @@ use prost::Message as _;
 use super::engine::{Engine, chain};
 use super::features::{self, Features};
 use super::launch::Phase;
+use super::moved::Moving;
 use super::supervisor::Out;
-use super::{moved, user};
+use super::user;
 use crate::{ContainerSpec, InstanceId, Isolation, Probe, Supervision, Users};
 
 /// How many of the launches that wait are begun before their turn.
 const AHEAD: usize = 4;
+/// How often a launch is looked at whose files are on their way into its sandbox.
+const MOVING_LOOK: Duration = Duration::from_millis(5);
 
 /// Why a launch cannot be sent.
 #[derive(Debug)]
@@ -96,8 +100,7 @@ impl Engine {
         let features = features::check(spec, &self.options, &self.dirs.sandbox(id)).map_err(failed)?;
         let group = self.launches.get(&id).and_then(|launch| launch.group);
         // Those of a group share files, and so the ids of their owners.
-        let others = || self.launches.iter().filter(|(_, other)| other.group == group);
-        let kin = group.map_or_else(Vec::new, |_| others().map(|(other, _)| *other).collect());
+        let kin = group.map_or_else(Vec::new, |_| self.members(id));
         let ids = self.confinement.ids(spec, &kin, users).map_err(failed)?;
         let account = match &spec.image {
             // An image has users of its own.
@@ -118,12 +121,63 @@ impl Engine {
         Ok(Begun { features, ids, account, descriptors })
     }
 
-    /// Makes everything a launch needs and writes its message. Done again after a failed delivery, it finds things
-    /// made.
-    pub(super) fn prepare(&mut self, id: LaunchId) -> Result<Out, Unfit> {
+    /// A launch and the others of its group, in their order.
+    fn members(&self, id: LaunchId) -> Vec<LaunchId> {
+        let Some(group) = self.launches.get(&id).and_then(|launch| launch.group) else { return vec![id] };
+        self.launches
+            .iter()
+            .filter(|(_, other)| other.group == Some(group))
+            .map(|(other, _)| *other)
+            .collect()
+    }
+
+    /// Has a launch's downloads put into its sandbox. Returns whether they are there, and those of its group too: members are
+    /// sent together and in their order.
+    fn has_files(&mut self, id: LaunchId, account: user::Account) -> Result<bool, crate::Error> {
+        if let Some(launch) = self.launches.get_mut(&id).filter(|launch| launch.moving.is_none())
+            && let Some(spec) = launch.spec.as_deref()
+            && let Some(files) = spec.files.clone()
+        {
+            self.dirs.make_sandbox(id, account.uid, account.gid)?;
+            let limit = self.attachments.disk.of(spec)?;
+            launch.moving =
+                Some(Moving::begin(files, self.dirs.sandbox(id), (account.uid, account.gid), limit)?);
+            self.arm(Instant::now() + MOVING_LOOK, id);
+        }
+        let mut specs = self.members(id).into_iter().filter_map(|id| self.launches.get(&id)?.spec.as_ref());
+        Ok(specs.all(|spec| spec.files.is_none()))
+    }
+
+    /// Gives a launch and its group another turn when its files have arrived, or cannot.
+    pub(super) fn go_on_moving(&mut self, id: LaunchId) {
+        let Some(launch) = self.launches.get_mut(&id).filter(|launch| launch.moving.is_some()) else {
+            return;
+        };
+        let Some(moving) = launch.moving.take_if(|moving| moving.is_finished()) else {
+            return self.arm(Instant::now() + MOVING_LOOK, id);
+        };
+        match moving.finish() {
+            Ok(()) => launch.spec.iter_mut().for_each(|spec| spec.files = None),
+            Err(error) => launch.begun = Some(Box::new(Err(Unfit::of_disk(&error)))),
+        }
+        let (instance, members) = (launch.instance, self.members(id));
+        // Before it is up, the list of what it knows decides what is sent.
+        if let Some(supervisor) = self.supervisors.get_mut(&instance).filter(|it| it.is_up()) {
+            supervisor.out.extend(members.into_iter().map(Out::Launch));
+            self.flush(instance);
+        }
+    }
+
+    /// Makes everything a launch needs and writes its message; `None` while it waits for its files. Done again after a failed
+    /// delivery, it finds things made.
+    pub(super) fn prepare(&mut self, id: LaunchId) -> Result<Option<Out>, Unfit> {
         let failed = |error: crate::Error| Unfit::of(&error);
         let begun = self.launches.get_mut(&id).and_then(|launch| launch.begun.take());
         let begun = begun.map_or_else(|| self.begin(id), |begun| *begun)?;
+        if !self.has_files(id, begun.account).map_err(|error| Unfit::of_disk(&error))? {
+            self.launches.entry(id).and_modify(|launch| launch.begun = Some(Box::new(Ok(begun))));
+            return Ok(None);
+        }
         let Begun { features, ids, account, mut descriptors } = begun;
         let Some(launch) = self.launches.get(&id) else {
             return Err(Unfit::new(Reason::LaunchFailed, "it is not on record".to_owned()));
@@ -133,13 +187,6 @@ impl Engine {
         };
         let made = self.dirs.make_sandbox(id, account.uid, account.gid);
         let (sandbox, logs) = made.map_err(|error| Unfit::of_disk(&error))?;
-        if let Some(files) = &spec.files {
-            let path = self.dirs.sandbox(id);
-            let moved = moved::move_in(files, &path, (account.uid, account.gid));
-            moved.map_err(|source| {
-                Unfit::of_disk(&crate::Error::Path { operation: "put files into", path, source })
-            })?;
-        }
         descriptors.push((Descriptor::SandboxDir, Arc::new(sandbox)));
         descriptors.push((Descriptor::LogDir, Arc::new(logs)));
         if let Some(network) = self.attachments.network(spec).map_err(failed)? {
@@ -167,7 +214,7 @@ impl Engine {
         };
         let body = ToSupervisor { message: Some(Order::Launch(message)) }.encode_to_vec();
         let descriptors = descriptors.into_iter().map(|(_, fd)| fd).collect();
-        Ok(Out::Ready { body, descriptors, launch: Some(id) })
+        Ok(Some(Out::Ready { body, descriptors, launch: Some(id) }))
     }
 
     fn message(

@@ -54,7 +54,8 @@ impl Engine {
                     }
                     self.begin_next(instance, id);
                     match self.prepare(id) {
-                        Ok(ready) => {
+                        Ok(None) => {}
+                        Ok(Some(ready)) => {
                             if let Some(supervisor) = self.supervisors.get_mut(&instance) {
                                 supervisor.out.push_front(ready);
                             }

@@ -255,3 +255,24 @@ fn networks_that_wait_for_a_container_are_looked_after() {
     std::thread::scope(|scope| scope.spawn(test).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
+
+#[test]
+fn a_group_starts_when_all_members_have_their_files() {
+    let Some(mut bench) = Bench::real(Isolation::Linux) else { return };
+    let members = [0, 500, 1].map(|count| {
+        let mut spec = bench.spec(&Program::Script("ls | wc -l"));
+        let dir = bench.work().join(format!("files-{count}"));
+        fs::create_dir(&dir).expect("made");
+        (0..count).for_each(|n| fs::write(dir.join(format!("{n}")), "").expect("written"));
+        spec.files = (count > 0).then_some(dir);
+        (spec, count)
+    });
+    bench.agent().launch_group(members.iter().map(|(spec, _)| spec.clone()).collect());
+    for (spec, count) in &members {
+        assert!(matches!(bench.of(spec.launch), Event::Started { .. }));
+        assert_eq!(bench.end(spec.launch).exit_code, Some(0));
+        assert_eq!(bench.output(spec.launch), format!("{count}\n"));
+        bench.forget(spec.launch);
+    }
+    bench.close();
+}
