@@ -292,6 +292,7 @@ async fn volumes_are_mounted_and_images_are_kept_in_order() {
         (shown["image_digest"] == digest.as_str()).then_some(())
     })
     .await;
+    assert!(good(cluster.run(LIMIT, &["task", "show", "sleeps"]).await).contains(&digest));
     let said = good(cluster.run(LIMIT, &["image", "prune"]).await);
     assert!(said.starts_with("removed 1 image"), "{said}");
     good(cluster.run(LIMIT, &["kill", "sleeps"]).await);
@@ -356,7 +357,10 @@ async fn files_are_downloaded_before_a_task_starts() {
     let options = Options { containerizer: "linux", resources: "cpus:4;mem:4GiB", ..Options::default() };
     let mut cluster = Cluster::prepare(&options);
     // No URL leads to the node itself, but its operator's mirror may be there.
-    cluster.agents[0].flag("--image-mirrors", &format!("files.example=http://{}", registry.image("files")));
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port of the loopback");
+    let at = silent.local_addr().expect("it is bound");
+    let mirrors = format!("files.example=http://{},silent.example=http://{at}", registry.image("files"));
+    cluster.agents[0].flag("--image-mirrors", &mirrors);
     let cluster = cluster.started().await;
     let digest = registry::digest(registry::TOOL.as_bytes()).split_off("sha256:".len());
     let url = format!("https://files.example/tool#sha256={digest},executable");
@@ -376,6 +380,18 @@ async fn files_are_downloaded_before_a_task_starts() {
         "cat /mnt/proffer/sandbox/tool",
     ];
     assert_eq!(good(cluster.run(LIMIT, &with_image).await), "#!/bin/sh\necho a tool\n");
+
+    let waived = "https://silent.example/tool#unverified";
+    good(
+        cluster
+            .run(LIMIT, &["run", "--detach", "--name", "waived", "--download", waived, "--", "true"])
+            .await,
+    );
+    until("the waiver is shown", LIMIT, async || {
+        good(cluster.run(LIMIT, &["task", "show", "waived"]).await).contains("(1 unverified").then_some(())
+    })
+    .await;
+    good(cluster.run(LIMIT, &["kill", "waived"]).await);
 
     let other = url.replace(&digest, &"0".repeat(64));
     let cases = [

@@ -54,6 +54,7 @@ impl Record for Task {
         lines.extend(self.exit_code.map(|code| ("exit code", code.to_string())));
         lines.extend(self.signal.map(|signal| ("signal", signal.to_string())));
         lines.extend(self.image.as_ref().map(|image| ("image", text::clean(image))));
+        lines.extend(self.image_digest.clone().map(|digest| ("digest", digest)));
         lines.extend([
             ("command", text::clean(&self.command.join(" "))),
             ("user", self.user.as_ref().map_or_else(|| "the image's".to_owned(), |user| text::clean(user))),
