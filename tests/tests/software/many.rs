@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use proffer_images::Store;
-use proffer_tests::cluster::{Cluster, Options, audit, ran, until};
+use proffer_tests::cluster::{Cluster, Options, audit, ran, until, until_true};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -100,6 +100,41 @@ async fn many_launches_of_images_leave_nothing() {
     assert_eq!((listing.images.len(), Some(listing.bytes)), (IMAGES, bytes));
     assert!(listing.images.iter().all(|image| image.holds == 0), "{listing:#?}");
     drop(store);
+    ran_on();
+    assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn an_agent_that_is_killed_among_launches_leaves_nothing() {
+    const TASKS: usize = 60;
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("an_agent_that_is_killed_among_launches_leaves_nothing") else { return };
+    let registry = Registry::start(busybox).await;
+    let resources = "cpus:4;mem:4GiB;ports:[31700-31719]";
+    let mut cluster =
+        Cluster::start(Options { containerizer: "linux", resources, ..Options::default() }).await;
+    let (image, copies) = (registry.image("lib/box:1"), format!("1-{TASKS}"));
+    let typed =
+        ["run", "--image", &image, "--array", &copies, "--publish", "80", "--", "echo $PROFFER_ARRAY_INDEX"];
+    let run = tokio::spawn(ran(cluster.proffer(&cluster.addresses(), &typed), 4 * LIMIT));
+    let (work, runtime) = (cluster.agents[0].dir.clone(), cluster.agents[0].dir.with_file_name("run"));
+    let count = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
+    // A sandbox is made after a root is begun, and before the network.
+    let mut made = 0;
+    while made < TASKS - 10 {
+        until_true("more launches are prepared", LIMIT, || count(&work.join("sandboxes")) > made + 3).await;
+        cluster.agents[0].kill();
+        made = count(&work.join("sandboxes"));
+        cluster.agents[0].start();
+    }
+    let said = good(run.await.expect("no panic"));
+    let mut indexes: Vec<usize> = said.lines().map(|line| line.parse().expect("an index")).collect();
+    indexes.sort_unstable();
+    assert_eq!(indexes, (1..=TASKS).collect::<Vec<_>>());
+    until_true("no layer is left", LIMIT, || count(&work.join("layers")) == 0).await;
+    until_true("no image is held", LIMIT, || count(&runtime.join("image-holds")) == 0).await;
+    let rules = audit::rules(&audit::instance(&work)).join("\n");
+    assert!((31700..=31719).all(|port| !rules.contains(&format!(" {port} "))), "{rules}");
     ran_on();
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
