@@ -12,11 +12,12 @@ use crate::process::{self, Read};
 /// Program, Debian packages, and what for.
 pub(crate) type Needed = (&'static str, &'static str, &'static str);
 
-const PROGRAMS: [Needed; 16] = [
+const PROGRAMS: [Needed; 17] = [
     ("cc", "gcc libc6-dev", "to link the programs"),
     ("git", "git", "to list the repository's files, and to plant bugs"),
     ("sh", "dash", "as the payload of tasks"),
     ("busybox", "busybox-static", "as what images have"),
+    ("nft", "nftables", "to count the rules that networks leave"),
     ("mkfs.btrfs", "btrfs-progs", "to make disks with quotas"),
     ("mkfs.xfs", "xfsprogs", "to make disks with quotas"),
     ("repquota", "quota", "to look at their limits"),

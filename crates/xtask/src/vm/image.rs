@@ -15,7 +15,7 @@ use crate::process::{self, Read};
 use crate::workspace;
 
 /// Debian packages whose files the machine has, those that the host has too: what tests and their tasks call.
-const USERLAND: [&str; 25] = [
+const USERLAND: [&str; 28] = [
     "base-files",
     "coreutils",
     "dash",
@@ -41,6 +41,9 @@ const USERLAND: [&str; 25] = [
     "xfsprogs",
     "btrfs-progs",
     "quota",
+    "busybox-static",
+    "tar",
+    "nftables",
 ];
 /// Directories that are links into `/usr`, as on every Debian of today.
 const MERGED: [&str; 4] = ["bin", "sbin", "lib", "lib64"];

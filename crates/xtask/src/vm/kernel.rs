@@ -1,5 +1,6 @@
 //! The machine's kernel: Debian's own, by its package manager.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -13,8 +14,25 @@ use crate::workspace;
 /// mounted with other user ids.
 const LINES: [&str; 2] = ["linux-image-6.12-cloud-amd64", "linux-image-cloud-amd64"];
 const APT_LIMIT: Duration = Duration::from_secs(180);
-/// What tests mount: disks in files, roots of containers, and file systems with quotas.
-const MODULES: [&str; 5] = ["loop", "overlay", "quota_v2", "xfs", "btrfs"];
+/// What tests mount: disks in files, roots of containers, and file systems with quotas. And the links and rules of networks.
+const MODULES: [&str; 16] = [
+    "loop",
+    "overlay",
+    "quota_v2",
+    "xfs",
+    "btrfs",
+    "veth",
+    "macvlan",
+    "bridge",
+    "dummy",
+    "nf_tables",
+    "nf_conntrack_netlink",
+    "nft_chain_nat",
+    "nft_nat",
+    "nft_masq",
+    "nft_ct",
+    "nft_fib_inet",
+];
 
 /// A kernel that qemu can boot. Root on ext4 on an NVMe disk is built into it, so that it boots without modules, and it
 /// unpacks itself in two seconds.
@@ -32,7 +50,9 @@ pub(crate) struct Kernel {
 /// # Errors
 /// If the package manager is not there or does not have it.
 pub(super) fn get() -> Result<Kernel> {
-    let dir = workspace::scratch("vm/linux/x")?.with_file_name("");
+    // Only the modules that were wanted then are kept of a kernel.
+    let wanted = BuildHasherDefault::<DefaultHasher>::default().hash_one(MODULES);
+    let dir = workspace::scratch(&format!("vm/linux-{wanted:016x}/x"))?.with_file_name("");
     if let Some(kernel) = cached(&dir) {
         return Ok(kernel);
     }

@@ -23,8 +23,10 @@ use crate::workspace::{self, Built};
 
 /// The packages whose tests run in the machine, in order, and with which arguments: names of tests, if not all. Those
 /// that hold many processes at once need the one emulated processor to themselves.
-const TESTS: [(&str, &[&str]); 4] = [
+const TESTS: [(&str, &[&str]); 6] = [
     ("proffer-quota", &[]),
+    ("proffer-images", &["tests::layers::", "tests::refusals::files_run_out"]),
+    ("proffer-network", &["--test-threads=1"]),
     ("proffer-launcher", &[]),
     ("proffer-containerizer", &["--test-threads=1"]),
     ("proffer-tests", STORIES_THERE),
@@ -61,6 +63,10 @@ const STORIES_THERE: &[&str] = &[
     "checks::a_task_that_is_not_well",
     "executors::an_executors_container",
     "files::a_hostile_sandbox",
+    "software::hostile::",
+    "images::networks::",
+    "images::two_tasks_listen",
+    "disk::",
 ];
 /// Of the test programs of a package with stories, the one that has those above.
 const STORIES: &str = "main";
