@@ -84,7 +84,8 @@ const LIMIT: Duration = Duration::from_secs(40 * 60);
 const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
 
 /// What making and running the machine takes.
-const PROGRAMS: [Needed; 4] = [
+const PROGRAMS: [Needed; 5] = [
+    ("depmod", "kmod", "to load modules into the emulated machine's kernel"),
     ("qemu-system-x86_64", "qemu-system-x86", "to emulate a machine with cgroup v2"),
     ("mke2fs", "e2fsprogs", "to make that machine's disk"),
     ("strip", "binutils", "to make the programs on it smaller"),
