@@ -138,8 +138,8 @@ struct State {
     /// Whether a thread makes layers durable.
     syncing: bool,
     holds: BTreeMap<String, Digest>,
-    /// How many images were removed since the store was opened.
-    removed: u64,
+    /// How often room was made since the store was opened.
+    prunings: u64,
     /// Layers of images that are being pulled, and for how many pulls.
     pinned: HashMap<Digest, usize>,
     /// Manifests and configurations.

@@ -12,6 +12,9 @@ use super::{Inner, Scratch, State, Store};
 use crate::digest::Digest;
 use crate::{Error, worker};
 
+/// After so long without a new byte, a half download may go for another pull. Two pulls must not take turns in that.
+const ABANDONED: Duration = Duration::from_secs(300);
+
 /// What is in a store.
 #[derive(Clone, Debug)]
 pub struct Listing {
@@ -103,26 +106,17 @@ impl Store {
         let inner = Arc::clone(&self.inner);
         worker::run("prune", move || inner.prune(what)).await
     }
-
-    /// Removes the longest unused images until `bytes` are gone, for a pull that has found the disk full. Blocks.
-    ///
-    /// Nothing is removed if others have made room since the count of removed images was `removed`, or if not even the
-    /// `compressed` layers would fit into an empty store.
-    pub(super) fn make_room(&self, removed: u64, compressed: u64, bytes: u64) -> Result<(), Error> {
-        let inner = &self.inner;
-        let _alone = inner.pruning.lock().expect("no panic inside");
-        if inner.state().removed != removed {
-            return Ok(());
-        }
-        let most = inner.disk.free_bytes()?.saturating_add(self.list()?.bytes);
-        if most < inner.options.reserve_bytes.saturating_add(compressed) {
-            return Ok(());
-        }
-        inner.prune_images(&mut Pruned::default(), |_, pruned| pruned.bytes < bytes)
-    }
 }
 
 impl State {
+    /// Layers that neither a held image nor a pull has, with their sizes where those are known.
+    fn unheld(&self) -> BTreeMap<Digest, Option<u64>> {
+        let held = self.holds.values().filter_map(|image| self.images.get(image));
+        let needed: HashSet<&Digest> =
+            held.flat_map(|record| &record.layers).chain(self.pinned.keys()).collect();
+        self.layers.clone().into_iter().filter(|(layer, _)| !needed.contains(layer)).collect()
+    }
+
     /// Layers that no image has, and no pull is about to use.
     fn unneeded(&self) -> Vec<Digest> {
         let needed: HashSet<&Digest> = self.images.values().flat_map(|record| &record.layers).collect();
@@ -159,7 +153,35 @@ impl Inner {
         pruned.bytes += self.prune_parts(is_old)?;
         pruned.bytes += self.prune_layers(|layer| Ok(is_old(self.disk.layer_used(layer)?)))?;
         self.prune_images(&mut pruned, |used, pruned| is_old(used) && !is_enough(pruned))?;
+        self.state().prunings += u64::from(pruned.bytes > 0);
         Ok(pruned)
+    }
+
+    /// Removes `bytes` for a pull that has found the disk full: what other pulls have left, then the longest unused images.
+    /// Returns whether room was made since the pull read the count of `prunings`, by this call or by others.
+    ///
+    /// Images stay if not even the `compressed` layers would fit without them.
+    pub(super) fn make_room(&self, prunings: u64, compressed: u64, bytes: u64) -> Result<bool, Error> {
+        let _alone = self.pruning.lock().expect("no panic inside");
+        if self.state().prunings != prunings {
+            return Ok(true);
+        }
+        let mut pruned = Pruned::default();
+        pruned.bytes += self.prune_parts(|written| written.elapsed().is_ok_and(|age| age > ABANDONED))?;
+        pruned.bytes += self.prune_layers(|_| Ok(true))?;
+        let mut most = self.disk.free_bytes()?;
+        let unheld = self.state().unheld();
+        for (layer, known) in unheld {
+            most += known.map_or_else(|| self.disk.tree_bytes(layer), Ok)?;
+        }
+        for part in self.disk.parts()? {
+            most += part.metadata().map_or(0, |part| part.len());
+        }
+        if most >= self.options.reserve_bytes.saturating_add(compressed) {
+            self.prune_images(&mut pruned, |_, pruned| pruned.bytes < bytes)?;
+        }
+        self.state().prunings += u64::from(pruned.bytes > 0);
+        Ok(pruned.bytes > 0)
     }
 
     /// Holds can end without a release: with the machine, or if somebody empties their place. So held images are noted as
@@ -207,13 +229,14 @@ impl Inner {
         let mut state = self.state();
         let Some(record) = state.images.get(&image) else { return Ok(false) };
         let held = state.holds.values().any(|held| *held == image);
-        // One that only shares lower layers with a pull, as an older version does, can go: those layers stay.
-        if held || record.layers.last().is_some_and(|layer| state.pinned.contains_key(layer)) {
+        // One that only shares some layers with a pull, as an older version does, can go: those layers stay.
+        let pulled =
+            !state.pinned.is_empty() && record.layers.iter().all(|layer| state.pinned.contains_key(layer));
+        if held || pulled {
             return Ok(false);
         }
         self.disk.remove_image(image)?;
         state.images.remove(&image);
-        state.removed += 1;
         Ok(true)
     }
 

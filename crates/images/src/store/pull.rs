@@ -199,21 +199,22 @@ impl Inner {
         let (config, layers) = configuration(&what, &fetched.bytes, &manifest, &self.machine)?;
 
         let kept = Kept::new(self, &layers);
-        let compressed = manifest.layers.iter().fold(0, |sum: u64, blob| sum.saturating_add(blob.bytes));
-        // How large layers are when unpacked is not known before, so each round makes twice as much room.
-        let mut room = compressed;
-        loop {
-            let removed = self.state().removed;
-            match self.layers(source, &manifest, &layers, progress).await {
-                Err(full @ Error::Full { .. }) => {
-                    let store = Store { inner: Arc::clone(self) };
-                    worker::run("prune", move || store.make_room(removed, compressed, room)).await?;
-                    if self.state().removed == removed {
-                        return Err(full);
-                    }
-                    room = room.saturating_mul(2);
-                }
-                ended => break ended?,
+        for round in 0.. {
+            let prunings = self.state().prunings;
+            let full = match self.layers(source, &manifest, &layers, progress).await {
+                Ok(()) => break,
+                Err(full @ Error::Full { .. }) => full,
+                Err(other) => return Err(other),
+            };
+            let missing = layers
+                .iter()
+                .zip(&manifest.layers)
+                .filter(|(layer, _)| !self.state().layers.contains_key(layer));
+            let compressed = missing.fold(0, |sum: u64, (_, blob)| sum.saturating_add(blob.bytes));
+            // How large layers are when unpacked is not known before, so each round makes twice as much room.
+            let (own, room) = (Arc::clone(self), compressed.saturating_mul(2_u64.saturating_pow(round)));
+            if !worker::run("prune", move || own.make_room(prunings, compressed, room)).await? {
+                return Err(full);
             }
         }
         let (own, names) = (Arc::clone(self), Names::of(reference, image));

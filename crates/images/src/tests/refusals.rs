@@ -333,7 +333,11 @@ async fn a_pull_takes_the_room_of_images_that_nobody_holds() {
     let mut versions = Vec::new();
     for version in ["1", "2", "3", "4", "5", "6"] {
         let own = Archive::new().file(version, &noise(1_000_000)).gzip();
-        let image = ImageParts::new(vec![Archive::new().file("base", "x").gzip(), own]);
+        let image = ImageParts::new(vec![
+            Archive::new().file("base", "x").gzip(),
+            own,
+            Archive::new().file("top", "x").gzip(),
+        ]);
         server.add(version, &image);
         // Several tasks want it at once, and one of the first version goes on running.
         let name = server.name(&format!("a:{version}"));
