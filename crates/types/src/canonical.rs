@@ -59,7 +59,23 @@ impl TaskSpec {
         SpecDigest(digest(self))
     }
 
-    /// The size of its canonical encoding in bytes, which is what limits count.
+    /// Its size with each byte of files and data counted once. The canonical encoding takes 8 for each, as for any number.
+    pub fn plain_bytes(&self) -> u64 {
+        self.encoded_bytes() - 7 * self.opaque_bytes()
+    }
+
+    /// What counts towards the limit of one spec. Its files have a limit of their own.
+    pub fn limited_bytes(&self) -> u64 {
+        self.plain_bytes() - self.container.file_bytes()
+    }
+
+    /// The length of its files and data, and of its executor's.
+    pub(crate) fn opaque_bytes(&self) -> u64 {
+        let executor = self.executor.as_ref().map_or(0, |executor| executor.spec.opaque_bytes());
+        self.container.file_bytes() + self.data.len() as u64 + executor
+    }
+
+    /// The size of its canonical encoding in bytes, which counts towards the limit of all specs of a framework.
     pub fn encoded_bytes(&self) -> u64 {
         struct Count(u64);
         impl Sink for Count {

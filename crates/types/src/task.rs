@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::container::{Burst, Check, Container, ExecutorSpec, HealthCheck, Probe};
 use crate::event::{Group, LaunchKind};
-use crate::limits::KILL_GRACE_MS;
+use crate::limits::{KILL_GRACE_MS, SPEC_BYTES_MAX};
 use crate::{
     AgentId, ClusterTime, FrameworkId, LaunchId, Resources, Role, SpecDigest, TaskId, features, level,
 };
@@ -76,12 +76,18 @@ impl TaskSpec {
     pub fn level(&self) -> u32 {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
+            _ if self.has_large_files() => level::LARGE_FILES,
             _ if self.has_new_checks() => level::VOLUMES,
             container if container.has_volume_settings() => level::VOLUMES,
             container if container.has_image_settings() => level::IMAGES,
             _ => level::FIRST,
         };
         own.max(executor)
+    }
+
+    /// Whether masters below [`level::LARGE_FILES`] would find it too large for its files or data.
+    fn has_large_files(&self) -> bool {
+        self.opaque_bytes() > 0 && self.encoded_bytes() - self.container.file_bytes() > SPEC_BYTES_MAX as u64
     }
 
     /// Its health checks.

@@ -19,11 +19,13 @@ pub(super) struct Measured<'a> {
     pub(super) spec: &'a Arc<TaskSpec>,
     pub(super) digest: SpecDigest,
     pub(super) bytes: u64,
+    is_too_large: bool,
 }
 
 impl<'a> Measured<'a> {
     fn of(spec: &'a Arc<TaskSpec>) -> Self {
-        Self { spec, digest: spec.digest(), bytes: spec.encoded_bytes() }
+        let is_too_large = spec.limited_bytes() > SPEC_BYTES_MAX as u64;
+        Self { spec, digest: spec.digest(), bytes: spec.encoded_bytes(), is_too_large }
     }
 }
 
@@ -187,8 +189,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         task: &'a TaskLaunch,
     ) -> Result<Runner, Refusal> {
         let spec = &batch.spec;
-        let bytes = spec.bytes.saturating_sub(spec.spec.container.file_bytes());
-        if spec.spec.resources.is_empty() || bytes > SPEC_BYTES_MAX as u64 {
+        if spec.spec.resources.is_empty() || spec.is_too_large {
             return Err(Refusal::InvalidSpec);
         }
         let in_use = self.state.task_by_name(self.framework, &task.task_id).is_some();

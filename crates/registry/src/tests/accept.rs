@@ -1,6 +1,8 @@
 //! Launching: what is rechecked, and what a refusal leaves behind.
 
 use super::*;
+use proffer_types::container::File;
+use proffer_types::level;
 use proffer_types::limits::SPEC_BYTES_PER_FRAMEWORK;
 
 fn outcomes(changes: &[Change]) -> Vec<Option<Refusal>> {
@@ -133,6 +135,28 @@ fn a_spec_without_resources_or_too_large_is_refused() {
         outcomes(&lab.accept(framework, vec![part(agent, "cpus:4", launches)])),
         [Some(Refusal::InvalidSpec); 2]
     );
+}
+
+#[test]
+fn files_and_data_may_be_as_long_as_their_limits_from_their_level_on() {
+    let mut lab = Lab::default();
+    let (agent, framework) = (lab.agent("cpus:4"), lab.framework());
+    let with = |file: usize, data: usize| {
+        let mut spec = TaskSpec { data: vec![1; data], ..spec("cpus:1") };
+        spec.container.files.push(File {
+            path: "/a".into(),
+            content: vec![1; file],
+            mode: 0o644,
+            owner: None,
+        });
+        spec
+    };
+    let specs = [with(4 << 10, 1 << 10), with(64 << 10, 0), with(0, 32 << 10), with(0, 64 << 10)];
+    let levels = specs.each_ref().map(TaskSpec::level);
+    assert_eq!(levels[..3], [level::IMAGES, level::LARGE_FILES, level::LARGE_FILES]);
+    let launches = specs.into_iter().zip(["a", "b", "c", "d"]).map(|(spec, name)| one(spec, name)).collect();
+    let changes = lab.accept(framework, vec![part(agent, "cpus:4", launches)]);
+    assert_eq!(outcomes(&changes), [None, None, None, Some(Refusal::InvalidSpec)]);
 }
 
 #[test]

@@ -146,7 +146,7 @@ fn group(given: pb::LaunchGroup, at: &Path<'_>, problems: &mut Problems) -> Opti
             let text = "must be that of members[0]: only who runs them all can start them together";
             problems.invalid::<()>(at.field("spec").field("executor"), text);
         }
-        bytes += spec.encoded_bytes();
+        bytes += spec.plain_bytes();
         bytes += task.env.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum::<u64>();
         members.push(Member { spec, task: Ok(task) });
     }
@@ -165,8 +165,7 @@ fn kept_spec(
 ) -> Option<Arc<TaskSpec>> {
     let spec = task_spec(given, &at.field("spec"), Attributions::Refused, problems)?;
     // There, every string and list has a length in front, so that many short ones take more than in the request.
-    // The contents of files have a limit of their own.
-    let kept = spec.encoded_bytes().saturating_sub(spec.container.file_bytes());
+    let kept = spec.limited_bytes();
     if kept > SPEC_BYTES_MAX as u64 {
         let text = format_args!("takes {kept} bytes where it is kept, the limit is {SPEC_BYTES_MAX}");
         return problems.invalid(at.field("spec"), text);

@@ -633,7 +633,7 @@ impl Dice {
 
     /// The highest level of the log in its version.
     fn level(&self) -> u32 {
-        self.known([1, 1, 2, 3, 4, level::KNOWN as usize]) as u32
+        self.known([1, 1, 2, 3, 4, level::VOLUMES as usize]) as u32
     }
 
     fn digest(&mut self) -> [u8; 32] {
