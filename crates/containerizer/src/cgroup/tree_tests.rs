@@ -184,7 +184,18 @@ fn a_burst_is_above_what_is_promised() {
     assert_eq!(file(1, "cpu", "cpu.cfs_quota_us", "cpu.max"), if v2 { "150000 100000" } else { "150000" });
     assert_eq!(file(1, "memory", "memory.limit_in_bytes", "memory.max"), (64 << 20).to_string());
     let kept = file(1, "memory", "memory.soft_limit_in_bytes", "memory.low");
-    assert_eq!(kept, (32 << 20).to_string());
+    // Newer kernels accept a soft limit and drop it. That is tried on the test's own parent group.
+    let has_soft_limits = || {
+        let dir = tree.layout.root_of("memory").expect("memory").join("proffer").join(&tree.instance);
+        let soft = dir.join("memory.soft_limit_in_bytes");
+        std::fs::write(&soft, "1G").expect("a soft limit");
+        super::read_number(soft).expect("a soft limit") == 1 << 30
+    };
+    if v2 || has_soft_limits() {
+        assert_eq!(kept, (32 << 20).to_string());
+    } else {
+        eprintln!("SKIPPED: this kernel ignores soft limits of cgroup v1");
+    }
     assert_eq!(file(2, "cpu", "cpu.cfs_quota_us", "cpu.max"), if v2 { "max 100000" } else { "-1" });
     let most = file(2, "memory", "memory.limit_in_bytes", "memory.max");
     assert!(most == "max" || most.parse::<u64>().is_ok_and(|most| most > 1 << 60), "{most}");
