@@ -16,7 +16,7 @@ mod volumes;
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 use std::{fs, io, thread};
 
 use rustix::fs::{
@@ -131,7 +131,7 @@ pub enum RootSource {
 /// The maker of roots. May be shared by threads, which then wait for each other.
 #[derive(Debug)]
 pub struct Roots {
-    jobs: Sender<Job>,
+    jobs: Sender<(Job, Done)>,
     launches: PathBuf,
     /// The mount on which they are.
     launches_mount: u64,
@@ -146,8 +146,10 @@ struct Job {
     files: Vec<RootFile>,
     mounts: Vec<RootMount>,
     dirs: Vec<RootDir>,
-    answer: SyncSender<Result<OwnedFd, Error>>,
 }
+
+/// Takes a finished root.
+type Done = Box<dyn FnOnce(Result<OwnedFd, Error>) + Send>;
 
 /// Where the upper directory is made.
 struct Upper {
@@ -213,6 +215,22 @@ impl Roots {
 
     /// Begins to make a root, while the caller does something else.
     pub fn begin(&self, spec: RootSpec) -> Result<Making, Error> {
+        let (answer, made) = sync_channel(1);
+        self.jobs
+            .send((self.job(spec)?, Box::new(move |root| drop(answer.send(root)))))
+            .map_err(|_| ended())?;
+        Ok(Making { made, is_heard: false })
+    }
+
+    /// Makes a root and gives it to `done`, which must not wait for anything. It is dropped unheard if the thread has ended.
+    pub fn make_then(&self, spec: RootSpec, done: impl FnOnce(Result<OwnedFd, Error>) + Send + 'static) {
+        match self.job(spec) {
+            Ok(job) => drop(self.jobs.send((job, Box::new(done)))),
+            Err(error) => done(Err(error)),
+        }
+    }
+
+    fn job(&self, spec: RootSpec) -> Result<Job, Error> {
         let RootSpec { layers, upper, ids, usual, files, mut mounts, dirs } = spec;
         let upper = upper.map(|upper| self.open_upper(upper)).transpose()?;
         for mount in &mut mounts {
@@ -220,11 +238,7 @@ impl Roots {
                 *path = clone_mount(&*path, c"").map_err(at(Step::RootMount, &mount.target))?;
             }
         }
-        let (answer, made) = sync_channel(1);
-        self.jobs
-            .send(Job { layers, upper, ids, usual, files, mounts, dirs, answer })
-            .map_err(|_| ended())?;
-        Ok(Making { made, is_heard: false })
+        Ok(Job { layers, upper, ids, usual, files, mounts, dirs })
     }
 
     fn open_upper(&self, RootUpper { dir: path, prefix }: RootUpper) -> Result<Upper, Error> {
@@ -271,10 +285,9 @@ impl Drop for Making {
     }
 }
 
-fn serve(mut maker: Maker, jobs: &Receiver<Job>) {
-    for job in jobs {
-        let answer = job.answer.clone();
-        let _ = answer.send(maker.make(job));
+fn serve(mut maker: Maker, jobs: &Receiver<(Job, Done)>) {
+    for (job, done) in jobs {
+        done(maker.make(job));
     }
 }
 
