@@ -18,7 +18,6 @@
 
 mod cgroup;
 mod error;
-mod event;
 pub mod fake;
 mod gc;
 mod logs;
@@ -33,19 +32,19 @@ use std::path::PathBuf;
 use proffer_types::{FrameworkId, LaunchId};
 
 pub use error::{Error, LogError};
-pub use event::{Cause, End, Event, KillCause, KillSent, Oom};
 pub use gc::make_room;
 pub use logs::{Chunk, LogReader, Stream};
 pub use proffer_network::{Ipv4Net, parse_subnet};
+pub use proffer_node::{Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Oom};
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{
-    ContainerSpec, GcPolicy, ImageFiles, InstanceId, Isolation, Known, LogLimits, Options, Secret, Usage,
-    Users, Volume, VolumeFiles,
+    ContainerSpec, GcPolicy, ImageFiles, Isolation, LogLimits, Options, Secret, Usage, Users, Volume,
+    VolumeFiles,
 };
 pub use supervised::{Supervised, linux_unavailable, open, remove_all, user_namespaces_unavailable};
 pub use supervision::{
-    Answer, Check, CheckKind, ExecEvent, ExecId, ExecSink, ExecSpec, HealthCheck, NotThere, Probe, Stdio,
-    Supervision, TerminalSize, resize,
+    Answer, Check, ExecEvent, ExecId, ExecSink, ExecSpec, HealthCheck, NotThere, Probe, Stdio, Supervision,
+    TerminalSize, resize,
 };
 
 /// Runs containers on this node.

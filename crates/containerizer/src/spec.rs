@@ -8,31 +8,7 @@ use std::time::Duration;
 use proffer_types::container::{Burst, Container, File};
 use proffer_types::{FrameworkId, LaunchId};
 
-use crate::{SeccompProfiles, Supervision};
-
-/// Names one life of a supervisor, for ever.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct InstanceId(pub u64);
-
-impl fmt::Display for InstanceId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-impl fmt::Debug for InstanceId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "InstanceId({self})")
-    }
-}
-
-impl std::str::FromStr for InstanceId {
-    type Err = std::num::ParseIntError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        u64::from_str_radix(text, 16).map(Self)
-    }
-}
+use crate::{InstanceId, SeccompProfiles, Supervision};
 
 /// How containers are separated from the host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -280,21 +256,6 @@ impl Default for LogLimits {
     fn default() -> Self {
         Self { file_bytes: 10 << 20, files: 2, bytes_per_second: 0 }
     }
-}
-
-/// A launch that the caller has on record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Known {
-    pub launch: LaunchId,
-    pub framework: FrameworkId,
-    /// As written down before it was launched.
-    pub instance: InstanceId,
-    /// Its memory limit (bytes, 0 for none), to report with an end for want of memory.
-    pub memory_bytes: u64,
-    /// Its start is on the caller's record: whatever becomes of its supervisor, it cannot begin any more.
-    pub started: bool,
-    /// Its end is on the caller's record: it is not told again, and waits to be forgotten.
-    pub ended: bool,
 }
 
 /// What a container uses.

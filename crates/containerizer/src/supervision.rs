@@ -68,15 +68,6 @@ pub struct HealthCheck {
     pub failures: u32,
 }
 
-/// What a check is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum CheckKind {
-    /// Ends the container.
-    Health,
-    /// Tells.
-    Readiness,
-}
-
 /// The size of a terminal in characters; 0 for 24 rows of 80 columns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TerminalSize {

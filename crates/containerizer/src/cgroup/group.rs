@@ -13,7 +13,7 @@ use proffer_types::container::Io;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::files::{Dir, Open};
-use super::{Layout, cpu, cpuset, freezer, hugetlb, io as disks, make, memory, pids, write};
+use super::{Counters, Layout, cpu, cpuset, freezer, hugetlb, io as disks, make, memory, pids, write};
 use crate::{Error, Usage};
 
 /// What every container has limits of.
@@ -81,16 +81,6 @@ pub(crate) enum Entry {
     /// v1: the `tasks` of each hierarchy. Who writes its own number, or 0, waits for nobody; through `cgroup.procs`
     /// it would wait until no process of the machine is forking.
     Tasks(Vec<Arc<OwnedFd>>),
-}
-
-/// What the kernel counted of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counters {
-    /// Processes that were killed for want of memory, in the group or on the whole machine.
-    pub(crate) oom_kills: u64,
-    /// How often the group had used up its own limit and nothing could be taken back; v1 does not count that.
-    pub(crate) own_ooms: Option<u64>,
-    pub(crate) memory_peak_bytes: Option<u64>,
 }
 
 /// A group, made or not: a path in each hierarchy.

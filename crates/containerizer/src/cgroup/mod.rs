@@ -43,7 +43,8 @@ use proffer_types::LaunchId;
 use crate::Error;
 
 pub(crate) use detect::{Layout, detect};
-pub(crate) use group::{Counters, Entry, Extras, Limits, Room};
+pub(crate) use group::{Entry, Extras, Limits, Room};
+pub(crate) use proffer_node::Counters;
 pub(crate) use tree::Tree;
 pub(crate) use unit::enter;
 

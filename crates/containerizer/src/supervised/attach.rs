@@ -1,9 +1,6 @@
 //! What a container has that is not the host's: files of an image, and a network.
-//!
-//! Both are made shortly before the launch is sent, and belong to its id. So a launch that is not on record any more has nothing,
-//! and what an earlier life of the agent left of others is found by their ids.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
@@ -12,15 +9,16 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
-use proffer_launcher::{IdRange, Making, RootDir, RootFile, RootSpec, RootUpper, Roots, loopback_network};
+use proffer_launcher::{IdRange, RootDir, RootFile, RootSpec, RootUpper, Roots, loopback_network};
 use proffer_network::{Maker, Port, Protocol};
 use proffer_types::LaunchId;
 use proffer_types::container::{ContainerPort, File, Network};
 
 use super::disk::DiskLimits;
+use super::engine::chain;
 use super::volumes;
 use crate::cgroup::{name, parse};
-use crate::{ContainerSpec, Error, Options, Users};
+use crate::{ContainerSpec, Error, ImageFiles, Options, Users};
 
 /// Makers of what containers have of their own. Most nodes never need one of them, so each is opened when it is first needed.
 pub(super) struct Attachments {
@@ -31,8 +29,6 @@ pub(super) struct Attachments {
     /// In the names of the layers that this life of the agent makes.
     life: u64,
     made: u64,
-    /// The roots that are not finished.
-    making: BTreeMap<LaunchId, Making>,
     images: PathBuf,
     /// Directories of the node that tasks may have.
     volume_dirs: Vec<PathBuf>,
@@ -60,7 +56,6 @@ impl Attachments {
             own: BTreeMap::new(),
             life: getrandom::u64().expect("the kernel has random numbers"),
             made: 0,
-            making: BTreeMap::new(),
             images: options.work_dir.join("images"),
             volume_dirs: options.volume_dirs.clone(),
             networks: proffer_network::Options {
@@ -77,8 +72,6 @@ impl Attachments {
 
     /// Removes the writable layer of a launch. Each of its roots begins with a new one.
     pub(super) fn remove_layer(&mut self, launch: LaunchId) {
-        // First, because it may still be made.
-        self.making.remove(&launch);
         for layer in self.own.remove(&launch).into_iter().flatten() {
             self.discard(layer);
         }
@@ -116,14 +109,24 @@ impl Attachments {
         self.disk.limit(spec.launch, &dirs, bytes)
     }
 
-    /// Begins to make the root of a container with an image. `ids` is the first of its own user ids.
-    pub(super) fn begin_root(&mut self, spec: &ContainerSpec, ids: Option<u32>) -> Result<(), Error> {
-        let Some(image) = &spec.image else { return Ok(()) };
+    /// Ends a launch's limit, and removes the directory that was made for its layer.
+    pub(super) fn release_limit(&mut self, launch: LaunchId) {
+        self.remove_layer(launch);
+        self.disk.release(launch);
+    }
+
+    /// What the root of a container is made of, and who makes it. `ids` is the first of its own user ids.
+    pub(super) fn plan_root(
+        &mut self,
+        launch: LaunchId,
+        image: &ImageFiles,
+        ids: Option<u32>,
+    ) -> Result<(&Roots, RootSpec), Error> {
         if self.roots.is_none() {
             make_private(&self.layers)?;
             self.roots = Some(Roots::new(&self.images, &self.layers).map_err(root_error)?);
         }
-        let upper = self.layer(spec.launch);
+        let upper = self.layer(launch);
         let file = |file: &File| RootFile {
             path: PathBuf::from(&file.path),
             bytes: file.content.clone(),
@@ -146,13 +149,7 @@ impl Attachments {
                 .collect(),
             mounts: volumes::mounts(image, ids, &self.volume_dirs, roots)?,
         };
-        self.making.insert(spec.launch, roots.begin(root).map_err(root_error)?);
-        Ok(())
-    }
-
-    /// Waits for the root of a launch, if one was begun.
-    pub(super) fn finish_root(&mut self, launch: LaunchId) -> Result<Option<OwnedFd>, Error> {
-        self.making.remove(&launch).map(|making| making.finish().map_err(root_error)).transpose()
+        Ok((roots, root))
     }
 
     /// The network of a container that does not have the host's.
@@ -162,7 +159,7 @@ impl Attachments {
             Network::None => loopback_network().map(Some).map_err(root_error),
             Network::Bridge => {
                 let maker = self.maker()?;
-                // What a delivery that failed has left.
+                // Releasing that of an earlier attempt may have failed.
                 maker.release(spec.launch.0).map_err(network_error)?;
                 maker
                     .make_for(spec.framework.0, spec.launch.0, &ports(&spec.ports, &spec.container.ports))
@@ -179,13 +176,10 @@ impl Attachments {
         Ok(self.network.as_ref().expect("it was opened above"))
     }
 
-    /// Removes what a launch had. Nothing happens if it had nothing.
-    pub(super) fn release(&mut self, launch: LaunchId) {
+    pub(super) fn release_network(&self, launch: LaunchId) {
         if let Some(Err(error)) = self.network.as_ref().map(|maker| maker.release(launch.0)) {
-            tracing::warn!(launch.id = launch.0, error = super::engine::chain(&error), "release a network");
+            tracing::warn!(launch.id = launch.0, error = chain(&error), "release a network");
         }
-        self.remove_layer(launch);
-        self.disk.release(launch);
     }
 
     fn discard(&self, layer: PathBuf) {
@@ -193,49 +187,44 @@ impl Attachments {
         let _ = self.remover.send(layer);
     }
 
-    /// Removes what launches have left that are not on record. To be called before any root is made.
-    pub(super) fn sweep(&mut self, known: &BTreeSet<LaunchId>) {
+    /// The launches that have a layer. Layers of no launch are removed. To be called before any root is made.
+    pub(super) fn list_layers(&mut self) -> Vec<LaunchId> {
         for entry in fs::read_dir(&self.layers).into_iter().flatten().flatten() {
-            match entry.file_name().to_str().and_then(of_launch).filter(|launch| known.contains(launch)) {
+            match entry.file_name().to_str().and_then(of_launch) {
                 Some(launch) => self.own.entry(launch).or_default().push(entry.path()),
                 None => self.discard(entry.path()),
             }
         }
+        self.own.keys().copied().collect()
+    }
+
+    /// Removes the files that roots share, if no launch has a root. To be called before any is made.
+    pub(super) fn remove_shared_files(&self) {
         if self.own.is_empty()
             && let Err(error) = Roots::remove_usual(&self.images)
         {
-            tracing::warn!(
-                error = super::engine::chain(&error),
-                "remove the files that launches have shared"
-            );
+            tracing::warn!(error = chain(&error), "remove the files that launches have shared");
         }
-        self.disk.sweep(known);
-        if !self.networks.directory.exists() {
-            return;
+    }
+
+    /// The launches that have a network.
+    pub(super) fn list_networks(&mut self) -> Vec<LaunchId> {
+        match self.networks.directory.exists().then(|| self.maker()) {
+            Some(Ok(maker)) => return maker.list().into_iter().map(LaunchId).collect(),
+            Some(Err(error)) => tracing::warn!(error = chain(&error), "look for networks of ended tasks"),
+            None => {}
         }
-        match self.maker() {
-            Ok(maker) => {
-                for key in maker.list().into_iter().filter(|key| !known.contains(&LaunchId(*key))) {
-                    if let Err(error) = maker.release(key) {
-                        tracing::warn!(
-                            launch.id = key,
-                            error = super::engine::chain(&error),
-                            "release a network"
-                        );
-                    }
-                }
-            }
-            Err(error) => {
-                tracing::warn!(error = super::engine::chain(&error), "look for networks of ended tasks")
-            }
-        }
+        Vec::new()
     }
 
     /// Removes what all launches have left, and what the node has for networks.
     pub(super) fn remove_all(mut self) {
-        self.sweep(&BTreeSet::new());
+        self.list_layers().into_iter().for_each(|launch| self.remove_layer(launch));
+        self.remove_shared_files();
+        self.disk.list().into_iter().for_each(|launch| self.disk.release(launch));
+        self.list_networks().into_iter().for_each(|launch| self.release_network(launch));
         if let Some(Err(error)) = self.network.take().map(Maker::close) {
-            tracing::warn!(error = super::engine::chain(&error), "leave the node's network as it was");
+            tracing::warn!(error = chain(&error), "leave the node's network as it was");
         }
         // It stays if it still has records.
         let _ = fs::remove_dir(&self.networks.directory);
@@ -251,7 +240,7 @@ impl Attachments {
     /// Repairs the rules of networks if others have removed them, and removes those that have waited too long.
     pub(super) fn refresh(&self) {
         if let Some(Err(error)) = self.network.as_ref().map(Maker::refresh) {
-            tracing::warn!(error = super::engine::chain(&error), "repair the rules of networks");
+            tracing::warn!(error = chain(&error), "repair the rules of networks");
         }
     }
 }
@@ -306,7 +295,7 @@ pub(super) fn root_error(error: proffer_launcher::Error) -> Error {
 }
 
 fn network_error(error: proffer_network::Error) -> Error {
-    Error::Refused { field: "container.network".into(), why: super::engine::chain(&error) }
+    Error::Refused { field: "container.network".into(), why: chain(&error) }
 }
 
 #[cfg(test)]

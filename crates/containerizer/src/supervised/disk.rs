@@ -1,6 +1,5 @@
 //! What containers may write to the node's disk: to their sandbox, and to the layer over their image.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use proffer_quota::{Kind, Quotas};
@@ -45,9 +44,14 @@ impl DiskLimits {
         }
     }
 
+    /// Whether a container is to have a limit.
+    pub(super) fn is_for(&self, spec: &ContainerSpec) -> bool {
+        spec.image.is_some() || self.enforce
+    }
+
     /// The most that a container may write (bytes), if it is to have a limit and the disk can have one.
     pub(super) fn of(&mut self, spec: &ContainerSpec) -> Result<Option<u64>, Error> {
-        if spec.image.is_none() && !self.enforce {
+        if !self.is_for(spec) {
             return Ok(None);
         }
         let held = if spec.disk_bytes > 0 { spec.disk_bytes } else { self.default_bytes };
@@ -71,20 +75,14 @@ impl DiskLimits {
         }
     }
 
-    /// Releases what earlier lives of the agent have limited for launches that are not on record.
-    pub(super) fn sweep(&mut self, known: &BTreeSet<LaunchId>) {
-        if !self.records().exists() {
-            return;
+    /// The launches that have a limit.
+    pub(super) fn list(&mut self) -> Vec<LaunchId> {
+        match self.records().exists().then(|| self.find()) {
+            Some(Ok((Found::Quotas(quotas), _))) => return quotas.list().into_iter().map(LaunchId).collect(),
+            Some(Ok((Found::Nothing, _))) | None => {}
+            Some(Err(error)) => tracing::warn!(error = chain(&error), "look for limits of ended tasks"),
         }
-        match self.find() {
-            Ok((Found::Quotas(quotas), _)) => {
-                let gone: Vec<u64> =
-                    quotas.list().into_iter().filter(|key| !known.contains(&LaunchId(*key))).collect();
-                gone.into_iter().for_each(|key| self.release(LaunchId(key)));
-            }
-            Ok((Found::Nothing, _)) => {}
-            Err(error) => tracing::warn!(error = chain(&error), "look for limits of ended tasks"),
-        }
+        Vec::new()
     }
 
     fn records(&self) -> PathBuf {

@@ -6,20 +6,19 @@
 
 use std::time::{Duration, Instant};
 
-use proffer_types::{FrameworkId, LaunchId};
+use proffer_node::{Input, Node};
+use proffer_types::FrameworkId;
 
 use super::confine::Confinement;
-use super::engine::{Engine, chain};
+use super::engine::chain;
 use super::lock::RuntimeLock;
-use super::supervisor::Out;
+use super::machine::Machine;
 use crate::gc::lack_of_room;
 use crate::{Error, Event, GcPolicy, InstanceId};
 
 /// Time between checks, and while it is not clear whether there is a problem.
 const PERIOD: Duration = Duration::from_secs(5);
 const PERIOD_IN_TROUBLE: Duration = Duration::from_millis(500);
-/// How long a launch waits for old sandboxes to be removed, if the disk has no room for its own.
-const ROOM_WAIT: Duration = Duration::from_secs(10);
 /// Time between test starts of a supervisor, after one did not start.
 const TEST_PAUSE: Duration = Duration::from_secs(5);
 /// The framework of a supervisor that is started as a test. No real one has this id.
@@ -38,8 +37,6 @@ pub(super) struct Health {
     /// Why the supervisor that was started last did not start.
     no_supervisor: Option<String>,
     test_at: Instant,
-    /// Launches that wait for room on the disk.
-    waiting: Vec<(LaunchId, InstanceId)>,
 }
 
 impl Health {
@@ -54,12 +51,11 @@ impl Health {
             was_full: true,
             no_supervisor: None,
             test_at: now,
-            waiting: Vec::new(),
         }
     }
 }
 
-impl Engine {
+impl Machine {
     pub(super) fn health_due(&self) -> Instant {
         self.health.check_at
     }
@@ -70,8 +66,8 @@ impl Engine {
         self.health.check_at = Instant::now();
     }
 
-    pub(super) fn check_health(&mut self, now: Instant) {
-        let problem = match self.repair_dirs() {
+    pub(super) fn check_health(&mut self, node: &Node, now: Instant) {
+        let problem = match self.repair_dirs(node) {
             Err(error) => Some(chain(&error)),
             Ok(()) => self
                 .make_room()
@@ -82,11 +78,10 @@ impl Engine {
             self.health.test_at = now + TEST_PAUSE;
             self.test_supervisor();
         }
-        self.retry_waiting();
         let health = &mut self.health;
         // What was reported is not urgent any more: nothing is launched here.
         let is_urgent = problem.is_some() || health.was_full || health.is_suspect;
-        let is_urgent = is_urgent && !health.is_reported || !health.waiting.is_empty();
+        let is_urgent = is_urgent && !health.is_reported;
         health.check_at = now + if is_urgent { PERIOD_IN_TROUBLE } else { PERIOD };
         if problem.is_some() != health.is_reported {
             health.is_reported = problem.is_some();
@@ -96,7 +91,7 @@ impl Engine {
 
     /// Creates missing directories and records again. A supervisor whose files were removed gets no new launches: after
     /// a crash, nobody could find out which of them it had started.
-    pub(super) fn repair_dirs(&mut self) -> Result<(), Error> {
+    pub(super) fn repair_dirs(&mut self, node: &Node) -> Result<(), Error> {
         if !self.dirs.are_there() {
             let (work, runtime) = (self.dirs.work.display(), self.dirs.runtime.display());
             tracing::warn!(%work, %runtime, "creating directories again that were removed: exclude them from clean-up jobs");
@@ -106,12 +101,7 @@ impl Engine {
             self.health.lock = RuntimeLock::take(&self.dirs)?;
         }
         self.confinement.write_missing()?;
-        let current =
-            self.supervisors.values().filter(|supervisor| supervisor.is_up() && !supervisor.draining);
-        let lost: Vec<(InstanceId, usize)> = current
-            .filter(|supervisor| !self.dirs.has_files(supervisor.instance))
-            .map(|supervisor| (supervisor.instance, supervisor.launches.len()))
-            .collect();
+        let lost: Vec<_> = node.serving().filter(|(instance, _)| !self.dirs.has_files(*instance)).collect();
         let tasks: usize = lost.iter().map(|(_, tasks)| tasks).sum();
         if tasks > 0 {
             tracing::warn!(
@@ -119,7 +109,7 @@ impl Engine {
                 "files of supervisors were removed: these tasks will not survive a restart of this agent"
             );
         }
-        lost.into_iter().for_each(|(instance, _)| self.retire(instance));
+        self.heard.extend(lost.into_iter().map(|(instance, _)| Input::Retire(instance)));
         Ok(())
     }
 
@@ -140,32 +130,14 @@ impl Engine {
         let lack = [&self.dirs.work, &self.dirs.runtime].into_iter().find_map(|dir| lack_of_room(dir));
         let was_full = std::mem::replace(&mut self.health.was_full, lack.is_some());
         lack.as_ref()?;
-        self.on_gc(GcPolicy::default());
+        self.collect(GcPolicy::default());
         lack.filter(|_| was_full)
     }
 
-    /// The disk has no room for a launch's sandbox: old ones are removed, and the launch is tried again. Returns false
-    /// if it has waited long enough.
-    pub(super) fn wait_for_room(&mut self, id: LaunchId, instance: InstanceId) -> bool {
-        let now = Instant::now();
-        let Some(launch) = self.launches.get_mut(&id) else { return false };
-        if *launch.room_until.get_or_insert(now + ROOM_WAIT) <= now {
-            return false;
-        }
-        self.health.waiting.push((id, instance));
-        self.on_gc(GcPolicy::default());
-        self.health.check_at = self.health.check_at.min(now + PERIOD_IN_TROUBLE);
-        true
-    }
-
-    fn retry_waiting(&mut self) {
-        for (id, instance) in std::mem::take(&mut self.health.waiting) {
-            let supervisor = self.supervisors.get_mut(&instance).filter(|it| it.launches.contains(&id));
-            if let Some(supervisor) = supervisor {
-                supervisor.out.push_back(Out::Launch(id));
-                self.flush(instance);
-            }
-        }
+    /// The disk has no room for a launch.
+    pub(super) fn on_full_disk(&mut self) {
+        self.collect(GcPolicy::default());
+        self.health.check_at = self.health.check_at.min(Instant::now() + PERIOD_IN_TROUBLE);
     }
 
     /// A supervisor has started, or `problem` is why it has not.
@@ -179,8 +151,7 @@ impl Engine {
     /// Starts a supervisor only to see whether that works. It gets no launches, and ends like other idle ones.
     fn test_supervisor(&mut self) {
         let number = getrandom::u64().expect("the kernel has random numbers").max(1);
-        if let Err(error) = self.spawn(InstanceId(number), TEST_FRAMEWORK) {
-            self.health.no_supervisor = Some(format!("a supervisor cannot be started: {}", chain(&error)));
-        }
+        self.heard
+            .push_back(Input::TrySupervisor { instance: InstanceId(number), framework: TEST_FRAMEWORK });
     }
 }

@@ -1,29 +1,31 @@
 //! The real containerizer: supervisors do the work, this keeps them and their launches.
 //!
-//! A [`Supervised`] is a handle; everything happens on one thread, which waits on the supervisors' sockets and
-//! processes and on the handle's commands, and never on a task.
+//! A [`Supervised`] is a handle. One thread (`engine`) runs the node's core, which decides, on the `machine`, which acts. It waits
+//! on the supervisors' sockets and processes and on the handle's commands, and never on a task.
 
 mod attach;
 mod confine;
 mod dirs;
 mod disk;
-mod end;
 mod engine;
 mod features;
+mod from_proto;
 mod health;
-mod launch;
+mod link;
 mod lock;
+mod machine;
+mod make;
+mod message;
 mod moved;
-mod prepare;
 mod protocol;
 mod records;
 mod recover;
 mod remove;
+mod replies;
 mod requests;
-mod silence;
 mod sockets;
 mod start;
-mod supervisor;
+mod supervisors;
 mod user;
 mod volumes;
 
@@ -48,6 +50,7 @@ use confine::Confinement;
 use dirs::Dirs;
 use engine::{Command, Engine};
 use lock::RuntimeLock;
+use machine::Machine;
 use requests::Thing;
 
 pub use remove::remove_all;
@@ -61,7 +64,7 @@ const GROUP_INSIDE: &str = "/mnt/proffer/group";
 const EXECUTOR_INSIDE: &str = "/mnt/proffer/executor/socket";
 
 /// What handle and thread both touch.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Shared {
     /// The instance that each framework's next launch goes to.
     current: Mutex<BTreeMap<FrameworkId, InstanceId>>,
@@ -69,9 +72,27 @@ pub(super) struct Shared {
     writing: Writing,
     /// The thread has been woken and will look for commands after it has said otherwise.
     awake: AtomicBool,
+    wake: OwnedFd,
 }
 
 impl Shared {
+    fn open() -> Result<Self, Error> {
+        let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
+        let wake = wake.map_err(|error| Error::System { operation: "eventfd", source: error.into() })?;
+        Ok(Self {
+            current: Mutex::default(),
+            writing: Writing::default(),
+            awake: AtomicBool::default(),
+            wake,
+        })
+    }
+
+    fn wake(&self) {
+        if !self.awake.swap(true, Ordering::AcqRel) {
+            let _ = rustix::io::write(&self.wake, &1u64.to_ne_bytes());
+        }
+    }
+
     fn current(&self) -> std::sync::MutexGuard<'_, BTreeMap<FrameworkId, InstanceId>> {
         self.current.lock().expect("no panic while it is held")
     }
@@ -93,7 +114,6 @@ pub struct Supervised {
     confinement: Confinement,
     shared: Arc<Shared>,
     commands: Sender<Command>,
-    wake: Arc<OwnedFd>,
     thread: Option<JoinHandle<()>>,
     execs_made: u64,
 }
@@ -118,32 +138,16 @@ pub fn open(options: Options, sink: impl FnMut(Event) + Send + 'static) -> Resul
             source: error.into(),
         })?;
     }
-    let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
-    let wake = Arc::new(wake.map_err(|error| Error::System { operation: "eventfd", source: error.into() })?);
-    let shared = Arc::new(Shared::default());
+    let shared = Arc::new(Shared::open()?);
     let (commands, receiver) = mpsc::channel();
     let isolation = options.isolation;
-    let mut engine = Engine::new(
-        options,
-        (dirs.clone(), lock),
-        confinement.clone(),
-        shared.clone(),
-        (receiver, wake.clone()),
-        Box::new(sink),
-    );
-    engine.attachments.disk.check()?;
+    let mut machine =
+        Machine::new(options, (dirs.clone(), lock), confinement.clone(), shared.clone(), Box::new(sink));
+    machine.attachments.disk.check()?;
+    let engine = Engine::new(machine, receiver);
     let thread = std::thread::Builder::new().name("containers".into()).spawn(move || engine.run());
     let thread = thread.map_err(|source| Error::System { operation: "start a thread", source })?;
-    Ok(Supervised {
-        isolation,
-        dirs,
-        confinement,
-        shared,
-        commands,
-        wake,
-        thread: Some(thread),
-        execs_made: 0,
-    })
+    Ok(Supervised { isolation, dirs, confinement, shared, commands, thread: Some(thread), execs_made: 0 })
 }
 
 /// Why containers of `linux` and `cgroup` cannot be made here; `None` if they can.
@@ -206,8 +210,8 @@ fn confinement(options: &Options, dirs: &Dirs, create: bool) -> Result<Confineme
 impl Supervised {
     fn command(&self, command: Command) {
         // The thread ends with the handle and not before, but for a panic, which its owner sees.
-        if self.commands.send(command).is_ok() && !self.shared.awake.swap(true, Ordering::AcqRel) {
-            let _ = rustix::io::write(&*self.wake, &1u64.to_ne_bytes());
+        if self.commands.send(command).is_ok() {
+            self.shared.wake();
         }
     }
 }
@@ -226,11 +230,11 @@ impl Containerizer for Supervised {
     }
 
     fn launch(&mut self, spec: ContainerSpec) {
-        self.command(Command::Launch(Box::new(spec)));
+        self.command(Command::Launch(vec![spec]));
     }
 
     fn launch_group(&mut self, members: Vec<ContainerSpec>) {
-        self.command(Command::LaunchGroup(members));
+        self.command(Command::Launch(members));
     }
 
     fn kill(&mut self, launch: LaunchId, grace_ms: u64) {

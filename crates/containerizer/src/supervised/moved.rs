@@ -10,17 +10,15 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 
 use crate::Error;
 
 /// How much is copied between two looks at whether it is still wanted.
 const PIECE_BYTES: u64 = 8 << 20;
 
-/// Files on their way. Dropping it stops the work, and waits until nothing is written any more.
+/// Files on their way. Dropping it stops the work.
 #[derive(Debug)]
 pub(super) struct Moving {
-    thread: Option<JoinHandle<Result<(), Error>>>,
     stop: Arc<Stop>,
 }
 
@@ -34,13 +32,14 @@ impl Stop {
 }
 
 impl Moving {
-    /// `limit` is what the sandbox may hold (bytes).
+    /// `limit` is what the sandbox may hold (bytes). `done` is dropped unheard if there is no thread.
     pub(super) fn begin(
         from: PathBuf,
         sandbox: PathBuf,
         owner: (u32, u32),
         limit: Option<u64>,
-    ) -> Result<Self, Error> {
+        done: impl FnOnce(Result<(), Error>) + Send + 'static,
+    ) -> Self {
         let stop = Arc::new(Stop::default());
         let stopped = stop.clone();
         let work = move || {
@@ -48,29 +47,16 @@ impl Moving {
             let moved = move_in(&from, &sandbox, owner, &stopped);
             moved.map_err(|source| Error::Path { operation: "put files into", path: sandbox, source })
         };
-        let thread = std::thread::Builder::new().name("mover".into()).spawn(work);
-        let thread = thread.map_err(|source| Error::System { operation: "start a thread", source })?;
-        Ok(Self { thread: Some(thread), stop })
-    }
-
-    pub(super) fn is_finished(&self) -> bool {
-        self.thread.as_ref().is_none_or(JoinHandle::is_finished)
-    }
-
-    /// Stops the work without waiting for it. For a launch that will never have its sandbox again.
-    pub(super) fn abandon(mut self) {
-        self.thread = None;
-    }
-
-    pub(super) fn finish(mut self) -> Result<(), Error> {
-        self.thread.take().map_or(Ok(()), |thread| thread.join().expect("moving files does not panic"))
+        if let Err(error) = std::thread::Builder::new().name("mover".into()).spawn(move || done(work())) {
+            tracing::warn!(%error, "start a thread that puts downloads into a sandbox");
+        }
+        Self { stop }
     }
 }
 
 impl Drop for Moving {
     fn drop(&mut self) {
         self.stop.0.store(true, Ordering::Relaxed);
-        let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
@@ -214,7 +200,12 @@ mod tests {
         fs::write(sandbox.join("lib/half"), "ru").expect("a file");
         fs::write(sandbox.join("tool"), "").expect("a file");
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-        let moved = |limit| Moving::begin(from.clone(), sandbox.clone(), owner, limit)?.finish();
+        let moved = |limit| {
+            let (sender, result) = std::sync::mpsc::channel();
+            let done = move |moved| sender.send(moved).expect("the test waits");
+            let _moving = Moving::begin(from.clone(), sandbox.clone(), owner, limit, done);
+            result.recv().expect("an answer")
+        };
         move_in(&from, &sandbox, owner, &Stop(true.into())).expect_err("it is not wanted");
         assert!(matches!(moved(Some(1)), Err(Error::Refused { .. })));
         moved(None).expect("moved");

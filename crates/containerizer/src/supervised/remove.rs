@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::attach::Attachments;
 use super::confine::Confinement;
+use super::link::pin;
 use super::lock::RuntimeLock;
-use super::supervisor::pin;
 use super::{confinement, dirs};
 use crate::{Error, Options};
 

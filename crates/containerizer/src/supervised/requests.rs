@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::OwnedFd;
 
+use proffer_node::Node;
 use proffer_types::LaunchId;
 use proffer_wire::supervisor::v1::to_agent::Message as Told;
 use proffer_wire::supervisor::v1::to_supervisor::Message as Order;
 use proffer_wire::supervisor::v1::{self as pb, ExecSignal, TakeListener, TakeTerminal};
 
-use super::engine::Engine;
-use super::launch::Phase;
+use super::machine::Machine;
 use crate::{Answer, ExecEvent, ExecId, ExecSink, ExecSpec, InstanceId, NotThere, Stdio};
 
 /// What a supervisor may be asked for.
@@ -34,25 +34,31 @@ struct Exec {
     sink: ExecSink,
 }
 
-impl Engine {
+impl Machine {
     /// The instance that runs a launch, if one can be asked about it now.
-    fn asked_of(&self, launch: LaunchId) -> Result<InstanceId, NotThere> {
-        let known =
-            self.launches.get(&launch).ok_or_else(|| NotThere("it is not on this node".to_owned()))?;
-        if !matches!(known.phase, Phase::Running) {
-            return Err(NotThere("it does not run".to_owned()));
+    fn asked_of(&self, node: &Node, launch: LaunchId) -> Result<InstanceId, NotThere> {
+        if !node.knows(launch) {
+            return Err(NotThere("it is not on this node".to_owned()));
         }
-        match self.supervisors.get(&known.instance) {
-            Some(supervisor) if supervisor.is_up() && supervisor.build.is_empty() => {
+        let instance = node.runs_under(launch).ok_or_else(|| NotThere("it does not run".to_owned()))?;
+        match self.links.get(&instance).filter(|link| link.is_up()) {
+            Some(link) if link.build.is_empty() => {
                 Err(NotThere("its supervisor is of an older release, which cannot do that".to_owned()))
             }
-            Some(supervisor) if supervisor.is_up() => Ok(known.instance),
-            _ => Err(NotThere("its supervisor cannot be reached at the moment".to_owned())),
+            Some(_) => Ok(instance),
+            None => Err(NotThere("its supervisor cannot be reached at the moment".to_owned())),
         }
     }
 
-    pub(super) fn on_exec(&mut self, launch: LaunchId, exec: ExecId, spec: ExecSpec, mut sink: ExecSink) {
-        let instance = match self.asked_of(launch) {
+    pub(super) fn on_exec(
+        &mut self,
+        node: &Node,
+        launch: LaunchId,
+        exec: ExecId,
+        spec: ExecSpec,
+        mut sink: ExecSink,
+    ) {
+        let instance = match self.asked_of(node, launch) {
             Ok(instance) => instance,
             Err(why) => return sink(ExecEvent::Failed { message: why.to_string(), exit_code: None }),
         };
@@ -76,28 +82,30 @@ impl Engine {
             descriptors: fds.iter().map(|(what, _)| (*what).into()).collect(),
         });
         self.requests.execs.insert(exec, Exec { instance, launch, sink });
-        self.order_with(instance, order, fds.into_iter().map(|(_, fd)| fd).collect());
+        self.request(instance, order, fds.into_iter().map(|(_, fd)| fd).collect());
     }
 
     pub(super) fn on_exec_signal(&mut self, exec: ExecId, signal: i32) {
         let Some(Exec { instance, launch, .. }) = self.requests.execs.get(&exec) else { return };
         let (instance, launch_id) = (*instance, launch.0);
-        self.order(instance, Order::ExecSignal(ExecSignal { launch_id, exec_id: exec.0, signal }));
+        self.request(
+            instance,
+            Order::ExecSignal(ExecSignal { launch_id, exec_id: exec.0, signal }),
+            Vec::new(),
+        );
     }
 
-    pub(super) fn on_ask(&mut self, launch: LaunchId, thing: Thing, answer: Answer<OwnedFd>) {
-        match self.asked_of(launch) {
+    pub(super) fn on_ask(&mut self, node: &Node, launch: LaunchId, thing: Thing, answer: Answer<OwnedFd>) {
+        match self.asked_of(node, launch) {
             Err(why) => answer(Err(why)),
             Ok(instance) => {
                 self.requests.things.entry((instance, launch, thing)).or_default().push_back(answer);
                 let launch_id = launch.0;
-                self.order(
-                    instance,
-                    match thing {
-                        Thing::Terminal => Order::TakeTerminal(TakeTerminal { launch_id }),
-                        Thing::Listener => Order::TakeListener(TakeListener { launch_id }),
-                    },
-                );
+                let order = match thing {
+                    Thing::Terminal => Order::TakeTerminal(TakeTerminal { launch_id }),
+                    Thing::Listener => Order::TakeListener(TakeListener { launch_id }),
+                };
+                self.request(instance, order, Vec::new());
             }
         }
     }

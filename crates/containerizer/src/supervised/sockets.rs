@@ -6,11 +6,11 @@
 
 use std::time::Instant;
 
-use super::engine::Engine;
-use super::supervisor::Supervisor;
+use super::link::Link;
+use super::machine::Machine;
 use crate::{Error, InstanceId, Isolation};
 
-impl Engine {
+impl Machine {
     /// Writes down what a supervisor that is about to start is going to find, or more.
     pub(super) fn note_sockets(&self, instance: InstanceId) -> Result<(), Error> {
         match self.options.isolation {
@@ -22,7 +22,7 @@ impl Engine {
     /// When it is to be looked again.
     pub(super) fn look_due(&self) -> Option<Instant> {
         let looks = self.options.isolation == Isolation::Linux && self.options.socket_look.is_some();
-        let needed = || self.supervisors.values().any(Supervisor::is_up) || self.attachments.has_spares();
+        let needed = || self.links.values().any(Link::is_up) || self.attachments.has_spares();
         (looks && needed()).then_some(self.look_at)
     }
 
@@ -33,10 +33,10 @@ impl Engine {
         let places = proffer_launcher::socket_places();
         let current: Vec<InstanceId> = self.shared.current().values().copied().collect();
         for instance in current {
-            let Some(supervisor) = self.supervisors.get_mut(&instance).filter(|other| other.is_up()) else {
+            let Some(link) = self.links.get_mut(&instance).filter(|other| other.is_up()) else {
                 continue;
             };
-            let seen = supervisor.seen.get_or_insert_with(|| self.dirs.read_seen(instance));
+            let seen = link.seen.get_or_insert_with(|| self.dirs.read_seen(instance));
             let Some(new) = places.difference(seen).next() else { continue };
             tracing::info!(%instance, socket = %new.display(), "a socket is new: the next tasks get a new supervisor");
             // It ends when its last launch is forgotten and it has been idle for a while.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::workspace;
 
 /// Each package with the workspace's packages that it may depend on. Tests may depend on everything.
-const ARROWS: [(&str, &[&str]); 25] = [
+const ARROWS: [(&str, &[&str]); 26] = [
     ("proffer-types", &[]),
     ("proffer-wal", &[]),
     ("proffer-telemetry", &[]),
@@ -22,8 +22,9 @@ const ARROWS: [(&str, &[&str]); 25] = [
     ("proffer-identity", &["types"]),
     ("proffer-registry", &["types"]),
     ("proffer-allocator", &["types"]),
+    ("proffer-node", &["types"]),
     ("proffer-broker", &["types", "registry", "allocator"]),
-    ("proffer-containerizer", &["types", "wire", "launcher", "network", "quota"]),
+    ("proffer-containerizer", &["types", "wire", "launcher", "network", "node", "quota"]),
     ("proffer-client", &["types", "wire", "identity"]),
     ("proffer-view", &["types", "wire"]),
     ("proffer-pages", &["types", "view"]),
@@ -58,7 +59,7 @@ const FREE: &str = "proffer-tests";
 /// External crates that a package must not depend on, and why.
 const BANNED: [(&[&str], &[&str], &str); 2] = [
     (
-        &["proffer-types", "proffer-registry", "proffer-allocator", "proffer-broker"],
+        &["proffer-types", "proffer-registry", "proffer-allocator", "proffer-broker", "proffer-node"],
         &["tokio", "tonic", "prost", "libc", "nix", "rustix", "rand", "getrandom", "tracing", "tempfile"],
         "it decides, and does nothing",
     ),

@@ -1,4 +1,4 @@
-//! One supervisor as the agent knows it: its process, the connection to it, and what is to be said on that.
+//! The link to one supervisor: its process, the connection to it, and what waits to be sent on that.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use proffer_launcher::seqpacket::{self, Receiver};
-use proffer_types::{FrameworkId, LaunchId};
+use proffer_types::LaunchId;
 use proffer_wire::supervisor::v1::to_agent::Message as Told;
 use proffer_wire::supervisor::v1::to_supervisor::Message as Order;
 use proffer_wire::supervisor::v1::{Hello, LaunchInfo, List, ToAgent, ToSupervisor};
@@ -15,7 +15,6 @@ use prost::Message as _;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::dirs::Identity;
-use super::silence::Silence;
 use super::start::Starting;
 use crate::InstanceId;
 
@@ -36,92 +35,69 @@ pub(super) enum Stage {
     Greeting { connection: OwnedFd, pause: Duration },
     /// Welcomed; what it knows is coming in parts.
     Listing { connection: OwnedFd, launches: Vec<LaunchInfo> },
-    /// What it knows and what we know agree; orders go out.
+    /// Orders go out.
     Up { connection: OwnedFd },
-    /// Its process is gone. It is kept while launches of it are.
-    Dead,
 }
 
-/// What is to be sent once there is room.
-#[derive(Debug)]
-pub(super) enum Out {
-    /// A launch, looked up and prepared when its turn has come.
-    Launch(LaunchId),
-    /// As the peer reads it.
-    Ready { body: Vec<u8>, descriptors: Vec<Arc<OwnedFd>>, launch: Option<LaunchId> },
-}
-
-impl Out {
-    pub(super) fn order(order: Order) -> Self {
-        let body = ToSupervisor { message: Some(order) }.encode_to_vec();
-        Self::Ready { body, descriptors: Vec::new(), launch: None }
+impl Stage {
+    /// To be connected to at once.
+    fn away() -> Self {
+        Self::Away { retry_at: Instant::now(), pause: PAUSE_MIN }
     }
 }
 
-/// One supervisor.
+/// A message, as the peer reads it.
 #[derive(Debug)]
-pub(super) struct Supervisor {
+pub(super) struct Out {
+    pub(super) body: Vec<u8>,
+    pub(super) descriptors: Vec<Arc<OwnedFd>>,
+    /// The launch that it starts.
+    pub(super) launch: Option<LaunchId>,
+}
+
+impl Out {
+    pub(super) fn new(order: Order, descriptors: Vec<Arc<OwnedFd>>) -> Self {
+        let launch = if let Order::Launch(launch) = &order { Some(LaunchId(launch.launch_id)) } else { None };
+        Self { body: ToSupervisor { message: Some(order) }.encode_to_vec(), descriptors, launch }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
     pub(super) instance: InstanceId,
-    pub(super) framework: FrameworkId,
     pub(super) stage: Stage,
     /// Its process, once it is known.
     pub(super) process: Option<OwnedFd>,
+    /// What the connection had no room for.
     pub(super) out: VecDeque<Out>,
-    /// The connection had no room for the first of `out`.
-    pub(super) blocked: bool,
-    /// Told to end, or about to be: nothing new is sent to it.
-    pub(super) draining: bool,
+    /// Nothing is sent until it has room again.
+    pub(super) is_full: bool,
     /// Names the program that it runs; empty of the first release, or before it has said so.
     pub(super) build: String,
-    /// That is not the one that new supervisors run.
-    pub(super) outdated: bool,
-    /// It has been up in this life of the agent, or in an earlier one.
-    pub(super) seen_up: bool,
-    /// The launches that it is to be asked about.
-    pub(super) launches: BTreeSet<LaunchId>,
-    /// Since when it has none.
-    pub(super) idle_since: Option<Instant>,
     /// The places of sockets that its containers cannot reach; nothing if it is not known yet.
     pub(super) seen: Option<BTreeSet<PathBuf>>,
-    /// Why the process did not start.
-    pub(super) complaint: Option<String>,
-    /// Whether it answers.
-    pub(super) silence: Silence,
 }
 
 /// Reading came to an end.
 #[derive(Debug)]
 pub(super) struct Closed;
 
-impl Supervisor {
-    pub(super) fn new(instance: InstanceId, framework: FrameworkId, stage: Stage) -> Self {
+impl Link {
+    pub(super) fn new(instance: InstanceId, stage: Stage) -> Self {
         Self {
             instance,
-            framework,
             stage,
             process: None,
             out: VecDeque::new(),
-            blocked: false,
-            draining: false,
+            is_full: false,
             build: String::new(),
-            outdated: false,
-            seen_up: false,
-            launches: BTreeSet::new(),
-            idle_since: None,
             seen: None,
-            complaint: None,
-            silence: Silence::default(),
         }
     }
 
-    /// One whose process lives and that is to be connected to.
-    pub(super) fn living(instance: InstanceId, framework: FrameworkId, process: OwnedFd) -> Self {
-        let stage = Stage::Away { retry_at: Instant::now(), pause: PAUSE_MIN };
-        Self { process: Some(process), ..Self::new(instance, framework, stage) }
-    }
-
-    pub(super) fn is_dead(&self) -> bool {
-        matches!(self.stage, Stage::Dead)
+    /// To one whose process lives and that is to be connected to.
+    pub(super) fn living(instance: InstanceId, process: OwnedFd) -> Self {
+        Self { process: Some(process), ..Self::new(instance, Stage::away()) }
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -133,16 +109,15 @@ impl Supervisor {
             Stage::Greeting { connection, .. }
             | Stage::Listing { connection, .. }
             | Stage::Up { connection } => Some(connection.as_fd()),
-            Stage::Starting(_) | Stage::Away { .. } | Stage::Dead => None,
+            Stage::Starting(_) | Stage::Away { .. } => None,
         }
     }
 
     /// When it wants to be looked at, whatever its descriptors say.
-    pub(super) fn deadline(&self, idle_max: Duration) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         match &self.stage {
             Stage::Starting(starting) => Some(starting.deadline),
             Stage::Away { retry_at, .. } => Some(*retry_at),
-            Stage::Up { .. } if !self.draining => self.idle_since.map(|since| since + idle_max),
             _ => None,
         }
     }
@@ -169,7 +144,7 @@ impl Supervisor {
     /// The greeting was answered: asks for all it knows.
     pub(super) fn list(&mut self) -> Result<(), Closed> {
         let Stage::Greeting { .. } = self.stage else { return Ok(()) };
-        let Stage::Greeting { connection, .. } = std::mem::replace(&mut self.stage, Stage::Dead) else {
+        let Stage::Greeting { connection, .. } = std::mem::replace(&mut self.stage, Stage::away()) else {
             return Ok(());
         };
         let list = ToSupervisor { message: Some(Order::List(List {})) };
@@ -185,11 +160,11 @@ impl Supervisor {
         if more {
             return None;
         }
-        let Stage::Listing { connection, launches } = std::mem::replace(&mut self.stage, Stage::Dead) else {
+        let Stage::Listing { connection, launches } = std::mem::replace(&mut self.stage, Stage::away())
+        else {
             return None;
         };
         self.stage = Stage::Up { connection };
-        self.seen_up = true;
         Some(launches)
     }
 
@@ -201,7 +176,7 @@ impl Supervisor {
         };
         self.stage = Stage::Away { retry_at: Instant::now() + pause, pause };
         self.out.clear();
-        self.blocked = false;
+        self.is_full = false;
     }
 
     /// The next message with its descriptors; `None` when there is none for now.

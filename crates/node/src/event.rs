@@ -1,8 +1,6 @@
-//! What the containerizer tells.
+//! What the node tells its caller.
 
 use proffer_types::{LaunchId, Reason};
-
-use crate::CheckKind;
 
 /// Something became true. Events of one launch come in the order in which it did.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +137,7 @@ pub enum KillCause {
     /// It was not.
     #[default]
     None,
-    /// By [`kill`](crate::Containerizer::kill) or [`forget`](crate::Containerizer::forget).
+    /// The caller has killed or forgotten it.
     Order,
     /// Its health check failed.
     Health,
@@ -158,4 +156,13 @@ pub enum KillSent {
     Term,
     /// SIGKILL.
     Kill,
+}
+
+/// What a check is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum CheckKind {
+    /// Ends the container.
+    Health,
+    /// Tells.
+    Readiness,
 }

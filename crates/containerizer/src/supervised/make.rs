@@ -1,0 +1,235 @@
+//! Makes, lists and releases what launches need. The node's core says when.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use proffer_node::{Input, Need, Request, Size, Unfit};
+use proffer_types::container::Network;
+use proffer_types::{LaunchId, Reason};
+use proffer_wire::supervisor::v1::Descriptor;
+
+use super::attach::root_error;
+use super::engine::chain;
+use super::features::{self, Features};
+use super::machine::Machine;
+use super::moved::Moving;
+use super::user::Account;
+use crate::cgroup::Room;
+use crate::{ContainerSpec, Error, Isolation};
+
+/// What the message to a supervisor is made of.
+pub(super) struct Parts {
+    pub(super) spec: ContainerSpec,
+    /// All members, if it is of a group.
+    pub(super) group: Option<Arc<[LaunchId]>>,
+    granted: Option<Granted>,
+    pub(super) descriptors: Vec<(Descriptor, Arc<OwnedFd>)>,
+    moving: Option<Moving>,
+}
+
+/// What is settled when the cgroup is made.
+pub(super) struct Granted {
+    pub(super) features: Features,
+    /// The first of its own user ids.
+    pub(super) ids: Option<u32>,
+    pub(super) account: Account,
+}
+
+impl Parts {
+    pub(super) fn granted(&self) -> &Granted {
+        self.granted.as_ref().expect("the cgroup is made first")
+    }
+}
+
+impl Machine {
+    /// Keeps the specs of one launch or one group, and returns what the core must know of them.
+    pub(super) fn keep(&mut self, specs: Vec<ContainerSpec>) -> Vec<Request> {
+        let group: Option<Arc<[_]>> =
+            (specs.len() > 1).then(|| specs.iter().map(|spec| spec.launch).collect());
+        let keep = |spec: ContainerSpec| {
+            let is_needed = |need: &Need| match need {
+                Need::Cgroup | Need::Sandbox => true,
+                Need::Disk => self.attachments.disk.is_for(&spec),
+                Need::Root => spec.image.is_some(),
+                Need::Downloads => spec.files.is_some(),
+                Need::Network => spec.container.network != Network::Host,
+            };
+            let (launch, needs) = (spec.launch, Need::ALL.into_iter().filter(is_needed).collect());
+            let memory_bytes = spec.memory_limit().unwrap_or(0);
+            self.shared.writes(launch);
+            self.single.extend(group.is_none().then_some(launch));
+            let parts =
+                Parts { spec, group: group.clone(), granted: None, descriptors: Vec::new(), moving: None };
+            self.parts.insert(launch, Box::new(parts));
+            Request { launch, needs, memory_bytes }
+        };
+        specs.into_iter().map(keep).collect()
+    }
+
+    pub(super) fn make(&mut self, launch: LaunchId, need: Need) -> Option<Input> {
+        let mut parts = self.parts.remove(&launch).expect("they are kept until its start or end is told");
+        let result = match need {
+            Need::Cgroup => self.make_cgroup(&mut parts),
+            Need::Disk => {
+                let (sandbox, tmp) = (self.dirs.sandbox(launch), self.dirs.logs(launch).join("tmp"));
+                self.attachments.limit(&parts.spec, &sandbox, &tmp).map_err(Unfit::from)
+            }
+            Need::Root => self.begin_root(&parts).map_err(Unfit::from),
+            Need::Sandbox => self.make_sandbox(&mut parts).map_err(Unfit::from),
+            Need::Downloads => self.begin_moving(&mut parts).map_err(Unfit::from),
+            Need::Network => self.make_network(&mut parts),
+        };
+        self.parts.insert(launch, parts);
+        (!need.is_slow() || result.is_err()).then_some(Input::Made { launch, need, result })
+    }
+
+    fn make_cgroup(&mut self, parts: &mut Parts) -> Result<(), Unfit> {
+        let spec = &parts.spec;
+        let features = features::check(spec, &self.options, &self.dirs.sandbox(spec.launch))?;
+        // Those of a group share files, and so the ids of their owners.
+        let ids =
+            self.confinement.ids(spec, parts.group.as_deref().unwrap_or_default(), &self.options.users)?;
+        let account = match &spec.image {
+            // An image has users of its own.
+            Some(image) if ids.is_some() => Account { uid: image.uid, gid: image.gid },
+            _ => {
+                let found = self.accounts.find(&spec.user, ids.is_some(), &self.options.task_users);
+                found.map_err(|why| Unfit {
+                    reason: Reason::UserRefused,
+                    message: why.to_string(),
+                    no_room: false,
+                })?
+            }
+        };
+        parts.descriptors = self.confinement.make(spec, ids)?;
+        parts.granted = Some(Granted { features, ids, account });
+        Ok(())
+    }
+
+    fn begin_root(&mut self, parts: &Parts) -> Result<(), Error> {
+        let (launch, image) = (parts.spec.launch, parts.spec.image.as_ref().expect("it needs a root"));
+        let (roots, root) = self.attachments.plan_root(launch, image, parts.granted().ids)?;
+        let reply = self.replies.expect(launch, Need::Root);
+        roots.make_then(root, move |made| reply.send(made.map(Some).map_err(root_error)));
+        Ok(())
+    }
+
+    fn make_sandbox(&self, parts: &mut Parts) -> Result<(), Error> {
+        let (launch, Account { uid, gid }) = (parts.spec.launch, parts.granted().account);
+        let (sandbox, logs) = self.dirs.make_sandbox(launch, uid, gid)?;
+        parts
+            .descriptors
+            .extend([(Descriptor::SandboxDir, sandbox.into()), (Descriptor::LogDir, logs.into())]);
+        if let Some(members) = &parts.group {
+            let shared = self.dirs.join_group(members[0], launch)?;
+            // A plain process reaches it by its path.
+            if self.options.isolation == Isolation::Linux {
+                parts.descriptors.push((Descriptor::MountDir, shared.into()));
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_moving(&mut self, parts: &mut Parts) -> Result<(), Error> {
+        let (launch, Account { uid, gid }) = (parts.spec.launch, parts.granted().account);
+        let files = parts.spec.files.clone().expect("it has downloads");
+        let limit = self.attachments.disk.of(&parts.spec)?;
+        let reply = self.replies.expect(launch, Need::Downloads);
+        let done = move |moved: Result<(), Error>| reply.send(moved.map(|()| None));
+        parts.moving = Some(Moving::begin(files, self.dirs.sandbox(launch), (uid, gid), limit, done));
+        Ok(())
+    }
+
+    fn make_network(&mut self, parts: &mut Parts) -> Result<(), Unfit> {
+        // Here ENOSPC means too many namespaces.
+        let made =
+            self.attachments.network(&parts.spec).map_err(|error| Unfit { no_room: false, ..error.into() });
+        parts.descriptors.extend(made?.map(|network| (Descriptor::Network, network.into())));
+        Ok(())
+    }
+
+    pub(super) fn hear_makers(&mut self) {
+        while let Some((launch, need, made)) = self.replies.next() {
+            let result = made.map_err(Unfit::from).map(|root| {
+                if let (Some(root), Some(parts)) = (root, self.parts.get_mut(&launch)) {
+                    parts.descriptors.push((Descriptor::Root, root.into()));
+                }
+            });
+            self.heard.push_back(Input::Made { launch, need, result });
+        }
+    }
+
+    /// Closes a launch's descriptors, and stops the moving of its downloads.
+    pub(super) fn close(&mut self, launch: LaunchId) {
+        if let Some(parts) = self.parts.get_mut(&launch) {
+            (parts.descriptors, parts.moving) = (Vec::new(), None);
+        }
+    }
+
+    pub(super) fn resize(&mut self, launch: LaunchId, size: Size) -> Option<Input> {
+        if let Some(parts) = self.parts.get_mut(&launch) {
+            // Its cgroup may not have been made yet.
+            (parts.spec.cpus_milli, parts.spec.memory_bytes) = (size.cpus_milli, size.memory_bytes);
+        }
+        let room = self.confinement.resize(launch, size.cpus_milli, size.memory_bytes);
+        (room != Room::Made).then_some(Input::NotResized {
+            launch,
+            size,
+            is_shrinking: room == Room::InParts,
+        })
+    }
+
+    pub(super) fn release(&mut self, launch: LaunchId, need: Need) -> Option<Input> {
+        match need {
+            Need::Cgroup => {
+                return Some(Input::CgroupReleased { launch, is_gone: self.confinement.remove(launch) });
+            }
+            Need::Disk => self.attachments.release_limit(launch),
+            Need::Root => {
+                // It may have been finished after it was cancelled.
+                self.close(launch);
+                self.attachments.remove_layer(launch);
+            }
+            Need::Sandbox => {
+                let is_single = self.single.remove(&launch);
+                let marked =
+                    if is_single { self.dirs.mark(launch) } else { self.dirs.mark_forgotten(launch) };
+                if let Err(error) = marked {
+                    tracing::warn!(
+                        launch.id = launch.0,
+                        error = chain(&error),
+                        "a sandbox will not be collected"
+                    );
+                }
+            }
+            Need::Downloads => {}
+            Need::Network => self.attachments.release_network(launch),
+        }
+        None
+    }
+
+    /// All that the makers hold. To be called before anything is made.
+    pub(super) fn held(&mut self) -> Vec<(LaunchId, Need)> {
+        let lists = [
+            (Need::Cgroup, self.confinement.launches()),
+            (Need::Network, self.attachments.list_networks()),
+            (Need::Root, self.attachments.list_layers()),
+            (Need::Disk, self.attachments.disk.list()),
+            (Need::Sandbox, self.dirs.unforgotten()),
+        ];
+        lists
+            .into_iter()
+            .flat_map(|(need, launches)| launches.into_iter().map(move |id| (id, need)))
+            .collect()
+    }
+}
+
+impl From<Error> for Unfit {
+    fn from(error: Error) -> Self {
+        let reason = match error {
+            Error::Refused { .. } => Reason::ContainerRefused,
+            _ => Reason::LaunchFailed,
+        };
+        Self { reason, message: chain(&error), no_room: error.is_no_room() }
+    }
+}

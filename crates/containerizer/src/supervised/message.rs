@@ -1,0 +1,102 @@
+//! The message that has a supervisor start a container.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+
+use proffer_wire::supervisor::v1::{self as pb, Descriptor, LogSettings};
+
+use super::make::{Granted, Parts};
+use super::user;
+use crate::{ContainerSpec, Isolation, Options, Probe, Supervision, Users};
+
+pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
+    let Parts { spec, group, descriptors: fds, .. } = parts;
+    let Granted { features, ids, account } = parts.granted();
+    let isolation = match options.isolation {
+        Isolation::Linux => pb::Isolation::Linux,
+        Isolation::Cgroup | Isolation::Process => pb::Isolation::Process,
+    };
+    let groups = spec.image.iter().filter(|_| ids.is_some()).flat_map(|image| &image.groups);
+    let Supervision { max_completion_ms, kill_grace_ms, executor, terminal, .. } = spec.supervision;
+    let size = terminal.unwrap_or_default();
+    pb::Launch {
+        launch_id: spec.launch.0,
+        argv: spec.argv.clone(),
+        env: environment(spec),
+        uid: account.uid,
+        gid: account.gid,
+        // An image may name groups that no container can have.
+        groups: groups.copied().filter(|gid| *gid < Users::RANGE).collect(),
+        user_namespace: ids.map(|first| pb::IdRange { first, count: Users::RANGE }),
+        limits: features.limits.clone(),
+        seccomp: features.seccomp.clone(),
+        working_directory: features.working_directory.clone(),
+        isolation: isolation.into(),
+        hostname: spec.container.hostname.clone(),
+        logs: Some(LogSettings {
+            file_bytes: spec.logs.file_bytes,
+            files: spec.logs.files,
+            bytes_per_second: match spec.logs.bytes_per_second {
+                0 => options.log_bytes_per_second,
+                own => own,
+            },
+        }),
+        descriptors: fds.iter().map(|(what, _)| (*what).into()).collect(),
+        mounts: mounts(fds),
+        checks: checks(&spec.supervision),
+        max_completion_ms,
+        kill_grace_ms,
+        group: group.as_ref().map(|members| pb::Group { first: members[0].0, size: members.len() as u32 }),
+        executor,
+        tty: terminal.is_some(),
+        rows: size.rows.into(),
+        cols: size.cols.into(),
+        stop_signal: spec.container.stop_signal.into(),
+    }
+}
+
+/// What the task is given, and the name of its user unless it was given another.
+fn environment(spec: &ContainerSpec) -> Vec<String> {
+    let mut env: Vec<_> = spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let given = |name: &str| spec.env.iter().any(|(given, _)| given == name);
+    // An image has users of its own, whose names are not known here.
+    let missing = ["USER", "LOGNAME"].into_iter().filter(|name| spec.image.is_none() && !given(name));
+    env.extend(missing.map(|name| format!("{name}={}", user::login(&spec.user))));
+    env
+}
+
+/// Where the directories appear that are sent to be mounted: there is but one kind.
+fn mounts(fds: &[(Descriptor, Arc<OwnedFd>)]) -> Vec<pb::Mount> {
+    let dirs = fds.iter().filter(|(what, _)| *what == Descriptor::MountDir);
+    dirs.map(|_| pb::Mount { target: super::GROUP_INSIDE.to_owned(), read_only: false }).collect()
+}
+
+fn checks(supervision: &Supervision) -> Vec<pb::Check> {
+    let check = |kind: pb::CheckKind, check: &crate::Check| pb::Check {
+        kind: kind.into(),
+        probe: Some(probe(&check.probe)),
+        delay_ms: check.delay_ms,
+        interval_ms: check.interval_ms,
+        timeout_ms: check.timeout_ms,
+        good_codes: check.good_codes.iter().copied().map(u32::from).collect(),
+        ..pb::Check::default()
+    };
+    let health = supervision.health.iter().map(|health| pb::Check {
+        grace_ms: health.grace_ms,
+        failures: health.failures,
+        ..check(pb::CheckKind::Health, &health.check)
+    });
+    let readiness = supervision.readiness.as_ref().map(|look| check(pb::CheckKind::Readiness, look));
+    health.chain(readiness).collect()
+}
+
+fn probe(probe: &Probe) -> pb::check::Probe {
+    match probe.clone() {
+        Probe::Command(argv) => pb::check::Probe::Command(pb::check::Command { argv }),
+        Probe::Http { port, path } => pb::check::Probe::Http(pb::check::Http { port: port.into(), path }),
+        Probe::Tcp { port } => pb::check::Probe::Tcp(pb::check::Tcp { port: port.into() }),
+        Probe::Grpc { port, service } => {
+            pb::check::Probe::Grpc(pb::check::Grpc { port: port.into(), service })
+        }
+    }
+}
