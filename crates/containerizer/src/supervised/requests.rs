@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::OwnedFd;
 
+use proffer_launcher::seqpacket::DATAGRAM_MAX;
 use proffer_node::Node;
 use proffer_types::LaunchId;
 use proffer_wire::supervisor::v1::to_agent::Message as Told;
@@ -81,6 +82,12 @@ impl Machine {
             cols: size.cols.into(),
             descriptors: fds.iter().map(|(what, _)| (*what).into()).collect(),
         });
+        let size = order.encoded_len();
+        if size > DATAGRAM_MAX {
+            let message =
+                format!("its command and environment have {size} bytes, and the limit is {DATAGRAM_MAX}");
+            return sink(ExecEvent::Failed { message, exit_code: None });
+        }
         self.requests.execs.insert(exec, Exec { instance, launch, sink });
         self.request(instance, order, fds.into_iter().map(|(_, fd)| fd).collect());
     }

@@ -166,6 +166,8 @@ fn programs_run_inside() {
         assert!(matches!(next(&heard), ExecEvent::Failed { exit_code: Some(127), .. }));
         let (_, heard) = exec(&mut bench, LaunchId(999), script("true"));
         assert!(matches!(next(&heard), ExecEvent::Failed { exit_code: None, .. }));
+        let (_, heard) = exec(&mut bench, spec.launch, script(&"x".repeat(300_000)));
+        assert!(matches!(next(&heard), ExecEvent::Failed { message, .. } if message.contains("262144")));
 
         // A supervisor that dies takes it along, and says no more.
         let (_, heard) = exec(&mut bench, spec.launch, script("sleep 1000"));
