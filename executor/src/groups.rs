@@ -196,7 +196,7 @@ impl Supervisor {
         for (_, group) in dropped {
             let (Some(serial), Group::Gathering { members, .. }) = (serial, group) else { continue };
             for member in members {
-                self.refuse(serial, member.id, "this supervisor is draining".into());
+                self.refuse(serial, member.id, proffer_wire::SUPERVISOR_DRAINING.into());
             }
         }
     }

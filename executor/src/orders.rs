@@ -52,7 +52,7 @@ impl Supervisor {
             return;
         }
         if self.draining {
-            return self.refuse(serial, id, "this supervisor is draining".into());
+            return self.refuse(serial, id, proffer_wire::SUPERVISOR_DRAINING.into());
         }
         let checked = Checked::parse(request, descriptors, &mut self.users);
         let checked = match checked.and_then(|checked| self.permit(checked)) {

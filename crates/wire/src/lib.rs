@@ -29,3 +29,6 @@ pub use record::RecordError;
 
 /// The descriptor set of everything in `/proto`, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Why a supervisor refuses launches after `Shutdown`. Agents know it by these words, which every release has used.
+pub const SUPERVISOR_DRAINING: &str = "this supervisor is draining";

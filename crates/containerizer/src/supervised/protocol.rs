@@ -114,6 +114,10 @@ impl Machine {
             Told::LaunchFailed(it) => ended(it.launch_id, Outcome::Failed(from_proto::failure(it))),
             Told::Refused(pb::Refused { launch_id, reason }) => {
                 tracing::warn!(launch.id = launch_id, %instance, reason, "a supervisor refused");
+                if reason == proffer_wire::SUPERVISOR_DRAINING {
+                    // An earlier life of the agent may have told it to end.
+                    self.heard.push_back(Input::Retire(instance));
+                }
                 Some(Input::Refused { launch: LaunchId(launch_id), reason })
             }
             // An order crossed an end, or a connection's: there is nothing to order any more.

@@ -10,7 +10,7 @@ use proffer_containerizer::{Cause, ContainerSpec, Event, Isolation, KillSent, Kn
 use proffer_launcher::seqpacket;
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::to_supervisor::Message as Order;
-use proffer_wire::supervisor::v1::{Hello, List, ToSupervisor};
+use proffer_wire::supervisor::v1::{Hello, List, Shutdown, ToSupervisor};
 use prost::Message;
 
 use crate::bench::{Bench, PATIENCE, Program, until};
@@ -246,5 +246,33 @@ fn what_is_killed_before_it_was_read_never_begins() {
     assert_eq!(bench.of(forgotten.launch), Event::Gone { launch: forgotten.launch });
     bench.forget(killed.launch);
     ends(&mut bench, &runs);
+    bench.close();
+}
+
+#[test]
+fn a_supervisor_that_an_earlier_agent_sent_away_fails_no_launch() {
+    let Some(mut bench) = Bench::real(Isolation::Process) else { return };
+    let runs = bench.run(&Program::Gate(0));
+    bench.stop();
+    let socket = bench.runtime().join("supervisors").join(format!("{}.sock", runs.instance));
+    let earlier = seqpacket::connect(&socket, false).expect("connected");
+    for order in [Order::Hello(Hello { protocol: 2 }), Order::Shutdown(Shutdown {})] {
+        let body = ToSupervisor { message: Some(order) }.encode_to_vec();
+        seqpacket::send(earlier.as_fd(), &body, &[]).expect("said");
+        seqpacket::recv(earlier.as_fd()).expect("answered");
+    }
+    bench.restart(&[Bench::known(&runs, false)]);
+    assert!(matches!(bench.of(runs.launch), Event::Started { .. }));
+    bench.expect("recovery", |event| *event == Event::Recovered);
+    let back = bench.launch(&Program::Gate(0));
+    assert_eq!(bench.of(back.launch), Event::NotStarted { launch: back.launch });
+    bench.forget(back.launch);
+    let next = bench.run(&Program::Gate(0));
+    assert_ne!(next.instance, runs.instance);
+    for spec in [runs, next] {
+        bench.let_go(spec.launch);
+        assert_eq!(bench.end(spec.launch).exit_code, Some(0));
+        bench.forget(spec.launch);
+    }
     bench.close();
 }
