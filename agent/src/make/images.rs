@@ -116,18 +116,21 @@ impl Images {
         let name = self.allowed(name)?;
         let store = self.store().await?;
         let key = key(launch, volume);
+        if volume.is_none() {
+            release_unrecorded(&store, &key, &name)?;
+        }
         // An agent that was restarted goes on with the image that the launch had.
         let (name, digest) = match store.held(&key) {
             Some(digest) => (name, digest),
             None => {
                 let pinned = store.pin(&name).await?;
                 store.hold(&key, pinned.image)?;
-                if volume.is_none() {
-                    resolved(launch, &pinned.name, pinned.image, news);
-                }
                 (pinned.name, pinned.image)
             }
         };
+        if volume.is_none() {
+            resolved(launch, &name, digest, news);
+        }
         match store.image(digest) {
             Some(image) => Ok(image),
             None => Ok(pull(&store, &name, digest, launch, news).await?),
@@ -198,6 +201,12 @@ impl Images {
             Err(error) => tracing::warn!(error = chain(&error), "remove images that no task has"),
         }
     }
+}
+
+/// A launch that holds an image and still names it by a tag had its agent killed before the digest was recorded. Nobody has heard
+/// of that image, so the tag is resolved again. The hold cannot tell the digest: that may be of an index for several processors.
+fn release_unrecorded(store: &Store, key: &str, name: &Reference) -> Result<(), Error> {
+    if name.digest().is_none() && name.path().is_none() { store.release(key) } else { Ok(()) }
 }
 
 /// Tells which image a launch has.
@@ -283,4 +292,23 @@ pub(crate) fn words(progress: Progress) -> String {
         Phase::Unpacking => "unpacking",
     };
     format!("{verb}, {} of {} MiB", mib(progress.bytes), mib(progress.total_bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hold_counts_unless_its_digest_is_missing_from_the_record() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = Store::open(&dir.path().join("images"), Options::default()).expect("a store");
+        let digest: Digest = format!("sha256:{}", "a".repeat(64)).parse().expect("a digest");
+        for (name, stays) in
+            [("app:1", false), (&format!("app:1@{digest}"), true), ("oci:/images/app:1", true)]
+        {
+            store.hold("launch", digest).expect("held");
+            release_unrecorded(&store, "launch", &name.parse().expect("a name")).expect("released");
+            assert_eq!(store.held("launch").is_some(), stays, "{name}");
+        }
+    }
 }
