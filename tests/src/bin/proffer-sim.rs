@@ -80,13 +80,14 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         }
     }
     let good: Vec<&Counts> = results.values().filter_map(|r| r.as_ref().ok()).collect();
-    let columns: [Column; 28] = [
+    let columns: [Column; 29] = [
         ("events", |c| c.events),
         ("leaderships", |c| c.leaderships),
         ("master crashes", |c| c.crashes),
         ("… losing writes", |c| c.lossy_crashes),
         ("failed disks", |c| c.disk_faults),
         ("agent crashes", |c| c.agent_crashes),
+        ("node core crashes", |c| c.node_crashes),
         ("host reboots", |c| c.reboots),
         ("framework crashes", |c| c.framework_crashes),
         ("entries", |c| c.entries),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proffer_agent::core::{Config, Core, Effect, Identity, Need, Record};
-use proffer_containerizer::{Event, InstanceId};
+use proffer_node::{Event, Input, InstanceId, Size};
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{AgentOrder, AgentReport};
 use proffer_types::{AgentId, AgentInfo, BootId, Epoch, LaunchId, RequestId, Resources, features};
@@ -11,8 +11,9 @@ use proffer_wire::agent::v1 as pb;
 use proffer_wire::{from_proto, to_proto};
 use prost::Message;
 
-use super::containers::{Container, State};
+use super::containers::Payload;
 use super::executors::Program;
+use super::host::{Host, Machine};
 use super::links::{Client, Up};
 use super::makers::Things;
 use super::masters::master_at;
@@ -35,13 +36,15 @@ pub(crate) struct AgentNode {
     identity: Option<Identity>,
     /// It has joined with its key, and from then on never comes without.
     pub(crate) has_joined: bool,
-    records: Vec<Record>,
-    pub(crate) containers: BTreeMap<LaunchId, Container>,
+    pub(crate) records: Vec<Record>,
+    pub(crate) host: Host,
+    /// When the host will be looked at.
+    pub(crate) alarms: BTreeSet<u64>,
+    pub(crate) payloads: BTreeMap<LaunchId, Payload>,
     /// What was made for launches before they start.
     pub(crate) things: Things,
     /// The programs of executors, by launch.
     pub(crate) programs: BTreeMap<LaunchId, Program>,
-    instances: u64,
     /// Recent messages of masters, to be delivered again.
     heard: VecDeque<(Epoch, AgentOrder)>,
 }
@@ -73,18 +76,18 @@ impl AgentNode {
             identity: None,
             has_joined: false,
             records: Vec::new(),
-            containers: BTreeMap::new(),
+            host: Host::new(rng.next()),
+            alarms: BTreeSet::new(),
+            payloads: BTreeMap::new(),
             things: Things::default(),
             programs: BTreeMap::new(),
-            instances: 0,
             heard: VecDeque::new(),
         }
     }
 
     /// Whether the launch runs on the host, by itself or in an executor.
     pub(crate) fn runs(&self, launch: LaunchId) -> bool {
-        self.containers.get(&launch).is_some_and(|container| container.state == State::Running)
-            || self.programs.values().any(|program| program.runs(launch))
+        self.host.machine.runs(launch) || self.programs.values().any(|program| program.runs(launch))
     }
 
     /// The identity that the agent uses now.
@@ -149,9 +152,11 @@ impl World {
             return;
         }
         if !reboot && self.agents[n].live.is_some() && self.rng.percent(50) {
-            // It crashes between two effects.
+            // It crashes between two effects: of the node's core, or of its own.
             let after = self.rng.below(8);
-            if let Some(live) = &mut self.agents[n].live {
+            if self.rng.percent(50) {
+                self.agents[n].host.machine.dies_after = Some(after);
+            } else if let Some(live) = &mut self.agents[n].live {
                 live.dies_after = Some(after);
             }
             return;
@@ -163,18 +168,27 @@ impl World {
             let node = &mut self.agents[n];
             node.boot += 1;
             node.boot_id = boot_id;
-            node.containers.clear();
+            node.host.reboot();
             node.programs.clear();
             node.records.clear();
             node.heard.clear();
         }
     }
 
-    /// Cancels a crash that was planned.
+    /// Cancels a crash that was planned, and ends the faults of its host.
     pub(crate) fn spare_agent(&mut self, n: usize) {
         if let Some(live) = &mut self.agents[n].live {
             live.dies_after = None;
         }
+        self.agents[n].host.machine.dies_after = None;
+        self.on_host(n, Machine::calm_down);
+    }
+
+    /// Its process has crashed, and is started again after a while.
+    pub(crate) fn restart_agent(&mut self, n: usize) {
+        self.end_agent(n);
+        let later = 300 + self.rng.below(4_000);
+        self.at(later, Happening::StartAgent(n));
     }
 
     fn end_agent(&mut self, n: usize) {
@@ -182,6 +196,7 @@ impl World {
             return;
         }
         self.checker.counts.agent_crashes += 1;
+        self.agents[n].host.end_agent();
         self.agents[n].programs.values_mut().for_each(Program::hang_up);
         self.break_links(|link| matches!(link.client, Client::Agent { agent, .. } if agent == n));
         for link in self.links.values_mut() {
@@ -313,11 +328,7 @@ impl World {
         loop {
             let node = &mut self.agents[n];
             let Some(live) = &mut node.live else { return };
-            let instances = &mut node.instances;
-            let effects = live.core.take_effects(&mut |_| {
-                *instances += 1;
-                InstanceId(*instances)
-            });
+            let effects = live.core.take_effects(&mut |framework| node.host.machine.assign(framework));
             if effects.is_empty() {
                 break;
             }
@@ -325,9 +336,7 @@ impl World {
             for effect in effects {
                 if let Some(left) = self.agents[n].live.as_mut().and_then(|live| live.dies_after.as_mut()) {
                     if *left == 0 {
-                        self.end_agent(n);
-                        let later = 300 + self.rng.below(4_000);
-                        return self.at(later, Happening::StartAgent(n));
+                        return self.restart_agent(n);
                     }
                     *left -= 1;
                 }
@@ -382,25 +391,32 @@ impl World {
 
     fn agent_effect(&mut self, n: usize, effect: Effect) {
         match effect {
-            Effect::PersistIdentity(identity) => self.agents[n].identity = Some(identity),
+            Effect::PersistIdentity(identity) => {
+                if identity.agent.is_none() {
+                    // Orders come on the stream of the agent that they are for, and never on that of its successor.
+                    self.agents[n].heard.clear();
+                }
+                self.agents[n].identity = Some(identity);
+            }
             Effect::Checkpoint(record) => self.agents[n].records.push(record),
             Effect::Send(_) => unreachable!("sent in batches"),
             Effect::Recover { known, living } => {
                 self.agents[n].things.keep(&living);
-                self.recover_containers(n, &known);
+                self.agents[n].host.start_agent(self.now, known);
+                self.hear_host(n);
             }
             Effect::Make { launch, need } => self.make(n, launch, need),
             Effect::Unmake(launch) => self.unmake(n, launch),
-            Effect::Launch { order, .. } => {
+            Effect::Launch { order, instance } => {
                 assert!(order.group.is_none(), "agent {n} starts {:?} without its group", order.launch);
-                self.deliver_containers(n, &[*order]);
+                self.launch_containers(n, instance, &[*order]);
             }
-            Effect::LaunchGroup { orders, .. } => {
+            Effect::LaunchGroup { orders, instance } => {
                 let group = orders[0].group.expect("a group");
                 let launches = orders.iter().map(|order| order.launch);
                 assert!(launches.eq(group.launches()), "agent {n} starts a part of {group:?}");
                 self.checker.counts.groups += 1;
-                self.deliver_containers(n, &orders);
+                self.launch_containers(n, instance, &orders);
             }
             Effect::Listen(executor) => {
                 let live = self.agents[n].live.as_mut().expect("it acts");
@@ -412,13 +428,11 @@ impl World {
             }
             Effect::Hand { executor, orders } => self.hand_to_executor(n, executor, orders),
             Effect::ToExecutor { executor, event } => self.tell_executor(n, executor, event),
-            Effect::Resize { .. } => {}
-            Effect::Kill { launch, grace_ms } => {
-                let delay = if self.rng.percent(50) { self.rng.below(20) } else { grace_ms.min(3_000) };
-                let boot = self.agents[n].boot;
-                self.at(delay, Happening::ContainerEnds { agent: n, boot, launch, killed: true });
+            Effect::Resize { launch, cpus_milli, memory_bytes } => {
+                self.command(n, Input::Resize { launch, size: Size { cpus_milli, memory_bytes } });
             }
-            Effect::Forget(launch) => self.forget_container(n, launch),
+            Effect::Kill { launch, grace_ms } => self.command(n, Input::Kill { launch, grace_ms }),
+            Effect::Forget(launch) => self.command(n, Input::Forget(launch)),
             Effect::OpenData { .. } => {}
             Effect::Reconnect(_) => {
                 let live = self.agents[n].live.as_mut().expect("it acts");

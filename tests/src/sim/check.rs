@@ -26,6 +26,8 @@ pub struct Counts {
     pub disk_faults: u64,
     /// Crashes of agents' processes.
     pub agent_crashes: u64,
+    /// Crashes of a node's core, one before each effect of a story.
+    pub node_crashes: u64,
     /// Restarts of agents' hosts.
     pub reboots: u64,
     /// Crashes of frameworks.

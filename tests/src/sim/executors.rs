@@ -151,7 +151,7 @@ impl World {
         if program.ends || exits {
             // Some shut down so slowly that they are killed.
             if self.rng.percent(60) {
-                self.container_ends(n, boot, launch, false);
+                self.program_exits(n, launch);
             }
             return;
         }

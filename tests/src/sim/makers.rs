@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_agent::core::Need;
+use proffer_agent::core::{Need, Record};
 use proffer_types::event::LaunchOrder;
 use proffer_types::text::hex;
 use proffer_types::{LaunchId, Reason};
@@ -33,7 +33,7 @@ impl Things {
         self.images.remove(&launch);
     }
 
-    /// Checks that a launch that is to start has all that it needs, and the image that was resolved first.
+    /// Checks that a launch that is to start has all that it needs, and the image that is on record.
     pub(crate) fn check(&self, order: &LaunchOrder) {
         let launch = order.launch;
         for need in Need::of(&order.spec.container) {
@@ -49,6 +49,11 @@ impl Things {
 impl World {
     pub(crate) fn make(&mut self, n: usize, launch: LaunchId, need: Need) {
         let life = self.agents[n].life;
+        let is_pinned = |record: &Record| matches!(record, Record::Launch(order) if order.launch == launch && order.spec.container.image.contains('@'));
+        if need == Need::Image && !self.agents[n].records.iter().any(is_pinned) {
+            // As the real maker does with a hold whose digest did not get on record.
+            self.agents[n].things.images.remove(&launch);
+        }
         self.agents[n].live.as_mut().expect("it acts").making.insert((launch, need));
         let delay = 1 + self.rng.below(400);
         self.at(delay, Happening::Made { agent: n, life, launch, need });

@@ -1,5 +1,5 @@
 //! Simulates a whole cluster on one thread, from one seed. Masters, agents and frameworks run the code of the binaries.
-//! Disks, network, clocks and the kernel are simulated, with faults.
+//! Disks, network, clocks, supervisors and the kernel are simulated, with faults.
 //!
 //! Safety is checked after every step. At the end the faults stop, and the cluster must recover within a bounded time.
 //! The same seed gives the same run, byte for byte.
@@ -8,8 +8,10 @@ mod access;
 mod agents;
 mod check;
 mod containers;
+mod crashes;
 mod executors;
 mod frameworks;
+mod host;
 mod links;
 mod makers;
 mod masters;
@@ -34,6 +36,7 @@ const STORM_MAX_MS: u64 = 1_200_000;
 /// # Panics
 /// If an invariant is broken; the message says which.
 pub fn run(seed: u64) -> Counts {
+    let node_crashes = crashes::at_every_effect(seed);
     let mut world = World::new(seed);
     let mut end = STORM_MS;
     world.run_until(end);
@@ -42,7 +45,7 @@ pub fn run(seed: u64) -> Counts {
         world.run_until(end);
     }
     world.heal();
-    world.counts()
+    Counts { node_crashes, ..world.counts() }
 }
 
 #[cfg(test)]

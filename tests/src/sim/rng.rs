@@ -1,7 +1,7 @@
 //! Randomness from a seed: SplitMix64, the same on every machine and in every version of the program.
 
 /// A seeded random number generator.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Rng(pub(crate) u64);
 
 impl Rng {

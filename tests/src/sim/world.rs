@@ -9,6 +9,7 @@ use proffer_types::{Epoch, LaunchId};
 use super::agents::AgentNode;
 use super::check::{Checker, Counts};
 use super::frameworks::{FrameworkNode, Manner};
+use super::host::Machine;
 use super::links::Link;
 use super::masters::MasterNode;
 use super::rng::Rng;
@@ -96,29 +97,19 @@ pub(crate) enum Happening {
         life: u64,
         event: proffer_containerizer::Event,
     },
-    ContainerStarts {
+    HostTime(usize),
+    ProgramExits {
         agent: usize,
-        boot: u64,
         launch: LaunchId,
-    },
-    ContainerEnds {
-        agent: usize,
-        boot: u64,
-        launch: LaunchId,
-        killed: bool,
     },
     CheckSays {
         agent: usize,
-        boot: u64,
         launch: LaunchId,
     },
     ExecutorActs {
         agent: usize,
         boot: u64,
         launch: LaunchId,
-    },
-    SupervisorDies {
-        agent: usize,
     },
     Replay {
         agent: usize,
@@ -305,13 +296,10 @@ impl World {
             Happening::StartAgent(n) => self.start_agent(n),
             Happening::Made { agent, life, launch, need } => self.made(agent, life, launch, need),
             Happening::ContainerEvent { agent, life, event } => self.container_event(agent, life, event),
-            Happening::ContainerStarts { agent, boot, launch } => self.container_starts(agent, boot, launch),
-            Happening::ContainerEnds { agent, boot, launch, killed } => {
-                self.container_ends(agent, boot, launch, killed);
-            }
-            Happening::CheckSays { agent, boot, launch } => self.check_says(agent, boot, launch),
+            Happening::HostTime(n) => self.host_time(n),
+            Happening::ProgramExits { agent, launch } => self.program_exits(agent, launch),
+            Happening::CheckSays { agent, launch } => self.check_says(agent, launch),
             Happening::ExecutorActs { agent, boot, launch } => self.executor_acts(agent, boot, launch),
-            Happening::SupervisorDies { agent } => self.supervisor_dies(agent),
             Happening::Replay { agent } => self.replay(agent),
             Happening::FrameworkTime { framework, life } => self.framework_time(framework, life),
             Happening::LeaderTold { framework, life, leader, epoch } => {
@@ -366,7 +354,7 @@ impl World {
             }
             8 => {
                 let agent = self.rng.below(self.agents.len() as u64) as usize;
-                self.at(0, Happening::SupervisorDies { agent });
+                self.on_host(agent, Machine::trouble_supervisor);
                 let links: Vec<u64> = self.links.keys().copied().collect();
                 for link in links {
                     if self.rng.percent(40) {
@@ -454,6 +442,7 @@ impl World {
         }
         self.check_offers_go_round();
         self.check_drain();
+        self.check_hosts();
         self.check_end();
     }
 
@@ -540,7 +529,7 @@ impl World {
                 agent.agent_id(),
                 live.core.last_seq()
             ));
-            lines.push(format!("  containers {:?}", agent.containers));
+            lines.push(format!("  {:?}", agent.host));
             lines.push(format!("  programs {:?}", agent.programs));
         }
         lines.join("\n")
