@@ -105,3 +105,29 @@ pub(crate) fn refuse_launches(sight: &Sight, role: &Role, user: &str, operations
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proffer_types::command::Member;
+
+    use super::*;
+
+    #[test]
+    fn large_data_stays_out_of_the_log_until_all_masters_accept_it() {
+        let proposed = |level| {
+            let spec = Arc::new(TaskSpec { data: vec![7; 30 << 10], ..TaskSpec::default() });
+            let task = Ok(TaskLaunch {
+                task_id: TaskId::new("t").expect("a name"),
+                name: String::new(),
+                env: [].into(),
+                array: None,
+            });
+            let mut operations = [Operation::LaunchGroup(vec![Member { spec, task }])];
+            hold_back(level, &mut operations);
+            let [Operation::LaunchGroup(members)] = operations else { panic!("it stays a group") };
+            (members[0].spec.data.len(), members[0].task.clone().err())
+        };
+        assert_eq!(proposed(level::VOLUMES), (0, Some(Refusal::FeatureUnknown)));
+        assert_eq!(proposed(level::LARGE_FILES), (30 << 10, None));
+    }
+}
