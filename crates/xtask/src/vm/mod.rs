@@ -110,6 +110,8 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let asked = |name: &str| args.package.is_empty() || args.package.iter().any(|package| package == name);
     let packages: Vec<&str> = TESTS.into_iter().map(|(name, _)| name).filter(|name| asked(name)).collect();
     ensure!(!packages.is_empty(), "the machine has no tests of {}", args.package.join(", "));
+    // The machine gets its tools from this one.
+    prerequisites::check()?;
     let mut flags = vec!["--bins", "--lib", "--tests"];
     packages.iter().for_each(|package| flags.extend(["-p", package]));
     // The containerizer's tests start the supervisor, the stories everything.
