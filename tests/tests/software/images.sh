@@ -109,7 +109,9 @@ for option in $llvm; do
     set -- "$@" --dpkgopt="$option"
 done
 . /etc/os-release
-apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) $(COMPONENT)' 'Created-By: Packages' 'Origin: Debian' |
+sources=$(apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) $(COMPONENT)' 'Created-By: Packages' 'Origin: Debian') || true
+: "${sources:?apt has no lists of Debian}"
+echo "$sources" |
     mmdebstrap --variant=essential "$@" --customize-hook="sh '$0' layers \"\$1\" '$dir'" \
         "$VERSION_CODENAME" "$dir/base.tar" -
 

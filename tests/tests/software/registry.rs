@@ -18,6 +18,8 @@ const MAKE_LIMIT: Duration = Duration::from_secs(600);
 /// What makes the images, and serves them.
 const PROGRAMS: [&str; 4] = ["mmdebstrap", "umoci", "skopeo", "docker-registry"];
 const RECIPE: &str = "tests/tests/software/images.sh";
+/// What is said where Debian's packages cannot be had. Any other failure is the recipe's.
+const NO_PACKAGES: [&str; 2] = ["apt has no lists of Debian", "Failed to fetch"];
 const IMAGES: [&str; 5] = ["redis", "nginx", "postgres", "tomcat", "gunicorn"];
 
 /// A running registry; ends when dropped.
@@ -75,6 +77,7 @@ impl Registry {
         match stored().await {
             Ok(storage) => Some(Self::start(&storage).await),
             Err(why) => {
+                assert!(NO_PACKAGES.iter().any(|words| why.contains(words)), "{RECIPE} fails: {why}");
                 println!("SKIPPED: {test}: no images: {}", why.lines().next_back().unwrap_or_default());
                 None
             }
