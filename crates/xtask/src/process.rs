@@ -51,13 +51,27 @@ pub(crate) enum Read {
     Out,
 }
 
+/// How long a child may run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limit {
+    pub(crate) time: Duration,
+    /// With each line that begins so, the time starts anew.
+    pub(crate) renewed_by: Option<&'static str>,
+}
+
+impl From<Duration> for Limit {
+    fn from(time: Duration) -> Self {
+        Self { time, renewed_by: None }
+    }
+}
+
 /// Runs `command` to its end, or kills its process group after `limit`; every line goes to `line`.
 ///
 /// # Errors
 /// If it cannot be started, or somebody interrupted us; its group is killed first.
 pub(crate) fn lines(
     mut command: Command,
-    limit: Duration,
+    limit: impl Into<Limit>,
     read: Read,
     mut line: impl FnMut(&str),
 ) -> Result<Ended> {
@@ -84,10 +98,16 @@ pub(crate) fn lines(
             bytes.clear();
         }
     });
+    let (limit, mut renewed) = (limit.into(), start);
     let mut ended: Option<(Option<ExitStatus>, Instant)> = None;
     loop {
         match receiver.recv_timeout(LOOK) {
-            Ok(text) => line(&text),
+            Ok(text) => {
+                if limit.renewed_by.is_some_and(|words| text.starts_with(words)) {
+                    renewed = Instant::now();
+                }
+                line(&text);
+            }
             Err(RecvTimeoutError::Disconnected) if ended.is_none() => std::thread::sleep(LOOK),
             Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => {}
@@ -99,7 +119,7 @@ pub(crate) fn lines(
                 end(&mut child);
                 bail!("interrupted");
             }
-            None if start.elapsed() > limit => {
+            None if renewed.elapsed() > limit.time => {
                 end(&mut child);
                 ended = Some((None, Instant::now()));
             }
@@ -118,7 +138,7 @@ pub(crate) fn lines(
 ///
 /// # Errors
 /// As [`lines`].
-pub(crate) fn text(command: Command, limit: Duration, read: Read) -> Result<(Ended, String)> {
+pub(crate) fn text(command: Command, limit: impl Into<Limit>, read: Read) -> Result<(Ended, String)> {
     let mut text = String::new();
     let ended = lines(command, limit, read, |line| {
         text.push_str(line);
@@ -272,6 +292,18 @@ mod tests {
         let sleeper = Path::new("/proc").join(text.trim());
         let gone = || Ok((!sleeper.exists()).then_some(()));
         until("the sleeper's end", Duration::from_secs(10), gone).expect("gone");
+    }
+
+    #[test]
+    fn only_what_goes_on_may_take_longer_than_its_limit() {
+        let limit = Limit { time: Duration::from_secs(3), renewed_by: Some("test ") };
+        let saying = |words: &str| shell(&format!("for n in $(seq 40); do echo {words} $n; sleep 0.1; done"));
+        let [going, stuck] = std::thread::scope(|scope| {
+            ["test", "waiting"]
+                .map(|words| scope.spawn(move || text(saying(words), limit, Read::Both).expect("ran").0))
+                .map(|thread| thread.join().expect("no panic"))
+        });
+        assert!(going.ok() && stuck.status.is_none(), "{going:?} {stuck:?}");
     }
 
     #[test]

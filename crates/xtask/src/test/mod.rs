@@ -1,9 +1,10 @@
 //! `cargo xtask test`: every test, counted.
 //!
-//! Everything is built once, in one profile. Then each test program runs with a limit of its own, so that one that hangs
-//! fails by itself and the rest still runs. A test that cannot run here says so with a line `SKIPPED: <test>: <reason>`
-//! and is counted as skipped. A test that ran a container says on which version of cgroups with a line
-//! `RAN: cgroup v1` or `RAN: cgroup v2`.
+//! Everything is built once, in one profile. Then each test program runs by itself. One in which no test has ended for long
+//! hangs: it fails, and the rest still runs. How long all of its tests take together depends on their number and on the
+//! machine, and has no limit. A test that cannot run here says so with a line `SKIPPED: <test>: <reason>` and is counted
+//! as skipped. A test that ran a container says on which version of cgroups with a line `RAN: cgroup v1` or
+//! `RAN: cgroup v2`.
 //!
 //! The tests of containers run again on pure cgroup v2 in a virtual machine (`vm`), which uses one processor, beside the
 //! other test programs. The stories of whole clusters, some of which measure, come when it is done. The simulator has
@@ -20,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::process::{self, Read};
+use crate::process::{self, Limit, Read};
 use crate::workspace::{self, Built};
 use crate::{dist, sim, vm};
 use output::Report;
@@ -28,9 +29,9 @@ pub(crate) use prerequisites::cargo_has;
 
 /// From cold on two slow cores.
 const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
-/// One test program.
+/// From one test of a program to the next.
 const PROGRAM_LIMIT: Duration = Duration::from_secs(5 * 60);
-/// The test programs with whole clusters.
+/// The same for those with whole clusters, one of which first makes images of real software.
 const STORIES_LIMIT: Duration = Duration::from_secs(12 * 60);
 const DOCS_LIMIT: Duration = Duration::from_secs(6 * 60);
 const SEEDS: u64 = 40;
@@ -118,7 +119,9 @@ fn run_programs(built: &[Built], stories: bool, report: &mut Report) -> Result<(
     let mut programs: Vec<&Built> =
         built.iter().filter(|built| built.test && is_story(built) == stories).collect();
     programs.sort_by_key(|built| (&built.package, &built.kind, &built.name));
-    let limit = if stories { STORIES_LIMIT } else { PROGRAM_LIMIT };
+    let time = if stories { STORIES_LIMIT } else { PROGRAM_LIMIT };
+    // A test has two such lines at most: one after a minute, and one at its end.
+    let limit = Limit { time, renewed_by: Some("test ") };
     for program in programs {
         let mut command = Command::new(&program.program);
         // As cargo does it: in the package's directory.
