@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
 
 use proffer_tests::cluster::{Cluster, Options, audit, until_true};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
+use tokio::time::timeout;
 
 use super::{LIMIT, beside_others, best, ran_on};
 
@@ -15,10 +15,9 @@ use super::{LIMIT, beside_others, best, ran_on};
 pub(super) const TASKS: usize = 1_000;
 /// When a third has ended, something is killed.
 const MIDDLE: usize = 300;
-/// On two busy cores.
-const ARRAY_LIMIT: Duration = Duration::from_secs(240);
-/// Trees that machines have, with files that everybody may read.
-const TREES: [&str; 3] = ["/usr/share/doc", "/usr/include", "/usr/share"];
+/// Trees that machines have, with files that everybody may read. Each task lists the whole, so the first is one that does not
+/// grow with what is installed.
+const TREES: [&str; 3] = ["/usr/include/linux", "/usr/share/doc", "/usr/share"];
 /// What marks the line that each start prints.
 const START: &str = "#start";
 
@@ -64,21 +63,22 @@ pub(super) async fn checked(cluster: &mut Cluster, mut run: Command, middle: imp
     let mut starts = Vec::new();
     let mut digests = BTreeSet::new();
     let mut middle = Some(middle);
-    let work = async {
-        while let Some(line) = lines.next_line().await.expect("lines") {
-            match line.strip_prefix(START) {
-                Some(start) => starts.push(start.trim().to_owned()),
-                None => assert!(digests.insert(line.clone()), "told twice: {line}"),
-            }
-            if let Some(middle) = middle.take_if(|_| starts.len() >= MIDDLE) {
-                middle(cluster).await;
-            }
+    while let Some(line) = timeout(LIMIT, lines.next_line()).await.expect("the array goes on").expect("lines")
+    {
+        match line.strip_prefix(START) {
+            Some(start) => starts.push(start.trim().to_owned()),
+            None => assert!(digests.insert(line.clone()), "told twice: {line}"),
         }
+        if let Some(middle) = middle.take_if(|_| starts.len() >= MIDDLE) {
+            middle(cluster).await;
+        }
+    }
+    let end = async {
         let mut text = String::new();
         errors.read_to_string(&mut text).await.expect("text");
         (run.wait().await.expect("its end"), text)
     };
-    let (status, errors) = tokio::time::timeout(ARRAY_LIMIT, work).await.expect("the array ends in time");
+    let (status, errors) = timeout(LIMIT, end).await.expect("the framework ends");
     assert!(status.success(), "{status}: {errors}");
 
     let column = |n: usize| starts.iter().filter_map(|line| line.split(' ').nth(n)).collect::<BTreeSet<_>>();
