@@ -154,3 +154,28 @@ async fn a_hostile_image_is_refused_or_harmless() {
     ran_on();
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
+
+#[tokio::test]
+#[ignore = "takes a million inodes; `cargo xtask test --long` runs it"]
+async fn a_million_entries_run_or_are_refused_for_lack_of_room() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("a_million_entries_run_or_are_refused_for_lack_of_room") else { return };
+    let registry = {
+        let names: Vec<String> = (0..1_000_000).map(|n| format!("many/{}/{n}", n / 1000)).collect();
+        let many = made(
+            &names.iter().map(|name| (EntryType::Regular, &**name, Path::new(""), 0)).collect::<Vec<_>>(),
+        );
+        let count =
+            json!({ "Env": ["PATH=/bin"], "Cmd": ["sh", "-c", "busybox find /many -type f | wc -l"] });
+        Registry::serving(&[Parts::new("many", vec![layer(busybox), many], count)]).await
+    };
+    let cluster = Cluster::start(Options { containerizer: "linux", ..Options::default() }).await;
+    let inodes = nix::sys::statvfs::statvfs(&cluster.agents[0].dir).expect("the agent's disk").files_free();
+    let ran = cluster.run(10 * LIMIT, &["run", "--image", &registry.image("lib/many:1")]).await;
+    println!("with {inodes} free inodes: {ran:?}");
+    let is_refused = inodes < 2_000_000 && ran.code == Some(125) && ran.stderr.contains("disk");
+    assert!(is_refused || ran.stdout == "1000000\n", "{ran:?}");
+    assert_eq!(cluster.run(LIMIT, &["run", "--", "echo", "unhurt"]).await.stdout, "unhurt\n");
+    ran_on();
+    assert_eq!(cluster.end(), Vec::<String>::new());
+}

@@ -43,7 +43,7 @@ const UNSTABLE: (&str, &str) = ("RUSTC_BOOTSTRAP", "1");
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Args {
     /// Also run what takes long, as before a release: 1,000 seeds of the simulator, every planted bug, all tests of
-    /// containers on cgroup v2, and the Debian package.
+    /// containers on cgroup v2, an image with a million files, and the Debian package.
     #[arg(long)]
     long: bool,
     /// How many seeds the simulator runs [default: 40, or 1000 with --long].
@@ -75,10 +75,10 @@ pub(crate) fn run(args: &Args, mut report: Report) -> Result<bool> {
         let machine = scope.spawn(in_machine);
         let simulator =
             (args.package.is_empty() && !args.long).then(|| scope.spawn(|| run_sim(args, &built)));
-        run_programs(&built, false, &mut report)?;
+        run_programs(args, &built, false, &mut report)?;
         run_docs(args, &built, &mut report)?;
         report.join(machine.join().expect("it does not panic")?);
-        run_programs(&built, true, &mut report)?;
+        run_programs(args, &built, true, &mut report)?;
         if let Some(simulator) = simulator {
             report.join(simulator.join().expect("it does not panic")?);
         }
@@ -114,7 +114,7 @@ fn build(packages: &[String]) -> Result<Vec<Built>> {
 }
 
 /// Runs the test programs: those of whole clusters, or all others.
-fn run_programs(built: &[Built], stories: bool, report: &mut Report) -> Result<()> {
+fn run_programs(args: &Args, built: &[Built], stories: bool, report: &mut Report) -> Result<()> {
     let is_story = |built: &Built| built.package == STORIES && built.kind == "test";
     let mut programs: Vec<&Built> =
         built.iter().filter(|built| built.test && is_story(built) == stories).collect();
@@ -131,6 +131,7 @@ fn run_programs(built: &[Built], stories: bool, report: &mut Report) -> Result<(
             // They wait more than they work.
             let cpus = std::thread::available_parallelism().map_or(1, usize::from);
             command.arg(format!("--test-threads={}", cpus + 2));
+            command.args(args.long.then_some("--include-ignored"));
         }
         let (ended, text) = process::text(command, limit, Read::Both)?;
         output::tell(&program.title(), &ended, &text, report);
