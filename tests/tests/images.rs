@@ -450,6 +450,14 @@ async fn a_secret_is_a_file_that_only_the_task_reads() {
     assert_eq!(good(run(&typed).await).trim(), VALUE.trim());
     let missing = run(&["run", "--image", &image, "--secret", "eng/other", "--", "true"]).await;
     assert!(missing.code == Some(125) && missing.stderr.contains("eng/other"), "{missing:?}");
+    // An account without a grant for the secret's role is told so.
+    good(run(&["auth", "grant", "shop", "framework:shop"]).await);
+    let shop = tokens(&good(run(&["auth", "token", "create", "shop"]).await), "pft_").remove(0);
+    let typed = ["run", "--role", "shop", "--image", &image, "--secret", "eng/db", "--", "true"];
+    let mut command = cluster.proffer(&cluster.addresses(), &typed);
+    command.env("PROFFER_TOKEN", &shop);
+    let denied = ran(command, LIMIT).await;
+    assert!(denied.code == Some(125) && denied.stderr.contains("with these secrets"), "{denied:?}");
 
     // What a task prints is in its logs; nothing else has the value.
     let having = |text: &str| {

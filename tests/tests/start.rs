@@ -8,7 +8,7 @@ use std::sync::Arc;
 use proffer_agent::core::Record;
 use proffer_agent::recover::Store;
 use proffer_tests::cluster::{
-    Cluster, Daemon, Framework, Options, audit, info, program, ran, until, until_true,
+    Cluster, Daemon, Framework, Options, audit, info, is_root, program, ran, until, until_true,
 };
 use proffer_types::BootId;
 use proffer_wal::FsDisk;
@@ -270,6 +270,24 @@ async fn a_master_of_the_version_before_is_upgraded() {
     let later = cluster.run(LIMIT, &["master", "add", "2"]).await;
     assert!(later.stderr.contains("no master 2 asks to join"), "{later:?}");
     assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_run_that_needs_the_upgrade_says_so() {
+    let _machine = beside_others().await;
+    if !is_root("a_run_that_needs_the_upgrade_says_so") {
+        return;
+    }
+    let mut cluster = Cluster::prepare(&Options { containerizer: "linux", ..Options::default() });
+    copy_release(FIXED_MASTERS, "master", &cluster.masters[0].dir.clone(), 16 << 20);
+    cluster.masters[0].start();
+    cluster.agents[0].start();
+    cluster.leader().await;
+    let typed = ["run", "--network", "none", "--", "echo", "alone"];
+    let early = cluster.run(LIMIT, &typed).await;
+    assert!(early.code == Some(125) && early.stderr.contains("proffer admin finish-upgrade"), "{early:?}");
+    good(cluster.run(LIMIT, &["admin", "finish-upgrade"]).await);
+    assert_eq!(good(cluster.run(LIMIT, &typed).await), "alone\n");
 }
 
 #[tokio::test]

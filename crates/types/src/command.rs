@@ -181,7 +181,9 @@ impl Refusal {
             Self::ExecutorDiffers => {
                 "the framework has an executor of this name, described differently, on the agent"
             }
-            Self::Denied => "the framework's account may not launch it in this role, or as this Unix user",
+            Self::Denied => {
+                "the framework's account may not launch it in this role, as this Unix user, or with these secrets"
+            }
         }
     }
 }

@@ -16,7 +16,7 @@ use proffer_client::{
     LogStream, Offer, Operation, Options, Part, RefusedKind, Scheduler, Unavailability,
 };
 use proffer_types::text::hex;
-use proffer_types::{FrameworkInfo, Status, TaskId, TaskSpec, TaskState};
+use proffer_types::{AgentId, FrameworkInfo, Status, TaskId, TaskSpec, TaskState};
 use serde::Serialize;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;
@@ -50,7 +50,7 @@ const FAILURES_LISTED: usize = 10;
 
 /// The result of a call to the cluster, or of a reader.
 enum Outcome {
-    Launched(Vec<Copy>, Result<Accepted, CallError>),
+    Launched(AgentId, Vec<Copy>, Result<Accepted, CallError>),
     Asked(Result<(), CallError>),
     /// The result of a Revive or Suppress.
     Demanded(Result<(), CallError>),
@@ -95,8 +95,10 @@ struct Run<'a> {
     explain_at: Option<Instant>,
     /// What was said last.
     explained: String,
-    /// Whether to check that some agent has the features the task needs; `None` once that was done.
-    features_due: Option<bool>,
+    /// An agent for which a task was just refused, because of a feature.
+    refused_for: Option<AgentId>,
+    /// Whether it was checked that some agent has the features that the task needs.
+    features_checked: bool,
     lost_since: Option<Instant>,
     lost_told: bool,
 }
@@ -151,7 +153,8 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         fatal: None,
         explain_at: Some(Instant::now() + PATIENCE),
         explained: String::new(),
-        features_due: Some(false),
+        refused_for: None,
+        features_checked: false,
         lost_since: None,
         lost_told: false,
     };
@@ -218,8 +221,8 @@ impl Run<'_> {
                 return Ok(());
             }
             self.ask_for_offers();
-            if self.features_due.take_if(|due| *due).is_some() {
-                self.look_at_features().await;
+            if let Some(agent) = self.refused_for.take() {
+                self.look_at_features(agent).await;
             }
             let printer = self.printer.clone();
             let (has_notice, next_notice) = (self.has_notice(), self.next_notice());
@@ -326,13 +329,14 @@ impl Run<'_> {
         });
         let parts = vec![Part { offers: vec![offer.id], operations: launches.collect() }];
         let copies = taken.iter().map(|(copy, _)| *copy).collect();
-        self.pending
-            .spawn(async move { Outcome::Launched(copies, handle.accept(parts, false, filter).await) });
+        self.pending.spawn(async move {
+            Outcome::Launched(offer.agent, copies, handle.accept(parts, false, filter).await)
+        });
     }
 
     fn on_outcome(&mut self, outcome: Outcome) {
         match outcome {
-            Outcome::Launched(copies, Ok(accepted)) => {
+            Outcome::Launched(agent, copies, Ok(accepted)) => {
                 for (copy, outcome) in copies.into_iter().zip(accepted.tasks()) {
                     match outcome {
                         Ok(_) => {
@@ -342,11 +346,13 @@ impl Run<'_> {
                             }
                         }
                         Err(refused) => {
-                            let hopeless =
-                                matches!(refused.reason.as_str(), "INVALID_SPEC" | "INVALID_TASK_ID");
+                            let hopeless = matches!(
+                                refused.reason.as_str(),
+                                "INVALID_SPEC" | "INVALID_TASK_ID" | "DENIED"
+                            );
                             self.plan.refused(copy, refused.reason == "TASK_ID_IN_USE");
                             if refused.reason == "FEATURE_UNKNOWN" {
-                                self.features_due = self.features_due.map(|_| true);
+                                self.refused_for = Some(agent);
                             }
                             if hopeless {
                                 self.fail(Failure::new(
@@ -358,7 +364,7 @@ impl Run<'_> {
                     }
                 }
             }
-            Outcome::Launched(copies, Err(error)) => {
+            Outcome::Launched(_, copies, Err(error)) => {
                 copies.into_iter().for_each(|copy| self.plan.refused(copy, false));
                 self.on_call_error(error);
             }
@@ -439,9 +445,20 @@ impl Run<'_> {
         });
     }
 
-    /// Fails if no agent has the features that the task needs.
-    async fn look_at_features(&mut self) {
-        let agents = self.cluster.admin.clone().with_deadline(PATIENCE).agents().await.unwrap_or_default();
+    /// Fails if no agent has the features that the task needs, or if the masters do not take them yet.
+    async fn look_at_features(&mut self, refused_for: AgentId) {
+        let admin = self.cluster.admin.clone().with_deadline(PATIENCE);
+        if let Ok(agent) = admin.agent(refused_for).await
+            && self.spec.implied_needs().all(|need| agent.features.contains(need))
+        {
+            let what = "the task was refused: it asks for what the masters' version before did not know";
+            let next = "upgrade all masters, then say `proffer admin finish-upgrade`";
+            return self.fail(Failure::new(Code::NotStarted, what).next(next));
+        }
+        if std::mem::replace(&mut self.features_checked, true) {
+            return;
+        }
+        let agents = admin.agents().await.unwrap_or_default();
         let lacking = |need: &&str| !agents.iter().any(|agent| agent.features.contains(*need));
         let lacking: Vec<&str> = self.spec.implied_needs().filter(lacking).collect();
         // Without any agent yet, one that registers later may have them.
