@@ -4,11 +4,12 @@ mod networks;
 pub(super) mod registry;
 
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use proffer_tests::cluster::{Cluster, Options, is_root, ran, until};
 use registry::{Parts, Registry};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::secured::{on_master, tokens};
@@ -221,7 +222,14 @@ async fn a_pull_goes_on_after_a_crash_and_ends_with_its_task() {
     // One that waits for its image ends at once when it is killed.
     registry.hold(true);
     let other = registry.image("lib/other:1");
-    good(cluster.run(LIMIT, &["run", "--detach", "--name", "late", "--image", &other, "--", "true"]).await);
+    let typed = ["run", "--name", "late", "--image", &other, "--", "true"];
+    let mut late = cluster.proffer(&cluster.addresses(), &typed);
+    let mut late = late.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("the program");
+    let mut said = BufReader::new(late.stderr.take().expect("a pipe")).lines();
+    let told = async {
+        while !said.next_line().await.expect("text").expect("more").contains("downloading, 0 of ") {}
+    };
+    tokio::time::timeout(LIMIT, told).await.expect("it says how far the pull is");
     until("the other pull waits", LIMIT, async || registry.is_asked().then_some(())).await;
     until("its status says how far it is", LIMIT, async || {
         good(cluster.run(LIMIT, &["task", "show", "late"]).await).contains("downloading, 0 of ").then_some(())
@@ -343,6 +351,9 @@ async fn an_image_that_cannot_be_had_is_named_with_the_reason() {
         let ran = cluster.run(LIMIT, &["run", "--image", &image, "--", "true"]).await;
         assert!(ran.code == Some(125) && ran.stderr.contains(reason), "{image}: {ran:?}");
     }
+    let nothing = registry.image("lib/nothing:1");
+    let many = cluster.run(LIMIT, &["run", "--array", "1-1000", "--image", &nothing, "--", "true"]).await;
+    assert!(many.code == Some(125) && many.stderr.contains("the others are not started"), "{many:?}");
     // The node goes on.
     let typed = ["run", "--image", &registry.image("lib/box:1"), "--", "echo well"];
     assert_eq!(good(cluster.run(LIMIT, &typed).await), "well\n");

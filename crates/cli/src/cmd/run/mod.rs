@@ -29,7 +29,7 @@ use crate::args::{Format, RunArgs};
 use crate::fail::{Code, Failure};
 use crate::render::{Out, tell, text};
 use output::{Cut, Done, Printer, Sink};
-use plan::{Copy, Plan, Step};
+use plan::{Copy, IMAGE_TRIES, Plan, Step};
 
 /// How long the tasks live on if this process dies.
 const FAILOVER_TIMEOUT_MS: u64 = 60_000;
@@ -248,21 +248,10 @@ impl Run<'_> {
     async fn on_event(&mut self, event: Event) {
         match event {
             Event::Offers(offers) => offers.into_iter().for_each(|offer| self.on_offer(offer)),
-            Event::Update(view) => {
-                self.learn_image(&view.status);
-                let step = self.plan.on_status(&view.task, &view.status);
-                if step == Step::Gather {
-                    self.gather(view.task.clone());
-                }
-            }
+            Event::Update(view) => self.on_status(&view.task, &view.status),
             Event::Synced { changed, gone } => {
                 // Statuses that were missed while the connection was lost.
-                for view in changed {
-                    self.learn_image(&view.status);
-                    if self.plan.on_status(&view.task, &view.status) == Step::Gather {
-                        self.gather(view.task.clone());
-                    }
-                }
+                changed.iter().for_each(|view| self.on_status(&view.task, &view.status));
                 gone.iter().for_each(|view| self.plan.on_gone(&view.task));
             }
             Event::Disconnected => self.lost_since = Some(Instant::now()),
@@ -288,6 +277,28 @@ impl Run<'_> {
             self.explain_at = Some(Instant::now() + PATIENCE);
         }
         self.show_progress();
+    }
+
+    fn on_status(&mut self, task: &TaskId, status: &Status) {
+        self.learn_image(status);
+        match self.plan.on_status(task, status) {
+            Step::Nothing | Step::Again => {}
+            Step::Gather => self.gather(task.clone()),
+            Step::Tell => {
+                let text = text::clean(&status.message);
+                if text != self.explained {
+                    self.notice(&text);
+                    self.explained = text;
+                }
+            }
+            Step::NoImage => {
+                let what = format!(
+                    "{IMAGE_TRIES} tasks did not get the image, so the others are not started: {}",
+                    text::clean(&status.message)
+                );
+                self.fail(Failure::new(Code::NotStarted, what));
+            }
+        }
     }
 
     /// All tasks get the image that the first one got, also if the tag is moved meanwhile.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use proffer_types::{Quantities, Resources, Status, TaskId, TaskLaunch, TaskState};
+use proffer_types::{Quantities, Reason, Resources, Status, TaskId, TaskLaunch, TaskState};
 
 /// Most tasks whose output is not completely read. The cluster keeps 1,000 finished tasks of a framework, and the
 /// output of one that it dropped cannot be read.
@@ -11,6 +11,8 @@ const UNGATHERED_MAX: usize = 512;
 const UNGATHERED_FEW: usize = UNGATHERED_MAX / 2;
 /// A task that was never started (DROPPED) is launched again this often.
 const ATTEMPTS_MAX: u32 = 10;
+/// Tasks that try to find out what a tag means, one after the other. With a silent registry each takes half a minute.
+pub(crate) const IMAGE_TRIES: u32 = 3;
 /// Tasks in one call: the cluster's limit is 10,000, and offers seldom hold more.
 const LAUNCH_MAX: usize = 1_000;
 /// The same where each has a spec of its own, which may have 64 KiB: a call has at most 16 MiB.
@@ -52,6 +54,10 @@ pub(crate) enum Step {
     Gather,
     /// It will be launched again.
     Again,
+    /// It says what the task waits for, such as its image. Of an array, only the first task is told of.
+    Tell,
+    /// The tag cannot be resolved, and other tasks wait for that.
+    NoImage,
 }
 
 /// The state of one `run`.
@@ -69,6 +75,8 @@ pub(crate) struct Plan {
     stopping: bool,
     /// One task goes first, and tells which image its tag means.
     waits_for_image: bool,
+    /// How many have failed at that.
+    image_failures: u32,
 }
 
 impl Plan {
@@ -84,6 +92,7 @@ impl Plan {
             gathering: 0,
             stopping: false,
             waits_for_image: has_tag && total > 1,
+            image_failures: 0,
         }
     }
 
@@ -168,6 +177,13 @@ impl Plan {
                 return Step::Again;
             }
             self.ended.insert(copy.index, End { task: task.clone(), status: Some(status.clone()) });
+            self.image_failures += u32::from(self.waits_for_image && status.reason == Reason::ImageFailed);
+            if self.waits_for_image && self.image_failures == IMAGE_TRIES && !self.waiting.is_empty() {
+                return Step::NoImage;
+            }
+        }
+        if status.state == TaskState::Staging && !status.message.is_empty() && copy.index == 1 {
+            return Step::Tell;
         }
         if gather { Step::Gather } else { Step::Nothing }
     }
@@ -259,7 +275,7 @@ pub(crate) fn share(offered: &Resources, each: &Resources, ports: u16) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proffer_types::{Reason, Source};
+    use proffer_types::Source;
 
     /// Copies without ports.
     fn take(plan: &mut Plan, offered: &Resources, each: &Resources) -> Vec<Copy> {
@@ -301,6 +317,30 @@ mod tests {
         plan.image_is_known();
         assert_eq!(take(&mut plan, &offer, &each).len(), 7);
         assert_eq!(take(&mut Plan::new("x", None, true), &offer, &each).len(), 1);
+    }
+
+    #[test]
+    fn a_tag_that_means_nothing_is_given_up() {
+        let steps = |total| {
+            let (mut plan, each) = (Plan::new("x", Some(total), true), r("cpus:1"));
+            [(); 3].map(|()| {
+                let copy = take(&mut plan, &each, &each)[0];
+                let failed = Status::new(TaskState::Failed, Reason::ImageFailed, Source::Agent);
+                plan.on_status(&id(&plan, copy), &failed)
+            })
+        };
+        assert_eq!(steps(1_000), [Step::Nothing, Step::Nothing, Step::NoImage]);
+        assert_eq!(steps(3), [Step::Nothing; 3], "nobody waits");
+    }
+
+    #[test]
+    fn the_first_task_tells_what_it_waits_for() {
+        let mut plan = Plan::new("x", Some(2), false);
+        let copies = take(&mut plan, &r("cpus:2"), &r("cpus:1"));
+        let pulls = Status { message: "downloading".into(), ..status(TaskState::Staging) };
+        assert_eq!(plan.on_status(&id(&plan, copies[0]), &status(TaskState::Staging)), Step::Nothing);
+        assert_eq!(plan.on_status(&id(&plan, copies[0]), &pulls), Step::Tell);
+        assert_eq!(plan.on_status(&id(&plan, copies[1]), &pulls), Step::Nothing);
     }
 
     #[test]
