@@ -73,6 +73,7 @@ pub(crate) fn find_task<'a>(
 }
 
 pub(crate) fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
+    let unverified = task.spec.container.downloads.iter().filter(|download| download.sha256.is_none());
     TaskRow {
         task_id: task.task_id.clone(),
         framework: task.framework,
@@ -87,6 +88,7 @@ pub(crate) fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
         launch: task.launch_id,
         argv: task.spec.argv.clone(),
         image: task.spec.container.image.clone(),
+        unverified_downloads: unverified.count() as u32,
         user: task.spec.user.clone(),
         hostname: hostname(view, task.agent),
         retired,

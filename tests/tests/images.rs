@@ -368,9 +368,7 @@ async fn files_are_downloaded_before_a_task_starts() {
     let options = Options { containerizer: "linux", resources: "cpus:4;mem:4GiB", ..Options::default() };
     let mut cluster = Cluster::prepare(&options);
     // No URL leads to the node itself, but its operator's mirror may be there.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port of the loopback");
-    let at = silent.local_addr().expect("it is bound");
-    let mirrors = format!("files.example=http://{},silent.example=http://{at}", registry.image("files"));
+    let mirrors = format!("files.example=http://{}", registry.image("files"));
     cluster.agents[0].flag("--image-mirrors", &mirrors);
     let cluster = cluster.started().await;
     let digest = registry::digest(registry::TOOL.as_bytes()).split_off("sha256:".len());
@@ -392,17 +390,12 @@ async fn files_are_downloaded_before_a_task_starts() {
     ];
     assert_eq!(good(cluster.run(LIMIT, &with_image).await), "#!/bin/sh\necho a tool\n");
 
-    let waived = "https://silent.example/tool#unverified";
-    good(
-        cluster
-            .run(LIMIT, &["run", "--detach", "--name", "waived", "--download", waived, "--", "true"])
-            .await,
-    );
-    until("the waiver is shown", LIMIT, async || {
-        good(cluster.run(LIMIT, &["task", "show", "waived"]).await).contains("(1 unverified").then_some(())
-    })
-    .await;
-    good(cluster.run(LIMIT, &["kill", "waived"]).await);
+    let waived = "https://files.example/tool#unverified";
+    good(cluster.run(LIMIT, &["run", "--name", "waived", "--download", waived, "--", "cat", "tool"]).await);
+    let shown = good(cluster.run(LIMIT, &["task", "show", "waived"]).await);
+    assert!(shown.contains("1 unverified, without a SHA-256"), "{shown}");
+    let shown = json(cluster.run(LIMIT, &["task", "show", "waived", "-o", "json"]).await);
+    assert_eq!(shown["unverified_downloads"], 1);
 
     let other = url.replace(&digest, &"0".repeat(64));
     let cases = [

@@ -67,11 +67,6 @@ impl Files {
         // They are given to the task's user when they are put into its sandbox.
         let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let (launch, subject) = (order.launch, if wanted.len() == 1 { "its file" } else { "its files" });
-        let mut subject = subject.to_owned();
-        if let unverified @ 1.. = wanted.iter().filter(|file| file.sha256.is_none()).count() {
-            subject += &format!(" ({unverified} unverified, without a SHA-256)");
-            let _ = news.send(News::Making { launch, message: format!("{subject}: downloading") });
-        }
         told(launch, news, async |say| {
             downloads
                 .get(&wanted, &dir, owner, |progress| {

@@ -44,6 +44,8 @@ pub struct Task {
     pub image: Option<String>,
     /// The digest of its image's manifest, once it is known.
     pub image_digest: Option<String>,
+    /// How many of its downloads have no SHA-256.
+    pub unverified_downloads: u32,
     pub command: Vec<String>,
     /// The row that it was made of.
     #[serde(skip)]
@@ -88,9 +90,16 @@ impl Task {
             user: optional(&row.user).or_else(|| row.image.is_empty().then(|| "nobody".to_owned())),
             image: optional(&row.image),
             image_digest: status.image.map(|digest| format!("sha256:{}", proffer_types::text::hex(&digest))),
+            unverified_downloads: row.unverified_downloads,
             command: row.argv.clone(),
             row,
         }
+    }
+
+    /// What is to be known of its downloads, if some were taken as they came.
+    pub fn waiver(&self) -> Option<String> {
+        let unverified = self.unverified_downloads;
+        (unverified > 0).then(|| format!("{unverified} unverified, without a SHA-256"))
     }
 
     /// Why it is in its state, in a few words: `exit 7`, `oom`, `signal 9`, or a failing check of a running task.

@@ -102,6 +102,8 @@ pub struct TaskRow {
     pub argv: Vec<String>,
     /// The image that it asked for; empty for the node's files.
     pub image: String,
+    /// How many of its downloads have no SHA-256.
+    pub unverified_downloads: u32,
     /// The Unix user it was asked to run as; empty for `nobody`.
     pub user: String,
     /// The agent's host.

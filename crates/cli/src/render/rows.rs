@@ -55,6 +55,7 @@ impl Record for Task {
         lines.extend(self.signal.map(|signal| ("signal", signal.to_string())));
         lines.extend(self.image.as_ref().map(|image| ("image", text::clean(image))));
         lines.extend(self.image_digest.clone().map(|digest| ("digest", digest)));
+        lines.extend(self.waiver().map(|waiver| ("downloads", waiver)));
         lines.extend([
             ("command", text::clean(&self.command.join(" "))),
             ("user", self.user.as_ref().map_or_else(|| "the image's".to_owned(), |user| text::clean(user))),

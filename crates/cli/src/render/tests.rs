@@ -40,6 +40,7 @@ fn task(name: &str, state: TaskState, reason: Reason) -> Task {
         launch: LaunchId(0x2a),
         argv: vec!["sh".into(), "-c".into(), "exit 7".into()],
         image: String::new(),
+        unverified_downloads: 0,
         user: String::new(),
         hostname: "node1".into(),
         retired: false,
@@ -128,6 +129,7 @@ fn a_task_in_json() {
         "user": "nobody",
         "image": null,
         "image_digest": null,
+        "unverified_downloads": 0,
         "command": ["sh", "-c", "exit 7"],
     });
     assert_eq!(shown, expected);

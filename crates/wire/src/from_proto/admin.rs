@@ -264,6 +264,7 @@ pub fn task_row(task: pb::Task) -> Result<TaskRow, Malformed> {
             launch: LaunchId(task.launch_id),
             argv: task.argv,
             image: task.image,
+            unverified_downloads: task.unverified_downloads,
             user: task.user,
             hostname: task.hostname,
             retired: task.retired,

@@ -122,6 +122,7 @@ pub fn task_row(task: &TaskRow) -> pb::Task {
         launch_id: task.launch.0,
         argv: task.argv.clone(),
         image: task.image.clone(),
+        unverified_downloads: task.unverified_downloads,
         user: task.user.clone(),
         hostname: task.hostname.clone(),
         retired: task.retired,
