@@ -317,6 +317,41 @@ async fn volumes_are_mounted_and_images_are_kept_in_order() {
 }
 
 #[tokio::test]
+async fn a_path_that_cannot_be_used_is_named_with_the_reason() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("a_path_that_cannot_be_used_is_named_with_the_reason") else { return };
+    let registry = Registry::start(busybox).await;
+    let image = registry.image("lib/box:1");
+    let cluster = cluster("cpus:4;mem:4GiB").await;
+    let cases = [
+        (
+            "--volume /dev=memory:1MiB",
+            "container.volumes: /dev: /proc, /sys, /dev and /mnt/proffer are taken",
+        ),
+        (
+            "--file /proc/x=/etc/passwd",
+            "container.files: /proc/x: /proc, /sys, /dev and /mnt/proffer are taken",
+        ),
+        ("--file /srv=/etc/passwd", "/srv: the image has a directory there"),
+        ("--volume /etc/passwd=memory:1MiB", "a file is where this path needs a directory"),
+        ("--volume /a=memory:1MiB --volume /a/b=memory:1MiB", "/a/b: it lies in another volume"),
+        ("--volume /a/=memory:1MiB --file /a/b=/etc/passwd", "would be hidden by what is mounted at \"/a/\""),
+        ("--secret eng/db --file /run/secrets/b=/etc/passwd", "mounted at \"/run/secrets\""),
+    ];
+    for (flags, reason) in cases {
+        let flags: Vec<&str> = flags.split(' ').collect();
+        let ran =
+            cluster.run(LIMIT, &[&["run", "--image", &image][..], &flags, &["--", "true"]].concat()).await;
+        assert!(ran.code == Some(125) && ran.stderr.contains(reason), "{flags:?}: {ran:?}");
+    }
+    let listed = good(cluster.run(LIMIT, &["ps", "--all"]).await);
+    assert!(!listed.contains("launch_failed"), "nothing is wrong with the node: {listed}");
+    let beside = ["--volume", "/a=memory:1MiB", "--file", "/ab=/etc/passwd", "--", "ls /ab"];
+    assert_eq!(good(cluster.run(LIMIT, &[&["run", "--image", &image][..], &beside].concat()).await), "/ab\n");
+    ran_on();
+}
+
+#[tokio::test]
 async fn all_tasks_of_a_run_have_one_image() {
     let _machine = beside_others().await;
     let Some(busybox) = busybox("all_tasks_of_a_run_have_one_image") else { return };
@@ -454,6 +489,8 @@ async fn a_secret_is_a_file_that_only_the_task_reads() {
     assert_eq!(good(run(&typed).await).trim(), VALUE.trim());
     let missing = run(&["run", "--image", &image, "--secret", "eng/other", "--", "true"]).await;
     assert!(missing.code == Some(125) && missing.stderr.contains("eng/other"), "{missing:?}");
+    let listed = good(run(&["ps", "--all"]).await);
+    assert!(listed.contains("container_refused") && !listed.contains("image_failed"), "{listed}");
     // An account without a grant for the secret's role is told so.
     good(run(&["auth", "grant", "shop", "framework:shop"]).await);
     let shop = tokens(&good(run(&["auth", "token", "create", "shop"]).await), "pft_").remove(0);

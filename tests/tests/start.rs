@@ -14,7 +14,7 @@ use proffer_types::BootId;
 use proffer_wal::FsDisk;
 
 use super::recovery::state_of;
-use super::{LIMIT, beside_others};
+use super::{LIMIT, beside_others, good};
 
 /// Starts a daemon that must refuse to, and returns what it says.
 async fn refuses(daemon: &mut Daemon, code: i32) -> String {

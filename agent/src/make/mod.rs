@@ -168,7 +168,8 @@ impl Makers {
                 Err(error) => {
                     let reason = match need {
                         Need::Downloads => Reason::DownloadFailed,
-                        _ => Reason::ImageFailed,
+                        Need::Secrets => Reason::ContainerRefused,
+                        Need::Image | Need::Volume(_) => Reason::ImageFailed,
                     };
                     News::NotMade { launch, reason, message: error.to_string() }
                 }

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use crate::names::ExecutorId;
 use crate::{Ranges, Role, TaskSpec};
 
+/// Where a container finds its secrets.
+pub const SECRETS_DIR: &str = "/run/secrets";
+
 /// How a container differs from the default one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Container {

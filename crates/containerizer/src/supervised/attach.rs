@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
-use proffer_launcher::{IdRange, RootDir, RootFile, RootSpec, RootUpper, Roots, loopback_network};
+use proffer_launcher::{IdRange, RootDir, RootFile, RootSpec, RootUpper, Roots, Step, loopback_network};
 use proffer_network::{Maker, Port, Protocol};
 use proffer_types::LaunchId;
 use proffer_types::container::{ContainerPort, File, Network};
+use rustix::io::Errno;
 
 use super::disk::DiskLimits;
 use super::engine::chain;
@@ -290,8 +291,31 @@ fn make_private(path: &Path) -> Result<(), Error> {
     made.map_err(|source| Error::Path { operation: "create directory", path: path.to_owned(), source })
 }
 
+/// Tells a path that a task has chosen badly from a fault of the node.
 pub(super) fn root_error(error: proffer_launcher::Error) -> Error {
-    Error::System { operation: "make the container's files or network", source: error.into() }
+    let field = match error.step {
+        Step::RootFile => Some("container.files"),
+        Step::RootMount => Some("container.volumes"),
+        _ => None,
+    };
+    let why = match Errno::from_raw_os_error(error.errno) {
+        Errno::BUSY => Some(
+            "/proc, /sys, /dev and /mnt/proffer are taken, and nothing can cover / or /mnt; choose another path",
+        ),
+        Errno::ISDIR => Some("the image has a directory there; name a file in it"),
+        Errno::NOTDIR => Some("a file is where this path needs a directory; choose another path"),
+        Errno::LOOP => Some("a link on the way cannot be followed; name the path that it leads to"),
+        Errno::NOENT if error.step == Step::RootMount => {
+            Some("it lies in another volume, which has nothing there to mount it on; create that first")
+        }
+        _ => None,
+    };
+    match (field, &error.object, why) {
+        (Some(field), Some(path), Some(why)) => {
+            Error::Refused { field: field.into(), why: format!("{path}: {why}") }
+        }
+        _ => Error::System { operation: "make the container's files or network", source: error.into() },
+    }
 }
 
 fn network_error(error: proffer_network::Error) -> Error {

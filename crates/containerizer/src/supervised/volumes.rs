@@ -4,14 +4,13 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use proffer_launcher::{IdRange, RootFile, RootMount, RootSource, RootSpec, Roots};
+use proffer_types::container::SECRETS_DIR;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, fstatvfs, openat, openat2};
 use rustix::io::Errno;
 
 use super::attach::root_error;
 use crate::{Error, ImageFiles, VolumeFiles};
 
-/// Where a container finds its secrets.
-const SECRETS: &str = "/run/secrets";
 const PAGE: u64 = 4_096;
 
 /// The mounts of a container: its volumes, and the directory of its secrets. `dirs` are the directories of the node that tasks may
@@ -62,7 +61,7 @@ fn secrets(image: &ImageFiles) -> Option<RootMount> {
     // Each file takes whole pages, and the directory one.
     let pages = files.iter().map(|file| file.bytes.len() as u64 / PAGE + 1).sum::<u64>() + 1;
     (!files.is_empty()).then(|| RootMount {
-        target: PathBuf::from(SECRETS),
+        target: PathBuf::from(SECRETS_DIR),
         source: RootSource::Memory { bytes: pages * PAGE, mode: 0o755, files },
         read_only: true,
     })

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use proffer_types::container::{
     Burst, Check, Container, ContainerPort, Download, File, HealthCheck, Io, IoLimit, Network, Probe,
-    ProbePort, Rlimit, RlimitValue, Seccomp, SecretFile, UserNamespace, Volume, VolumeSource,
+    ProbePort, Rlimit, RlimitValue, SECRETS_DIR, Seccomp, SecretFile, UserNamespace, Volume, VolumeSource,
 };
 use proffer_types::limits::{
     CHECK_DELAY_MS, CHECK_FAILURES, CHECK_GRACE_MS, CHECK_INTERVAL_MS, CHECK_PERIOD_MIN_MS, CHECK_TIMEOUT_MS,
@@ -368,6 +368,12 @@ fn permitted_image(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> O
         }
         if given.files[..i].iter().any(|other| other.path == file.path) {
             good = problems.invalid(at.field("path"), "is there twice");
+        }
+        let secrets = (!given.secrets.is_empty()).then_some(SECRETS_DIR);
+        let mut mounts = given.volumes.iter().map(|volume| volume.path.as_str()).chain(secrets);
+        if let Some(mount) = mounts.find(|mount| std::path::Path::new(&file.path).starts_with(mount)) {
+            let why = format_args!("would be hidden by what is mounted at {mount:?}; put the file elsewhere");
+            good = problems.invalid(at.field("path"), why);
         }
     }
     good
