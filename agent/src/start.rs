@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use proffer_containerizer::{
-    Cause, End, Error, Event, InstanceId, Isolation, KillSent, Options, SeccompProfiles, Users, make_room,
-    remove_all,
+    Cause, DiskRule, End, Error, Event, InstanceId, Isolation, KillSent, Options, SeccompProfiles, Users,
+    make_room, remove_all,
 };
 use proffer_telemetry::{Level, service};
 use proffer_types::{AgentInfo, BootId, LaunchId, features};
@@ -58,7 +58,9 @@ pub async fn run(flags: Flags, config: Config) -> Result<()> {
     let hostname = detect::hostname()?;
     let keys = Keys::open(&config.work_dir, &hostname, !config.no_enrol)?;
     let (to_driver, container) = mpsc::unbounded_channel();
-    let containerizer = open_containerizer(&config, to_driver)?;
+    let options = options(&config)?;
+    let disk = DiskRule::in_force(&options);
+    let containerizer = open_containerizer(&config, options, to_driver)?;
     let resources = match &config.resources {
         Some(given) => given.clone(),
         None => Totals::detect(&config.work_dir)?.offered()?,
@@ -67,7 +69,7 @@ pub async fn run(flags: Flags, config: Config) -> Result<()> {
         hostname,
         resources,
         attributes: config.attributes.clone(),
-        features: features(containerizer.isolation()),
+        features: features(containerizer.isolation(), disk.is_some()),
         isolation: containerizer.isolation().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
@@ -165,10 +167,11 @@ pub fn clean_up(config: &Config) -> Result<()> {
 
 fn open_containerizer(
     config: &Config,
+    options: Options,
     events: mpsc::UnboundedSender<Event>,
 ) -> Result<Box<dyn proffer_containerizer::Containerizer>> {
     // The driver is gone only when the process ends.
-    let opened = proffer_containerizer::open(options(config)?, move |event| drop(events.send(event)));
+    let opened = proffer_containerizer::open(options, move |event| drop(events.send(event)));
     match opened {
         Ok(containerizer) => Ok(Box::new(containerizer)),
         Err(error @ (Error::RuntimeInUse { .. } | Error::OtherWorkDir { .. } | Error::Unit { .. })) => {
@@ -184,7 +187,7 @@ fn open_containerizer(
 }
 
 /// What this agent can do with a task beyond running a command. Only `linux` contains all that a task may ask for.
-fn features(isolation: &str) -> BTreeSet<String> {
+fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
     let contained = isolation == Isolation::Linux.name();
     let always = [
         features::CHECKS,
@@ -195,6 +198,7 @@ fn features(isolation: &str) -> BTreeSet<String> {
     ];
     let contained = [features::CONTAINMENT, features::IMAGES, features::VOLUMES, features::DOWNLOADS]
         .into_iter()
+        .chain(limits_disk.then_some(features::DISK_LIMITS))
         .filter(|_| contained);
     always.into_iter().chain(contained).map(str::to_owned).collect()
 }

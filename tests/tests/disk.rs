@@ -11,7 +11,7 @@ use proffer_types::container::{Container, UserNamespace};
 
 use super::images::busybox;
 use super::images::registry::{Parts, Registry, digest};
-use super::{LIMIT, beside_others, good, ran_on};
+use super::{LIMIT, beside_others, good, json, ran_on};
 
 /// A disk with quotas, mounted at a directory.
 struct Disk(PathBuf);
@@ -71,6 +71,9 @@ async fn a_task_writes_no_more_than_it_holds() {
     let mirror = format!("files.example=http://{}", files.image("v2/lib/large/blobs"));
     cluster.agents[0].flag("--image-mirrors", &mirror);
     let mut cluster = cluster.started().await;
+    let listed = json(cluster.run(LIMIT, &["agent", "list", "-o", "json"]).await);
+    let features = listed["agents"][0]["features"].as_array().expect("a list");
+    assert!(features.contains(&"disk_limits".into()), "{listed}");
     let script = "head -c 50000000 /dev/zero > /tmp/a; head -c 50000000 /dev/zero > b; cat /tmp/a b | wc -c";
     let written = async |flags: &[&str]| -> u64 {
         let typed = [&["run"], flags, &["--", "sh", "-c", script]].concat();

@@ -41,7 +41,9 @@ pub use spec::{
     ContainerSpec, GcPolicy, ImageFiles, Isolation, LogLimits, Options, Secret, Usage, Users, Volume,
     VolumeFiles,
 };
-pub use supervised::{Supervised, linux_unavailable, open, remove_all, user_namespaces_unavailable};
+pub use supervised::{
+    DiskRule, Supervised, linux_unavailable, open, remove_all, user_namespaces_unavailable,
+};
 pub use supervision::{
     Answer, Check, ExecEvent, ExecId, ExecSink, ExecSpec, HealthCheck, NotThere, Probe, Stdio, Supervision,
     TerminalSize, resize,

@@ -23,6 +23,16 @@ pub enum Kind {
     Nothing(String),
 }
 
+impl Kind {
+    /// Looks at the disk with `dir`, and changes nothing.
+    ///
+    /// # Errors
+    /// If the directory cannot be used.
+    pub fn of(dir: &Path) -> Result<Self, Error> {
+        Ok(find(dir)?.0)
+    }
+}
+
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

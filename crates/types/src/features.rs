@@ -9,6 +9,8 @@ pub const IMAGES: &str = "images";
 pub const DOWNLOADS: &str = "downloads";
 /// Volumes of containers.
 pub const VOLUMES: &str = "volumes";
+/// What containers write to the disk is limited. No spec implies it: a task that must not run without names it in `needs`.
+pub const DISK_LIMITS: &str = "disk_limits";
 /// Health and readiness checks.
 pub const CHECKS: &str = "checks";
 /// Several health checks, and codes that are a success.

@@ -8,11 +8,37 @@ use proffer_types::LaunchId;
 use super::engine::chain;
 use crate::{ContainerSpec, Error, Options};
 
+/// Which containers may write how much.
+#[derive(Clone, Copy, Debug)]
+pub struct DiskRule {
+    default_bytes: u64,
+    enforce: bool,
+}
+
+impl DiskRule {
+    fn new(options: &Options) -> Self {
+        Self { default_bytes: options.disk_default_bytes, enforce: options.enforce_disk }
+    }
+
+    /// The rule, if the disk with the work directory can hold containers to it.
+    pub fn in_force(options: &Options) -> Option<Self> {
+        matches!(Kind::of(&options.work_dir), Ok(Kind::Projects | Kind::Groups)).then(|| Self::new(options))
+    }
+
+    /// The most that a container may write (bytes), if it is to have a limit. `held` is the disk that its task holds.
+    pub fn bytes(self, has_image: bool, held: u64) -> Option<u64> {
+        (has_image || self.enforce).then_some(if held > 0 { held } else { self.default_bytes })
+    }
+
+    fn bytes_of(self, spec: &ContainerSpec) -> Option<u64> {
+        self.bytes(spec.image.is_some(), spec.disk_bytes)
+    }
+}
+
 /// The limits on the agent's disk. Most nodes never need one, so it is looked at with the first.
 pub(super) struct DiskLimits {
     work: PathBuf,
-    default_bytes: u64,
-    enforce: bool,
+    rule: DiskRule,
     found: Option<Found>,
 }
 
@@ -24,18 +50,12 @@ enum Found {
 
 impl DiskLimits {
     pub(super) fn new(options: &Options) -> Self {
-        let Options { work_dir, disk_default_bytes, enforce_disk, .. } = options;
-        Self {
-            work: work_dir.clone(),
-            default_bytes: *disk_default_bytes,
-            enforce: *enforce_disk,
-            found: None,
-        }
+        Self { work: options.work_dir.clone(), rule: DiskRule::new(options), found: None }
     }
 
     /// Looks whether the disk can limit, where it must.
     pub(super) fn check(&mut self) -> Result<(), Error> {
-        if !self.enforce {
+        if !self.rule.enforce {
             return Ok(());
         }
         match self.find()? {
@@ -46,16 +66,13 @@ impl DiskLimits {
 
     /// Whether a container is to have a limit.
     pub(super) fn is_for(&self, spec: &ContainerSpec) -> bool {
-        spec.image.is_some() || self.enforce
+        self.rule.bytes_of(spec).is_some()
     }
 
     /// The most that a container may write (bytes), if it is to have a limit and the disk can have one.
     pub(super) fn of(&mut self, spec: &ContainerSpec) -> Result<Option<u64>, Error> {
-        if !self.is_for(spec) {
-            return Ok(None);
-        }
-        let held = if spec.disk_bytes > 0 { spec.disk_bytes } else { self.default_bytes };
-        Ok(matches!(self.find()?, (Found::Quotas(_), _)).then_some(held))
+        let Some(bytes) = self.rule.bytes_of(spec) else { return Ok(None) };
+        Ok(matches!(self.find()?, (Found::Quotas(_), _)).then_some(bytes))
     }
 
     /// Limits what lies in directories, which are there and empty.

@@ -53,6 +53,7 @@ use lock::RuntimeLock;
 use machine::Machine;
 use requests::Thing;
 
+pub use disk::DiskRule;
 pub use remove::remove_all;
 
 /// Where the sandbox is inside a container of `linux`.
