@@ -78,7 +78,8 @@ pub async fn run(flags: Flags, config: Config) -> Result<()> {
     let core = Core::recover(core_config, found.identity, found.records, fresh_instance());
     let masters = config.masters.clone();
     let (work_dir, runtime_dir) = (&config.work_dir, &config.runtime_dir);
-    let makers = Makers::new(work_dir, runtime_dir, config.images.clone(), masters.clone(), keys.clone());
+    let makers =
+        Makers::new(work_dir, runtime_dir, config.images.clone(), disk, masters.clone(), keys.clone());
     let (driver, handle) = Driver::new(core, store, containerizer, container, masters, keys.clone(), makers);
     let socket = state_socket(&config);
     tokio::spawn(serve::serve(listener, handle.clone(), keys.clone(), socket.clone()));

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use proffer_containerizer::DiskRule;
 use proffer_images::{DownloadOptions, Downloads, Error, Mirror, Prune, Wanted};
 use proffer_types::LaunchId;
 use proffer_types::event::LaunchOrder;
+use proffer_types::resources::ScalarKind;
 use tokio::sync::{OnceCell, mpsc};
 
 use super::images::{KEPT, told, words};
@@ -19,15 +21,17 @@ pub(super) struct Files {
     /// What is ready for a launch, by its id, until that starts.
     ready: PathBuf,
     mirrors: Vec<Mirror>,
+    disk: Option<DiskRule>,
     downloads: OnceCell<Downloads>,
 }
 
 impl Files {
-    pub(super) fn new(work_dir: &Path, mirrors: Vec<Mirror>) -> Self {
+    pub(super) fn new(work_dir: &Path, mirrors: Vec<Mirror>, disk: Option<DiskRule>) -> Self {
         Self {
             cache: work_dir.join("downloads"),
             ready: work_dir.join("files"),
             mirrors,
+            disk,
             downloads: OnceCell::new(),
         }
     }
@@ -48,6 +52,9 @@ impl Files {
         order: &LaunchOrder,
         news: &mpsc::UnboundedSender<News>,
     ) -> Result<PathBuf, Unmade> {
+        let (has_image, held) =
+            (!order.spec.container.image.is_empty(), order.resources.scalar(ScalarKind::Disk));
+        let limit = self.disk.and_then(|disk| disk.bytes(has_image, held));
         let wanted: Vec<Wanted> = order
             .spec
             .container
@@ -59,6 +66,7 @@ impl Files {
                 path: download.path.clone(),
                 unpack: download.unpack,
                 executable: download.executable,
+                limit,
             })
             .collect();
         let downloads = self.downloads().await?;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_client::{access, admin};
-use proffer_containerizer::{ContainerSpec, Secret};
+use proffer_containerizer::{ContainerSpec, DiskRule, Secret};
 use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
 use proffer_types::{LaunchId, Reason};
@@ -129,11 +129,12 @@ impl Makers {
         work_dir: &Path,
         runtime_dir: &Path,
         settings: Settings,
+        disk: Option<DiskRule>,
         masters: Vec<String>,
         keys: Keys,
     ) -> (Self, mpsc::UnboundedReceiver<News>) {
         let (news, heard) = mpsc::unbounded_channel();
-        let files = Arc::new(Files::new(work_dir, settings.mirrors.clone()));
+        let files = Arc::new(Files::new(work_dir, settings.mirrors.clone(), disk));
         let images = Arc::new(Images::new(work_dir.join("images"), holds(runtime_dir), settings));
         let work_dir = work_dir.to_owned();
         (Self { images, files, work_dir, masters, keys, news, launches: BTreeMap::new() }, heard)

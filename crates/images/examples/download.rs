@@ -22,6 +22,7 @@ async fn download() -> Result<(), Box<dyn Error>> {
     };
     let digest = rest.first().map(|digits| format!("sha256:{digits}").parse::<Digest>()).transpose()?;
     let wanted = Wanted {
+        limit: None,
         url: url.clone(),
         sha256: digest.map(Digest::bytes),
         path: String::new(),

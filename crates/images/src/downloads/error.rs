@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::FILE_BYTES_MAX;
 use super::message::Failure;
 use crate::Digest;
 use crate::error::printable;
@@ -49,6 +50,9 @@ pub enum DownloadError {
     /// The file is longer than any that is taken.
     #[error("{url}: the file has more than {bytes_max} bytes, and none may")]
     Long { url: String, bytes_max: u64 },
+    /// The file, or what it unpacks to, is more than its task may write.
+    #[error("{url}: it takes more than the task may write, {limit} bytes; give the task more disk (--disk)")]
+    Limit { url: String, limit: u64 },
     /// The file is not the one that the task wants.
     #[error(
         "{url}: the file has the digest {found}, and should have {expected}: either it was changed, or the digest is \
@@ -98,6 +102,7 @@ impl DownloadError {
             }
             Failure::Redirect { host, why } => Self::Redirect { url, host: text(host), why: text(why) },
             Failure::Short { bytes, announced } => Self::Short { url, bytes, announced },
+            Failure::Long { bytes_max: limit @ ..FILE_BYTES_MAX } => Self::Limit { url, limit },
             Failure::Long { bytes_max } => Self::Long { url, bytes_max },
             Failure::Full => return None,
             Failure::Archive(why) => Self::Archive { url, why: text(why) },

@@ -141,27 +141,29 @@ impl Inner {
                 return Err(DownloadError::Url { url: address.shown, why: why.to_owned() });
             }
         };
-        let place =
-            Place { path, unpack: wanted.unpack, executable: wanted.executable, reserve: self.disk.reserve };
+        let Wanted { unpack, executable, limit, .. } = *wanted;
+        let bytes_max = limit.unwrap_or(u64::MAX).min(FILE_BYTES_MAX);
+        let place = Place { path, unpack, executable, reserve: self.disk.reserve, bytes_max };
         Ok(Item { address, digest: wanted.sha256.map(Digest::from), place })
     }
 
     /// Gets one file as a whole.
     async fn file(self: &Arc<Self>, item: &Item, slot: &Slot) -> Result<Kept, DownloadError> {
+        let bytes_max = item.place.bytes_max;
         let Some(digest) = item.digest else {
             let (url, transferred) =
                 (&item.address.shown, Arc::clone(&slot.lock().expect("no panic inside")));
             tracing::warn!(url, "downloading a file without a SHA-256: whatever the server sends is taken");
-            return self.unverified(&item.address, &transferred).await;
+            return self.unverified(&item.address, bytes_max, &transferred).await;
         };
-        // Who has another password may get what this one does not.
-        let source = format!("{} {:?}", item.address.url, item.address.password);
+        // Who has another password, or more room, may get what this one does not.
+        let source = format!("{} {:?} {bytes_max}", item.address.url, item.address.password);
         loop {
             let (inner, address) = (Arc::clone(self), item.address.clone());
             let flight = self.flights.join(digest, &source, |transferred| async move {
                 match inner.on_disk(move |disk| disk.file(digest)).await? {
                     Some(file) => Ok(Arc::new(file)),
-                    None => inner.verified(&address, digest, &transferred).await,
+                    None => inner.verified(&address, digest, bytes_max, &transferred).await,
                 }
             });
             *slot.lock().expect("no panic inside") = Arc::clone(&flight.progress);
@@ -178,6 +180,7 @@ impl Inner {
         &self,
         address: &Address,
         digest: Digest,
+        bytes_max: u64,
         transferred: &Arc<Transferred>,
     ) -> Result<Kept, DownloadError> {
         let _permit = self.downloads.acquire().await.expect("never closed");
@@ -188,7 +191,7 @@ impl Inner {
         let mut failures = 0;
         loop {
             let before = length();
-            match self.receive(address, Some(digest), &part, transferred).await {
+            match self.receive(address, Some(digest), bytes_max, &part, transferred).await {
                 Ok(found) if found.digest == digest => {
                     self.on_disk(move |disk| disk.adopt(digest)).await?;
                     return Ok(part);
@@ -226,13 +229,14 @@ impl Inner {
     async fn unverified(
         &self,
         address: &Address,
+        bytes_max: u64,
         transferred: &Arc<Transferred>,
     ) -> Result<Kept, DownloadError> {
         let _permit = self.downloads.acquire().await.expect("never closed");
         let mut failures = 0;
         loop {
             let file = Arc::new(self.on_disk(Disk::scratch).await?);
-            match self.receive(address, None, &file, transferred).await {
+            match self.receive(address, None, bytes_max, &file, transferred).await {
                 Ok(_) => return Ok(file),
                 // Without a digest, nobody knows whether the rest of another answer would belong to it.
                 Err(Failure::Short { bytes: 1.., .. } | Failure::Died(_)) if failures + 1 < ATTEMPTS => {
@@ -258,6 +262,7 @@ impl Inner {
         &self,
         address: &Address,
         expected: Option<Digest>,
+        bytes_max: u64,
         file: &File,
         transferred: &Arc<Transferred>,
     ) -> Result<Content, Failure> {
@@ -288,7 +293,7 @@ impl Inner {
             if Some(there.digest) == expected {
                 return Ok(());
             }
-            self.fetch(address, there.bytes, expected.is_some(), writer.into(), transferred).await
+            self.fetch(address, there.bytes, expected.is_some(), bytes_max, writer.into(), transferred).await
         };
         let (kept, fetched) = join(keeping, fetching).await;
         // If the file could not be written, the other one knows only of a broken pipe.
@@ -301,6 +306,7 @@ impl Inner {
         address: &Address,
         from: u64,
         resumes: bool,
+        bytes_max: u64,
         pipe: OwnedFd,
         transferred: &Arc<Transferred>,
     ) -> Result<(), Failure> {
@@ -314,7 +320,7 @@ impl Inner {
                 (false, true) => Loopback::Followed,
                 (false, false) => Loopback::Refused,
             },
-            bytes_max: FILE_BYTES_MAX,
+            bytes_max,
             silence: self.options.silence,
             pause: self.pause,
         });

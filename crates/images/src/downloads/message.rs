@@ -67,6 +67,8 @@ pub(super) struct Place {
     pub(super) unpack: bool,
     pub(super) executable: bool,
     pub(super) reserve: u64,
+    /// Of all that is written.
+    pub(super) bytes_max: u64,
 }
 
 /// What the process says. The last message is `Done` or `Failed`.

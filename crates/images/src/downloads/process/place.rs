@@ -25,7 +25,8 @@ pub(super) fn place(
     let room = Room::on(&directory, order.reserve)?;
     fault::step("placing");
     let path = parts(order.path.as_bytes()).map_err(|why| Failure::Path(format!("it {why}")))?;
-    let mut tree = Tree::new(directory, room, Limits::default(), reporter);
+    let mut tree =
+        Tree::new(directory, room, Limits { bytes: order.bytes_max, ..Limits::default() }, reporter);
     if !order.unpack {
         let mode = if order.executable { 0o755 } else { 0o644 };
         // Not the file's fault.

@@ -34,6 +34,7 @@ pub(super) struct Tree<'a, 'b> {
     /// The directory of the latest entry: most entries have the same one as the entry before.
     latest: Option<(Parts, OwnedFd)>,
     entries: u64,
+    bytes: u64,
     room: Room,
     limits: Limits,
     pub(super) reporter: &'a mut Reporter<'b>,
@@ -65,7 +66,7 @@ pub(super) fn refused(parts: &[Vec<u8>], why: &'static str) -> Failure {
 
 impl<'a, 'b> Tree<'a, 'b> {
     pub(super) fn new(root: File, room: Room, limits: Limits, reporter: &'a mut Reporter<'b>) -> Self {
-        Self { root, latest: None, entries: 0, room, limits, reporter }
+        Self { root, latest: None, entries: 0, bytes: 0, room, limits, reporter }
     }
 
     /// Makes a directory, unless it is there.
@@ -95,6 +96,10 @@ impl<'a, 'b> Tree<'a, 'b> {
     }
 
     pub(super) fn count_bytes(&mut self, written: u64) -> Result<(), Failure> {
+        self.bytes += written;
+        if self.bytes > self.limits.bytes {
+            return Err(Failure::Long { bytes_max: self.limits.bytes });
+        }
         self.room.count(&self.root, written)
     }
 

@@ -118,7 +118,7 @@ fn owner() -> (u32, u32) {
 
 fn file(url: &str, content: &[u8]) -> Wanted {
     let sha256 = Some(Digest::of(content).bytes());
-    Wanted { url: url.to_owned(), sha256, path: String::new(), unpack: false, executable: false }
+    Wanted { url: url.to_owned(), sha256, path: String::new(), unpack: false, executable: false, limit: None }
 }
 
 fn archive(url: &str, content: &[u8]) -> Wanted {

@@ -203,6 +203,35 @@ async fn lengths_that_are_lies_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_file_takes_more_than_its_task_may_write() {
+    let place = Place::new();
+    let server = Server::start().await;
+    let downloads = place.open();
+    let large = noise(2_000_000).into_bytes();
+    let url = server.add_file("/large", &large);
+    let within = |limit, wanted| [Wanted { limit: Some(limit), ..wanted }];
+    let refused = async |task: &str, wanted| {
+        let said = get(&place, &downloads, task, &within(1_000_000, wanted)).await.unwrap_err();
+        assert!(said.contains("more than the task may write, 1000000 bytes"), "{said}");
+    };
+    // Announced, and not announced.
+    for (task, surplus) in [("a", None), ("b", Some(Digest::of(&large)))] {
+        server.behave(Manners { surplus, ..Manners::default() });
+        refused(task, file(&url, &large)).await;
+        let part = fs::read_dir(place.cache.join("parts")).unwrap().flatten();
+        assert!(part.map(|part| part.metadata().unwrap().len()).sum::<u64>() <= 1_000_000);
+    }
+    server.behave(Manners::default());
+    let zeroes = gzip(&Archive::new().file("zeroes", &"0".repeat(2_000_000)).bytes());
+    refused("c", archive(&server.add_file("/zeroes", &zeroes), &zeroes)).await;
+    // Who shares the download has a limit of its own.
+    let enough = within(2_000_000, file(&url, &large));
+    let ((), got) = tokio::join!(refused("d", file(&url, &large)), get(&place, &downloads, "e", &enough));
+    got.unwrap();
+    refused("cached", file(&url, &large)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_keeps_nothing_and_is_told() {
     let place = Place::new();
     if place.user.is_none() {
