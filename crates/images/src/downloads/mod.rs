@@ -30,6 +30,7 @@ use tokio::sync::Semaphore;
 
 use crate::flights::Flights;
 use crate::mirror::Mirror;
+use crate::net::PACE_SILENCES;
 use crate::{Digest, Error, Prune};
 use disk::Disk;
 use get::{Kept, Transferred};
@@ -147,7 +148,7 @@ impl Downloads {
                 .filter_map(|name| Some((name.into(), std::env::var_os(name)?)))
                 .collect(),
             user: rustix::process::geteuid().is_root().then_some(USER),
-            patience: options.silence * 10,
+            patience: options.silence * PACE_SILENCES,
         };
         let (pause, patience) = (Duration::from_millis(250), Duration::from_secs(5));
         Self::open_with(dir, options, Setup { program, pause, boot, patience })

@@ -15,9 +15,8 @@ use rustix::io::Errno;
 use super::message::{Failure, Order, Report, Work};
 use super::process::ARGUMENT;
 use crate::error::printable;
+use crate::net::PACE_BYTES;
 
-/// Less than this is no progress: a server that sends a byte now and then would otherwise occupy a process for ever.
-const PROGRESS_BYTES_MIN: u64 = 64 << 10;
 /// What a process may say on stderr, where the reason of a panic is.
 const LAST_WORDS_BYTES_MAX: u64 = 4 << 10;
 
@@ -120,7 +119,8 @@ fn listen(
             Ok(Report::Failed(failure)) => return Err(Ended::Failed(failure)),
             Ok(report) => {
                 match report {
-                    Report::Bytes(bytes) if bytes.saturating_sub(latest_bytes) >= PROGRESS_BYTES_MIN => {
+                    // A server that sends a byte now and then must not occupy a process for ever.
+                    Report::Bytes(bytes) if bytes.saturating_sub(latest_bytes) >= PACE_BYTES as u64 => {
                         latest = latest.map(|_| Instant::now());
                         latest_bytes = bytes;
                     }

@@ -23,8 +23,8 @@ const REDIRECTS_MAX: usize = 10;
 const URL_BYTES_MAX: usize = 16 << 10;
 
 /// A transfer is given up if it brings less than so many bytes in so many times the allowed silence.
-const PACE_BYTES: usize = 64 << 10;
-const PACE_SILENCES: u32 = 10;
+pub(crate) const PACE_BYTES: usize = 64 << 10;
+pub(crate) const PACE_SILENCES: u32 = 10;
 
 /// What a transfer has brought lately, in one answer or several.
 pub(crate) struct Pace {

@@ -9,7 +9,7 @@ mod registry;
 
 pub(crate) use connect::{Connector, HostNetwork};
 pub(crate) use download::download;
-pub(crate) use http::{Answer, Ask, Client, origin};
+pub(crate) use http::{Answer, Ask, Client, PACE_BYTES, PACE_SILENCES, origin};
 pub(crate) use reach::Reach;
 pub(crate) use registry::Registry;
 
