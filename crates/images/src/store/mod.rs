@@ -1,5 +1,6 @@
 //! The images on this machine's disk.
 
+mod archives;
 mod disk;
 mod durable;
 mod layer;
@@ -26,6 +27,7 @@ use crate::source::Source;
 use crate::unpack::{Limits, Section, spread};
 use crate::{Error, worker};
 
+use archives::Archives;
 use disk::{Disk, Record};
 use layer::LayerProgress;
 
@@ -144,6 +146,7 @@ struct State {
     pinned: HashMap<Digest, usize>,
     /// Manifests and configurations.
     recent: VecDeque<(Digest, Fetched)>,
+    archives: Archives,
 }
 
 impl Store {

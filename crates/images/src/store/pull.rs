@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use rustix::fs::MemfdFlags;
 
+use super::archives::Archived;
 use super::disk::Record;
 use super::{Inner, LayerProgress, RECENT_BYTES_MAX, RECENT_MAX, Store};
 use crate::digest::Digest;
@@ -63,10 +64,23 @@ impl Store {
         if let Some(image) = self.at_hand(reference) {
             return Ok(Pinned { image, name: reference.clone() });
         }
+        let mut archived = None;
+        if reference.path().is_some() {
+            let reference = reference.clone();
+            archived = worker::read(move || Ok(Archived::look(&reference))).await?;
+        }
+        if let Some(image) =
+            archived.as_ref().and_then(|archived| self.inner.state().archives.image(archived))
+        {
+            return Ok(Pinned { image, name: reference.clone() });
+        }
         let source = self.inner.source(reference, false).await?;
         let resolved = self.inner.resolve(reference, &source).await;
         source.close().await;
         let (named, image) = resolved?;
+        if let Some(archived) = archived {
+            self.inner.state().archives.remember(archived, image);
+        }
         Ok(Pinned { image, name: reference.with_digest(named) })
     }
 

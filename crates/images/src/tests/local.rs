@@ -60,6 +60,33 @@ async fn layouts_and_their_archives_have_tags() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_archive_is_read_again_only_if_it_has_changed() {
+    if !is_root("an_archive_is_read_again_only_if_it_has_changed") {
+        return;
+    }
+    let place = Place::new(Wires::default());
+    let store = place.open();
+    let (dir, archive) = (place.dir.path().join("layout"), place.dir.path().join("image.tar"));
+    layout(&dir);
+    let pack = |image: ImageParts| {
+        fs::write(dir.join("index.json"), index(&[image.entry(None, Some("a"))])).unwrap();
+        let tar =
+            Command::new("tar").arg("-cf").args([&archive, Path::new("-C"), &dir, Path::new(".")]).status();
+        assert!(tar.unwrap().success());
+    };
+    let name = format!("oci-archive:{}:a", archive.display());
+    pack(small());
+    assert_eq!(pull(&store, &name).await.unwrap().digest, small().digest());
+    // Without this directory no archive can be read.
+    let scratch = place.path().join("scratch");
+    fs::remove_dir(&scratch).unwrap();
+    assert_eq!(store.resolve(&name.parse().unwrap()).await.unwrap(), small().digest());
+    fs::create_dir(&scratch).unwrap();
+    pack(other());
+    assert_eq!(pull(&store, &name).await.unwrap().digest, other().digest());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_docker_saves_can_be_read() {
     if !is_root("what_docker_saves_can_be_read") {
         return;
