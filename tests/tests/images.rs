@@ -5,9 +5,12 @@ pub(super) mod registry;
 
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
-use proffer_tests::cluster::{Cluster, Options, is_root, ran, until};
+use proffer_tests::cluster::{Cluster, Framework, Options, info, is_root, ran, spec, until};
+use proffer_types::TaskSpec;
+use proffer_types::container::{Container, File, UserNamespace};
 use registry::{Parts, Registry};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
@@ -110,6 +113,25 @@ async fn directories_that_an_image_only_names_are_there() {
     assert_eq!(said, "/app\n. 1000\n/var 0\n/var/data 1000\n/srv 0\nindex.html\n");
     let refused = cluster.run(LIMIT, &["run", "--image", &registry.image("lib/many:1")]).await;
     assert!(refused.code == Some(125) && refused.stderr.contains("more than 64 volumes"), "{refused:?}");
+    ran_on();
+}
+
+#[tokio::test]
+async fn files_belong_to_whom_a_task_runs_as() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("files_belong_to_whom_a_task_runs_as") else { return };
+    let registry = Registry::start(busybox).await;
+    let cluster = cluster("cpus:4;mem:4GiB").await;
+    let mut framework = Framework::connect(&cluster.addresses(), info("owners")).await;
+    for (name, users, uid) in [("own", UserNamespace::Default, 1000), ("nodes", UserNamespace::Host, 65534)] {
+        let files = vec![File { path: "/key".into(), content: "mine\n".into(), mode: 0o400, owner: None }];
+        let container =
+            Container { image: registry.image("lib/box:1"), users, files, ..Container::default() };
+        let reads = TaskSpec { container, ..(*spec("cpus:1;mem:64MiB", &["id -u; cat /key"])).clone() };
+        framework.launch(LIMIT, name, &Arc::new(reads), None).await;
+        framework.end_of(LIMIT, name).await;
+        assert_eq!(good(cluster.run(LIMIT, &["logs", name]).await), format!("{uid}\nmine\n"));
+    }
     ran_on();
 }
 

@@ -39,10 +39,7 @@ impl OfImage {
             ..Overrides::default()
         })?;
         let user = image.user(&process.user)?;
-        let own = asked
-            .files
-            .iter()
-            .map(|file| File { owner: file.owner.or(Some((user.uid, user.gid))), ..file.clone() });
+        let own = asked.files.iter().cloned();
         let is_own = |path: &str| asked.files.iter().any(|file| file.path == path);
         let files = system_files(asked, image, &user)?.into_iter().filter(|file| !is_own(&file.path));
         // With a name of its own, a launch hardly has files like another's.

@@ -102,6 +102,10 @@ impl Machine {
             }
         };
         parts.descriptors = self.confinement.make(spec, ids)?;
+        if let Some(image) = &mut parts.spec.image {
+            // What is made for the task belongs to whom it runs as, who with the node's ids is not the image's user.
+            (image.uid, image.gid) = (account.uid, account.gid);
+        }
         parts.granted = Some(Granted { features, ids, account });
         Ok(())
     }
