@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proffer_types::LaunchId;
 
 use crate::outcome::Terminal;
-use crate::{InstanceId, Known, Needs, Request, Size};
+use crate::{InstanceId, Known, Need, Needs, Request, Size};
 
 /// Launches that are sent together: a single one, or a group in its order.
 pub(crate) type Batch = Arc<[LaunchId]>;
@@ -115,6 +115,8 @@ impl Launch {
         Self {
             memory_bytes: known.memory_bytes,
             was_started: known.started,
+            // Also if its maker fails to list it: its ports must be free before its end is told.
+            held: [Need::Network].into_iter().collect(),
             ..Self::new(known.instance, phase)
         }
     }

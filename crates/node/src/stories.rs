@@ -174,3 +174,20 @@ fn nobody_has_killed_a_group_that_its_supervisor_refuses() {
         assert!(effects.iter().any(is_told), "{effects:?}");
     }
 }
+
+#[test]
+fn a_network_that_was_not_listed_goes_before_the_end_is_told() {
+    let (mut story, launch) = (Story::new(), LaunchId(1));
+    let known = vec![Known {
+        launch,
+        framework: FrameworkId(1),
+        instance: InstanceId(2),
+        memory_bytes: 0,
+        started: true,
+        ended: false,
+    }];
+    let effects = story.hear(Input::Recover { known, found: Found::default() });
+    let released = effects.iter().position(|it| *it == Effect::Release { launch, need: Need::Network });
+    let told = effects.iter().position(|it| matches!(it, Effect::Tell(Event::Ended { .. })));
+    assert!(released.is_some() && released < told, "{effects:?}");
+}
