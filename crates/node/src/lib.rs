@@ -160,6 +160,8 @@ impl Node {
                 self.on_not_resized(launch, size, is_shrinking)
             }
             Input::TrySupervisor { instance, framework } => self.start_supervisor(instance, framework),
+            // One that drains refuses each launch with this.
+            Input::Retire(instance) if self.supervisors.get(&instance).is_some_and(|it| it.draining) => {}
             Input::Retire(instance) => self.retire(instance),
             Input::Connected(instance) => self.on_connected(instance),
             Input::Disconnected(instance) => self.on_disconnected(instance, facts),

@@ -191,3 +191,11 @@ fn a_network_that_was_not_listed_goes_before_the_end_is_told() {
     let told = effects.iter().position(|it| matches!(it, Effect::Tell(Event::Ended { .. })));
     assert!(released.is_some() && released < told, "{effects:?}");
 }
+
+#[test]
+fn a_supervisor_is_told_to_end_once() {
+    let mut story = Story::new();
+    let ends = Effect::Send { instance: INSTANCE, order: Order::Shutdown };
+    assert!(story.hear(Input::Retire(INSTANCE)).contains(&ends));
+    assert_eq!(story.hear(Input::Retire(INSTANCE)), []);
+}
