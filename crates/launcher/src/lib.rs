@@ -76,7 +76,7 @@ pub use request::{
     Call, EXECUTOR_PATH, GROUP_PATH, Isolation, Limit, MOUNTS_MAX, Mount, Request, SANDBOX_PATH, Sandbox,
     WindowSize,
 };
-pub use root::{LAYERS_MAX, Making, RootDir, RootFile, RootMount, RootSource, RootSpec, RootUpper, Roots};
+pub use root::{LAYERS_MAX, RootDir, RootFile, RootMount, RootSource, RootSpec, RootUpper, Roots};
 pub use spawn::{drop_bounding_set, spawn};
 pub use template::{Template, socket_places};
 pub use user_namespace::{IdRange, UserNamespace, detached_mount};

@@ -210,16 +210,9 @@ impl Roots {
     /// Makes a root and returns it as a detached mount, for [`Request::root`](crate::Request::root). It is gone with its
     /// last descriptor if no container has taken it.
     pub fn make(&self, spec: RootSpec) -> Result<OwnedFd, Error> {
-        self.begin(spec)?.finish()
-    }
-
-    /// Begins to make a root, while the caller does something else.
-    pub fn begin(&self, spec: RootSpec) -> Result<Making, Error> {
         let (answer, made) = sync_channel(1);
-        self.jobs
-            .send((self.job(spec)?, Box::new(move |root| drop(answer.send(root)))))
-            .map_err(|_| ended())?;
-        Ok(Making { made, is_heard: false })
+        self.make_then(spec, move |root| drop(answer.send(root)));
+        made.recv().unwrap_or_else(|_| Err(ended()))
     }
 
     /// Makes a root and gives it to `done`, which must not wait for anything. It is dropped unheard if the thread has ended.
@@ -255,33 +248,6 @@ impl Roots {
             Ok(Upper { path, dir, prefix, place })
         };
         open().map_err(failed)
-    }
-}
-
-/// A root that is being made. Dropping it waits until nothing is made any more in the launch's directory.
-#[derive(Debug)]
-pub struct Making {
-    made: Receiver<Result<OwnedFd, Error>>,
-    is_heard: bool,
-}
-
-impl Making {
-    /// Waits for the root.
-    pub fn finish(mut self) -> Result<OwnedFd, Error> {
-        self.hear()
-    }
-
-    fn hear(&mut self) -> Result<OwnedFd, Error> {
-        self.is_heard = true;
-        self.made.recv().unwrap_or_else(|_| Err(ended()))
-    }
-}
-
-impl Drop for Making {
-    fn drop(&mut self) {
-        if !self.is_heard {
-            let _ = self.hear();
-        }
     }
 }
 
