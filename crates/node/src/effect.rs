@@ -31,7 +31,7 @@ pub enum Effect {
         instance: InstanceId,
         framework: FrameworkId,
     },
-    /// Send launches with all that was made for them. If the connection has no room for the first, none is sent.
+    /// Send launches with all that was made for them. If the connection does not take the first, none is sent.
     Deliver {
         instance: InstanceId,
         launches: Vec<LaunchId>,

@@ -11,7 +11,7 @@ use proffer_wire::supervisor::v1::to_agent::Message as Told;
 use proffer_wire::supervisor::v1::to_supervisor::Message;
 
 use super::engine::chain;
-use super::link::Out;
+use super::link::{Link, Out};
 use super::machine::Machine;
 use super::{from_proto, message};
 use crate::InstanceId;
@@ -24,7 +24,9 @@ impl Machine {
             let descriptors = parts.descriptors.iter().map(|(_, fd)| fd.clone()).collect();
             let out = Out::new(Message::Launch(message::launch(parts, &self.options)), descriptors);
             change = self.push(instance, out).or(change);
-            if at == 0 && self.links.get_mut(&instance).is_some_and(|link| link.out.pop_back().is_some()) {
+            let has_stayed = |link: &mut Link| !link.is_up() || link.out.pop_back().is_some();
+            if at == 0 && self.links.get_mut(&instance).is_none_or(has_stayed) {
+                self.heard.extend(change.filter(|change| matches!(change, Input::Disconnected(_))));
                 return Some(Input::NotDelivered { instance, launches });
             }
             self.close(*launch);

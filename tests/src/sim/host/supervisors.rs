@@ -124,7 +124,8 @@ impl Machine {
     }
 
     pub(super) fn deliver(&mut self, instance: InstanceId, launches: Vec<LaunchId>) -> Option<Input> {
-        if self.supervisor(instance).unread.len() >= UNREAD_MAX {
+        let supervisor = self.supervisor(instance);
+        if supervisor.connection.is_none() || supervisor.unread.len() >= UNREAD_MAX {
             return Some(Input::NotDelivered { instance, launches });
         }
         launches.into_iter().fold(None, |change, launch| {
