@@ -358,7 +358,6 @@ async fn a_path_that_cannot_be_used_is_named_with_the_reason() {
         ("--volume /etc/passwd=memory:1MiB", "a file is where this path needs a directory"),
         ("--volume /a=memory:1MiB --volume /a/b=memory:1MiB", "/a/b: it lies in another volume"),
         ("--volume /a/=memory:1MiB --file /a/b=/etc/passwd", "would be hidden by what is mounted at \"/a/\""),
-        ("--secret eng/db --file /run/secrets/b=/etc/passwd", "mounted at \"/run/secrets\""),
     ];
     for (flags, reason) in cases {
         let flags: Vec<&str> = flags.split(' ').collect();

@@ -308,6 +308,29 @@ fn what_a_container_and_its_checks_may_not_be() {
     }
 }
 
+/// An agent reads its checkpoint as it reads orders.
+#[test]
+fn what_a_mount_hides_is_refused_but_stays_readable() {
+    let base = whole_spec().container;
+    let volume = |path: &str| Volume { path: path.into(), source: VolumeSource::Memory(1), writable: true };
+    let cases = [
+        (vec![volume("/a/")], "/a//b", "files[0].path: would be hidden by what is mounted at \"/a/\""),
+        (vec![], "/run/secrets/b", "files[0].path: would be hidden by what is mounted at \"/run/secrets\""),
+        (vec![volume("/a"), volume("/a/")], "/ab", "volumes[0].path: is where something else is mounted"),
+        (vec![volume("/run/secrets")], "/b", "volumes[0].path: is where something else is mounted"),
+    ];
+    for (volumes, path, expected) in cases {
+        let files = vec![File { path: path.into(), ..base.files[0].clone() }];
+        let spec =
+            Arc::new(TaskSpec { container: Container { volumes, files, ..base.clone() }, ..whole_spec() });
+        let said = from_proto::accept(alone(spec.clone())).expect_err("refused").to_string();
+        assert!(said.contains(expected), "expected {expected:?}, not {said:?}");
+        let order = AgentOrder::Launch(Box::new(order(spec)));
+        from_proto::master_message(to_proto::master_message(Epoch::default(), to_proto::agent_order(&order)))
+            .expect("readable");
+    }
+}
+
 #[test]
 fn a_repetition_has_the_same_content_and_another_call_has_not() {
     let content = |request| match from_proto::accept(request) {
@@ -546,6 +569,23 @@ fn a_status(state: TaskState) -> Status {
     Status { exit_code: Some(0), message: "m".into(), ..Status::new(state, Reason::None, Source::Task) }
 }
 
+fn order(spec: Arc<TaskSpec>) -> LaunchOrder {
+    LaunchOrder {
+        agent_seq: 1,
+        launch: LaunchId(5),
+        framework: FrameworkId(6),
+        task_id: TaskId::new("t").unwrap(),
+        role: Role::star(),
+        resources: spec.resources.clone(),
+        spec,
+        framework_user: String::new(),
+        env: [("X".to_owned(), "1".to_owned())].into(),
+        array: Some((3, 4)),
+        group: None,
+        kind: LaunchKind::Task,
+    }
+}
+
 #[test]
 fn agents_and_masters_understand_each_other() {
     let info = AgentInfo {
@@ -587,20 +627,7 @@ fn agents_and_masters_understand_each_other() {
         from_proto::agent_message(to_proto::agent_message(Some(AgentId(2)), Some(epoch), &reports)).unwrap();
     assert_eq!((message.agent, message.epoch, message.reports), (Some(AgentId(2)), Some(epoch), reports));
 
-    let launch = LaunchOrder {
-        agent_seq: 1,
-        launch: LaunchId(5),
-        framework: FrameworkId(6),
-        task_id: TaskId::new("t").unwrap(),
-        role: Role::star(),
-        spec: Arc::new(TaskSpec { user: "u".into(), ..spec() }),
-        framework_user: String::new(),
-        resources: spec().resources,
-        env: [("X".to_owned(), "1".to_owned())].into(),
-        array: Some((3, 4)),
-        group: None,
-        kind: LaunchKind::Task,
-    };
+    let launch = order(Arc::new(TaskSpec { user: "u".into(), ..spec() }));
     let welcome = AgentOrder::Welcome {
         agent: AgentId(2),
         cluster: ClusterId([7; 16]),

@@ -369,11 +369,26 @@ fn permitted_image(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> O
         if given.files[..i].iter().any(|other| other.path == file.path) {
             good = problems.invalid(at.field("path"), "is there twice");
         }
-        let secrets = (!given.secrets.is_empty()).then_some(SECRETS_DIR);
-        let mut mounts = given.volumes.iter().map(|volume| volume.path.as_str()).chain(secrets);
-        if let Some(mount) = mounts.find(|mount| std::path::Path::new(&file.path).starts_with(mount)) {
+    }
+    good
+}
+
+/// Refuses what a mount would hide. Only for requests: earlier versions took such specs, and agents still have them on record.
+pub(crate) fn nothing_hidden(given: &Container, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
+    let lies_in = |path: &str, dir: &str| std::path::Path::new(path).starts_with(dir);
+    let secrets = (!given.secrets.is_empty()).then_some(SECRETS_DIR);
+    let mounts = || given.volumes.iter().map(|volume| volume.path.as_str()).chain(secrets);
+    let mut good = Some(());
+    for (i, file) in given.files.iter().enumerate() {
+        if let Some(mount) = mounts().find(|mount| lies_in(&file.path, mount)) {
             let why = format_args!("would be hidden by what is mounted at {mount:?}; put the file elsewhere");
-            good = problems.invalid(at.field("path"), why);
+            good = problems.invalid(at.item("files", i).field("path"), why);
+        }
+    }
+    for (i, Volume { path, .. }) in given.volumes.iter().enumerate() {
+        if let Some(other) = mounts().skip(i + 1).find(|other| lies_in(path, other) && lies_in(other, path)) {
+            let why = format_args!("is where something else is mounted, {other:?}");
+            good = problems.invalid(at.item("volumes", i).field("path"), why);
         }
     }
     good

@@ -90,6 +90,9 @@ pub(crate) fn task_spec(
         more_health: more_health?,
     };
     container::permitted(&parsed, at, problems)?;
+    if allowed == Attributions::Refused {
+        container::nothing_hidden(&parsed.container, &at.field("container"), problems)?;
+    }
     only_for_an_executor(&parsed, at, problems)?;
     let mut needs = needs?;
     needs.extend(parsed.implied_needs().map(str::to_owned));
