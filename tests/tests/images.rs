@@ -12,8 +12,9 @@ use proffer_tests::cluster::{Cluster, Framework, Options, info, is_root, ran, sp
 use proffer_types::TaskSpec;
 use proffer_types::container::{Container, File, UserNamespace};
 use registry::{Parts, Registry};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::process::ChildStderr;
 
 use super::secured::{on_master, tokens};
 use super::{LIMIT, beside_others, good, json, ran_on};
@@ -248,10 +249,7 @@ async fn a_pull_goes_on_after_a_crash_and_ends_with_its_task() {
     let mut late = cluster.proffer(&cluster.addresses(), &typed);
     let mut late = late.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("the program");
     let mut said = BufReader::new(late.stderr.take().expect("a pipe")).lines();
-    let told = async {
-        while !said.next_line().await.expect("text").expect("more").contains("downloading, 0 of ") {}
-    };
-    tokio::time::timeout(LIMIT, told).await.expect("it says how far the pull is");
+    told(&mut said, "downloading, 0 of ").await;
     until("the other pull waits", LIMIT, async || registry.is_asked().then_some(())).await;
     until("its status says how far it is", LIMIT, async || {
         good(cluster.run(LIMIT, &["task", "show", "late"]).await).contains("downloading, 0 of ").then_some(())
@@ -370,6 +368,36 @@ async fn a_path_that_cannot_be_used_is_named_with_the_reason() {
     let beside = ["--volume", "/a=memory:1MiB", "--file", "/ab=/etc/passwd", "--", "ls /ab"];
     assert_eq!(good(cluster.run(LIMIT, &[&["run", "--image", &image][..], &beside].concat()).await), "/ab\n");
     ran_on();
+}
+
+#[tokio::test]
+async fn a_run_waits_for_an_agent_that_has_images() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("a_run_waits_for_an_agent_that_has_images") else { return };
+    let registry = Registry::start(busybox).await;
+    let options =
+        Options { agents: 2, containerizer: "linux", resources: "cpus:1;mem:1GiB", ..Options::default() };
+    let mut cluster = Cluster::prepare(&options);
+    cluster.agents[1].replace_flag("--containerizer", "cgroup");
+    let cluster = cluster.started().await;
+    let run = ["run", "--image", &registry.image("lib/box:1"), "--cpus", "1"];
+    good(
+        cluster.run(LIMIT, &[&run[..], &["--detach", "--name", "first", "--", "sleep 1000"]].concat()).await,
+    );
+    // The other agent is free, and of no use.
+    let mut second = cluster.proffer(&cluster.addresses(), &[&run[..], &["--", "true"]].concat());
+    let mut second = second.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("the program");
+    let mut said = BufReader::new(second.stderr.take().expect("a pipe")).lines();
+    told(&mut said, "free at once").await;
+    good(cluster.run(LIMIT, &["kill", "first"]).await);
+    let ended = tokio::time::timeout(LIMIT, second.wait()).await.expect("it ends").expect("its end");
+    assert!(ended.success(), "{ended}");
+}
+
+/// Reads up to a line with these words.
+async fn told(said: &mut Lines<BufReader<ChildStderr>>, words: &str) {
+    let found = async { while !said.next_line().await.expect("text").expect("more").contains(words) {} };
+    tokio::time::timeout(LIMIT, found).await.unwrap_or_else(|_| panic!("it does not say {words:?}"));
 }
 
 #[tokio::test]

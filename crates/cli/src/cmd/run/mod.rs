@@ -6,11 +6,12 @@ mod plan;
 mod spec;
 mod wait;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+use proffer_client::rows::AgentRow;
 use proffer_client::{
     Accepted, AdminClient, CallError, Ended, Event, EventStream, Handle, Launch, LogReader, LogRequest,
     LogStream, Offer, Operation, Options, Part, RefusedKind, Scheduler, Unavailability,
@@ -97,6 +98,8 @@ struct Run<'a> {
     explained: String,
     /// An agent for which a task was just refused, because of a feature.
     refused_for: Option<AgentId>,
+    /// Such agents. The next offer of each is declined, or the same task would be refused again without a pause.
+    unfit: BTreeSet<AgentId>,
     /// Whether it was checked that some agent has the features that the task needs.
     features_checked: bool,
     lost_since: Option<Instant>,
@@ -154,6 +157,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         explain_at: Some(Instant::now() + PATIENCE),
         explained: String::new(),
         refused_for: None,
+        unfit: BTreeSet::new(),
         features_checked: false,
         lost_since: None,
         lost_told: false,
@@ -284,16 +288,10 @@ impl Run<'_> {
         match self.plan.on_status(task, status) {
             Step::Nothing | Step::Again => {}
             Step::Gather => self.gather(task.clone()),
-            Step::Tell => {
-                let text = text::clean(&status.message);
-                if text != self.explained {
-                    self.notice(&text);
-                    self.explained = text;
-                }
-            }
+            Step::Tell => self.explain(text::clean(&status.message)),
             Step::NoImage => {
                 let what = format!(
-                    "{IMAGE_TRIES} tasks did not get the image, so the others are not started: {}",
+                    "{IMAGE_TRIES} tasks failed before their image was known, so the others are not started: {}",
                     text::clean(&status.message)
                 );
                 self.fail(Failure::new(Code::NotStarted, what));
@@ -320,7 +318,10 @@ impl Run<'_> {
     }
 
     fn on_offer(&mut self, offer: Offer) {
-        let taken = self.plan.take(&offer.resources, &self.spec.resources, self.ports);
+        let taken = match self.unfit.remove(&offer.agent) {
+            true => Vec::new(),
+            false => self.plan.take(&offer.resources, &self.spec.resources, self.ports),
+        };
         let handle = self.handle.clone();
         // While more tasks wait, the rest of the offer is too small for them: the default filter applies. Otherwise it
         // may be needed again at once.
@@ -364,6 +365,7 @@ impl Run<'_> {
                             self.plan.refused(copy, refused.reason == "TASK_ID_IN_USE");
                             if refused.reason == "FEATURE_UNKNOWN" {
                                 self.refused_for = Some(agent);
+                                self.unfit.insert(agent);
                             }
                             if hopeless {
                                 self.fail(Failure::new(
@@ -460,16 +462,24 @@ impl Run<'_> {
     async fn look_at_features(&mut self, refused_for: AgentId) {
         let admin = self.cluster.admin.clone().with_deadline(PATIENCE);
         if let Ok(agent) = admin.agent(refused_for).await
-            && self.spec.implied_needs().all(|need| agent.features.contains(need))
+            && self.can_run_on(&agent)
         {
             let what = "the task was refused: it asks for what the masters' version before did not know";
             let next = "upgrade all masters, then say `proffer admin finish-upgrade`";
             return self.fail(Failure::new(Code::NotStarted, what).next(next));
         }
-        if std::mem::replace(&mut self.features_checked, true) {
+        if self.features_checked {
             return;
         }
-        let agents = admin.agents().await.unwrap_or_default();
+        let Ok(agents) = admin.agents().await else {
+            // Accounts of frameworks see no agents.
+            let features = self.spec.implied_needs().collect::<Vec<_>>().join(", ");
+            return self.explain(format!(
+                "waiting for another agent: one lacks a feature that the task needs ({features}), or the masters' \
+                 upgrade is not finished (Ctrl-C to give up)"
+            ));
+        };
+        self.features_checked = true;
         let lacking = |need: &&str| !agents.iter().any(|agent| agent.features.contains(*need));
         let lacking: Vec<&str> = self.spec.implied_needs().filter(lacking).collect();
         // Without any agent yet, one that registers later may have them.
@@ -481,6 +491,10 @@ impl Run<'_> {
         let next =
             "`proffer agent show` lists an agent's features; where tasks are plain processes there are few";
         self.fail(Failure::new(Code::NotStarted, what).next(next));
+    }
+
+    fn can_run_on(&self, agent: &AgentRow) -> bool {
+        self.spec.implied_needs().all(|need| agent.features.contains(need))
     }
 
     /// Copies a task's output to ours; complete when the task has ended.
@@ -541,12 +555,21 @@ impl Run<'_> {
         if self.explain_at.is_some_and(|at| at <= Instant::now()) {
             self.explain_at = Some(Instant::now() + EXPLAIN_EVERY);
             // Without an answer nothing is known of agents; that no leader answers is said above.
-            let agents = self.cluster.admin.clone().with_deadline(PATIENCE).agents().await;
-            let text = agents.map(|agents| wait::explain(&self.spec.resources, self.ports, &agents));
-            if let Some(text) = text.ok().filter(|text| *text != self.explained) {
-                self.notice(&text);
-                self.explained = text;
+            let Ok(mut agents) = self.cluster.admin.clone().with_deadline(PATIENCE).agents().await else {
+                return;
+            };
+            if agents.iter().any(|agent| self.can_run_on(agent)) {
+                agents.retain(|agent| self.can_run_on(agent));
             }
+            self.explain(wait::explain(&self.spec.resources, self.ports, &agents));
+        }
+    }
+
+    /// Says what is waited for, unless that was said last.
+    fn explain(&mut self, text: String) {
+        if text != self.explained {
+            self.notice(&text);
+            self.explained = text;
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use proffer_types::{Quantities, Reason, Resources, Status, TaskId, TaskLaunch, TaskState};
+use proffer_types::{Quantities, Resources, Status, TaskId, TaskLaunch, TaskState};
 
 /// Most tasks whose output is not completely read. The cluster keeps 1,000 finished tasks of a framework, and the
 /// output of one that it dropped cannot be read.
@@ -56,7 +56,7 @@ pub(crate) enum Step {
     Again,
     /// It says what the task waits for, such as its image. Of an array, only the first task is told of.
     Tell,
-    /// The tag cannot be resolved, and other tasks wait for that.
+    /// No task comes to know what the tag means, and other tasks wait for that.
     NoImage,
 }
 
@@ -177,7 +177,7 @@ impl Plan {
                 return Step::Again;
             }
             self.ended.insert(copy.index, End { task: task.clone(), status: Some(status.clone()) });
-            self.image_failures += u32::from(self.waits_for_image && status.reason == Reason::ImageFailed);
+            self.image_failures += u32::from(self.waits_for_image);
             if self.waits_for_image && self.image_failures == IMAGE_TRIES && !self.waiting.is_empty() {
                 return Step::NoImage;
             }
@@ -275,7 +275,7 @@ pub(crate) fn share(offered: &Resources, each: &Resources, ports: u16) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proffer_types::Source;
+    use proffer_types::{Reason, Source};
 
     /// Copies without ports.
     fn take(plan: &mut Plan, offered: &Resources, each: &Resources) -> Vec<Copy> {
