@@ -93,7 +93,7 @@ async fn a_task_writes_no_more_than_it_holds() {
     let again = url.replace("path=large", "path=again");
     let typed = ["run", "--disk", "20MiB", "--download", &url, "--download", &again, "--", "true"];
     let refused = cluster.run(LIMIT, &typed).await;
-    assert!(refused.stderr.contains("the task may write 20971520; give it more disk"), "{refused:?}");
+    assert!(refused.stderr.contains("more than the task may write, 20971520 bytes"), "{refused:?}");
 
     // With the host's user ids the kernel lets it change what its files count for, and on btrfs any task makes subvolumes.
     let script = "mkdir plain; btrfs subvolume create free; chattr -P plain; xfs_io -c 'chproj 0' plain

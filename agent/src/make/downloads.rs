@@ -66,7 +66,6 @@ impl Files {
                 path: download.path.clone(),
                 unpack: download.unpack,
                 executable: download.executable,
-                limit,
             })
             .collect();
         let downloads = self.downloads().await?;
@@ -77,7 +76,7 @@ impl Files {
         let (launch, subject) = (order.launch, if wanted.len() == 1 { "its file" } else { "its files" });
         told(launch, news, async |say| {
             downloads
-                .get(&wanted, &dir, owner, |progress| {
+                .get(&wanted, &dir, owner, limit, |progress| {
                     say.send_replace(Some(format!("{subject}: {}", words(progress))));
                 })
                 .await

@@ -22,7 +22,6 @@ async fn download() -> Result<(), Box<dyn Error>> {
     };
     let digest = rest.first().map(|digits| format!("sha256:{digits}").parse::<Digest>()).transpose()?;
     let wanted = Wanted {
-        limit: None,
         url: url.clone(),
         sha256: digest.map(Digest::bytes),
         path: String::new(),
@@ -34,7 +33,7 @@ async fn download() -> Result<(), Box<dyn Error>> {
     std::fs::create_dir(into)?;
     let owner = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     let start = Instant::now();
-    downloads.get(&[wanted], Path::new(into), owner, |progress| println!("{progress:?}")).await?;
+    downloads.get(&[wanted], Path::new(into), owner, None, |progress| println!("{progress:?}")).await?;
     println!("here after {:?}", start.elapsed());
     Ok(())
 }

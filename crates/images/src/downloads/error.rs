@@ -50,8 +50,10 @@ pub enum DownloadError {
     /// The file is longer than any that is taken.
     #[error("{url}: the file has more than {bytes_max} bytes, and none may")]
     Long { url: String, bytes_max: u64 },
-    /// The file, or what it unpacks to, is more than its task may write.
-    #[error("{url}: it takes more than the task may write, {limit} bytes; give the task more disk (--disk)")]
+    /// The files, or what they unpack to, are more than their task may write.
+    #[error(
+        "{url}: with it, the downloads take more than the task may write, {limit} bytes; give the task more disk (--disk)"
+    )]
     Limit { url: String, limit: u64 },
     /// The file is not the one that the task wants.
     #[error(
@@ -102,8 +104,8 @@ impl DownloadError {
             }
             Failure::Redirect { host, why } => Self::Redirect { url, host: text(host), why: text(why) },
             Failure::Short { bytes, announced } => Self::Short { url, bytes, announced },
-            Failure::Long { bytes_max: limit @ ..FILE_BYTES_MAX } => Self::Limit { url, limit },
-            Failure::Long { bytes_max } => Self::Long { url, bytes_max },
+            Failure::Long { bytes_max: FILE_BYTES_MAX } => Self::Long { url, bytes_max: FILE_BYTES_MAX },
+            Failure::Long { bytes_max: limit } => Self::Limit { url, limit },
             Failure::Full => return None,
             Failure::Archive(why) => Self::Archive { url, why: text(why) },
             Failure::Path(why) => Self::Place { url, path: path.to_owned(), why: text(why) },

@@ -57,7 +57,7 @@ impl Downloads {
     /// Gets files and puts them into `into`, an empty directory that nobody else reaches yet, in the order in which they are
     /// wanted: a later one replaces an earlier one of the same name. Everything, the directory included, then belongs to
     /// `owner`, a user and a group. `progress` is told how far it is, several times a second; its total grows as servers say how
-    /// long files are.
+    /// long files are. Downloading and unpacking stop when the files take more than `limit` (bytes).
     ///
     /// Files with a digest are verified and cached. Calls for the same file share its download, and whoever knows a digest gets the
     /// file from the cache. If the future is dropped, and nobody else waits, the download stops; the next one goes on where it was.
@@ -70,17 +70,24 @@ impl Downloads {
         wanted: &[Wanted],
         into: &Path,
         owner: (u32, u32),
+        limit: Option<u64>,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<(), DownloadError> {
         let items: Vec<Item> =
-            wanted.iter().map(|wanted| self.inner.item(wanted)).collect::<Result<_, _>>()?;
+            wanted.iter().map(|wanted| self.inner.item(wanted, limit)).collect::<Result<_, _>>()?;
         let all: Vec<Slot> = items.iter().map(|_| Slot::default()).collect();
-        let turns = Semaphore::new(FILES_MAX);
+        let (turns, taken) = (Semaphore::new(FILES_MAX), AtomicU64::new(0));
         let kept = try_join_all(items.iter().zip(&all).map(|(item, slot)| {
-            let turns = &turns;
+            let (turns, taken) = (&turns, &taken);
             async move {
                 let _turn = turns.acquire().await.expect("never closed");
-                self.inner.file(item, slot).await
+                let file = self.inner.file(item, slot).await?;
+                let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+                let taken = taken.fetch_add(bytes, Ordering::Relaxed) + bytes;
+                match limit.filter(|limit| taken > *limit) {
+                    Some(limit) => Err(DownloadError::Limit { url: item.address.shown.clone(), limit }),
+                    None => Ok(file),
+                }
             }
         }));
         let sum = |count: fn(&Transferred) -> &AtomicU64| -> u64 {
@@ -94,7 +101,7 @@ impl Downloads {
         };
         let kept = with_progress(kept, || progress(downloading())).await?;
 
-        let total_bytes = kept.iter().map(|file| file.metadata().map_or(0, |metadata| metadata.len())).sum();
+        let total_bytes = taken.load(Ordering::Relaxed);
         let _turn = match total_bytes {
             LARGE_BYTES.. => Some(self.inner.placings.acquire().await.expect("never closed")),
             _ => None,
@@ -129,7 +136,7 @@ async fn run<T: Send + 'static>(work: impl FnOnce(&PipeReader) -> T + Send + 'st
 }
 
 impl Inner {
-    fn item(&self, wanted: &Wanted) -> Result<Item, DownloadError> {
+    fn item(&self, wanted: &Wanted, limit: Option<u64>) -> Result<Item, DownloadError> {
         let refuse = |why: &str| DownloadError::Url { url: concealed(&wanted.url), why: why.to_owned() };
         let address = Address::new(&wanted.url, &self.options.mirrors).map_err(refuse)?;
         let named = wanted.unpack || !(wanted.path.is_empty() || wanted.path.ends_with('/'));
@@ -141,15 +148,16 @@ impl Inner {
                 return Err(DownloadError::Url { url: address.shown, why: why.to_owned() });
             }
         };
-        let Wanted { unpack, executable, limit, .. } = *wanted;
-        let bytes_max = limit.unwrap_or(u64::MAX).min(FILE_BYTES_MAX);
-        let place = Place { path, unpack, executable, reserve: self.disk.reserve, bytes_max };
+        let Wanted { unpack, executable, .. } = *wanted;
+        let bytes_max = limit.unwrap_or(u64::MAX);
+        let place =
+            Place { path, unpack, executable, reserve: self.disk.reserve, bytes_before: 0, bytes_max };
         Ok(Item { address, digest: wanted.sha256.map(Digest::from), place })
     }
 
     /// Gets one file as a whole.
     async fn file(self: &Arc<Self>, item: &Item, slot: &Slot) -> Result<Kept, DownloadError> {
-        let bytes_max = item.place.bytes_max;
+        let bytes_max = item.place.bytes_max.min(FILE_BYTES_MAX);
         let Some(digest) = item.digest else {
             let (url, transferred) =
                 (&item.address.shown, Arc::clone(&slot.lock().expect("no panic inside")));
@@ -359,16 +367,18 @@ impl Inner {
         let (into, placed) = (into.to_owned(), Arc::clone(placed));
         let placing = run(move |wanted| {
             let filling = Filling::new(&into, program.user)?;
-            let mut before = 0;
+            let (mut before, mut takes) = (0, 0);
             for (Item { address, place, .. }, file) in items.into_iter().zip(kept) {
-                let path = place.path.clone();
+                let (path, place) = (place.path.clone(), Place { bytes_before: takes, ..place });
                 let descriptors =
                     filling.lend().and_then(|directory| Ok(vec![open_again(&file)?, directory]));
                 let done = descriptors.map_err(|error| system(&error));
                 let done = done.and_then(|descriptors| {
                     program.run(Work::Place(place), descriptors, wanted, &mut |report| {
-                        if let Report::Bytes(bytes) = report {
-                            placed.store(before + likely(bytes), Ordering::Relaxed);
+                        match report {
+                            Report::Bytes(bytes) => placed.store(before + likely(bytes), Ordering::Relaxed),
+                            Report::Takes(bytes) => takes = bytes,
+                            _ => {}
                         }
                         Ok(())
                     })

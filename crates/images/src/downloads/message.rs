@@ -67,7 +67,8 @@ pub(super) struct Place {
     pub(super) unpack: bool,
     pub(super) executable: bool,
     pub(super) reserve: u64,
-    /// Of all that is written.
+    /// What earlier files of the task take, and what all may take.
+    pub(super) bytes_before: u64,
     pub(super) bytes_max: u64,
 }
 
@@ -83,6 +84,8 @@ pub(super) enum Report {
         bytes: u64,
         digest: Digest,
     },
+    /// What the task's directory now takes.
+    Takes(u64),
     Done,
     Failed(Failure),
 }

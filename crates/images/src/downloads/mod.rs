@@ -97,8 +97,6 @@ pub struct Wanted {
     pub unpack: bool,
     /// It is a program.
     pub executable: bool,
-    /// What the task may write (bytes), if that is limited. No more is downloaded, or unpacked.
-    pub limit: Option<u64>,
 }
 
 /// What tests replace.

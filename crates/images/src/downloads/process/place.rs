@@ -25,12 +25,19 @@ pub(super) fn place(
     let room = Room::on(&directory, order.reserve)?;
     fault::step("placing");
     let path = parts(order.path.as_bytes()).map_err(|why| Failure::Path(format!("it {why}")))?;
-    let mut tree =
-        Tree::new(directory, room, Limits { bytes: order.bytes_max, ..Limits::default() }, reporter);
+    let limits = Limits { bytes: order.bytes_max, ..Limits::default() };
+    let mut tree = Tree::new(directory, order.bytes_before, room, limits, reporter);
+    fill(order, file, &path, &mut tree)?;
+    let takes = Report::Takes(tree.bytes());
+    tree.reporter.tell(&takes);
+    Ok(())
+}
+
+fn fill(order: &Place, file: File, path: &[Vec<u8>], tree: &mut Tree<'_, '_>) -> Result<(), Failure> {
     if !order.unpack {
         let mode = if order.executable { 0o755 } else { 0o644 };
         // Not the file's fault.
-        return copy(file, &mut tree, &path, mode).map_err(|failure| match failure {
+        return copy(file, tree, path, mode).map_err(|failure| match failure {
             Failure::Archive(why) => Failure::Path(why),
             other => other,
         });
@@ -42,8 +49,8 @@ pub(super) fn place(
     match &head[..read] {
         [] => Err(Failure::Archive("it is empty".to_owned())),
         // A zip archive begins with a file, or if it is empty with its end.
-        b"PK\x03\x04" | b"PK\x05\x06" => zip::unpack(file, bytes, &path, &mut tree),
-        _ => tar::unpack(file, bytes, &path, &mut tree),
+        b"PK\x03\x04" | b"PK\x05\x06" => zip::unpack(file, bytes, path, tree),
+        _ => tar::unpack(file, bytes, path, tree),
     }
 }
 

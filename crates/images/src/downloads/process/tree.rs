@@ -24,6 +24,8 @@ use crate::unpack::{Limits, Refusal, Time};
 const DEPTH_MAX: usize = 200;
 /// The kernel's limit for a path.
 const PATH_BYTES_MAX: usize = 4096;
+/// What an entry takes without any content: an inode of ext4.
+const ENTRY_BYTES: u64 = 256;
 
 /// The parts of a name, from the directory on.
 pub(super) type Parts = Vec<Vec<u8>>;
@@ -65,8 +67,19 @@ pub(super) fn refused(parts: &[Vec<u8>], why: &'static str) -> Failure {
 }
 
 impl<'a, 'b> Tree<'a, 'b> {
-    pub(super) fn new(root: File, room: Room, limits: Limits, reporter: &'a mut Reporter<'b>) -> Self {
-        Self { root, latest: None, entries: 0, bytes: 0, room, limits, reporter }
+    /// `bytes` is what it takes already.
+    pub(super) fn new(
+        root: File,
+        bytes: u64,
+        room: Room,
+        limits: Limits,
+        reporter: &'a mut Reporter<'b>,
+    ) -> Self {
+        Self { root, latest: None, entries: 0, bytes, room, limits, reporter }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Makes a directory, unless it is there.
@@ -96,7 +109,7 @@ impl<'a, 'b> Tree<'a, 'b> {
     }
 
     pub(super) fn count_bytes(&mut self, written: u64) -> Result<(), Failure> {
-        self.bytes += written;
+        self.bytes = self.bytes.saturating_add(written);
         if self.bytes > self.limits.bytes {
             return Err(Failure::Long { bytes_max: self.limits.bytes });
         }
@@ -178,7 +191,7 @@ impl<'a, 'b> Tree<'a, 'b> {
         if self.entries > self.limits.entries {
             return Err(refused(path, "is one entry more than an archive may have"));
         }
-        Ok(())
+        self.count_bytes(ENTRY_BYTES)
     }
 
     /// Opens the directory for an entry. Missing ones are made.

@@ -62,9 +62,9 @@ async fn tasks_that_ask_side_by_side_share_a_download() {
     let wanted = [file(&url, &content)];
     let seen = std::sync::Mutex::new(Vec::new());
     let into: Vec<_> = ["a", "b", "c"].iter().map(|name| place.task(name)).collect();
-    let all = into
-        .iter()
-        .map(|into| downloads.get(&wanted, into, owner(), |progress| seen.lock().unwrap().push(progress)));
+    let all = into.iter().map(|into| {
+        downloads.get(&wanted, into, owner(), None, |progress| seen.lock().unwrap().push(progress))
+    });
     let open = async {
         until("the server is asked", || !server.requests().is_empty()).await;
         gate.notify_waiters();

@@ -118,7 +118,7 @@ fn owner() -> (u32, u32) {
 
 fn file(url: &str, content: &[u8]) -> Wanted {
     let sha256 = Some(Digest::of(content).bytes());
-    Wanted { url: url.to_owned(), sha256, path: String::new(), unpack: false, executable: false, limit: None }
+    Wanted { url: url.to_owned(), sha256, path: String::new(), unpack: false, executable: false }
 }
 
 fn archive(url: &str, content: &[u8]) -> Wanted {
@@ -132,8 +132,18 @@ async fn get(
     task: &str,
     wanted: &[Wanted],
 ) -> Result<Vec<String>, String> {
+    get_within(None, place, downloads, task, wanted).await
+}
+
+async fn get_within(
+    limit: Option<u64>,
+    place: &Place,
+    downloads: &Downloads,
+    task: &str,
+    wanted: &[Wanted],
+) -> Result<Vec<String>, String> {
     let into = place.task(task);
-    let got = downloads.get(wanted, &into, owner(), |_| ()).await;
+    let got = downloads.get(wanted, &into, owner(), limit, |_| ()).await;
     let list = list(&into);
     match got {
         Ok(()) => Ok(list),

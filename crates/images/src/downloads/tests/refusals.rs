@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 use super::super::message::{Failure, Fetch, Loopback};
 use super::super::process::fetch;
-use super::{Place, Wanted, archive, file, get, owner};
+use super::{Place, Wanted, archive, file, get, get_within, owner};
 use crate::Digest;
 use crate::net::Connector;
 use crate::tests::build::{Archive, gzip, noise};
@@ -89,7 +89,7 @@ async fn one_server_can_have_what_another_one_has_not() {
                 gate.notify_waiters();
             }
         };
-        downloads.get(&from_good, &into, owner(), progress).await
+        downloads.get(&from_good, &into, owner(), None, progress).await
     };
     let (first, second) = join(get(&place, &downloads, "a", &from_damaged), second).await;
     assert!(first.unwrap_err().contains("and should have"));
@@ -203,32 +203,39 @@ async fn lengths_that_are_lies_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_file_takes_more_than_its_task_may_write() {
+async fn files_take_no_more_than_their_task_may_write() {
     let place = Place::new();
     let server = Server::start().await;
     let downloads = place.open();
     let large = noise(2_000_000).into_bytes();
-    let url = server.add_file("/large", &large);
-    let within = |limit, wanted| [Wanted { limit: Some(limit), ..wanted }];
-    let refused = async |task: &str, wanted| {
-        let said = get(&place, &downloads, task, &within(1_000_000, wanted)).await.unwrap_err();
-        assert!(said.contains("more than the task may write, 1000000 bytes"), "{said}");
+    let wanted = [file(&server.add_file("/large", &large), &large)];
+    let refused = async |task: &str, wanted: &[Wanted]| {
+        let said = get_within(Some(1_000_000), &place, &downloads, task, wanted).await.unwrap_err();
+        assert!(said.contains("more than the task may write, 1000000 bytes"), "{task}: {said}");
     };
-    // Announced, and not announced.
-    for (task, surplus) in [("a", None), ("b", Some(Digest::of(&large)))] {
+    let count = |dir: &str| fs::read_dir(place.cache.join(dir)).unwrap().flatten();
+    for (task, surplus) in [("announced", None), ("silently", Some(Digest::of(&large)))] {
         server.behave(Manners { surplus, ..Manners::default() });
-        refused(task, file(&url, &large)).await;
-        let part = fs::read_dir(place.cache.join("parts")).unwrap().flatten();
-        assert!(part.map(|part| part.metadata().unwrap().len()).sum::<u64>() <= 1_000_000);
+        refused(task, &wanted).await;
+        assert!(count("parts").map(|part| part.metadata().unwrap().len()).sum::<u64>() <= 1_000_000);
     }
     server.behave(Manners::default());
-    let zeroes = gzip(&Archive::new().file("zeroes", &"0".repeat(2_000_000)).bytes());
-    refused("c", archive(&server.add_file("/zeroes", &zeroes), &zeroes)).await;
-    // Who shares the download has a limit of its own.
-    let enough = within(2_000_000, file(&url, &large));
-    let ((), got) = tokio::join!(refused("d", file(&url, &large)), get(&place, &downloads, "e", &enough));
-    got.unwrap();
-    refused("cached", file(&url, &large)).await;
+    // Each of these fits.
+    let part = |n: usize| file(&server.add_file(&format!("/{n}"), &large[n..600_000]), &large[n..600_000]);
+    refused("together", &(0..20).map(part).collect::<Vec<_>>()).await;
+    assert!(count("files").count() < 10, "the others are not asked for");
+    let packed = |name: &str, tar: Archive| {
+        let bytes = gzip(&tar.bytes());
+        archive(&server.add_file(name, &bytes), &bytes)
+    };
+    let zeroes = |name: &str| packed(name, Archive::new().file(&name[1..], &"0".repeat(600_000)));
+    refused("unpacked", &[zeroes("/a"), zeroes("/b")]).await;
+    let empty = (0..5_000).fold(Archive::new(), |tar, n| tar.file(&n.to_string(), ""));
+    refused("entries", &[packed("/empty", empty)]).await;
+    // Who shares a download has a limit of its own.
+    let enough = get_within(Some(2_001_000), &place, &downloads, "enough", &wanted);
+    tokio::join!(refused("shared", &wanted), enough).1.unwrap();
+    refused("cached", &wanted).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -35,7 +35,7 @@ async fn a_download_process_has_no_rights_and_no_secret_in_sight() {
     let wanted = [file(&url, b"a")];
     let waiting = {
         let into = into.clone();
-        tokio::spawn(async move { downloads.get(&wanted, &into, owner(), |_| ()).await })
+        tokio::spawn(async move { downloads.get(&wanted, &into, owner(), None, |_| ()).await })
     };
     // One that fetches, and one that keeps.
     until("the server is asked", || !server.requests().is_empty()).await;
