@@ -139,6 +139,11 @@ impl Reference {
             Place::Local { path, .. } => Some(path),
         }
     }
+
+    /// The same, if it is an archive.
+    pub(crate) fn archive(&self) -> Option<&Path> {
+        self.path().filter(|_| !matches!(self.0, Place::Local { kind: Kind::Layout, .. }))
+    }
 }
 
 impl FromStr for Reference {

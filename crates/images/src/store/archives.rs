@@ -2,9 +2,11 @@
 
 use std::collections::VecDeque;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use crate::digest::Digest;
-use crate::reference::{Kind, Place, Reference};
+use crate::reference::Reference;
+use crate::{Error, worker};
 
 const KNOWN_MAX: usize = 256;
 
@@ -19,17 +21,15 @@ pub(super) struct Archived {
 }
 
 impl Archived {
-    /// `None` if the name is not of an archive that is there. Blocks.
-    pub(super) fn look(reference: &Reference) -> Option<Self> {
-        let Place::Local { kind: Kind::OciArchive | Kind::DockerArchive, path, .. } = &reference.0 else {
-            return None;
-        };
-        let found = std::fs::metadata(path).ok()?;
-        Some(Self {
+    /// `None` if the name is not of an archive that is there.
+    pub(super) async fn look(reference: &Reference) -> Result<Option<Self>, Error> {
+        let Some(path) = reference.archive().map(Path::to_owned) else { return Ok(None) };
+        let found = worker::read(move || Ok(std::fs::metadata(path).ok())).await?;
+        Ok(found.map(|found| Self {
             reference: reference.clone(),
             file: [found.dev(), found.ino(), found.len()],
             changed: (found.ctime(), found.ctime_nsec()),
-        })
+        }))
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) struct Disk {
     reserve: u64,
     /// Tells boots of the machine apart.
     boot: String,
-    scratches: AtomicU64,
+    pub(super) scratches: AtomicU64,
     /// Where new holds are.
     holds: PathBuf,
     _lock: File,

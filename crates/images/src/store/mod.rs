@@ -129,6 +129,7 @@ struct Inner {
     layers: Arc<Flights<Digest, Digest, LayerProgress>>,
     downloads: Semaphore,
     unpackings: Semaphore,
+    archives: Semaphore,
 }
 
 /// What is on the disk, and who needs it.
@@ -188,6 +189,7 @@ impl Store {
             layers: Arc::default(),
             downloads: Semaphore::new(DOWNLOADS_MAX),
             unpackings: Semaphore::new(UNPACKINGS_MAX),
+            archives: Semaphore::new(1),
         };
         let store = Self { inner: Arc::new(inner) };
         store.inner.make_durable();
@@ -256,6 +258,12 @@ impl Store {
         let state = self.inner.state();
         let from = state.holds.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         from.map(|(key, _)| key).take_while(|key| key.starts_with(prefix)).cloned().collect()
+    }
+
+    /// How often something was unpacked since the store was opened.
+    #[cfg(test)]
+    pub(crate) fn scratches(&self) -> u64 {
+        self.inner.disk.scratches.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// The keys that hold something, with their images.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use rustix::fs::MemfdFlags;
+use tokio::sync::SemaphorePermit;
 
 use super::archives::Archived;
 use super::disk::Record;
@@ -64,15 +65,17 @@ impl Store {
         if let Some(image) = self.at_hand(reference) {
             return Ok(Pinned { image, name: reference.clone() });
         }
-        let mut archived = None;
-        if reference.path().is_some() {
-            let reference = reference.clone();
-            archived = worker::read(move || Ok(Archived::look(&reference))).await?;
+        let archived = Archived::look(reference).await?;
+        let known = || {
+            let image = self.inner.state().archives.image(archived.as_ref()?)?;
+            Some(Pinned { image, name: reference.clone() })
+        };
+        if let Some(pinned) = known() {
+            return Ok(pinned);
         }
-        if let Some(image) =
-            archived.as_ref().and_then(|archived| self.inner.state().archives.image(archived))
-        {
-            return Ok(Pinned { image, name: reference.clone() });
+        let _turn = self.inner.turn(reference).await;
+        if let Some(pinned) = known() {
+            return Ok(pinned);
         }
         let source = self.inner.source(reference, false).await?;
         let resolved = self.inner.resolve(reference, &source).await;
@@ -99,6 +102,7 @@ impl Store {
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Image, Error> {
         let inner = &self.inner;
+        let _turn = if self.image(image).is_none() { inner.turn(reference).await } else { None };
         if self.image(image).is_some() {
             let (inner, names) = (Arc::clone(inner), Names::of(reference, image));
             worker::run("record", move || inner.rename(image, names)).await?;
@@ -176,6 +180,12 @@ impl Drop for Kept {
 }
 
 impl Inner {
+    /// Archives are read one at a time. Tasks that start together then find what the first has read.
+    async fn turn(&self, reference: &Reference) -> Option<SemaphorePermit<'_>> {
+        reference.archive()?;
+        Some(self.archives.acquire().await.expect("never closed"))
+    }
+
     async fn resolve(
         self: &Arc<Self>,
         reference: &Reference,

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use futures_util::future::join_all;
 use serde_json::json;
 use tar::EntryType;
 
@@ -76,12 +77,11 @@ async fn an_archive_is_read_again_only_if_it_has_changed() {
     };
     let name = format!("oci-archive:{}:a", archive.display());
     pack(small());
+    for pulled in join_all((0..50).map(|_| pull(&store, &name))).await {
+        assert_eq!(pulled.unwrap().digest, small().digest());
+    }
     assert_eq!(pull(&store, &name).await.unwrap().digest, small().digest());
-    // Without this directory no archive can be read.
-    let scratch = place.path().join("scratch");
-    fs::remove_dir(&scratch).unwrap();
-    assert_eq!(store.resolve(&name.parse().unwrap()).await.unwrap(), small().digest());
-    fs::create_dir(&scratch).unwrap();
+    assert!(store.scratches() < 10, "a few for the first, and none for the others: {}", store.scratches());
     pack(other());
     assert_eq!(pull(&store, &name).await.unwrap().digest, other().digest());
 }
