@@ -9,7 +9,7 @@ pub const IMAGES: &str = "images";
 pub const DOWNLOADS: &str = "downloads";
 /// Volumes of containers.
 pub const VOLUMES: &str = "volumes";
-/// What containers write to the disk is limited. No spec implies it: a task that must not run without names it in `needs`.
+/// What containers with images write to the disk is limited. No spec implies it: a task that wants it names it in `needs`.
 pub const DISK_LIMITS: &str = "disk_limits";
 /// Health and readiness checks.
 pub const CHECKS: &str = "checks";
