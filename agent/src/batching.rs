@@ -1,5 +1,7 @@
 //! Batches statuses on a busy node. On a quiet node they are sent at once.
 
+use std::collections::BTreeSet;
+
 use proffer_types::LaunchId;
 use proffer_types::event::AgentReport;
 use tokio::time::{Duration, Instant};
@@ -8,10 +10,16 @@ use tokio::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_millis(5);
 /// The shortest time between two batches on a busy node.
 const GAP: Duration = Duration::from_millis(8);
+/// The same while [`BACKLOG`] launches wait for their start. That takes the node longer, so nothing is gained by telling the
+/// framework earlier that there is room for more.
+const BACKLOG_GAP: Duration = Duration::from_millis(24);
+const BACKLOG: usize = 32;
 /// The level (see [`Batching`]) falls by one in this time.
 const SHARE: Duration = Duration::from_millis(2);
 /// Above this level the node is busy, and batches are [`GAP`] apart.
 const BUSY: f64 = 16.0;
+/// However long a node was busy, it is quiet again an eighth of a second later.
+const LEVEL_MAX: f64 = 64.0;
 /// Below this level nothing waits: there is nothing to batch.
 const QUIET: f64 = 8.0;
 
@@ -27,16 +35,24 @@ pub(crate) struct Batching {
     last: Option<Instant>,
     /// The level at that time.
     level: f64,
+    /// Launches that the containerizer has, and of which no status was sent since.
+    starting: BTreeSet<LaunchId>,
 }
 
 impl Batching {
+    /// Records that the containerizer has a launch.
+    pub(crate) fn launched(&mut self, launch: LaunchId) {
+        self.starting.insert(launch);
+    }
+
     /// How long `reports` must wait; `None` to send them now. Only statuses wait, and only if there are few.
     pub(crate) fn holds(&self, reports: &[AgentReport], most: usize, now: Instant) -> Option<Instant> {
         let level = self.level_at(now);
         if level < QUIET {
             return None;
         }
-        let apart = self.last.filter(|_| level > BUSY).map(|last| last + GAP);
+        let gap = if self.starting.len() >= BACKLOG { BACKLOG_GAP } else { GAP };
+        let apart = self.last.filter(|_| level > BUSY).map(|last| last + gap);
         let until = self.on_its_way.map(|(_, _, until)| until).max(apart).filter(|until| *until > now)?;
         let patient = |report: &AgentReport| matches!(report, AgentReport::Status { .. });
         (!reports.is_empty() && reports.len() < most && reports.iter().all(patient)).then_some(until)
@@ -49,9 +65,12 @@ impl Batching {
             _ => None,
         });
         let count = statuses.clone().count();
+        for (launch, _) in statuses.clone() {
+            self.starting.remove(&launch);
+        }
         if let Some((launch, task_seq)) = statuses.next_back() {
             self.on_its_way = Some((launch, task_seq, now + PATIENCE));
-            self.level = self.level_at(now) + count as f64;
+            self.level = (self.level_at(now) + count as f64).min(LEVEL_MAX);
             self.last = Some(now);
         }
     }
@@ -115,6 +134,21 @@ mod tests {
         assert_eq!(batching.holds(&second, 9, now), None);
         batching.sent(&second, now);
         assert_eq!(batching.holds(&first, 9, now + PATIENCE), None, "nobody confirms");
+    }
+
+    #[test]
+    fn a_node_with_a_backlog_sends_less_often_and_recovers_soon() {
+        let (mut batching, now) = (Batching::default(), Instant::now());
+        (0..10_032).for_each(|n| batching.launched(LaunchId(n)));
+        let mut start = |launches: std::ops::Range<u64>| {
+            batching.sent(&launches.clone().map(|n| status(n, 1)).collect::<Vec<_>>(), now);
+            batching.confirmed(LaunchId(launches.end - 1), 1);
+            batching.holds(&[status(0, 2)], 9, now)
+        };
+        assert_eq!([start(0..10_000), start(10_000..10_001)], [Some(now + BACKLOG_GAP), Some(now + GAP)]);
+        let later = now + Duration::from_millis(125);
+        batching.sent(&[status(0, 2)], later);
+        assert_eq!(batching.holds(&[status(1, 2)], 9, later), None);
     }
 
     #[test]

@@ -220,6 +220,7 @@ impl Effects {
     fn launch(&mut self, core: &Core, order: &LaunchOrder, instance: InstanceId) {
         tracing::debug!(launch.id = order.launch.0, task.id = %order.task_id, "launch");
         let spec = self.spec(core, order, instance);
+        self.batching.launched(order.launch);
         self.containerizer.launch(spec);
     }
 
@@ -228,6 +229,7 @@ impl Effects {
             tracing::info!(launch.id = first.launch.0, tasks = orders.len(), "starting a group of tasks");
         }
         let specs = orders.iter().map(|order| self.spec(core, order, instance)).collect();
+        orders.iter().for_each(|order| self.batching.launched(order.launch));
         self.containerizer.launch_group(specs);
     }
 
