@@ -370,6 +370,12 @@ impl Cluster {
         look::files(&self.dir.join("work/images"))
     }
 
+    /// Whether the agent has marked all layers as durable, after which their files stay as they are.
+    pub(super) fn has_durable_images(&self) -> bool {
+        let mut layers = fs::read_dir(self.dir.join("work/images/layers")).into_iter().flatten().flatten();
+        layers.all(|layer| layer.path().join("durable").exists())
+    }
+
     /// Ends it all and removes every trace.
     pub(super) fn stop(mut self) -> Result<()> {
         self.end()?;

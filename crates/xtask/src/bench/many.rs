@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::cluster::{Cluster, Programs, Shape, Which};
 use super::load::Load;
-use super::{commit, go_on, images, look, number, tell};
+use super::{LIMIT, commit, go_on, images, look, number, tell};
 use crate::process;
 
 /// How long the node may take to let go of what has ended.
@@ -74,6 +74,7 @@ pub(super) fn run(args: &Args) -> Result<bool> {
     // Node and supervisor keep for the next launches what the first have made, up to a bound.
     load.order(&format!("hold {} sleep 3600", args.containers))?;
     load.order("drop")?;
+    process::until("durable layers", LIMIT, || Ok(cluster.has_durable_images().then_some(())))?;
     let (base, _) = settled(&cluster, None);
     let mut all_left = Vec::new();
     for round in 1..=args.rounds {
