@@ -249,7 +249,7 @@ async fn a_pull_goes_on_after_a_crash_and_ends_with_its_task() {
     let mut late = cluster.proffer(&cluster.addresses(), &typed);
     let mut late = late.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("the program");
     let mut said = BufReader::new(late.stderr.take().expect("a pipe")).lines();
-    told(&mut said, "downloading, 0 of ").await;
+    told(&mut said, "lib/other:1: downloading, 0 of ").await;
     until("the other pull waits", LIMIT, async || registry.is_asked().then_some(())).await;
     until("its status says how far it is", LIMIT, async || {
         good(cluster.run(LIMIT, &["task", "show", "late"]).await).contains("downloading, 0 of ").then_some(())

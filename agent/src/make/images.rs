@@ -250,10 +250,13 @@ async fn pull(
     launch: LaunchId,
     news: &mpsc::UnboundedSender<News>,
 ) -> Result<Image, Error> {
+    // The digest has its own place in the status.
+    let whole = name.to_string();
+    let shown = whole.rsplit_once("@sha256:").map_or(&*whole, |(shown, _)| shown);
     told(launch, news, async |say| {
         store
             .pull(name, digest, |progress| {
-                say.send_replace(Some(format!("image {name}: {}", words(progress))));
+                say.send_replace(Some(format!("image {shown}: {}", words(progress))));
             })
             .await
     })
