@@ -15,7 +15,7 @@ use crate::process::{self, Read};
 use crate::workspace;
 
 /// Debian packages whose files the machine has, those that the host has too: what tests and their tasks call.
-const USERLAND: [&str; 28] = [
+const USERLAND: [&str; 29] = [
     "base-files",
     "coreutils",
     "dash",
@@ -43,6 +43,7 @@ const USERLAND: [&str; 28] = [
     "quota",
     "busybox-static",
     "tar",
+    "diffutils",
     "nftables",
 ];
 /// Directories that are links into `/usr`, as on every Debian of today.
