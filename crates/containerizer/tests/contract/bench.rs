@@ -353,6 +353,15 @@ impl Bench {
         });
     }
 
+    /// Takes the problems that were told of the node so far, and waits until each is taken back.
+    pub(crate) fn expect_problems_to_pass(&mut self) {
+        let is_problem = |event: &Event| matches!(event, Event::Health { problem: Some(_) });
+        while self.events.iter().any(is_problem) {
+            self.expect("a problem", is_problem);
+            self.expect("it is taken back", |event| *event == Event::Health { problem: None });
+        }
+    }
+
     /// Waits for a launch's end, which must come as `Ended`.
     pub(crate) fn end(&mut self, launch: LaunchId) -> proffer_containerizer::End {
         match self.of(launch) {

@@ -141,6 +141,8 @@ fn old_sandboxes_make_room_for_new_ones() {
     for _ in 0..80 {
         runs_to_its_end(&mut bench);
     }
+    // The disk is full now and then, and on a slow machine the regular check sees that.
+    bench.expect_problems_to_pass();
     bench.close();
 }
 
