@@ -35,7 +35,7 @@ impl DiskRule {
     }
 }
 
-/// The limits on the agent's disk. Most nodes never need one, so it is looked at with the first.
+/// The limits on the agent's disk. Most nodes never need one, so their records are opened with the first.
 pub(super) struct DiskLimits {
     work: PathBuf,
     rule: DiskRule,

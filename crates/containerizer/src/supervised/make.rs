@@ -103,7 +103,7 @@ impl Machine {
         };
         parts.descriptors = self.confinement.make(spec, ids)?;
         if let Some(image) = &mut parts.spec.image {
-            // What is made for the task belongs to whom it runs as, who with the node's ids is not the image's user.
+            // Its files belong to the user that it runs as. With the node's ids, that is not the image's user.
             (image.uid, image.gid) = (account.uid, account.gid);
         }
         parts.granted = Some(Granted { features, ids, account });
