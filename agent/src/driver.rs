@@ -192,10 +192,10 @@ impl Driver {
             tokio::select! {
                 Some(event) = self.session.recv() => {
                     self.look_at_the_clock();
-                    self.on_session(event);
+                    self.on_session(event)?;
                     for _ in 1..BATCH {
                         let Ok(event) = self.session.try_recv() else { break };
-                        self.on_session(event);
+                        self.on_session(event)?;
                     }
                 }
                 Some(event) = self.container.recv() => {
@@ -215,10 +215,10 @@ impl Driver {
                 }
                 Some(said) = self.executors.said.recv() => {
                     self.look_at_the_clock();
-                    self.on_said(said);
+                    self.on_said(said)?;
                     for _ in 1..BATCH {
                         let Ok(said) = self.executors.said.try_recv() else { break };
-                        self.on_said(said);
+                        self.on_said(said)?;
                     }
                 }
                 Some((executor, stream)) = self.executors.lost.recv() => {
@@ -265,19 +265,26 @@ impl Driver {
         }
     }
 
-    fn on_session(&mut self, event: session::Event) {
+    /// Effects do not name their stream: they reach the one that is open when they are performed. So those of a batch are
+    /// performed before it opens another.
+    fn end_batch(&mut self) -> Result<(), Error> {
+        self.effects.perform(&mut self.core)
+    }
+
+    fn on_session(&mut self, event: session::Event) -> Result<(), Error> {
         match event {
             session::Event::Connected { stream: number, address, outbound, guard } => {
+                self.end_batch()?;
                 if !self.core.wants_session() {
                     // Dropping the guard closes the stream.
-                    return;
+                    return Ok(());
                 }
                 self.effects.open_stream(Stream { number, address, outbound, _guard: guard });
                 self.core.on_connected(fresh_instance());
             }
             session::Event::Orders { stream, epoch, orders } => {
                 if self.effects.stream.as_ref().is_none_or(|open| open.number != stream) {
-                    return;
+                    return Ok(());
                 }
                 let was_open = self.core.session_epoch().is_some();
                 let mut known = Vec::with_capacity(orders.len());
@@ -314,6 +321,7 @@ impl Driver {
                 }
             }
         }
+        Ok(())
     }
 
     fn on_container(&mut self, event: containers::Event) {
@@ -346,9 +354,10 @@ impl Driver {
         self.core.on_container_event(event);
     }
 
-    fn on_said(&mut self, said: Said) {
+    fn on_said(&mut self, said: Said) -> Result<(), Error> {
         match said {
             Said::Subscribe { executor, launches, events, answer } => {
+                self.end_batch()?;
                 let stream = self.effects.served.open(executor, events);
                 let taken = self.core.on_executor_subscribed(executor, stream, &launches);
                 tracing::info!(
@@ -385,6 +394,7 @@ impl Driver {
                 self.effects.served.listen_again(executor, containerizer);
             }
         }
+        Ok(())
     }
 
     fn view(&self) -> View {
@@ -430,3 +440,7 @@ pub fn fresh_instance() -> RequestId {
 fn random() -> u64 {
     getrandom::u64().expect("the system's random numbers never run out")
 }
+
+#[cfg(test)]
+#[path = "driver_tests.rs"]
+mod tests;

@@ -24,11 +24,11 @@ mod offers;
 
 pub(super) const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-pub(super) fn epoch(term: u64) -> Epoch {
+pub(crate) fn epoch(term: u64) -> Epoch {
     Epoch { generation: 0, term }
 }
 
-pub(super) fn config(boot: u128) -> Config {
+pub(crate) fn config(boot: u128) -> Config {
     let resources = Resources::parse("cpus:1000000;mem:1TiB").expect("more than any story takes");
     let info = AgentInfo { resources, features: ["x".to_owned()].into(), ..AgentInfo::default() };
     Config { info, boot_id: BootId(boot), registration_ms: 60_000 }
@@ -67,7 +67,7 @@ pub(super) fn needy(seq: u64, launch: u64) -> LaunchOrder {
     order
 }
 
-pub(super) fn welcome(last_seq: u64) -> AgentOrder {
+pub(crate) fn welcome(last_seq: u64) -> AgentOrder {
     AgentOrder::Welcome {
         agent: AgentId(9),
         cluster: CLUSTER,
@@ -96,7 +96,7 @@ pub(super) fn end(exit_code: Option<i32>, signal: Option<i32>) -> End {
     }
 }
 
-fn started(launch: u64) -> Event {
+pub(crate) fn started(launch: u64) -> Event {
     Event::Started { launch: LaunchId(launch), isolation: "linux", started_unix_ms: 1 }
 }
 
