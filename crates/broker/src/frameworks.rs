@@ -16,12 +16,17 @@ use crate::{Broker, Effect, Peer, Then, Waiting};
 
 /// Within this time a framework whose session was lost has subscribed again (milliseconds).
 const SUBSCRIBE_MS: u64 = 200;
+/// A framework that knows the leader by two addresses may open two streams at once, and end the one that has replaced the
+/// other. It has this long after that replacement to notice, and to subscribe again (milliseconds).
+const REPLACEMENT_MS: u64 = 2_000;
 
 /// A framework's open stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subscriber {
     pub(crate) connection: ConnectionId,
     pub(crate) session: SessionId,
+    /// If it ends earlier, its framework is disconnected only at this time.
+    spared_until: u64,
 }
 
 /// The content of a Subscribe.
@@ -96,7 +101,9 @@ impl Broker {
         suppressed: &Suppressed,
     ) {
         let Some(record) = registry.framework(framework) else { return };
-        if let Some(old) = self.subscribers.remove(&framework) {
+        let old = self.subscribers.remove(&framework);
+        let spared_until = old.filter(|old| old.session == session).map_or(0, |_| self.now + REPLACEMENT_MS);
+        if let Some(old) = old {
             let end = if old.session == session { StreamEnd::Replaced } else { StreamEnd::SessionFenced };
             self.end_stream(framework, old.connection, end);
         }
@@ -105,7 +112,7 @@ impl Broker {
         self.tell(Event::FrameworkChanged { framework, roles, suppressed });
         self.expect_answers(framework, session);
         self.tell(Event::FrameworkActivated { framework });
-        self.subscribers.insert(framework, Subscriber { connection, session });
+        self.subscribers.insert(framework, Subscriber { connection, session, spared_until });
         self.peers.insert(connection, Peer::Framework(framework));
         let last_seq = registry.last_seq(session);
         let event = FrameworkEvent::Subscribed { framework, session, last_seq };
@@ -147,6 +154,9 @@ impl Broker {
         self.subscribers.remove(&framework);
         self.rescind_of_framework(framework);
         self.tell(Event::FrameworkDeactivated { framework });
+        if subscriber.spared_until > self.now {
+            return self.at(subscriber.spared_until, Timer::Reconnect(framework));
+        }
         self.give_up_on(registry, framework);
     }
 

@@ -22,7 +22,7 @@ pub(crate) const AGAIN_MS: u64 = 1_000;
 /// A timer. Whether it still applies is checked when it fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
-    /// A framework that was connected to the previous leader has not reconnected.
+    /// A framework that counts as connected, such as one of the previous leader, has not reconnected.
     Reconnect(FrameworkId),
     /// A framework's failover timeout ends.
     Complete(FrameworkId),

@@ -142,6 +142,29 @@ fn a_quick_return_is_not_undone_by_the_end_before_it() {
     assert_eq!(h.registry.framework(fw.id).unwrap().state, FrameworkState::Connected);
 }
 
+/// It knows the leader by two addresses, tries both, and keeps the stream that the other one has replaced.
+#[test]
+fn a_framework_that_ends_the_wrong_one_of_two_streams_may_return() {
+    for (resumes, returns) in [(false, true), (true, true), (true, false)] {
+        let mut h = Harness::new();
+        let mut fw = h.framework_with(&["*"], |info| info.failover_timeout_ms = 0);
+        let first = std::mem::replace(&mut fw.connection, h.connection());
+        h.call(fw.subscribe(resumes.then_some(fw.id), resumes.then_some(fw.session)));
+        assert_eq!(h.streams[&first].end, Some(StreamEnd::Replaced));
+        h.tell(Call::SubscriberGone { connection: fw.connection });
+        h.pass(1_000);
+        assert_eq!(h.registry.framework(fw.id).unwrap().state, FrameworkState::Connected);
+        if returns {
+            fw.connection = h.connection();
+            h.call(fw.subscribe(Some(fw.id), Some(fw.session)));
+        }
+        h.pass(1_000);
+        assert_eq!(h.registry.framework(fw.id).unwrap().is_completed(), !returns);
+        h.tell(Call::SubscriberGone { connection: fw.connection });
+        assert!(h.registry.framework(fw.id).unwrap().is_completed(), "a single stream gets no such time");
+    }
+}
+
 #[test]
 fn a_new_leader_does_not_give_up_on_a_framework_that_is_just_coming() {
     let mut h = Harness::new();
