@@ -526,7 +526,7 @@ impl AdminClient {
                         return Ok(response.into_inner());
                     }
                     Ok(Err(status)) => failure(&status),
-                    Err(_) => Failure::Transport(format!("no answer within {:?}", search.patience.min(left))),
+                    Err(_) => Failure::Transport(search.why_silent(&master, left)),
                 },
                 Err(failure) => failure,
             };
@@ -638,7 +638,29 @@ impl Search {
         self.why.insert(master, why);
     }
 
+    /// What to say of an attempt that got no answer, with `left` until the deadline. One that the deadline has cut short
+    /// shows less than the one before it.
+    fn why_silent(&self, master: &str, left: Duration) -> String {
+        let before = self.why.get(master).filter(|_| left < self.patience).cloned();
+        before.unwrap_or_else(|| format!("no answer within {:?}", self.patience.min(left)))
+    }
+
     fn report(self) -> Vec<(String, String)> {
         self.why.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_that_the_deadline_cuts_short_hides_no_earlier_reason() {
+        let mut search = Search::new(None, VecDeque::new());
+        let short = Duration::from_millis(8);
+        assert_eq!(search.why_silent("a", short), "no answer within 8ms");
+        search.failed("a".into(), "is not trusted".into());
+        assert_eq!(search.why_silent("a", short), "is not trusted");
+        assert_eq!(search.why_silent("a", 2 * PATIENCE), "no answer within 3s");
     }
 }

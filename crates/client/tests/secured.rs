@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 const CLUSTER: ClusterId = ClusterId([0xab; 16]);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a search that must fail is tried.
-const BRIEFLY: Duration = Duration::from_secs(1);
+const BRIEFLY: Duration = Duration::from_secs(3);
 /// The child's variable for the master's address.
 const MASTER: &str = "PROFFER_TEST_MASTER";
 
