@@ -370,7 +370,8 @@ impl Driver {
                     self.effects.served.close(executor, stream);
                 }
                 // The stream is open. Its events follow after the next checkpoint.
-                let _ = answer.send(taken.map(|()| stream).map_err(Refusal::Core));
+                let lease = taken.map(|()| self.effects.served.lease(executor, stream));
+                let _ = answer.send(lease.map_err(Refusal::Core));
             }
             Said::Updates { executor, updates, answer } => {
                 let taken = self.core.on_executor_updates(executor, updates);

@@ -1,5 +1,6 @@
-//! Batches in which one stream ends and the next begins. The events are queued before the driver runs.
+//! Streams that end and begin. Events that are queued before the driver runs are read as one batch.
 
+use proffer_containerizer::InstanceId;
 use proffer_containerizer::fake::{Fake, Node};
 use proffer_types::event::{AgentReport, LaunchKind};
 use proffer_types::{BootId, ExecutorId, LaunchId};
@@ -18,7 +19,7 @@ struct Rig {
     driver: Driver,
     handle: Handle,
     session: mpsc::Sender<session::Event>,
-    dir: TempDir,
+    _dir: TempDir,
 }
 
 impl Rig {
@@ -36,7 +37,22 @@ impl Rig {
         driver.session = heard;
         // The worker ends before it has connected.
         driver.wanted = watch::channel(false).0;
-        Self { driver, handle, session, dir }
+        Self { driver, handle, session, _dir: dir }
+    }
+
+    /// With a running executor that has not subscribed yet.
+    fn with_executor(launch: u64) -> Self {
+        let (mut rig, mut order) = (Self::new(), order(1, launch));
+        let driver = &mut rig.driver;
+        order.kind = LaunchKind::Executor(ExecutorId::new("ex").unwrap());
+        driver.core.on_connected(fresh_instance());
+        driver.core.on_orders(epoch(5), vec![welcome(0), welcome(0), AgentOrder::Launch(Box::new(order))]);
+        driver.end_batch().unwrap();
+        driver.on_container(started(launch));
+        driver.end_batch().unwrap();
+        let socket = driver.effects.containerizer.executor_socket(LaunchId(launch), InstanceId(0));
+        std::fs::remove_file(socket).unwrap();
+        rig
     }
 
     /// Queues a new stream, and returns the master's end of it.
@@ -89,27 +105,43 @@ async fn a_new_stream_is_not_closed_for_what_came_on_the_one_before() {
 }
 
 #[tokio::test]
-async fn an_executor_that_subscribes_twice_is_greeted_once_on_its_new_stream() {
-    let Rig { mut driver, handle, dir: _dir, .. } = Rig::new();
-    let (executor, mut launch) = (LaunchId(100), order(1, 100));
-    launch.kind = LaunchKind::Executor(ExecutorId::new("ex").unwrap());
-    driver.core.on_connected(fresh_instance());
-    driver.core.on_orders(epoch(5), vec![welcome(0), welcome(0), AgentOrder::Launch(Box::new(launch))]);
-    driver.effects.perform(&mut driver.core).unwrap();
-    driver.on_container(started(100));
-    driver.effects.perform(&mut driver.core).unwrap();
-    std::fs::remove_file(driver.effects.containerizer.executor_socket(executor, containers::InstanceId(0)))
-        .unwrap();
+async fn a_stream_that_is_left_gets_no_reports_without_their_epoch() {
+    let rig = Rig::new();
+    let mut sent = rig.connect(1);
+    rig.say(1, vec![welcome(0), welcome(0), AgentOrder::Ping { n: 1 }]);
+    rig.session.try_send(session::Event::Orders { stream: 1, epoch: epoch(4), orders: Vec::new() }).unwrap();
+    tokio::spawn(rig.driver.run());
+    while let Some(message) = sent.recv().await {
+        let has_epoch = message.epoch.is_some();
+        let reports = from_proto::agent_message(message).unwrap().reports;
+        assert!(has_epoch || matches!(reports[..], [AgentReport::Hello(_)]), "{reports:?}");
+    }
+}
 
+#[tokio::test]
+async fn an_executor_that_subscribes_twice_is_greeted_once_on_its_new_stream() {
+    let mut rig = Rig::with_executor(100);
     let (say, said) = mpsc::channel(2);
-    driver.executors.said = said;
-    let [_first, mut second] = [(); 2].map(|()| {
-        let ((events, told), answer) = (mpsc::channel(16), oneshot::channel().0);
-        assert!(say.try_send(Said::Subscribe { executor, launches: Vec::new(), events, answer }).is_ok());
-        told
+    rig.driver.executors.said = said;
+    let [_first, (mut second, _answered)] = [(); 2].map(|()| {
+        let ((events, told), (answer, answered)) = (mpsc::channel(16), oneshot::channel());
+        let subscribe = Said::Subscribe { executor: LaunchId(100), launches: Vec::new(), events, answer };
+        assert!(say.try_send(subscribe).is_ok());
+        (told, answered)
     });
-    tokio::spawn(driver.run());
+    tokio::spawn(rig.driver.run());
     assert!(matches!(second.recv().await.unwrap().event, Some(ToExecutor::Subscribed(_))));
-    assert!(handle.is_alive().await);
+    assert!(rig.handle.is_alive().await);
     assert_eq!(second.try_recv().ok(), None);
+}
+
+#[tokio::test]
+async fn a_stream_whose_executor_never_took_the_answer_is_lost() {
+    let mut rig = Rig::with_executor(101);
+    let (executor, (events, _told), (answer, answered)) =
+        (LaunchId(101), mpsc::channel(16), oneshot::channel());
+    rig.driver.on_said(Said::Subscribe { executor, launches: Vec::new(), events, answer }).unwrap();
+    assert!(rig.driver.executors.lost.is_empty());
+    drop(answered);
+    assert_eq!(rig.driver.executors.lost.try_recv(), Ok((executor, 1)));
 }

@@ -202,16 +202,13 @@ impl Effects {
             Effect::OpenData { ticket, principal, action, launch, expires_ms } => {
                 self.open_data(core, ticket, &principal, action, launch, expires_ms);
             }
-            Effect::Reconnect(why) => {
-                self.flush(core);
-                match (self.close_stream(), why) {
-                    (Some(stream), Disconnect::OfferChanged) => {
-                        tracing::info!(master = stream.address, %why, "opening another session");
-                    }
-                    (Some(stream), _) => tracing::warn!(master = stream.address, %why, "ending the session"),
-                    (None, _) => {}
+            Effect::Reconnect(why) => match (self.close_stream(), why) {
+                (Some(stream), Disconnect::OfferChanged) => {
+                    tracing::info!(master = stream.address, %why, "opening another session");
                 }
-            }
+                (Some(stream), _) => tracing::warn!(master = stream.address, %why, "ending the session"),
+                (None, _) => {}
+            },
             Effect::Stop(fatal) => return Err(fatal.into()),
         }
         Ok(())

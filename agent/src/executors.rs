@@ -64,7 +64,7 @@ pub(crate) enum Said {
         executor: LaunchId,
         launches: Vec<LaunchId>,
         events: mpsc::Sender<pb::Event>,
-        answer: Answer<u64>,
+        answer: Answer<Lease>,
     },
     /// What became of tasks.
     Updates { executor: LaunchId, updates: Vec<ExecutorUpdate>, answer: Answer<()> },
@@ -94,6 +94,20 @@ pub(crate) struct Ears {
     pub(crate) said: mpsc::Receiver<Said>,
     /// Streams that ended. Bounded by the rate of their beginnings.
     pub(crate) lost: mpsc::UnboundedReceiver<(LaunchId, u64)>,
+}
+
+/// The hold on an executor's stream. The driver hears when it is dropped, also in an answer that nobody takes.
+pub(crate) struct Lease {
+    executor: LaunchId,
+    number: u64,
+    lost: mpsc::UnboundedSender<(LaunchId, u64)>,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        // Without a driver there is nobody to tell.
+        let _ = self.lost.send((self.executor, self.number));
+    }
 }
 
 /// The executors that are served.
@@ -160,6 +174,11 @@ impl Served {
             serving.stream = Some((self.streams, events));
         }
         self.streams
+    }
+
+    /// The hold on a stream that was accepted.
+    pub(crate) fn lease(&self, executor: LaunchId, number: u64) -> Lease {
+        Lease { executor, number, lost: self.mouth.lost.clone() }
     }
 
     /// A stream was refused.
@@ -289,8 +308,8 @@ impl ExecutorService for Service {
             from_proto::executor_subscribe(request.into_inner()).map_err(|e| status::malformed(&e))?;
         let (events, waiting) = mpsc::channel(EVENTS_WAITING);
         let executor = self.executor;
-        let number = self.ask(|answer| Said::Subscribe { executor, launches, events, answer }).await?;
-        Ok(Response::new(Events { waiting, executor, number, lost: self.mouth.lost.clone() }))
+        let lease = self.ask(|answer| Said::Subscribe { executor, launches, events, answer }).await?;
+        Ok(Response::new(Events { waiting, _lease: lease }))
     }
 
     async fn update(
@@ -323,9 +342,7 @@ impl ExecutorService for Service {
 /// An executor's event stream. Its end is told to the driver.
 struct Events {
     waiting: mpsc::Receiver<pb::Event>,
-    executor: LaunchId,
-    number: u64,
-    lost: mpsc::UnboundedSender<(LaunchId, u64)>,
+    _lease: Lease,
 }
 
 impl tokio_stream::Stream for Events {
@@ -338,13 +355,6 @@ impl tokio_stream::Stream for Events {
             Poll::Ready(0) => Poll::Ready(None),
             Poll::Ready(_) => Poll::Ready(Some(Ok(pb::Events { events }))),
         }
-    }
-}
-
-impl Drop for Events {
-    fn drop(&mut self) {
-        // Without a driver there is nobody to tell.
-        let _ = self.lost.send((self.executor, self.number));
     }
 }
 
