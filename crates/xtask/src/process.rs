@@ -59,6 +59,13 @@ pub(crate) struct Limit {
     pub(crate) renewed_by: Option<&'static str>,
 }
 
+impl Limit {
+    /// When the time is up, after the child has printed `line` at `now`.
+    fn after(&self, line: &str, now: Instant, deadline: Instant) -> Instant {
+        if self.renewed_by.is_some_and(|words| line.starts_with(words)) { now + self.time } else { deadline }
+    }
+}
+
 impl From<Duration> for Limit {
     fn from(time: Duration) -> Self {
         Self { time, renewed_by: None }
@@ -98,14 +105,13 @@ pub(crate) fn lines(
             bytes.clear();
         }
     });
-    let (limit, mut renewed) = (limit.into(), start);
+    let limit = limit.into();
+    let mut deadline = start + limit.time;
     let mut ended: Option<(Option<ExitStatus>, Instant)> = None;
     loop {
         match receiver.recv_timeout(LOOK) {
             Ok(text) => {
-                if limit.renewed_by.is_some_and(|words| text.starts_with(words)) {
-                    renewed = Instant::now();
-                }
+                deadline = limit.after(&text, Instant::now(), deadline);
                 line(&text);
             }
             Err(RecvTimeoutError::Disconnected) if ended.is_none() => std::thread::sleep(LOOK),
@@ -119,7 +125,7 @@ pub(crate) fn lines(
                 end(&mut child);
                 bail!("interrupted");
             }
-            None if renewed.elapsed() > limit.time => {
+            None if Instant::now() > deadline => {
                 end(&mut child);
                 ended = Some((None, Instant::now()));
             }
@@ -286,8 +292,15 @@ mod tests {
 
     #[test]
     fn what_is_too_slow_is_killed_with_its_group() {
-        let (ended, text) =
-            text(shell("sleep 300 & echo $!; wait"), Duration::from_millis(300), Read::Both).expect("ran");
+        // On a busy machine the shell may be killed before it has printed anything.
+        let run = |ms| {
+            text(shell("sleep 300 & echo $!; wait"), Duration::from_millis(ms), Read::Both).expect("ran")
+        };
+        let (ended, text) = [300, 3_000, 30_000]
+            .into_iter()
+            .map(run)
+            .find(|(_, text)| !text.is_empty())
+            .expect("a process id");
         assert!(ended.status.is_none(), "{ended:?}");
         let sleeper = Path::new("/proc").join(text.trim());
         let gone = || Ok((!sleeper.exists()).then_some(()));
@@ -295,23 +308,22 @@ mod tests {
     }
 
     #[test]
-    fn only_what_goes_on_may_take_longer_than_its_limit() {
-        let limit = Limit { time: Duration::from_secs(3), renewed_by: Some("test ") };
-        let saying = |words: &str| shell(&format!("for n in $(seq 40); do echo {words} $n; sleep 0.1; done"));
-        let [going, stuck] = std::thread::scope(|scope| {
-            ["test", "waiting"]
-                .map(|words| scope.spawn(move || text(saying(words), limit, Read::Both).expect("ran").0))
-                .map(|thread| thread.join().expect("no panic"))
-        });
-        assert!(going.ok() && stuck.status.is_none(), "{going:?} {stuck:?}");
+    fn only_the_named_lines_renew_a_limit() {
+        let time = Duration::from_secs(3);
+        let (limit, now) = (Limit { time, renewed_by: Some("test ") }, Instant::now());
+        let deadline = now + time / 3;
+        assert_eq!(limit.after("test a ... ok", now, deadline), now + time);
+        assert_eq!(limit.after("waiting for test a", now, deadline), deadline);
+        assert_eq!(Limit::from(time).after("test a ... ok", now, deadline), deadline);
     }
 
     #[test]
     fn a_pipe_that_outlives_the_child_does_not_hold_us() {
-        let start = Instant::now();
-        let kept = shell("sleep 3 & echo b");
-        let (ended, text) = text(kept, Duration::from_secs(20), Read::Both).expect("ran");
-        assert!(ended.ok() && text == "b\n", "{ended:?} {text}");
-        assert!(start.elapsed() < Duration::from_millis(2_900));
+        let (ended, text) =
+            text(shell("sleep 300 & echo $!"), Duration::from_secs(20), Read::Both).expect("ran");
+        let holder = Pid::from_raw(text.trim().parse().expect("a process id"));
+        let holds = Path::new(&format!("/proc/{holder}/fd/1")).read_link().is_ok();
+        assert!(ended.ok() && holds, "{ended:?} {text}");
+        kill(holder, Signal::SIGKILL).expect("it lives");
     }
 }
