@@ -277,8 +277,13 @@ impl Master {
 
     /// Says something that is no order.
     pub(crate) async fn say(&self, term: u64, items: Vec<pb::MasterItem>) {
+        assert!(self.try_to_say(term, items).await, "the agent has left the stream");
+    }
+
+    /// The same on a stream that the agent may have left; whether it is still open.
+    pub(crate) async fn try_to_say(&self, term: u64, items: Vec<pb::MasterItem>) -> bool {
         let message = to_proto::master_message(Epoch { generation: 0, term }, items);
-        self.session.as_ref().expect("a session").send(Ok(message)).await.unwrap();
+        self.session.as_ref().expect("a session").send(Ok(message)).await.is_ok()
     }
 
     /// Welcomes agent 9.

@@ -73,10 +73,10 @@ async fn a_running_agent_enrols_and_its_tasks_notice_nothing() {
     assert!(!dir.path().join("keys").exists());
     secured.refuse(None);
 
-    // The first attempt may not have ended yet: the master asks until the agent has joined.
+    // The first attempt may not have ended yet: the master asks until the agent has joined, and then it leaves the stream.
     let mut hello = None;
     for _ in 0..100 {
-        master.say(5, enrol(secured.join_token())).await;
+        master.try_to_say(5, enrol(secured.join_token())).await;
         hello = tokio::time::timeout(Duration::from_millis(500), master.hello()).await.ok();
         if hello.is_some() {
             break;

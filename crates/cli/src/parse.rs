@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(env("A=b=c"), Ok(("A".into(), "b=c".into())));
         assert_eq!(env("A="), Ok(("A".into(), String::new())));
         assert!(env("PROFFER_NO_SUCH_VARIABLE").is_err() && env("=x").is_err() && env("").is_err());
-        assert_eq!(env("CARGO_PKG_NAME").map(|(name, _)| name).as_deref(), Ok("CARGO_PKG_NAME"));
+        assert_eq!(env("PATH"), Ok(("PATH".into(), std::env::var("PATH").unwrap())));
         assert_eq!(array("1-1000"), Ok(1000));
         for wrong in ["0-3", "2-3", "1-0", "1-", "3", "1-x", "1--1", "1-+5"] {
             assert!(array(wrong).is_err(), "{wrong}");
