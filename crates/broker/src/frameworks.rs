@@ -25,8 +25,6 @@ const REPLACEMENT_MS: u64 = 2_000;
 pub(crate) struct Subscriber {
     pub(crate) connection: ConnectionId,
     pub(crate) session: SessionId,
-    /// If it ends earlier, its framework is disconnected only at this time.
-    spared_until: u64,
 }
 
 /// The content of a Subscribe.
@@ -101,9 +99,11 @@ impl Broker {
         suppressed: &Suppressed,
     ) {
         let Some(record) = registry.framework(framework) else { return };
-        let old = self.subscribers.remove(&framework);
-        let spared_until = old.filter(|old| old.session == session).map_or(0, |_| self.now + REPLACEMENT_MS);
-        if let Some(old) = old {
+        self.spared_until.remove(&framework);
+        if let Some(old) = self.subscribers.remove(&framework) {
+            if old.session == session {
+                self.spared_until.insert(framework, self.now + REPLACEMENT_MS);
+            }
             let end = if old.session == session { StreamEnd::Replaced } else { StreamEnd::SessionFenced };
             self.end_stream(framework, old.connection, end);
         }
@@ -112,7 +112,7 @@ impl Broker {
         self.tell(Event::FrameworkChanged { framework, roles, suppressed });
         self.expect_answers(framework, session);
         self.tell(Event::FrameworkActivated { framework });
-        self.subscribers.insert(framework, Subscriber { connection, session, spared_until });
+        self.subscribers.insert(framework, Subscriber { connection, session });
         self.peers.insert(connection, Peer::Framework(framework));
         let last_seq = registry.last_seq(session);
         let event = FrameworkEvent::Subscribed { framework, session, last_seq };
@@ -154,9 +154,6 @@ impl Broker {
         self.subscribers.remove(&framework);
         self.rescind_of_framework(framework);
         self.tell(Event::FrameworkDeactivated { framework });
-        if subscriber.spared_until > self.now {
-            return self.at(subscriber.spared_until, Timer::Reconnect(framework));
-        }
         self.give_up_on(registry, framework);
     }
 
@@ -218,6 +215,7 @@ impl Broker {
         } else {
             self.rescind_of_framework(framework);
         }
+        self.spared_until.remove(&framework);
         self.role_calls.remove(&framework);
         self.forget_answers(framework);
         self.tell(Event::FrameworkRemoved { framework });

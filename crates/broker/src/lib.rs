@@ -140,6 +140,8 @@ pub struct Broker {
     /// Number of allocation rounds. It seeds the order in which agents are considered.
     rounds: u64,
     subscribers: BTreeMap<FrameworkId, Subscriber>,
+    /// Of frameworks whose last stream replaced another of its session: they are not disconnected before this time.
+    spared_until: BTreeMap<FrameworkId, u64>,
     role_calls: BTreeMap<FrameworkId, RoleCalls>,
     agents: BTreeMap<AgentId, AgentSession>,
     peers: BTreeMap<ConnectionId, Peer>,
@@ -177,6 +179,7 @@ impl Broker {
             now: now.0,
             rounds: 0,
             subscribers: BTreeMap::new(),
+            spared_until: BTreeMap::new(),
             role_calls: BTreeMap::new(),
             agents: BTreeMap::new(),
             peers: BTreeMap::new(),

@@ -135,6 +135,9 @@ impl Broker {
         if subscribes {
             return self.at(self.now + AGAIN_MS, again);
         }
+        if let Some(&until) = self.spared_until.get(&framework).filter(|until| **until > self.now) {
+            return self.at(until, again);
+        }
         self.propose_own(Command::Disconnect { framework, session: record.session }, again);
     }
 

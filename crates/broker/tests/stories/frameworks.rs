@@ -166,6 +166,23 @@ fn a_framework_that_ends_the_wrong_one_of_two_streams_may_return() {
 }
 
 #[test]
+fn the_time_to_return_begins_anew_with_each_replacement() {
+    let mut h = Harness::new();
+    let mut fw = h.framework_with(&["*"], |info| info.failover_timeout_ms = 0);
+    for streams in [1, 2] {
+        for _ in 0..streams {
+            fw.connection = h.connection();
+            h.call(fw.subscribe(Some(fw.id), Some(fw.session)));
+        }
+        h.tell(Call::SubscriberGone { connection: fw.connection });
+        h.pass(1_900);
+        assert_eq!(h.registry.framework(fw.id).unwrap().state, FrameworkState::Connected);
+    }
+    h.pass(100);
+    assert!(h.registry.framework(fw.id).unwrap().is_completed());
+}
+
+#[test]
 fn a_new_leader_does_not_give_up_on_a_framework_that_is_just_coming() {
     let mut h = Harness::new();
     let mut fw = h.framework_with(&["*"], |info| info.failover_timeout_ms = 0);
