@@ -641,7 +641,7 @@ impl Search {
     /// What to say of an attempt that got no answer, with `left` until the deadline. One that the deadline has cut short
     /// shows less than the one before it.
     fn why_silent(&self, master: &str, left: Duration) -> String {
-        let before = self.why.get(master).filter(|_| left < self.patience).cloned();
+        let before = self.why.get(master).filter(|_| left < PATIENCE).cloned();
         before.unwrap_or_else(|| format!("no answer within {:?}", self.patience.min(left)))
     }
 
@@ -662,5 +662,7 @@ mod tests {
         search.failed("a".into(), "is not trusted".into());
         assert_eq!(search.why_silent("a", short), "is not trusted");
         assert_eq!(search.why_silent("a", 2 * PATIENCE), "no answer within 3s");
+        search.patience = 4 * PATIENCE;
+        assert_eq!(search.why_silent("a", 3 * PATIENCE), "no answer within 9s");
     }
 }
