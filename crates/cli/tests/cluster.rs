@@ -3,7 +3,6 @@
 //! The daemons are other packages' programs: where they are not built beside `proffer`, these tests are skipped aloud.
 
 use std::io::{BufRead, BufReader, Read};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -20,6 +19,7 @@ mod typed;
 
 const PROFFER: &str = env!("CARGO_BIN_EXE_proffer");
 const PATIENCE: Duration = Duration::from_secs(120);
+const NO_LEADER_YET: &str = "no leader answers yet";
 
 /// Whether all programs are there.
 fn is_built() -> bool {
@@ -106,7 +106,11 @@ fn free_port() -> u16 {
     const FIRST: u16 = 26_000;
     const APART: u16 = 20;
     static TAKEN: AtomicU16 = AtomicU16::new(0);
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    // The probe does not listen: its copy in a child of another test would hold the port until that child's exec.
+    let is_free = |port: u16| {
+        let probe = tokio::net::TcpSocket::new_v4().expect("a socket");
+        probe.set_reuseaddr(true).and_then(|()| probe.bind(([127, 0, 0, 1], port).into())).is_ok()
+    };
     let own = u16::try_from(std::process::id() % 300).expect("small");
     let mut candidates =
         (0..300).map(|_| FIRST + APART * ((own + TAKEN.fetch_add(1, Ordering::Relaxed)) % 300));
@@ -178,9 +182,10 @@ fn run_returns_what_the_task_returns() {
     ]);
     assert_eq!(text(&output.stdout), "b c\nno-newline", "byte for byte");
     let stderr = text(&output.stderr);
-    let (first, rest) = stderr.split_once('\n').unwrap();
-    assert!(first.starts_with("framework fw_"), "{stderr}");
-    assert_eq!(rest, "e\n");
+    // A slow machine adds these notices.
+    let is_wait = |line: &str| line.contains(NO_LEADER_YET) || line.contains("waiting for an offer");
+    let lines: Vec<&str> = stderr.split_inclusive('\n').filter(|line| !is_wait(line)).collect();
+    assert!(matches!(lines[..], [first, "e\n"] if first.starts_with("framework fw_")), "{stderr}");
     let quiet = dev.proffer(&["--quiet", "run", "--", "true"]);
     assert_eq!(text(&quiet.stderr), "");
     dev.stop();
@@ -301,7 +306,8 @@ fn an_interrupted_run_ends_its_task_first() {
     // What cannot be launched is explained, and an interrupt ends the waiting.
     let mut run = dev.command(&["run", "--cpus", "4000", "--", "true"]);
     let mut run = run.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut stderr = BufReader::new(run.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let stderr = BufReader::new(run.stderr.take().unwrap()).lines().map_while(Result::ok);
+    let mut stderr = stderr.skip_while(|line| line.contains(NO_LEADER_YET));
     assert!(stderr.next().unwrap().starts_with("framework "));
     let why = stderr.next().unwrap();
     assert!(why.contains("cpus:4000") && why.contains("the largest agent has"), "{why}");

@@ -14,7 +14,6 @@ mod programs;
 mod wait;
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -88,7 +87,12 @@ fn own_address() -> String {
     static NODES: AtomicU32 = AtomicU32::new(0);
     let (pid, n) = (std::process::id(), NODES.fetch_add(1, Ordering::Relaxed));
     let ip = format!("127.{}.{}.{}", 1 + (pid >> 8) % 250, pid % 256, 1 + n % 250);
-    let free = |port: &u16| TcpListener::bind(format!("{ip}:{port}")).is_ok();
+    // The probe does not listen: its copy in a child of another test would hold the port until that child's exec.
+    let free = |port: &u16| {
+        let probe = tokio::net::TcpSocket::new_v4().expect("a socket");
+        let address = format!("{ip}:{port}").parse().expect("an address");
+        probe.set_reuseaddr(true).and_then(|()| probe.bind(address)).is_ok()
+    };
     let port = (PORT..PORT + 100).find(free).expect("a free port");
     format!("{ip}:{port}")
 }

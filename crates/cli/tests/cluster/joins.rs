@@ -1,5 +1,7 @@
 //! Joins that cannot succeed: each says why, and leaves nothing on the machine.
 
+use std::net::TcpListener;
+
 use super::*;
 
 /// A secured cluster, and the token of its administrator.

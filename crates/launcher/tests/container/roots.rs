@@ -131,7 +131,7 @@ fn what_cannot_be_made_is_named() {
     let options = format!("lowerdir={lower},upperdir={other}/upper,workdir={other}/work,volatile");
     mount(Some("overlay"), &upper, Some("overlay"), MsFlags::empty(), Some(&*options)).expect("overlay");
     let text = error(spec);
-    umount2(&upper, MntFlags::empty()).expect("nobody holds it");
+    unmount_unused(&upper);
     let said = ["not supported as upperdir", "see the kernel's log"].iter().any(|said| text.contains(said));
     assert!(said && text.starts_with("join image layers (") && text.contains("os error 22"), "{text}");
     // It goes on.
@@ -180,9 +180,19 @@ fn an_upper_directory_may_be_another_disk() {
         let script = "echo x > /file && cat /file; head -c 2000000 /dev/zero 2>/dev/null > /big || echo full";
         let ran = images.run(&["sh", "-c", script], spec, &Options { uid: 0, user_namespace, ..linux() });
         let written = fs::read_to_string(upper.join("upper/file"));
-        umount2(&upper, MntFlags::empty()).expect("nobody holds it any more");
+        unmount_unused(&upper);
         assert_eq!((ran.output.as_str(), written.expect("written").as_str()), ("x\nfull\n", "x\n"), "{who}");
     });
+}
+
+/// Fails if the mount stays busy. A child of another test may have copies of our descriptors for a moment.
+#[track_caller]
+fn unmount_unused(dir: &Path) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while let Err(errno) = umount2(dir, MntFlags::empty()) {
+        assert!(errno == nix::errno::Errno::EBUSY && Instant::now() < deadline, "{}: {errno}", dir.display());
+        std::thread::yield_now();
+    }
 }
 
 fn tmpfs_shows_other_owners() -> bool {

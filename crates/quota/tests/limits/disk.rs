@@ -110,8 +110,12 @@ impl Disk {
         try_run("mount", &["-o", options, self.image.to_str().unwrap(), self.text()])
     }
 
+    /// A child of another test has copies of all our descriptors until its exec, and keeps the disk busy so long.
     pub(crate) fn unmount(&self) {
-        run("umount", &[self.text()]);
+        until("the disk is not busy", || match try_run("umount", &[self.text()]) {
+            Err(why) if why.contains("busy") => false,
+            done => done.map(|()| true).unwrap(),
+        });
     }
 
     /// Opens its loop device.
