@@ -166,6 +166,8 @@ fn running(launch_id: u64, seq: u32) -> exec::Status {
 async fn what_an_executor_may_not_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::new();
+    // Its socket goes with its container, and is needed after the kill.
+    node.kill_at_once(false);
     let socket = Socket::of(&node, 101);
     let mut master = Master::start().await;
     let agent = Agent::start(dir.path(), &node, &[&master.address], 1);

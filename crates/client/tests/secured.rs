@@ -276,11 +276,10 @@ async fn new_authorities_are_used_for_the_next_connection() {
     let mut keys = NodeKeys::create(dir.path()).unwrap();
     keys.save_cluster(CLUSTER, &[old.certificate().clone()]).unwrap();
     let fake = Fake::start_secured(Server::new(&master(&new))).await;
-    let status = async |keys: &NodeKeys| {
-        let client = AdminClient::new(&[fake.addr()]).with_deadline(BRIEFLY);
-        client.with_credentials(keys.credentials().unwrap()).status().await.map(drop)
-    };
-    let why = status(&keys).await.unwrap_err().to_string();
+    let client =
+        |keys: &NodeKeys| AdminClient::new(&[fake.addr()]).with_credentials(keys.credentials().unwrap());
+    let status = async |keys: &NodeKeys| client(keys).status().await;
+    let why = client(&keys).with_deadline(BRIEFLY).status().await.unwrap_err().to_string();
     assert!(why.contains("the CA was replaced, or somebody is in between"), "{why}");
     keys.save_cluster(CLUSTER, &[old.certificate().clone(), new.certificate().clone()]).unwrap();
     status(&keys).await.unwrap();

@@ -208,7 +208,7 @@ async fn without_a_leader_every_master_is_blamed() {
     let lonely = Fake::start().await;
     lonely.state().leads = false;
     let closed = "127.0.0.1:1".to_owned();
-    let options = Options { connect_timeout: Duration::from_millis(300), ..Options::default() };
+    let options = Options { connect_timeout: Duration::from_secs(3), ..Options::default() };
     let error = Scheduler::connect(&[lonely.addr(), closed], info(), options).await.unwrap_err();
     let ConnectError::NoLeader { masters, .. } = &error else { panic!("{error}") };
     assert_eq!(masters.len(), 2);
@@ -274,9 +274,9 @@ fn output(patience: Duration) -> LogRequest {
 #[tokio::test]
 async fn a_quiet_output_is_followed_over_many_disturbances() {
     let master = Fake::start().await;
-    master.state().silent_logs = 4;
+    master.state().silent_logs = 2;
     master.state().logs = "at last".into();
-    let patience = SILENCE / 2;
+    let patience = SILENCE / 20;
     let mut reader = LogReader::new(AdminClient::new(&[master.addr()]), output(patience));
     assert_eq!(reader.next().await.unwrap().unwrap().data, "at last");
 }

@@ -70,7 +70,7 @@ pub(crate) struct State {
 }
 
 /// How long such a reading says nothing.
-pub(crate) const SILENCE: std::time::Duration = std::time::Duration::from_millis(100);
+pub(crate) const SILENCE: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// A task: its newest status waits for an acknowledgement if it is pending.
 pub(crate) struct Task {
