@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
 use super::python::{done, kept, repository};
-use super::{LIMIT, beside_others, best, good};
+use super::{LIMIT, best, good, with_a_still_network};
 
 /// To download and unpack the packages; nothing to do the next time.
 const INSTALL_LIMIT: Duration = Duration::from_secs(240);
@@ -53,7 +53,7 @@ fn base(cluster: &Cluster, master: usize) -> String {
 
 #[tokio::test]
 async fn every_page_is_sound_in_a_browser() {
-    let _machine = beside_others().await;
+    let _machine = with_a_still_network().await;
     let (script, browser) = match script().await {
         Ok(found) => found,
         Err(why) => return println!("SKIPPED: {why}"),
@@ -95,7 +95,7 @@ async fn every_page_is_sound_in_a_browser() {
 
 #[tokio::test]
 async fn open_pages_follow_tasks_and_leaders() {
-    let _machine = beside_others().await;
+    let _machine = with_a_still_network().await;
     let (script, browser) = match script().await {
         Ok(found) => found,
         Err(why) => return println!("SKIPPED: {why}"),

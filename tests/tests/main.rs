@@ -60,6 +60,12 @@ async fn alone() -> RwLockWriteGuard<'static, ()> {
     MACHINE.write().await
 }
 
+/// For a story with a browser. Chromium ends all its requests when an address of the machine comes or goes, also those to
+/// loopback (`ERR_NETWORK_CHANGED`), and other stories make networks.
+async fn with_a_still_network() -> RwLockWriteGuard<'static, ()> {
+    alone().await
+}
+
 /// `linux` where that is possible.
 fn best() -> &'static str {
     if nix::unistd::geteuid().is_root() { "linux" } else { "process" }

@@ -16,7 +16,7 @@ use tokio::process::Command;
 
 use super::access::Secured;
 use super::python::done;
-use super::{LIMIT, beside_others, browser};
+use super::{LIMIT, beside_others, browser, with_a_still_network};
 
 /// Somebody with a browser, at one address.
 pub(super) struct Visitor {
@@ -222,7 +222,7 @@ async fn plaintext_is_told_to_encrypt() {
 
 #[tokio::test]
 async fn people_sign_in_with_a_browser() {
-    let _machine = beside_others().await;
+    let _machine = with_a_still_network().await;
     let (script, chromium) = match browser::script().await {
         Ok(found) => found,
         Err(why) => return println!("SKIPPED: {why}"),
