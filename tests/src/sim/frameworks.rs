@@ -637,6 +637,8 @@ fn failure(refused: Refused) -> Failure {
         Refused::NotLeader { leader } => return Failure::NotLeader { leader: leader.clone() },
         Refused::OutcomeUnknown => return Failure::OutcomeUnknown,
         Refused::Busy { retry_ms } => return Failure::Busy { retry_after_ms: *retry_ms },
+        // On the wire it is BUSY.
+        Refused::Rejected(Rejection::AccessChanged) => return Failure::Busy { retry_after_ms: 10 },
         Refused::Rejected(Rejection::SessionFenced) => return Failure::Fenced,
         Refused::Rejected(Rejection::FrameworkCompleted) => return Failure::Completed(refused.to_string()),
         Refused::Rejected(Rejection::UnknownFramework) | Refused::NotFound { .. } => {
