@@ -274,7 +274,7 @@ fn output(patience: Duration) -> LogRequest {
 #[tokio::test]
 async fn a_quiet_output_is_followed_over_many_disturbances() {
     let master = Fake::start().await;
-    master.state().silent_logs = 2;
+    master.state().silent_logs = 4;
     master.state().logs = "at last".into();
     let patience = SILENCE / 20;
     let mut reader = LogReader::new(AdminClient::new(&[master.addr()]), output(patience));

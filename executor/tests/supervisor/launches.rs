@@ -477,11 +477,8 @@ fn many_launches_leave_nothing_behind() {
         let node = Node::start(mode);
         let agent = node.connect();
         let count = |what: &str| fs::read_dir(format!("/proc/{}/{what}", node.pid)).expect("proc").count();
-        // The table is the machine's, so it also shows what other tests mount in their directories.
-        let own = node.dir.path().to_string_lossy().into_owned();
-        let mounts = || {
-            let table = fs::read_to_string(format!("/proc/{}/mountinfo", node.pid)).expect("proc");
-            table.lines().filter(|line| line.contains(&own) || !line.contains("/proffer-")).count()
+        let lines = |what: &str| {
+            fs::read_to_string(format!("/proc/{}/{what}", node.pid)).expect("proc").lines().count()
         };
         let round = |ids: std::ops::Range<u64>| {
             for id in ids.clone() {
@@ -505,14 +502,14 @@ fn many_launches_leave_nothing_behind() {
         round(1..5);
         let before = (
             count("fd"),
-            mounts(),
+            lines("mountinfo"),
             count("task"),
             fs::read_dir(format!("/proc/{}/fd", node.pump())).expect("proc").count(),
         );
         round(10..60);
         let after = (
             count("fd"),
-            mounts(),
+            lines("mountinfo"),
             count("task"),
             fs::read_dir(format!("/proc/{}/fd", node.pump())).expect("proc").count(),
         );
