@@ -29,12 +29,11 @@ pub(super) fn deb(tree: &Tree, version: &str, to: &str, compression: &[&str]) ->
     let kib = size.split_whitespace().next().context("du")?;
     let fields = format!(
         "Package: proffer\nVersion: {version}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
-         Maintainer: The proffer authors <{repository}>\nHomepage: {repository}\nInstalled-Size: {kib}\n\
+         Maintainer: The proffer authors <root@localhost>\nInstalled-Size: {kib}\n\
          Depends: {libraries}, init-system-helpers, passwd, systemd\n\
          Description: two-level resource scheduler for Linux clusters\n \
          Masters pool the resources of many nodes and offer them to frameworks, which decide what to run. Agents run\n \
          the tasks in containers. Nothing is started before it has a file in /etc/proffer.\n",
-        repository = env!("CARGO_PKG_REPOSITORY"),
         libraries = libraries(tree)?,
     );
     fs::write(control.join("control"), fields).context("write control")?;

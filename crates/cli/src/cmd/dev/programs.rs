@@ -8,6 +8,8 @@ use crate::fail::{Code, Failure};
 const PROGRAMS: [&str; 3] = ["proffer-master", "proffer-agent", "proffer-executor"];
 /// The package of this program.
 const OWN: &str = env!("CARGO_PKG_NAME");
+/// The source to install from if cargo has no record of one.
+const CLONE: &str = "--git file://PATH_OF_YOUR_CLONE";
 
 /// The directory that has all of them: this program's own.
 pub(super) fn find() -> Result<PathBuf, Failure> {
@@ -27,14 +29,13 @@ pub(super) fn find() -> Result<PathBuf, Failure> {
 
 /// The command after which all programs are in one directory. `installed` is cargo's list of what it has installed there.
 fn install(dir: &Path, installed: &str, missing: &[&str]) -> String {
-    let official = format!("--git {}", env!("CARGO_PKG_REPOSITORY"));
     match dir.parent().filter(|_| dir.ends_with("bin")) {
         Some(root) => {
-            let source = source(installed).unwrap_or(official);
+            let source = source(installed).unwrap_or_else(|| CLONE.into());
             format!("cargo install --locked --root {} {source} {}", root.display(), missing.join(" "))
         }
         // cargo installs into no directory of another name.
-        None => format!("cargo install --locked {official} {OWN} {}", PROGRAMS.join(" ")),
+        None => format!("cargo install --locked {CLONE} {OWN} {}", PROGRAMS.join(" ")),
     }
 }
 
@@ -62,12 +63,12 @@ mod tests {
                 "cargo install --locked --root /home/u/.cargo --git https://host/proffer --rev abc {others}"
             )
         );
-        let official = env!("CARGO_PKG_REPOSITORY");
+        let clone = "file://PATH_OF_YOUR_CLONE";
         assert_eq!(
             command("/usr/bin", ""),
-            format!("cargo install --locked --root /usr --git {official} {others}")
+            format!("cargo install --locked --root /usr --git {clone} {others}")
         );
-        let all = format!("cargo install --locked --git {official} proffer-cli proffer-master {others}");
+        let all = format!("cargo install --locked --git {clone} proffer-cli proffer-master {others}");
         assert_eq!(command("/src/target/debug", list), all);
     }
 }
