@@ -88,12 +88,12 @@ async fn a_task_writes_no_more_than_it_holds() {
     let typed = ["run", "--disk", "30MiB", "--download", &url, "--", "wc", "-c", "large"];
     assert_eq!(good(cluster.run(LIMIT, &typed).await), "12582912 large\n");
     let refused = cluster.run(LIMIT, &["run", "--download", &url, "--", "true"]).await;
-    assert!(refused.stderr.contains("more than the task may write, 8388608 bytes"), "{refused:?}");
+    assert!(refused.stderr.contains("exceed the task's disk limit of 8388608 bytes"), "{refused:?}");
     // Each of these fits, and both do not.
     let again = url.replace("path=large", "path=again");
     let typed = ["run", "--disk", "20MiB", "--download", &url, "--download", &again, "--", "true"];
     let refused = cluster.run(LIMIT, &typed).await;
-    assert!(refused.stderr.contains("more than the task may write, 20971520 bytes"), "{refused:?}");
+    assert!(refused.stderr.contains("exceed the task's disk limit of 20971520 bytes"), "{refused:?}");
 
     // With the host's user ids the kernel lets it change what its files count for, and on btrfs any task makes subvolumes.
     let script = "mkdir plain; btrfs subvolume create free; chattr -P plain; xfs_io -c 'chproj 0' plain

@@ -424,10 +424,10 @@ async fn an_image_that_cannot_be_had_is_named_with_the_reason() {
     away.bind(([127, 0, 0, 1], 0).into()).expect("a port of the loopback");
     let cases = [
         (registry.image("lib/nothing:1"), "check the name and the tag"),
-        (registry.image("lib/foreign:1"), "this machine is"),
-        (registry.image("lib/foreign:1"), "; use an image that was built for this processor"),
+        (registry.image("lib/foreign:1"), "this node is"),
+        (registry.image("lib/foreign:1"), "; use an image that was built for this CPU architecture"),
         (format!("{}/box", away.local_addr().expect("it is bound")), "; check the registry's name"),
-        (registry.image("lib/lies:1"), "the copy there is damaged; push the image again"),
+        (registry.image("lib/lies:1"), "the source's copy is corrupt; push the image again"),
         ("Redis".to_owned(), "upper-case letters"),
         ("oci:/etc/image".to_owned(), "--image-dirs"),
     ];
@@ -483,7 +483,7 @@ async fn files_are_downloaded_before_a_task_starts() {
 
     let other = url.replace(&digest, &"0".repeat(64));
     let cases = [
-        (other, "should have sha256:0000"),
+        (other, "expected sha256:0000"),
         // Of a known digest nobody would be asked.
         ("https://files.example/none#unverified".to_owned(), "the server has no such file"),
         (format!("http://{}#unverified", registry.image("files/tool")), "refused to connect"),

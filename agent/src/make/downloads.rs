@@ -114,7 +114,7 @@ impl Files {
             downloads.prune(Prune::UntilFree(room)).await
         };
         if let Err(error) = collected.await {
-            tracing::warn!(error = chain(&error), "remove downloads that no task has asked for");
+            tracing::warn!(error = chain(&error), "remove unused downloads");
         }
     }
 }

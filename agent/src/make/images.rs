@@ -179,7 +179,7 @@ impl Images {
         tokio::spawn(async move {
             match images.store().await {
                 Ok(store) => act(store),
-                Err(error) => tracing::warn!(error = chain(&error), "open the store of images"),
+                Err(error) => tracing::warn!(error = chain(&error), "open the image store"),
             }
         });
     }
@@ -197,8 +197,8 @@ impl Images {
         };
         match collected.await {
             Ok((0, _)) => {}
-            Ok((images, bytes)) => tracing::info!(images, bytes, "removed images that no task has"),
-            Err(error) => tracing::warn!(error = chain(&error), "remove images that no task has"),
+            Ok((images, bytes)) => tracing::info!(images, bytes, "removed unused images"),
+            Err(error) => tracing::warn!(error = chain(&error), "remove unused images"),
         }
     }
 }
@@ -237,7 +237,7 @@ fn of_launch(key: &str) -> Option<&str> {
 fn release(store: &Store, prefix: &str, is_over: impl Fn(&str) -> bool) {
     for held in store.keys(prefix).into_iter().filter(|held| is_over(held)) {
         if let Err(error) = store.release(&held) {
-            tracing::warn!(key = held, error = chain(&error), "let go of an image");
+            tracing::warn!(key = held, error = chain(&error), "release an image");
         }
     }
 }

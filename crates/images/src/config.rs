@@ -71,9 +71,11 @@ pub struct Process {
 /// Why image and task together give nothing that could be started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProcessError {
-    #[error("the image has neither entrypoint nor command; say what to run")]
+    #[error("the image has neither entrypoint nor command; specify a command")]
     NoCommand,
-    #[error("{0:?} is no stop signal; write a name like SIGINT, or a number from 1 to {SIGNAL_MAX}")]
+    #[error(
+        "{0:?} is not a valid stop signal; use a name such as SIGINT, or a number from 1 to {SIGNAL_MAX}"
+    )]
     Signal(String),
 }
 

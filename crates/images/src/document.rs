@@ -118,11 +118,11 @@ impl Document {
         let is_index = match (head.manifests.is_some(), head.layers.is_some()) {
             (true, false) => true,
             (false, true) => false,
-            (true, true) => return Err(Error::document(what, "it is an index and a manifest at once")),
+            (true, true) => return Err(Error::document(what, "it is both an index and a manifest")),
             (false, false) if head.schema_version == 1 => {
                 return Err(Error::document(
                     what,
-                    "its format is that of Docker before 1.10; build it again",
+                    "it uses manifest schema 1 (Docker before 1.10); rebuild it",
                 ));
             }
             (false, false) => return Err(wrong_type(what, media_type.or(said))),
@@ -155,7 +155,7 @@ impl Manifest {
     fn new(what: &str, manifest: &ImageManifest) -> Result<Self, Error> {
         let config_type = manifest.config().media_type().to_string();
         if !CONFIGS.contains(&config_type.as_str()) {
-            let what = format!("{what} is no container image: its configuration");
+            let what = format!("{what} is not a container image: its configuration");
             return Err(Error::MediaType { what, found: config_type });
         }
         let layers = manifest.layers();
@@ -207,7 +207,7 @@ pub(crate) fn choose(what: &str, index: &ImageIndex, machine: &Machine) -> Resul
         .collect();
     offered.dedup();
     if offered.is_empty() {
-        return Err(Error::document(what, "the index does not say for which machines its images are"));
+        return Err(Error::document(what, "the index does not specify the platforms of its images"));
     }
     Err(Error::Platform { what: what.to_owned(), wanted: machine.name(), offered })
 }

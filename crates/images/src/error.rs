@@ -31,14 +31,14 @@ pub enum Error {
         source: Arc<io::Error>,
     },
     /// Owners, whiteouts and opaque directories of layers are for root to make.
-    #[error("container images need root: without it, owners and deletions in layers cannot be stored")]
+    #[error("container images require root: file owners and whiteouts in layers cannot be stored without it")]
     NotRoot,
     /// Another process has the directory of a store or a cache open.
-    #[error("the directory {} is used by another process; give each agent a directory of its own", .0.display())]
+    #[error("the directory {} is used by another process; give each agent its own directory", .0.display())]
     InUse(PathBuf),
     /// A mirror rule cannot be applied.
     #[error(
-        "the {field} of a mirror is {text:?}: write it like the beginning of a name, as `docker.io/library`, without \
+        "the {field} of a mirror is {text:?}: use a name prefix such as `docker.io/library`, without \
          `https://`"
     )]
     Mirror { field: &'static str, text: String },
@@ -53,17 +53,17 @@ pub enum Error {
     Credentials { path: PathBuf, why: String },
 
     /// A host could not be reached, or the connection broke.
-    #[error("no answer from {host}")]
+    #[error("no response from {host}")]
     Unreachable {
         host: String,
         #[source]
         source: Arc<io::Error>,
     },
     /// A host said nothing for too long.
-    #[error("{host} has said nothing for {after:?}; try again, or use a mirror that is nearer")]
+    #[error("{host} timed out after {after:?}; try again, or use a closer mirror")]
     Silent { host: String, after: Duration },
     /// A host sends so slowly that it would keep others from their downloads for ever.
-    #[error("{host} has sent only {bytes} bytes in {within:?}; try again, or use a mirror that is nearer")]
+    #[error("{host} sent only {bytes} bytes in {within:?}; try again, or use a closer mirror")]
     Slow { host: String, bytes: usize, within: Duration },
     /// The registry leads to an address that it must not make this machine connect to.
     #[error("refused to connect to {host}: {address} is {why}")]
@@ -76,8 +76,8 @@ pub enum Error {
     NotFound { what: String },
     /// A registry gives something only to those it knows.
     #[error(
-        "the registry denies access to {what}{}: either there is no such image, or it needs a password in the agent's \
-         file of credentials",
+        "the registry denies access to {what}{}: the image does not exist, or it needs a password that the agent \
+         does not have for this role (--image-credentials, --role-image-credentials)",
         said(message)
     )]
     Denied {
@@ -86,7 +86,7 @@ pub enum Error {
         message: String,
     },
     /// A registry answered with another error.
-    #[error("{host} answered {status} when asked for {what}{}", said(message))]
+    #[error("{host} returned HTTP {status} for {what}{}", said(message))]
     Answer {
         host: String,
         status: u16,
@@ -95,7 +95,9 @@ pub enum Error {
         message: String,
     },
     /// A blob has another length than its manifest says.
-    #[error("{what} has {found} bytes, and its manifest says {expected}: the registry's copy is damaged")]
+    #[error(
+        "{what} has {found} bytes, but its manifest specifies {expected}: the registry's copy is corrupt"
+    )]
     Length {
         what: String,
         expected: u64,
@@ -103,7 +105,7 @@ pub enum Error {
         found: u64,
     },
     /// Something is not what its digest says.
-    #[error("{what} has the digest {found}, and should have {expected}: the copy there is damaged")]
+    #[error("{what} has the digest {found}, expected {expected}: the source's copy is corrupt")]
     Mismatch { what: String, expected: Digest, found: Digest },
 
     /// A manifest, index or configuration cannot be used.
@@ -113,7 +115,7 @@ pub enum Error {
     #[error("{what} has the media type {found:?}, which is not supported")]
     MediaType { what: String, found: String },
     /// An image was built for other machines.
-    #[error("{what} is for {}, and this machine is {wanted}", offered.join(", "))]
+    #[error("{what} is for {}, but this node is {wanted}", offered.join(", "))]
     Platform { what: String, wanted: String, offered: Vec<String> },
     /// A layer cannot be unpacked.
     #[error("layer {layer}: {why}")]
@@ -124,7 +126,7 @@ pub enum Error {
     },
     /// The disk has no room for an image.
     #[error(
-        "the disk of {} has {free} bytes left, and images leave {reserve} free; remove unused images, or choose another \
+        "the disk of {} has {free} bytes left, and pulls keep {reserve} bytes free; remove unused images, or choose another \
          disk", path.display()
     )]
     Full { path: PathBuf, free: u64, reserve: u64 },
@@ -135,16 +137,18 @@ impl Error {
     pub fn remedy(&self) -> Option<&'static str> {
         Some(match self {
             Self::Unreachable { .. } => {
-                "check the registry's name, and that the node reaches it or has a mirror for it"
+                "check the registry's name, and that the node can reach it directly, through HTTPS_PROXY or through a mirror"
             }
             Self::Forbidden { .. } | Self::Redirect { .. } => {
-                "take the image from another registry or a mirror"
+                "pull the image from another registry or a mirror"
             }
-            Self::Length { .. } | Self::Mismatch { .. } => "push the image again, or take it from elsewhere",
+            Self::Length { .. } | Self::Mismatch { .. } => {
+                "push the image again, or pull it from another registry"
+            }
             Self::MediaType { .. } => {
                 "use an OCI or Docker image whose layers are plain, gzip or zstd archives"
             }
-            Self::Platform { .. } => "use an image that was built for this processor, or another node",
+            Self::Platform { .. } => "use an image that was built for this CPU architecture, or another node",
             _ => return None,
         })
     }
@@ -181,7 +185,7 @@ impl Error {
 
 /// The registry's words in parentheses, if it said any.
 fn said(message: &str) -> String {
-    if message.is_empty() { String::new() } else { format!(" (it says: {message})") }
+    if message.is_empty() { String::new() } else { format!(" (message: {message})") }
 }
 
 /// A stranger's text, short and without what a terminal would act on.

@@ -34,7 +34,7 @@ pub(crate) fn open_archive(path: &Path) -> Result<(File, u64), Error> {
     let file = File::from(file);
     let metadata = file.metadata().map_err(|source| Error::path("open", path, source))?;
     if !metadata.is_file() {
-        return Err(Error::document(&path.display().to_string(), "it is no file"));
+        return Err(Error::document(&path.display().to_string(), "it is not a file"));
     }
     Ok((file, metadata.len()))
 }
@@ -134,7 +134,7 @@ impl Local {
         let file = File::from(file);
         let metadata = file.metadata().map_err(|source| Error::path("open", &shown, source))?;
         if !metadata.is_file() {
-            return Err(Error::document(&self.name, format!("{path} is no file")));
+            return Err(Error::document(&self.name, format!("{path} is not a file")));
         }
         Ok((file, metadata.len()))
     }

@@ -150,7 +150,7 @@ impl Merged {
     /// How a layer describes one of its directories.
     pub(crate) fn describe(&self, layer: usize, path: &[u8]) -> Result<Description, Error> {
         let directory = self.entry(layer, path, OFlags::DIRECTORY)?;
-        let failed = |errno| self.error("look at", layer, path, errno);
+        let failed = |errno| self.error("stat", layer, path, errno);
         let stat = rustix::fs::fstat(&directory).map_err(failed)?;
         Ok(Description {
             mode: stat.st_mode & 0o7777,
@@ -165,7 +165,7 @@ impl Merged {
             Err(Errno::NOENT) => Ok(None),
             opened => {
                 let stat = opened.and_then(rustix::fs::fstat);
-                stat.map(Some).map_err(|errno| self.error("look at", layer, path, errno))
+                stat.map(Some).map_err(|errno| self.error("stat", layer, path, errno))
             }
         }
     }

@@ -74,10 +74,10 @@ pub(crate) enum Cause {
     Part(String),
     #[error("the name has more than {REPOSITORY_BYTES_MAX} characters")]
     Long,
-    #[error("the registry must be a host name or an address, and perhaps a port")]
+    #[error("the registry must be a host name or an IP address, with an optional port")]
     Registry,
     #[error(
-        "a tag is at most {TAG_BYTES_MAX} letters, digits, `_`, `.` and `-`, and begins with no `.` or `-`"
+        "a tag is at most {TAG_BYTES_MAX} letters, digits, `_`, `.` and `-`, and does not start with `.` or `-`"
     )]
     Tag,
     #[error("this looks like the digest of an image; write NAME@sha256:DIGEST")]
@@ -338,12 +338,12 @@ mod tests {
             ("a//b", "\"\" must be"),
             ("a_-b", "\"a_-b\" must be"),
             ("redis\n", "\"redis\\n\" must be"),
-            ("quay.io:99999/a", "and perhaps a port"),
-            ("-x.io/a", "and perhaps a port"),
-            ("[::1/a", "and perhaps a port"),
-            ("::1/a", "and perhaps a port"),
+            ("quay.io:99999/a", "with an optional port"),
+            ("-x.io/a", "with an optional port"),
+            ("[::1/a", "with an optional port"),
+            ("::1/a", "with an optional port"),
             ("redis:", "a tag is"),
-            ("redis:a/b", "and perhaps a port"),
+            ("redis:a/b", "with an optional port"),
             ("redis:.a", "a tag is"),
             (DIGITS, "write NAME@sha256:DIGEST"),
             ("redis@sha256:12", "a digest is"),

@@ -72,7 +72,7 @@ impl Source {
                 Ok(())
             });
             if let Err(error) = dropped.await {
-                tracing::warn!(%error, "an unpacked archive is left until the next start");
+                tracing::warn!(%error, "cannot remove an unpacked archive; it stays until the next start");
             }
         }
     }

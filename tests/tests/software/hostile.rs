@@ -107,8 +107,8 @@ async fn a_hostile_image_is_refused_or_harmless() {
             125,
             "a hard link to something that is not in its layer",
         ),
-        ("behind-link", behind_link, sh("true"), 125, "\"out/new\" lies behind a link to nothing"),
-        ("bomb", bomb, sh("true"), 125, "as nothing real of its compressed length does"),
+        ("behind-link", behind_link, sh("true"), 125, "\"out/new\" is under a dangling symbolic link"),
+        ("bomb", bomb, sh("true"), 125, "the limit for its compressed size"),
         ("device", device, sh("cat /zero"), 1, "No such file or directory"),
         ("places", places, sh(use_places), 0, "1\n65536"),
         // Busybox says itself whether it has root's rights.

@@ -69,8 +69,8 @@ fn sift<T>(
 fn verdict(failed: usize) -> Result<(), Failure> {
     match failed {
         0 => Ok(()),
-        1 => Err(Failure::new(Code::Failed, "one agent could not do it")),
-        more => Err(Failure::new(Code::Failed, format!("{more} agents could not do it"))),
+        1 => Err(Failure::new(Code::Failed, "the command failed on one agent")),
+        more => Err(Failure::new(Code::Failed, format!("the command failed on {more} agents"))),
     }
 }
 
@@ -91,7 +91,7 @@ async fn list(cluster: &Cluster, given: &[String], out: &Out) -> Result<(), Fail
 async fn pull(cluster: &Cluster, image: &str, given: &[String], out: &Out) -> Result<(), Failure> {
     let agents = agents(cluster, given).await?;
     if agents.is_empty() {
-        return Err(Failure::new(Code::Unavailable, "no agent is there").next("proffer agent list"));
+        return Err(Failure::new(Code::Unavailable, "no agent is available").next("proffer agent list"));
     }
     let asked = agents.into_iter().map(async |agent| {
         let pulled = pull_one(cluster, &agent, image).await;
@@ -132,7 +132,7 @@ async fn prune(cluster: &Cluster, given: &[String], unused_for: Duration, out: &
     let count: usize = pruned.iter().map(|(_, pruned)| pruned.digests.len()).sum();
     let bytes: u64 = pruned.iter().map(|(_, pruned)| pruned.bytes).sum();
     let images = if count == 1 { "image" } else { "images" };
-    let said = format!("removed {count} {images}; {} are free now", text::size(bytes));
+    let said = format!("removed {count} {images}; freed {}", text::size(bytes));
     out.said(&json!({ "agents": records }), &said)?;
     verdict(failed)
 }

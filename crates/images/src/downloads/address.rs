@@ -31,7 +31,8 @@ impl Address {
     /// Why it cannot be asked for.
     pub(super) fn new(text: &str, mirrors: &[Mirror]) -> Result<Self, &'static str> {
         let url = text.split('#').next().unwrap_or_default();
-        let url: Uri = url.parse().map_err(|_| "it has characters that must be written as %XX")?;
+        let url: Uri =
+            url.parse().map_err(|_| "it contains characters that must be percent-encoded (%XX)")?;
         let (tls, host, port) =
             origin(&url).ok_or("it does not begin with https:// or http:// and a host")?;
         let authority = url.authority().map_or("", |authority| authority.as_str());
@@ -40,7 +41,7 @@ impl Address {
             None => (None, authority),
         };
         if url.port_u16().is_none() && !matches!(&written[host.len()..], "" | ":") {
-            return Err("its port is no number up to 65535");
+            return Err("its port is not a number up to 65535");
         }
         let host = host.to_ascii_lowercase();
         let usual = port == if tls { 443 } else { 80 };

@@ -87,7 +87,7 @@ impl Disk {
             file => file.map_err(|source| Error::path("open", &path, source))?,
         };
         file.set_modified(SystemTime::now())
-            .map_err(|source| Error::path("note the use of", &path, source))?;
+            .map_err(|source| Error::path("record the use of", &path, source))?;
         Ok(Some(file))
     }
 
@@ -146,8 +146,8 @@ impl Disk {
             if rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
                 continue;
             }
-            let metadata = file.metadata().map_err(|source| Error::path("look at", &path, source))?;
-            let used = metadata.modified().map_err(|source| Error::path("look at", &path, source))?;
+            let metadata = file.metadata().map_err(|source| Error::path("stat", &path, source))?;
+            let used = metadata.modified().map_err(|source| Error::path("stat", &path, source))?;
             found.push((used, metadata.blocks() * 512, path, file));
         }
         found.sort_by_key(|(used, ..)| *used);
@@ -174,6 +174,6 @@ impl Disk {
 /// What a disk has free for others than root.
 pub(super) fn free_bytes(path: &Path) -> Result<u64, Error> {
     let disk = rustix::fs::statvfs(path);
-    let disk = disk.map_err(|errno| Error::path("look at the free space of", path, errno))?;
+    let disk = disk.map_err(|errno| Error::path("read the free space of", path, errno))?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }

@@ -14,7 +14,7 @@ use crate::error::printable;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DownloadError {
     /// A URL cannot be asked for.
-    #[error("the URL {url} cannot be used: {why}")]
+    #[error("invalid URL {url}: {why}")]
     Url { url: String, why: String },
     /// The server does not have the file.
     #[error("{url}: the server has no such file; check the URL")]
@@ -23,19 +23,17 @@ pub enum DownloadError {
     #[error(
         "{url}: the server denies access ({status}); {}",
         if *.shown { "check the user and the password in the URL" }
-        else { "if it wants a password, write the URL as https://USER:PASSWORD@HOST/…" }
+        else { "if it requires a password, write the URL as https://USER:PASSWORD@HOST/…" }
     )]
     Denied { url: String, status: u16, shown: bool },
     /// The server answered with another error.
-    #[error("{url}: the server answered {status}; try again later, or ask who runs it")]
+    #[error("{url}: the server returned HTTP {status}; try again later, or contact its operator")]
     Answer { url: String, status: u16 },
     /// The host could not be reached.
-    #[error("{url}: no answer from {host}: {why}; check the name, and whether this node can reach it")]
+    #[error("{url}: no response from {host}: {why}; check the name, and whether this node can reach it")]
     Unreachable { url: String, host: String, why: String },
     /// The host sent nothing, or next to nothing, for too long.
-    #[error(
-        "{url}: {host} has sent next to nothing for {after:?}; try again, or use a server that is nearer"
-    )]
+    #[error("{url}: {host} sent little or no data for {after:?}; try again, or use a closer server")]
     Silent { url: String, host: String, after: Duration },
     /// The URL leads to where no task may lead the agent.
     #[error("{url}: refused to connect to {host}: {address} is {why}")]
@@ -44,42 +42,40 @@ pub enum DownloadError {
     #[error("{url}: {host} redirects {why}; use the URL of the file itself")]
     Redirect { url: String, host: String, why: String },
     /// The server sends less than it announces.
-    #[error("{url}: the connection ended after {bytes}{} bytes, again and again; the server's file may be damaged",
+    #[error("{url}: the connection closed repeatedly after {bytes}{} bytes; the file on the server may be truncated",
         announced.map(|all| format!(" of {all}")).unwrap_or_default())]
     Short { url: String, bytes: u64, announced: Option<u64> },
     /// The file is longer than any that is taken.
-    #[error("{url}: the file has more than {bytes_max} bytes, and none may")]
+    #[error("{url}: the file exceeds the limit of {bytes_max} bytes")]
     Long { url: String, bytes_max: u64 },
     /// The files, or what they unpack to, are more than their task may write.
     #[error(
-        "{url}: with it, the downloads take more than the task may write, {limit} bytes; give the task more disk (--disk)"
+        "{url}: the downloads exceed the task's disk limit of {limit} bytes; give the task more disk (--disk)"
     )]
     Limit { url: String, limit: u64 },
     /// The file is not the one that the task wants.
     #[error(
-        "{url}: the file has the digest {found}, and should have {expected}: either it was changed, or the digest is \
-         another file's"
+        "{url}: the file has the digest {found}, expected {expected}: either the file has changed, or the digest \
+         belongs to another file"
     )]
     Mismatch { url: String, expected: Digest, found: Digest },
     /// The file cannot be unpacked.
     #[error("{url} cannot be unpacked: {why}")]
     Archive { url: String, why: String },
     /// The file cannot be put where the task wants it.
-    #[error("{url} cannot be put at {path:?}: {why}")]
+    #[error("{url} cannot be placed at {path:?}: {why}")]
     Place { url: String, path: String, why: String },
     /// The disk has no room.
     #[error(
-        "{url}: the disk of {} has {free} bytes left, and downloads leave {reserve} free; remove files there, or run the \
+        "{url}: the disk of {} has {free} bytes left, and downloads keep {reserve} bytes free; remove files there, or run the \
          task on another node", path.display()
     )]
     Full { url: String, path: PathBuf, free: u64, reserve: u64 },
     /// The process that works on it has ended, or does not work.
-    #[error(
-        "{url}: the download process failed: {why}; if that happens again, something is wrong with the node"
-    )]
+    #[error("{url}: the download process failed: {why}; if this happens again, check the agent's log")]
     Process { url: String, why: String },
     /// The directory for the files has something in it, or cannot be used.
-    #[error("the directory {} cannot take downloads: {why}", path.display())]
+    #[error("the directory {} cannot be used for downloads: {why}", path.display())]
     Directory { path: PathBuf, why: String },
     /// The cache cannot be used.
     #[error(transparent)]
@@ -110,7 +106,7 @@ impl DownloadError {
             Failure::Archive(why) => Self::Archive { url, why: text(why) },
             Failure::Path(why) => Self::Place { url, path: path.to_owned(), why: text(why) },
             Failure::System(why) | Failure::Died(why) => Self::Process { url, why: text(why) },
-            Failure::Cancelled => Self::Process { url, why: "nobody waits for it".to_owned() },
+            Failure::Cancelled => Self::Process { url, why: "it was cancelled".to_owned() },
         })
     }
 }

@@ -144,7 +144,7 @@ impl Inner {
             (_, true) => wanted.path.clone(),
             (Some(name), false) => format!("{}{name}", wanted.path),
             (None, false) => {
-                let why = "it ends without a file's name; say at which path the file is to appear";
+                let why = "it does not end with a file name; specify a path for the file";
                 return Err(DownloadError::Url { url: address.shown, why: why.to_owned() });
             }
         };
@@ -161,7 +161,7 @@ impl Inner {
         let Some(digest) = item.digest else {
             let (url, transferred) =
                 (&item.address.shown, Arc::clone(&slot.lock().expect("no panic inside")));
-            tracing::warn!(url, "downloading a file without a SHA-256: whatever the server sends is taken");
+            tracing::warn!(url, "downloading a file without a SHA-256: its content is not verified");
             return self.unverified(&item.address, bytes_max, &transferred).await;
         };
         // Who has another password, or more room, may get what this one does not.
@@ -219,7 +219,7 @@ impl Inner {
                     return Err(DownloadError::Mismatch { url, expected: digest, found });
                 }
                 Err(Failure::Died(why)) if length() > before || failures + 1 < ATTEMPTS => {
-                    tracing::warn!(url = address.shown, why, "a download process ended; another goes on");
+                    tracing::warn!(url = address.shown, why, "a download process exited; retrying");
                     failures = if length() > before { 0 } else { failures + 1 };
                 }
                 Err(failure) => {
@@ -292,7 +292,7 @@ impl Inner {
                 }
                 Ok(())
             })?;
-            latest.ok_or_else(|| Failure::Died("it has not said what a file has".to_owned()))
+            latest.ok_or_else(|| Failure::Died("it did not report the file's digest".to_owned()))
         });
         let fetching = async {
             // The pipe ends when this does.

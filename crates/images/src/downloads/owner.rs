@@ -30,7 +30,7 @@ impl Drop for Filling {
             return;
         }
         if let Err(error) = empty(&self.path) {
-            tracing::warn!(%error, path = %self.path.display(), "what there is of failed downloads stays");
+            tracing::warn!(%error, path = %self.path.display(), "cannot remove the files of a failed download");
         }
     }
 }
@@ -78,7 +78,7 @@ impl Filling {
         depth: usize,
     ) -> io::Result<()> {
         if depth > DEPTH_MAX {
-            return Err(io::Error::other("too many directories within directories"));
+            return Err(io::Error::other("directories are nested too deeply"));
         }
         for entry in Dir::read_from(directory)? {
             let entry = entry?;

@@ -46,7 +46,7 @@ impl Program {
         let failed = |operation: &str, error: &dyn std::fmt::Display| {
             Failure::System(format!("{operation} {}: {error}", self.path.display()))
         };
-        let (own, childs) = seqpacket::pair().map_err(|error| failed("make sockets for", &error))?;
+        let (own, childs) = seqpacket::pair().map_err(|error| failed("create sockets for", &error))?;
         let is_server = matches!(work, Work::Fetch(_));
         let mut child = self.start(childs).map_err(|error| failed("start", &error))?;
 
@@ -66,7 +66,7 @@ impl Program {
         ended.map_err(|ended| match ended {
             Ended::Failed(failure) => failure,
             Ended::Late(after) if is_server => Failure::Silent { host: "the server".to_owned(), after },
-            Ended::Late(after) => Failure::System(format!("it has done nothing for {after:?}")),
+            Ended::Late(after) => Failure::System(format!("it made no progress for {after:?}")),
             Ended::Silently => Failure::Died(format!("{status}{}", last_words(&mut child))),
         })
     }
@@ -142,5 +142,5 @@ fn last_words(child: &mut Child) -> String {
         let _ = stderr.take(LAST_WORDS_BYTES_MAX).read_to_end(&mut said);
     }
     let said = printable(&String::from_utf8_lossy(&said));
-    if said.is_empty() { said } else { format!(", and it said: {said}") }
+    if said.is_empty() { said } else { format!(", with the output: {said}") }
 }

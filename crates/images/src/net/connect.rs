@@ -110,7 +110,7 @@ impl Connector {
         let found = self.timed(host, self.network.lookup(host, port)).await?;
         let addresses = found.map_err(|source| Error::unreachable(host, source))?;
         if addresses.is_empty() {
-            return Err(Error::unreachable(host, io::Error::other("the name has no address")));
+            return Err(Error::unreachable(host, io::Error::other("DNS returned no address")));
         }
         Ok(addresses)
     }
@@ -123,7 +123,7 @@ impl Connector {
         }
         let name = host.trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(name)
-            .map_err(|_| Error::unreachable(host, io::Error::other("no name for a certificate")))?;
+            .map_err(|_| Error::unreachable(host, io::Error::other("not a valid TLS server name")))?;
         let config = self.tls.get_or_init(|| client_config(host_roots()));
         let handshake = TlsConnector::from(Arc::clone(config)).connect(name, stream);
         let secured = self.timed(host, handshake).await?;

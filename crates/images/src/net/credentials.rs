@@ -70,8 +70,9 @@ pub(crate) fn read(path: &Path, registry: &str) -> Result<Option<Credentials>, E
 
 fn find(text: &[u8], registry: &str) -> Result<Option<Credentials>, String> {
     // What the parser says could quote a password.
-    let file: File = serde_json::from_slice(text)
-        .map_err(|error| format!("line {} is not as in Docker's config.json", error.line()))?;
+    let file: File = serde_json::from_slice(text).map_err(|error| {
+        format!("line {} does not match the format of Docker's config.json", error.line())
+    })?;
     let key = if registry == DOCKER_HOST { DOCKER_KEY } else { registry };
     if let Some(entry) = entry(&file.auths, key) {
         return entry.credentials(key);
@@ -120,7 +121,7 @@ impl Entry {
             Some(pair) if pair.contains(&b':') => {
                 Ok(Some(Credentials::Password(BASE64_STANDARD.encode(pair))))
             }
-            _ => Err(format!("`auth` of {key} is not a user and a password in base64")),
+            _ => Err(format!("`auth` of {key} is not USER:PASSWORD in base64")),
         }
     }
 }

@@ -97,7 +97,7 @@ async fn receive(
     let skip = match answer.head.status {
         StatusCode::PARTIAL_CONTENT if begins_at(&answer, part.bytes) => 0,
         StatusCode::PARTIAL_CONTENT => {
-            return Err(Error::document(what, "the registry sent another part than it was asked for"));
+            return Err(Error::document(what, "the registry sent a different range than requested"));
         }
         _ => part.bytes,
     };

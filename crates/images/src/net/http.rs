@@ -92,28 +92,26 @@ impl Client {
             };
             let target = location.to_str().ok().and_then(|location| join(&ask.url, location));
             let refuse = |why| Error::Redirect { host: answer.host.clone(), why };
-            let target = target.ok_or_else(|| refuse("to something that is no HTTP address"))?;
+            let target = target.ok_or_else(|| refuse("to an invalid HTTP URL"))?;
             if ask.url.scheme_str() == Some("https") && target.scheme_str() != Some("https") {
                 return Err(refuse("from HTTPS to unencrypted HTTP"));
             }
             // A password or token is for the server that asked for it. Forms have one in them.
             if origin(&target) != origin(&ask.url) {
                 if ask.form.is_some() {
-                    return Err(refuse("somebody with a password to another server"));
+                    return Err(refuse("a request with credentials to another server"));
                 }
                 ask.headers.remove(AUTHORIZATION);
             }
             ask.url = target;
         }
         let host = ask.url.host().unwrap_or_default().to_owned();
-        Err(Error::Redirect { host, why: "again and again" })
+        Err(Error::Redirect { host, why: "too many times" })
     }
 
     async fn send_once(&self, ask: &Ask, reach: Reach) -> Result<Answer, Error> {
-        let (tls, host, port) = origin(&ask.url).ok_or_else(|| Error::Redirect {
-            host: ask.url.to_string(),
-            why: "to something that is no HTTP address",
-        })?;
+        let (tls, host, port) = origin(&ask.url)
+            .ok_or_else(|| Error::Redirect { host: ask.url.to_string(), why: "to an invalid HTTP URL" })?;
         let stream = self.connector.open(host, port, tls, reach).await?;
         let broken = |source: hyper::Error| Error::unreachable(host, io::Error::other(source));
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;

@@ -35,9 +35,9 @@ impl Reach {
         } else if METADATA.contains(&address) {
             Some("the address of a cloud's metadata service")
         } else if address.is_unspecified() || address.is_multicast() || is_broadcast(address) {
-            Some("no address of a machine")
+            Some("not a unicast address")
         } else if address.is_loopback() && self == Self::Others {
-            Some("this machine's own loopback, and the registry is elsewhere")
+            Some("a loopback address, and the registry is on another host")
         } else {
             None
         }

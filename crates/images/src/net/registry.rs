@@ -193,7 +193,7 @@ impl Registry {
         let refuse = |why| Error::Redirect { host: self.location.registry.clone(), why };
         let url =
             value("realm").and_then(|realm| realm.parse::<Uri>().ok()).filter(|url| origin(url).is_some());
-        let url = url.ok_or_else(|| refuse("for a token to something that is no HTTP address"))?;
+        let url = url.ok_or_else(|| refuse("for a token to an invalid HTTP URL"))?;
         if !self.location.insecure && url.scheme_str() != Some("https") {
             return Err(refuse("for a token to unencrypted HTTP"));
         }
@@ -215,14 +215,14 @@ impl Registry {
         }
         let separator = if url.query().is_some() { '&' } else { '?' };
         let url = format!("{url}{separator}{}", query.finish()).parse();
-        let url = url.map_err(|_| refuse("for a token to something that is no HTTP address"))?;
+        let url = url.map_err(|_| refuse("for a token to an invalid HTTP URL"))?;
         Ok(Ask { url, headers, form: None })
     }
 }
 
 fn header(scheme: &str, value: &str) -> Result<HeaderValue, Error> {
     let mut value = HeaderValue::from_str(&format!("{scheme} {value}")).map_err(|_| {
-        Error::document("the registry's token", "it has characters that a header cannot have")
+        Error::document("the registry's token", "it contains characters that are invalid in an HTTP header")
     })?;
     value.set_sensitive(true);
     Ok(value)

@@ -99,7 +99,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = remove(&self.0) {
-            tracing::warn!(%error, path = %self.0.display(), "a scratch directory is left until the next start");
+            tracing::warn!(%error, path = %self.0.display(), "cannot remove a scratch directory; it stays until the next start");
         }
     }
 }
@@ -170,7 +170,7 @@ impl Disk {
     }
 
     fn discard(&self, path: &Path) -> Result<(), Error> {
-        tracing::info!(path = %path.display(), "removed from the image store, because it is not whole");
+        tracing::info!(path = %path.display(), "removed an incomplete entry from the image store");
         remove(path).map_err(|source| Error::path("remove", path, source))
     }
 
@@ -268,7 +268,7 @@ impl Disk {
     pub(super) fn touch(&self, image: Digest) {
         let touched = File::open(self.image(image)).and_then(|file| file.set_modified(SystemTime::now()));
         if let Err(error) = touched {
-            tracing::warn!(%error, %image, "the time of an image's last use is not noted");
+            tracing::warn!(%error, %image, "cannot record when an image was last used");
         }
     }
 
@@ -335,7 +335,7 @@ impl Disk {
 
     /// What the store takes on the disk without the trees of `layers`, which are known.
     pub(super) fn bytes_beside(&self, layers: impl Iterator<Item = Digest>) -> Result<u64, Error> {
-        let failed = |source, path: &Path| Error::path("look at", path, source);
+        let failed = |source, path: &Path| Error::path("stat", path, source);
         let mut bytes = 0;
         for name in [IMAGES, PARTS, HOLDS, SCRATCH] {
             bytes += bytes_in(&self.dir.join(name))?;
@@ -353,7 +353,7 @@ impl Disk {
 
     pub(super) fn free_bytes(&self) -> Result<u64, Error> {
         let disk = rustix::fs::statvfs(&self.dir);
-        let disk = disk.map_err(|errno| Error::path("look at the free space of", &self.dir, errno))?;
+        let disk = disk.map_err(|errno| Error::path("read the free space of", &self.dir, errno))?;
         Ok(free_bytes(&disk))
     }
 
@@ -383,12 +383,12 @@ fn names_in(dir: &Path) -> Result<Vec<(String, PathBuf)>, Error> {
 }
 
 fn bytes_in(directory: &Path) -> Result<u64, Error> {
-    disk_bytes(CWD, directory).map_err(|source| Error::path("look at", directory, source))
+    disk_bytes(CWD, directory).map_err(|source| Error::path("stat", directory, source))
 }
 
 fn modified(path: &Path) -> Result<SystemTime, Error> {
     let modified = fs::symlink_metadata(path).and_then(|metadata| metadata.modified());
-    modified.map_err(|source| Error::path("look at", path, source))
+    modified.map_err(|source| Error::path("stat", path, source))
 }
 
 /// Removes a file, a link or a directory. What is not there is no error.

@@ -55,7 +55,7 @@ impl Inner {
                 && let Err(error) = std::fs::remove_file(&part)
                 && error.kind() != std::io::ErrorKind::NotFound
             {
-                tracing::warn!(%error, path = %part.display(), "a layer's download is left until it is pruned");
+                tracing::warn!(%error, path = %part.display(), "cannot remove a downloaded layer; it stays until the next prune");
             }
             unpacked
         })
@@ -81,9 +81,7 @@ impl Inner {
         match failure {
             Failure::Refused(why) => refused(why),
             Failure::Full => self.disk.full(self.disk.free_bytes().unwrap_or_default()),
-            Failure::Cancelled => {
-                Error::system("unpack a layer", std::io::Error::other("nobody waits for it"))
-            }
+            Failure::Cancelled => Error::system("unpack a layer", std::io::Error::other("it was cancelled")),
             Failure::Io { operation, source } => Error::system(operation, source),
         }
     }

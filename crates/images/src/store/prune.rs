@@ -264,7 +264,7 @@ impl Inner {
             if rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
                 continue;
             }
-            let metadata = file.metadata().map_err(|source| Error::path("look at", &path, source))?;
+            let metadata = file.metadata().map_err(|source| Error::path("stat", &path, source))?;
             if metadata.modified().is_ok_and(&is_old) {
                 std::fs::remove_file(&path).map_err(|source| Error::path("remove", &path, source))?;
                 bytes += metadata.blocks() * 512;

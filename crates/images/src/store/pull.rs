@@ -201,7 +201,7 @@ impl Inner {
             }
             fetched = self.manifest(digest, source).await?;
         }
-        Err(Error::document(&what, "its indexes lead to further indexes, again and again"))
+        Err(Error::document(&what, "its indexes are nested too deeply"))
     }
 
     /// Gets an image that is not there.

@@ -222,8 +222,8 @@ fn nothing_leads_out_of_a_layer() {
     for (archive, why) in [
         (Archive::new().file("../outside", "x"), "\"../outside\" has a name with `..`"),
         (Archive::new().file("a/../../outside", "x"), "has a name with `..`"),
-        (Archive::new().file(".wh...", ""), "deletes nothing that has a name"),
-        (Archive::new().file(".wh.", ""), "deletes nothing that has a name"),
+        (Archive::new().file(".wh...", ""), "is a whiteout without a name"),
+        (Archive::new().file(".wh.", ""), "is a whiteout without a name"),
         (hard("../outside"), "\"h\" is a hard link to something that is not in its layer"),
         (hard("/etc/hostname"), "is a hard link to something that is not in its layer"),
         (hard("a/b"), "is a hard link to something that is not in its layer"),
@@ -233,15 +233,15 @@ fn nothing_leads_out_of_a_layer() {
             "is a hard link to a directory",
         ),
         // Links lead to where they would lead in a container, and there is nothing.
-        (link("../outside").file("l/x", "x"), "lies behind a link to nothing"),
-        (link("/proc/self/root/tmp").file("l/x", "x"), "lies behind a link to nothing"),
-        (link("l").file("l/x", "x"), "lies behind a link to nothing"),
-        (Archive::new().file("a", "x").file("a/b", "x"), "lies in something that is no directory"),
-        (link(""), "is a link to nowhere"),
-        (Archive::new().file(".", "x"), "is the root directory and none at once"),
+        (link("../outside").file("l/x", "x"), "is under a dangling symbolic link"),
+        (link("/proc/self/root/tmp").file("l/x", "x"), "is under a dangling symbolic link"),
+        (link("l").file("l/x", "x"), "is under a dangling symbolic link"),
+        (Archive::new().file("a", "x").file("a/b", "x"), "is under a path that is not a directory"),
+        (link(""), "is a link without a target"),
+        (Archive::new().file(".", "x"), "replaces the root directory with a file"),
         (
             Archive::new().entry(EntryType::new(b'Z'), "z", "", &[], |_| ()),
-            "is neither a file nor a directory",
+            "is not a file, directory or link",
         ),
         (
             Archive::new().extensions(&[("path", "n".repeat(300).as_bytes())]).file("n", ""),
@@ -253,10 +253,10 @@ fn nothing_leads_out_of_a_layer() {
         ),
         (
             Archive::new().extensions(&[("path", "n/".repeat(1000).as_bytes())]).file("n", ""),
-            "more directories than any",
+            "nested in too many directories",
         ),
-        (Archive::new().extensions(&[("path", b"a\0b")]).file("n", ""), "has a name with a zero in it"),
-        (Archive::new().extensions(&[("uid", b"4294967295")]).file("n", ""), "the extensions of an entry"),
+        (Archive::new().extensions(&[("path", b"a\0b")]).file("n", ""), "has a name with a NUL byte"),
+        (Archive::new().extensions(&[("uid", b"4294967295")]).file("n", ""), "invalid pax header"),
     ] {
         let found = refused(archive);
         assert!(found.contains(why), "expected {why:?}, found {found:?}");

@@ -148,12 +148,12 @@ async fn a_layout_is_not_believed() {
     layout(&dir);
     let blob = |digest: crate::Digest| dir.join("blobs/sha256").join(digest.hex());
     fs::write(blob(small().digest()), "{}").unwrap();
-    refused("and should have").await;
+    refused(", expected sha256:").await;
 
     layout(&dir);
     let layer = &small().layers[0];
     fs::write(blob(layer.digest()), &layer.bytes[1..]).unwrap();
-    refused("and its manifest says").await;
+    refused("but its manifest specifies").await;
     fs::remove_file(blob(layer.digest())).unwrap();
     refused("No such file").await;
     // Links lead nowhere out of the directory, and its content is not quoted.
@@ -165,7 +165,7 @@ async fn a_layout_is_not_believed() {
     refused("index.json, line 1, cannot be read").await;
     fs::remove_file(dir.join("index.json")).unwrap();
     fs::create_dir(dir.join("index.json")).unwrap();
-    refused("index.json is no file").await;
+    refused("index.json is not a file").await;
     let no_file = chain(&pull(&store, "oci-archive:/dev/null").await.unwrap_err());
-    assert!(no_file.contains("it is no file"), "{no_file}");
+    assert!(no_file.contains("it is not a file"), "{no_file}");
 }

@@ -187,7 +187,7 @@ fn a_store_has_one_owner() {
     let store = place.open();
     let second = Store::open(&place.path(), Options::default()).err().unwrap();
     assert!(
-        second.to_string().contains("is used by another process; give each agent a directory of its own"),
+        second.to_string().contains("is used by another process; give each agent its own directory"),
         "{second}"
     );
     drop(store);

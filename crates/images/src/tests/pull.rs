@@ -99,7 +99,7 @@ async fn a_download_goes_on_where_it_stopped() {
         let ranges: Vec<&String> = requests.iter().filter(|request| request.contains("bytes=")).collect();
         if no_ranges {
             let error = chain(&pulled.unwrap_err());
-            assert!(error.contains("no answer from 127.0.0.1"), "{error}");
+            assert!(error.contains("no response from 127.0.0.1"), "{error}");
             // What is there is kept for the next pull, even by the next process.
             drop(store);
             server.behave(Manners { no_ranges, ..Manners::default() });
@@ -218,7 +218,7 @@ async fn tokens_are_for_those_with_the_password() {
     let elsewhere = Some("http://198.51.100.7/token".to_owned());
     server.behave(Manners { token: Some(None), token_elsewhere: elsewhere, ..Manners::default() });
     let error = pull(&other.open(), &server.name("b:1")).await.unwrap_err().to_string();
-    assert!(error.contains("with a password to another server"), "{error}");
+    assert!(error.contains("with credentials to another server"), "{error}");
 
     fs::write(&file, r#"{"credsStore": "pass"}"#).unwrap();
     server.behave(Manners { token: Some(None), ..Manners::default() });

@@ -30,16 +30,19 @@ async fn what_a_registry_does_not_have_or_give_is_named() {
 
     server.behave(Manners { status: Some((429, "too many\u{1b}[2J pulls")), ..Manners::default() });
     let limited = error(&store, &server.name("a:1")).await;
-    assert!(limited.contains("answered 429") && limited.contains("it says: too many[2J pulls"), "{limited}");
+    assert!(
+        limited.contains("returned HTTP 429") && limited.contains("message: too many[2J pulls"),
+        "{limited}"
+    );
     server.requests();
     server.behave(Manners { status: Some((503, "")), ..Manners::default() });
-    assert!(error(&store, &server.name("a:1")).await.contains("answered 503"));
+    assert!(error(&store, &server.name("a:1")).await.contains("returned HTTP 503"));
     assert_eq!(server.requests().len(), 3, "a temporary error is tried again");
 
     let away = error(&store, "127.0.0.1:1/a").await;
-    assert!(away.contains("no answer from 127.0.0.1"), "{away}");
+    assert!(away.contains("no response from 127.0.0.1"), "{away}");
     let unknown = error(&store, "nowhere.example/a").await;
-    assert!(unknown.contains("no answer from nowhere.example: no such name"), "{unknown}");
+    assert!(unknown.contains("no response from nowhere.example: no such name"), "{unknown}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +55,7 @@ async fn silence_has_an_end() {
     let mut place = Place::new(Wires::to(&server));
     place.options.silence = Duration::from_millis(100);
     let silent = error(&place.open(), &server.name("a:1")).await;
-    assert!(silent.contains("has said nothing for 100ms"), "{silent}");
+    assert!(silent.contains("timed out after 100ms"), "{silent}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,7 +75,7 @@ async fn a_registry_that_trickles_is_given_up() {
     let names = ["a:layer", "a:configuration"].map(|name| server.name(name));
     for slow in futures_util::future::join_all(names.iter().map(|name| error(&store, name))).await {
         // On a busy machine the server may also fall silent.
-        assert!(slow.contains("bytes in 10s; try again") || slow.contains("nothing for 1s"), "{slow}");
+        assert!(slow.contains("bytes in 10s; try again") || slow.contains("timed out after 1s"), "{slow}");
     }
 }
 
@@ -94,7 +97,7 @@ async fn lies_about_a_blob_are_found() {
     for blob in [Digest::of(&parts.config_bytes()), parts.layers[1].digest()] {
         server.behave(Manners { damage: Some(blob), ..Manners::default() });
         let damaged = pull().await;
-        let expected = format!("and should have {blob}: the copy there is damaged");
+        let expected = format!("expected {blob}: the source's copy is corrupt");
         assert!(damaged.contains(&expected), "{damaged}");
     }
 
@@ -102,14 +105,14 @@ async fn lies_about_a_blob_are_found() {
     let layer = &parts.layers[1];
     server.behave(Manners { surplus: Some(layer.digest()), ..Manners::default() });
     let endless = pull().await;
-    assert!(endless.contains(&format!("and its manifest says {}", layer.bytes.len())), "{endless}");
+    assert!(endless.contains(&format!("but its manifest specifies {}", layer.bytes.len())), "{endless}");
     let real = layer.bytes.len();
     let mut manifest = parts.manifest_value();
     manifest["layers"][1]["size"] = json!(real + 1);
     server.behave(Manners::default());
     server.add_manifest("2", manifest.to_string().into_bytes());
     let short = error(&store, &server.name("a:2")).await;
-    assert!(short.contains(&format!("has {real} bytes, and its manifest says {}", real + 1)), "{short}");
+    assert!(short.contains(&format!("has {real} bytes, but its manifest specifies {}", real + 1)), "{short}");
 
     // Nothing of all this is in the store.
     assert!(store.list().unwrap().images.is_empty());
@@ -166,10 +169,10 @@ async fn a_registry_leads_nowhere_but_to_other_machines() {
         ("http://[fe80::1]/x".to_owned(), "fe80::1 is a link-local address"),
         ("http://[::ffff:169.254.7.7]/x".to_owned(), "is a link-local address"),
         ("http://local.example/x".to_owned(), "refused to connect to local.example"),
-        (format!("http://127.0.0.1:{port}/x"), "this machine's own loopback, and the registry is elsewhere"),
-        (format!("http://here.example:{port}/x"), "this machine's own loopback"),
-        ("http://registry.example/again".to_owned(), "again and again"),
-        ("ftp://registry.example/x".to_owned(), "no HTTP address"),
+        (format!("http://127.0.0.1:{port}/x"), "a loopback address, and the registry is on another host"),
+        (format!("http://here.example:{port}/x"), "a loopback address"),
+        ("http://registry.example/again".to_owned(), "too many times"),
+        ("ftp://registry.example/x".to_owned(), "invalid HTTP URL"),
     ] {
         server.behave(Manners { redirect: Some(target.clone()), ..Manners::default() });
         if target.ends_with("/again") {
@@ -227,12 +230,12 @@ async fn images_for_others_are_named() {
     let place = Place::new(Wires::to(&server));
     let store = place.open();
     for (tag, why) in [
-        ("index", "is for linux/s390x, linux/riscv64, and this machine is linux/"),
-        ("alone", "is for linux/s390x, and this machine is linux/"),
-        ("chart", "is no container image: its configuration has the media type \"application/vnd.cncf"),
+        ("index", "is for linux/s390x, linux/riscv64, but this node is linux/"),
+        ("alone", "is for linux/s390x, but this node is linux/"),
+        ("chart", "is not a container image: its configuration has the media type \"application/vnd.cncf"),
         ("secret", "+gzip+encrypted\", which is not supported"),
         ("new", "has the media type \"application/new+json\""),
-        ("both", "it is an index and a manifest at once"),
+        ("both", "it is both an index and a manifest"),
         ("old", "Docker before 1.10"),
         ("text", "expected value"),
         ("long", "longer than 4 MiB"),
@@ -281,7 +284,7 @@ async fn files_run_out_before_bytes_do() {
     store.hold("task", pull(&store, &server.name("a:few")).await.unwrap().digest).unwrap();
     let full = error(&store, &server.name("a:many")).await;
     store.release("task").unwrap();
-    assert!(full.contains("and images leave 33554432 free"), "{full}");
+    assert!(full.contains("and pulls keep 33554432 bytes free"), "{full}");
     assert_eq!(store.prune(Prune::UntilFree(50 << 20)).await.unwrap().images.len(), 0);
     assert_eq!(store.prune(Prune::UntilFree(60 << 20)).await.unwrap().images.len(), 1);
 }
@@ -304,7 +307,7 @@ async fn a_full_disk_is_told_as_such_and_made_room_on() {
     // The one has no room for its files, the other not even for its download.
     for tag in ["large", "huge"] {
         let full = error(&store, &server.name(&format!("a:{tag}"))).await;
-        assert!(full.contains("and images leave 0 free; remove unused images"), "{tag}: {full}");
+        assert!(full.contains("and pulls keep 0 bytes free; remove unused images"), "{tag}: {full}");
     }
     assert_eq!(std::fs::read_dir(place.path().join("scratch")).unwrap().count(), 0);
     pull(&store, &server.name("a:small")).await.unwrap();
@@ -313,7 +316,7 @@ async fn a_full_disk_is_told_as_such_and_made_room_on() {
     place.options.reserve_bytes = 3 << 20;
     let store = place.open();
     let reserved = error(&store, &server.name("a:huge")).await;
-    assert!(reserved.contains("and images leave 3145728 free"), "{reserved}");
+    assert!(reserved.contains("and pulls keep 3145728 bytes free"), "{reserved}");
     store.release("task").unwrap();
     let pruned = store.prune(Prune::UntilFree(4 << 20)).await.unwrap();
     assert_eq!(pruned.images.len(), 1);

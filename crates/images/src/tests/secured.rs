@@ -57,7 +57,7 @@ async fn certificates_are_checked_and_nothing_leaves_tls() {
     let store = Store::open_with(&place.path(), place.options.clone(), setup).unwrap();
 
     let other = chain(&pull(&store, "other.example/a:1").await.map(|image| image.digest).unwrap_err());
-    assert!(other.contains("no answer from other.example") && other.contains("certificate"), "{other}");
+    assert!(other.contains("no response from other.example") && other.contains("certificate"), "{other}");
     for redirect in ["http://registry.example/x", "http://198.51.100.7/x"] {
         server.behave(Manners { redirect: Some(redirect.to_owned()), ..Manners::default() });
         let plain = chain(&pull(&store, "registry.example/a:1").await.map(|image| image.digest).unwrap_err());

@@ -119,7 +119,7 @@ impl Archive {
             let Some(header) = self.header()? else { return Ok(None) };
             let old = header.as_old();
             let length = number(&old.size).and_then(|length| u64::try_from(length).ok());
-            let length = length.ok_or_else(|| damaged("the length of an entry is no number"))?;
+            let length = length.ok_or_else(|| damaged("an entry has an invalid size"))?;
             match old.linkflag[0] {
                 b'L' => extensions.path = Some(self.name(length)?),
                 b'K' => extensions.link = Some(self.name(length)?),
@@ -152,7 +152,7 @@ impl Archive {
             b'3' | b'4' => Kind::Device,
             b'5' => Kind::Directory,
             b'6' => Kind::Fifo,
-            _ => return Err(Refusal::entry(&path, "is neither a file nor a directory nor a link").into()),
+            _ => return Err(Refusal::entry(&path, "is not a file, directory or link").into()),
         };
         let length = extensions.bytes.unwrap_or(length);
         // The others have no data, whatever their header says.
@@ -164,8 +164,8 @@ impl Archive {
         let id =
             |field: &[u8]| number(field).and_then(|id| u32::try_from(id).ok()).filter(|id| *id != u32::MAX);
         let owner = extensions.uid.or_else(|| id(&old.uid)).zip(extensions.gid.or_else(|| id(&old.gid)));
-        let (uid, gid) = owner.ok_or_else(|| refused("has an owner that does not exist"))?;
-        let mode = number(&old.mode).ok_or_else(|| refused("has a mode that is no number"))?;
+        let (uid, gid) = owner.ok_or_else(|| refused("has an invalid owner"))?;
+        let mode = number(&old.mode).ok_or_else(|| refused("has an invalid mode"))?;
         let seconds = number(&old.mtime).unwrap_or_default();
         let mut entry = Entry {
             link: extensions
@@ -278,7 +278,8 @@ impl Archive {
 
     /// GNU's own format: the extents stand in the header, and in blocks between it and the data.
     fn gnu_sparse(&mut self, header: &Header, entry: &mut Entry) -> Result<(), Failure> {
-        let refused = || Failure::from(Refusal::entry(&entry.path, "is a sparse file with a wrong header"));
+        let refused =
+            || Failure::from(Refusal::entry(&entry.path, "is a sparse file with an invalid header"));
         let gnu = header.as_gnu().ok_or_else(refused)?;
         let mut extents = Vec::new();
         let mut read = |extent: &GnuSparseHeader| {
@@ -304,7 +305,7 @@ impl Archive {
 
     /// POSIX's format: the data begins with the extents, as lines with numbers.
     fn pax_extents(&mut self) -> Result<Vec<(u64, u64)>, Failure> {
-        let wrong = || damaged("the parts of a sparse file are not listed as they should be");
+        let wrong = || damaged("a sparse file has an invalid map");
         let mut block = [0; BLOCK as usize];
         let mut at = block.len();
         let mut next = || -> Result<u64, Failure> {
@@ -352,7 +353,7 @@ fn fits(extents: &[(u64, u64)], bytes: u64, data: u64) -> bool {
 impl Extensions {
     /// Reads records of the form `LENGTH KEY=VALUE\n`. Values can have any bytes.
     fn read(&mut self, mut records: &[u8]) -> Result<(), Failure> {
-        let wrong = || damaged("the extensions of an entry are not as they should be");
+        let wrong = || damaged("an entry has an invalid pax header");
         while !records.is_empty() {
             let space = records.iter().position(|byte| *byte == b' ').ok_or_else(wrong)?;
             let length =

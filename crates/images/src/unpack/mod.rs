@@ -89,7 +89,7 @@ pub enum Refusal {
     #[error("it has more than {0} files and directories")]
     Entries(u64),
     /// It is larger than any real archive, or shrinks as only zeroes do.
-    #[error("it unpacks to more than {0} bytes, as nothing real of its compressed length does")]
+    #[error("it unpacks to more than {0} bytes, the limit for its compressed size")]
     Bytes(u64),
 }
 

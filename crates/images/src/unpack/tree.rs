@@ -73,7 +73,7 @@ fn open(root: BorrowedFd<'_>, path: &[u8]) -> Result<OwnedFd, Errno> {
 }
 
 fn inode(directory: BorrowedFd<'_>) -> Result<u64, Failure> {
-    Ok(rustix::fs::fstat(directory).map_err(failed("look at a directory"))?.st_ino)
+    Ok(rustix::fs::fstat(directory).map_err(failed("stat a directory"))?.st_ino)
 }
 
 impl Tree {
@@ -107,7 +107,7 @@ impl Tree {
         let Some((name, parents)) = path.split_last() else {
             return match entry.kind {
                 Kind::Directory => self.describe_root(entry),
-                _ => Err(refused(entry, "is the root directory and none at once")),
+                _ => Err(refused(entry, "replaces the root directory with a file")),
             };
         };
         if entry.kind == Kind::Device {
@@ -148,7 +148,7 @@ impl Tree {
                 OPAQUE_MARK => self.hide_all(parent),
                 _ if name.starts_with(AUFS) => Ok(()),
                 _ if matches!(hidden, b"" | b"." | b"..") => {
-                    Err(refused(entry, "deletes nothing that has a name"))
+                    Err(refused(entry, "is a whiteout without a name"))
                 }
                 _ => self.hide(parent, hidden),
             };
@@ -181,8 +181,8 @@ impl Tree {
     /// Opens the directory for an entry. Missing ones are made, with the usual owner and mode.
     fn parent(&mut self, entry: &Entry, parents: &[&[u8]]) -> Result<Parent, Failure> {
         let unusable = |errno| match errno {
-            Errno::NOTDIR => refused(entry, "lies in something that is no directory"),
-            Errno::LOOP | Errno::NOENT | Errno::EXIST => refused(entry, "lies behind a link to nothing"),
+            Errno::NOTDIR => refused(entry, "is under a path that is not a directory"),
+            Errno::LOOP | Errno::NOENT | Errno::EXIST => refused(entry, "is under a dangling symbolic link"),
             Errno::NAMETOOLONG => refused(entry, "has a name that is too long"),
             errno => failed("open a directory")(errno),
         };
@@ -236,7 +236,7 @@ impl Tree {
     fn new_directory(&mut self, entry: &Entry, parent: &Parent, name: &[u8]) -> Result<OwnedFd, Failure> {
         let depth = parent.depth + 1;
         if depth > DEPTH_MAX {
-            return Err(refused(entry, "lies in more directories than any real file"));
+            return Err(refused(entry, "is nested in too many directories"));
         }
         let directory = open_directory(parent, name).map_err(failed("open a directory"))?;
         self.directories.insert(inode(directory.as_fd())?, Directory { depth, mtime: None });
@@ -303,7 +303,7 @@ impl Tree {
         // The file ends in a hole.
         if end < entry.bytes {
             rustix::fs::ftruncate(&file, entry.bytes).map_err(|errno| match errno {
-                Errno::FBIG | Errno::INVAL => refused(entry, "is longer than a file can be"),
+                Errno::FBIG | Errno::INVAL => refused(entry, "exceeds the maximum file size"),
                 errno => failed("write a file")(errno),
             })?;
         }
@@ -367,7 +367,7 @@ impl Tree {
                 }
                 Err(_) => Ok(()),
             },
-            done => done.map_err(failed("make a whiteout")),
+            done => done.map_err(failed("create a whiteout")),
         }
     }
 
@@ -414,7 +414,7 @@ impl Tree {
             return Ok(());
         }
         self.written = 0;
-        let disk = rustix::fs::fstatvfs(&self.root).map_err(failed("look at a disk's free space"))?;
+        let disk = rustix::fs::fstatvfs(&self.root).map_err(failed("read the free disk space"))?;
         if free_bytes(&disk) < self.reserve { Err(Failure::Full) } else { Ok(()) }
     }
 }
@@ -425,7 +425,7 @@ fn parts(path: &[u8]) -> Result<Vec<&[u8]>, &'static str> {
         return Err("has a name that is too long");
     }
     if path.contains(&0) {
-        return Err("has a name with a zero in it");
+        return Err("has a name with a NUL byte");
     }
     let parts = path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b"."));
     let parts: Vec<&[u8]> = parts.collect();
@@ -451,8 +451,8 @@ fn is_whiteout(parent: &Parent, name: &[u8]) -> bool {
 fn misnamed(entry: &Entry, errno: Errno) -> Failure {
     match errno {
         Errno::NAMETOOLONG => refused(entry, "has a name that is too long"),
-        Errno::NOENT => refused(entry, "is a link to nowhere"),
-        errno => failed("make a file of a layer")(errno),
+        Errno::NOENT => refused(entry, "is a link without a target"),
+        errno => failed("create a file of a layer")(errno),
     }
 }
 

@@ -68,7 +68,7 @@ impl Walk<'_> {
             Err(Errno::NOENT) => return Ok(0),
             directory => directory.map_err(failed("open a directory"))?,
         };
-        let stat = rustix::fs::fstat(&directory).map_err(failed("look at a directory"))?;
+        let stat = rustix::fs::fstat(&directory).map_err(failed("stat a directory"))?;
         let mut bytes = blocks(&stat);
         let length = self.path.len();
         for entry in Dir::read_from(&directory).map_err(failed("read a directory"))? {
@@ -89,7 +89,7 @@ impl Walk<'_> {
             let Some(counted) = &mut self.files else { continue };
             let stat = match rustix::fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
                 Err(Errno::NOENT) => continue,
-                stat => stat.map_err(failed("look at a file"))?,
+                stat => stat.map_err(failed("stat a file"))?,
             };
             if stat.st_nlink == 1 || counted.insert(stat.st_ino) {
                 bytes += blocks(&stat);

@@ -170,11 +170,14 @@ fn failure(error: &Error) -> Failure {
         }
         Error::Silent { host, after } => Failure::Silent { host: host.clone(), after: *after },
         Error::Forbidden { host, address, why } => {
-            let why =
-                if own(address) { "the node's own loopback, which only its operator can allow" } else { why };
+            let why = if own(address) {
+                "a loopback address, which only the node's operator can allow"
+            } else {
+                why
+            };
             Failure::Forbidden { host: host.clone(), address: address.to_string(), why: why.to_owned() }
         }
         Error::Redirect { host, why } => Failure::Redirect { host: host.clone(), why: (*why).to_owned() },
-        other => system("ask a server", other),
+        other => system("send a request", other),
     }
 }

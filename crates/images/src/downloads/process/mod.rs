@@ -50,7 +50,7 @@ pub(super) fn main() -> i32 {
     let stdin = io::stdin();
     let mut reporter = Reporter { socket: stdin.as_fd(), latest: None };
     let Some((order, descriptors)) = reporter.order() else {
-        eprintln!("this is for the agent, which starts it for each download");
+        eprintln!("this is an internal command that the agent runs for each download");
         return 2;
     };
     let last = match work(order, descriptors, &mut reporter) {
@@ -63,10 +63,10 @@ pub(super) fn main() -> i32 {
 
 fn work(order: Order, descriptors: Vec<OwnedFd>, reporter: &mut Reporter<'_>) -> Result<(), Failure> {
     let mut files = descriptors.into_iter().map(File::from);
-    let mut next = || files.next().ok_or_else(|| system("take an order", "a descriptor is missing"));
+    let mut next = || files.next().ok_or_else(|| system("receive the request", "a descriptor is missing"));
     // Its file is called `exe`, which would tell nobody what it does.
     let give_up = |name: &CStr, need| {
-        rustix::thread::set_name(name).map_err(|error| system("take a name", error))?;
+        rustix::thread::set_name(name).map_err(|error| system("set the thread name", error))?;
         rights::give_up(&order, need)
     };
     match &order.work {

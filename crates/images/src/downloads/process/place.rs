@@ -43,7 +43,7 @@ fn fill(order: &Place, file: File, path: &[Vec<u8>], tree: &mut Tree<'_, '_>) ->
         });
     }
 
-    let bytes = file.metadata().map_err(|error| system("look at a file", error))?.len();
+    let bytes = file.metadata().map_err(|error| system("stat a file", error))?.len();
     let mut head = [0; HEAD_BYTES];
     let read = file.read_at(&mut head, 0).map_err(|error| system("read a file", error))?;
     match &head[..read] {

@@ -75,11 +75,11 @@ pub(super) fn give_up(order: &Order, need: Need<'_>) -> Result<(), Failure> {
             .map_err(|error| system("set a limit", error))?;
     }
     proffer_launcher::give_up_rights(order.user, order.parent)
-        .map_err(|error| system("give up rights", error))?;
+        .map_err(|error| system("drop privileges", error))?;
     confine(&need).map_err(|error| system("restrict access to files", error))?;
     let profile = Profile::parse(&calls(&need).to_string()).expect("a profile of this file");
     let program = profile.compile().expect("a profile that is short enough");
-    program.install().map_err(|error| system("give up system calls", error))
+    program.install().map_err(|error| system("install the seccomp filter", error))
 }
 
 /// Allows only some files to be opened.

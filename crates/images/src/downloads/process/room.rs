@@ -36,8 +36,7 @@ impl Room {
     }
 
     fn check(&self, file: &File) -> Result<(), Failure> {
-        let disk =
-            rustix::fs::fstatvfs(file).map_err(|error| system("look at a disk's free space", error))?;
+        let disk = rustix::fs::fstatvfs(file).map_err(|error| system("read the free disk space", error))?;
         if disk.f_bavail.saturating_mul(disk.f_frsize) < self.reserve { Err(Failure::Full) } else { Ok(()) }
     }
 }

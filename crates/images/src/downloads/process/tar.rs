@@ -33,10 +33,10 @@ pub(super) fn unpack(
     let mut archive = Archive::new(chunks);
     let first = archive.next().map_err(|failure| match failure {
         unpack::Failure::Refused(Refusal::Damaged(_)) if is_page => {
-            Failure::Archive("the server has sent a web page; use the URL of the file itself".to_owned())
+            Failure::Archive("the server sent a web page; use the URL of the file itself".to_owned())
         }
         unpack::Failure::Refused(Refusal::Damaged(why)) => {
-            Failure::Archive(format!("it is no archive of a kind that is known here (tar or zip): {why}"))
+            Failure::Archive(format!("it is not a tar or zip archive: {why}"))
         }
         other => other.into(),
     })?;
@@ -104,7 +104,7 @@ fn write(
     tree: &mut Tree<'_, '_>,
 ) -> Result<(), Failure> {
     if entry.bytes > FILE_BYTES_MAX {
-        return Err(refused(path, "is longer than a file may be"));
+        return Err(refused(path, "exceeds the maximum file size"));
     }
     let file = tree.file(path)?;
     let whole = [(0, entry.bytes)];

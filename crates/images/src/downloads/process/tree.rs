@@ -48,7 +48,7 @@ pub(super) fn parts(path: &[u8]) -> Result<Parts, &'static str> {
         return Err("has a name that is too long");
     }
     if path.contains(&0) {
-        return Err("has a name with a zero in it");
+        return Err("has a name with a NUL byte");
     }
     let parts = path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b"."));
     let parts: Parts = parts.map(<[u8]>::to_vec).collect();
@@ -56,7 +56,7 @@ pub(super) fn parts(path: &[u8]) -> Result<Parts, &'static str> {
         return Err("has a name with `..`, which could lead out of the directory");
     }
     if parts.len() > DEPTH_MAX {
-        return Err("lies in too many directories");
+        return Err("is nested in too many directories");
     }
     Ok(parts)
 }
@@ -159,7 +159,7 @@ impl<'a, 'b> Tree<'a, 'b> {
         let (mut source, mut copy) = (File::from(source), self.file(path)?);
         let copied = io::copy(&mut source, &mut copy).map_err(|error| written(&error))?;
         self.count_bytes(copied)?;
-        let mode = source.metadata().map_err(|error| system("look at a file", error))?.mode();
+        let mode = source.metadata().map_err(|error| system("stat a file", error))?.mode();
         self.finish(&copy, mode, None)
     }
 
@@ -189,7 +189,7 @@ impl<'a, 'b> Tree<'a, 'b> {
     fn count(&mut self, path: &[Vec<u8>]) -> Result<(), Failure> {
         self.entries += 1;
         if self.entries > self.limits.entries {
-            return Err(refused(path, "is one entry more than an archive may have"));
+            return Err(refused(path, "exceeds the maximum number of entries"));
         }
         self.count_bytes(ENTRY_BYTES)
     }
@@ -238,11 +238,11 @@ fn resolve(root: &File, path: &[Vec<u8>]) -> Result<OwnedFd, Errno> {
 fn misnamed(path: &[Vec<u8>], errno: Errno) -> Failure {
     match errno {
         Errno::NAMETOOLONG => refused(path, "has a name that is too long"),
-        Errno::NOTDIR | Errno::LOOP => refused(path, "lies behind something that is no directory"),
-        Errno::NOENT => refused(path, "is a link to nowhere"),
+        Errno::NOTDIR | Errno::LOOP => refused(path, "is under a path that is not a directory"),
+        Errno::NOENT => refused(path, "is a link without a target"),
         Errno::PERM => refused(path, "is a hard link to a directory"),
         Errno::NOSPC | Errno::DQUOT => Failure::Full,
-        errno => system("make a file", errno),
+        errno => system("create a file", errno),
     }
 }
 

@@ -71,5 +71,5 @@ fn path<R: Read>(entry: &ZipFile<'_, R>, base: &[Vec<u8>]) -> Result<Vec<Vec<u8>
     let parts = parts(name.as_bytes())
         .map_err(|why| Failure::Archive(Refusal::entry(name.as_bytes(), why).to_string()))?;
     let path = [base, &parts].concat();
-    if entry.encrypted() { Err(refused(&path, "can be read only with a password")) } else { Ok(path) }
+    if entry.encrypted() { Err(refused(&path, "is encrypted")) } else { Ok(path) }
 }

@@ -90,16 +90,12 @@ async fn nothing_leaves_the_directory() {
     let link = |target: &str| Archive::new().link(EntryType::Symlink, "link", target);
     for (name, archive, why) in [
         ("dots", Archive::new().file("a/../../x", "x"), "\"a/../../x\" has a name with `..`"),
-        ("through", link("../outside").file("link/x", "x"), "lies behind something that is no directory"),
-        (
-            "through3",
-            link("../outside").file("link/there/x", "x"),
-            "lies behind something that is no directory",
-        ),
+        ("through", link("../outside").file("link/x", "x"), "is under a path that is not a directory"),
+        ("through3", link("../outside").file("link/there/x", "x"), "is under a path that is not a directory"),
         (
             "through2",
             link(outside.to_str().unwrap()).file("link/x", "x"),
-            "behind something that is no directory",
+            "under a path that is not a directory",
         ),
         (
             "hard",
@@ -149,9 +145,9 @@ async fn what_is_no_archive_is_named() {
     let noise = noise(10_000).into_bytes();
     let whole = gzip(&Archive::new().file("a", &"a".repeat(100_000)).bytes());
     for (name, bytes, why) in [
-        ("page", b"\n<!DOCTYPE html><title>Sign in</title>".to_vec(), "the server has sent a web page"),
-        ("noise", noise.clone(), "it is no archive of a kind that is known here (tar or zip)"),
-        ("one.gz", gzip(&noise), "it is no archive of a kind that is known here (tar or zip)"),
+        ("page", b"\n<!DOCTYPE html><title>Sign in</title>".to_vec(), "the server sent a web page"),
+        ("noise", noise.clone(), "it is not a tar or zip archive"),
+        ("one.gz", gzip(&noise), "it is not a tar or zip archive"),
         ("empty", Vec::new(), "it is empty"),
         ("half.gz", whole[..whole.len() / 2].to_vec(), "its archive is damaged"),
         ("half.zip", zip()[..100].to_vec(), "its archive is damaged"),
@@ -177,14 +173,14 @@ async fn what_cannot_be_placed_is_named() {
     let (url, other) = (server.add_file("/tar", &tar), server.add_file("/x", content));
     for (task, path, why) in [
         ("a", "bin", "\"bin\" has the name of a directory"),
-        ("b", "text/x", "lies behind something that is no directory"),
-        ("c", "link/x", "lies behind something that is no directory"),
+        ("b", "text/x", "is under a path that is not a directory"),
+        ("c", "link/x", "is under a path that is not a directory"),
         ("d", "../x", "it has a name with `..`"),
     ] {
         let wanted = [archive(&url, &tar), Wanted { path: path.into(), ..super::file(&other, content) }];
         let refused = get(&place, &place.open(), task, &wanted).await.unwrap_err();
         assert!(
-            refused.contains(&format!("/x cannot be put at {path:?}: ")) && refused.contains(why),
+            refused.contains(&format!("/x cannot be placed at {path:?}: ")) && refused.contains(why),
             "{refused}"
         );
     }

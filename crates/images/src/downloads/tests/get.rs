@@ -150,7 +150,7 @@ async fn without_a_digest_whatever_comes_is_taken_each_time() {
     server.requests();
     server.behave(Manners { stop_after: Some(1), ..Manners::default() });
     let broken = get(&place, &downloads, "c", &wanted).await.unwrap_err();
-    assert!(broken.contains("/latest: the connection ended after 1 of 3 bytes, again and again"), "{broken}");
+    assert!(broken.contains("/latest: the connection closed repeatedly after 1 of 3 bytes"), "{broken}");
     assert_eq!(server.requests(), ["/latest"; 3]);
 }
 
@@ -188,7 +188,7 @@ async fn servers_have_names_and_certificates() {
     let mut place = Place::new();
     let wanted = [file(&format!("https://localhost:{}/a", address.port()), b"a")];
     let unknown = get(&place, &place.open(), "a", &wanted).await.unwrap_err();
-    assert!(unknown.contains("no answer from localhost: invalid peer certificate"), "{unknown}");
+    assert!(unknown.contains("no response from localhost: invalid peer certificate"), "{unknown}");
     let authorities = place.dir.path().join("authorities.pem");
     fs::write(&authorities, certificate.pem()).unwrap();
     place.environment = vec![("SSL_CERT_FILE".into(), authorities.into())];

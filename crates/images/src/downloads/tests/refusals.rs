@@ -31,9 +31,9 @@ async fn errors_name_the_url_the_reason_and_the_remedy() {
             file(&url, b"a"),
             "denies access (401); check the user and the password in the URL",
         ),
-        ("c", status(503), file(&url, b"a"), "the server answered 503; try again later"),
+        ("c", status(503), file(&url, b"a"), "the server returned HTTP 503; try again later"),
         ("d", Manners::default(), file(&url, b"b"), "the file has the digest sha256:ca978112"),
-        ("e", Manners::default(), archive(&url, b"a"), "cannot be unpacked: it is no archive"),
+        ("e", Manners::default(), archive(&url, b"a"), "cannot be unpacked: it is not a tar or zip archive"),
     ] {
         server.behave(manners);
         let refused = get(&place, &downloads, task, &[wanted]).await.unwrap_err();
@@ -50,19 +50,19 @@ async fn errors_name_the_url_the_reason_and_the_remedy() {
     let without = [file(&format!("http://{}/a", server.address), b"x")];
     let refused = get(&place, &downloads, "f", &without).await.unwrap_err();
     assert!(
-        refused.contains("if it wants a password, write the URL as https://USER:PASSWORD@HOST/…"),
+        refused.contains("if it requires a password, write the URL as https://USER:PASSWORD@HOST/…"),
         "{refused}"
     );
     get(&place, &downloads, "g", &[Wanted { sha256: None, ..file(&url, b"") }]).await.unwrap();
 
     let away = get(&place, &downloads, "h", &[file("http://127.0.0.1:1/a", b"x")]).await.unwrap_err();
-    assert!(away.contains("no answer from 127.0.0.1: Connection refused"), "{away}");
+    assert!(away.contains("no response from 127.0.0.1: Connection refused"), "{away}");
     for (task, wrong) in [("i", "http://mary:secret@h:x/?secret"), ("j", "ftp://mary:secret@h/")] {
         let wrong = get(&place, &downloads, task, &[file(wrong, b"")]).await.unwrap_err();
         assert!(wrong.contains("cannot be used") && !wrong.contains("secret"), "{wrong}");
     }
     let nameless = get(&place, &downloads, "k", &[file("http://127.0.0.1:1/", b"")]).await.unwrap_err();
-    assert!(nameless.contains("say at which path the file is to appear"), "{nameless}");
+    assert!(nameless.contains("specify a path for the file"), "{nameless}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,7 +92,7 @@ async fn one_server_can_have_what_another_one_has_not() {
         downloads.get(&from_good, &into, owner(), None, progress).await
     };
     let (first, second) = join(get(&place, &downloads, "a", &from_damaged), second).await;
-    assert!(first.unwrap_err().contains("and should have"));
+    assert!(first.unwrap_err().contains(", expected sha256:"));
     second.unwrap();
     assert_eq!(good.requests(), ["/a"]);
 }
@@ -105,12 +105,12 @@ async fn silence_has_an_end() {
     let mut place = Place::new();
     place.options.silence = Duration::from_millis(100);
     let silent = get(&place, &place.open(), "a", &[file(&url, b"a")]).await.unwrap_err();
-    assert!(silent.contains("127.0.0.1 has sent next to nothing for 100ms"), "{silent}");
+    assert!(silent.contains("127.0.0.1 sent little or no data for 100ms"), "{silent}");
     let long = noise(100_000).into_bytes();
     let url = server.add_file("/long", &long);
     server.behave(Manners { trickle: true, ..Manners::default() });
     let slow = get(&place, &place.open(), "b", &[file(&url, &long)]).await.unwrap_err();
-    assert!(slow.contains("the server has sent next to nothing for 1s"), "{slow}");
+    assert!(slow.contains("the server sent little or no data for 1s"), "{slow}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,7 +120,7 @@ async fn the_nodes_own_loopback_is_for_its_operator() {
     let mut place = Place::new();
     place.options.loopback = false;
     let refused = get(&place, &place.open(), "a", &[file(&url, b"a")]).await.unwrap_err();
-    let why = "refused to connect to 127.0.0.1: 127.0.0.1 is the node's own loopback, which only its operator can allow";
+    let why = "refused to connect to 127.0.0.1: 127.0.0.1 is a loopback address, which only the node's operator can allow";
     assert!(refused.contains(why), "{refused}");
     assert_eq!(server.requests(), [""; 0]);
 }
@@ -211,7 +211,7 @@ async fn files_take_no_more_than_their_task_may_write() {
     let wanted = [file(&server.add_file("/large", &large), &large)];
     let refused = async |task: &str, wanted: &[Wanted]| {
         let said = get_within(Some(1_000_000), &place, &downloads, task, wanted).await.unwrap_err();
-        assert!(said.contains("more than the task may write, 1000000 bytes"), "{task}: {said}");
+        assert!(said.contains("exceed the task's disk limit of 1000000 bytes"), "{task}: {said}");
     };
     let count = |dir: &str| fs::read_dir(place.cache.join(dir)).unwrap().flatten();
     for (task, surplus) in [("announced", None), ("silently", Some(Digest::of(&large)))] {

@@ -75,10 +75,13 @@ async fn a_process_that_does_not_work_is_ended_and_named() {
     let wanted = [file("http://127.0.0.1:1/a", b"a")];
     place.script = Some("exec sleep 1000");
     let late = get(&place, &place.open(), "a", &wanted).await.unwrap_err();
-    assert!(late.contains("the download process failed: it has done nothing for 100ms"), "{late}");
+    assert!(late.contains("the download process failed: it made no progress for 100ms"), "{late}");
     place.options.silence = Duration::from_secs(10);
     place.script = Some("echo broken >&2; exit 3");
     let ended = get(&place, &place.open(), "b", &wanted).await.unwrap_err();
-    assert!(ended.contains("the download process failed: exit status: 3, and it said: broken"), "{ended}");
+    assert!(
+        ended.contains("the download process failed: exit status: 3, with the output: broken"),
+        "{ended}"
+    );
     assert_eq!(place.processes().len(), 0);
 }
