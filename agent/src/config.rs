@@ -33,106 +33,106 @@ const PORT_MAX: u64 = 65_535;
 #[derive(Clone, Debug, Default, Parser)]
 #[command(name = "proffer-agent", version)]
 pub struct Flags {
-    /// The masters as HOST:PORT,…; any of them will do, as they name their leader [default: 127.0.0.1:5050]
+    /// Master addresses; any master is enough, because it redirects to the leader [default: 127.0.0.1:5050]
     #[arg(long, env = "PROFFER_MASTERS", value_name = "HOST:PORT,…")]
     masters: Option<String>,
-    /// Where /healthz, /readyz, /state and /metrics are served, for this machine's own use [default: 127.0.0.1:5051]
+    /// Address of the local diagnostics endpoints /healthz, /readyz, /state and /metrics [default: 127.0.0.1:5051]
     #[arg(long, env = "PROFFER_LISTEN", value_name = "IP:PORT")]
     listen: Option<String>,
-    /// What must survive a restart: identity, checkpoint, sandboxes, logs [default: /var/lib/proffer/agent]
+    /// Directory for persistent state: identity, checkpoint, sandboxes, logs [default: /var/lib/proffer/agent]
     #[arg(long, env = "PROFFER_WORK_DIR", value_name = "DIR")]
     work_dir: Option<String>,
-    /// What must not survive a restart of the host: supervisors' sockets and records; on a tmpfs, and one for each
+    /// Directory for state that must not survive a reboot (supervisor sockets and journals); on a tmpfs, one per
     /// agent [default: /run/proffer]
     #[arg(long, env = "PROFFER_RUNTIME_DIR", value_name = "DIR")]
     runtime_dir: Option<String>,
-    /// What to offer, whole, as in cpus:4;mem:8GiB;disk:100GiB;ports:[31000-32000] [default: what the node has, less a
-    /// reserve of 0.1 cpu and the greater of 512MiB and 10 % of memory]
+    /// The complete set of resources to offer, as in cpus:4;mem:8GiB;disk:100GiB;ports:[31000-32000] [default: what the node has, less a
+    /// reserve of 0.1 CPU and the greater of 512MiB and 10 % of memory]
     #[arg(long, env = "PROFFER_RESOURCES", value_name = "KIND:AMOUNT;…")]
     resources: Option<String>,
-    /// Facts about the node, for placement, as in rack:a1;generation:3
+    /// Node attributes for placement constraints, as in rack:a1;generation:3
     #[arg(long, env = "PROFFER_ATTRIBUTES", value_name = "NAME:VALUE;…")]
     attributes: Option<String>,
-    /// How tasks are separated: `linux` (cgroups and namespaces), `cgroup` (limits alone), `process` (not at all), or
+    /// Task isolation: `linux` (cgroups and namespaces), `cgroup` (resource limits only), `process` (none), or
     /// `auto`: linux, or refuse to start [default: auto]
     #[arg(long, env = "PROFFER_CONTAINERIZER", value_name = "auto|linux|cgroup|process")]
     containerizer: Option<String>,
-    /// Where the cgroup hierarchies are mounted [default: found by itself]
+    /// Where the cgroup hierarchies are mounted [default: detected]
     #[arg(long, env = "PROFFER_CGROUP_ROOT", value_name = "DIR")]
     cgroup_root: Option<String>,
-    /// The systemd unit with Delegate=yes below whose cgroup those of tasks are made, with cgroup v2 [default: none]
+    /// With cgroup v2, the systemd unit (with Delegate=yes) under which task cgroups are created [default: none]
     #[arg(long, env = "PROFFER_CGROUP_UNIT", value_name = "UNIT")]
     cgroup_unit: Option<String>,
-    /// The supervisor's program [default: proffer-executor beside this one]
+    /// Path of the supervisor binary [default: proffer-executor in the agent's directory]
     #[arg(long, env = "PROFFER_EXECUTOR", value_name = "FILE")]
     executor: Option<String>,
-    /// Users of this node that tasks may ask to run as, beside nobody; `*` for all but root, `root` for root itself
+    /// Host users that tasks may run as, in addition to nobody; `*` for all but root, `root` for root itself
     /// [default: none]
     #[arg(long, env = "PROFFER_TASK_USERS", value_name = "USER,…")]
     task_users: Option<String>,
-    /// How much of what a task writes to its stdout, and as much to its stderr, is kept in a second; what it writes
-    /// beyond is thrown away and counted, so that it cannot make the node's disk slow for others [default: 32MiB]
+    /// Rate limit per second for each of a task's stdout and stderr; output above the limit
+    /// is discarded and counted, so that one task cannot saturate the node's disk [default: 32MiB]
     #[arg(long, env = "PROFFER_TASK_LOG_RATE", value_name = "SIZE")]
     task_log_rate: Option<String>,
-    /// Whether a task that does not say has user ids of its own: root inside is nobody outside, and any user may be
-    /// asked for. `auto` is on where the kernel has user namespaces [default: auto]
+    /// Whether tasks run in a user namespace by default: root in the container is unprivileged on the host, and any user may be
+    /// requested. `auto` is on if the kernel supports user namespaces [default: auto]
     #[arg(long, env = "PROFFER_USER_NAMESPACES", value_name = "auto|on|off")]
     user_namespaces: Option<String>,
-    /// The first of the user and group ids that are tasks' own; they must be nobody else's [default: 1048576]
+    /// First host UID and GID for user namespaces; nothing else on the node may use the range [default: 1048576]
     #[arg(long, env = "PROFFER_ID_BASE", value_name = "ID")]
     id_base: Option<String>,
-    /// How many tasks may have 65,536 ids of their own at once; 0 if none may [default: 4096]
+    /// Maximum number of concurrent user namespaces, each with 65,536 IDs; 0 disables them [default: 4096]
     #[arg(long, env = "PROFFER_ID_RANGES", value_name = "N")]
     id_ranges: Option<String>,
-    /// Profiles of system calls that tasks may name: NAME.json in the format of OCI or Docker [default:
-    /// /etc/proffer/seccomp if it is there]
+    /// Directory of seccomp profiles that tasks may select: NAME.json in OCI or Docker format [default:
+    /// /etc/proffer/seccomp if it exists]
     #[arg(long, env = "PROFFER_SECCOMP_PROFILES", value_name = "DIR")]
     seccomp_profiles: Option<String>,
-    /// Registries to take images from instead of those that their names say, as in
-    /// docker.io=10.0.0.1:5000,quay.io=mirror.example/quay; with http:// before the place for one without TLS. Nobody else is
-    /// asked for what a mirror does not have [default: none]
+    /// Registry mirrors, as in
+    /// docker.io=10.0.0.1:5000,quay.io=mirror.example/quay; prefix a mirror with http:// to disable TLS. There is no
+    /// fallback to the original registry [default: none]
     #[arg(long, env = "PROFFER_IMAGE_MIRRORS", value_name = "PREFIX=PLACE,…")]
     image_mirrors: Option<String>,
-    /// Passwords for registries, in a file like Docker's config.json [default: none]
+    /// Registry credentials, in the format of Docker's config.json [default: none]
     #[arg(long, env = "PROFFER_IMAGE_CREDENTIALS", value_name = "FILE")]
     image_credentials: Option<String>,
-    /// Directories of this node from which tasks may name images by path, as in oci:/srv/images/redis [default: none]
+    /// Host directories from which tasks may load images by path, as in oci:/srv/images/redis [default: none]
     #[arg(long, env = "PROFFER_IMAGE_DIRS", value_name = "DIR,…")]
     image_dirs: Option<String>,
-    /// What a task with an image may write to the node's disk if it holds no disk [default: 10GiB]
+    /// Disk limit for a task that has an image and requests no disk [default: 10GiB]
     #[arg(long, env = "PROFFER_TASK_DISK", value_name = "SIZE")]
     task_disk: Option<String>,
-    /// Limit what all tasks write to the node's disk to what they hold, not only those with images
+    /// Enforce disk limits for all tasks, not only those with images
     #[arg(long, env = "PROFFER_ENFORCE_DISK", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     enforce_disk: Option<String>,
-    /// Directories of this node that tasks with images may have as volumes, with what is below them [default: none]
+    /// Host directories that tasks of all roles may mount as volumes, including subdirectories [default: none]
     #[arg(long, env = "PROFFER_VOLUME_DIRS", value_name = "DIR,…")]
     volume_dirs: Option<String>,
-    /// The addresses of tasks in bridge networks, as in 10.200.0.0/20 [default: a private range that this node has no route to]
+    /// Subnet for tasks in bridge networks, as in 10.200.0.0/20 [default: a private range that this node has no route to]
     #[arg(long, env = "PROFFER_BRIDGE_SUBNET", value_name = "ADDRESS/PREFIX")]
     bridge_subnet: Option<String>,
-    /// How long an executor of a framework may be without a connection, after its start or later, before it is ended
+    /// How long a custom executor may stay disconnected, at start or later, before it is killed
     /// [default: 60s]
     #[arg(long, env = "PROFFER_EXECUTOR_REGISTRATION_TIMEOUT", value_name = "DURATION")]
     executor_registration_timeout: Option<String>,
-    /// Do not join by itself when the masters secure a cluster whose connections were not encrypted: run `proffer join`
+    /// Do not enroll automatically when an insecure cluster is secured: run `proffer join`
     /// on this node instead
     #[arg(long, env = "PROFFER_NO_ENROL", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     no_enrol: Option<String>,
-    /// Serve diagnostics on an address that is not loopback, to whoever can reach it
+    /// Allow unauthenticated diagnostics on a non-loopback address
     #[arg(long, env = "PROFFER_INSECURE", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     insecure: Option<String>,
-    /// What to log: error, warn, info, debug, trace, or target=level pairs [default: info]
+    /// Log level: error, warn, info, debug, trace, or target=level pairs [default: info]
     #[arg(long, env = "PROFFER_LOG", value_name = "FILTER")]
     log: Option<String>,
     /// Log as JSON, one object per line
     #[arg(long, env = "PROFFER_LOG_JSON", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     log_json: Option<String>,
-    /// A TOML file with these settings [default: /etc/proffer/agent.toml if there is one]
+    /// A TOML file with these settings [default: /etc/proffer/agent.toml if it exists]
     #[arg(long, env = "PROFFER_CONFIG", value_name = "FILE")]
     config: Option<OsString>,
-    /// End every task and supervisor that an agent on these directories has left, remove its cgroups and its runtime
-    /// directory, and exit. The agent must not run. Its next start reports the tasks as failed
+    /// Kill all tasks and supervisors left by the agent that used these directories, remove its cgroups and its runtime
+    /// directory, and exit. The agent must be stopped. At its next start it reports the tasks as failed
     #[arg(long)]
     pub clean_up: bool,
 }
@@ -281,8 +281,7 @@ impl Config {
     fn check(&self, reader: &mut Reader<'_>) {
         if !self.listen.ip().is_loopback() && !self.insecure {
             reader.problem(format!(
-                "listen: {} is not a loopback address, and what is served there names every task of this node to \
-                 whoever can reach it: listen on 127.0.0.1, or say --insecure if the network is yours alone",
+                "listen: {} is not a loopback address, and the diagnostics port lists this node's tasks without authentication: listen on 127.0.0.1, or pass --insecure if the network is trusted",
                 self.listen
             ));
         }
@@ -298,7 +297,7 @@ impl Config {
             reader.problem("runtime-dir: must differ from work-dir");
         }
         if self.resources.as_ref().is_some_and(|r| r.cpus_milli() == 0 && r.memory_bytes() == 0) {
-            reader.problem("resources: there is neither cpus nor mem to offer");
+            reader.problem("resources: cpus or mem must be greater than 0");
         }
         if let Err(problem) = self.check_offer() {
             reader.problem(problem);
@@ -312,7 +311,7 @@ impl Config {
         let resources = self.resources.clone().unwrap_or_default();
         let ports = resources.unreserved_part().and_then(|part| part.ports().iter().last());
         if let Some((_, last)) = ports.filter(|(_, last)| *last > PORT_MAX) {
-            return Err(format!("resources: ports: {last} is no port, the highest is {PORT_MAX}"));
+            return Err(format!("resources: ports: {last} is not a valid port, the highest is {PORT_MAX}"));
         }
         let hello = Hello {
             agent: None,
@@ -413,7 +412,7 @@ fn parse_duration_ms(text: &str) -> Result<u64, String> {
 
 fn parse_rate(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
-        0 => Err("nothing at all would be kept".into()),
+        0 => Err("must be greater than 0, or all output would be discarded".into()),
         bytes => Ok(bytes),
     }
 }
@@ -450,7 +449,7 @@ fn parse_on(text: &str) -> Result<Option<bool>, String> {
         "auto" => Ok(None),
         "on" | "true" => Ok(Some(true)),
         "off" | "false" => Ok(Some(false)),
-        _ => Err(format!("`{text}` is none of auto, on, off")),
+        _ => Err(format!("`{text}` is not one of auto, on, off")),
     }
 }
 
@@ -464,7 +463,7 @@ fn parse_containerizer(text: &str) -> Result<Containerizer, String> {
         "linux" => Ok(Containerizer::Linux),
         "cgroup" => Ok(Containerizer::Cgroup),
         "process" => Ok(Containerizer::Process),
-        _ => Err(format!("`{text}` is none of auto, linux, cgroup, process")),
+        _ => Err(format!("`{text}` is not one of auto, linux, cgroup, process")),
     }
 }
 
@@ -482,7 +481,7 @@ fn parse_attributes(text: &str) -> Result<BTreeMap<String, AttributeValue>, Stri
             None => AttributeValue::Text(value.to_owned()),
         };
         if attributes.insert(name.to_owned(), value).is_some() {
-            return Err(format!("`{name}` is there twice"));
+            return Err(format!("`{name}` is specified twice"));
         }
     }
     Ok(attributes)

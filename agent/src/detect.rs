@@ -44,7 +44,7 @@ pub enum Error {
     /// Nothing is left to offer.
     #[error(
         "the node has {cpus_milli} milli-cpus and {memory_bytes} bytes of memory, which is not more than the agent \
-         keeps for itself; say what to offer with --resources"
+         keeps for itself; specify the resources with --resources"
     )]
     TooSmall {
         /// Detected.
@@ -70,7 +70,7 @@ impl Totals {
     pub fn detect(work_dir: &Path) -> Result<Self, Error> {
         // Counts what affinity and cgroup quota leave of the machine's processors.
         let cpus = std::thread::available_parallelism()
-            .map_err(|source| Error::System { operation: "count the processors", source })?;
+            .map_err(|source| Error::System { operation: "count the CPUs", source })?;
         let meminfo = Path::new("/proc/meminfo");
         let missing = || Error::Unexpected { path: meminfo.into(), what: "there is no MemTotal in kB" };
         let memory_bytes = memory_total(&read(meminfo)?).ok_or_else(missing)?;
@@ -112,7 +112,7 @@ pub fn boot_id() -> Result<BootId, Error> {
 /// The node's name.
 pub fn hostname() -> Result<String, Error> {
     let name = nix::unistd::gethostname()
-        .map_err(|errno| Error::System { operation: "ask for the host's name", source: errno.into() })?;
+        .map_err(|errno| Error::System { operation: "get the host name", source: errno.into() })?;
     Ok(name.to_string_lossy().into_owned())
 }
 
@@ -135,7 +135,7 @@ fn container_limits() -> impl Iterator<Item = u64> {
 
 fn disk_bytes(dir: &Path) -> Result<u64, Error> {
     let stat = nix::sys::statvfs::statvfs(dir).map_err(|errno| Error::System {
-        operation: "ask for the work directory's size",
+        operation: "get the work directory's size",
         source: errno.into(),
     })?;
     // Blocks kept for root are not for tasks. The total and not what is free now: that would shrink with every restart.

@@ -223,7 +223,7 @@ impl Driver {
                 }
                 Some((executor, stream)) = self.executors.lost.recv() => {
                     self.look_at_the_clock();
-                    tracing::debug!(launch.id = executor.0, "an executor's stream has ended");
+                    tracing::debug!(launch.id = executor.0, "an executor's stream closed");
                     self.effects.served.close(executor, stream);
                     self.core.on_executor_lost(executor, stream);
                 }
@@ -343,11 +343,11 @@ impl Driver {
             containers::Event::Health { problem: Some(problem) } => {
                 tracing::error!(
                     problem,
-                    "no task can be started here: this agent offers nothing until that is mended"
+                    "no task can be started here: this agent offers nothing until that is fixed"
                 );
             }
             containers::Event::Health { problem: None } => {
-                tracing::info!("tasks can be started again: this agent offers what it has");
+                tracing::info!("tasks can be started again: this agent offers its resources");
             }
             _ => {}
         }
@@ -364,7 +364,7 @@ impl Driver {
                     launch.id = executor.0,
                     launches = launches.len(),
                     ?taken,
-                    "an executor subscribes"
+                    "an executor subscribed"
                 );
                 if taken.is_err() {
                     self.effects.served.close(executor, stream);
@@ -376,7 +376,7 @@ impl Driver {
             Said::Updates { executor, updates, answer } => {
                 let taken = self.core.on_executor_updates(executor, updates);
                 if let Err(why @ ExecutorRefusal::Misbehaved(_)) = &taken {
-                    tracing::warn!(launch.id = executor.0, %why, "an executor breaks the protocol");
+                    tracing::warn!(launch.id = executor.0, %why, "an executor violated the protocol");
                 }
                 self.answers.push((answer, taken.map_err(Refusal::Core)));
             }

@@ -195,7 +195,7 @@ impl Effects {
                 self.containerizer.resize(launch, cpus_milli, memory_bytes);
             }
             Effect::Kill { launch, grace_ms } => {
-                tracing::info!(launch.id = launch.0, grace_ms, "ending a task");
+                tracing::info!(launch.id = launch.0, grace_ms, "killing a task");
                 self.containerizer.kill(launch, grace_ms);
             }
             Effect::Forget(launch) => self.containerizer.forget(launch),
@@ -206,7 +206,7 @@ impl Effects {
                 (Some(stream), Disconnect::OfferChanged) => {
                     tracing::info!(master = stream.address, %why, "opening another session");
                 }
-                (Some(stream), _) => tracing::warn!(master = stream.address, %why, "ending the session"),
+                (Some(stream), _) => tracing::warn!(master = stream.address, %why, "closing the session"),
                 (None, _) => {}
             },
             Effect::Stop(fatal) => return Err(fatal.into()),
@@ -302,7 +302,12 @@ impl Effects {
             images: self.makers.images(),
             wishes: self.wishes.clone(),
         };
-        let busy = || data::Refusal::new("BUSY", format!("the agent serves {READERS_MAX} others: try again"));
+        let busy = || {
+            data::Refusal::new(
+                "BUSY",
+                format!("the agent is already serving {READERS_MAX} clients: retry later"),
+            )
+        };
         let ticket = Ticket {
             ticket,
             action,
@@ -350,7 +355,7 @@ impl Effects {
                 // If the stream is closed, the driver will hear of it. If it is full, the master does not read: the
                 // next session sends everything again.
                 if matches!(error, mpsc::error::TrySendError::Full(_)) {
-                    tracing::warn!(master = stream.address, "the master does not read: ending the session");
+                    tracing::warn!(master = stream.address, "the master is not reading: closing the session");
                     self.close_stream();
                     core.on_session_lost();
                 }

@@ -194,12 +194,12 @@ impl Served {
         let Some((number, events)) = &serving.stream else { return };
         let waiting = events.max_capacity() - events.capacity();
         if matches!(event, ExecutorEvent::Message(_)) && waiting >= EVENTS_WAITING_FOR_BYTES {
-            tracing::debug!(launch.id = executor.0, "an executor does not read: bytes for it are lost");
+            tracing::debug!(launch.id = executor.0, "an executor is not reading: dropping messages for it");
             return;
         }
         let full = events.try_send(to_proto::executor_event(event)).is_err();
         if full {
-            tracing::warn!(launch.id = executor.0, "an executor does not read: its stream ends");
+            tracing::warn!(launch.id = executor.0, "an executor is not reading: closing its stream");
             // The driver holds the other end for as long as it lives.
             let _ = self.mouth.lost.send((executor, *number));
         }
@@ -219,7 +219,7 @@ async fn serve(executor: LaunchId, listener: oneshot::Receiver<Result<OwnedFd, N
     let listener = match listener {
         Ok(listener) => listener,
         Err(why) => {
-            tracing::debug!(launch.id = executor.0, why, "an executor's socket is not there");
+            tracing::debug!(launch.id = executor.0, why, "an executor's socket is missing");
             sleep(PAUSE).await;
             drop(mouth.said.send(Said::Listen(executor)).await);
             return;
@@ -265,7 +265,11 @@ impl Service {
             None => false,
         };
         if !asked || !inside.await.unwrap_or(false) {
-            tracing::warn!(launch.id = self.executor.0, pid, "refused a stranger on an executor's socket");
+            tracing::warn!(
+                launch.id = self.executor.0,
+                pid,
+                "rejected an unknown process on an executor's socket"
+            );
             return;
         }
         let executor = self.executor;
@@ -287,12 +291,12 @@ impl Service {
     fn spend(&self, of: impl FnOnce(&mut Budget, Instant) -> Result<(), Duration>) -> Result<(), Status> {
         let mut budget = self.budget.lock().expect("no panic while it is held");
         of(&mut budget, Instant::now())
-            .map_err(|wait| busy(wait, "this executor says more than is taken from it"))
+            .map_err(|wait| busy(wait, "this executor sends faster than the agent can process"))
     }
 
     async fn ask<T>(&self, question: impl FnOnce(Answer<T>) -> Said) -> Result<T, Status> {
         let (answer, reply) = oneshot::channel();
-        let gone = || Status::unavailable("the agent is ending: subscribe with the next one");
+        let gone = || Status::unavailable("the agent is shutting down: subscribe again after it restarts");
         self.mouth.said.send(question(answer)).await.map_err(|_| gone())?;
         reply.await.map_err(|_| gone())?.map_err(|refusal| refused(&refusal))
     }
@@ -365,7 +369,7 @@ fn refused(refusal: &Refusal) -> Status {
             let details = ErrorDetails::with_error_info("EXECUTOR_ENDING", status::DOMAIN, []);
             Status::with_error_details(Code::FailedPrecondition, why.to_string(), details)
         }
-        Refusal::Full => busy(PAUSE, "too much waits on the way to the masters"),
+        Refusal::Full => busy(PAUSE, "too many messages are queued for the masters"),
     }
 }
 

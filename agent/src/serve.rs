@@ -151,7 +151,7 @@ async fn readyz(State(handle): State<Handle>) -> Answer {
     let Some(view) = handle.view().await else {
         return answer(
             StatusCode::SERVICE_UNAVAILABLE,
-            &json!({ "ready": false, "reason": "the agent ends" }),
+            &json!({ "ready": false, "reason": "the agent is shutting down" }),
         );
     };
     let reason = match view.problem {

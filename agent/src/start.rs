@@ -90,7 +90,7 @@ pub async fn run(flags: Flags, config: Config) -> Result<()> {
         .run()
         .await
         .with_context(|| format!("the agent with the work directory {}", config.work_dir.display()))?;
-    tracing::info!("proffer-agent ends; its tasks go on");
+    tracing::info!("proffer-agent is exiting; its tasks keep running");
     Ok(())
 }
 
@@ -117,7 +117,7 @@ async fn open_store(dir: &Path, boot_id: BootId) -> Result<(Store, Recovered), r
 fn allow_descriptors() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!(%error, "the agent may have no more descriptors than it was started with");
+        tracing::warn!(%error, "cannot raise the agent's limit of open files");
     }
 }
 
@@ -179,7 +179,7 @@ fn open_containerizer(
             Err(error.into())
         }
         Err(error) if config.containerizer == Containerizer::Auto && !is_of_own_dirs(&error, config) => {
-            let advice = "this node cannot separate tasks; to run them as plain processes, without limits, use \
+            let advice = "this node cannot isolate tasks; to run them as plain processes, without limits, use \
                           `--containerizer process`";
             Err(error).context(advice)
         }
@@ -251,13 +251,13 @@ fn users(config: &Config, isolation: Isolation) -> Result<Users> {
             (None, _) => config.users.ranges > 0,
             (Some(why), Some(true)) => {
                 return Err(why)
-                    .context("tasks cannot have user ids of their own here; say `--user-namespaces off`");
+                    .context("user namespaces are not available on this node; pass `--user-namespaces off`");
             }
             (Some(why), _) => {
                 let why: &dyn std::error::Error = &why;
                 tracing::warn!(
                     error = why,
-                    "tasks have the node's user ids, for this kernel gives them none of their own"
+                    "tasks run with host user IDs, because user namespaces are not available"
                 );
                 false
             }
@@ -288,11 +288,11 @@ fn instance_name(work_dir: &Path) -> Result<String> {
 fn executor(config: &Config) -> Result<PathBuf> {
     let path = match &config.executor {
         Some(path) => path.clone(),
-        None => std::env::current_exe().context("find this program's own file")?.with_file_name(EXECUTOR),
+        None => std::env::current_exe().context("find the agent's binary")?.with_file_name(EXECUTOR),
     };
     if !path.is_file() {
         bail!(
-            "the supervisor's program {} is not there: install it, or name it with --executor",
+            "the supervisor binary {} does not exist: install it, or specify it with --executor",
             path.display()
         );
     }
@@ -324,9 +324,9 @@ fn reload(flags: &Flags, level: &Level) {
     match Config::load(flags) {
         Ok(config) => match level.set(&config.log) {
             Ok(()) => tracing::info!(log = config.log, "settings read again"),
-            Err(error) => tracing::warn!(%error, "the log filter stays as it is"),
+            Err(error) => tracing::warn!(%error, "keeping the current log filter"),
         },
-        Err(problems) => tracing::warn!(%problems, "the log filter stays as it is"),
+        Err(problems) => tracing::warn!(%problems, "keeping the current log filter"),
     }
 }
 

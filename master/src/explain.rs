@@ -116,7 +116,7 @@ pub(crate) fn framework(
                 "no_agents",
                 None,
                 "There are no agents",
-                "An agent lends a node to the cluster.",
+                "An agent offers a node's resources to the cluster.",
             )],
             advice: Some("start `proffer-agent` on a node".into()),
         };
@@ -139,7 +139,7 @@ pub(crate) fn standing(view: &View, framework: &Framework, standings: &[Standing
     }
     let holds = view.offers().filter(|live| live.offer.framework == framework.id).count();
     let summary = match holds {
-        _ if starves(view, framework, standings) => "Waits for an offer".to_owned(),
+        _ if starves(view, framework, standings) => "Waiting for an offer".to_owned(),
         0 => "Gets offers".to_owned(),
         1 => "Holds an offer".to_owned(),
         holds => format!("Holds {holds} offers"),
@@ -190,12 +190,12 @@ fn not_offered_at_all(
             let mut cause = cause(
                 "suppressed",
                 None,
-                "It asked for no offers",
+                "It has suppressed offers",
                 "Its scheduler has called Suppress and not Revive since, as it does when it has nothing to launch.",
             );
             cause.since = Some(text::time(wall_ms.saturating_sub(view.time.0.saturating_sub(since))));
             return Some(Explanation {
-                summary: format!("{name} gets no offers: it asked for none."),
+                summary: format!("{name} gets no offers: it has suppressed them."),
                 causes: vec![cause],
                 advice: Some("if it should launch something, its scheduler must call Revive".into()),
             });
@@ -232,7 +232,7 @@ fn judge(
 ) -> (Kind, String) {
     let host = text::clean(&agent.info.hostname);
     if let Some(wants) = wants.filter(|wants| !agent.info.resources.contains(wants)) {
-        return (Kind::TooLarge, format!("It needs {wants} in one piece."));
+        return (Kind::TooLarge, format!("It needs {wants} on one agent."));
     }
     let offers = || view.all_offers().iter().filter(|live| live.offer.agent == agent.id);
     let is_own = offers().any(|live| live.offer.framework == framework);
@@ -241,16 +241,14 @@ fn judge(
         _ if away && agent.is_reachable() && !agent.takes_tasks() => {
             (Kind::OutOfService, format!("{host} {}.", out_of_service(agent)))
         }
-        _ if is_own => {
-            (Kind::Own, format!("It holds an offer of {host}; it sees more when it has answered."))
-        }
+        _ if is_own => (Kind::Own, format!("It holds an offer of {host}; it gets more after it responds.")),
         Verdict::Next(free) if wants.is_some_and(|wants| !free.contains(wants)) => {
             (Kind::InUse, format!("Only {free} is free on {host}."))
         }
         Verdict::Next(free) => (Kind::Next, format!("It is next for {free} on {host}.")),
         Verdict::Filtered { refused, until_ms } => {
             let seconds = until_ms.saturating_sub(view.time.0).div_ceil(1_000);
-            (Kind::Filter, format!("It declined {refused} on {host}. That holds for another {seconds} s."))
+            (Kind::Filter, format!("It declined {refused} on {host}. The filter expires in {seconds} s."))
         }
         Verdict::Behind { framework, .. } => {
             let first = other(view, *framework);
@@ -271,7 +269,7 @@ fn judge(
             }
             (
                 Kind::Held,
-                format!("{holder} holds an offer of {} on {host} since {seconds} s.", live.offer.resources),
+                format!("{holder} holds an offer of {} on {host} for {seconds} s.", live.offer.resources),
             )
         }
         Verdict::BelowMinimum(free) => (
@@ -279,12 +277,14 @@ fn judge(
             format!("Only {free} is free on {host}, which is less than the smallest offer."),
         ),
         Verdict::NothingFree => (Kind::InUse, format!("Tasks use everything that it may have on {host}.")),
-        Verdict::MustAnswer => {
-            (Kind::MustAnswer, "It answers slowly, and must answer what it holds before it gets more.".into())
-        }
-        Verdict::ServedLast => {
-            (Kind::ServedLast, "It did not answer its last offers, so those who do are served first.".into())
-        }
+        Verdict::MustAnswer => (
+            Kind::MustAnswer,
+            "It responds slowly, and must accept or decline its offers before it gets more.".into(),
+        ),
+        Verdict::ServedLast => (
+            Kind::ServedLast,
+            "It did not respond to its last offers, so other frameworks are served first.".into(),
+        ),
         Verdict::AgentPaused | Verdict::AgentLost | Verdict::UnknownAgent => {
             (Kind::AgentAway, format!("{host} is not connected."))
         }
@@ -320,7 +320,7 @@ fn title(kind: Kind, agents: u64) -> String {
         Kind::Behind => format!("{count} {is} offered to others first"),
         Kind::Filter => format!("It declined {count}"),
         Kind::BelowMinimum => format!("{count} {has} almost nothing free"),
-        Kind::MustAnswer => format!("{count} must wait for its answer"),
+        Kind::MustAnswer => format!("{count} must wait for its response"),
         Kind::ServedLast => format!("{count} serve others first"),
         Kind::InUse => format!("{count} {is} in use"),
         Kind::OutOfService => format!("{count} {is} out of service"),
@@ -340,19 +340,19 @@ fn advice(kind: Kind, wants: Option<&Resources>, view: &View) -> Option<String> 
                 ScalarKind::ALL.into_iter().find(|kind| wants.scalar(*kind) > most(*kind).unwrap_or(0));
             match lacking.map(|kind| (kind, most(kind).unwrap_or(0))) {
                 Some((kind @ (ScalarKind::Cpus | ScalarKind::Gpus), most)) => {
-                    format!("ask for {} {} or fewer: no agent has more", milli(most), kind.name())
+                    format!("request {} {} or fewer: no agent has more", milli(most), kind.name())
                 }
                 Some((kind, most)) => {
-                    format!("ask for {} of {} or less: no agent has more", size(most), kind.name())
+                    format!("request {} of {} or less: no agent has more", size(most), kind.name())
                 }
-                None => "ask for less of one kind: each agent has a part of it, and none has all".into(),
+                None => "request less of one resource: no single agent has all of it".into(),
             }
         }
         Kind::Held => {
-            "wait: an offer that is not answered is taken back, after a second if others want it".into()
+            "wait: an unanswered offer is rescinded, after a second if other frameworks need it".into()
         }
         Kind::Behind => "wait until others have what they want, or let some of its tasks end".into(),
-        Kind::Filter => "wait, or let its scheduler call Revive, which ends all filters".into(),
+        Kind::Filter => "wait, or let its scheduler call Revive, which clears all filters".into(),
         Kind::BelowMinimum | Kind::InUse => "wait until tasks end, or add agents".into(),
         Kind::MustAnswer | Kind::ServedLast => "let its scheduler accept or decline every offer soon".into(),
         Kind::OutOfService => "wait, or give agents tasks again with `proffer agent reactivate`".into(),
@@ -420,7 +420,7 @@ pub(crate) fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdic
     }
     if let Some(AttributeValue::Text(kinds)) = agent.info.attributes.get(TASKS_HOLD_MORE) {
         let text = format!(
-            "It returned with less: {}. They go on; nothing more of that is offered until enough have ended.",
+            "It returned with less: {}. They keep running; these resources are not offered until enough tasks have exited.",
             text::clean(kinds)
         );
         causes.push(cause("tasks_hold_more", None, "Its tasks hold more than it has", &text));
@@ -436,11 +436,11 @@ pub(crate) fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdic
         |count: usize| if count == 1 { "1 framework".to_owned() } else { format!("{count} frameworks") };
     if declined > 0 {
         let title = format!("Declined by {}", frameworks(declined));
-        causes.push(cause("declined", None, &title, "It is offered again when the filter ends."));
+        causes.push(cause("declined", None, &title, "It is offered again when the filter expires."));
     }
     if silent > 0 {
         let title = format!("Not wanted by {}", frameworks(silent));
-        causes.push(cause("not_wanted", None, &title, "They asked for no offers, or are not connected."));
+        causes.push(cause("not_wanted", None, &title, "They have suppressed offers, or are not connected."));
     }
     let is_offered = causes.iter().any(|cause| cause.kind == "offered");
     let summary = match agent.free().filter(|free| !free.is_empty()) {
@@ -452,7 +452,7 @@ pub(crate) fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdic
         Some(free) if verdicts.iter().any(|(_, verdict)| matches!(verdict, Verdict::BelowMinimum(_))) => {
             format!("{free} is free on {host}, which is less than the smallest offer.")
         }
-        Some(free) => format!("{free} is free on {host}, and nobody wants it."),
+        Some(free) => format!("{free} is free on {host}, and no framework wants it."),
     };
     Explanation { summary, causes, advice: None }
 }

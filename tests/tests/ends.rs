@@ -140,7 +140,7 @@ async fn a_launch_that_a_stopped_supervisor_was_sent_has_an_outcome() {
         let waits = |f: &Framework| f.status(task).filter(|s| !s.message.is_empty()).cloned();
         let status = framework.until("it says why it waits", LIMIT, waits).await;
         assert_eq!(status.state, TaskState::Staging, "{status:?}");
-        assert!(status.message.contains("does not answer"), "{status:?}");
+        assert!(status.message.contains("is unresponsive"), "{status:?}");
     }
     framework.launch(LIMIT, "fifth", &shell("exit 3"), None).await;
     assert_eq!(framework.end_of(LIMIT, "fifth").await.exit_code, Some(3));
@@ -148,7 +148,8 @@ async fn a_launch_that_a_stopped_supervisor_was_sent_has_an_outcome() {
 
     // One is to end. It may not be told so before it is certain that it will not come back.
     framework.kill("third").await;
-    let waits = |f: &Framework| f.status("third").filter(|s| s.message.contains("is ended as soon")).cloned();
+    let waits =
+        |f: &Framework| f.status("third").filter(|s| s.message.contains("is killed as soon")).cloned();
     let status = framework.until("it says that it will be ended", LIMIT, waits).await;
     assert_eq!(status.state, TaskState::Staging, "{status:?}");
     for pid in stopped {

@@ -244,7 +244,7 @@ async fn who_lies_or_exits_takes_its_tasks_along_and_nobody_else() {
     framework.launch(LIMIT, "neighbour", &shell("exec sleep 1000"), None).await;
     framework.state(LIMIT, "neighbour", TaskState::Running).await;
     for (mode, reason, says) in [
-        ("stranger", Reason::ExecutorMisbehaved, "which is not its"),
+        ("stranger", Reason::ExecutorMisbehaved, "which it does not own"),
         ("backwards", Reason::None, ""),
         ("forgets", Reason::ExecutorMisbehaved, "subscribed without launch"),
         ("exits", Reason::ExecutorEnded, "it exited with code 7"),

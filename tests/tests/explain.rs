@@ -40,7 +40,7 @@ async fn whatever_keeps_a_framework_from_offers_is_named_first() {
     };
     let greedy = Framework::connect(&masters, wants("cpus:500;mem:1GiB")).await;
     let why = first_cause(&cluster, &id(&greedy), "too_large").await;
-    assert_eq!(why["advice"], "ask for 4 cpus or fewer: no agent has more");
+    assert_eq!(why["advice"], "request 4 cpus or fewer: no agent has more");
     assert_eq!(why["causes"][0]["agents"], 1);
     greedy.handle.teardown().await.expect("torn down");
 

@@ -140,7 +140,7 @@ async fn an_agent_of_another_cluster_says_so_and_stops() {
     fs::rename(&strangers.agents[0].dir, &own).expect("moved");
     let before = audit::digest(&own);
     let said = refuses(&mut cluster.agents[0], 1).await;
-    for part in [&theirs.to_string(), "--masters", "end its tasks"] {
+    for part in [&theirs.to_string(), "--masters", "stop its tasks"] {
         assert!(said.contains(part), "{part} in {said}");
     }
     assert_eq!(audit::digest(&own), before, "untouched");

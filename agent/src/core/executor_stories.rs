@@ -90,7 +90,7 @@ fn an_executor_from_launch_to_end() {
             "send 50 3:FAILED(exit_code)"
         ]
     );
-    assert_eq!(story.status_of(61).message, "its executor has ended: it exited with code 7");
+    assert_eq!(story.status_of(61).message, "its executor has terminated: it exited with code 7");
     let late = story.orders(5, vec![task(4, 62)]);
     assert_eq!(late.last().unwrap(), "send 62 1:DROPPED(executor_ended)");
     let refused = story.core.on_executor_updates(EXECUTOR, vec![update(61, 1, TaskState::Running)]);
@@ -216,23 +216,23 @@ fn who_does_not_subscribe_is_ended() {
 fn who_lies_is_ended_with_its_tasks() {
     type Lie = (Vec<ExecutorUpdate>, &'static str);
     let lies: [Lie; 6] = [
-        (vec![update(99, 1, TaskState::Running)], "it spoke of launch 99, which is not its"),
-        (vec![update(70, 1, TaskState::Running)], "it spoke of launch 70, which is not its"),
+        (vec![update(99, 1, TaskState::Running)], "it reported on launch 99, which it does not own"),
+        (vec![update(70, 1, TaskState::Running)], "it reported on launch 70, which it does not own"),
         (
             vec![update(60, 1, TaskState::Finished), update(60, 2, TaskState::Running)],
-            "it said RUNNING of launch 60 after FINISHED",
+            "it reported RUNNING for launch 60 after FINISHED",
         ),
         (
             vec![update(60, 1, TaskState::Running), update(60, 2, TaskState::Starting)],
-            "it said STARTING of launch 60 after RUNNING",
+            "it reported STARTING for launch 60 after RUNNING",
         ),
         (
             vec![update(60, 1, TaskState::Unreachable)],
-            "it said UNREACHABLE of launch 60, which is not for executors to say",
+            "it reported UNREACHABLE for launch 60, which executors may not report",
         ),
         (
             vec![update(60, 1, TaskState::Staging)],
-            "it said STAGING of launch 60, which is not for executors to say",
+            "it reported STAGING for launch 60, which executors may not report",
         ),
     ];
     for (lie, what) in lies {

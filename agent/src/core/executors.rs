@@ -59,13 +59,13 @@ impl Link {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExecutorRefusal {
     /// It ends, or has ended.
-    #[error("this executor is being ended")]
+    #[error("this executor is being stopped")]
     Ending,
     /// It has not yet said what it has since this agent was started: what it says is not understood without.
-    #[error("subscribe first: the agent was started anew")]
+    #[error("subscribe first: the agent has restarted")]
     Unsubscribed,
     /// It has just said what cannot be, and is ended for that.
-    #[error("{0}: this executor is being ended")]
+    #[error("{0}: this executor is being stopped")]
     Misbehaved(String),
 }
 
@@ -85,7 +85,7 @@ impl Core {
         let lost =
             |(launch, phase): &(LaunchId, Phase)| *phase == Phase::Running && !launches.contains(launch);
         if let Some((launch, _)) = handed.iter().find(|task| lost(task)) {
-            let what = format!("it subscribed without launch {}, which it had said to run", launch.0);
+            let what = format!("it subscribed without launch {}, which it had reported as running", launch.0);
             return Err(self.misbehaved(executor, what));
         }
         let Some(link) = self.links.get_mut(&executor) else { return Err(ExecutorRefusal::Ending) };
@@ -176,7 +176,7 @@ impl Core {
             return if ended {
                 Ok(())
             } else {
-                Err(format!("it spoke of launch {}, which is not its", launch.0))
+                Err(format!("it reported on launch {}, which it does not own", launch.0))
             };
         };
         if seq <= task.heard {
@@ -187,7 +187,7 @@ impl Core {
             TaskState::Finished | TaskState::Failed | TaskState::Killed | TaskState::Error => {}
             TaskState::Staging | TaskState::Unreachable | TaskState::Dropped | TaskState::GoneByOperator => {
                 return Err(format!(
-                    "it said {state} of launch {}, which is not for executors to say",
+                    "it reported {state} for launch {}, which executors may not report",
                     launch.0
                 ));
             }
@@ -204,7 +204,7 @@ impl Core {
             before == Some(TaskState::Killing) && matches!(state, TaskState::Starting | TaskState::Running);
         if !late && before.is_some_and(|before| !before.may_become(state)) {
             let before = before.map(TaskState::name).unwrap_or_default();
-            return Err(format!("it said {state} of launch {} after {before}", launch.0));
+            return Err(format!("it reported {state} for launch {} after {before}", launch.0));
         }
         task.heard = seq;
         if task.phase == Phase::Launching {
@@ -324,7 +324,7 @@ impl Core {
         if there.is_none_or(|task| task.forget) {
             for launch in launches {
                 let mut status = Status::new(TaskState::Dropped, Reason::ExecutorEnded, Source::Agent);
-                status.message = "its executor had ended before it came".into();
+                status.message = "its executor exited before the task arrived".into();
                 self.say(*launch, status);
             }
             return;
@@ -391,7 +391,7 @@ impl Core {
                     let staged = task.phase == Phase::Staged;
                     let reason = if staged { Reason::KilledDuringLaunch } else { kill.reason };
                     let mut status = Status::new(TaskState::Killed, reason, Source::Agent);
-                    status.message = "its executor has ended".into();
+                    status.message = "its executor has terminated".into();
                     status
                 }
                 // Launched after the order to shut down: it never was that executor's.
@@ -450,14 +450,14 @@ fn end_with(state: TaskState, reason: Reason, executor: &Status) -> Status {
     let mut status = Status::new(state, reason, Source::Agent);
     let how = match (executor.exit_code, executor.signal) {
         (Some(code), _) => format!("it exited with code {code}"),
-        (None, Some(signal)) => format!("it was ended by signal {signal}"),
+        (None, Some(signal)) => format!("it was killed by signal {signal}"),
         (None, None) => String::new(),
     };
     let parts = [how, executor.message.clone()];
     let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     status.message = match parts.as_slice() {
-        [] => "its executor has ended".into(),
-        parts => format!("its executor has ended: {}", parts.join("; ")),
+        [] => "its executor has terminated".into(),
+        parts => format!("its executor has terminated: {}", parts.join("; ")),
     };
     if let Some(peak) = executor.memory_peak_bytes.filter(|_| executor.reason == Reason::OutOfMemory) {
         status.message.push_str(&format!(" ({} at its peak)", bytes(peak)));

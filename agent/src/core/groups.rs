@@ -88,17 +88,17 @@ impl Core {
                 (Some(kill), _) => (
                     TaskState::Killed,
                     Reason::KilledDuringLaunch,
-                    format!("never started: its end was asked for first ({})", kill.reason),
+                    format!("never started: it was killed first ({})", kill.reason),
                 ),
                 (None, true) => (
                     TaskState::Killed,
                     Reason::GroupNotStarted,
-                    "never started: the end of another of its group was asked for first".to_owned(),
+                    "never started: another task of its group was killed first".to_owned(),
                 ),
                 (None, false) => (
                     TaskState::Dropped,
                     Reason::GroupNotStarted,
-                    "never started: its group is not whole".to_owned(),
+                    "never started: its group is incomplete".to_owned(),
                 ),
             };
             let mut status = Status::new(state, reason, Source::Agent);

@@ -314,7 +314,8 @@ impl Core {
             return None;
         }
         let mut status = Status::new(TaskState::Dropped, Reason::Unsupported, Source::Agent);
-        status.message = format!("this agent does not know what the task needs: {}", missing.join(", "));
+        status.message =
+            format!("this agent does not support features that the task needs: {}", missing.join(", "));
         Some(status)
     }
 
@@ -525,8 +526,9 @@ impl Core {
         let Some(task) = self.held.get(&launch) else { return };
         let Some(kill) = task.kill.filter(|_| task.phase == Phase::Running && !task.forget) else { return };
         let mut status = Status::new(TaskState::Killing, kill.reason, Source::Agent);
-        status.message =
-            format!("{processes} of its processes survive SIGKILL; what it holds stays taken until they end");
+        status.message = format!(
+            "{processes} of its processes survive SIGKILL; its resources stay allocated until they exit"
+        );
         self.say(launch, status);
     }
 
@@ -538,10 +540,9 @@ impl Core {
             return;
         }
         let mut status = Status::new(TaskState::Staging, Reason::None, Source::Agent);
-        let ends = if task.kill.is_some() { "; it is ended as soon as that is known" } else { "" };
+        let ends = if task.kill.is_some() { "; it is killed as soon as that is known" } else { "" };
         status.message = format!(
-            "its supervisor lives and does not answer, and other tasks run under that: whether it was started is not \
-             known{ends}"
+            "its supervisor is unresponsive and still runs other tasks: it is unknown whether this task started{ends}"
         );
         self.say(launch, status);
     }
@@ -555,7 +556,7 @@ impl Core {
         // `conclude` reports nothing if the launch is to be forgotten.
         if let Some(kill) = task.kill {
             let mut status = Status::new(TaskState::Killed, Reason::KilledDuringLaunch, Source::Agent);
-            status.message = format!("never started: its end was asked for first ({})", kill.reason);
+            status.message = format!("never started: it was killed first ({})", kill.reason);
             return self.conclude(launch, status);
         }
         if let Some(status) = self.unsupported(task) {

@@ -52,12 +52,12 @@ pub enum Disconnect {
 impl std::fmt::Display for Disconnect {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Silent => "no message came from the master for two and a half ping periods",
+            Self::Silent => "no message received from the master for 2.5 ping intervals",
             Self::OldLeader => "the master's term is over: this agent has followed a later leader",
             Self::LeaderChanged => "the leader changed within the session",
             Self::Confused => "the master sent a message that does not fit this session",
             Self::UnknownAgent => "the cluster has no record of this agent",
-            Self::OfferChanged => "this agent's offer has changed",
+            Self::OfferChanged => "this agent's resources have changed",
         })
     }
 }
@@ -68,8 +68,7 @@ pub enum Fatal {
     /// The masters are of another cluster.
     #[error(
         "this agent belongs to cluster {mine}, and the masters {}: correct --masters. To move this node to the other \
-         cluster, end its tasks first, then remove the file `identity` from the work directory: whatever of the first \
-         cluster still runs here is ended then, and that cluster is not told how it ended",
+         cluster, stop its tasks first, then remove the file `identity` from the work directory: remaining tasks of the first cluster are then killed, and that cluster is not notified",
         theirs.map_or("to another one".to_owned(), |c| format!("to cluster {c}"))
     )]
     WrongCluster {
@@ -80,19 +79,18 @@ pub enum Fatal {
     },
     /// The agent's id belongs to another installation.
     #[error(
-        "the masters know this agent's id as another installation's: the work directory is a copy of another agent's, \
+        "this agent's ID is registered to another installation: the work directory is a copy of another agent's, \
          or the masters were restored from a backup that is older than this agent. To have it register as a new agent, \
-         remove the file `identity` from the work directory: tasks that still run here are ended then, and the cluster \
-         is not told how they ended"
+         remove the file `identity` from the work directory: remaining tasks are then killed, and the cluster is not notified"
     )]
     WrongInstance,
     /// Another agent with the same identity is connected and answers.
     #[error(
         "this is a copy of agent {agent}, which is connected and runs on host {host}{}: the machine or the work \
-         directory was cloned. That agent and its tasks go on. To make this one a node of its own, remove the file \
+         directory was cloned. That agent and its tasks keep running. To register this one as a separate node, remove the file \
          `identity` from its work directory and start it again; only this copy's record of the other agent's tasks is \
          lost",
-        if host == own_host { " (as this one is called too)" } else { "" }
+        if host == own_host { " (the same host name as this one)" } else { "" }
     )]
     Duplicate {
         /// The id that both have, as shown to people.

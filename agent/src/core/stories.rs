@@ -330,7 +330,7 @@ fn how_it_ended_is_told_truly() {
     story.launch(1, 100);
     story.event(ended(100, End { oom_kills: 1, ..end(None, Some(9)) }));
     let message = story.core.launch(LaunchId(100)).unwrap().status.unwrap().message.clone();
-    assert!(message.ends_with("killed 1 of its processes because the node had no memory left"), "{message}");
+    assert!(message.ends_with("killed 1 of its processes because the node ran out of memory"), "{message}");
 }
 
 #[test]
@@ -359,7 +359,7 @@ fn what_is_not_understood_is_not_launched() {
         ["write launch 100", "write 100 1:DROPPED(unsupported)", "send 100 1:DROPPED(unsupported)"]
     );
     let message = &story.core.launch(LaunchId(100)).unwrap().status.unwrap().message;
-    assert_eq!(message, "this agent does not know what the task needs: gpu.share");
+    assert_eq!(message, "this agent does not support features that the task needs: gpu.share");
     // Nor after a restart in which the agent has become older and lacks the feature.
     let mut anew = Story::open();
     anew.records.push(story.records[0].clone());

@@ -169,20 +169,20 @@ impl Task {
             Reason::OutOfMemory => end.oom.map_or_else(String::new, |oom| {
                 format!("held {} at its peak, its limit is {}", bytes(oom.peak_bytes), bytes(oom.limit_bytes))
             }),
-            Reason::SupervisorLost => "its supervisor was lost, and it was ended for that".into(),
+            Reason::SupervisorLost => "killed because its supervisor was lost".into(),
             Reason::LaunchInterrupted => {
-                "its supervisor was lost while it was being started; whether the program ran is not known"
+                "its supervisor was lost while it was being started; it is unknown whether the command ran"
                     .into()
             }
             Reason::Signal => end.signal.map_or_else(String::new, |signal| {
-                format!("ended by signal {signal}, which was not sent by the agent")
+                format!("killed by signal {signal}, which was not sent by the agent")
             }),
             Reason::ExecutorUnregistered => {
-                "it did not subscribe with its agent in time, and was ended for that".into()
+                "killed because it did not subscribe with its agent in time".into()
             }
             Reason::ExecutorMisbehaved => {
                 let why = self.updates.newest().map_or("", |newest| newest.message.as_str());
-                format!("it broke the protocol, and was ended for that: {why}")
+                format!("killed because it violated the protocol: {why}")
             }
             Reason::Unhealthy | Reason::MaxCompletion | Reason::GroupEnded => end.kill_message.clone(),
             _ => String::new(),
@@ -191,8 +191,8 @@ impl Task {
             let first = if status.message.is_empty() { "" } else { "; " };
             // An end by such a kill that is no `OutOfMemory` was not for the task's own limit.
             let why = match reason {
-                Reason::Signal if end.signal == Some(9) => "because the node had no memory left",
-                _ => "for want of memory",
+                Reason::Signal if end.signal == Some(9) => "because the node ran out of memory",
+                _ => "because the task ran out of memory",
             };
             let note = format!("{first}the kernel killed {} of its processes {why}", end.oom_kills);
             status.message.push_str(&note);

@@ -293,7 +293,7 @@ impl Broker {
             }
             for (j, id) in part.offers.iter().enumerate() {
                 if !seen.insert(*id) {
-                    return invalid(format!("parts[{i}].offer_ids[{j}]"), "this offer is named twice");
+                    return invalid(format!("parts[{i}].offer_ids[{j}]"), "this offer is listed twice");
                 }
             }
             let mut live = part

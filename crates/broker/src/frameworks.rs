@@ -75,8 +75,7 @@ impl Broker {
             return self.answer(reply, Err(Refused::Rejected(rejection)));
         }
         if registry.framework(framework).is_some_and(|record| record.info != info) {
-            let reason =
-                "differs from what the session was opened with: leave `session` out to begin a new one";
+            let reason = "differs from what the session was opened with: omit `session` to open a new one";
             return self.answer(reply, Err(Refused::Invalid { field: "info".into(), reason: reason.into() }));
         }
         // Without a stream, a Disconnect may be on its way through the log. The Reconnect must come after it.

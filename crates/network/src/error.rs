@@ -11,10 +11,10 @@ use crate::Protocol;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// An option that cannot be.
-    #[error("networks of containers: {option} {value:?} is not allowed: it must be {wanted}")]
+    #[error("container networking: {option} {value:?} is not allowed: it must be {wanted}")]
     Option { option: &'static str, value: String, wanted: &'static str },
     /// The machine lacks something.
-    #[error("this node cannot have networks of containers: {missing}; {remedy}")]
+    #[error("container networking is not available on this node: {missing}; {remedy}")]
     Missing {
         missing: &'static str,
         remedy: &'static str,
@@ -33,14 +33,13 @@ pub enum Error {
     NoSubnet,
     /// Another agent of this machine has the same name.
     #[error(
-        "{link} belongs to another agent called {name:?} ({owner}): give this one another name, or, if that one is gone \
-         for good, run `ip link delete {link}`"
+        "{link} belongs to another agent called {name:?} ({owner}): give this one another name, or, if that one is permanently gone, run `ip link delete {link}`"
     )]
     NameTaken { name: String, link: String, owner: String },
     /// Another program has a host port that a container was to have.
     #[error(
-        "host port {port}/{protocol} is in use by another program on the node: end it, or take the port out of the \
-         agent's resources (`ss -anp 'sport = :{port}'` on the node names the program)"
+        "host port {port}/{protocol} is in use by another process on the node: stop it, or remove the port from the \
+         agent's resources (`ss -anp 'sport = :{port}'` on the node shows the process)"
     )]
     PortHeld { protocol: Protocol, port: u16 },
     /// Another container has the host port.

@@ -54,7 +54,7 @@ pub(crate) fn connect(
                 remedy: "load the module macvlan, or install the distribution's full kernel package",
                 source,
             },
-            _ => Error::Kernel { operation: "make a container's link", source },
+            _ => Error::Kernel { operation: "create a container's link", source },
         })?;
         route::configure(&mut inside, container.address, port(subnet))
             .map_err(Error::kernel("set up a container's link"))
@@ -190,7 +190,7 @@ impl Gateway {
                     remedy: "load the module veth, or install the distribution's full kernel package",
                     source,
                 },
-                _ => Error::Kernel { operation: "make the containers' link", source },
+                _ => Error::Kernel { operation: "create the containers' link", source },
             })?;
         }
         route::address_pair(route, &end).map_err(Error::kernel("give the containers' link its address"))?;
@@ -202,7 +202,7 @@ impl Gateway {
             sysctl::write_ipv4(&format!("conf/{}/{setting}", self.link), "1")?;
         }
         route::set_up(&mut sockets.route, &[&self.lower, &self.link])
-            .map_err(Error::kernel("switch on the containers' link"))?;
+            .map_err(Error::kernel("bring up the containers' link"))?;
         let index = |name| route::index(name).map_err(Error::kernel("find the containers' link"));
         let pair = Pair { gateway: index(&self.link)?, lower: index(&self.lower)? };
         Ok(Ready { shared: *shared, pair, opened })

@@ -209,7 +209,7 @@ impl Maker {
             for port in &container.ports {
                 match ports::hold(port) {
                     Ok(socket) => state.held.entry(*key).or_default().push(socket),
-                    Err(error) => tracing::warn!(key, %error, "the port leads to the container all the same"),
+                    Err(error) => tracing::warn!(key, %error, "the port is still mapped to the container"),
                 }
             }
         }
@@ -420,7 +420,7 @@ fn forget_conversations(sockets: &mut Sockets, ports: &[Port]) -> Result<(), Err
                 remedy: "load the module nf_conntrack_netlink, or install the distribution's full kernel package",
                 source,
             },
-            _ => Error::Kernel { operation: "forget UDP conversations with a port", source },
+            _ => Error::Kernel { operation: "delete a port's UDP conntrack entries", source },
         })?;
     }
     Ok(())

@@ -23,7 +23,7 @@ use crate::{Error, route, sysctl};
 pub fn isolated() -> Result<OwnedFd, Error> {
     create(|_| {
         let mut socket = Socket::route().map_err(Error::kernel("open a netlink socket"))?;
-        route::start_loopback(&mut socket).map_err(Error::kernel("switch on a container's loopback link"))
+        route::start_loopback(&mut socket).map_err(Error::kernel("bring up a container's loopback link"))
     })
 }
 
@@ -32,16 +32,16 @@ pub(crate) fn create(inside: impl FnOnce(BorrowedFd<'_>) -> Result<(), Error>) -
     let home = current().map_err(Error::kernel("open /proc/thread-self/ns/net"))?;
     unshare(CloneFlags::CLONE_NEWNET).map_err(|error| match error {
         nix::errno::Errno::EPERM => Error::Missing {
-            missing: "the agent may not make network namespaces",
+            missing: "the agent may not create network namespaces",
             remedy: "run it as root",
             source: error.into(),
         },
         nix::errno::Errno::ENOSPC => Error::Missing {
-            missing: "it has as many network namespaces as it may",
+            missing: "it has reached its limit of network namespaces",
             remedy: "raise the setting user.max_net_namespaces",
             source: error.into(),
         },
-        error => Error::Kernel { operation: "make a network namespace", source: error.into() },
+        error => Error::Kernel { operation: "create a network namespace", source: error.into() },
     })?;
     let home = Home(home);
     let namespace = current().map_err(Error::kernel("open /proc/thread-self/ns/net"))?;

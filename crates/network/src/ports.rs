@@ -50,7 +50,7 @@ pub(crate) fn check(ports: &[Port]) -> Result<(), Error> {
         for (side, port) in [("host", host), ("container", container)] {
             let why = match port {
                 0 => "does not exist: a port is 1 to 65535",
-                _ if !seen.insert((side, protocol, port)) => "is there twice: map each port once",
+                _ if !seen.insert((side, protocol, port)) => "is listed twice: map each port once",
                 _ => continue,
             };
             return Err(Error::Port { side, protocol, port, why });
@@ -116,8 +116,10 @@ mod tests {
     #[test]
     fn ports_that_contradict_each_other_are_named() {
         let refusal = |ports: &[Port]| check(ports).unwrap_err().to_string();
-        assert!(refusal(&[tcp(8001, 80), tcp(8002, 80)]).starts_with("container port 80/tcp is there twice"));
-        assert!(refusal(&[tcp(8001, 80), tcp(8001, 81)]).starts_with("host port 8001/tcp is there twice"));
+        assert!(
+            refusal(&[tcp(8001, 80), tcp(8002, 80)]).starts_with("container port 80/tcp is listed twice")
+        );
+        assert!(refusal(&[tcp(8001, 80), tcp(8001, 81)]).starts_with("host port 8001/tcp is listed twice"));
         assert!(refusal(&[tcp(0, 80)]).starts_with("host port 0/tcp does not exist"));
         assert!(refusal(&[tcp(8001, 0)]).starts_with("container port 0/tcp does not exist"));
         let many: Vec<Port> = (1..=129).map(|port| tcp(port, port)).collect();

@@ -9,7 +9,7 @@ use crate::{Cause, Effect, Event, Facts, InstanceId, Node, Order, Outcome, Recor
 
 /// How long SIGKILL may take before it is told that it does.
 const STUCK_AFTER_MS: u64 = 10_000;
-const GROUP_FAILED: &str = "another of its group could not be started";
+const GROUP_FAILED: &str = "another task of its group could not be started";
 
 impl Node {
     pub(crate) fn on_ended(

@@ -114,7 +114,7 @@ impl Launch {
         let mut message = failure.message.clone();
         if self.exceeded_its_memory(&counters) && !killed {
             message.push_str(&format!(
-                "; the kernel killed it for want of memory: its limit of {} bytes is too small to start it in",
+                "; the kernel killed it because it ran out of memory: its limit of {} bytes is too small to start it in",
                 self.memory_bytes
             ));
         }

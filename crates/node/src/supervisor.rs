@@ -177,7 +177,7 @@ impl Node {
             self.warn(Warning::SupervisorGone { instance, launches });
         }
         self.effects.push(Effect::Unassign(instance));
-        let why = complaint.as_deref().unwrap_or("it ended before it had answered");
+        let why = complaint.as_deref().unwrap_or("it exited before it responded");
         for id in self.open_launches(instance) {
             if seen_up {
                 self.judge(id, facts);

@@ -13,9 +13,7 @@ pub enum Error {
     #[error("{path} has files already, so it cannot be limited: limit a directory before anything is put into it", path = .0.display())]
     NotEmpty(PathBuf),
     /// Every number that a limit can have is in use.
-    #[error(
-        "all {0} numbers for limited directories are in use on this disk: remove the directories of ended containers"
-    )]
+    #[error("all {0} quota IDs are in use on this disk: remove the directories of ended containers")]
     Full(u32),
     /// A file or directory could not be used.
     #[error("{operation} {path}", path = path.display())]

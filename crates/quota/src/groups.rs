@@ -93,7 +93,7 @@ impl Limiter for Groups {
     fn add(&self, number: u32, dirs: &[&Path]) -> Result<(), Error> {
         match sys::make_group(self.work.as_fd(), group(number), true) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                Err(Error::kernel("make a quota group")(error))
+                Err(Error::kernel("create a quota group")(error))
             }
             _ => dirs.iter().try_for_each(|dir| self.replace(number, dir)),
         }

@@ -49,7 +49,7 @@ const BTRFS_MAGIC: u64 = 0x9123_683e;
 pub(crate) fn find(work: &Path) -> Result<(Kind, Option<Box<dyn Limiter>>), Error> {
     let dir = open(work)?;
     let mount = Mount::of(dir.as_fd(), work)?;
-    let filesystem = fstatfs(&dir).map_err(Error::path("look at the file system of", work))?;
+    let filesystem = fstatfs(&dir).map_err(Error::path("inspect the file system of", work))?;
     if filesystem.f_type as u64 == BTRFS_MAGIC {
         return match Groups::open(dir) {
             Ok(Some(groups)) => Ok((Kind::Groups, Some(Box::new(groups)))),
@@ -63,7 +63,7 @@ pub(crate) fn find(work: &Path) -> Result<(Kind, Option<Box<dyn Limiter>>), Erro
     let state = match sys::project_state(dir.as_fd()) {
         // The file system has no quotas, or none of them are switched on.
         Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => sys::ProjectState::default(),
-        state => state.map_err(Error::path("ask for the quotas of", work))?,
+        state => state.map_err(Error::path("query the quotas of", work))?,
     };
     if !state.limits {
         return Ok(nothing(mount.advice(state.counts)));
@@ -91,7 +91,7 @@ fn refused(error: io::Error) -> Result<(Kind, Option<Box<dyn Limiter>>), Error> 
         io::ErrorKind::PermissionDenied => {
             Ok(nothing("The agent may not limit directories: run it as root, with CAP_SYS_ADMIN."))
         }
-        _ => Err(Error::kernel("try out the disk's quotas")(error)),
+        _ => Err(Error::kernel("test the disk's quotas")(error)),
     }
 }
 

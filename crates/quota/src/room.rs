@@ -11,7 +11,7 @@ const BYTES_PER_FILE: u64 = 16 << 10;
 
 /// Files for so many bytes: the same share of what the disk can have.
 pub(crate) fn files(fs: BorrowedFd<'_>, bytes: u64) -> Result<u64, Error> {
-    let disk = rustix::fs::fstatvfs(fs).map_err(Error::kernel("ask how large the disk is"))?;
+    let disk = rustix::fs::fstatvfs(fs).map_err(Error::kernel("get the disk's size"))?;
     Ok(share(disk.f_files, disk.f_blocks.saturating_mul(disk.f_frsize), bytes))
 }
 

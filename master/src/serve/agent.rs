@@ -128,10 +128,15 @@ impl AgentService for Agents {
         let caller = connection(&request)?.caller().clone();
         let mut inbound = request.into_inner();
         let first = timeout(FIRST_MESSAGE_TIMEOUT, inbound.message()).await;
-        let first = first.map_err(|_| status::deadline("no ticket came".into()))??;
+        let first = first.map_err(|_| status::deadline("no ticket received".into()))??;
         let (ticket, _) = from_proto::data_chunk(first.unwrap_or_default());
         let void = || {
-            status::status(Code::NotFound, "UNKNOWN_TICKET", "the ticket is void, or was used".into(), &[])
+            status::status(
+                Code::NotFound,
+                "UNKNOWN_TICKET",
+                "the ticket is invalid or already used".into(),
+                &[],
+            )
         };
         let ticket: [u8; 16] = ticket.as_ref().try_into().map_err(|_| void())?;
         let data = self.handle.data_connection(caller, ticket).await.ok_or_else(void)?;
@@ -196,7 +201,7 @@ impl Listener {
             return self.inbound.message().await;
         }
         let first = timeout(FIRST_MESSAGE_TIMEOUT, self.inbound.message()).await;
-        first.map_err(|_| status::deadline("no hello came".into()))?
+        first.map_err(|_| status::deadline("no hello received".into()))?
     }
 
     async fn hear(&mut self, mut message: pb::AgentMessage) -> Result<(), Status> {
@@ -208,7 +213,7 @@ impl Listener {
         let message = from_proto::agent_message(message).map_err(|error| status::malformed(&error))?;
         let opens = matches!(message.reports.first(), Some(AgentReport::Hello(_)));
         if !self.greeted && !opens {
-            return Err(out_of_place("a session begins with a hello"));
+            return Err(out_of_place("a session must start with a hello"));
         }
         // A hello and the listing that answers it come before the agent follows this leadership.
         let lists =
@@ -219,7 +224,7 @@ impl Listener {
         }
         // An agent gets its id within its first session, and keeps it.
         if self.agent.is_some() && message.agent != self.agent {
-            return Err(out_of_place("the message is of another agent"));
+            return Err(out_of_place("the message is from another agent"));
         }
         self.agent = message.agent;
         self.greeted = true;

@@ -140,7 +140,7 @@ async fn an_agent_gets_nothing_of_another_s_and_the_attempt_is_written_down() {
     // Its place.
     liar.say(honest.id, &[AgentReport::Cleaned(Vec::new())]).await.expect("it is sent");
     let end = next(&mut liar, |_| None::<()>).await.expect_err("the end");
-    assert!(end.to_string().contains("of another agent"), "{end}");
+    assert!(end.to_string().contains("from another agent"), "{end}");
     let mut stolen = identities[0].clone();
     let refused = PlayedAgent::open(&masters[0], &credentials[1], &mut stolen).await.map(|agent| agent.id);
     assert_eq!(refused.expect_err("it has another key").to_string(), "WRONG_INSTANCE");

@@ -205,7 +205,7 @@ fn network(bench: &mut Bench) -> Option<String> {
             bench.forget(spec.launch);
             Some(output)
         }
-        Event::LaunchFailed { message, .. } if message.contains("this node cannot have networks") => {
+        Event::LaunchFailed { message, .. } if message.contains("container networking is not available") => {
             eprintln!("SKIPPED: needs networks for containers: {message}");
             bench.forget(spec.launch);
             None

@@ -30,7 +30,7 @@ pub fn parse_addresses(text: &str, default_port: u16) -> Result<Vec<String>, Str
     let addresses: Vec<String> =
         items.map(|item| parse_address(item, default_port)).collect::<Result<_, _>>()?;
     if addresses.is_empty() {
-        Err(format!("there is no address: write HOST:{default_port}"))
+        Err(format!("no address given: write HOST:{default_port}"))
     } else {
         Ok(addresses)
     }
@@ -53,7 +53,7 @@ pub fn parse_listen(text: &str, default_port: u16) -> Result<SocketAddr, String>
     };
     let ip = ip.map_err(|_| {
         format!(
-            "{} is not IP:PORT: write the address that the name stands for, as in 127.0.0.1:{port}",
+            "{} is not IP:PORT: write the IP address instead of the host name, as in 127.0.0.1:{port}",
             quoted(text)
         )
     })?;
@@ -75,7 +75,7 @@ fn parts(text: &str, default_port: u16) -> Result<(&str, u16), String> {
     let address = SCHEMES.iter().find_map(without).unwrap_or(given);
     if let Some((scheme, rest)) = address.split_once("://") {
         return Err(wrong(&match scheme.to_ascii_lowercase().as_str() {
-            "https" => format!("connections are not encrypted yet; write {}", rest.trim_end_matches('/')),
+            "https" => format!("a URL scheme is not supported; write {}", rest.trim_end_matches('/')),
             _ => format!("leave {scheme}:// out"),
         }));
     }
@@ -84,7 +84,7 @@ fn parts(text: &str, default_port: u16) -> Result<(&str, u16), String> {
         return Err(wrong(&format!("it has a path; write {host}")));
     }
     if address.contains('@') {
-        return Err(wrong("it names a user, and there are none"));
+        return Err(wrong("it contains a user name"));
     }
     let (host, port) = match address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((ip, port)) => {
@@ -94,7 +94,7 @@ fn parts(text: &str, default_port: u16) -> Result<(&str, u16), String> {
             (&address[..ip.len() + 2], port)
         }
         None if address.matches(':').count() > 1 => {
-            return Err(wrong(&format!("an IPv6 address stands in brackets, as in [::1]:{default_port}")));
+            return Err(wrong(&format!("an IPv6 address must be in brackets, as in [::1]:{default_port}")));
         }
         None => address.split_at(address.find(':').unwrap_or(address.len())),
     };
@@ -113,11 +113,11 @@ fn parts(text: &str, default_port: u16) -> Result<(&str, u16), String> {
 
 fn check_host(host: &str) -> Result<(), String> {
     if host.contains(char::is_whitespace) {
-        return Err("there is white space in it; several addresses have commas between them".into());
+        return Err("it contains white space; separate addresses with commas".into());
     }
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
     if !host.bytes().all(allowed) || host.len() > HOST_BYTES_MAX || host.starts_with(['.', '-']) {
-        return Err("a host's name has letters, digits, `-` and `.`".into());
+        return Err("a host name may only contain letters, digits, `-` and `.`".into());
     }
     // Resolvers take 5050 for 0.0.19.186, and 127.1 for 127.0.0.1: nobody means that.
     let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();

@@ -76,7 +76,7 @@ fn no_number(text: &str) -> String {
     }
     let shown = quoted(text);
     if text.strip_prefix(minus).is_some_and(is_number) {
-        return format!("{shown} has a minus sign: only numbers from 0 on mean something here");
+        return format!("{shown} has a minus sign: the value must not be negative");
     }
     // 1,5 in many countries; 1,000 could be a thousand as well.
     if let Some((whole, fraction)) = text.split_once(',')

@@ -148,7 +148,7 @@ impl Children {
             Ok(end) if end == ENDED_WELL => {}
             Ok(end) => tell!("proffer dev: {name} {end} (its log: {})", log.display()),
             Err(_) => {
-                tell!("proffer dev: {name} did not end within {within:?} (its log: {})", log.display())
+                tell!("proffer dev: {name} did not exit within {within:?} (its log: {})", log.display())
             }
         }
     }
@@ -190,7 +190,7 @@ impl Children {
                     daemon.deaths += 1;
                     daemon.end = match status {
                         WaitStatus::Exited(_, code) => format!("exited with code {code}"),
-                        WaitStatus::Signaled(_, signal, _) => format!("was ended by {signal}"),
+                        WaitStatus::Signaled(_, signal, _) => format!("was killed by {signal}"),
                         other => format!("{other:?}"),
                     };
                     self.dead.push(daemon);

@@ -92,8 +92,8 @@ impl Layout {
         };
         let had_keys = secure::has_keys(&keys_dir(&dir, 1))?;
         if args.secure && !had_keys && !before.masters.is_empty() {
-            let what = format!("{} was made without --secure", dir.display());
-            return Err(Failure::new(Code::Conflict, what).next("leave --secure out, or use another --dir"));
+            let what = format!("{} was created without --secure", dir.display());
+            return Err(Failure::new(Code::Conflict, what).next("omit --secure, or use another --dir"));
         }
         let secure = args.secure || had_keys;
         let shares = share::split(&dir, agents)?;
@@ -300,7 +300,7 @@ fn lock(dir: &Path) -> Result<Flock<File>, Failure> {
     Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, errno)| match errno {
         Errno::EWOULDBLOCK => {
             Failure::new(Code::Conflict, format!("another `proffer dev` runs in {}", dir.display()))
-                .next("end it first, or use another --dir")
+                .next("stop it first, or use another --dir")
         }
         errno => io("lock", &path, errno.into()),
     })
@@ -350,8 +350,8 @@ fn unchanged(
 ) -> Result<u16, Failure> {
     match (asked, before) {
         (Some(asked), Some(before)) if asked != before => {
-            let what = format!("{} was made with --{flag} {before}, not {asked}", dir.display());
-            Err(Failure::new(Code::Conflict, what).next(format!("leave --{flag} out, or use another --dir")))
+            let what = format!("{} was created with --{flag} {before}, not {asked}", dir.display());
+            Err(Failure::new(Code::Conflict, what).next(format!("omit --{flag}, or use another --dir")))
         }
         (asked, before) => Ok(before.or(asked).unwrap_or(default)),
     }
@@ -378,7 +378,7 @@ fn make_dir(dir: &Path) -> Result<PathBuf, Failure> {
 
 fn temporary_dir(prefix: &str) -> Result<tempfile::TempDir, Failure> {
     let dir = tempfile::Builder::new().prefix(prefix).tempdir();
-    let dir = dir.map_err(|error| io("make a directory in", &std::env::temp_dir(), error))?;
+    let dir = dir.map_err(|error| io("create a directory in", &std::env::temp_dir(), error))?;
     // A task's user must be able to reach its sandbox.
     let open = fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755));
     open.map_err(|error| io("open up", dir.path(), error))?;
@@ -411,7 +411,7 @@ mod tests {
         assert_eq!(unchanged(Some(3), Some(3)), Ok(3));
         let failure = unchanged(Some(1), Some(3)).unwrap_err();
         assert_eq!(failure.code, Code::Conflict);
-        assert!(failure.to_string().contains("/d was made with --masters 3, not 1"), "{failure}");
+        assert!(failure.to_string().contains("/d was created with --masters 3, not 1"), "{failure}");
     }
 
     #[test]

@@ -84,7 +84,7 @@ impl Dev {
             None => ("http", format!("try: {}", self.layout.hint())),
         };
         self.say(&format!("the dashboard is at {scheme}://{first}/ui"));
-        self.say(&format!("state and logs are in {}; Ctrl-C ends it", self.layout.dir().display()));
+        self.say(&format!("state and logs are in {}; Ctrl-C stops the cluster", self.layout.dir().display()));
         self.say(&format!("{hint}proffer run -- echo hello"));
         loop {
             tokio::select! {
@@ -153,7 +153,7 @@ impl Dev {
         let pause =
             (RESTART_PAUSE * 2u32.saturating_pow(dead.deaths.saturating_sub(1))).min(RESTART_PAUSE_MAX);
         self.say(&format!(
-            "{} {}; it is started again in {pause:?} (its log: {})",
+            "{} {}; restarting it in {pause:?} (its log: {})",
             dead.name,
             dead.end,
             dead.log.display()

@@ -14,7 +14,7 @@ const CLONE: &str = "--git file://PATH_OF_YOUR_CLONE";
 /// The directory that has all of them: this program's own.
 pub(super) fn find() -> Result<PathBuf, Failure> {
     let failed =
-        |error| Failure::new(Code::Failed, format!("cannot find this program's own directory: {error}"));
+        |error| Failure::new(Code::Failed, format!("cannot find the directory of this binary: {error}"));
     let own = std::env::current_exe().map_err(failed)?;
     let dir = own.parent().expect("a program lies in a directory");
     let missing: Vec<&str> = PROGRAMS.into_iter().filter(|program| !dir.join(program).is_file()).collect();

@@ -28,21 +28,21 @@ pub(super) fn split(dir: &Path, agents: u16) -> Result<Vec<String>, Failure> {
 
 fn look(dir: &Path) -> Result<Machine, Failure> {
     let failed =
-        |what: &str, why: String| Failure::new(Code::Failed, format!("cannot find out {what}: {why}"));
+        |what: &str, why: String| Failure::new(Code::Failed, format!("cannot determine {what}: {why}"));
     let cpus =
-        std::thread::available_parallelism().map_err(|e| failed("how many cpus there are", e.to_string()))?;
+        std::thread::available_parallelism().map_err(|e| failed("the number of CPUs", e.to_string()))?;
     let meminfo = std::fs::read_to_string("/proc/meminfo")
-        .map_err(|e| failed("how much memory there is", e.to_string()))?;
+        .map_err(|e| failed("the amount of memory", e.to_string()))?;
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib: Option<u64> = total.and_then(|text| text.trim().strip_suffix("kB")?.trim().parse().ok());
     let memory =
-        kib.ok_or_else(|| failed("how much memory there is", "/proc/meminfo has no MemTotal".into()))? << 10;
+        kib.ok_or_else(|| failed("the amount of memory", "/proc/meminfo has no MemTotal".into()))? << 10;
     // In a container the machine's memory is not ours.
     let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
     let limit = |path: &str| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     let memory_bytes = limits.into_iter().filter_map(limit).fold(memory, u64::min);
     let stat = nix::sys::statvfs::statvfs(dir)
-        .map_err(|e| failed("how much disk there is", format!("{}: {e}", dir.display())))?;
+        .map_err(|e| failed("the disk size", format!("{}: {e}", dir.display())))?;
     let reserved = stat.blocks_free().saturating_sub(stat.blocks_available());
     let disk_bytes = stat.blocks().saturating_sub(reserved).saturating_mul(stat.fragment_size());
     Ok(Machine { cpus_milli: cpus.get() as u64 * 1_000, memory_bytes, disk_bytes })
@@ -55,7 +55,7 @@ fn parts(machine: Machine, agents: u64) -> Result<Vec<String>, Failure> {
     let disk = (machine.disk_bytes / agents) & !((1 << 20) - 1);
     if cpus < LEAST_CPUS_MILLI || memory < LEAST_MEMORY_BYTES {
         let what = format!(
-            "this machine is too small for {agents} agents: each would have {cpus} thousandths of a cpu \
+            "this machine is too small for {agents} agents: each would have {cpus} thousandths of a CPU \
                             and {memory} bytes of memory"
         );
         return Err(Failure::new(Code::Failed, what).next("run fewer of them with --agents"));

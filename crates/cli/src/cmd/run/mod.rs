@@ -111,7 +111,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     // With `--detach` somebody else types, later.
     let interactive = args.interactive && !args.detach;
     if interactive {
-        keyboard::check("leave -i out: a task of `run` is given no input but what is typed on its terminal")?;
+        keyboard::check("omit -i: a task of `run` only receives input that is typed on its terminal")?;
     }
     let spec = spec::spec(&args)?;
     let info = FrameworkInfo {
@@ -234,7 +234,7 @@ impl Run<'_> {
                 event = events.next() => self.on_event(event?).await,
                 Some(outcome) = self.pending.join_next() => match outcome {
                     Ok(outcome) => self.on_outcome(outcome),
-                    Err(panic) => self.fail(Failure::new(Code::Failed, format!("a reader died: {panic}"))),
+                    Err(panic) => self.fail(Failure::new(Code::Failed, format!("a log reader panicked: {panic}"))),
                 },
                 code = signals.next_after(self.stopping_since) => {
                     if self.stopping_since.is_some() {
@@ -390,7 +390,7 @@ impl Run<'_> {
             Outcome::Asked(Ok(())) => {}
             Outcome::Asked(Err(error)) => self.on_call_error(error),
             Outcome::Typed(Ok(())) => {}
-            Outcome::Typed(Err(failure)) => self.notice(&format!("nothing can be typed: {}", failure.what)),
+            Outcome::Typed(Err(failure)) => self.notice(&format!("cannot forward input: {}", failure.what)),
             Outcome::Gathered(task, result) => {
                 self.plan.gathered();
                 if let Err(failure) = result {
@@ -464,8 +464,8 @@ impl Run<'_> {
         if let Ok(agent) = admin.agent(refused_for).await
             && self.can_run_on(&agent)
         {
-            let what = "the task was refused: it asks for what the masters' version before did not know";
-            let next = "upgrade all masters, then say `proffer admin finish-upgrade`";
+            let what = "the task was refused: it uses a feature that needs a newer cluster version";
+            let next = "upgrade all masters, then run `proffer admin finish-upgrade`";
             return self.fail(Failure::new(Code::NotStarted, what).next(next));
         }
         if self.features_checked {
@@ -489,7 +489,7 @@ impl Run<'_> {
         let features = lacking.join(", ");
         let what = format!("no agent can run it: none has the features that it needs ({features})");
         let next =
-            "`proffer agent show` lists an agent's features; where tasks are plain processes there are few";
+            "`proffer agent show` lists an agent's features; agents with `--containerizer process` have few";
         self.fail(Failure::new(Code::NotStarted, what).next(next));
     }
 
@@ -599,7 +599,7 @@ fn leaving(agent: &str, unavailability: Option<&Unavailability>) -> String {
                 "agent {agent} is taken out of service: a task there is killed unless it ends within {left}"
             )
         }
-        None => format!("agent {agent} stays in service: its tasks go on"),
+        None => format!("agent {agent} stays in service: its tasks keep running"),
     }
 }
 
@@ -631,7 +631,7 @@ fn verdict(plan: &Plan, framework: &str, quiet: bool) -> u8 {
     let code_of = |end: &plan::End| end.status.as_ref().map_or(1, exit::code);
     let words = |end: &plan::End| {
         end.status.as_ref().map_or_else(
-            || "its end is unknown: the cluster no longer keeps the task".to_owned(),
+            || "its result is unknown: the cluster no longer keeps the task".to_owned(),
             exit::words,
         )
     };
