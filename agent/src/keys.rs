@@ -87,7 +87,7 @@ impl Keys {
             Ok(Some(keys)) => self.use_these(&mut files, keys),
             Ok(None) => {}
             Err(error) if files.is_some() => {
-                tracing::warn!(error = %chain(&error), "going on with the keys as they were at the start");
+                tracing::warn!(error = %chain(&error), "cannot reload the node's keys; keeping the loaded ones");
             }
             Err(error) => return Err(error),
         }
@@ -117,7 +117,10 @@ impl Keys {
             }
             Err(error) => {
                 let error = chain(&error);
-                tracing::warn!(error, "cannot join the cluster that is being secured; going on in plaintext");
+                tracing::warn!(
+                    error,
+                    "cannot join the cluster that is being secured; continuing without TLS"
+                );
             }
         }
     }
@@ -154,11 +157,11 @@ impl Keys {
         let authorities: Vec<_> = certificates.iter().map(|der| der.to_vec().into()).collect();
         match block_in_place(|| keys.save_cluster(cluster, &authorities)) {
             Ok(()) => {
-                tracing::info!(authorities = authorities.len(), "trusting the cluster's new authorities");
+                tracing::info!(authorities = authorities.len(), "trusting the cluster's new CA certificates");
                 self.0.credentials.send_replace(keys.credentials());
             }
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "the cluster's new authorities cannot be taken up");
+                tracing::warn!(error = %chain(&error), "cannot store the cluster's new CA certificates");
             }
         }
     }

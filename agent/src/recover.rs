@@ -93,8 +93,8 @@ pub enum Error {
     },
     /// Another agent runs on the directory.
     #[error(
-        "another agent runs on the work directory {}. A second agent of this machine is a node of its own, and needs a \
-         --work-dir and a --runtime-dir of its own",
+        "another agent runs on the work directory {}. A second agent of this machine needs its own --work-dir and \
+         --runtime-dir",
         path.display()
     )]
     Locked {
@@ -138,7 +138,7 @@ impl Store {
     /// Opens the work directory `dir`, and creates it if necessary.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, boot_id: BootId) -> Result<(Self, Recovered), Error> {
         let directory = |operation, source| Error::Directory { operation, path: dir.into(), source };
-        disk.create_dir_all(dir).map_err(|e| directory("make the work directory", e))?;
+        disk.create_dir_all(dir).map_err(|e| directory("create the work directory", e))?;
         let lock = disk.lock(&dir.join("lock")).map_err(|e| match e.kind() {
             std::io::ErrorKind::WouldBlock => Error::Locked { path: dir.into() },
             _ => directory("lock the work directory", e),
@@ -178,7 +178,8 @@ impl Store {
         if lost {
             tracing::warn!(
                 dir = %checkpoint.display(),
-                "the agent's records of its tasks have been deleted: tasks that ran are ended, and the masters are told"
+                "the agent's records of its tasks have been deleted: running tasks are killed and reported to the \
+                 masters"
             );
             records.push(Record::Seen(ALL_SEEN));
             store.append(&records)?;

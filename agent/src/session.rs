@@ -43,8 +43,8 @@ const OUTBOUND_MESSAGES: usize = 1_024;
 const INBOUND_BYTES_MAX: usize = 4 << 20;
 
 /// Why a stream was left.
-const REPLACED: &str = "leads no more: another master was elected";
-const ENROLLED: &str = "was left for an encrypted connection";
+const REPLACED: &str = "is no longer the leader: another master was elected";
+const ENROLLED: &str = "was disconnected to switch to TLS";
 
 /// Sent by the worker to the driver.
 #[derive(Debug)]
@@ -150,7 +150,7 @@ impl Worker {
         self.failures.clear();
         if let Err(error) = self.keys.refresh() {
             let master = self.masters[self.next].clone();
-            self.note_failure(&master, format!("is not spoken to: {}", chain(&error)));
+            self.note_failure(&master, format!("was not contacted: {}", chain(&error)));
             self.back_off().await;
             return Some(());
         }
@@ -289,7 +289,8 @@ impl Worker {
         loop {
             let message = tokio::select! {
                 message = inbound.message() => message,
-                _ = &mut closed => return (over(served), "was left by this agent, as logged before".into()),
+                _ = &mut closed => return (over(served), "was disconnected by this agent (see the previous log \
+                 line)".into()),
                 () = elected(self.leader.clone(), self.epoch, address) => return (over(served), REPLACED.into()),
                 () = self.keys.joined(), if !encrypted => return (over(served), ENROLLED.into()),
             };
@@ -297,7 +298,7 @@ impl Worker {
                 Ok(Some(mut message)) => {
                     let about_keys = take_about_keys(&mut message);
                     let Some((epoch, orders)) = read(message) else {
-                        let why = "sent a message without a leadership: it is no master that this version understands";
+                        let why = "sent a message without an epoch: it is not a compatible master";
                         return (Outcome::Nowhere, why.into());
                     };
                     if epoch >= self.epoch {
@@ -309,7 +310,7 @@ impl Worker {
                         return (Outcome::DriverGone, String::new());
                     }
                 }
-                Ok(None) => return (over(served), "ended the stream".into()),
+                Ok(None) => return (over(served), "closed the stream".into()),
                 Err(status) => {
                     let (outcome, why) = refused(&status);
                     return (if matches!(outcome, Outcome::Nowhere) { over(served) } else { outcome }, why);
@@ -343,7 +344,7 @@ impl Worker {
             _ => tracing::warn!(
                 master = address,
                 encrypted,
-                "ignoring what does not belong on this connection"
+                "ignoring a key message that is not allowed on this connection"
             ),
         }
     }
@@ -438,7 +439,7 @@ fn unreachable(error: &(dyn std::error::Error + 'static)) -> String {
     if channel::is_untrusted(error) {
         let why = cause(error);
         return format!(
-            "is not trusted: {why}. If the address is right and the clocks too, run `proffer join` on this node again"
+            "is not trusted: {why}. If the address and the clocks are correct, run `proffer join` on this node again"
         );
     }
     format!("cannot be reached: {}", cause(error))

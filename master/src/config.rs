@@ -22,33 +22,33 @@ const PORT: u16 = 5050;
 #[derive(Clone, Debug, Default, Parser)]
 #[command(name = "proffer-master", version)]
 pub struct Flags {
-    /// This master's id, a whole number above 0, the same for its whole life [default: 1]
+    /// This master's id, a positive integer that never changes [default: 1]
     #[arg(long, env = "PROFFER_ID", value_name = "N", global = true)]
     id: Option<String>,
-    /// Where to listen: one port for clients, agents and the other masters [default: 127.0.0.1:5050]
+    /// Listen address: one port for clients, agents and the other masters [default: 127.0.0.1:5050]
     #[arg(long, env = "PROFFER_LISTEN", value_name = "IP:PORT")]
     listen: Option<String>,
-    /// Where others reach this master [default: what it listens on]
+    /// Address at which clients, agents and other masters reach this master [default: the listen address]
     #[arg(long, env = "PROFFER_ADVERTISE", value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Where the replicated log and its snapshots are kept [default: /var/lib/proffer/master]
+    /// Directory for the replicated log and its snapshots [default: /var/lib/proffer/master]
     #[arg(long, env = "PROFFER_DATA_DIR", value_name = "DIR", global = true)]
     data_dir: Option<String>,
-    /// All masters, this one among them or not; none for a single master. The cluster begins once all of them have met
+    /// All masters, with or without this one; omit for a single master. The cluster bootstraps once all have connected
     #[arg(long, env = "PROFFER_PEERS", value_name = "ID=HOST:PORT,…")]
     peers: Option<String>,
-    /// This master is to be added to a cluster that runs: it waits for `proffer master add` and never begins a cluster of its
-    /// own. Of no effect once it belongs to one
+    /// Join an existing cluster: wait for `proffer master add` instead of bootstrapping. Ignored once this master is
+    /// a member
     #[arg(long, env = "PROFFER_JOIN", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     join: Option<String>,
     /// Accept plaintext and anonymous callers on an address that is not loopback: everyone who can reach the port can
     /// then run anything on every node
     #[arg(long, env = "PROFFER_INSECURE", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     insecure: Option<String>,
-    /// Speak only TLS, and ask everybody who he is. A cluster that begins so makes its own keys; `proffer init` says this
+    /// Require TLS and authentication. A new cluster generates its own keys; `proffer init` sets this
     #[arg(long, env = "PROFFER_SECURE", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     secure: Option<String>,
-    /// Where this master's keys are kept: `DATA_DIR-keys` if nothing else is said [default: beside the data directory]
+    /// Directory for this master's keys [default: `DATA_DIR-keys`, next to the data directory]
     #[arg(long, env = "PROFFER_KEYS_DIR", value_name = "DIR")]
     keys_dir: Option<String>,
     /// Time between pings to agents and heartbeats to frameworks, in milliseconds; after five unanswered pings an agent
@@ -58,12 +58,12 @@ pub struct Flags {
     /// How long an offer may stay unanswered, in milliseconds [default: 30000]
     #[arg(long, env = "PROFFER_OFFER_TIMEOUT_MS", value_name = "MS")]
     offer_timeout_ms: Option<String>,
-    /// Other names under which browsers reach this master, besides its addresses and those of the other masters. A
-    /// browser that asks for any other name is refused, because another website may have sent it
+    /// Additional host names under which browsers reach this master, such as that of a reverse proxy. Browser
+    /// requests for other names are refused, to prevent DNS rebinding
     #[arg(long, env = "PROFFER_WEB_HOSTS", value_name = "NAME,…")]
     web_hosts: Option<String>,
-    /// A certificate for browsers (PEM), from an authority that they know, so that they show no warning. Those who ask for a
-    /// name that it has are shown it instead of this master's own
+    /// A TLS certificate (PEM) from a CA that browsers trust. The master serves it when the client's SNI matches one
+    /// of its names
     #[arg(long, env = "PROFFER_BROWSER_CERT", value_name = "FILE")]
     browser_cert: Option<String>,
     /// The private key of --browser-cert (PEM)
@@ -85,23 +85,23 @@ pub struct Flags {
 /// What to do instead of running a master.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Verb {
-    /// Make this master's data directory from a backup: it begins alone with that state.
+    /// Create this master's data directory from a backup, as the only member of the cluster.
     ///
     /// Then start it without --peers, and add others to it. Everything after the backup is lost.
     Restore {
-        /// What `proffer admin snapshot save` wrote.
+        /// A file written by `proffer admin snapshot save`.
         file: PathBuf,
-        /// Counts how often the cluster was restored or recovered. If that happened after this backup was made, say one more
-        /// than was printed then: agents follow the highest [default: one more than in the backup]
+        /// Counts how often the cluster was restored or recovered. If that happened after this backup was made,
+        /// specify one more than was printed then: agents follow the highest [default: one more than in the backup]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
         generation: Option<u16>,
-        /// End the tokens of all accounts. Otherwise those that were revoked after the backup was made count again
+        /// Revoke the tokens of all accounts. Otherwise tokens revoked after the backup become valid again
         #[arg(long)]
         revoke_tokens: bool,
     },
-    /// Go on alone with this master's data directory, after the majority of the masters was lost for good.
+    /// Recover the cluster from this master's data directory after quorum is permanently lost.
     ///
-    /// No other master of the cluster may run any more. Then start this one without --peers, and add others to it.
+    /// All other masters of the cluster must be stopped. Then start this one without --peers, and add others to it.
     Recover,
 }
 
@@ -157,7 +157,8 @@ impl Config {
         let listen = listen.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], PORT)));
         let advertise = reader.get("advertise", |text| parse_address(text, listen.port()));
         if listen.ip().is_unspecified() && advertise.is_none() {
-            reader.problem(format!("advertise: others cannot reach {listen}: say HOST:PORT"));
+            reader
+                .problem(format!("advertise: other machines cannot connect to {listen}: specify HOST:PORT"));
         }
         let data_dir: PathBuf =
             reader.get("data-dir", parse_dir).unwrap_or_else(|| "/var/lib/proffer/master".into());
@@ -170,8 +171,9 @@ impl Config {
             (None, None) => None,
             (certificate, _) => {
                 let missing = if certificate.is_some() { "browser-key" } else { "browser-cert" };
-                reader
-                    .problem(format!("{missing}: it is missing; a certificate is of use only with its key"));
+                reader.problem(format!(
+                    "{missing}: it is missing; browser-cert and browser-key must be set together"
+                ));
                 None
             }
         };
@@ -213,9 +215,9 @@ impl Config {
     fn check(&self, reader: &mut Reader<'_>) {
         if !self.listen.ip().is_loopback() && !self.insecure && !self.secure {
             reader.problem(format!(
-                "listen: {} is not a loopback address, and this cluster asks nobody who he is: whoever reaches the port \
-                 could run anything on every node. Begin with `proffer init`, which gives the cluster keys; or listen on \
-                 127.0.0.1; or say --insecure if the network is yours alone",
+                "listen: {} is not a loopback address, and this cluster has no authentication: anyone who can reach \
+                 the port could run anything on every node. Create a secured cluster with `proffer init`, listen on \
+                 127.0.0.1, or pass --insecure on a trusted private network",
                 self.listen
             ));
         }
@@ -226,17 +228,17 @@ impl Config {
         let masters = self.masters().len();
         if self.secure && !self.join && masters > 1 {
             reader.problem(
-                "peers: a cluster that is secure from its beginning begins with one master; the others join it with \
+                "peers: a secured cluster starts with one master; add the others with \
                  `proffer join`",
             );
             return;
         }
         if self.join && masters == 1 {
-            reader.problem("join: say in --peers where the cluster's masters are");
+            reader.problem("join: list the cluster's masters in --peers");
         } else if !self.join && !matches!(masters, 1 | 3 | 5) {
             reader.problem(format!(
-                "peers: {masters} masters; a cluster begins with 1, 3 or 5 (an even number survives no more losses than \
-                 one less). To add this master to a cluster that runs, say --join"
+                "peers: {masters} masters; a cluster starts with 1, 3 or 5 (an even number adds no fault tolerance). \
+                 To add this master to an existing cluster, pass --join"
             ));
         }
     }

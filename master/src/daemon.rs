@@ -121,7 +121,7 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
         anyhow::Ok(())
     })?;
     handle.stop();
-    let result = replica.join().map_err(|_| anyhow::anyhow!("the replica's thread panicked"))?;
+    let result = replica.join().map_err(|_| anyhow::anyhow!("the replica thread panicked"))?;
     raft.shutdown();
     info!("stopped");
     result
@@ -159,20 +159,20 @@ fn reload(flags: &Flags, level: &proffer_telemetry::Level, security: &Security) 
         Ok(config) => {
             match level.set(&config.log) {
                 Ok(()) => info!(log = config.log, "settings read again"),
-                Err(error) => warn!(%error, "settings read again, and not used"),
+                Err(error) => warn!(%error, "settings reload failed; keeping the previous settings"),
             }
             if let Err(error) = security.read_site(config.browser_cert.as_ref()) {
-                warn!(%error, "browsers are shown the same certificate as before");
+                warn!(%error, "cannot reload the browser certificate; keeping the previous one");
             }
         }
-        Err(problems) => warn!(%problems, "settings read again, and not used"),
+        Err(problems) => warn!(%problems, "settings reload failed; keeping the previous settings"),
     }
     service::ready();
 }
 
 fn prepare(data_dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(data_dir).with_context(|| {
-        format!("cannot make the data directory {} (choose one with --data-dir)", data_dir.display())
+        format!("cannot create the data directory {} (choose one with --data-dir)", data_dir.display())
     })
 }
 

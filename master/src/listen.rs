@@ -76,7 +76,7 @@ pub async fn listen(
         match accepted {
             Ok((stream, peer)) => {
                 let Some(place) = crowd.enter(peer.ip(), std::time::Instant::now()) else {
-                    debug!(peer = %peer, "too many connections: closed");
+                    debug!(peer = %peer, "connection limit reached; closing a connection");
                     let _ = stream.set_zero_linger();
                     continue;
                 };
@@ -98,7 +98,7 @@ pub async fn listen(
                 }
                 reserve = std::fs::File::open("/dev/null").ok();
                 if last_warning.is_none_or(|at: Instant| at.elapsed() > WARNING_PAUSE) {
-                    warn!("no descriptors left, connections are closed: raise the limit of open files");
+                    warn!("out of file descriptors, closing connections: raise the limit of open files");
                     last_warning = Some(Instant::now());
                 }
                 sleep(Duration::from_millis(5)).await;
@@ -155,7 +155,7 @@ async fn welcome(
                     serve(stream, proof, place, port).await;
                 }
                 Ok(Err(error)) => debug!(peer = %place.from, %error, "a TLS handshake failed"),
-                Err(_) => debug!(peer = %place.from, "a TLS handshake took too long"),
+                Err(_) => debug!(peer = %place.from, "a TLS handshake timed out"),
             }
         }
         _ => serve(stream, Proof::Plain, place, port).await,

@@ -24,7 +24,7 @@ pub(crate) use run::RunArgs;
 #[derive(Debug, Parser)]
 #[command(name = "proffer", version, max_term_width = 100, arg_required_else_help = true)]
 pub(crate) struct Cli {
-    /// Addresses of the masters, separated by commas; one that answers is enough.
+    /// Addresses of the masters, separated by commas; one reachable master is enough.
     #[arg(
         long,
         global = true,
@@ -91,7 +91,7 @@ impl Cli {
 /// How to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// A human-readable table.
     Table,
     /// One JSON document.
     Json,
@@ -103,41 +103,41 @@ pub(crate) enum Format {
 pub(crate) enum Verb {
     /// Run a local cluster until Ctrl-C.
     Dev(DevArgs),
-    /// Begin a cluster on this machine, with encryption and identities. As root.
+    /// Create a secured cluster (TLS and authentication) on this machine. Requires root.
     ///
-    /// On a master that runs without encryption, it secures that cluster. Run again, it changes nothing and says what is
-    /// missing.
+    /// On a master of an insecure cluster, it secures that cluster. It is idempotent: a second run changes nothing
+    /// and lists the remaining setup steps.
     Init(InitArgs),
-    /// Make this machine a node of a cluster: a master or an agent, as the token says. As root.
+    /// Join this machine to a cluster as a master or an agent, depending on the token. Requires root.
     ///
-    /// Run again, it is the same join.
+    /// It is idempotent, so it is safe to retry.
     Join(JoinArgs),
-    /// Say who may do what: accounts, tokens, nodes, keys.
+    /// Manage authentication and authorization: accounts, tokens, nodes and keys.
     #[command(subcommand)]
     Auth(AuthVerb),
-    /// Store values that tasks need and nobody else may see.
+    /// Manage secrets: encrypted values that only tasks can read.
     #[command(subcommand)]
     Secret(SecretVerb),
     /// Run a command in the cluster and return its exit code.
     Run(RunArgs),
     /// Show the state of the cluster.
     Status,
-    /// List, inspect and end tasks, and run programs in them.
+    /// List, inspect and kill tasks, and run commands in them.
     #[command(subcommand)]
     Task(TaskVerb),
     /// List and inspect agents, the nodes of the cluster.
     #[command(subcommand)]
     Agent(AgentVerb),
-    /// List, inspect and end frameworks, the programs that launch tasks.
+    /// List, inspect and tear down frameworks, the clients that launch tasks.
     #[command(subcommand)]
     Framework(FrameworkVerb),
-    /// List and inspect executors, the programs with which frameworks run their tasks themselves.
+    /// List and inspect executors, the framework-provided processes that run tasks.
     #[command(subcommand)]
     Executor(ExecutorVerb),
     /// List offers: resources that frameworks may use now.
     #[command(subcommand)]
     Offer(OfferVerb),
-    /// List, get and remove the images that agents have.
+    /// List, pull and remove the images cached on agents.
     #[command(subcommand)]
     Image(ImageVerb),
     /// List, add, remove and replace masters.
@@ -146,7 +146,7 @@ pub(crate) enum Verb {
     /// Upgrade, back up and restore the cluster.
     #[command(subcommand)]
     Admin(AdminVerb),
-    /// Print the events of the cluster, in the order of its log.
+    /// Print the events of the cluster, in log order.
     ///
     /// Each master keeps the last 32,768.
     #[command(
@@ -156,14 +156,14 @@ pub(crate) enum Verb {
         /// Keep printing new events.
         #[arg(short, long)]
         follow: bool,
-        /// Begin at this log index instead of the oldest event that is kept.
+        /// Start at this log index instead of the oldest retained event.
         #[arg(long, value_name = "INDEX")]
         from: Option<u64>,
     },
-    /// Show what tasks and nodes use at the moment.
+    /// Show the current resource usage of tasks and nodes.
     #[command(after_help = "Examples:\n  proffer top --sort mem\n  proffer top --once -o json")]
     Top(TopArgs),
-    /// Short for `task list`, without tasks that have ended.
+    /// Short for `task list`, without terminated tasks.
     Ps(PsArgs),
     /// Short for `task logs`.
     Logs(LogsArgs),
@@ -176,9 +176,9 @@ pub(crate) enum Verb {
     /// Short for `task kill`.
     #[command(alias = "stop")]
     Kill(KillArgs),
-    /// Print the version of this program.
+    /// Print the version.
     Version,
-    /// Print a script with which a shell completes verbs, flags and ids.
+    /// Print a shell completion script for commands, flags and ids.
     #[command(
         after_help = "Examples:\n  bash: source <(proffer completions bash)\n  zsh:  source <(proffer completions zsh)\n  \
                       fish: proffer completions fish | source"
@@ -211,9 +211,9 @@ pub(crate) enum Shell {
 /// The order of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum SortBy {
-    /// Most processor time first.
+    /// Highest CPU usage first.
     Cpu,
-    /// Most memory first.
+    /// Highest memory usage first.
     Mem,
 }
 
@@ -225,7 +225,7 @@ pub(crate) struct TopArgs {
     /// Sort tasks by this.
     #[arg(long, value_enum, default_value = "cpu")]
     pub(crate) sort: SortBy,
-    /// Time between two measurements.
+    /// Sampling interval.
     #[arg(long, default_value = "2s", value_name = "TIME", value_parser = interval)]
     pub(crate) interval: Duration,
     /// Print once and exit. This is the default if the output is not a terminal, except with `-o jsonl`.
@@ -239,46 +239,47 @@ pub(crate) struct TopArgs {
                   tar c . | proffer exec -i web -- tar x"
 )]
 pub(crate) struct ExecArgs {
-    /// Pass standard input to the program.
+    /// Forward standard input to the command.
     #[arg(short, long)]
     pub(crate) interactive: bool,
-    /// Give the program a terminal.
+    /// Allocate a pseudo-terminal (TTY).
     #[arg(short, long)]
     pub(crate) tty: bool,
-    /// Set a variable in the environment; may be repeated. K alone passes on your own value of it.
+    /// Set an environment variable; may be repeated. K alone forwards its value from your environment.
     #[arg(short, long, value_name = "K=V", value_parser = parse::env)]
     pub(crate) env: Vec<(String, String)>,
-    /// Working directory; a relative path begins in the sandbox [default: the task's].
+    /// Working directory; a relative path is resolved against the sandbox [default: the task's].
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
-    /// TASK, or FRAMEWORK/TASK where several have that name.
+    /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
     #[arg(value_parser = parse::task)]
     pub(crate) task: TaskName,
-    /// The program and its arguments.
+    /// The command and its arguments.
     #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
-    /// How many masters: 1, 3 or 5 [default: 1, or what the directory was made with].
+    /// Number of masters: 1, 3 or 5 [default: 1, or the value stored in --dir].
     #[arg(long, value_parser = masters)]
     pub(crate) masters: Option<u16>,
-    /// How many agents; they share this machine's resources [default: 1, or what the directory was made with].
+    /// Number of agents; they share this machine's resources [default: 1, or the value stored in --dir].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) agents: Option<u16>,
     /// Directory for the cluster's state; the next `dev` with it resumes the cluster. Without it, a temporary directory
     /// is used and removed at the end.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    /// Port of the first master; further masters use the next ones, agents those from ten above it [default: 5050, or
-    /// what the directory was made with].
+    /// Port of the first master; further masters use the following ports, and agents start at this port plus 10
+    /// [default: 5050, or
+    /// the value stored in --dir].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     pub(crate) port: Option<u16>,
     /// How tasks are isolated. `process` needs no root, and does not isolate them.
     #[arg(long, value_enum, default_value = "auto")]
     pub(crate) containerizer: Containerizer,
-    /// With encryption and tokens, as a real cluster. Prints the variables that other commands need.
+    /// Enable TLS and token authentication. Prints the environment variables that other commands need.
     #[arg(long)]
     pub(crate) secure: bool,
 }
@@ -310,13 +311,13 @@ impl Containerizer {
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ListArgs {
-    /// Only of this framework.
+    /// Filter by framework.
     #[arg(long, value_name = "ID", value_parser = parse::id)]
     pub(crate) framework: Option<String>,
-    /// Only on this agent.
+    /// Filter by agent.
     #[arg(long, value_name = "ID", value_parser = parse::id)]
     pub(crate) agent: Option<String>,
-    /// Only in these states, as in RUNNING,FAILED.
+    /// Filter by state, for example RUNNING,FAILED.
     #[arg(long, value_delimiter = ',', value_parser = task_state)]
     pub(crate) state: Vec<TaskState>,
 }
@@ -325,95 +326,95 @@ pub(crate) struct ListArgs {
 pub(crate) struct PsArgs {
     #[command(flatten)]
     pub(crate) list: ListArgs,
-    /// Include tasks that have ended.
+    /// Include terminated tasks.
     #[arg(short, long, conflicts_with = "state")]
     pub(crate) all: bool,
 }
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// TASK, or FRAMEWORK/TASK where several have that name.
+    /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
     #[arg(value_parser = parse::task)]
     pub(crate) task: TaskName,
-    /// Go on until the task has ended.
+    /// Follow the output until the task exits.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Only this stream.
+    /// Print only this stream.
     #[arg(long, value_enum)]
     pub(crate) stream: Option<Stream>,
-    /// Begin with the last N lines of each stream.
+    /// Start with the last N lines of each stream.
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) tail: Option<usize>,
 }
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AttachArgs {
-    /// TASK, or FRAMEWORK/TASK where several have that name.
+    /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
     #[arg(value_parser = parse::task)]
     pub(crate) task: TaskName,
-    /// Show the output only; do not pass on what you type.
+    /// Show the output only; do not forward standard input.
     #[arg(long)]
     pub(crate) no_stdin: bool,
 }
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  proffer cp web:results ./results\n  proffer cp web:core - | file -\n  \
-                  proffer cp ./input web:\n\nThe name of a task may have colons, and is taken as long as it can be: \
+                  proffer cp ./input web:\n\nA task name may contain colons, and the longest match is used: \
                   write web:./a:b for the file a:b of task web.")]
 pub(crate) struct CpArgs {
-    /// What to copy.
+    /// Source path.
     #[arg(value_name = "FROM", value_parser = crate::cmd::interactive::copy::place)]
     pub(crate) from: Place,
-    /// Where to.
+    /// Destination path.
     #[arg(value_name = "TO", value_parser = crate::cmd::interactive::copy::place)]
     pub(crate) to: Place,
 }
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct KillArgs {
-    /// TASK, or FRAMEWORK/TASK where several have that name; each name must be whole.
+    /// TASK, or FRAMEWORK/TASK if the name is ambiguous; prefixes are not accepted.
     #[arg(required = true, value_parser = parse::task)]
     pub(crate) task: Vec<TaskName>,
-    /// Time between SIGTERM and SIGKILL, instead of the task's own.
+    /// Grace period between SIGTERM and SIGKILL; overrides the task's setting.
     #[arg(long, value_parser = parse::duration)]
     pub(crate) grace: Option<Duration>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskVerb {
-    /// List tasks, finished ones too.
+    /// List tasks, including terminated ones.
     #[command(alias = "ls")]
     List(ListArgs),
     /// Show one task.
     Show {
-        /// TASK, or FRAMEWORK/TASK where several have that name; the beginning of a name will do.
+        /// TASK, or FRAMEWORK/TASK if the name is ambiguous; a prefix is enough.
         #[arg(value_parser = parse::task)]
         task: TaskName,
     },
-    /// Say why a task is in its state, and what to do.
+    /// Explain why a task is in its state, and what to do.
     Explain {
-        /// TASK, or FRAMEWORK/TASK where several have that name; the beginning of a name will do.
+        /// TASK, or FRAMEWORK/TASK if the name is ambiguous; a prefix is enough.
         #[arg(value_parser = parse::task)]
         task: TaskName,
     },
     /// Print a task's output.
     Logs(LogsArgs),
-    /// Run a program in a running task's container: in its namespaces and cgroup, as its user.
+    /// Run a command in a running task's container: in its namespaces and cgroup, as its user.
     ///
-    /// Returns the program's exit code; 128+n if signal n ended it; 125 if proffer could not start it. Signals are
-    /// passed on. The program ends with the task, and with this command.
+    /// Returns the command's exit code; 128+n if signal n killed it; 125 if proffer could not start it. Signals are
+    /// forwarded. The command is killed when the task or this client exits.
     Exec(ExecArgs),
-    /// Join a running task: see its output from now on and, if it has a terminal, type on it.
+    /// Attach to a running task: stream its output and, if it has a terminal, send it input.
     ///
-    /// Ctrl-P Ctrl-Q leaves the task to itself. Returns the task's exit code when it ends.
+    /// Ctrl-P Ctrl-Q detaches. Returns the task's exit code when it exits.
     Attach(AttachArgs),
     /// List the files of a task's sandbox.
     #[command(after_help = "Examples:\n  proffer task files web\n  proffer task files web logs -o json")]
     Files {
-        /// TASK, or FRAMEWORK/TASK where several have that name; the beginning of a name will do.
+        /// TASK, or FRAMEWORK/TASK if the name is ambiguous; a prefix is enough.
         #[arg(value_parser = parse::task)]
         task: TaskName,
-        /// A directory or file beneath the sandbox.
+        /// A directory or file in the sandbox.
         #[arg(default_value = "")]
         path: String,
         /// List all files, even if there are more than 10,000.
@@ -422,12 +423,12 @@ pub(crate) enum TaskVerb {
     },
     /// Copy files and directories from or to a task's sandbox.
     ///
-    /// One side is TASK:PATH, beneath the sandbox; the other is a local path, or `-` for stdout. Symbolic links and
-    /// special files are left out, and reported.
+    /// One side is TASK:PATH, relative to the sandbox; the other is a local path, or `-` for stdout. Symbolic links and
+    /// special files are skipped and reported.
     Cp(CpArgs),
-    /// End tasks: SIGTERM, and SIGKILL after a grace period.
+    /// Kill tasks: SIGTERM, then SIGKILL after a grace period.
     ///
-    /// If one of several cannot be ended, the others are ended all the same, and the exit code is that of the first
+    /// If one of several tasks cannot be killed, the others are still killed, and the exit code is that of the first
     /// failure.
     Kill(KillArgs),
 }
@@ -452,31 +453,31 @@ pub(crate) enum AgentVerb {
         #[arg(value_parser = parse::id)]
         agent: String,
     },
-    /// Say who is offered an agent's resources, or why nobody is.
+    /// Explain which frameworks are offered an agent's resources, or why none is.
     Explain {
         /// Its id; may be shortened.
         #[arg(value_parser = parse::id)]
         agent: String,
     },
-    /// Empty an agent, now or at a planned time.
+    /// Drain an agent, now or in a scheduled maintenance window.
     ///
-    /// It gets no more tasks, and frameworks are told at once when it will be without tasks, so that they can move theirs.
-    /// What is left is killed in time before the deadline. `reactivate` stops this at any time.
+    /// The agent receives no new tasks, and frameworks are notified of the deadline so that they can move theirs.
+    /// Remaining tasks are killed before the deadline. `reactivate` cancels the drain.
     #[command(after_help = "Examples:\n  proffer agent drain 3 --deadline 30m --wait\n  \
                       proffer agent drain 3 --at 2026-12-24T02:00:00Z --for 1h")]
     Drain(DrainArgs),
-    /// Give an agent no more tasks. Those that it has go on.
+    /// Stop scheduling tasks on an agent. Its tasks keep running.
     Deactivate {
         /// Its id; may be shortened to its number.
         #[arg(value_parser = parse::id)]
         agent: String,
     },
-    /// Give an agent tasks again: after `drain`, also before that is over, and after `deactivate`.
+    /// Resume scheduling on an agent after `deactivate` or `drain`; cancels a drain in progress.
     Reactivate {
         /// Its id; may be shortened to its number.
         #[arg(value_parser = parse::id)]
         agent: String,
-        /// Cancel planned times too.
+        /// Also cancel scheduled maintenance windows.
         #[arg(long)]
         windows: bool,
     },
@@ -490,7 +491,7 @@ pub(crate) enum AgentVerb {
         /// Remove it even if tasks may still run there.
         #[arg(short, long)]
         yes: bool,
-        /// It is lost or stolen: refuse its key from now on, and end the token with which it joined.
+        /// The machine is lost or stolen: also revoke its key and the tokens that it joined with.
         #[arg(long)]
         revoke: bool,
     },
@@ -501,22 +502,22 @@ pub(crate) struct DrainArgs {
     /// Its id; may be shortened to its number.
     #[arg(value_parser = parse::id)]
     pub(crate) agent: String,
-    /// How long its tasks have. With `--at`: how long before that time the drain begins.
+    /// Time allowed for its tasks to stop. With `--at`: how long before that time the drain starts.
     #[arg(long, default_value = "10m", value_name = "TIME", value_parser = parse::duration)]
     pub(crate) deadline: Duration,
-    /// The longest time between SIGTERM and SIGKILL; a task with a shorter one keeps it.
+    /// Maximum grace period between SIGTERM and SIGKILL; a task with a shorter one keeps it.
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     pub(crate) grace: Option<Duration>,
-    /// From when on the agent shall be empty: a time such as 2026-12-24T02:00:00Z, or as 8h from now.
+    /// Start of the maintenance window: a time such as 2026-12-24T02:00:00Z, or a delay such as 8h.
     #[arg(long, value_name = "WHEN", requires = "length", value_parser = parse::moment)]
     pub(crate) at: Option<u64>,
-    /// For how long, from `--at` on. It takes tasks again after that.
+    /// Length of the maintenance window. The agent accepts tasks again afterwards.
     #[arg(long = "for", id = "length", value_name = "TIME", requires = "at", value_parser = parse::duration)]
     pub(crate) length: Option<Duration>,
     /// The node will not return: remove the agent when it is drained and out of contact.
     #[arg(long, conflicts_with = "at")]
     pub(crate) gone: bool,
-    /// Show which tasks are left until it is drained.
+    /// Wait until the agent is drained, and show the remaining tasks.
     #[arg(short, long, conflicts_with = "at")]
     pub(crate) wait: bool,
 }
@@ -536,15 +537,16 @@ pub(crate) enum FrameworkVerb {
         #[arg(value_parser = parse::id)]
         framework: String,
     },
-    /// Say why a framework gets no offers, or which, and what would help.
+    /// Explain which offers a framework receives, or why it receives none.
     Explain {
         /// Its id; may be shortened to its number, as in 1c for fw_7f3a_1c.
         #[arg(value_parser = parse::id)]
         framework: String,
     },
-    /// Give a framework to an account. Its tasks go on.
+    /// Assign a framework to an account. Its tasks keep running.
     ///
-    /// For frameworks from before the cluster was secured. Its program goes on until the account first connects.
+    /// For frameworks registered before the cluster was secured. The current client stays connected until the
+    /// account first connects.
     Give {
         /// Its id; may be shortened to its number, as in 1c for fw_7f3a_1c.
         #[arg(value_parser = parse::id)]
@@ -553,7 +555,7 @@ pub(crate) enum FrameworkVerb {
         #[arg(value_parser = parse::id)]
         account: String,
     },
-    /// End a framework and all its tasks.
+    /// Remove a framework and kill all its tasks.
     Teardown {
         /// Its id; may be shortened to its number, as in 1c for fw_7f3a_1c.
         #[arg(value_parser = parse::id)]
@@ -566,10 +568,10 @@ pub(crate) enum ExecutorVerb {
     /// List executors.
     #[command(alias = "ls")]
     List {
-        /// Only of this framework.
+        /// Filter by framework.
         #[arg(long, value_name = "ID", value_parser = parse::id)]
         framework: Option<String>,
-        /// Include executors that have ended.
+        /// Include terminated executors.
         #[arg(long)]
         ended: bool,
     },
@@ -589,26 +591,26 @@ pub(crate) enum OfferVerb {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageVerb {
-    /// List the images of all agents, the latest used first.
+    /// List the images of all agents, most recently used first.
     List {
-        /// Only of this agent; may be repeated.
+        /// Limit to this agent; may be repeated.
         #[arg(long, value_name = "ID")]
         agent: Vec<String>,
     },
-    /// Have agents get an image before a task needs it.
+    /// Pull an image onto agents before a task needs it.
     Pull {
         /// The image, as in redis:7.2.
         image: String,
-        /// Only this agent, not all; may be repeated.
+        /// Pull on this agent only; may be repeated.
         #[arg(long, value_name = "ID")]
         agent: Vec<String>,
     },
-    /// Remove images that no task has. Agents do that by themselves after a week.
+    /// Remove unused images. Agents do this automatically after a week.
     Prune {
-        /// Only of this agent; may be repeated.
+        /// Limit to this agent; may be repeated.
         #[arg(long, value_name = "ID")]
         agent: Vec<String>,
-        /// Only those that no task has had for so long.
+        /// Only remove images that have been unused for this long.
         #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse::duration)]
         unused_for: Duration,
     },
@@ -620,8 +622,8 @@ pub(crate) enum MasterVerb {
     List,
     /// Add a master.
     ///
-    /// Start it first, on a machine of its own, with an empty data directory: `proffer-master --id N --join --peers …`. It
-    /// receives the log at once. It votes as soon as that gives an odd number of voters: 3 or 5.
+    /// Start it first, on a machine of its own, with an empty data directory: `proffer-master --id N --join --peers
+    /// …`. It replicates the log as a learner, and becomes a voter once that gives an odd number of voters: 3 or 5.
     #[command(
         after_help = "Examples:\n  proffer master add 4 --replace 2   master 2 is lost, and 4 takes its place\n  \
                              proffer master add 4 && proffer master add 5   from 3 masters to 5"
@@ -636,18 +638,18 @@ pub(crate) enum MasterVerb {
     },
     /// Remove a master.
     ///
-    /// It leaves as soon as the others are 1, 3 or 5 without it. Until then it goes on voting. Stop its program once `master
-    /// list` does not show it any more.
+    /// It keeps its vote until 1, 3 or 5 voters remain without it. Once `master list` no longer shows it, run
+    /// `proffer reset` on its machine.
     Remove {
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
         id: u64,
-        /// Somebody else may have its disk: replace the cluster key and the CA as well, and encrypt all secrets anew.
+        /// Its disk may be compromised: also rotate the cluster key and the CA, and re-encrypt all secrets.
         #[arg(long)]
         stolen: bool,
     },
-    /// Let another master lead.
+    /// Transfer leadership to another master.
     Transfer {
-        /// Which one; by default the one that has most of the log.
+        /// The new leader [default: the most up-to-date voter].
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
         id: Option<u64>,
     },
@@ -657,16 +659,16 @@ pub(crate) enum MasterVerb {
 pub(crate) enum AdminVerb {
     /// Finish an upgrade of the masters.
     ///
-    /// Until then each master can go back to the version before, and what that version does not know is refused.
+    /// Until then masters can be downgraded, and features that the previous version lacks are refused.
     FinishUpgrade,
-    /// Save the cluster's state, or begin a cluster with a saved one.
+    /// Back up the cluster's state, or restore a cluster from a backup.
     #[command(subcommand)]
     Snapshot(SnapshotVerb),
-    /// Go on with the data directory of one master, after the others were lost for good.
+    /// Recover the cluster from one master's data directory after quorum is permanently lost.
     ///
     /// Runs `proffer-master recover`, on that master's machine and while no master runs.
     Recover(LocalMaster),
-    /// What was done in a secured cluster, and by whom.
+    /// Check the audit logs of a secured cluster.
     #[command(subcommand)]
     Audit(AuditVerb),
 }
@@ -675,7 +677,8 @@ pub(crate) enum AdminVerb {
 pub(crate) enum AuditVerb {
     /// Check that no line of the audit logs was changed or removed.
     ///
-    /// Each master has a log of its own, `audit.jsonl` in its data directory. Whoever can write to one can write it anew, so
+    /// Each master has a log of its own, `audit.jsonl` in its data directory. Anyone with write access to a log can
+    /// rewrite it, so
     /// compare those of several masters.
     #[command(
         after_help = "Example:\n  proffer admin audit verify m1/audit.jsonl m2/audit.jsonl m3/audit.jsonl"
@@ -691,22 +694,22 @@ pub(crate) enum AuditVerb {
 pub(crate) enum SnapshotVerb {
     /// Save the state of the running cluster into a file.
     ///
-    /// It has everything that the masters know, the environments of tasks included.
+    /// The file contains the whole replicated state, including the environment variables of tasks.
     #[command(after_help = "Example:\n  proffer admin snapshot save proffer-$(date +%F).backup")]
     Save {
-        /// Replaced as a whole, if there is one.
+        /// The backup file; an existing one is replaced atomically.
         file: PathBuf,
     },
-    /// Make the data directory of a new master from a saved state.
+    /// Create a new master's data directory from a backup.
     ///
-    /// Runs `proffer-master restore`. That master begins alone; then add others with `proffer master add`.
+    /// Runs `proffer-master restore`. That master starts as the only member; then add others.
     Restore {
-        /// What `save` has written.
+        /// A file written by `snapshot save`.
         file: PathBuf,
         /// Needed if the cluster was restored or recovered after this backup was made: one more than was printed then.
         #[arg(long, value_name = "N")]
         generation: Option<u16>,
-        /// End the tokens of all accounts: those that were revoked after the backup was made would count again.
+        /// Revoke the tokens of all accounts. Otherwise tokens revoked after the backup become valid again.
         #[arg(long)]
         revoke_tokens: bool,
         #[command(flatten)]
@@ -735,7 +738,7 @@ fn interval(text: &str) -> Result<Duration, String> {
 fn masters(text: &str) -> Result<u16, String> {
     match text.parse() {
         Ok(count @ (1 | 3 | 5)) => Ok(count),
-        _ => Err(format!("`{text}` is not 1, 3 or 5: an even number survives no more losses than one less")),
+        _ => Err(format!("`{text}` is not 1, 3 or 5: an even number of masters adds no fault tolerance")),
     }
 }
 

@@ -204,7 +204,7 @@ impl fmt::Display for Stranger {
         match self {
             Self::Untrusted(why) => write!(f, "{why}"),
             Self::Plaintext => f.write_str(
-                "does not speak TLS, so nothing was said to it: this cluster is not secured, or this is not a master's \
+                "does not speak TLS, so no request was sent: this cluster is not secured, or this is not a master's \
                  address",
             ),
             Self::Closed => f.write_str(

@@ -43,21 +43,22 @@ pub enum Error {
         source: io::Error,
     },
     #[error(
-        "{} can be read by others (mode {mode:03o}): run `chmod 600` on it; if somebody may have read it, revoke this \
-         agent and let the node join anew",
+        "{} can be read by others (mode {mode:03o}): run `chmod 600` on it; if it may have leaked, revoke this \
+         agent, then run `proffer reset` and `proffer join`",
         path.display()
     )]
     Exposed { path: PathBuf, mode: u32 },
-    #[error("{} is damaged: remove its directory and run `proffer join` again", path.display())]
+    #[error("{} is damaged: run `proffer reset`, then `proffer join` again", path.display())]
     Damaged {
         path: PathBuf,
         #[source]
         source: authority::Error,
     },
-    #[error("{} does not have a cluster's id: remove its directory and run `proffer join` again", path.display())]
+    #[error("{} does not contain a cluster id: run `proffer reset`, then `proffer join` again", path.display())]
     NoCluster { path: PathBuf },
     #[error(
-        "this node belongs to cluster {mine}, not {theirs}: to move it, remove {} and the file `identity` beside it",
+        "this node belongs to cluster {mine}, not {theirs}: to move it, run `proffer reset`, which removes {} and \
+         the node's identity",
         path.display()
     )]
     OtherCluster { mine: ClusterId, theirs: ClusterId, path: PathBuf },
@@ -142,7 +143,7 @@ impl NodeKeys {
         if self.membership.is_none() {
             write(&dir.join(CLUSTER_FILE), format!("{cluster}\n").as_bytes())?;
             fs::rename(&dir, &joined).map_err(|source| Error::File {
-                operation: "give its final name to",
+                operation: "rename",
                 path: dir,
                 source,
             })?;

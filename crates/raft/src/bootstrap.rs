@@ -205,7 +205,7 @@ pub enum IdentityError {
     },
     /// It has a log or snapshots, but no identity.
     #[error(
-        "{} has {found} but no file identity: it is not a whole data directory. Restore it from a \
+        "{} has {found} but no file identity: the data directory is incomplete. Restore it from a \
          copy. Starting with an empty one loses everything that no other master holds",
         dir.display()
     )]
@@ -367,11 +367,11 @@ pub enum Refusal {
         id: u64,
     },
     /// Two masters have the same id.
-    #[error("another master says that it is master {id} too: give each master an --id of its own")]
+    #[error("another master also has the id {id}: give each master a unique --id")]
     SameId { id: u64 },
     /// The sender has no cluster, and this master has one without it.
     #[error(
-        "master {from} is new, and not one of this cluster's masters {members:?}: to add it, say `proffer master add \
+        "master {from} is new, and not one of this cluster's masters {members:?}: to add it, run `proffer master add \
          {from}`"
     )]
     New {
@@ -381,8 +381,8 @@ pub enum Refusal {
     },
     /// The sender was removed from the cluster.
     #[error(
-        "master {from} was removed from this cluster: stop it. Its machine can serve again with an empty data directory \
-         and another --id"
+        "master {from} was removed from this cluster: run `proffer reset` on its machine, which can then join again \
+         with a new id"
     )]
     Removed { from: u64 },
     /// The sender is not one of this cluster's masters.
@@ -400,8 +400,8 @@ pub enum Refusal {
     /// The sender has the id but not the nonce of a master of this cluster.
     #[error(
         "master {from} is not the one that cluster {cluster_id} knows: its data directory was emptied or replaced, or \
-         another master has the same --id. If that directory is lost, start it with an empty one and a new --id N, then \
-         say `proffer master add N --replace {from}`"
+         another master has the same --id. If that directory is lost, start it with an empty one and a new --id N, \
+         then run `proffer master add N --replace {from}`"
     )]
     OtherNonce {
         from: u64,
@@ -410,7 +410,7 @@ pub enum Refusal {
     },
     /// The sender has a cluster, which does not know this master.
     #[error(
-        "master {from} is in cluster {cluster_id}, and this master is not: waiting until it is added (say `proffer \
+        "master {from} is in cluster {cluster_id}, and this master is not: waiting until it is added (run `proffer \
          master add {id}`)"
     )]
     NotAdded {
@@ -423,7 +423,7 @@ pub enum Refusal {
     /// The sender's cluster has a master of this id, but with another nonce.
     #[error(
         "this master's data directory is empty, but master {from} is in cluster {cluster_id}, which knows another \
-         directory of this master: waiting. If that directory is lost, start this master with a new --id N, then say \
+         directory of this master: waiting. If that directory is lost, start this master with a new --id N, then run \
          `proffer master add N --replace` with the old id. Otherwise restore it, or correct --peers"
     )]
     Wiped {

@@ -13,7 +13,7 @@ pub struct Problems(pub Vec<String>);
 
 impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the settings cannot be used:")?;
+        write!(f, "invalid settings:")?;
         self.0.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
     }
 }
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
         let known: Vec<&str> = self.flags.keys().copied().collect();
         for key in self.file.keys() {
             self.problems.push(format!(
-                "config {}: `{key}` is not a setting; there are {}",
+                "config {}: `{key}` is not a setting; valid settings are {}",
                 self.path.display(),
                 known.join(", ")
             ));

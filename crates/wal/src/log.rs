@@ -411,7 +411,7 @@ impl Found {
         let (Some((from, to)), Some(segment)) = (self.cut, self.segments.back()) else { return Ok(()) };
         tracing::info!(
             path = %segment.path.display(), offset = from, bytes = to - from,
-            "cutting a torn tail that was never acknowledged"
+            "truncating a partial write that was never acknowledged"
         );
         let mut file = disk.open(&segment.path).map_err(Error::io("open", &segment.path))?;
         file.write_at(from as u64, &vec![0; to - from]).map_err(Error::io("write", &segment.path))?;

@@ -81,7 +81,7 @@ pub(crate) fn find_target(
             let is_of_images = matches!(action, DataAction::ReadImages | DataAction::ChangeImages);
             if is_of_images && !agent.info.features.contains(features::VOLUMES) {
                 let reason = format!(
-                    "agent {} tells nothing of images: it is of an earlier version, or runs tasks without \
+                    "agent {} does not support images: it runs an older version, or runs tasks without \
                      isolation `linux`",
                     agent.info.hostname
                 );

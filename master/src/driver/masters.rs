@@ -84,7 +84,7 @@ impl View<'_> {
         let masters = self.registry.masters();
         if masters.len() >= MASTERS_MAX {
             let reason =
-                format!("the cluster has {MASTERS_MAX} masters, which is the most: remove one first");
+                format!("the cluster has {MASTERS_MAX} masters, which is the maximum: remove one first");
             return Err(not_now(reason));
         }
         let Some(newcomer) = self.status.newcomers.iter().find(|newcomer| newcomer.id == id.0) else {
@@ -119,16 +119,18 @@ impl View<'_> {
         let silent: Vec<MasterId> = rest.iter().copied().filter(|id| !self.answers(*id)).collect();
         let reason = if master.leaves {
             format!(
-                "master {0} is removed already: it leaves when another takes its place (`proffer master add`)",
+                "master {0} was already removed: it leaves when another master takes its place (`proffer join` or \
+                 `proffer master add`)",
                 id.0
             )
         } else if rest.is_empty() {
             return Err(Refused::Rejected(Rejection::LastMaster));
         } else if id.0 == self.status.id {
-            format!("master {} leads the cluster: say `proffer master transfer` first", id.0)
+            format!("master {} is the leader: run `proffer master transfer` first", id.0)
         } else if silent.len() * 2 >= rest.len() {
             format!(
-                "without master {} no majority would be left, because of masters {} only {} answer: bring back or replace \
+                "without master {} no majority would be left, because of masters {} only {} respond: restart or \
+                 replace \
                  {} first",
                 id.0,
                 list(&rest),
@@ -153,13 +155,13 @@ impl View<'_> {
                 if votes(to.0) && self.answers(to) {
                     return Ok(Action::Transfer(Some(to.0)));
                 }
-                let why = if votes(to.0) { "it does not answer" } else { "it only receives the log" };
+                let why = if votes(to.0) { "it is unreachable" } else { "it is a learner" };
                 format!("master {} cannot lead: {why}", to.0)
             }
             None if self.status.peers.iter().any(|peer| peer.connected && votes(peer.id)) => {
                 return Ok(Action::Transfer(None));
             }
-            None => "no other master can lead: add some, or bring them back".into(),
+            None => "no other master can lead: add masters, or restart those that are down".into(),
         };
         Err(not_now(reason))
     }
@@ -175,7 +177,7 @@ impl View<'_> {
         let silent = with_level(&|level| level == 0);
         let old = with_level(&|level| level > 0 && level < level::KNOWN);
         let reason = if !silent.is_empty() {
-            format!("masters that do not answer may run an older version: {}", list(&silent))
+            format!("unreachable masters may run an older version: {}", list(&silent))
         } else if !old.is_empty() {
             format!("these masters still run an older version: {}. Upgrade them first", list(&old))
         } else {

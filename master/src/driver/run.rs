@@ -172,7 +172,7 @@ impl Driver {
             while !self.stop {
                 self.turn().await;
                 if let Some(fault) = self.fault.take() {
-                    anyhow::bail!("{fault}; all files are as they were");
+                    anyhow::bail!("{fault}; no files were changed");
                 }
             }
             Ok(())
@@ -352,7 +352,7 @@ impl Driver {
 
     /// If one peer belongs to another cluster, that peer is misconfigured. If all do, this master is, and stops.
     fn peer_refused(&mut self, peer: u64, reason: &str, other_cluster: bool) {
-        warn!(master.id = peer, reason, "a master is not spoken with");
+        warn!(master.id = peer, reason, "peer connection refused");
         if !other_cluster {
             self.strangers.remove(&peer);
             return;
@@ -579,7 +579,7 @@ impl Driver {
         let (launch, agent) = find_target(&registry, &order.target, order.action)?;
         match registry.agent(agent) {
             None => {
-                let what = "the task's agent, which was removed: what it kept is".into();
+                let what = "the task's agent was removed, so its data is".into();
                 return Err(Refused::NotFound { what });
             }
             Some(agent) if !agent.is_reachable() => {
@@ -656,10 +656,10 @@ impl Driver {
                 }
                 Output::Leads { epoch } => {
                     self.epoch = epoch;
-                    info!(raft.term = epoch.term, "this master leads");
+                    info!(raft.term = epoch.term, "this master is the leader");
                 }
                 Output::Follows => {
-                    info!("this master leads no more");
+                    info!("this master is no longer the leader");
                     // The broker closes the streams that it knows. Streams without a first message belong to the old
                     // leadership as well.
                     let end = StreamEnd::NotLeader;
@@ -742,7 +742,7 @@ impl Driver {
                 }
             }
             Effect::Close { connection, end } => self.close(connection, end),
-            Effect::Alarm { message } => warn!(alarm = message, "something that must not be"),
+            Effect::Alarm { message } => warn!(alarm = message, "internal invariant violated"),
         }
     }
 

@@ -42,7 +42,7 @@ pub(crate) async fn agent(cluster: &Cluster, verb: AgentVerb, out: &Out) -> Resu
             let done = cluster.admin.deactivate_agent(id).await;
             done.map_err(|error| refused(cluster, id, error))?;
             report(cluster, id, out, |_, agent| {
-                format!("{agent} gets no more tasks; those that it has go on")
+                format!("{agent} receives no new tasks; its tasks keep running")
             })
             .await
         }
@@ -52,9 +52,10 @@ pub(crate) async fn agent(cluster: &Cluster, verb: AgentVerb, out: &Out) -> Resu
             done.map_err(|error| refused(cluster, id, error))?;
             let planned = |row: &AgentRow| match row.windows.len() {
                 0 => String::new(),
-                _ => "; what is planned for it stays: `--windows` cancels that too".to_owned(),
+                _ => "; its maintenance windows remain: `--windows` cancels them too".to_owned(),
             };
-            report(cluster, id, out, |row, agent| format!("{agent} gets tasks again{}", planned(row))).await
+            report(cluster, id, out, |row, agent| format!("{agent} accepts tasks again{}", planned(row)))
+                .await
         }
         AgentVerb::Gone { agent, yes, revoke } => {
             let id = ids::agent(cluster, &agent, Use::Change).await?;
@@ -141,9 +142,8 @@ async fn wait(cluster: &Cluster, id: AgentId, out: &Out) -> Result<(), Failure> 
             }
             _ => {
                 let what = format!("agent {agent} is no longer being drained: it is {}", row.service);
-                return Err(
-                    Failure::new(Code::Conflict, what).next("somebody has reactivated or deactivated it")
-                );
+                return Err(Failure::new(Code::Conflict, what)
+                    .next("it was reactivated or deactivated by another command"));
             }
         }
         tokio::time::sleep(LOOK_EVERY).await;
@@ -194,21 +194,21 @@ fn refused(cluster: &Cluster, id: AgentId, error: Error) -> Failure {
     let failure = Failure::from(error);
     let next = match reason.as_str() {
         "AGENT_DRAINING" => format!(
-            "see how far it is with `proffer agent show {agent}`, or stop it with `proffer agent reactivate {agent}`"
+            "check the progress with `proffer agent show {agent}`, or stop it with `proffer agent reactivate {agent}`"
         ),
         "AGENT_DRAINED" | "AGENT_DEACTIVATED" => {
-            format!("give it tasks again with `proffer agent reactivate {agent}`")
+            format!("resume scheduling with `proffer agent reactivate {agent}`")
         }
         "AGENT_ACTIVE" => format!("see it with `proffer agent show {agent}`"),
         "AGENT_CONNECTED" => {
-            format!("have its tasks leave with `proffer agent drain {agent} --gone`, then stop it")
+            format!("drain it with `proffer agent drain {agent} --gone`, then stop it")
         }
         "AGENT_HAS_TASKS" => {
-            format!("if the node will never return, say so: `proffer agent gone {agent} --yes`")
+            format!("if the node will never return, confirm with `proffer agent gone {agent} --yes`")
         }
         "WINDOW_OVERLAPS" | "TOO_MANY_WINDOWS" => format!(
-            "`proffer agent show {agent}` lists what is planned; `proffer agent reactivate {agent} --windows` \
-             cancels all of it"
+            "`proffer agent show {agent}` lists its maintenance windows; `proffer agent reactivate {agent} --windows` \
+             cancels them all"
         ),
         _ => return failure,
     };

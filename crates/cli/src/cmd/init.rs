@@ -113,7 +113,7 @@ async fn ready(master: &Master, service: &mut Service) -> Result<AdminClient, Fa
                 let admin = AdminClient::new(&[master.local.to_string()]).with_credentials(credentials);
                 match access::get(&admin.clone().with_deadline(LOOK_TIMEOUT)).await {
                     Ok(access) if !access.authorities.is_empty() => return Ok(admin),
-                    Ok(_) => "the cluster has no authority yet".into(),
+                    Ok(_) => "the cluster has no CA yet".into(),
                     Err(error) => error.to_string(),
                 }
             }
@@ -133,7 +133,7 @@ fn print(
     let export = format!("export PROFFER_MASTER={address} PROFFER_TOKEN={}", *own.text);
     let text = format!(
         "{}    # on 2 more masters, within 30 minutes\n{}    # on up to 10 agents, within an hour\n{export}    # for you: \
-         account `{ADMIN}`, for an hour\n{lasting}    # makes a token that lasts\n",
+         account `{ADMIN}`, for an hour\n{lasting}    # creates a long-lived token\n",
         join(masters),
         join(agents),
     );
@@ -166,17 +166,14 @@ async fn missing(
                 .to_owned(),
         ),
         (agents == 0, "agents: `proffer auth join-token --agent`".to_owned()),
-        (!lasting, "a token that lasts: `proffer auth token create ops --grant admin:/`".to_owned()),
+        (!lasting, "a long-lived token: `proffer auth token create ops --grant admin:/`".to_owned()),
         (!shown, "a copy of the cluster key, for backups: `proffer auth recovery-key`".to_owned()),
-        (
-            access.encryption != "required",
-            "an end to connections without encryption: `proffer auth require-tls`".to_owned(),
-        ),
+        (access.encryption != "required", "mandatory TLS: `proffer auth require-tls`".to_owned()),
     ];
     let missing: Vec<String> =
         all.into_iter().filter(|(is_missing, _)| *is_missing).map(|(_, what)| what).collect();
     if !out.is_quiet() {
-        tell!("this cluster was begun before, and nothing was changed");
+        tell!("this cluster is already initialized; nothing was changed");
     }
     let text = match missing.as_slice() {
         [] => "nothing is missing".to_owned(),

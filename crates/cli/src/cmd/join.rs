@@ -43,12 +43,13 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     let glimpse = reach(&args.addresses.0, Trust::pin(token.pin()).at_any_date()).await?;
     if let Some(difference) = glimpse.clock.and_then(difference).filter(|_| !out.is_quiet()) {
         tell!(
-            "proffer: this machine's clock is {difference} that of the master: set it, or certificates will fail"
+            "proffer: this machine's clock is {difference} that of the master: synchronize it, or TLS certificates \
+             will be rejected"
         );
     }
     let (joined, key) = ask(&args, &text, &before).await?;
     if let Some(problem) = &joined.problem {
-        tell!("proffer: the node is known now, but will not be able to connect: {problem}");
+        tell!("proffer: the node is registered, but will not be able to connect: {problem}");
     }
     let node = match (&joined.master, key) {
         (Some(keys), key) => {
@@ -58,7 +59,7 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
             Node::Agent(agent(&args, &joined, keys).await?)
         }
         (None, Key::Master) => {
-            return Err(Failure::new(Code::Failed, "the master's answer has no keys for a master"));
+            return Err(Failure::new(Code::Failed, "the master's response has no keys for a master"));
         }
     };
     let cluster = joined.cluster.to_string();
@@ -156,16 +157,16 @@ fn refused(error: JoinError, this: &str) -> Failure {
     };
     match failure.code {
         _ if other => failure.next(format!(
-            "this machine is {this}. `proffer auth join-token` makes a token for agents, or for masters"
+            "this machine is {this}. `proffer auth join-token` creates a token with --agent or --master"
         )),
-        Code::Unavailable => failure.next("run it again: it is the same join, and counts once"),
+        Code::Unavailable => failure.next("retry: `proffer join` is idempotent"),
         _ => failure,
     }
 }
 
 fn mistyped(error: &TokenError) -> Failure {
     Failure::new(Code::Usage, error.to_string())
-        .next("nothing was sent. `proffer auth join-token` makes a new one")
+        .next("nothing was sent. `proffer auth join-token` creates a new token")
 }
 
 fn token(args: &JoinArgs) -> Result<String, Failure> {
@@ -206,7 +207,7 @@ async fn reach(addresses: &[String], trust: Trust) -> Result<Glimpse, Failure> {
         true => Failure::new(Code::Denied, what)
             .next("compare address and token with what `proffer auth join-token` printed"),
         false => Failure::new(Code::Unavailable, what)
-            .next("is this the address of a master, and does a firewall let it through?"),
+            .next("is this the address of a master, and do firewalls allow its port?"),
     })
 }
 
@@ -249,7 +250,7 @@ async fn agent(args: &JoinArgs, joined: &Joined, mut keys: NodeKeys) -> Result<S
     let agent = Agent::read(&args.places.config_dir)?.expect("it was read or written just now");
     let before = http::health(agent.local).await;
     if before == Health::In && !is_new {
-        return Ok("; it was before".into());
+        return Ok("; it had already joined".into());
     }
     let runs = !matches!(before, Health::Absent(_));
     let mut service = Service::start("agent", &args.places, runs)?;
@@ -281,7 +282,7 @@ async fn master(
     let keys_dir = known.as_ref().map_or_else(|| keys_beside(&data_dir), |master| master.keys_dir.clone());
     if let Some(other) = known.as_ref().filter(|master| master.id != id.0) {
         let what = format!(
-            "{} says `id = {}`, and the cluster knows this machine as master {}",
+            "{} has `id = {}`, but the cluster knows this machine as master {}",
             path.display(),
             other.id,
             id.0
@@ -331,7 +332,7 @@ async fn master(
     let admin = AdminClient::new(&others).with_credentials(root::credentials(&keyring)?);
     let is_member = async || Ok::<_, Failure>(admin.masters().await?.iter().any(|row| row.id == id));
     if !is_new && !caught_up && is_member().await? {
-        return Ok("; it was before".into());
+        return Ok("; it had already joined".into());
     }
     let local = Master::read(config_dir)?.expect("it was read or written just now").local;
     let runs = http::listens(local).await;
@@ -347,7 +348,7 @@ async fn master(
     }
     let count = admin.masters().await?.len();
     Ok(match count % 2 {
-        0 => "; it votes as soon as there is one more".into(),
+        0 => "; it becomes a voter when one more master joins".into(),
         _ => String::new(),
     })
 }
@@ -361,11 +362,11 @@ pub(crate) fn keyring(joined: &Joined, keys: &MasterKeys, staged: &Staged) -> Re
 /// What all masters of a cluster know: its key, and the newest authority.
 fn shared(keys: &MasterKeys) -> Result<(ClusterKey, Authority), Failure> {
     let unreadable =
-        |what: &str| Failure::new(Code::Failed, format!("the master's answer cannot be read: {what}"));
+        |what: &str| Failure::new(Code::Failed, format!("cannot decode the master's response: {what}"));
     let cluster_key = ClusterKey::parse(&keys.cluster_key).map_err(|error| unreadable(&error.to_string()))?;
-    let authority = keys.authority.as_ref().ok_or_else(|| unreadable("it has no authority"))?;
+    let authority = keys.authority.as_ref().ok_or_else(|| unreadable("it has no CA"))?;
     let sealed_with =
-        seal::key_number(&authority.sealed_key).ok_or_else(|| unreadable("the authority has no key"))?;
+        seal::key_number(&authority.sealed_key).ok_or_else(|| unreadable("the CA has no key"))?;
     let authority = Authority {
         number: authority.number,
         certificate: authority.certificate.to_vec(),

@@ -21,10 +21,9 @@ pub(crate) async fn master(cluster: &Cluster, verb: MasterVerb, out: &Out) -> Re
         MasterVerb::Add { id: master, replace } => {
             let masters = cluster.admin.add_master(MasterId(master), replace.map(MasterId)).await?;
             let then = match replace {
-                Some(old) => format!("it takes the place of master {old} as soon as it has the log"),
-                None => {
-                    "it votes as soon as it has the log and the voters are an odd number with it".to_owned()
-                }
+                Some(old) => format!("it takes the place of master {old} once it has caught up"),
+                None => "it becomes a voter once it has caught up and the number of voters would be odd"
+                    .to_owned(),
             };
             (masters, format!("master {master} is added: {then}"))
         }
@@ -32,8 +31,8 @@ pub(crate) async fn master(cluster: &Cluster, verb: MasterVerb, out: &Out) -> Re
         MasterVerb::Remove { id: master, stolen: false } => {
             let masters = cluster.admin.remove_master(MasterId(master)).await?;
             let notice = format!(
-                "master {master} is removed: it leaves as soon as the others are an odd number without it. Stop its program \
-                 when `proffer master list` does not show it any more"
+                "master {master} is removed: it keeps its vote until an odd number of voters remains without it. \
+                 When `proffer master list` no longer shows it, run `proffer reset` on its machine"
             );
             (masters, notice)
         }
@@ -63,7 +62,7 @@ async fn disown(cluster: &Cluster, id: MasterId, out: &Out) -> Result<Vec<Master
     access::change(&cluster.admin, Order::ReplaceKeys(ReplaceKeys { stolen: true })).await?;
     if !out.is_quiet() {
         tell!(
-            "master {} is refused, and its keys open nothing that is written from now on. What is left to do:\n  \
+            "master {} is revoked, and its keys cannot decrypt anything written from now on. Remaining steps:\n  \
              keep the new cluster key: sudo proffer auth recovery-key\n  \
              replace tokens that rely on the former CA, then: proffer auth retire-ca",
             id.0
@@ -86,12 +85,12 @@ async fn transfer(cluster: &Cluster, to: Option<MasterId>) -> Result<(Vec<Master
         let masters = cluster.admin.masters().await?;
         let now = leader(&masters);
         if let Some(id) = now.filter(|id| to.map_or(now != before, |to| *id == to)) {
-            return Ok((masters, format!("master {} leads", id.0)));
+            return Ok((masters, format!("master {} is the leader", id.0)));
         }
         if Instant::now() > deadline {
             let seconds = TRANSFER_PATIENCE.as_secs();
             let old = before.map_or_else(String::new, |id| format!(" {}", id.0));
-            let what = format!("after {seconds} s master{old} still leads");
+            let what = format!("after {seconds} s master{old} is still the leader");
             return Err(Failure::new(Code::Failed, what).next("see `proffer master list`, and try again"));
         }
         sleep(Duration::from_millis(20)).await;

@@ -52,7 +52,10 @@ fn choose(own: Vec<Own>) -> Result<IpAddr, Failure> {
             format!("this machine has several addresses: {}", list.join(", "))
         }
     };
-    Err(Failure::new(Code::Usage, found).next("say at which one others reach it: --advertise HOST:PORT"))
+    Err(Failure::new(Code::Usage, found).next(
+        "specify the address at which other machines reach it: --advertise \
+     HOST:PORT",
+    ))
 }
 
 fn is_for_others(address: IpAddr) -> bool {

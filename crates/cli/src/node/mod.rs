@@ -44,7 +44,7 @@ pub(crate) fn make_keys_dir(data_dir: &Path, keys_dir: &Path) -> Result<(), Fail
         return Ok(());
     }
     let made = fs::DirBuilder::new().mode(0o700).create(keys_dir);
-    made.map_err(|error| failed("make", keys_dir, &error))?;
+    made.map_err(|error| failed("create", keys_dir, &error))?;
     give_to_owner_of(data_dir, keys_dir)
 }
 

@@ -55,9 +55,8 @@ impl Service {
         if self.log.is_none() {
             return systemctl(&["restart"], self.kind);
         }
-        let what = format!("proffer-{} runs already, and knows nothing of its keys", self.kind);
-        Err(Failure::new(Code::Conflict, what)
-            .next("restart it as it was started. No task ends, and the join is done"))
+        let what = format!("proffer-{} is already running and has not loaded its new keys", self.kind);
+        Err(Failure::new(Code::Conflict, what).next("restart it to complete the join; tasks keep running"))
     }
 
     /// Waits a little for a daemon that is not ready for the reason `why`.
@@ -68,11 +67,12 @@ impl Service {
             let log = fs::read_to_string(path).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let tail = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n    ");
-            let failure = Failure::new(Code::Failed, format!("{daemon} has ended: {status}"));
-            return Err(failure.next(format!("the end of {}:\n    {tail}", path.display())));
+            let failure = Failure::new(Code::Failed, format!("{daemon} exited: {status}"));
+            return Err(failure.next(format!("last lines of {}:\n    {tail}", path.display())));
         }
         if Instant::now() > self.deadline {
-            let what = format!("{daemon} is started, but not ready after {} s: {why}", PATIENCE.as_secs());
+            let what =
+                format!("{daemon} was started, but is not ready after {} s: {why}", PATIENCE.as_secs());
             let next = match &self.log {
                 Some(path) => format!("see {}, and run this again", path.display()),
                 None => format!("see `journalctl -u {daemon}`, and run this again"),
@@ -85,7 +85,7 @@ impl Service {
 }
 
 fn spawn(kind: &str, places: &Places, path: &Path) -> Result<Child, Failure> {
-    fs::create_dir_all(&places.log_dir).map_err(|error| failed("make", &places.log_dir, &error))?;
+    fs::create_dir_all(&places.log_dir).map_err(|error| failed("create", &places.log_dir, &error))?;
     let log = OpenOptions::new().create(true).append(true).open(path);
     let log = log.map_err(|error| failed("open", path, &error))?;
     let errors = log.try_clone().map_err(|error| failed("open", path, &error))?;
@@ -102,7 +102,7 @@ fn spawn(kind: &str, places: &Places, path: &Path) -> Result<Child, Failure> {
     command.stdin(Stdio::null()).stdout(log).stderr(errors).process_group(0).current_dir("/");
     command.spawn().map_err(|error| {
         Failure::new(Code::Failed, format!("cannot start {}: {error}", program.display()))
-            .next("it must be beside `proffer`, or in PATH")
+            .next("it must be in the same directory as `proffer`, or in PATH")
     })
 }
 

@@ -40,7 +40,7 @@ impl File {
     /// Writes a file that is not there yet, whole or not at all.
     pub(crate) fn write(path: &Path, verb: &str, settings: &[(&str, Value)]) -> Result<(), Failure> {
         let dir = path.parent().expect("a file is in a directory");
-        fs::create_dir_all(dir).map_err(|error| failed("make", dir, &error))?;
+        fs::create_dir_all(dir).map_err(|error| failed("create", dir, &error))?;
         let daemon = path.file_stem().unwrap_or_default().to_string_lossy();
         let mut text =
             format!("# Written by `proffer {verb}`. `man proffer-{daemon}` explains all settings.\n");

@@ -148,7 +148,7 @@ impl Core {
         }
         let step = Facts { own: self.config.id, conf: &self.conf, stay, alive, ready }.next();
         if let Some(step) = step {
-            tracing::info!(?step, "the masters change");
+            tracing::info!(?step, "changing the raft membership");
             self.take_step(step);
         }
     }

@@ -40,7 +40,7 @@ pub(super) fn greet(shared: &Arc<Shared>, stream: TcpStream) {
     });
     if let Err(error) = spawned {
         lock(&shared.greeting).leave(key);
-        tracing::warn!(%error, "cannot greet a peer");
+        tracing::warn!(%error, "cannot start the handshake with a peer");
     }
 }
 
@@ -76,7 +76,7 @@ fn hear(shared: &Arc<Shared>, mut stream: TcpStream, registered: Registered) -> 
     let hello = read_hello(&mut connection)?;
     if let Some(proven) = proven.filter(|proven| *proven != hello.id) {
         let what = format!(
-            "it says that it is master {}, but its keys are those of master {proven}: were they copied from there?",
+            "it claims to be master {}, but its keys are those of master {proven}: were they copied from there?",
             hello.id
         );
         shared.note_refusal(proven, what.clone(), false);
@@ -132,7 +132,7 @@ impl Accepted {
 
     fn read_messages(mut self, shared: &Arc<Shared>) -> io::Result<()> {
         let peer = self.peer;
-        let link = shared.link(peer).ok_or_else(|| io::Error::other("no member any more"))?;
+        let link = shared.link(peer).ok_or_else(|| io::Error::other("no longer a member"))?;
         self.connection.registered.socket.set_read_timeout(None)?;
         let key = self.connection.registered.key;
         if let Some(older) = link.begin_incoming(key) {

@@ -155,7 +155,7 @@ impl Options {
     fn validate(&self) -> Result<(), Error> {
         let mut problems = Vec::new();
         if self.id == 0 || self.peers.iter().any(|(id, _)| *id == 0) {
-            problems.push("master ids begin at 1".to_owned());
+            problems.push("master ids start at 1".to_owned());
         }
         let mut seen = BTreeSet::new();
         for (id, _) in &self.peers {
@@ -191,7 +191,7 @@ pub enum Error {
     #[error(
         "{} is outdated: this master acknowledged entry {acknowledged} of the log, but holds only {last}. An older copy \
          was put in place of its data directory, or its disk has lost what it had stored. Start it with an empty data \
-         directory and a new --id N, then say `proffer master add N --replace` with the old id",
+         directory and a new --id N, then run `proffer master add N --replace` with the old id",
         dir.display()
     )]
     Outdated { dir: PathBuf, acknowledged: u64, last: u64 },

@@ -100,7 +100,7 @@ pub(super) fn start(
         });
         if let Err(error) = outcome {
             let error = chain(&error);
-            tracing::error!(error, "the node stops");
+            tracing::error!(error, "raft stopped after a fatal error");
             shared.stopping.store(true, Ordering::SeqCst);
             shared.close_sockets();
             on_event(Event::Fault { error });
@@ -127,7 +127,7 @@ fn wait_until_formed(
 ) -> Result<Option<(Store, Recovered)>, Error> {
     let waits_for = lock(&shared.formation).waits_for();
     match shared.options.join {
-        true => tracing::info!("waiting until a cluster takes this master in"),
+        true => tracing::info!("waiting to be added to the cluster"),
         false => tracing::info!(?waits_for, "waiting for the other masters to form a cluster"),
     }
     while let Ok(input) = inputs.recv() {
@@ -203,7 +203,7 @@ impl<'a> Node<'a> {
         let images = segments::start_images(shared, snapshots.clone())?;
         let fetches = segments::start_fetches(shared, snapshots.clone())?;
         let cluster_id = lock(&shared.formation).cluster_id().expect("a node begins when formed");
-        tracing::info!(%cluster_id, id = shared.options.id, "raft begins");
+        tracing::info!(%cluster_id, id = shared.options.id, "raft started");
         on_event(Event::Formed { cluster_id });
         on_event(Event::Level(shared.level()));
         let start = Instant::now();
@@ -271,7 +271,7 @@ impl<'a> Node<'a> {
             Input::FetchProgress => self.core.snapshot_progress(),
             Input::FetchFailed { snapshot } => self.core.snapshot_failed(snapshot.index, snapshot.term),
             Input::Gone { peer } => {
-                tracing::info!(peer, "the process of a peer is gone");
+                tracing::info!(peer, "a peer's process has exited");
                 self.core.peer_process_gone(peer);
             }
             Input::Refused { peer, reason, other_cluster } => {

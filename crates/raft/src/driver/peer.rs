@@ -159,7 +159,7 @@ impl Link {
     fn reached(&self, peer: u64) {
         if let Some(lasted) = lock(&self.outward).ended(Instant::now()) {
             let (address, seconds) = (self.address(), lasted.as_secs());
-            tracing::info!("master {peer} at {address} is reached again after {seconds} s");
+            tracing::info!("master {peer} at {address} is reachable again after {seconds} s");
         }
     }
 
@@ -174,8 +174,8 @@ impl Link {
         } else if let Some(lasts) = inward.failed(now) {
             let (id, address, seconds) = (own.id, &own.advertise, lasts.as_secs());
             tracing::warn!(
-                "master {peer} can be reached, but has not connected to this one for {seconds} s: check what its \
-                 --peers says for master {id} (here that is {address}), and firewalls between the two"
+                "master {peer} can be reached, but has not connected to this one for {seconds} s: check its --peers \
+                 entry for master {id} (here that is {address}), and firewalls between the two"
             );
         }
     }
@@ -292,7 +292,7 @@ fn wait(shared: &Shared, pause: Duration) {
 /// Dials a peer and says hello. `None` while one of the two has not formed its cluster yet: each has then learned
 /// of the other, and there is nothing else to say.
 pub(super) fn connect(shared: &Arc<Shared>, peer: u64, purpose: Purpose) -> io::Result<Option<Connection>> {
-    let link = shared.link(peer).ok_or_else(|| io::Error::other("no member any more"))?;
+    let link = shared.link(peer).ok_or_else(|| io::Error::other("no longer a member"))?;
     let guard = &shared.options.guard;
     let address = link.address();
     let stream = dial(&link, &address)?;

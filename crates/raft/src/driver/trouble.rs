@@ -54,7 +54,7 @@ pub(super) fn unreachable(error: &io::Error) -> io::Error {
             "nothing listens there: start that master, or correct its address in --peers".to_owned()
         }
         io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => {
-            format!("{error}: is that machine up, and do firewalls let this port through?")
+            format!("{error}: is that machine up, and do firewalls allow this port?")
         }
         _ => format!("{error}: check its address in --peers"),
     };
