@@ -48,28 +48,28 @@ impl Default for Meter {
             offers_ended: list.counters(
                 "proffer_offers_ended",
                 &["role", "how"],
-                "Offers that ended: `accepted`, `declined`, `expired` without an answer, or `rescinded` for another reason",
+                "Offers that were closed: `accepted`, `declined`, `expired` without a response, or `rescinded` for another reason",
             ),
             answers: list.durations(
                 "proffer_offer_answer_seconds",
                 &["role"],
-                "Time from an offer until its framework accepted or declined it",
+                "Time from sending an offer until its framework accepted or declined it",
             ),
             launches: list.durations(
                 "proffer_launch_seconds",
                 &["role"],
-                "Time from the acceptance of a task until it was known to be `RUNNING`",
+                "Time from accepting a task until it was reported `RUNNING`",
             ),
             updates: list.durations(
                 "proffer_update_seconds",
                 &["role"],
-                "Time from the commit of a task's status until its framework had acknowledged it",
+                "Time from committing a task's status until its framework acknowledged it",
             ),
-            tasks_ended: list.counters("proffer_tasks_ended", &["state", "reason"], "Tasks that ended"),
+            tasks_ended: list.counters("proffer_tasks_ended", &["state", "reason"], "Tasks that reached a terminal state"),
             refused_launches: list.counters(
                 "proffer_refused_launches",
                 &["reason"],
-                "Tasks of Accept calls that were not launched",
+                "Tasks in Accept calls that were refused",
             ),
             refused_calls: list.counters(
                 "proffer_refused_calls",
@@ -79,12 +79,12 @@ impl Default for Meter {
             commits: list.durations(
                 "proffer_raft_commit_seconds",
                 &[],
-                "Time from the proposal of a log entry until a majority had it",
+                "Time from proposing a log entry until a majority had stored it",
             ),
             writes: list.durations(
                 "proffer_raft_fsync_seconds",
                 &[],
-                "Time to write to the log and to wait for the disk (fdatasync)",
+                "Time to write to the log and sync it to disk (fdatasync)",
             ),
             notices: AtomicUsize::new(0),
             roles: Mutex::default(),

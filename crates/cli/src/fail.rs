@@ -70,7 +70,7 @@ impl fmt::Display for Failure {
     }
 }
 
-const WHERE_ARE_THE_MASTERS: &str = "is the cluster running? Name its masters with --master or PROFFER_MASTER, or start one with `proffer dev`";
+const WHERE_ARE_THE_MASTERS: &str = "is the cluster running? Specify its masters with --master or PROFFER_MASTER, or start one with `proffer dev`";
 
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
@@ -81,7 +81,7 @@ impl From<AdminError> for Failure {
             AdminError::Refused { what, refused }
                 if refused.kind == RefusedKind::Unimplemented && refused.message.is_empty() =>
             {
-                Self::new(Code::Failed, format!("{what}: the masters are of a version that cannot do this"))
+                Self::new(Code::Failed, format!("{what}: the masters' version does not support this"))
                     .next("upgrade them, then run `proffer admin finish-upgrade`")
             }
             AdminError::Refused { refused, .. } => {

@@ -44,7 +44,7 @@ impl TaskName {
         match (framework, task) {
             (None, "") => Err(missing("it is empty")),
             (Some(""), _) => Err(missing("there is no framework before the `/`")),
-            (Some(_), "") => Err(missing("there is no task behind the `/`")),
+            (Some(_), "") => Err(missing("there is no task after the `/`")),
             _ => Ok(Self { framework: framework.map(str::to_owned), task: task.to_owned() }),
         }
     }
@@ -126,7 +126,7 @@ pub(crate) async fn task(
     match beginning(given, how, &all)? {
         Some(found) => {
             if !cluster.quiet {
-                tell!("proffer: {given} stands for task {}", text::clean(found.1.as_str()));
+                tell!("proffer: {given} matches task {}", text::clean(found.1.as_str()));
             }
             Ok(found)
         }
@@ -290,7 +290,7 @@ fn pick(kind: &str, given: &str, ids: &[(String, &str)], how: Use, list: &str) -
 fn none(kind: &str, given: &str, like: Option<&str>, list: &str) -> Failure {
     let meant = like.map_or_else(String::new, |like| format!("; did you mean `{}`?", text::clean(like)));
     let what = format!("there is no {kind} `{}`{meant}", text::clean(given));
-    Failure::new(Code::NotFound, what).next(format!("list what there is with `{list}`"))
+    Failure::new(Code::NotFound, what).next(format!("list them with `{list}`"))
 }
 
 fn several(kind: &str, given: &str, names: Vec<String>) -> Failure {
@@ -299,15 +299,15 @@ fn several(kind: &str, given: &str, names: Vec<String>) -> Failure {
         listed.push(format!("and {} more", names.len() - LISTED_MAX));
     }
     let what = match names.len() {
-        1 => format!("{kind} `{}` is not named whole", text::clean(given)),
+        1 => format!("{kind} `{}` is not a full name or id", text::clean(given)),
         count => format!("{kind} `{}` is ambiguous: {count} match", text::clean(given)),
     };
-    Failure::new(Code::Conflict, what).next(format!("name one of them whole:\n    {}", listed.join("\n    ")))
+    Failure::new(Code::Conflict, what).next(format!("specify one of them in full:\n    {}", listed.join("\n    ")))
 }
 
 fn other_cell(kind: &str, given: &str, cell: CellTag) -> Failure {
-    let what = format!("{kind} `{given}` is of another cluster: ids of this one have the tag {:04x}", cell.0);
-    Failure::new(Code::NotFound, what).next("name that cluster's masters with --master")
+    let what = format!("{kind} `{given}` belongs to another cluster: this cluster's ids have the tag {:04x}", cell.0);
+    Failure::new(Code::NotFound, what).next("specify that cluster's masters with --master")
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ const PREPARE_DEADLINE: Duration = Duration::from_secs(3);
 /// # Errors
 /// If the leader refuses it, or there is none.
 pub async fn change(client: &AdminClient, order: Order) -> Result<ChangeAccessResponse, Error> {
-    let what = "change who may come in";
+    let what = "change the access configuration";
     let call = Some(to_proto::admin_call(client.new_call().await?));
     let request = ChangeAccessRequest { call, order: Some(order) };
     let answer = client.ask_any(what, async |c| service(c).change_access(request.clone()).await).await?;
@@ -44,7 +44,7 @@ pub async fn change(client: &AdminClient, order: Order) -> Result<ChangeAccessRe
 /// # Errors
 /// If the leader refuses it, or there is none.
 pub async fn get(client: &AdminClient) -> Result<GetAccessResponse, Error> {
-    read(client, "read who may come in", false).await
+    read(client, "read the access configuration", false).await
 }
 
 /// Reads which secrets there are, without their values.
@@ -71,7 +71,7 @@ async fn read(
 /// # Errors
 /// If the leader refuses to say, or there is none.
 pub async fn check(client: &AdminClient, request: CheckAccessRequest) -> Result<CheckAccessResponse, Error> {
-    let what = "ask what is allowed";
+    let what = "check permissions";
     client.ask_any(what, async |c| service(c).check_access(request.clone()).await).await
 }
 
@@ -128,7 +128,7 @@ pub enum JoinError {
     /// No master could be reached or trusted, or the leader refused.
     #[error(transparent)]
     Call(#[from] Error),
-    #[error("the master's answer cannot be read: {0}")]
+    #[error("cannot parse the master's response: {0}")]
     Malformed(&'static str),
 }
 
@@ -156,9 +156,9 @@ pub async fn join(
         master_id: master.map_or(0, |master| master.0),
     };
     let answer = client.ask_any("join", async |c| service(c).join(request.clone()).await).await?;
-    let cluster = answer.cluster_id.parse().map_err(|_| JoinError::Malformed("it names no cluster"))?;
+    let cluster = answer.cluster_id.parse().map_err(|_| JoinError::Malformed("it has no cluster id"))?;
     if answer.authorities.is_empty() {
-        return Err(JoinError::Malformed("it has no authorities"));
+        return Err(JoinError::Malformed("it has no CA certificates"));
     }
     let authorities: Vec<_> =
         answer.authorities.iter().map(|der| CertificateDer::from(der.to_vec())).collect();

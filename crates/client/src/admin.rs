@@ -44,7 +44,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
     /// No leader answered before the deadline.
-    #[error("{what}: no leader answered within {waited:?}: {}", masters.iter().map(|(m, why)| format!("{m}: {why}")).collect::<Vec<_>>().join("; "))]
+    #[error("{what}: no leader responded within {waited:?}: {}", masters.iter().map(|(m, why)| format!("{m}: {why}")).collect::<Vec<_>>().join("; "))]
     Unavailable {
         /// The call.
         what: &'static str,
@@ -63,7 +63,7 @@ pub enum Error {
         refused: Refused,
     },
     /// The answer cannot be decoded.
-    #[error("{what}: the master's answer cannot be read: {why}")]
+    #[error("{what}: cannot parse the master's response: {why}")]
     Malformed {
         /// The call.
         what: &'static str,
@@ -72,7 +72,7 @@ pub enum Error {
         why: Malformed,
     },
     /// The operating system returned no random numbers.
-    #[error("cannot draw a random number: {0}")]
+    #[error("cannot generate a random number: {0}")]
     Random(String),
 }
 
@@ -298,7 +298,7 @@ impl AdminClient {
     /// Lets another master lead, if it is given: this one. Returns when the change has begun.
     pub async fn transfer_leadership(&self, to: Option<MasterId>) -> Result<Vec<MasterRow>, Error> {
         let transfer = pb::TransferLeadership { id: to.map_or(0, |id| id.0) };
-        self.change_masters("let another master lead", MastersChange::Transfer(transfer)).await
+        self.change_masters("transfer leadership", MastersChange::Transfer(transfer)).await
     }
 
     /// Finishes the upgrade of the masters: none of them can go back to the version before. Returns all masters.
@@ -534,7 +534,7 @@ impl AdminClient {
                 Failure::Refused(refused) => return Err(Error::Refused { what, refused }),
                 Failure::Fenced | Failure::Completed(_) | Failure::Resync => {
                     let (reason, message) = match outcome {
-                        Failure::Resync => ("RESYNC", "the page is of a view that is kept no more"),
+                        Failure::Resync => ("RESYNC", "the page token has expired"),
                         _ => ("FRAMEWORK_COMPLETED", "the framework is completed"),
                     };
                     let (reason, message) = (reason.into(), message.into());
@@ -616,9 +616,9 @@ impl Search {
 
     fn redirected(&mut self, from: String, leader: Option<String>) {
         let why = match &leader {
-            Some(leader) => format!("does not lead; names {leader}"),
+            Some(leader) => format!("is not the leader; redirects to {leader}"),
             None => {
-                "does not lead and knows no leader (its log names the masters that it cannot reach)".into()
+                "is not the leader and knows no leader (its log lists the masters that it cannot reach)".into()
             }
         };
         if leader.as_ref() != Some(&from) && self.hops < HOPS_MAX {
@@ -642,7 +642,7 @@ impl Search {
     /// shows less than the one before it.
     fn why_silent(&self, master: &str, left: Duration) -> String {
         let before = self.why.get(master).filter(|_| left < PATIENCE).cloned();
-        before.unwrap_or_else(|| format!("no answer within {:?}", self.patience.min(left)))
+        before.unwrap_or_else(|| format!("no response within {:?}", self.patience.min(left)))
     }
 
     fn report(self) -> Vec<(String, String)> {

@@ -254,7 +254,7 @@ impl Driver {
                     let result =
                         match tokio::time::timeout(CALL_TIMEOUT, call(channel, header, &request)).await {
                             Ok(result) => result.map_err(|status| call_failure(&status, &request)),
-                            Err(_) => Err(Failure::Transport(format!("no answer within {CALL_TIMEOUT:?}"))),
+                            Err(_) => Err(Failure::Transport(format!("no response within {CALL_TIMEOUT:?}"))),
                         };
                     drop(replies.send((dial, ticket, result)));
                 });

@@ -78,7 +78,7 @@ impl EventReader {
                 Ok(None) => {
                     self.stream = None;
                     let waited = self.failing_since.map_or(Duration::ZERO, |since| since.elapsed());
-                    let masters = vec![("master".into(), "ended the stream".into())];
+                    let masters = vec![("master".into(), "closed the stream".into())];
                     self.rest(Error::Unavailable { what: WHAT, waited, masters }).await?;
                 }
                 Err(status) => {
@@ -109,7 +109,7 @@ impl EventReader {
 }
 
 fn resync(message: &str) -> Error {
-    let message = if message.is_empty() { "events were missed that are kept no more" } else { message };
+    let message = if message.is_empty() { "some events were missed and are no longer retained" } else { message };
     let refused =
         Refused { kind: RefusedKind::Precondition, reason: "RESYNC".into(), message: message.into() };
     Error::Refused { what: WHAT, refused }
@@ -119,7 +119,7 @@ fn resync(message: &str) -> Error {
 fn named(error: Error) -> Error {
     match error {
         Error::Refused { refused, .. } if refused.reason == "RESYNC" => {
-            resync("the events before are kept no more")
+            resync("earlier events are no longer retained")
         }
         other => other,
     }

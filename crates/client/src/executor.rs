@@ -137,13 +137,13 @@ impl Status {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Ended {
     /// The environment variable of the agent's socket is not set, so this program was not started as an executor.
-    #[error("{SOCKET} is not set: this is started by a proffer agent, as the executor of a task")]
+    #[error("{SOCKET} is not set: this process must be started by a proffer agent, as the executor of a task")]
     NotAnExecutor,
     /// The executor broke the protocol, and the agent kills it.
-    #[error("the agent ends this executor: {0}")]
+    #[error("the agent is shutting down this executor: {0}")]
     Misbehaved(String),
     /// The agent has asked the executor to shut down.
-    #[error("the agent ends this executor")]
+    #[error("the agent is shutting down this executor")]
     Ending,
 }
 
@@ -151,7 +151,7 @@ pub enum Ended {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpdateError {
     /// The executor does not have this launch, or has reported its end already.
-    #[error("there is no launch {} here, or its end was said", .0.0)]
+    #[error("launch {} is unknown, or its terminal status was already sent", .0.0)]
     UnknownLaunch(LaunchId),
     /// Executors may not report this state, or not after the last one.
     #[error("{next} cannot follow {}", before.map_or("nothing", TaskState::name))]
@@ -165,7 +165,7 @@ pub enum UpdateError {
     #[error("the data is longer than {STATUS_DATA_BYTES_MAX} bytes")]
     TooLong,
     /// The executor has ended.
-    #[error("the executor has ended")]
+    #[error("the executor has shut down")]
     Ended,
 }
 
@@ -197,7 +197,7 @@ impl Handle {
             return Err(MessageError(format!("it is longer than {EXECUTOR_MESSAGE_BYTES_MAX} bytes")));
         }
         let (answer, result) = oneshot::channel();
-        let gone = || MessageError("the executor has ended".into());
+        let gone = || MessageError("the executor has shut down".into());
         self.commands.send(Command::Message(data, answer)).await.map_err(|_| gone())?;
         result.await.map_err(|_| gone())?
     }
@@ -237,7 +237,7 @@ pub async fn run_at(socket: &Path, mut executor: impl Executor) -> Result<(), En
             Ok(()) => return Ok(()),
             Err(Lost::Over(ended)) => return Err(ended),
             Err(Lost::Session { served, why }) => {
-                tracing::debug!(why, "the agent is not there");
+                tracing::debug!(why, "the agent is not connected");
                 backoff = if served { BACKOFF_MIN } else { (backoff * 2).min(BACKOFF_MAX) };
                 sleep(backoff).await;
             }
@@ -467,7 +467,7 @@ impl Saying {
         let Some(saying) = saying else { return std::future::pending().await };
         match (&mut saying.call).await {
             Ok(result) => result.map(|()| saying.count),
-            Err(_) => Err(tonic::Status::unavailable("the call was given up")),
+            Err(_) => Err(tonic::Status::unavailable("the call was cancelled")),
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::core::{Failure, Refused, RefusedKind, Request};
 const RETRY_DEFAULT_MS: u64 = 500;
 
 /// The protocol does not say which of these reasons it was.
-pub(crate) const COMPLETED: &str = "it was torn down, or was away for longer than its failover timeout";
+pub(crate) const COMPLETED: &str = "it was torn down, or was disconnected for longer than its failover timeout";
 
 /// The failure of a framework's call.
 ///
@@ -23,7 +23,7 @@ pub(crate) fn call_failure(status: &Status, request: &Request) -> Failure {
     let foreign = matches!(Problem::from_status(status), Problem::Transport { .. });
     let repeatable = !matches!(request, Request::SendMessage { .. });
     if foreign && repeatable && status.code() == Code::ResourceExhausted {
-        tracing::warn!(error = status.message(), "a library or proxy refused a call, which is repeated");
+        tracing::warn!(error = status.message(), "a library or proxy refused a call; retrying");
         return Failure::Busy { retry_after_ms: RETRY_DEFAULT_MS };
     }
     failure(status)

@@ -44,7 +44,7 @@ impl Default for Options {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The list of masters is empty.
-    #[error("no master's address was given")]
+    #[error("no master address was specified")]
     NoMasters,
     /// No leader was found in time.
     #[error("no leader found within {waited:?}: {}", masters.iter().map(|(m, why)| format!("{m}: {why}")).collect::<Vec<_>>().join("; "))]
@@ -58,7 +58,7 @@ pub enum ConnectError {
     #[error(transparent)]
     Ended(#[from] Ended),
     /// The operating system returned no random numbers.
-    #[error("cannot draw a random number: {0}")]
+    #[error("cannot generate a random number: {0}")]
     Random(String),
 }
 

@@ -17,15 +17,15 @@ const DAEMONS: [&str; 3] = ["master", "agent", "executor"];
 const SECTION: &str = "8";
 
 fn main() -> Result<()> {
-    let dir = std::env::args_os().nth(1).map(PathBuf::from).context("say where: proffer-manual DIR")?;
+    let dir = std::env::args_os().nth(1).map(PathBuf::from).context("usage: proffer-manual DIR")?;
     let pages = make(&dir, "man/man1")?;
     // `proffer agent` and `proffer-agent` have pages of the same name.
     let proffer = DAEMONS.into_iter().fold(proffer_cli::command(), |command, daemon| {
         let see =
-            format!("The page of the daemon is proffer-{daemon}({SECTION}): man {SECTION} proffer-{daemon}");
+            format!("For the daemon, see proffer-{daemon}({SECTION}): man {SECTION} proffer-{daemon}");
         command.mut_subcommand(daemon, |verb| verb.after_help(see))
     });
-    clap_mangen::generate_to(proffer, &pages).context("write the pages of proffer")?;
+    clap_mangen::generate_to(proffer, &pages).context("write the man pages of proffer")?;
     let daemons = [
         proffer_master::config::Flags::command(),
         proffer_agent::config::Flags::command(),

@@ -27,7 +27,7 @@ pub enum Format {
 
 /// A text that is no format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a log format: it is `text` or `json`")]
+#[error("`{0}` is not a log format: use `text` or `json`")]
 pub struct UnknownFormat(String);
 
 impl std::str::FromStr for Format {
@@ -66,12 +66,11 @@ pub enum Error {
     /// A word that is neither a level nor `target=level`. The filter's own parser takes it for a target, which would
     /// silence everything else.
     #[error(
-        "`{0}` is not a log level: there are error, warn, info, debug, trace and off; to log one part of the program \
-         say target=level, as in `info,proffer_raft=debug`"
+        "`{0}` is not a log level: use error, warn, info, debug, trace or off; to set the level of one module use target=level, as in `info,proffer_raft=debug`"
     )]
     Level(String),
     /// The program has set up a log already.
-    #[error("set up the log")]
+    #[error("set up logging")]
     Twice(#[source] tracing_subscriber::util::TryInitError),
     /// The log is gone.
     #[error("change the log filter")]

@@ -35,6 +35,6 @@ pub fn alive() {
 
 fn notify(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, ?state, "tell the service manager");
+        tracing::warn!(%error, ?state, "notify the service manager");
     }
 }

@@ -170,16 +170,16 @@ impl Refusal {
     pub fn text(self) -> &'static str {
         match self {
             Self::InvalidTaskId => "the task id is not a valid name",
-            Self::TaskIdInUse => "a task of this framework has this id already",
-            Self::InvalidSpec => "the description is invalid",
-            Self::NotOffered => "the offers do not hold that much",
-            Self::AgentUnavailable => "the agent is not available any more",
-            Self::LimitReached => "the framework has as many tasks or specs as it may",
-            Self::FeatureUnknown => "the agent does not know a feature that the task needs",
+            Self::TaskIdInUse => "the framework already has a task with this id",
+            Self::InvalidSpec => "the task spec is invalid",
+            Self::NotOffered => "the offers do not contain enough resources",
+            Self::AgentUnavailable => "the agent is no longer available",
+            Self::LimitReached => "the framework has reached its limit of tasks or specs",
+            Self::FeatureUnknown => "the agent does not support a feature that the task needs",
             Self::Atomic => "another part of the same atomic call was refused",
             Self::Group => "another task of the same group was refused",
             Self::ExecutorDiffers => {
-                "the framework has an executor of this name, described differently, on the agent"
+                "the framework already has an executor with this name and a different spec on the agent"
             }
             Self::Denied => {
                 "the framework's account may not launch it in this role, as this Unix user, or with these secrets"
@@ -592,93 +592,87 @@ pub const TEARDOWN_REASON: Reason = Reason::FrameworkRemoved;
 impl std::fmt::Display for Rejection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::WrongTerm => "the entry is of another term",
+            Self::WrongTerm => "the log entry belongs to another term",
             Self::UnknownFramework => "no such framework",
             Self::FrameworkCompleted => {
-                "the framework is completed: subscribe without an id to begin a new one"
+                "the framework is completed: subscribe without an id to register a new one"
             }
-            Self::SessionFenced => "a later session of this framework exists",
+            Self::SessionFenced => "a newer session of this framework exists",
             Self::UnknownTask => "no such task",
             Self::UnknownAgent => "no such agent: `proffer agent list` shows them",
             Self::WrongInstance => "the agent's record belongs to another installation",
-            Self::ListingNeeded => "the agent must list what it holds",
-            Self::Stale => "something later has made this void",
-            Self::ContentDiffers => "this seq was used for a call with other content",
+            Self::ListingNeeded => "the agent must report its tasks first",
+            Self::Stale => "a later change has superseded this one",
+            Self::ContentDiffers => "this seq was already used for a call with different content",
             Self::TooManyOpen => "too many calls of this session are open: raise done_below",
             Self::TooOld => {
-                "the request is too old to be told from a repetition: read the state, then decide"
+                "the request is too old to be distinguished from a retry: check the current state before sending a new one"
             }
             Self::Immutable => "the framework's user and owner cannot change",
-            Self::AlreadyFormed => "the cluster has begun already",
-            Self::Atomic => "a part of the atomic call was refused, so nothing happened",
+            Self::AlreadyFormed => "the cluster is already bootstrapped",
+            Self::Atomic => "a part of the atomic call was refused, so nothing was changed",
             Self::UnknownExecutor => "no such executor",
             Self::UpgradeUnfinished => {
-                "the upgrade of the masters is not finished, and masters of the version before do not know this: when all \
-                 run the new version, say `proffer admin finish-upgrade`"
+                "the upgrade of the masters is not finished, and the previous version does not support this: once all masters run the new version, run `proffer admin finish-upgrade`"
             }
-            Self::MasterExists => "the cluster has a master of this id: start the new one with another --id",
+            Self::MasterExists => "the cluster already has a master with this id: start the new one with another --id",
             Self::UnknownMaster => "no such master: `proffer master list` shows them",
-            Self::LastMaster => "a cluster needs a master: add another one first",
+            Self::LastMaster => "a cluster needs at least one master: add another one first",
             Self::AgentActive => {
-                "the agent takes tasks already, and nothing is planned that would change that"
+                "the agent is already active and has no maintenance planned"
             }
-            Self::AgentDeactivated => "the agent is deactivated already",
-            Self::AgentDraining => "the agent is being drained already",
-            Self::AgentDrained => "the agent is drained already",
+            Self::AgentDeactivated => "the agent is already deactivated",
+            Self::AgentDraining => "the agent is already draining",
+            Self::AgentDrained => "the agent is already drained",
             Self::AgentGone => "the agent is gone: an operator has removed it",
-            Self::AgentConnected => "the agent is in contact, so its node is not gone",
-            Self::AgentHasTasks => "tasks may still run on the agent",
-            Self::WindowPast => "the planned time has begun already",
-            Self::WindowOverlaps => "another window is planned for a part of that time",
-            Self::TooManyWindows => "as many windows are planned for the agent as may be",
-            Self::AccessChanged => "the caller's account was changed meanwhile: repeat the call",
+            Self::AgentConnected => "the agent is connected, so its node is not gone",
+            Self::AgentHasTasks => "tasks may still be running on the agent",
+            Self::WindowPast => "the maintenance window has already started",
+            Self::WindowOverlaps => "it overlaps another maintenance window",
+            Self::TooManyWindows => "the agent has reached its limit of maintenance windows",
+            Self::AccessChanged => "the caller's account was changed concurrently: retry the call",
             Self::FrameworkNotGiven => {
-                "the framework was registered without an account: an administrator gives it to yours with `proffer \
-                 framework give`"
+                "the framework was registered without an account: an administrator can assign it to yours with `proffer framework give`"
             }
             Self::UnknownNode => "no node has this key",
             Self::NodeRevoked => "the node's key was revoked: delete it on the node, then join with a new token",
             Self::NodeOfOtherKind => {
-                "this key belongs to a node of the other kind: masters and agents need keys of their own"
+                "this key belongs to the other kind of node: masters and agents need separate keys"
             }
-            Self::UnknownJoinToken => "no such join token: `proffer auth join-token` makes a new one",
-            Self::JoinTokenExpired => "the join token has expired: `proffer auth join-token` makes a new one",
+            Self::UnknownJoinToken => "no such join token: create one with `proffer auth join-token`",
+            Self::JoinTokenExpired => "the join token has expired: create a new one with `proffer auth join-token`",
             Self::JoinTokenUsedUp => {
-                "the join token is used up: `proffer auth join-token --uses N` makes one for more nodes"
+                "the join token is used up: create one for more nodes with `proffer auth join-token --uses N`"
             }
-            Self::JoinTokenRevoked => "the join token was revoked: `proffer auth join-token` makes a new one",
+            Self::JoinTokenRevoked => "the join token was revoked: create a new one with `proffer auth join-token`",
             Self::JoinTokenForOther => {
-                "the join token is for the other kind of node: `proffer auth join-token` makes one with --agent or \
-                 --master"
+                "the join token is for the other kind of node: create one with `proffer auth join-token` and --agent or --master"
             }
-            Self::TokenExists => "there is a token of this id already: make a new one",
+            Self::TokenExists => "a token with this id already exists: create a new one",
             Self::UnknownToken => "no such token: `proffer auth status` lists them",
             Self::UnknownAccount => "no such account: `proffer auth status` lists them",
             Self::UnknownGrant => "the account has no such grant: `proffer auth status` lists them",
             Self::UnknownSecret => "no such secret",
             Self::NoAuthority => {
-                "the cluster would be without a certificate authority: `proffer init` makes the first, `proffer \
-                 auth rotate-ca` the next"
+                "the cluster would be left without a certificate authority: `proffer init` creates the first, and `proffer auth rotate-ca` replaces it"
             }
             Self::AuthorityExists => {
-                "the cluster has got another certificate authority meanwhile: look at `proffer auth status`, then \
-                 decide"
+                "the cluster's certificate authority was changed concurrently: check `proffer auth status` before retrying"
             }
-            Self::TooManyAccounts => "there are as many accounts as there may be: remove some",
+            Self::TooManyAccounts => "the limit of accounts is reached: remove some",
             Self::TooManyGrants => {
-                "the account has as many grants as it may: withdraw some, or grant a role above theirs"
+                "the account has reached its limit of grants: withdraw some, or grant a parent role instead"
             }
-            Self::TooManyTokens => "the account has as many tokens as it may: revoke some",
-            Self::TooManyJoinTokens => "there are as many join tokens as there may be: revoke some",
+            Self::TooManyTokens => "the account has reached its limit of tokens: revoke some",
+            Self::TooManyJoinTokens => "the limit of join tokens is reached: revoke some",
             Self::TooManyNodes => {
-                "there are as many nodes as there may be: `proffer agent gone` removes those that do not \
-                 return"
+                "the limit of nodes is reached: remove those that will not return with `proffer agent gone`"
             }
             Self::SecretTooLarge => "the secret is larger than 64 KiB",
             Self::TooManySecrets => {
-                "the cluster's secrets take as much room as they may: delete some"
+                "the limit on the total size of secrets is reached: delete some"
             }
-            Self::MastersChanged => "another master has joined or was removed meanwhile: try again",
+            Self::MastersChanged => "another master joined or was removed concurrently: try again",
         })
     }
 }

@@ -377,7 +377,7 @@ pub enum Refused {
         leader: Option<String>,
     },
     /// The leader was lost before the outcome was known: repeat with the same sequence number.
-    #[error("the outcome is not known: repeat the call with the same seq")]
+    #[error("the outcome is unknown: retry the call with the same seq")]
     OutcomeUnknown,
     /// Too much waits.
     #[error("the master is busy: try again in {retry_ms} ms")]
@@ -404,7 +404,7 @@ pub enum Refused {
     Rejected(Rejection),
     /// Nothing of an atomic Accept happened, because of some of its tasks.
     #[error(
-        "nothing of the atomic call happened: its task {task} (counted from 0 over all operations) was refused: {}{}",
+        "the atomic call changed nothing: its task {task} (counted from 0 over all operations) was refused: {}{}",
         refusal.text(),
         if *more > 0 { format!("; and {more} more") } else { String::new() }
     )]
@@ -419,10 +419,10 @@ pub enum Refused {
     #[error(transparent)]
     Denied(#[from] Denied),
     /// Only in a running task can anything be done.
-    #[error("the task does not run: it is {state}")]
+    #[error("the task is not running: it is {state}")]
     TaskNotRunning { state: TaskState },
     /// The agent cannot be asked.
-    #[error("the task's agent is out of contact: try again when it is back")]
+    #[error("the task's agent is disconnected: try again when it has reconnected")]
     AgentUnreachable { agent: AgentId },
     /// Nothing of this name.
     #[error("{what} not found")]

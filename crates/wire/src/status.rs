@@ -161,7 +161,7 @@ pub fn stream_end(end: StreamEnd, leader: Option<&str>) -> Status {
             "the reader was too slow, or the state was replaced: subscribe again".into(),
             &[],
         ),
-        StreamEnd::Silent => status(Code::Aborted, "SILENT", "nothing was heard for too long".into(), &[]),
+        StreamEnd::Silent => status(Code::Aborted, "SILENT", "the connection timed out".into(), &[]),
     }
 }
 
@@ -296,7 +296,7 @@ pub enum Problem {
         message: String,
     },
     /// A later session of this framework exists. Final.
-    #[error("a later session of this framework exists")]
+    #[error("a newer session of this framework exists")]
     SessionFenced,
     /// The framework is completed. Final.
     #[error("the framework is completed")]

@@ -150,7 +150,7 @@ impl Limited {
             if !self.budget.take(step.held) {
                 return Err(status::busy(
                     "BUSY",
-                    "too many large messages are on their way".into(),
+                    "too many large messages are in flight".into(),
                     RETRY_MS,
                 ));
             }

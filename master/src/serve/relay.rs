@@ -36,7 +36,7 @@ pub(super) type Answers<T> = ReceiverStream<Result<T, Status>>;
 /// The first message of a stream.
 pub(super) async fn first<T>(inbound: &mut Streaming<T>) -> Result<T, Status> {
     let first = timeout(FIRST_MESSAGE_TIMEOUT, inbound.message()).await;
-    let first = first.map_err(|_| status::deadline("no first message came".into()))??;
+    let first = first.map_err(|_| status::deadline("the first message did not arrive".into()))??;
     first.ok_or_else(|| out_of_place("the stream ended before its first message"))
 }
 
@@ -130,7 +130,7 @@ impl Relay {
     /// The same, told in full.
     pub(super) async fn open_with(&self, sight: Sight, order: DataOrder) -> Result<Link, Status> {
         let full = |_| {
-            let text = format!("this master carries {LINKS_MAX} connections to agents already");
+            let text = format!("this master is already relaying {LINKS_MAX} connections to agents");
             status::busy("BUSY", text, RETRY_MS)
         };
         let place = self.places.clone().try_acquire_owned().map_err(full)?;
@@ -247,11 +247,11 @@ pub(super) fn usage_seen(
 /// The one answer that an agent brings.
 pub(super) async fn answer<T>(mut link: Link, pick: fn(Answer) -> Option<T>) -> Result<T, Status> {
     let chunk = link.next().await?;
-    chunk.answer.and_then(pick).ok_or_else(|| Status::internal("the agent answered something else"))
+    chunk.answer.and_then(pick).ok_or_else(|| Status::internal("the agent sent an unexpected response"))
 }
 
 fn agent_lost() -> Status {
-    let text = "the connection to the agent was lost, or never made: try again".to_owned();
+    let text = "the connection to the agent was lost or could not be established: try again".to_owned();
     status::status(Code::Unavailable, "AGENT_LOST", text, &[])
 }
 

@@ -29,14 +29,14 @@ pub(crate) async fn framework(cluster: &Cluster, verb: FrameworkVerb, out: &Out)
             let order = GiveFramework { framework_id: id.0, account: account.clone() };
             access::change(&cluster.admin, Order::GiveFramework(order)).await?;
             let framework = id.text(cluster.cell());
-            let sentence = format!("framework {framework} belongs to {account} as soon as that connects");
+            let sentence = format!("framework {framework} will belong to {account} as soon as that account connects");
             out.said(&serde_json::json!({ "framework_id": framework, "account": account }), &sentence)
         }
         FrameworkVerb::Teardown { framework } => {
             let id = ids::framework(cluster, &framework, Use::Change).await?;
             cluster.admin.teardown(id).await?;
             if !out.is_quiet() {
-                tell!("framework {} is torn down; its tasks are being ended", id.text(cluster.cell()));
+                tell!("framework {} was torn down; its tasks are being killed", id.text(cluster.cell()));
             }
             Ok(())
         }

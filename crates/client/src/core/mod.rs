@@ -233,7 +233,7 @@ impl Core {
             }
         }
         for dial in self.seek.overdue(now) {
-            self.seek.failed(now, dial, true, 0, "no answer in time".into());
+            self.seek.failed(now, dial, true, 0, "timed out".into());
             self.outputs.push_back(Output::Hang { dial });
         }
         for master in self.seek.due(now) {
@@ -254,7 +254,7 @@ impl Core {
             if epoch < self.epoch {
                 // A former leader that does not know yet that it was replaced.
                 self.outputs.push_back(Output::Hang { dial });
-                return self.seek.failed(now, dial, false, 0, "leads under an older epoch".into());
+                return self.seek.failed(now, dial, false, 0, "is a stale leader (older epoch)".into());
             }
             let resumed = self.session == Some(session);
             (self.epoch, self.framework, self.session) = (epoch, Some(framework), Some(session));
@@ -671,13 +671,13 @@ impl Core {
 fn failure_text(failure: &Failure) -> String {
     match failure {
         Failure::Transport(why) => why.clone(),
-        Failure::NotLeader { leader: Some(leader) } => format!("does not lead; names {leader}"),
-        Failure::NotLeader { leader: None } => "does not lead and knows no leader".into(),
+        Failure::NotLeader { leader: Some(leader) } => format!("is not the leader; redirects to {leader}"),
+        Failure::NotLeader { leader: None } => "is not the leader and knows no leader".into(),
         Failure::OutcomeUnknown => "lost its leadership".into(),
         Failure::Fenced => "SESSION_FENCED".into(),
         Failure::Completed(why) => format!("the framework is completed: {why}"),
-        Failure::Resync => "cut a slow reader".into(),
-        Failure::Busy { retry_after_ms } => format!("busy, asks to come back after {retry_after_ms} ms"),
+        Failure::Resync => "disconnected a slow reader".into(),
+        Failure::Busy { retry_after_ms } => format!("busy, retry after {retry_after_ms} ms"),
         Failure::Refused(refused) => refused.to_string(),
     }
 }

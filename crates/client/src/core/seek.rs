@@ -156,7 +156,7 @@ impl Seek {
     /// Why there is no leader yet, per master.
     pub(super) fn report(&self) -> Vec<(String, String)> {
         let why =
-            |seat: &Seat| if seat.why.is_empty() { "no answer yet".to_owned() } else { seat.why.clone() };
+            |seat: &Seat| if seat.why.is_empty() { "no response yet".to_owned() } else { seat.why.clone() };
         self.seats.iter().map(|(master, seat)| (master.clone(), why(seat))).collect()
     }
 

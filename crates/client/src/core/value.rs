@@ -474,10 +474,10 @@ pub enum CallError {
     #[error(transparent)]
     Refused(#[from] Refused),
     /// The event stream has ended for good. It is not known whether the call was executed.
-    #[error("the subscription is over: {0}")]
+    #[error("the subscription is closed: {0}")]
     Ended(#[source] Ended),
     /// The answer was lost, and calls of this kind are not repeated. It is not known whether it was executed.
-    #[error("the leader was lost before it answered")]
+    #[error("the leader was lost before it responded")]
     Lost,
 }
 

@@ -27,7 +27,7 @@ pub enum ResourceError {
         kind: String,
     },
     /// Something is added which is there already: a port, a set item, a volume.
-    #[error("{kind}: {what} is there twice")]
+    #[error("{kind}: {what} is listed twice")]
     Overlap {
         /// The kind of resource.
         kind: String,
@@ -35,7 +35,7 @@ pub enum ResourceError {
         what: String,
     },
     /// Less is there than is taken away.
-    #[error("{kind}: {have} is there, {want} is wanted")]
+    #[error("{kind}: {have} available, {want} requested")]
     Insufficient {
         /// The kind of resource.
         kind: String,
@@ -45,7 +45,7 @@ pub enum ResourceError {
         want: String,
     },
     /// A range that ends before it begins.
-    #[error("range {first}-{last} ends before it begins")]
+    #[error("range {first}-{last} ends before it starts")]
     Inverted {
         /// First value.
         first: u64,
@@ -114,7 +114,7 @@ impl Resources {
             !e.quantities.is_empty() && e.copies >= 1 && (e.copies == 1 || e.attribution.is_shared())
         };
         match entries.iter().find(|entry| !lone(entry)) {
-            Some(entry) => Err(wrong(entry, "empty, or copied without being shared")),
+            Some(entry) => Err(wrong(entry, "empty, or duplicated without being shared")),
             None => Ok(Self { entries: entries.into() }),
         }
     }

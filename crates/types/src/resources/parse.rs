@@ -38,7 +38,7 @@ impl Quantities {
                 return Err(wrong(if digits { comma } else { "expected `name:value`, as in cpus:4" }));
             };
             if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b)) {
-                return Err(wrong("a name has letters, digits, `_`, `-` and `.`"));
+                return Err(wrong("a name may contain only letters, digits, `_`, `-` and `.`"));
             }
             if let Some(kind) = misnamed(name, value, &names) {
                 return Err(wrong(&format!("this kind is called `{kind}`: write {kind}:{value}")));

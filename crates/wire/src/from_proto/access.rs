@@ -84,7 +84,7 @@ fn numbered<T: Copy>(
 ) -> Option<T> {
     match all.iter().find(|value| number_of(value) == number) {
         Some(value) => Some(*value),
-        None => problems.invalid(at, format_args!("{number} is not known to this version")),
+        None => problems.invalid(at, format_args!("{number} is not supported by this version")),
     }
 }
 
@@ -96,7 +96,7 @@ fn node_kind(number: u32, at: Path<'_>, problems: &mut Problems) -> Option<NodeK
     match number {
         1 => Some(NodeKind::Master),
         2 => Some(NodeKind::Agent),
-        _ => problems.invalid(at, format_args!("{number} is not known to this version")),
+        _ => problems.invalid(at, format_args!("{number} is not supported by this version")),
     }
 }
 
@@ -186,7 +186,7 @@ fn account_token(given: pb::AccountToken, at: &Path<'_>, problems: &mut Problems
         },
         from: each(given.from, at, "from", problems, |text, at, problems| match Network::parse(&text) {
             Some(network) => Some(network),
-            None => problems.invalid(*at, "is no network"),
+            None => problems.invalid(*at, "is not a network in CIDR notation"),
         })?,
         browser: given.browser,
     })

@@ -53,7 +53,7 @@ fn page_at(given: Option<pb::Page>, problems: &mut Problems) -> Option<PageReque
         "" => None,
         text => match PageToken::parse(text) {
             Some(token) => Some(token),
-            None => return problems.invalid(at.field("token"), "is no token of a page before"),
+            None => return problems.invalid(at.field("token"), "is not a valid page token"),
         },
     };
     Some(PageRequest { size, after })
@@ -148,14 +148,14 @@ pub fn drain_agent(request: pb::DrainAgentRequest) -> Result<Call, Malformed> {
         let planned = request.window.map(|window| {
             let at = ROOT.field("window");
             if request.remove {
-                return problems.invalid(ROOT.field("remove"), "a node that returns is not removed");
+                return problems.invalid(ROOT.field("remove"), "an agent that is expected to return cannot be removed");
             }
             if window.length_ms == 0 {
                 return problems.invalid(at.field("length_ms"), "must not be 0");
             }
             let ahead_max = DURATION_MAX_MS.saturating_mul(100);
             if window.begins_ms > ahead_max {
-                return problems.invalid(at.field("begins_ms"), "is no time that anybody plans for");
+                return problems.invalid(at.field("begins_ms"), "is too far in the future");
             }
             Some((window.begins_ms, duration(window.length_ms, at.field("length_ms"), problems)?))
         });

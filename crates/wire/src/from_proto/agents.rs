@@ -44,7 +44,7 @@ fn report(
 ) -> Option<AgentReport> {
     use pb::agent_item::Item;
     match item.item {
-        None => problems.unsupported(*at, "this report is not known to this version"),
+        None => problems.unsupported(*at, "this report is not supported by this version"),
         Some(Item::Hello(given)) => {
             Some(AgentReport::Hello(Box::new(hello(given, agent, &at.field("hello"), problems)?)))
         }
@@ -75,7 +75,7 @@ fn listing(listing: pb::Listing, at: &Path<'_>, problems: &mut Problems) -> Opti
     for (i, given) in listing.held.into_iter().enumerate() {
         let (launch, status) = task_status(given, &at.item("held", i), problems)?;
         if held.last().is_some_and(|before: &Held| before.launch >= launch) {
-            return problems.invalid(at.item("held", i), "launches must ascend");
+            return problems.invalid(at.item("held", i), "launch ids must be in ascending order");
         }
         held.push(Held { launch, status });
     }
@@ -145,7 +145,7 @@ pub(crate) fn attributes(
             Some(Value::Milli(milli)) => AttributeValue::Milli(milli),
         };
         if map.insert(name, value).is_some() {
-            return problems.invalid(at.field("name"), "is there twice");
+            return problems.invalid(at.field("name"), "is listed twice");
         }
     }
     Some(map)
@@ -186,7 +186,7 @@ fn message(launch: u64, data: Bytes, at: &Path<'_>, problems: &mut Problems) -> 
 fn order(item: pb::MasterItem, at: &Path<'_>, problems: &mut Problems) -> Option<AgentOrder> {
     use pb::master_item::Item;
     Some(match item.item {
-        None => return problems.unsupported(*at, "this order is not known to this version"),
+        None => return problems.unsupported(*at, "this order is not supported by this version"),
         Some(Item::Welcome(welcome)) => {
             let at = at.field("welcome");
             AgentOrder::Welcome {
@@ -235,7 +235,7 @@ fn order(item: pb::MasterItem, at: &Path<'_>, problems: &mut Problems) -> Option
             }
         }
         Some(Item::Enrol(_) | Item::Authorities(_)) => {
-            return problems.invalid(*at, "is about the agent's connection, and no order");
+            return problems.invalid(*at, "concerns the agent's connection and is not an order");
         }
         Some(Item::Refused(refused)) => AgentOrder::Refused(refusal(refused, at.field("code"), problems)?),
     })
@@ -247,7 +247,7 @@ fn data_action(number: i32, at: Path<'_>, problems: &mut Problems) -> Option<Dat
         Ok(pb::DataAction::Unspecified) => Some(DataAction::ReadLogs),
         _ => match DataAction::from_number(number) {
             Some(action) => Some(action),
-            None => problems.unsupported(at, format_args!("{number} is not known to this version")),
+            None => problems.unsupported(at, format_args!("{number} is not supported by this version")),
         },
     }
 }
@@ -265,7 +265,7 @@ fn refusal(given: pb::Refused, at: Path<'_>, problems: &mut Problems) -> Option<
             Some(AgentRefusal::Duplicate { host: other_host })
         }
         Some(refusal) => Some(refusal),
-        None => problems.unsupported(at, format_args!("`{code}` is not known to this version")),
+        None => problems.unsupported(at, format_args!("`{code}` is not supported by this version")),
     }
 }
 
@@ -293,7 +293,7 @@ fn launch_order(given: pb::Launch, at: &Path<'_>, problems: &mut Problems) -> Op
                 Ok(id) => LaunchKind::Executor(id),
                 Err(error) => return problems.invalid(at.field("executor_id"), error),
             },
-            _ => return problems.invalid(at.field("executor_id"), "an executor has no executor"),
+            _ => return problems.invalid(at.field("executor_id"), "an executor cannot have an executor"),
         },
     })
 }

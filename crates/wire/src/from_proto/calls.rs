@@ -35,7 +35,7 @@ pub fn subscribe(request: pb::SubscribeRequest, connection: ConnectionId) -> Res
         let session = match request.session {
             None => Some(None),
             Some(_) if request.framework_id.is_none() => {
-                problems.invalid(ROOT.field("session"), "needs framework_id, whose session it is")
+                problems.invalid(ROOT.field("session"), "requires the framework_id that the session belongs to")
             }
             Some(given) => id(given, ROOT.field("session"), problems).map(|id| Some(SessionId(id))),
         };
@@ -43,7 +43,7 @@ pub fn subscribe(request: pb::SubscribeRequest, connection: ConnectionId) -> Res
         let suppressed = roles(request.suppressed_roles, &ROOT, "suppressed_roles", problems);
         let (info, suppressed) = (info?, suppressed?);
         if let Some(i) = suppressed.iter().position(|role| !info.roles.contains(role)) {
-            problems.invalid::<()>(ROOT.item("suppressed_roles", i), "is none of info.roles");
+            problems.invalid::<()>(ROOT.item("suppressed_roles", i), "is not one of info.roles");
         }
         Some(Call::Subscribe {
             connection,
@@ -78,7 +78,7 @@ pub fn accept(mut request: pb::AcceptRequest) -> Result<Call, Malformed> {
         if tasks > ACCEPT_TASKS_MAX {
             return problems.invalid(
                 ROOT.field("parts"),
-                format_args!("hold {tasks} tasks, the limit of one call is {ACCEPT_TASKS_MAX}"),
+                format_args!("contain {tasks} tasks, the limit of one call is {ACCEPT_TASKS_MAX}"),
             );
         }
         let mut seen = BTreeSet::new();
@@ -103,7 +103,7 @@ fn part(
         operations.extend(match operation.operation {
             // Protobuf drops an operation that this version does not know.
             None => problems
-                .unsupported(at, "this operation is not known to this version; known: launch, launch_group"),
+                .unsupported(at, "this operation is not supported by this version; supported: launch, launch_group"),
             Some(Given::Launch(given)) => launch(given, &at.field("launch"), problems).map(Operation::Launch),
             Some(Given::LaunchGroup(given)) => {
                 group(given, &at.field("launch_group"), problems).map(Operation::LaunchGroup)
@@ -128,7 +128,7 @@ fn launch(given: pb::Launch, at: &Path<'_>, problems: &mut Problems) -> Option<L
 fn group(given: pb::LaunchGroup, at: &Path<'_>, problems: &mut Problems) -> Option<Vec<Member>> {
     let size = given.members.len();
     if size == 0 || size > GROUP_TASKS_MAX {
-        let text = format_args!("must be 1 to {GROUP_TASKS_MAX}, and are {size}");
+        let text = format_args!("must be 1 to {GROUP_TASKS_MAX}, got {size}");
         return problems.invalid(at.field("members"), text);
     }
     let mut members = Vec::with_capacity(size);
@@ -143,7 +143,7 @@ fn group(given: pb::LaunchGroup, at: &Path<'_>, problems: &mut Problems) -> Opti
         let (Some(spec), Some(task)) = (spec, task) else { continue };
         let first: Option<&Member> = members.first();
         if first.is_some_and(|first| first.spec.executor != spec.executor) {
-            let text = "must be that of members[0]: only who runs them all can start them together";
+            let text = "must equal that of members[0]: all members of a group must use the same executor";
             problems.invalid::<()>(at.field("spec").field("executor"), text);
         }
         bytes += spec.plain_bytes();
@@ -167,7 +167,7 @@ fn kept_spec(
     // There, every string and list has a length in front, so that many short ones take more than in the request.
     let kept = spec.limited_bytes();
     if kept > SPEC_BYTES_MAX as u64 {
-        let text = format_args!("takes {kept} bytes where it is kept, the limit is {SPEC_BYTES_MAX}");
+        let text = format_args!("takes {kept} bytes when stored, the limit is {SPEC_BYTES_MAX}");
         return problems.invalid(at.field("spec"), text);
     }
     Some(spec)
@@ -300,7 +300,7 @@ fn call_id(header: Option<pb::CallHeader>, content: u64, problems: &mut Problems
     if seq > 0 && done_below > seq {
         let at = ROOT.field("call");
         return problems
-            .invalid(at.field("done_below"), "must not exceed seq, whose answer is not there yet");
+            .invalid(at.field("done_below"), "must not exceed seq, which has no response yet");
     }
     Some(CallId { framework, session, seq, done_below, content })
 }

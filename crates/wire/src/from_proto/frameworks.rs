@@ -59,7 +59,7 @@ pub(crate) fn roles(
     for (i, path) in paths.iter().enumerate() {
         match role(path, at.item(name, i), problems) {
             Some(role) if !seen.insert(role.clone()) => {
-                whole = problems.invalid(at.item(name, i), "is there twice")
+                whole = problems.invalid(at.item(name, i), "is listed twice")
             }
             Some(role) => roles.push(role),
             None => whole = None,

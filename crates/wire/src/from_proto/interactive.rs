@@ -67,7 +67,7 @@ pub fn sandbox_path(path: &[u8], field: &'static str) -> Result<PathBuf, Malform
             return problems.invalid(at, text);
         }
         if path.first() == Some(&b'/') {
-            return problems.invalid(at, "is absolute; a path is relative to the task's sandbox");
+            return problems.invalid(at, "is absolute; paths must be relative to the task's sandbox");
         }
         let mut clean = PathBuf::new();
         let parts = path.split(|byte| *byte == b'/').filter(|part| !part.is_empty() && *part != b".");
@@ -86,7 +86,7 @@ pub fn file_name(name: &[u8], field: &'static str) -> Result<PathBuf, Malformed>
     parse(|problems| {
         let at = ROOT.field(field);
         if name.is_empty() || name == b"." || name.contains(&b'/') {
-            return problems.invalid(at, "is not the name of a file");
+            return problems.invalid(at, "is not a file name");
         }
         component(name, at, problems)
     })

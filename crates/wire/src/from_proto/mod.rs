@@ -99,7 +99,7 @@ fn features(
             return problems.invalid(at.item(name, i), error);
         }
         if !set.insert(feature) {
-            return problems.invalid(at.item(name, i), "is there twice");
+            return problems.invalid(at.item(name, i), "is listed twice");
         }
     }
     Some(set)

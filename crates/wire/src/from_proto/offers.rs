@@ -33,7 +33,7 @@ pub(crate) fn offer_ids(
         let at = at.item("offer_ids", i);
         match offer_id(Some(id), at, problems) {
             None => whole = None,
-            Some(offer) if !seen.insert(offer) => whole = problems.invalid(at, "is there twice"),
+            Some(offer) if !seen.insert(offer) => whole = problems.invalid(at, "is listed twice"),
             Some(offer) => offers.push(offer),
         }
     }

@@ -122,7 +122,7 @@ fn kind(kind: String, at: &Path<'_>, problems: &mut Problems) -> Option<String> 
         return problems.invalid(at.field("kind"), "must have 1 to 255 bytes");
     }
     if !kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b)) {
-        return problems.invalid(at.field("kind"), "may hold letters, digits, `_`, `-` and `.` only");
+        return problems.invalid(at.field("kind"), "may contain only letters, digits, `_`, `-` and `.`");
     }
     Some(kind)
 }
@@ -157,7 +157,7 @@ fn items(set: pb::Set, at: &Path<'_>, problems: &mut Problems) -> Option<BTreeSe
                 .invalid(at.item("items", i), "must have 1 to 255 bytes and no control characters");
         }
         if !items.insert(item) {
-            return problems.invalid(at.item("items", i), "is there twice");
+            return problems.invalid(at.item("items", i), "is listed twice");
         }
     }
     Some(items)
@@ -174,7 +174,7 @@ fn attribution(
         let at = at.item("reservation", i);
         let role = role(path, at, problems)?;
         if reservation.last().is_some_and(|above| &role == above || !role.is_within(above)) {
-            return problems.invalid(at, "must be a sub-role of the one before");
+            return problems.invalid(at, "must be a sub-role of the previous one");
         }
         reservation.push(role);
     }
@@ -195,7 +195,7 @@ fn attribution(
         let what = [
             (!parts.reservation.is_empty(), "reservation", "reservations are not supported by this version"),
             (parts.volume.is_some(), "volume", "volumes are not supported by this version"),
-            (parts.disk.is_some(), "disk", "disks of their own are not supported by this version"),
+            (parts.disk.is_some(), "disk", "dedicated disks are not supported by this version"),
             (parts.revocable, "revocable", "revocable resources are not supported by this version"),
         ];
         if let Some((_, field, text)) = what.into_iter().find(|(there, ..)| *there) {

@@ -142,11 +142,11 @@ pub fn agent_order(order: &AgentOrder) -> Vec<pb::MasterItem> {
             code: refusal.code().into(),
             message: match refusal {
                 AgentRefusal::UnknownAgent => {
-                    "the cluster has no record of this agent: end everything and register anew"
+                    "the cluster has no record of this agent: stop all tasks and register again"
                 }
-                AgentRefusal::WrongInstance => "the cluster knows this agent's id as another installation's",
+                AgentRefusal::WrongInstance => "this agent's id is registered to another installation",
                 AgentRefusal::WrongCluster => "this agent belongs to another cluster: check --masters",
-                AgentRefusal::Duplicate { .. } => "another agent with this identity is connected and answers",
+                AgentRefusal::Duplicate { .. } => "another agent with this identity is connected and responding",
             }
             .into(),
             other_host: match refusal {

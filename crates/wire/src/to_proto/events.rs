@@ -128,12 +128,12 @@ pub fn message(agent: AgentId, executor: &ExecutorId, data: Vec<u8>) -> pb::Even
 /// The subscription ends.
 pub fn error(end: StreamEnd) -> pb::Event {
     let message = match end {
-        StreamEnd::SessionFenced => "a later session of this framework exists",
+        StreamEnd::SessionFenced => "a newer session of this framework exists",
         StreamEnd::Replaced => "this session was resumed on another connection",
         StreamEnd::FrameworkCompleted => "the framework is completed",
-        StreamEnd::NotLeader => "this master does not lead any more",
+        StreamEnd::NotLeader => "this master is no longer the leader",
         StreamEnd::Resync => "the reader was too slow: subscribe again",
-        StreamEnd::Silent => "nothing was heard for too long",
+        StreamEnd::Silent => "the connection timed out",
     };
     event(Event::Error(pb::Error { code: end.code().into(), message: message.into() }))
 }
