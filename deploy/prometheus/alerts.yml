@@ -1,4 +1,4 @@
-# /etc/prometheus/alerts.yml: when a proffer cluster needs somebody. All that these rules need comes from the masters.
+# /etc/prometheus/alerts.yml: alerting rules for a proffer cluster. They use only the masters' metrics.
 
 groups:
   - name: proffer
@@ -9,10 +9,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No proffer master leads
+          summary: The proffer cluster has no leader
           description: >-
-            Running tasks go on, but nothing is launched. Most masters must run and reach each other: start those that are
-            down, and look at the logs of the others.
+            Tasks keep running, but none are launched. A majority of the masters must be up and able to reach each other:
+            start those that are down, and check the logs of the others.
 
       - alert: ProfferMasterDown
         expr: up{job="proffer-masters"} == 0
@@ -20,10 +20,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The proffer master {{ $labels.instance }} does not answer
+          summary: The proffer master {{ $labels.instance }} is not responding
           description: >-
-            The cluster works while most masters do. Start this one again with the data directory that it had; its log says
-            why it ended.
+            The cluster is available while a majority of the masters is up. Restart this one with its data directory; its
+            log shows why it exited.
 
       - alert: ProfferMasterBehind
         expr: scalar(max(proffer_raft_commit_index)) - proffer_raft_applied_index > 10000
@@ -33,7 +33,7 @@ groups:
         annotations:
           summary: The proffer master {{ $labels.instance }} is {{ $value }} log entries behind
           description: >-
-            It cannot replace another master until it has caught up. Look for a slow disk, a busy processor, or a bad
+            It cannot become the leader until it has caught up. Check for a slow disk, a busy CPU, or a poor
             connection to the leader.
 
       - alert: ProfferSlowFsync
@@ -44,8 +44,8 @@ groups:
         annotations:
           summary: The disk of the proffer master {{ $labels.instance }} takes {{ $value | humanizeDuration }} for an fsync
           description: >-
-            Every launch waits for the disks of most masters. Give the data directory a disk that nothing else uses, or a
-            faster one.
+            Every launch waits for an fsync on a majority of the masters. Move the data directory to a dedicated or faster
+            disk.
 
       - alert: ProfferAgentUnreachable
         expr: max by (agent, hostname) (proffer_node_reachable) == 0
@@ -53,9 +53,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The proffer agent on {{ $labels.hostname }} is out of contact
+          summary: The proffer agent on {{ $labels.hostname }} is unreachable
           description: >-
-            Its tasks may still run, and nothing replaces them unless their frameworks do. Check the machine, its network and
+            Its tasks may still be running, and only their frameworks can replace them. Check the machine, its network and
             the log of proffer-agent.
 
       - alert: ProfferAgentCannotStartTasks
@@ -66,8 +66,8 @@ groups:
         annotations:
           summary: The proffer agent on {{ $labels.hostname }} cannot start tasks
           description: >-
-            It offers nothing until that is mended. `/readyz` on the agent's port and its log say what is wrong, such as a full
-            disk.
+            Its resources are not offered until the fault is fixed. `/readyz` on the agent's port and its log show the
+            cause, such as a full disk.
 
       - alert: ProfferFrameworkWithoutOffers
         expr: max by (role) (proffer_offer_wait_seconds) > 1800
@@ -77,7 +77,7 @@ groups:
         annotations:
           summary: A framework in the role {{ $labels.role }} has had no offer for {{ $value | humanizeDuration }}
           description: >-
-            Its page on the dashboard of the masters says why. If the pool is full, add nodes or end tasks.
+            Its page on the masters' dashboard shows why. If the cluster is full, add nodes or kill tasks.
 
       - alert: ProfferOffersExpire
         expr: sum by (role) (increase(proffer_offers_ended_total{how="expired"}[10m])) > 3
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: Frameworks in the role {{ $labels.role }} leave offers unanswered
           description: >-
-            What is offered is of no use to anybody meanwhile. Find the framework on the dashboard: it must accept or decline
+            No other framework can use offered resources. Find the framework on the dashboard: it must accept or decline
             its offers, or suppress them while it has nothing to run.
 
       - alert: ProfferTasksFail
@@ -99,9 +99,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Most tasks fail
+          summary: Most tasks are failing
           description: >-
-            `proffer_tasks_ended_total` has their number by reason, and docs/troubleshooting.md says what to do about each.
+            `proffer_tasks_ended_total` counts them by reason, and docs/troubleshooting.md explains each reason.
 
       - alert: ProfferPoolNearlyFull
         expr: >-
@@ -112,6 +112,6 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: Tasks hold {{ $value | humanizePercentage }} of the pool
+          summary: {{ $value | humanizePercentage }} of the cluster's resources are allocated
           description: >-
-            New tasks will soon wait. Add nodes, or find out on the dashboard which role holds most.
+            New tasks will soon have to wait. Add nodes, or check on the dashboard which role uses the most.

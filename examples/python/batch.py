@@ -1,9 +1,9 @@
-"""A whole framework: runs N copies of a command, prints what they print, and exits with their result.
+"""A complete framework: runs N copies of a command, prints their output, and exits with their result.
 
     python batch.py --masters 127.0.0.1:5050 --tasks 3 -- sh -c 'echo I am $PROFFER_ARRAY_INDEX'
 
-It uses nothing of proffer's but stubs generated from `proto`. What is here is this framework's own: which offers to
-use, and what to make of each status. What every framework needs is in `session.py`.
+It depends only on stubs generated from `proto`. This file has the scheduling logic: which offers to use, and how to
+handle each status. The session handling that every framework needs is in `session.py`.
 """
 
 import argparse
@@ -26,15 +26,15 @@ FINAL = {
 
 
 class Batch:
-    """Copies of a command, and what came of them."""
+    """Copies of a command, and their results."""
 
     def __init__(self, session: Session, spec: common.TaskSpec, total: int):
         self.session, self.spec, self.total = session, spec, total
         self.waiting = list(range(total, 0, -1))
-        # Launched and not ended: task id, and the launch.
+        # The launch id of each task that has not terminated.
         self.running: dict[str, int] = {}
         self.attempts = self.finished = self.failed = 0
-        # The newest status of each launch that was looked at; those that must be acknowledged; those of a snapshot.
+        # The newest status seen for each launch; those to acknowledge; the launches in the current snapshot.
         self.seen: dict[int, tuple[int, int]] = {}
         self.unacknowledged: dict[int, tuple[int, int]] = {}
         self.snapshot: set[int] = set()
@@ -42,12 +42,12 @@ class Batch:
         self.readers = asyncio.Semaphore(OUTPUTS_AT_ONCE)
 
     async def run(self):
-        """Runs all copies to their end."""
+        """Runs all copies to completion."""
         async for events in self.session.events():
             for kind, event in events:
                 if handler := getattr(self, f"on_{kind}", None):
                     await handler(event)
-            # Only now: what is acknowledged is never told again.
+            # Acknowledge last: an acknowledged status is never sent again.
             await self.acknowledge()
             if self.finished + self.failed == self.total:
                 break
@@ -62,10 +62,10 @@ class Batch:
             await self.on_status(task.task_id, task.launch_id, task.status)
 
     async def on_snapshot_end(self, _event):
-        # Ended, acknowledged and forgotten, while nobody here looked.
+        # A task that is missing from the snapshot has terminated, and its record is gone.
         for task, launch in list(self.running.items()):
             if launch not in self.snapshot:
-                self.ended(task, launch, "nobody remembers how it ended")
+                self.ended(task, launch, "its final status is no longer retained")
 
     async def on_offers(self, event):
         for offer in event.offers:
@@ -77,7 +77,7 @@ class Batch:
             self.unacknowledged[event.launch_id] = self.seen[event.launch_id]
 
     async def use(self, offer: pb.Offer):
-        """Launches as many copies as an offer holds; the rest of it is given back."""
+        """Launches as many copies as fit into an offer; the remainder is declined."""
         free = {r.kind: r.amount for r in offer.resources if not r.HasField("attribution")}
         fit = min(free.get(need.kind, 0) // need.amount for need in self.spec.resources)
         copies = [self.waiting.pop() for _ in range(min(fit, len(self.waiting)))]
@@ -96,7 +96,7 @@ class Batch:
             answer = await self.session.call("Accept", request)
             outcomes = answer.parts[0].operations[0].tasks
         except Refused as why:
-            # The offer was withdrawn, or went with its leader: nothing was launched.
+            # The offer was rescinded, or the leader changed: nothing was launched.
             if why.reason != "INVALID_OFFER":
                 raise
             outcomes = [pb.TaskOutcome(refused=why.reason)] * len(copies)
@@ -110,7 +110,7 @@ class Batch:
             await self.session.call("Suppress", pb.SuppressRequest())
 
     async def on_status(self, task: str, launch: int, status: common.Status):
-        """A status, which may come again, and from a snapshot as well as from an update."""
+        """Handles a status from an update or a snapshot. It may be a duplicate."""
         position = (status.master_seq, status.task_seq)
         if position <= self.seen.get(launch, (-1, -1)):
             return
@@ -118,7 +118,7 @@ class Batch:
         if self.running.get(task) != launch or status.state not in FINAL:
             return
         if status.state == common.TASK_STATE_DROPPED:
-            # Never started, for a passing reason.
+            # It never started, and the cause is transient: launch it again.
             del self.running[task]
             self.waiting.append(int(task.split("-")[0]))
             self.session.suppressed = []
@@ -170,7 +170,7 @@ async def main(args) -> int:
     try:
         await batch.run()
     finally:
-        # Also when interrupted: nothing shall go on without us.
+        # Tear down on interruption too, so that no task is left running.
         if session.session is not None:
             await session.call("Teardown", pb.TeardownRequest())
     print(f"{batch.finished} of {args.tasks} finished", file=sys.stderr)
@@ -180,9 +180,9 @@ async def main(args) -> int:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Runs N copies of a command.")
     parser.add_argument("--masters", default="127.0.0.1:5050", help="HOST:PORT[,…], any of them")
-    parser.add_argument("--tasks", type=int, default=1, help="how many copies")
-    parser.add_argument("--cpus", type=float, default=0.1, help="of each")
-    parser.add_argument("--mem", type=int, default=32, help="of each, in MiB")
+    parser.add_argument("--tasks", type=int, default=1, help="number of copies")
+    parser.add_argument("--cpus", type=float, default=0.1, help="CPUs per copy")
+    parser.add_argument("--mem", type=int, default=32, help="memory per copy, in MiB")
     parser.add_argument("command", nargs="+")
     try:
         sys.exit(asyncio.run(main(parser.parse_args())))

@@ -1,7 +1,7 @@
-"""What every framework needs: a session with the cluster, across all of its masters.
+"""A framework's session with the cluster, including leader failover.
 
-A call is repeated until the cluster has decided it, at whichever master leads, and is executed once at most. The event
-stream is taken up again wherever it was lost. docs/framework-in-python.md says why each line is there.
+A call is retried at the current leader until its outcome is known, and is executed at most once. A lost event stream
+is resumed. docs/framework-in-python.md explains the code.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ CHANNEL = [
 # The domain of the error details that masters send. An error without them comes from a library or a proxy, which may
 # report it after a master has executed the call.
 DOMAIN = "proffer"
-# Codes that never tell whether the call was executed.
+# Codes that leave the outcome of a call unknown.
 UNDECIDED = {
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,
@@ -38,7 +38,7 @@ UNDECIDED = {
     grpc.StatusCode.UNKNOWN,
     grpc.StatusCode.ABORTED,
 }
-# Codes that tell it only together with a master's details: libraries report an answer that is too large for them, or a
+# Codes that are definite only with a master's error details: libraries report a response that is too large, or a
 # connection that is closed for too many frames, with these.
 UNDECIDED_WITHOUT_DETAILS = UNDECIDED | {
     grpc.StatusCode.RESOURCE_EXHAUSTED,
@@ -48,7 +48,7 @@ UNDECIDED_WITHOUT_DETAILS = UNDECIDED | {
 
 
 class Refused(Exception):
-    """The cluster has decided: no. `reason` is a word such as INVALID_OFFER."""
+    """The cluster refused the call. `reason` is a code such as INVALID_OFFER."""
 
     def __init__(self, reason: str, message: str):
         super().__init__(f"{reason}: {message}")
@@ -56,7 +56,7 @@ class Refused(Exception):
 
 
 def detail(error: grpc.RpcError, kind):
-    """The detail of an error that is of this kind, if there is one."""
+    """The error detail of the given type, if there is one."""
     status = rpc_status.from_call(error)
     for packed in status.details if status else ():
         message = kind()
@@ -66,7 +66,7 @@ def detail(error: grpc.RpcError, kind):
 
 
 class Masters:
-    """Where the masters are, and which of them is asked."""
+    """The masters' addresses, and the one currently in use."""
 
     def __init__(self, addresses: list[str]):
         self.addresses = addresses
@@ -83,7 +83,7 @@ class Masters:
         self.pause = PAUSE_SECONDS[0]
 
     async def turn(self, error: grpc.RpcError | None = None):
-        """Chooses whom to ask next, after a failure that decided nothing; raises one that did."""
+        """Backs off and picks the next master after a retryable failure; raises `Refused` for a definite one."""
         reason, leader, wait = "", None, 0.0
         if error is not None:
             info = detail(error, error_details_pb2.ErrorInfo)
@@ -95,7 +95,7 @@ class Masters:
                 raise Refused(reason, error.details())
             wait = retry.retry_delay.ToMilliseconds() / 1_000 if retry else 0.0
             leader = dict(error.trailing_metadata() or ()).get("proffer-leader")
-        # Two masters may name each other while they elect one: the pause grows in any case.
+        # Two masters may redirect to each other during an election, so always back off.
         await asyncio.sleep(max(wait, random.uniform(0, self.pause)))
         self.pause = min(2 * self.pause, PAUSE_SECONDS[1])
         if leader:
@@ -106,7 +106,7 @@ class Masters:
 
 
 class Session:
-    """A framework's session with the cluster, whichever master leads it."""
+    """A framework's session with the cluster, whichever master is the leader."""
 
     def __init__(self, masters: Masters, info: common.FrameworkInfo):
         self.masters = masters
@@ -115,13 +115,13 @@ class Session:
         self.session: int | None = None
         self.seq = 0
         self.suppressed: list[str] = []
-        # Were the first answer lost, these bytes would find the framework that it told of.
+        # Makes the first Subscribe idempotent: if its response is lost, a retry finds the same framework.
         self.origin = os.urandom(16)
 
     async def call(self, name: str, request):
-        """A call, repeated with the same number and content until it is decided, and executed once at most.
+        """Retries a call with the same seq and content until its outcome is known. It is executed at most once.
 
-        Calls are made one after the other, so that the answers to all below the present one have been seen.
+        Calls are sequential, so the responses to all lower seqs have been received.
         """
         self.seq += 1
         header = pb.CallHeader(
@@ -138,9 +138,9 @@ class Session:
                 await self.masters.turn(error)
 
     async def events(self):
-        """Lists of events (name, content), without end: a lost stream is taken up again in the same session.
+        """Yields lists of events (name, content) indefinitely: a lost stream is resumed in the same session.
 
-        `subscribed` says that it was: all offers are void, and a snapshot of the tasks follows.
+        After each `subscribed` event, all earlier offers are invalid, and a snapshot of the tasks follows.
         """
         while True:
             request = pb.SubscribeRequest(info=self.info, origin=self.origin)

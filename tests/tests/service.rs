@@ -159,23 +159,19 @@ const REFUSED: &[Refused] = &[
     (&["drain", "ffff"], 3, &["there is no agent `ffff`", "proffer agent list"]),
     (&["drain", "agt_0000_1"], 3, &["agt_0000_1"]),
     (&["drain", ""], 2, &["is a variable not set?"]),
-    (
-        &["drain", "{D}"],
-        6,
-        &["agent {D} is being drained already", "show {D}", "proffer agent reactivate {D}"],
-    ),
+    (&["drain", "{D}"], 6, &["agent {D} is already draining", "show {D}", "proffer agent reactivate {D}"]),
     (&["drain", "{A}", "--deadline", "soon"], 2, &["--deadline"]),
-    (&["drain", "{A}", "--at", "2001-01-01T00:00:00Z", "--for", "1h"], 6, &["has begun already", "--at"]),
+    (&["drain", "{A}", "--at", "2001-01-01T00:00:00Z", "--for", "1h"], 6, &["has already started", "--at"]),
     (&["drain", "{A}", "--at", "tomorrow", "--for", "1h"], 2, &["`tomorrow`", "2026-12-24T02:00:00Z"]),
     (&["drain", "{A}", "--at", "1h"], 2, &["--for"]),
     (&["drain", "{A}", "--at", "1h", "--for", "0s"], 2, &["window.length_ms"]),
     (&["drain", "{A}", "--gone", "--at", "1h", "--for", "1h"], 2, &["--gone"]),
-    (&["reactivate", "{A}"], 6, &["agent {A} takes tasks already", "proffer agent show {A}"]),
+    (&["reactivate", "{A}"], 6, &["agent {A} is already active", "proffer agent show {A}"]),
     (&["reactivate", "ffff"], 3, &["there is no agent `ffff`"]),
     (&["deactivate", "ffff"], 3, &["there is no agent `ffff`"]),
     (&["gone", "ffff"], 3, &["there is no agent `ffff`"]),
-    (&["gone", "{A}"], 6, &["agent {A} is in contact", "proffer agent drain {A} --gone"]),
-    (&["gone", "{A}", "--yes"], 6, &["agent {A} is in contact"]),
+    (&["gone", "{A}"], 6, &["agent {A} is connected", "proffer agent drain {A} --gone"]),
+    (&["gone", "{A}", "--yes"], 6, &["agent {A} is connected"]),
 ];
 
 #[tokio::test]

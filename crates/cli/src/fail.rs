@@ -164,7 +164,8 @@ mod tests {
     fn a_call_that_old_masters_do_not_know_is_explained() {
         let refused =
             Refused { kind: RefusedKind::Unimplemented, reason: String::new(), message: String::new() };
-        let text = Failure::from(AdminError::Refused { what: "read who may come in", refused }).to_string();
+        let text =
+            Failure::from(AdminError::Refused { what: "read the access configuration", refused }).to_string();
         assert!(text.contains("version") && text.contains("upgrade"), "{text}");
     }
 

@@ -302,11 +302,15 @@ fn several(kind: &str, given: &str, names: Vec<String>) -> Failure {
         1 => format!("{kind} `{}` is not a full name or id", text::clean(given)),
         count => format!("{kind} `{}` is ambiguous: {count} match", text::clean(given)),
     };
-    Failure::new(Code::Conflict, what).next(format!("specify one of them in full:\n    {}", listed.join("\n    ")))
+    Failure::new(Code::Conflict, what)
+        .next(format!("specify one of them in full:\n    {}", listed.join("\n    ")))
 }
 
 fn other_cell(kind: &str, given: &str, cell: CellTag) -> Failure {
-    let what = format!("{kind} `{given}` belongs to another cluster: this cluster's ids have the tag {:04x}", cell.0);
+    let what = format!(
+        "{kind} `{given}` belongs to another cluster: this cluster's ids have the tag {:04x}",
+        cell.0
+    );
     Failure::new(Code::NotFound, what).next("specify that cluster's masters with --master")
 }
 

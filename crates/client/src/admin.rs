@@ -617,9 +617,8 @@ impl Search {
     fn redirected(&mut self, from: String, leader: Option<String>) {
         let why = match &leader {
             Some(leader) => format!("is not the leader; redirects to {leader}"),
-            None => {
-                "is not the leader and knows no leader (its log lists the masters that it cannot reach)".into()
-            }
+            None => "is not the leader and knows no leader (its log lists the masters that it cannot reach)"
+                .into(),
         };
         if leader.as_ref() != Some(&from) && self.hops < HOPS_MAX {
             self.hops += 1;
@@ -658,11 +657,11 @@ mod tests {
     fn an_attempt_that_the_deadline_cuts_short_hides_no_earlier_reason() {
         let mut search = Search::new(None, VecDeque::new());
         let short = Duration::from_millis(8);
-        assert_eq!(search.why_silent("a", short), "no answer within 8ms");
+        assert_eq!(search.why_silent("a", short), "no response within 8ms");
         search.failed("a".into(), "is not trusted".into());
         assert_eq!(search.why_silent("a", short), "is not trusted");
-        assert_eq!(search.why_silent("a", 2 * PATIENCE), "no answer within 3s");
+        assert_eq!(search.why_silent("a", 2 * PATIENCE), "no response within 3s");
         search.patience = 4 * PATIENCE;
-        assert_eq!(search.why_silent("a", 3 * PATIENCE), "no answer within 9s");
+        assert_eq!(search.why_silent("a", 3 * PATIENCE), "no response within 9s");
     }
 }

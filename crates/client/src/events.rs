@@ -109,7 +109,8 @@ impl EventReader {
 }
 
 fn resync(message: &str) -> Error {
-    let message = if message.is_empty() { "some events were missed and are no longer retained" } else { message };
+    let message =
+        if message.is_empty() { "some events were missed and are no longer retained" } else { message };
     let refused =
         Refused { kind: RefusedKind::Precondition, reason: "RESYNC".into(), message: message.into() };
     Error::Refused { what: WHAT, refused }

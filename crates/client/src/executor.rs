@@ -137,7 +137,9 @@ impl Status {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Ended {
     /// The environment variable of the agent's socket is not set, so this program was not started as an executor.
-    #[error("{SOCKET} is not set: this process must be started by a proffer agent, as the executor of a task")]
+    #[error(
+        "{SOCKET} is not set: this process must be started by a proffer agent, as the executor of a task"
+    )]
     NotAnExecutor,
     /// The executor broke the protocol, and the agent kills it.
     #[error("the agent is shutting down this executor: {0}")]

@@ -13,7 +13,8 @@ use crate::core::{Failure, Refused, RefusedKind, Request};
 const RETRY_DEFAULT_MS: u64 = 500;
 
 /// The protocol does not say which of these reasons it was.
-pub(crate) const COMPLETED: &str = "it was torn down, or was disconnected for longer than its failover timeout";
+pub(crate) const COMPLETED: &str =
+    "it was torn down, or was disconnected for longer than its failover timeout";
 
 /// The failure of a framework's call.
 ///

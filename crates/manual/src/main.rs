@@ -21,8 +21,7 @@ fn main() -> Result<()> {
     let pages = make(&dir, "man/man1")?;
     // `proffer agent` and `proffer-agent` have pages of the same name.
     let proffer = DAEMONS.into_iter().fold(proffer_cli::command(), |command, daemon| {
-        let see =
-            format!("For the daemon, see proffer-{daemon}({SECTION}): man {SECTION} proffer-{daemon}");
+        let see = format!("For the daemon, see proffer-{daemon}({SECTION}): man {SECTION} proffer-{daemon}");
         command.mut_subcommand(daemon, |verb| verb.after_help(see))
     });
     clap_mangen::generate_to(proffer, &pages).context("write the man pages of proffer")?;

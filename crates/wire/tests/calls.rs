@@ -186,12 +186,14 @@ fn a_group_is_what_was_meant() {
 fn what_a_group_may_not_be() {
     let refused = |request| from_proto::accept(request).expect_err("refused").to_string();
     assert!(refused(group([])).contains("launch_group.members: must be 1 to 64"), "{}", refused(group([])));
-    assert!(refused(group(vec![spec(); 65])).contains("and are 65"));
+    assert!(refused(group(vec![spec(); 65])).contains("got 65"));
     let large = TaskSpec { labels: [("l".to_owned(), "x".repeat(60_000))].into(), ..spec() };
     assert!(refused(group(vec![large; 9])).contains("the limit is 524288"));
     let executor = Some(ExecutorSpec { id: ExecutorId::new("ex").unwrap(), spec: Arc::new(spec()) });
     let run = TaskSpec { argv: Vec::new(), executor, ..spec() };
-    assert!(refused(group([spec(), run])).contains("members[1].spec.executor: must be that of members[0]"));
+    assert!(
+        refused(group([spec(), run])).contains("members[1].spec.executor: must equal that of members[0]")
+    );
     let mut without = group([spec(), spec()]);
     match without.parts[0].operations[0].operation.as_mut() {
         Some(pb::operation::Operation::LaunchGroup(group)) => {

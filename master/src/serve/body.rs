@@ -148,11 +148,7 @@ impl Limited {
         }
         if step.held > 0 {
             if !self.budget.take(step.held) {
-                return Err(status::busy(
-                    "BUSY",
-                    "too many large messages are in flight".into(),
-                    RETRY_MS,
-                ));
+                return Err(status::busy("BUSY", "too many large messages are in flight".into(), RETRY_MS));
             }
             self.held += step.held;
         }

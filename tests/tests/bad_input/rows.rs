@@ -194,7 +194,7 @@ pub(crate) const OFFERS: &[Row] = &[
     (
         "an offer twice in a part",
         |b| b.offers(vec![b.offer(0), b.offer(0)]),
-        (INVALID, FIELD, "offer_ids[1]: is there twice"),
+        (INVALID, FIELD, "offer_ids[1]: is listed twice"),
     ),
     (
         "an offer in two parts",
@@ -202,7 +202,7 @@ pub(crate) const OFFERS: &[Row] = &[
             let part = |task| (vec![b.offer(0)], vec![named(task)]);
             Ask::Accept(accept(&b.own, vec![part("one"), part("two")]))
         },
-        (INVALID, FIELD, "parts[1].offer_ids[0]: is there twice"),
+        (INVALID, FIELD, "parts[1].offer_ids[0]: is listed twice"),
     ),
     (
         "an offer without an epoch",
@@ -310,7 +310,7 @@ pub(crate) const OFFERS: &[Row] = &[
 
 pub(crate) const GROUPS: &[Row] = &[
     ("a group of none", |b| group(b, Vec::new()), (INVALID, FIELD, "members: must be 1 to 64")),
-    ("a group of 65", |b| group(b, vec![spec(); 65]), (INVALID, FIELD, "must be 1 to 64, and are 65")),
+    ("a group of 65", |b| group(b, vec![spec(); 65]), (INVALID, FIELD, "must be 1 to 64, got 65")),
     (
         "a group with one invalid task",
         |b| group(b, vec![spec(), common::TaskSpec { argv: Vec::new(), ..spec() }, spec()]),
@@ -348,7 +348,7 @@ pub(crate) const GROUPS: &[Row] = &[
     (
         "a group of which an executor runs a part",
         |b| group(b, vec![spec(), run_by(100)]),
-        (INVALID, FIELD, "members[1].spec.executor: must be that of members[0]"),
+        (INVALID, FIELD, "members[1].spec.executor: must equal that of members[0]"),
     ),
 ];
 
@@ -363,7 +363,7 @@ pub(crate) const EXECUTORS: &[Row] = &[
         (
             Code::FailedPrecondition,
             "ATOMIC",
-            "task 1 (counted from 0 over all operations) was refused: the framework has an executor of this name, described differently",
+            "task 1 (counted from 0 over all operations) was refused: the framework already has an executor with this name and a different spec",
         ),
     ),
     (
@@ -508,7 +508,7 @@ pub(crate) const CALLS: &[Row] = &[
         |b| {
             Ask::Subscribe(pb::SubscribeRequest { session: Some(b.own.session), ..subscribe_request("x", 9) })
         },
-        (INVALID, FIELD, "session: needs framework_id"),
+        (INVALID, FIELD, "session: requires the framework_id"),
     ),
     (
         "done with what is not asked yet",

@@ -29,7 +29,8 @@ pub(crate) async fn framework(cluster: &Cluster, verb: FrameworkVerb, out: &Out)
             let order = GiveFramework { framework_id: id.0, account: account.clone() };
             access::change(&cluster.admin, Order::GiveFramework(order)).await?;
             let framework = id.text(cluster.cell());
-            let sentence = format!("framework {framework} will belong to {account} as soon as that account connects");
+            let sentence =
+                format!("framework {framework} will belong to {account} as soon as that account connects");
             out.said(&serde_json::json!({ "framework_id": framework, "account": account }), &sentence)
         }
         FrameworkVerb::Teardown { framework } => {

@@ -148,7 +148,8 @@ pub fn drain_agent(request: pb::DrainAgentRequest) -> Result<Call, Malformed> {
         let planned = request.window.map(|window| {
             let at = ROOT.field("window");
             if request.remove {
-                return problems.invalid(ROOT.field("remove"), "an agent that is expected to return cannot be removed");
+                return problems
+                    .invalid(ROOT.field("remove"), "an agent that is expected to return cannot be removed");
             }
             if window.length_ms == 0 {
                 return problems.invalid(at.field("length_ms"), "must not be 0");

@@ -34,9 +34,8 @@ pub fn subscribe(request: pb::SubscribeRequest, connection: ConnectionId) -> Res
         };
         let session = match request.session {
             None => Some(None),
-            Some(_) if request.framework_id.is_none() => {
-                problems.invalid(ROOT.field("session"), "requires the framework_id that the session belongs to")
-            }
+            Some(_) if request.framework_id.is_none() => problems
+                .invalid(ROOT.field("session"), "requires the framework_id that the session belongs to"),
             Some(given) => id(given, ROOT.field("session"), problems).map(|id| Some(SessionId(id))),
         };
         let origin = request_id(&request.origin, ROOT.field("origin"), problems);
@@ -102,8 +101,10 @@ fn part(
         let at = at.item("operations", i);
         operations.extend(match operation.operation {
             // Protobuf drops an operation that this version does not know.
-            None => problems
-                .unsupported(at, "this operation is not supported by this version; supported: launch, launch_group"),
+            None => problems.unsupported(
+                at,
+                "this operation is not supported by this version; supported: launch, launch_group",
+            ),
             Some(Given::Launch(given)) => launch(given, &at.field("launch"), problems).map(Operation::Launch),
             Some(Given::LaunchGroup(given)) => {
                 group(given, &at.field("launch_group"), problems).map(Operation::LaunchGroup)
@@ -299,8 +300,7 @@ fn call_id(header: Option<pb::CallHeader>, content: u64, problems: &mut Problems
     let (seq, done_below) = seq;
     if seq > 0 && done_below > seq {
         let at = ROOT.field("call");
-        return problems
-            .invalid(at.field("done_below"), "must not exceed seq, which has no response yet");
+        return problems.invalid(at.field("done_below"), "must not exceed seq, which has no response yet");
     }
     Some(CallId { framework, session, seq, done_below, content })
 }

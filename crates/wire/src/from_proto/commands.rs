@@ -120,8 +120,10 @@ fn command(body: Body, problems: &mut Problems) -> Option<Command> {
             level: match given.level {
                 level if level <= level::KNOWN => level,
                 newer => {
-                    return problems
-                        .invalid(ROOT.field("level"), format_args!("{newer} is not known to this version"));
+                    return problems.invalid(
+                        ROOT.field("level"),
+                        format_args!("{newer} is not supported by this version"),
+                    );
                 }
             },
         },
@@ -196,7 +198,9 @@ fn completion(number: u32, problems: &mut Problems) -> Option<CompletionReason> 
         2 => Some(CompletionReason::TeardownByOperator),
         3 => Some(CompletionReason::FailoverTimeout),
         4 => Some(CompletionReason::EndsWithTasks),
-        _ => problems.invalid(ROOT.field("reason"), format_args!("{number} is not known to this version")),
+        _ => {
+            problems.invalid(ROOT.field("reason"), format_args!("{number} is not supported by this version"))
+        }
     }
 }
 
@@ -299,6 +303,6 @@ fn task(
 pub(crate) fn refusal(number: u32, at: Path<'_>, problems: &mut Problems) -> Option<Refusal> {
     match u8::try_from(number).ok().and_then(Refusal::from_number) {
         Some(refusal) => Some(refusal),
-        None => problems.invalid(at, format_args!("{number} is not known to this version")),
+        None => problems.invalid(at, format_args!("{number} is not supported by this version")),
     }
 }

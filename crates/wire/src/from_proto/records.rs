@@ -160,7 +160,7 @@ fn numbered<T>(
 ) -> Option<T> {
     match i32::try_from(number).ok().and_then(of) {
         Some(value) => Some(value),
-        None => problems.invalid(at, format_args!("{number} is not known to this version")),
+        None => problems.invalid(at, format_args!("{number} is not supported by this version")),
     }
 }
 

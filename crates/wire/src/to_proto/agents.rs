@@ -146,7 +146,9 @@ pub fn agent_order(order: &AgentOrder) -> Vec<pb::MasterItem> {
                 }
                 AgentRefusal::WrongInstance => "this agent's id is registered to another installation",
                 AgentRefusal::WrongCluster => "this agent belongs to another cluster: check --masters",
-                AgentRefusal::Duplicate { .. } => "another agent with this identity is connected and responding",
+                AgentRefusal::Duplicate { .. } => {
+                    "another agent with this identity is connected and responding"
+                }
             }
             .into(),
             other_host: match refusal {
