@@ -190,7 +190,7 @@ async fn says_how_a_node_is_let_in_again() {
         logs_in(
             stranger.path(),
             &address,
-            &["is not trusted", "somebody is in between", "run `proffer join`"],
+            &["is not trusted", "the connection is being intercepted", "run `proffer join`"],
         );
     });
     logged.await.unwrap();

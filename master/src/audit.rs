@@ -230,7 +230,7 @@ impl Audit {
             prev: String::new(),
         };
         if let Err(TrySendError::Full(_)) = self.lines.try_send(Message::Local(line)) {
-            warn!("the audit log's disk is too slow: a refusal or a reading is not in it");
+            warn!("the audit log's disk is too slow: a denial or a read was not recorded");
         }
     }
 }

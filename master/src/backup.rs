@@ -21,13 +21,15 @@ const SEGMENT_BYTES_MAX: usize = 1 << 30;
 pub enum Error {
     #[error("cannot read it")]
     Io(#[from] io::Error),
-    #[error("it is no backup: `proffer admin snapshot save` writes one")]
+    #[error("not a proffer backup: create one with `proffer admin snapshot save`")]
     Other,
-    #[error("it was written by a newer version of proffer (format {found}, this one knows {VERSION})")]
+    #[error(
+        "it was written by a newer version of proffer (format {found}; this release supports up to {VERSION})"
+    )]
     Newer { found: u16 },
-    #[error("it is cut short, or damaged at its end: copy it again")]
+    #[error("the backup is truncated or damaged: copy it again")]
     Short,
-    #[error("it is damaged: its checksum differs. Copy it again")]
+    #[error("the backup is damaged: its checksum does not match. Copy it again")]
     Damaged,
     /// A segment of another version, or a state that contradicts itself.
     #[error("its state cannot be read: {0}")]

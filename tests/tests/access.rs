@@ -520,7 +520,7 @@ async fn what_is_of_another_role_does_not_exist() {
     // Who may look may not touch.
     let denied =
         admin(&callers[0].0).kill_task(teams[0].0, &task("quince-2"), None).await.expect_err("a viewer");
-    assert!(denied.to_string().contains("account eye may not do task.kill"), "{denied}");
+    assert!(denied.to_string().contains("account eye lacks the permission task.kill"), "{denied}");
     admin(&callers[2].0).kill_task(teams[0].0, &task("quince-2"), None).await.expect("an operator");
 }
 
@@ -543,10 +543,10 @@ async fn administrators_are_told_who_may_come_in() {
     run(&ops, &["auth", "rotate-key"]).await;
     let told = run(&ops, &["events"]).await;
     for text in [
-        "account ci got framework:eng, by account ops".to_owned(),
+        "account ci was granted framework:eng, by account ops".to_owned(),
         format!("account ci has a new token, {}, by account ops", made.id()),
         format!("token {} of account ci was revoked, by account ops", made.id()),
-        "the cluster has another key, number 2, by account ops".to_owned(),
+        "the cluster key was rotated to key 2, by account ops".to_owned(),
     ] {
         assert!(told.contains(&text), "{text} in {told}");
     }
@@ -555,7 +555,7 @@ async fn administrators_are_told_who_may_come_in() {
     for (token, is_told) in [(&ops, true), (&eye, false)] {
         let way = Way::Tls(Client::new(secured.keyring.trust()), Some(token.text()));
         let (_, page) = get(&secured.addresses()[0], &way, "/ui/events?kind=access").await;
-        assert_eq!(page.contains("account ci got framework:eng"), is_told, "{page}");
+        assert_eq!(page.contains("account ci was granted framework:eng"), is_told, "{page}");
     }
 }
 

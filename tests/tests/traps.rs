@@ -164,7 +164,7 @@ async fn an_administrator_of_a_role_stays_in_it() {
         remove("ci-2"),
     ] {
         let denied = access::change(&lead, order.clone()).await.map(drop).expect_err("it is out of reach");
-        assert!(denied.to_string().contains("account lead may not do"), "{order:?}: {denied}");
+        assert!(denied.to_string().contains("account lead lacks the permission"), "{order:?}: {denied}");
     }
     for order in [grant("ci", "eng/web", &[]), token("ci"), secret("eng"), revoke(&own), remove("ci")] {
         access::change(&lead, order.clone()).await.unwrap_or_else(|error| panic!("{order:?}: {error}"));
@@ -205,6 +205,6 @@ async fn an_operator_changes_secrets_and_no_accounts() {
     let remove = |account: &str| Order::RemoveAccount(access::RemoveAccount { account: account.into() });
     for order in [put("sales"), delete("sales"), remove("ops"), remove("nobody")] {
         let denied = access::change(&client, order.clone()).await.map(drop).expect_err("it is out of reach");
-        assert!(denied.to_string().contains("account ops may not do"), "{order:?}: {denied}");
+        assert!(denied.to_string().contains("account ops lacks the permission"), "{order:?}: {denied}");
     }
 }

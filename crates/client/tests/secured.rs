@@ -119,10 +119,10 @@ async fn a_master_of_another_authority_is_named_as_the_reason() {
     credentials::set(Some(Credentials::token(&token(&authority())).unwrap()));
     let refused = refusal(&fake.addr()).await;
     assert!(matches!(refused, ConnectError::NoLeader { .. }), "{refused:?}");
-    assert!(refused.to_string().contains("does not come from the expected CA"), "{refused}");
+    assert!(refused.to_string().contains("is not signed by the expected CA"), "{refused}");
     let client = AdminClient::new(&[fake.addr()]).with_deadline(BRIEFLY);
     let refused = client.status().await.unwrap_err().to_string();
-    assert!(refused.contains("does not come from the expected CA"), "{refused}");
+    assert!(refused.contains("is not signed by the expected CA"), "{refused}");
     assert!(fake.state().shown.is_empty(), "nobody was called");
 }
 
@@ -260,12 +260,12 @@ async fn a_join_that_cannot_succeed_says_why() {
     };
     let good = Token::new(Kind::Join, authority.pin()).text();
     assert!(join(good.replace("pfj_", "pfj_a")).await.contains("mistyped"));
-    assert!(join(token(&authority)).await.contains("a join token (pfj_…) belongs here"));
+    assert!(join(token(&authority)).await.contains("a join token (pfj_…) is required"));
     fake.refuse(unauthenticated("TOKEN_ENDED", "the token ended an hour ago"));
     assert!(join(good).await.contains("ended an hour ago"));
     let other = Token::new(Kind::Join, self::authority().pin()).text();
     let why = join(other).await;
-    assert!(why.contains("somebody is in between"), "{why}");
+    assert!(why.contains("the connection is being intercepted"), "{why}");
 }
 
 /// A node that trusts only the authorities of its file goes on when those are replaced.
@@ -280,7 +280,7 @@ async fn new_authorities_are_used_for_the_next_connection() {
         |keys: &NodeKeys| AdminClient::new(&[fake.addr()]).with_credentials(keys.credentials().unwrap());
     let status = async |keys: &NodeKeys| client(keys).status().await;
     let why = client(&keys).with_deadline(BRIEFLY).status().await.unwrap_err().to_string();
-    assert!(why.contains("the CA was replaced, or somebody is in between"), "{why}");
+    assert!(why.contains("the CA was rotated and retired, or the connection is being intercepted"), "{why}");
     keys.save_cluster(CLUSTER, &[old.certificate().clone(), new.certificate().clone()]).unwrap();
     status(&keys).await.unwrap();
     let again = NodeKeys::open(dir.path()).unwrap().unwrap();

@@ -313,14 +313,14 @@ fn subject(text: &str) -> Result<SanType, Error> {
 pub enum Error {
     #[error("this is not a P-256 key in PKCS #8")]
     Key,
-    #[error("there is no readable certificate in PEM")]
+    #[error("no readable PEM certificate found")]
     Pem,
     #[error("the key does not belong to the certificate")]
     OtherKey,
     #[error("`{0}` is neither a host name nor an IP address")]
     Name(String),
-    #[error("a certificate cannot begin at this time: check the clock")]
+    #[error("cannot issue a certificate at the current system time: check the clock")]
     Time,
-    #[error("cannot make the certificate")]
+    #[error("cannot create the certificate")]
     Certificate(#[from] rcgen::Error),
 }

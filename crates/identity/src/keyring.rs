@@ -81,13 +81,13 @@ pub struct Keyring {
 pub enum Error {
     #[error("{}: {why}", path.display())]
     Io { path: PathBuf, why: io::Error },
-    #[error("{} can be read by others: say `chmod 600` and treat the keys as stolen if others were on this machine", .0.display())]
+    #[error("{} is readable by other users: run `chmod 600` on it, and treat the keys as stolen if untrusted users had access to this machine", .0.display())]
     Readable(PathBuf),
     #[error("{}: {why}", path.display())]
     Broken { path: PathBuf, why: String },
-    #[error("the key of authority {number} cannot be opened: {why}")]
+    #[error("cannot decrypt the key of CA {number}: {why}")]
     Sealed { number: u32, why: String },
-    #[error("there is no authority")]
+    #[error("the keyring has no CA")]
     Empty,
     #[error(transparent)]
     Certificate(#[from] crate::authority::Error),
@@ -157,7 +157,7 @@ impl Keyring {
     fn parse(text: &str) -> Result<Self, String> {
         let stored: Stored = serde_json::from_str(text).map_err(|error| error.to_string())?;
         if stored.version != 1 {
-            return Err(format!("version {} is not known to this program", stored.version));
+            return Err(format!("keyring version {} is not supported by this release", stored.version));
         }
         let authority = |stored: StoredAuthority| {
             Ok::<_, String>(Record {
@@ -374,7 +374,7 @@ fn to_hex(bytes: &[u8]) -> String {
 fn from_hex(text: &str) -> Result<Vec<u8>, String> {
     let digit = |at: usize| text.get(at..at + 2).and_then(|pair| u8::from_str_radix(pair, 16).ok());
     let bytes = (0..text.len()).step_by(2).map(digit).collect::<Option<_>>();
-    bytes.ok_or_else(|| "there are no hexadecimal digits where there should be".into())
+    bytes.ok_or_else(|| "expected hexadecimal digits".into())
 }
 
 /// Writes a file that only its owner can read, so that after a crash there is the old one or the new one.

@@ -146,18 +146,20 @@ pub fn key_number(sealed: &[u8]) -> Option<u32> {
 /// Why a text is not a cluster key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    #[error("this is not a recovery key: those begin with pfk_")]
+    #[error("not a recovery key: recovery keys start with pfk_")]
     NoKey,
-    #[error("the recovery key is mistyped or cut short: its checksum does not match")]
+    #[error("the recovery key is mistyped or truncated: its checksum does not match")]
     Mistyped,
 }
 
 /// Why a sealed value does not open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    #[error("encrypted with cluster key {needs}, and this is key {is}")]
+    #[error("encrypted with cluster key {needs}, but this is key {is}")]
     OtherKey { needs: u32, is: u32 },
-    #[error("this cluster key does not open it: it belongs to another cluster or place, or is damaged")]
+    #[error(
+        "this cluster key does not decrypt it: the key belongs to another cluster, or the data is damaged"
+    )]
     Damaged,
 }
 

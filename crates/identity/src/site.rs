@@ -39,10 +39,11 @@ impl Site {
             |file: &Path| fs::read(file).map_err(|error| unusable(file, format!("cannot be read: {error}")));
         let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&bytes(certificate)?)
             .collect::<Result<_, _>>()
-            .map_err(|error| unusable(certificate, format!("is no PEM file: {error}")))?;
+            .map_err(|error| unusable(certificate, format!("is not a PEM file: {error}")))?;
         let own = chain.first().ok_or_else(|| unusable(certificate, "has no certificate (PEM)".into()))?;
-        EndEntityCert::try_from(own)
-            .map_err(|error| unusable(certificate, format!("has no server's certificate first: {error}")))?;
+        EndEntityCert::try_from(own).map_err(|error| {
+            unusable(certificate, format!("does not start with a server certificate: {error}"))
+        })?;
         let private = PrivateKeyDer::from_pem_slice(&bytes(key)?)
             .map_err(|_| unusable(key, "has no private key (PEM, without a passphrase)".into()))?;
         let certified = CertifiedKey::from_der(chain, private, provider()).map_err(|error| match error {

@@ -59,7 +59,7 @@ impl Stream {
             connection.complete_io(&mut socket)?;
         }
         if connection.alpn_protocol() != Some(PROTOCOL) {
-            return Err(io::Error::other("the other side does not speak the masters' protocol"));
+            return Err(io::Error::other("the peer does not use the master-to-master protocol"));
         }
         let chain = connection.peer_certificates().ok_or(Why::Unreadable).map_err(io::Error::other)?;
         let seen = trust.judge_as(other, chain, SystemTime::now()).map_err(io::Error::other)?;

@@ -193,13 +193,13 @@ pub(crate) fn checksum(text: &str) -> String {
 /// Why a text is not the token that it should be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    #[error("this is not a token of proffer: those begin with pfj_ or pft_")]
+    #[error("not a proffer token: tokens start with pfj_ or pft_")]
     NoToken,
-    #[error("the token is cut short: it has {length} of {whole} characters; copy it again")]
+    #[error("the token is truncated: it has {length} of {whole} characters; copy it again")]
     CutShort { length: usize, whole: usize },
     #[error("the token is mistyped: its checksum does not match; copy it again")]
     Mistyped,
-    #[error("this is {is}, but {expected} belongs here")]
+    #[error("this is {is}, but {expected} is required")]
     OtherKind { is: Kind, expected: Kind },
 }
 
@@ -293,7 +293,7 @@ mod tests {
         let other = Token::parse_as(Kind::Account, &text).unwrap_err();
         assert_eq!(
             other.to_string(),
-            "this is a join token (pfj_…), but an account token (pft_…) belongs here"
+            "this is a join token (pfj_…), but an account token (pft_…) is required"
         );
     }
 

@@ -211,29 +211,29 @@ impl fmt::Display for Why {
         match self {
             Self::Stranger { says, expected: Some(expected) } if says == expected => write!(
                 f,
-                "the certificate names this cluster ({says}), but does not come from a CA that is trusted here: \
-                 either the CA was replaced, or somebody is in between"
+                "the certificate names this cluster ({says}), but is not signed by a trusted CA: either the CA \
+                 was rotated and retired, or the connection is being intercepted"
             ),
             Self::Stranger { says, expected: Some(expected) } => write!(
                 f,
-                "this is a master of another cluster ({says}, expected {expected}), or somebody is in between"
+                "this is a master of another cluster ({says}, expected {expected}), or the connection is being intercepted"
             ),
             Self::Stranger { says, expected: None } => write!(
                 f,
-                "the certificate does not come from the expected CA: this is another cluster (it says {says}), or \
-                 somebody is in between"
+                "the certificate is not signed by the expected CA: this is another cluster (it claims to be {says}), the \
+                 token predates a retired CA, or the connection is being intercepted"
             ),
             Self::NoMaster => f.write_str(
-                "the certificate is not a master's: perhaps this is the address of an agent or another program",
+                "the certificate is not a master's: this may be the address of an agent or of another service",
             ),
             Self::Clock { here, there } => write!(
                 f,
-                "the clocks differ: here it is {}, and the master made its certificate at {}; set the clock that is \
-                 wrong",
+                "the clocks differ: the local time is {}, but the master issued its certificate at {}; correct the \
+                 wrong clock",
                 date(*here),
                 date(*there)
             ),
-            Self::Unreadable => f.write_str("the other side has sent no readable certificate"),
+            Self::Unreadable => f.write_str("the peer sent no readable certificate"),
         }
     }
 }

@@ -27,10 +27,10 @@ const SEGMENT_BYTES: usize = 512 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The snapshot does not begin with [`Segment::Meta`], or has it twice.
-    #[error("the snapshot has no single beginning")]
+    #[error("the snapshot does not have exactly one header")]
     Meta,
     /// It was written by a newer version.
-    #[error("the snapshot has level {found}, this program knows levels up to {}", level::KNOWN)]
+    #[error("the snapshot has cluster version {found}, but this release supports up to {}", level::KNOWN)]
     Level { found: u32 },
     /// A record appears twice.
     #[error("the snapshot has {what} {id:x} twice")]
@@ -42,7 +42,7 @@ pub enum Error {
     #[error("the snapshot has no {digest:?} of {framework:?}, which {launch:?} refers to")]
     UnknownSpec { launch: LaunchId, framework: FrameworkId, digest: SpecDigest },
     /// The records contradict one another.
-    #[error("the snapshot contradicts itself")]
+    #[error("the snapshot is inconsistent")]
     Broken(#[from] Violation),
 }
 

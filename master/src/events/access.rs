@@ -82,13 +82,13 @@ pub(super) fn text(registry: &Registry, caller: &Caller, change: &AccessChange) 
 
 fn what(access: &Access, change: &AccessChange, cell: CellTag) -> String {
     match change {
-        AccessChange::AuthorityAdded { number } => format!("CA {number} signs from now on"),
-        AccessChange::AuthoritiesRetired { below } => format!("CAs before {below} are not trusted any more"),
-        AccessChange::KeyReplaced { number } => format!("the cluster has another key, number {number}"),
+        AccessChange::AuthorityAdded { number } => format!("CA {number} is now the signing CA"),
+        AccessChange::AuthoritiesRetired { below } => format!("CAs older than CA {below} were retired"),
+        AccessChange::KeyReplaced { number } => format!("the cluster key was rotated to key {number}"),
         AccessChange::Protected(protection) => format!("encryption is {}", protection.name()),
         AccessChange::JoinTokenAdded { token } => match access.join_token(*token) {
             Some(known) => format!("join token {token} is for {} {}s", known.uses, known.node.name()),
-            None => format!("join token {token} was made"),
+            None => format!("join token {token} was created"),
         },
         AccessChange::TokenAdded { account, token } if is_browsers(access, *token) => {
             format!("account {account} signed in with a browser: token {token}")
@@ -109,7 +109,9 @@ fn what(access: &Access, change: &AccessChange, cell: CellTag) -> String {
                 if matches!(change, AccessChange::NodeJoined { .. }) { "joined" } else { "was revoked" };
             format!("the key {:.16} of {kind} on {name} {verb}", key.to_string())
         }
-        AccessChange::Granted { account, grant } => format!("account {account} got {}", granted(grant)),
+        AccessChange::Granted { account, grant } => {
+            format!("account {account} was granted {}", granted(grant))
+        }
         AccessChange::Withdrawn { account, grant } => format!("account {account} lost {}", granted(grant)),
         AccessChange::AccountRemoved { account, .. } => format!("account {account} was removed"),
         AccessChange::FrameworkGiven { framework, account } => {
@@ -184,7 +186,7 @@ mod tests {
         };
         let by = ", by root on master/1";
         let of_ci = [
-            format!("account ci got framework:eng{by}"),
+            format!("account ci was granted framework:eng{by}"),
             format!("account ci has a new token, {}{by}", TokenId(1)),
             format!("token {} of account ci was revoked{by}", TokenId(1)),
             format!("account ci was removed{by}"),

@@ -94,7 +94,7 @@ impl Party {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Stranger {
     #[error(
-        "this cluster speaks only TLS: set PROFFER_TOKEN to your token (an administrator makes one with `proffer auth \
+        "this cluster requires TLS: set PROFFER_TOKEN to your token (an administrator creates one with `proffer auth \
          token create`)"
     )]
     TlsRequired,
@@ -102,20 +102,20 @@ pub(crate) enum Stranger {
     NoToken(#[from] TokenError),
     #[error("the token {0} is not known: it was revoked, or belongs to another cluster")]
     UnknownToken(TokenId),
-    #[error("the token {0} has ended: ask an administrator for another one")]
+    #[error("the token {0} has expired: ask an administrator for a new one")]
     Ended(TokenId),
-    #[error("the token {token} does not count from {from}")]
+    #[error("the token {token} is not valid from address {from}")]
     WrongAddress { token: TokenId, from: IpAddr },
-    #[error("a call proves either a key or a token, not both")]
+    #[error("a request must authenticate with either a client certificate or a token, not both")]
     Two,
     #[error(
-        "this master has not heard of a leader for a while, and cannot know who may come in: ask another one"
+        "this master has lost contact with the leader and cannot authenticate requests: try another master"
     )]
     Alone,
     #[error("the key {0} was revoked")]
     Revoked(KeyId),
     #[error(
-        "this master's certificate is of a former CA, which does not count any more: run `proffer join` on its machine"
+        "this master's certificate is signed by a CA that is no longer trusted: run `proffer join` on its machine"
     )]
     FormerAuthority,
 }

@@ -36,14 +36,14 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(crate) enum Refusal {
     #[error("the cluster is not formed yet")]
     NotFormed,
-    #[error("this master has no keys of the cluster: say `proffer join` on its machine")]
+    #[error("this master does not have the cluster's keys: run `proffer join` on its machine")]
     NoKeys,
     /// What somebody made now would still let him in when the cluster has keys.
     #[error(
-        "this cluster has no keys, and so no accounts, tokens or secrets: run `sudo proffer init` on one of its masters"
+        "this cluster is not secured, so it has no accounts, tokens or secrets: run `sudo proffer init` on one of its masters"
     )]
     Open,
-    #[error("the cluster has keys already")]
+    #[error("the cluster is already secured")]
     HasKeys,
     #[error(
         "earlier authorities are still trusted, and there can be two at most: say `proffer auth retire-ca` first"
@@ -61,7 +61,7 @@ pub(crate) enum Refusal {
     Behind { master: u64, why: String },
     #[error(transparent)]
     Keys(#[from] keyring::Error),
-    #[error("the secret {name} cannot be opened: {why}")]
+    #[error("cannot decrypt the secret {name}: {why}")]
     Sealed { name: String, why: String },
     #[error("{0}")]
     Refused(#[from] Refused),
@@ -89,7 +89,7 @@ impl Keeper {
             let news = known.borrow_and_update().clone();
             let mut pause = RENEW_EVERY;
             if let Err(error) = self.take_up(news) {
-                warn!(%error, "this master's keys cannot be used as the log says");
+                warn!(%error, "cannot update this master's keys from the replicated state");
                 pause = PAUSE;
             }
             if self.awaits_keys() {
@@ -97,10 +97,10 @@ impl Keeper {
             }
             if let Some(protection) = self.is_to_begin() {
                 match self.secure(&Caller::master(), protection).await {
-                    Ok(()) => info!("the cluster has keys: connections are encrypted"),
+                    Ok(()) => info!("the cluster is secured: connections use TLS"),
                     Err(Refusal::HasKeys) => {}
                     Err(error) => {
-                        warn!(%error, "cannot make the cluster's keys yet");
+                        warn!(%error, "cannot create the cluster's keys yet");
                         pause = PAUSE;
                     }
                 }
@@ -153,9 +153,11 @@ impl Keeper {
         let authorities = known.access.authorities();
         if keyring.has_lost(authorities) {
             // With them it could not join.
-            warn!("another master has made the cluster's keys: `proffer join` gives them to this one, too");
+            warn!(
+                "another master created the cluster's keys: run `proffer join` on this machine to get them"
+            );
             if let Err(error) = keyring::set_aside(dir) {
-                warn!(%error, "the keys that this master made are in the way");
+                warn!(%error, "cannot move this master's unused keys aside");
             }
             return Ok(None);
         }
@@ -266,7 +268,7 @@ impl Keeper {
         let signer = keyring.signer()?;
         let next = Authority::new(keyring.cluster, signer.number() + 1, now).map_err(keyring::Error::from)?;
         let cross = signer.cross_sign(&next, now).map_err(keyring::Error::from)?;
-        info!(%caller, number = next.number(), "a new authority");
+        info!(%caller, number = next.number(), "rotating the CA");
         let record = record_of(&next, Some(&cross), &keyring.cluster_key, keyring.cluster);
         Ok(AccessOrder::AddAuthority(record))
     }
@@ -291,7 +293,7 @@ impl Keeper {
             Authority::new(keyring.cluster, signer.number() + 1, now).map_err(keyring::Error::from)?;
         let cross = signer.cross_sign(&authority, now).map_err(keyring::Error::from)?;
         let (number, key) = (authority.number(), next.number());
-        info!(%caller, key, authority = number, "a new cluster key and authority");
+        info!(%caller, key, authority = number, "rotating the cluster key and the CA");
         let authority = record_of(&authority, Some(&cross), &next, keyring.cluster);
         let masters = state.registry.masters_with_keys().into_iter().collect();
         self.order(caller, AccessOrder::ReplaceKey { authority, masters }).await?;
@@ -365,15 +367,15 @@ impl Keeper {
         if !without.is_empty() {
             let list = without.join(", ");
             return Err(format!(
-                "these masters have no keys yet: {list}. Say `proffer join` on each of them"
+                "these masters have no keys yet: {list}. Run `proffer join` on each of them"
             ));
         }
         let callers = self.plain_callers();
         let Some(last) = callers.first() else { return Ok(()) };
         let (count, address) = (callers.len(), &last.address);
         Err(format!(
-            "{count} addresses came in plaintext within the last day, {address} most recently: `proffer auth status` lists \
-             them. To lock them out, say --force"
+            "{count} addresses connected without TLS within the last day, {address} most recently: `proffer auth status` lists \
+             them. To lock them out, pass --force"
         ))
     }
 

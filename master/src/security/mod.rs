@@ -110,7 +110,7 @@ impl Security {
         let keyring = Keyring::open(&settings.keys_dir)?;
         if let Some(keyring) = keyring.as_ref().filter(|keyring| keyring.master != settings.master) {
             let (dir, id) = (settings.keys_dir.display(), keyring.master.0);
-            anyhow::bail!("{dir} has the keys of master {id}, and this is master {}", settings.master.0);
+            anyhow::bail!("{dir} has the keys of master {id}, but this is master {}", settings.master.0);
         }
         let site = Site::default();
         let required = settings.secure || keyring::is_encryption_required(&settings.keys_dir);

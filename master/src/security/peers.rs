@@ -43,5 +43,5 @@ impl Guard for Security {
 }
 
 fn no_keys() -> io::Error {
-    io::Error::other("this master has no keys of the cluster: say `proffer join` on its machine")
+    io::Error::other("this master does not have the cluster's keys: run `proffer join` on its machine")
 }

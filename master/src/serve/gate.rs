@@ -82,7 +82,7 @@ impl Gate {
             _ => None,
         };
         let all = all.clone().try_acquire_owned().map_err(|_| {
-            let text = format!("too many calls like {} are under way", rpc.path());
+            let text = format!("too many concurrent requests like {}", rpc.path());
             status::busy("BUSY", text, RETRY_MS)
         })?;
         Ok(Some(Place { _all: all, _account: account }))
@@ -97,7 +97,7 @@ impl Gate {
         let room = accounts.entry(account.clone()).or_insert_with(new);
         let places = room.places(rpc.class()).expect("asked only for calls that need a place").clone();
         places.try_acquire_owned().map_err(|_| {
-            let text = format!("too many calls of {account} like {} are under way", rpc.path());
+            let text = format!("too many concurrent requests of {account} like {}", rpc.path());
             status::busy("BUSY", text, RETRY_MS)
         })
     }

@@ -131,7 +131,7 @@ impl Connection {
     /// A caller that has proved nothing is told how to.
     fn denied(&self, denied: &Denied) -> Status {
         if *self.rights() == Rights::Nobody {
-            let text = "this cluster asks who calls: set PROFFER_TOKEN to your token, or send it as `authorization: Bearer \
+            let text = "this cluster requires authentication: set PROFFER_TOKEN to your token, or send it as `authorization: Bearer \
                         pft_…`"
                 .to_owned();
             return status::status(Code::Unauthenticated, "TOKEN_REQUIRED", text, &[]);
@@ -338,7 +338,7 @@ impl Server {
 /// The error after the caller's deadline. A proposed change may still take effect; its answer is stored under its
 /// `seq`.
 fn late(rpc: Rpc, patience: Duration) -> Status {
-    let text = format!("{}: the caller's {} ms are over", rpc.path(), patience.as_millis());
+    let text = format!("{}: the deadline of {} ms was exceeded", rpc.path(), patience.as_millis());
     if rpc.mutates() {
         return status::status(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", text, &[]);
     }

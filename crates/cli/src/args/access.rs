@@ -14,10 +14,10 @@ use crate::parse::{self, Masters};
 /// Where the files of this machine's daemons are.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Places {
-    /// Directory of the settings. With another one than the default, the daemon is started without systemd.
+    /// Configuration directory. If it is not the default, the daemon is started without systemd.
     #[arg(long, value_name = "DIR", default_value = Places::CONFIG_DIR)]
     pub(crate) config_dir: PathBuf,
-    /// A master's data directory, if the settings are written now. Its keys are beside it, in DIR-keys [default:
+    /// Master data directory, for a new configuration file. The keys are stored in DIR-keys [default:
     /// /var/lib/proffer/master].
     #[arg(long, value_name = "DIR", value_parser = directory)]
     pub(crate) data_dir: Option<PathBuf>,
@@ -34,10 +34,10 @@ impl Places {
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  proffer init\n  proffer init --advertise m1.example.org:5050")]
 pub(crate) struct InitArgs {
-    /// Where the master listens [default: port 5050 on all addresses].
+    /// Address that the master listens on [default: port 5050 on all addresses].
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) listen: Option<SocketAddr>,
-    /// Where others reach this master [default: this machine's address, if it has only one].
+    /// Address at which other machines reach this master [default: this machine's address, if it has only one].
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) advertise: Option<String>,
     #[command(flatten)]
@@ -52,22 +52,22 @@ pub(crate) struct JoinArgs {
     /// One or more masters of the cluster, separated by commas.
     #[arg(value_name = "ADDR", value_parser = parse::masters)]
     pub(crate) addresses: Masters,
-    /// The join token; `-` reads it from standard input. Other users see arguments in `ps`.
+    /// The join token; `-` reads it from standard input. Arguments are visible to other users in `ps`.
     #[arg(value_name = "TOKEN", required_unless_present = "token_file")]
     pub(crate) token: Option<String>,
     /// Read the join token from this file.
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Where the daemon listens [default: port 5050 on all addresses for a master, 127.0.0.1:5051 for an agent].
+    /// Address that the daemon listens on [default: port 5050 on all addresses for a master, 127.0.0.1:5051 for an agent].
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) listen: Option<SocketAddr>,
-    /// Where others reach this master [default: this machine's address, if it has only one].
+    /// Address at which other machines reach this master [default: this machine's address, if it has only one].
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) advertise: Option<String>,
-    /// An agent's work directory, if the settings are written now [default: /var/lib/proffer/agent].
+    /// Agent work directory, for a new configuration file [default: /var/lib/proffer/agent].
     #[arg(long, value_name = "DIR", value_parser = directory)]
     pub(crate) work_dir: Option<PathBuf>,
-    /// An agent's runtime directory, if the settings are written now [default: /run/proffer].
+    /// Agent runtime directory, for a new configuration file [default: /run/proffer].
     #[arg(long, value_name = "DIR", value_parser = directory)]
     pub(crate) runtime_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -76,44 +76,44 @@ pub(crate) struct JoinArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthVerb {
-    /// Let machines join: print the command to run on them.
+    /// Create a join token and print the command to run on new machines.
     #[command(after_help = "Examples:\n  proffer auth join-token --agent --uses 100 --ttl 2h\n  \
                       proffer auth join-token --master")]
     JoinToken(JoinTokenArgs),
-    /// Give people and programs tokens.
+    /// Manage account tokens.
     #[command(subcommand)]
     Token(TokenVerb),
-    /// Give an account a grant. An account that does not exist is made.
+    /// Add a grant to an account. Creates the account if it does not exist.
     Grant(GrantArgs),
-    /// Take a grant from an account.
+    /// Remove a grant from an account.
     Withdraw(GrantArgs),
-    /// End a token or the key of an agent's machine, or remove an account with its grants and tokens.
+    /// Revoke a token, an agent's key, or an account with its grants and tokens.
     Revoke {
-        /// A token's id, which is the second part of its text, an account's name, or a key as `auth status` shows it.
+        /// A token ID (the second part of the token), an account name, or a key as shown by `auth status`.
         #[arg(value_name = "ID|NAME|KEY", value_parser = parse::id)]
         which: String,
     },
-    /// Show accounts, tokens, nodes, and who still connects without encryption.
+    /// Show accounts, tokens, nodes, and clients that still connect without TLS.
     Status,
-    /// Say whether something is allowed: exit code 0, or 4 if it is not.
+    /// Check a permission: exit code 0 if it is granted, 4 if not.
     #[command(after_help = "Examples:\n  proffer auth can-i task.kill eng/web\n  \
                       proffer auth can-i task.launch eng --user postgres --as ci")]
     CanI(CheckArgs),
-    /// Say which grant allows something, or which one would.
+    /// Show which grant allows an action, or which one would.
     Explain(CheckArgs),
-    /// Print the certificates of the cluster's CA, for programs that are not proffer's.
+    /// Print the cluster's CA certificates (PEM), for third-party clients.
     Ca,
-    /// Print the cluster key. Keep it apart from the backups, which cannot be used without it. As root on a master.
+    /// Print the recovery key, which is needed to restore a backup. Store it separately from backups. Run as root on a master.
     RecoveryKey,
-    /// Replace the cluster key and the CA, and encrypt all secrets anew. The former CA is trusted until `retire-ca`.
+    /// Rotate the cluster key and the CA, and re-encrypt all secrets. The previous CA stays trusted until `retire-ca`.
     RotateKey,
-    /// Replace the CA. The former one is trusted until `retire-ca`.
+    /// Rotate the CA. The previous CA stays trusted until `retire-ca`.
     RotateCa,
-    /// Trust no former CA any more. Tokens from before `rotate-ca` end.
+    /// Stop trusting previous CAs. Tokens created before the last rotation stop working.
     RetireCa,
-    /// Refuse all connections without encryption.
+    /// Reject all connections without TLS.
     RequireTls {
-        /// Even if somebody connected without encryption within the last day.
+        /// Proceed even if a client connected without TLS within the last day.
         #[arg(long)]
         force: bool,
     },
@@ -121,25 +121,25 @@ pub(crate) enum AuthVerb {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct JoinTokenArgs {
-    /// For agents.
+    /// Create a token for agents.
     #[arg(long, required_unless_present = "for_master", conflicts_with = "for_master")]
     pub(crate) agent: bool,
-    /// For masters. `--master` means the same here, unless an address follows it.
+    /// Create a token for masters. `--master` means the same here, unless an address follows it.
     #[arg(long)]
     pub(crate) for_master: bool,
-    /// How many machines it lets in [default: 10 agents, 2 masters].
+    /// Number of machines that can join with it [default: 10 agents, 2 masters].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) uses: Option<u32>,
-    /// How long it lasts [default: 1h for agents, 30m for masters].
+    /// Time until it expires [default: 1h for agents, 30m for masters].
     #[arg(long, value_name = "TIME", value_parser = lasting)]
     pub(crate) ttl: Option<Duration>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
-    /// Make a token for an account, and print it. It cannot be shown again.
+    /// Create a token for an account and print it. It cannot be shown again.
     ///
-    /// An account that does not exist is made, with these grants.
+    /// Creates the account with the given grants if it does not exist.
     #[command(after_help = "Examples:\n  proffer auth token create ops --grant admin:/\n  \
                       proffer auth token create ci --grant framework:eng/web --ttl 30d --from 10.1.0.0/16")]
     Create(TokenArgs),
@@ -150,14 +150,14 @@ pub(crate) struct TokenArgs {
     /// The account.
     #[arg(value_name = "NAME", value_parser = parse::id)]
     pub(crate) account: String,
-    /// What it may do, as POLICY:ROLE; may be repeated. The policies are viewer, framework, operator and admin; `/` stands
+    /// A grant, as POLICY:ROLE; may be repeated. The policies are viewer, framework, operator and admin; `/` stands
     /// for all roles.
     #[arg(long, value_name = "POLICY:ROLE", value_parser = Grant::parse)]
     pub(crate) grant: Vec<Grant>,
-    /// How long the token lasts [default: until it is revoked].
+    /// Time until the token expires [default: never].
     #[arg(long, value_name = "TIME", value_parser = lasting)]
     pub(crate) ttl: Option<Duration>,
-    /// Only from these addresses, as in 10.0.0.0/8; may be repeated.
+    /// Accept the token only from this network, such as 10.0.0.0/8; may be repeated.
     #[arg(long, value_name = "NET", value_parser = network)]
     pub(crate) from: Vec<Network>,
     /// A Unix user that its tasks may run as, instead of `nobody`; may be repeated.
@@ -180,36 +180,36 @@ pub(crate) struct GrantArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Such as task.kill.
+    /// The action, such as task.kill.
     #[arg(value_parser = action)]
     pub(crate) action: Action,
-    /// In which role [default: the whole cluster].
+    /// The role to check [default: the whole cluster].
     #[arg(value_parser = parse::role)]
     pub(crate) role: Option<Role>,
-    /// As which Unix user a program is to run.
+    /// The Unix user that the task would run as.
     #[arg(long, value_parser = parse::id)]
     pub(crate) user: Option<String>,
-    /// For this account instead of yourself.
+    /// Check this account instead of your own.
     #[arg(long = "as", value_name = "NAME", value_parser = parse::id)]
     pub(crate) account: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretVerb {
-    /// Store a secret's next version, from standard input: at most 64 KiB, byte for byte.
+    /// Store a new version of a secret, read unmodified from standard input (at most 64 KiB).
     #[command(after_help = "Example:\n  proffer secret put eng/web/db < password")]
     Put {
-        /// The role whose tasks may be given it, and its name.
+        /// The role whose tasks may use the secret, and its name.
         #[arg(value_name = "ROLE/NAME", value_parser = secret)]
         secret: SecretName,
     },
     /// List the secrets, without their values.
     #[command(alias = "ls")]
     List,
-    /// Forget a secret. Tasks that have it keep it.
+    /// Delete a secret. Running tasks keep their copy.
     #[command(alias = "rm")]
     Delete {
-        /// The role whose tasks may be given it, and its name.
+        /// The role whose tasks may use the secret, and its name.
         #[arg(value_name = "ROLE/NAME", value_parser = secret)]
         secret: SecretName,
     },

@@ -19,7 +19,7 @@ pub(crate) async fn admin(cluster: &Cluster, verb: AdminVerb, out: &Out) -> Resu
         AdminVerb::FinishUpgrade => {
             let masters = cluster.admin.finish_upgrade().await?;
             if !out.is_quiet() {
-                tell!("the upgrade is finished: masters of the version before are refused from now on");
+                tell!("the upgrade is finished: masters of the previous release are now rejected");
             }
             show(masters, out)
         }
@@ -85,5 +85,5 @@ fn run_master(verb: &[std::ffi::OsString], master: &LocalMaster) -> Failure {
     }
     let error = command.exec();
     let what = format!("cannot run {}: {error}", program.display());
-    Failure::new(Code::Failed, what).next("this must be done on the master's machine, where that program is")
+    Failure::new(Code::Failed, what).next("run this command on a machine where proffer-master is installed")
 }

@@ -24,15 +24,14 @@ pub(super) fn audit(verb: AuditVerb, out: &Out) -> Result<(), Failure> {
             .next("compare the logs of all masters: proffer admin audit verify FILE FILE FILE")
     })?;
     let record = serde_json::json!({ "lines": lines, "files": files.len() });
-    out.said(&record, &format!("{lines} lines are as they were written"))
+    out.said(&record, &format!("verified {lines} lines: none was modified or removed"))
 }
 
 /// The log of this machine's master.
 fn own() -> Result<PathBuf, Failure> {
     let master = Master::read(Path::new(Places::CONFIG_DIR))?;
     let master = master.ok_or_else(|| {
-        Failure::new(Code::NotFound, "this machine has no master")
-            .next("name the files that are to be checked")
+        Failure::new(Code::NotFound, "this machine has no master").next("specify the files to verify")
     })?;
     Ok(master.data_dir.join(NAME))
 }

@@ -58,7 +58,7 @@ fn a_join_that_cannot_succeed_says_why_and_writes_nothing() {
         (&here, &revoked, 4, "was revoked"),
         (&here, &foreign, 4, "another cluster"),
         (&here, &mistyped, 2, "mistyped"),
-        (&here, &good[..40], 2, "cut short"),
+        (&here, &good[..40], 2, "truncated"),
         (&here, &admin, 2, "account token"),
         (&agent, &good, 5, "does not speak TLS"),
         (&silent.0, &good, 5, "no answer"),

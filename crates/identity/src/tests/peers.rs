@@ -70,7 +70,7 @@ fn only_masters_come_in() {
     let old = now() - 91 * DAY;
     let node = Credentials::node(&Key::generate());
     for (wrong, why) in [
-        (master(&theirs), "somebody is in between"),
+        (master(&theirs), "the connection is being intercepted"),
         (master_at(&ours, old), "the clocks differ"),
         (node, "not a master's"),
     ] {

@@ -52,7 +52,7 @@ async fn a_master_of_another_ca_is_refused() {
     // It has the same name, cluster and number: only its key is another one.
     let why = refusal(&master(&theirs), trust(&ours)).await.expect("it is signed by somebody else");
     assert_eq!(why, Why::Stranger { says: CLUSTER, expected: Some(CLUSTER) });
-    assert!(why.to_string().contains("somebody is in between"), "{why}");
+    assert!(why.to_string().contains("the connection is being intercepted"), "{why}");
     // An old certificate of theirs is no question of clocks.
     let old = refusal(&master_at(&theirs, now() - 200 * DAY), trust(&ours)).await;
     assert_eq!(old, Some(why));

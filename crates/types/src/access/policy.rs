@@ -168,7 +168,7 @@ pub enum Verdict {
 
 /// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{caller} may not do {} {object}{}", action.name(), needed_text(caller, needed.as_ref()))]
+#[error("{caller} lacks the permission {} {object}{}", action.name(), needed_text(caller, needed.as_ref()))]
 pub struct Denied {
     /// Who asked.
     pub caller: Caller,
@@ -273,7 +273,7 @@ impl Object<'_> {
     /// For people.
     fn text(self) -> String {
         match self {
-            Self::Any => "anywhere".into(),
+            Self::Any => "in any role".into(),
             Self::Cluster => "for the whole cluster".into(),
             Self::Role { role, user: None, .. } => format!("in role {role}"),
             Self::Role { role, user: Some(user), .. } => format!("in role {role} as user {user}"),

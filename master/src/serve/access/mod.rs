@@ -99,8 +99,7 @@ fn ended(rejection: Rejection, until: Moment) -> Status {
         return status::rejected(rejection);
     }
     let when = proffer_view::text::time(until.wall_ms);
-    let text =
-        format!("the join token has expired at {when}: make another one with `proffer auth join-token`");
+    let text = format!("the join token expired at {when}: create a new one with `proffer auth join-token`");
     status::status(Code::Unauthenticated, "TOKEN_ENDED", text, &[])
 }
 
@@ -150,7 +149,7 @@ impl AccessService for Access {
         let connection = connection(&request)?;
         let request = request.into_inner();
         let Proof::Key { id: key, .. } = *connection.proof() else {
-            return Err(invalid("token", "a node joins over TLS, with its own key"));
+            return Err(invalid("token", "a node must join over TLS with its own key"));
         };
         let token = Token::parse_as(Kind::Join, &request.token)
             .map_err(|error| invalid("token", error.to_string()))?;
@@ -294,7 +293,7 @@ impl AccessService for Access {
         let action = Action::ALL.iter().copied().find(|action| action.name() == request.action);
         let action = action.ok_or_else(|| {
             let names: Vec<&str> = Action::ALL.iter().map(|action| action.name()).collect();
-            invalid("action", format!("is none of {}", names.join(", ")))
+            invalid("action", format!("must be one of {}", names.join(", ")))
         })?;
         let role = Some(&request.role).filter(|role| !role.is_empty() && *role != "/");
         let role = role

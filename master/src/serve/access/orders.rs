@@ -135,7 +135,7 @@ fn change_grant(change: pb::ChangeGrant) -> Result<(Arc<str>, Grant), Status> {
     let grant = change.grant.ok_or_else(|| invalid("grant", "it is missing"))?;
     let policy = Policy::ALL.into_iter().find(|policy| policy.name() == grant.policy);
     let policy = policy.ok_or_else(|| {
-        invalid("grant.policy", format!("is none of {}", Policy::ALL.map(Policy::name).join(", ")))
+        invalid("grant.policy", format!("must be one of {}", Policy::ALL.map(Policy::name).join(", ")))
     })?;
     let roles = Subtree::parse(&grant.roles).map_err(|error| invalid("grant.roles", error.to_string()))?;
     let mut users = grant.users;
@@ -148,16 +148,16 @@ fn change_grant(change: pb::ChangeGrant) -> Result<(Arc<str>, Grant), Status> {
 }
 
 fn token_id(text: &str, path: &str) -> Result<TokenId, Status> {
-    TokenId::parse(text).ok_or_else(|| invalid(path, "is not the public part of a token: 12 letters"))
+    TokenId::parse(text).ok_or_else(|| invalid(path, "is not a token ID (12 characters)"))
 }
 
 fn hash(bytes: &[u8]) -> Result<[u8; 32], Status> {
-    bytes.try_into().map_err(|_| invalid("secret_sha256", "has not 32 bytes"))
+    bytes.try_into().map_err(|_| invalid("secret_sha256", "must be 32 bytes"))
 }
 
 fn join_token(token: &pb::JoinToken, now: Moment) -> Result<JoinToken, Status> {
     if token.uses == 0 || token.ttl_ms == 0 {
-        return Err(invalid("add_join_token", "it must be good for at least one node and some time"));
+        return Err(invalid("add_join_token", "uses and ttl_ms must be greater than 0"));
     }
     Ok(JoinToken {
         id: token_id(&token.id, "add_join_token.id")?,
@@ -172,7 +172,7 @@ fn join_token(token: &pb::JoinToken, now: Moment) -> Result<JoinToken, Status> {
 fn account_token(token: &pb::AccountToken, now: Moment) -> Result<AccountToken, Status> {
     let network = |text: &String| {
         Network::parse(text)
-            .ok_or_else(|| invalid("token.from", format!("`{text}` is no network, as 10.0.0.0/8 is")))
+            .ok_or_else(|| invalid("token.from", format!("`{text}` is not a network such as 10.0.0.0/8")))
     };
     Ok(AccountToken {
         id: token_id(&token.id, "token.id")?,

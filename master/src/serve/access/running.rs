@@ -37,7 +37,9 @@ impl Running {
             }
         };
         let ended = outcome.wait_for(Option::is_some).await.map(|outcome| outcome.clone());
-        ended.ok().flatten().unwrap_or_else(|| Err(Status::internal("the change was not ended")))
+        ended.ok().flatten().unwrap_or_else(|| {
+            Err(Status::internal("the change was interrupted, and its outcome is unknown"))
+        })
     }
 }
 

@@ -22,7 +22,7 @@ const SHOWN: &str = "recovery-key-shown";
 pub(super) async fn authorities(cluster: &Cluster, out: &Out) -> Result<(), Failure> {
     let known = access::get(&cluster.admin).await?.authorities;
     if known.is_empty() {
-        let what = "this cluster has no CA: it does not encrypt";
+        let what = "this cluster has no CA: it is not secured";
         return Err(Failure::new(Code::NotFound, what).next("run `sudo proffer init` on one of its masters"));
     }
     let list = known.iter().map(|authority| {
@@ -45,7 +45,7 @@ pub(super) fn recovery_key(out: &Out) -> Result<(), Failure> {
     fs::write(&path, keyring.cluster_key.number().to_string())
         .map_err(|error| failed("write", &path, &error))?;
     if !out.is_quiet() {
-        tell!("keep it apart from the backups: whoever has both can open the cluster's secrets");
+        tell!("store this key separately from backups: together they decrypt the cluster's secrets");
     }
     Ok(())
 }

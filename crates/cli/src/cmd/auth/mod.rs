@@ -74,10 +74,7 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
         }
         AuthVerb::RequireTls { force } => {
             access::change(&cluster.admin, Order::RequireEncryption(RequireEncryption { force })).await?;
-            out.said(
-                &json!({ "encryption": "required" }),
-                "connections without encryption are refused from now on",
-            )?;
+            out.said(&json!({ "encryption": "required" }), "connections without TLS are now rejected")?;
         }
     }
     Ok(0)
@@ -101,8 +98,8 @@ async fn create(cluster: &Cluster, args: TokenArgs, out: &Out) -> Result<(), Fai
     let pin = tokens::pin(&access)?;
     let account = &args.account;
     if args.grant.is_empty() && !access.accounts.iter().any(|known| known.name == *account) {
-        let what = format!("there is no account {account}, and one without grants could do nothing");
-        let next = format!("say what it may do: proffer auth token create {account} --grant POLICY:ROLE");
+        let what = format!("account {account} does not exist, and a new account needs at least one grant");
+        let next = format!("add a grant: proffer auth token create {account} --grant POLICY:ROLE");
         return Err(Failure::new(Code::NotFound, what).next(next));
     }
     for grant in args.grant {
@@ -125,7 +122,7 @@ async fn revoke(cluster: &Cluster, which: &str, out: &Out) -> Result<(), Failure
     let mut found = Vec::new();
     if known.join_tokens.iter().map(|token| &token.id).chain(of_accounts).any(|known| *known == id) {
         let order = Order::RevokeToken(RevokeToken { id: id.clone() });
-        found.push((order, id.clone(), format!("the token {id} opens nothing any more")));
+        found.push((order, id.clone(), format!("the token {id} is revoked")));
     }
     if known.accounts.iter().any(|account| account.name == which) {
         let order = Order::RemoveAccount(RemoveAccount { account: which.into() });
@@ -136,14 +133,14 @@ async fn revoke(cluster: &Cluster, which: &str, out: &Out) -> Result<(), Failure
     let agents = known.nodes.iter().filter(|node| node.master_id == 0);
     for node in agents.filter(|node| which.len() >= KEY_DIGITS && node.key.starts_with(which)) {
         let order = Order::RevokeNode(RevokeNode { agent_id: 0, key: node.key.clone() });
-        found.push((order, node.key.clone(), format!("the key {} opens nothing any more", node.key)));
+        found.push((order, node.key.clone(), format!("the key {} is revoked", node.key)));
     }
     let text = text::clean(&id);
     let (order, revoked, sentence) = match (found.pop(), found.is_empty()) {
         (Some(found), true) => found,
         (Some(_), false) => {
-            return Err(Failure::new(Code::Conflict, format!("{text} names more than one"))
-                .next("name a token or a key by its whole text"));
+            return Err(Failure::new(Code::Conflict, format!("{text} is ambiguous"))
+                .next("specify the full token or key"));
         }
         (None, _) => {
             return Err(Failure::new(Code::NotFound, format!("there is no token, account or key {text}"))
@@ -179,15 +176,19 @@ fn explanation(args: &CheckArgs, answer: &CheckAccessResponse) -> String {
         (text::clean(&policy), as_users(&grant.users), grant.users.join(","))
     });
     match (answer.allowed, grant) {
-        (true, Some((grant, users, _))) => format!("{caller} may do {what}, by the grant {grant}{users}"),
-        (true, None) => format!("{caller} may do {what}, without any grant"),
+        (true, Some((grant, users, _))) => {
+            format!("{caller} has the permission {what}, through the grant {grant}{users}")
+        }
+        (true, None) => format!("{caller} has the permission {what}, and needs no grant for it"),
         (false, Some((grant, _, users))) => {
             let users = if users.is_empty() { users } else { format!(" --as-user {}", text::clean(&users)) };
             // Callers are named with what they are.
             let account = caller.strip_prefix("account ").unwrap_or(&caller);
-            format!("{caller} may not do {what}\nto allow it: proffer auth grant {account} {grant}{users}")
+            format!(
+                "{caller} lacks the permission {what}\nto allow it: proffer auth grant {account} {grant}{users}"
+            )
         }
-        (false, None) => format!("{caller} may not do {what}, and no grant would allow it"),
+        (false, None) => format!("{caller} lacks the permission {what}, and no grant would allow it"),
     }
 }
 
@@ -215,7 +216,7 @@ mod tests {
         answer.allowed = true;
         assert_eq!(
             explanation(&args, &answer),
-            "account ci may do task.launch in role eng/web as user postgres, by the grant framework:eng/web as user postgres"
+            "account ci has the permission task.launch in role eng/web as user postgres, through the grant framework:eng/web as user postgres"
         );
     }
 }

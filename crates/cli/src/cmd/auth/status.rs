@@ -21,7 +21,7 @@ pub(super) async fn status(cluster: &Cluster, out: &Out) -> Result<(), Failure> 
     let local = root::keyring(Path::new(Places::CONFIG_DIR));
     if !out.is_quiet() && local.is_ok_and(|(keyring, dir)| !keys::was_shown(&keyring, &dir)) {
         tell!(
-            "nobody has a copy of the cluster key, and backups are of no use without it: `proffer auth recovery-key`"
+            "the recovery key has not been saved, and backups cannot be restored without it: run `proffer auth recovery-key`"
         );
     }
     Ok(())
@@ -66,12 +66,12 @@ fn record(access: &GetAccessResponse, cell: CellTag) -> Value {
 fn for_people(access: &GetAccessResponse, cell: CellTag, now_ms: u64, out: &Out) -> String {
     let encryption = match access.encryption.as_str() {
         "required" => "all connections are encrypted",
-        "optional" => "connections may be encrypted; `proffer auth require-tls` ends the others",
-        _ => "connections are not encrypted; `sudo proffer init` on a master begins that",
+        "optional" => "TLS is optional; `proffer auth require-tls` makes it mandatory",
+        _ => "connections are not encrypted; run `sudo proffer init` on a master to enable TLS",
     };
     let mut parts = vec![format!("{encryption}\n")];
     if access.authorities.len() > 1 {
-        parts.push("a former CA is still trusted; `proffer auth retire-ca` ends that\n".into());
+        parts.push("a previous CA is still trusted; `proffer auth retire-ca` retires it\n".into());
     }
     let mut table = |titles: &[&str], rows: Vec<Vec<String>>| {
         if !rows.is_empty() {
@@ -100,7 +100,7 @@ fn for_people(access: &GetAccessResponse, cell: CellTag, now_ms: u64, out: &Out)
         };
         vec![token.id.clone(), format!("join, {} {kind}", token.uses), end, String::new()]
     });
-    table(&["TOKEN", "FOR", "ENDS", "FROM"], of_accounts.chain(of_nodes).collect());
+    table(&["TOKEN", "FOR", "EXPIRES", "FROM"], of_accounts.chain(of_nodes).collect());
     let nodes = access.nodes.iter().map(|node| {
         let id = match (node.master_id, node.agent_id) {
             (0, 0) => "agent".to_owned(),
@@ -112,7 +112,7 @@ fn for_people(access: &GetAccessResponse, cell: CellTag, now_ms: u64, out: &Out)
             "" => "enrolled without encryption",
             token => token,
         };
-        let state = if node.revoked { "revoked" } else { "in" };
+        let state = if node.revoked { "revoked" } else { "valid" };
         vec![id, node.hostname.clone(), state.into(), by.into(), node.key.chars().take(KEY_DIGITS).collect()]
     });
     table(&["NODE", "HOST", "STATE", "JOINED BY", "KEY"], nodes.collect());
@@ -134,8 +134,8 @@ fn grant_text(grant: &Grant) -> String {
 /// When a token ends, in one unit.
 fn ends(until_ms: u64, now_ms: u64) -> String {
     match until_ms {
-        0 => "when revoked".into(),
-        until if until <= now_ms => "ended".into(),
+        0 => "never".into(),
+        until if until <= now_ms => "expired".into(),
         until => format!("in {}", text::age(now_ms, until)),
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn pin(access: &GetAccessResponse) -> Result<Pin, Failure> {
     let last = access.authorities.iter().max_by_key(|authority| authority.number);
     let pin = last.and_then(|authority| Pin::of(&authority.certificate.to_vec().into()));
     pin.ok_or_else(|| {
-        Failure::new(Code::Conflict, "this cluster has no keys, so there are no tokens")
+        Failure::new(Code::Conflict, "this cluster is not secured, so it has no tokens")
             .next("run `sudo proffer init` on one of its masters")
     })
 }
