@@ -22,7 +22,7 @@ pub(super) struct Snapshot {
 
 /// The kinds of amounts that all nodes have: what they are called, and what one is counted in.
 const KINDS: [(ScalarKind, &str, &str, f64); 4] = [
-    (ScalarKind::Cpus, "cpus", "Processors", 1_000.0),
+    (ScalarKind::Cpus, "cpus", "CPUs", 1_000.0),
     (ScalarKind::Memory, "memory_bytes", "Memory", 1.0),
     (ScalarKind::Disk, "disk_bytes", "Disk space", 1.0),
     (ScalarKind::Gpus, "gpus", "GPUs", 1_000.0),
@@ -42,16 +42,16 @@ pub(super) fn catalogue(snapshot: &Snapshot, meter: &Meter) -> Catalogue {
 }
 
 fn raft(list: &mut Catalogue, figures: &Figures) {
-    let leader = list.gauges("proffer_raft_leader", &[], "1 if this master leads, else 0");
-    let term = list.gauges("proffer_raft_term", &[], "The term of the leadership that this master knows");
+    let leader = list.gauges("proffer_raft_leader", &[], "1 if this master is the leader, else 0");
+    let term = list.gauges("proffer_raft_term", &[], "Raft term of the leader known to this master");
     let commit =
-        list.gauges("proffer_raft_commit_index", &[], "The last log entry that is known to be committed");
-    let applied = list.gauges("proffer_raft_applied_index", &[], "The last log entry that is applied here");
+        list.gauges("proffer_raft_commit_index", &[], "Index of the last log entry known to be committed");
+    let applied =
+        list.gauges("proffer_raft_applied_index", &[], "Index of the last log entry applied by this master");
     let queues = list.gauges(
         "proffer_queue_length",
         &["queue"],
-        "What waits in this master: `calls` and `notices` for its main thread, `proposals` for their commit, and \
-         messages for slow readers (`framework_streams`, `agent_streams`)",
+        "Length of this master's queues: `calls` and `notices` for its main thread, `proposals` for their commit, and messages for slow readers (`framework_streams`, `agent_streams`)",
     );
     leader.set(&[], f64::from(u8::from(figures.allocator.is_some())));
     if let Some(raft) = &figures.raft {
@@ -68,7 +68,7 @@ fn counts(list: &mut Catalogue, Snapshot { registry, view, .. }: &Snapshot) {
     let tasks = list.gauges(
         "proffer_tasks",
         &["state"],
-        "Tasks that have not ended, or whose end is not acknowledged yet",
+        "Tasks that are not terminal, or whose terminal status is not yet acknowledged",
     );
     let frameworks = list.gauges("proffer_frameworks", &["state"], "Frameworks by state");
     let agents = list.gauges("proffer_agents", &["state"], "Agents by state");
@@ -89,7 +89,7 @@ fn counts(list: &mut Catalogue, Snapshot { registry, view, .. }: &Snapshot) {
     let service = list.gauges(
         "proffer_agents_by_service",
         &["service"],
-        "Agents by what operators have decided: ACTIVE ones take tasks, DEACTIVATED, DRAINING and DRAINED ones do not",
+        "Agents by maintenance state: only ACTIVE ones get new tasks",
     );
     let out = rows::agents_out(registry);
     let active = registry.agents_len() as u32 - out.iter().sum::<u32>();
@@ -134,12 +134,12 @@ fn pool(list: &mut Catalogue, Snapshot { registry, view, .. }: &Snapshot, meter:
     let capacity = list.gauges(
         "proffer_pool_capacity_custom",
         &["kind"],
-        "Other amounts of all reachable agents, by kind",
+        "Custom resources of all reachable agents, by kind",
     );
     let held = list.gauges(
         "proffer_pool_custom",
         &["kind", "state", "role"],
-        "Other amounts of all reachable agents, by kind: `used`, `offered` or `free`",
+        "Custom resources of all reachable agents, by kind: `used`, `offered` or `free`",
     );
     total.custom.iter().for_each(|(kind, amount)| capacity.set(&[kind], *amount as f64 / CUSTOM));
     for ((state, role), part) in &parts {
@@ -151,8 +151,7 @@ fn offers(list: &mut Catalogue, figures: &Figures, meter: &Meter) {
     let wait = list.gauges(
         "proffer_offer_wait_seconds",
         &["role"],
-        "The longest time that a framework has waited for an offer. Frameworks that hold one, or have refused what there \
-         is, do not wait",
+        "Longest current wait for an offer, excluding frameworks that hold an offer or have declined what is available",
     );
     let mut longest: BTreeMap<String, f64> = BTreeMap::new();
     for (role, waited) in &figures.waits {
@@ -162,21 +161,21 @@ fn offers(list: &mut Catalogue, figures: &Figures, meter: &Meter) {
     longest.iter().for_each(|(role, seconds)| wait.set(&[role], *seconds));
     let counts = figures.allocator.unwrap_or_default();
     for (name, help, count) in [
-        ("grants", "Grants that the allocator has made; each becomes an offer", counts.grants),
-        ("visits", "Agents that the allocator has looked at", counts.visits),
+        ("grants", "Grants made by the allocator; each becomes an offer", counts.grants),
+        ("visits", "Agents examined by the allocator", counts.visits),
         (
             "unwanted_visits",
-            "Agents that the allocator has looked at in vain: nobody wanted what was free there",
+            "Agents examined by the allocator whose free resources no framework wanted",
             counts.visits_unwanted,
         ),
-        ("refusals", "Offers that the allocator took for refused: declined or expired", counts.refusals),
+        ("refusals", "Offers that were declined or expired", counts.refusals),
     ] {
         list.counters(&format!("proffer_allocator_{name}"), &[], help).add(&[], count as f64);
     }
     for (name, help, value) in [
-        ("clients", "Pairs of a framework and a role that want offers", counts.clients_active),
-        ("open_agents", "Agents with enough left for an offer", counts.agents_open),
-        ("waiting_agents", "Agents that the allocator has yet to look at", counts.agents_dirty),
+        ("clients", "Framework and role pairs that want offers", counts.clients_active),
+        ("open_agents", "Agents with enough free resources for an offer", counts.agents_open),
+        ("waiting_agents", "Agents queued for the allocator", counts.agents_dirty),
     ] {
         list.gauges(&format!("proffer_allocator_{name}"), &[], help).set(&[], value as f64);
     }
@@ -186,7 +185,7 @@ fn offers(list: &mut Catalogue, figures: &Figures, meter: &Meter) {
 fn nodes(list: &mut Catalogue, Snapshot { registry, view, .. }: &Snapshot, meter: &Meter) {
     const AGENT: &[&str] = &["agent", "hostname"];
     let reachable =
-        list.gauges("proffer_node_reachable", AGENT, "1 if the leader is in contact with the agent, else 0");
+        list.gauges("proffer_node_reachable", AGENT, "1 if the leader can reach the agent, else 0");
     let starts = list.gauges("proffer_node_can_start_tasks", AGENT, "1 if the agent can start tasks, else 0");
     let tasks = list.gauges(
         "proffer_node_tasks",
@@ -198,27 +197,20 @@ fn nodes(list: &mut Catalogue, Snapshot { registry, view, .. }: &Snapshot, meter
         AGENT,
         "Statuses of tasks that no master has confirmed to the agent",
     );
-    let tasks_memory = list.gauges("proffer_node_tasks_memory_bytes", AGENT, "Memory that all tasks use");
+    let tasks_memory = list.gauges("proffer_node_tasks_memory_bytes", AGENT, "Memory used by all tasks");
     let tasks_cpu = list.counters(
         "proffer_node_tasks_cpu_seconds",
         AGENT,
-        "Processor time that all tasks have used since the agent started",
+        "CPU time used by all tasks since the agent started",
     );
-    let cpus = list.gauges("proffer_node_cpus", AGENT, "Processors of the node");
-    let cpu = list.counters("proffer_node_cpu_seconds", AGENT, "Processor time that was used on the node");
+    let cpus = list.gauges("proffer_node_cpus", AGENT, "CPUs of the node");
+    let cpu = list.counters("proffer_node_cpu_seconds", AGENT, "CPU time used on the node");
     let memory = list.gauges("proffer_node_memory_bytes", AGENT, "Memory of the node");
-    let available = list.gauges(
-        "proffer_node_memory_available_bytes",
-        AGENT,
-        "Memory of the node that programs can still get",
-    );
+    let available = list.gauges("proffer_node_memory_available_bytes", AGENT, "Available memory on the node");
     let own_memory =
-        list.gauges("proffer_node_agent_memory_bytes", AGENT, "Memory that the agent itself uses");
-    let own_cpu = list.counters(
-        "proffer_node_agent_cpu_seconds",
-        AGENT,
-        "Processor time that the agent itself has used",
-    );
+        list.gauges("proffer_node_agent_memory_bytes", AGENT, "Memory used by the agent process");
+    let own_cpu =
+        list.counters("proffer_node_agent_cpu_seconds", AGENT, "CPU time used by the agent process");
     let Some(view) = view else {
         // Its knowledge ends with the leadership.
         meter.nodes(|_| false);
