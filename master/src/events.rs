@@ -5,14 +5,16 @@ mod access;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use proffer_pages::format::amounts;
 use proffer_registry::{Change, MastersChange, Registry};
 use proffer_types::access::{Protection, Subtree};
 use proffer_types::command::Entry;
 use proffer_types::event::LaunchKind;
 use proffer_types::{
-    Action, AgentId, AgentService, Caller, CellTag, ExecutorId, FrameworkId, LaunchId, Object, Reason, Role,
-    Sight, TaskId,
+    Action, AgentId, AgentService, Caller, CellTag, ExecutorId, FrameworkId, LaunchId, Object, Role, Sight,
+    TaskId,
 };
+use proffer_view::outcome;
 use proffer_wire::admin::v1 as pb;
 use tokio::sync::watch;
 
@@ -59,7 +61,18 @@ pub struct Event {
     /// What its agent or framework calls itself; the whole text of a change of who may come in.
     name: String,
     whose: Whose,
-    change: Change,
+    fact: Fact,
+}
+
+/// What happened.
+#[derive(Clone, Debug, PartialEq)]
+enum Fact {
+    Changed(Change),
+    /// A master became the leader. The log does not say which, so only a master that was running at the time knows.
+    Elected {
+        term: u64,
+        leader: Option<u64>,
+    },
 }
 
 /// Whom an event is of, and so who is told.
@@ -158,9 +171,28 @@ pub fn of(registry: &Registry, index: u64, entry: &Entry, changes: Vec<Change>) 
             change if hides => whose(registry, change, role),
             _ => Whose::Unknown,
         };
-        events.push(Event { at, wall_ms, cell, subject, name, whose, change });
+        events.push(Event { at, wall_ms, cell, subject, name, whose, fact: Fact::Changed(change) });
     }
     events
+}
+
+/// The event for the empty entry with which a leader starts its term; `None` for the election that forms the cluster.
+pub(crate) fn elected(
+    registry: &Registry,
+    index: u64,
+    term: u64,
+    leader: Option<u64>,
+    wall_ms: u64,
+) -> Option<Event> {
+    Some(Event {
+        at: Cursor { index, ordinal: 0 },
+        wall_ms,
+        cell: registry.cluster()?.tag(),
+        subject: None,
+        name: String::new(),
+        whose: Whose::Clusters,
+        fact: Fact::Elected { term, leader },
+    })
 }
 
 /// `role` finds the role of the change's launch.
@@ -270,11 +302,17 @@ fn subject_of(registry: &Registry, launch: LaunchId, change: &Change) -> Option<
 fn name_of(registry: &Registry, change: &Change) -> String {
     match change {
         Change::AgentRegistered { agent, .. }
+        | Change::AgentAttached { agent, .. }
         | Change::AgentUnreachable { agent }
+        | Change::TaskLaunched { agent, .. }
+        | Change::KillOrdered { agent, .. }
         | Change::ServiceChanged { agent, .. } => {
             registry.agent(*agent).map(|agent| agent.info.hostname.clone()).unwrap_or_default()
         }
         Change::FrameworkAdded { framework }
+        | Change::SessionOpened { framework, .. }
+        | Change::FrameworkReconnected { framework }
+        | Change::FrameworkDisconnected { framework }
         | Change::FrameworkUpdated { framework }
         | Change::FrameworkCompleted { framework, .. } => {
             registry.framework(*framework).map(|framework| framework.info.name.clone()).unwrap_or_default()
@@ -284,14 +322,21 @@ fn name_of(registry: &Registry, change: &Change) -> String {
 }
 
 impl Event {
-    /// Whether it is about tasks or executors, agents, frameworks, or who may come in.
+    fn kind(&self) -> &'static str {
+        match &self.fact {
+            Fact::Changed(change) => kind(change, self.subject.as_ref()).unwrap_or_default(),
+            Fact::Elected { .. } => "LEADER_CHANGED",
+        }
+    }
+
+    /// The group of kinds that the dashboard filters by.
     pub(crate) fn topic(&self) -> &'static str {
-        match kind(&self.change, self.subject.as_ref()).unwrap_or_default().split('_').next() {
+        match self.kind().split('_').next() {
             Some("TASK" | "EXECUTOR") => "tasks",
             Some("AGENT") => "agents",
             Some("FRAMEWORK") => "frameworks",
             Some("ACCESS") => "access",
-            _ => "",
+            _ => "masters",
         }
     }
 
@@ -302,92 +347,110 @@ impl Event {
 
     /// The launch that it is about.
     pub(crate) fn launch(&self) -> Option<LaunchId> {
-        launch_of(&self.change)
+        match &self.fact {
+            Fact::Changed(change) => launch_of(change),
+            Fact::Elected { .. } => None,
+        }
     }
 
     /// As operators are told.
     pub fn told(&self) -> pb::Event {
-        let (state, reason) = match &self.change {
-            Change::StatusChanged { status, .. } => (status.state.name(), status.reason.name().to_owned()),
-            Change::FrameworkCompleted { reason, .. } => ("COMPLETED", reason.name().to_owned()),
-            Change::TaskLaunched { .. } => ("STAGING", String::new()),
-            Change::ServiceChanged { service, .. } => (service.name(), String::new()),
-            _ => ("", String::new()),
-        };
-        let (task, executor) = match &self.subject {
-            Some(Subject::Task(task)) => (task.to_string(), String::new()),
-            Some(Subject::Executor(executor)) => (String::new(), executor.to_string()),
-            None => Default::default(),
-        };
-        pb::Event {
+        let mut event = pb::Event {
             index: self.at.index,
             ordinal: self.at.ordinal,
-            kind: kind(&self.change, self.subject.as_ref()).unwrap_or_default().into(),
+            kind: self.kind().into(),
             wall_ms: self.wall_ms,
-            framework_id: framework_of(&self.change).unwrap_or_default().0,
-            agent_id: agent_of(&self.change).unwrap_or_default().0,
-            launch_id: launch_of(&self.change).unwrap_or_default().0,
-            task_id: task,
-            executor_id: executor,
-            state: state.into(),
-            reason,
-            text: self.text(),
+            ..pb::Event::default()
+        };
+        let change = match &self.fact {
+            Fact::Changed(change) => change,
+            Fact::Elected { term, leader } => {
+                let who = leader.map_or_else(|| "a master".to_owned(), |id| format!("master {id}"));
+                return pb::Event { text: format!("{who} was elected leader for term {term}"), ..event };
+            }
+        };
+        match change {
+            Change::StatusChanged { status, .. } => {
+                (event.state, event.reason) = (status.state.name().into(), status.reason.name().into());
+                (event.exit_code, event.signal) = (status.exit_code, status.signal);
+            }
+            Change::FrameworkCompleted { reason, .. } => {
+                (event.state, event.reason) = ("COMPLETED".into(), reason.name().into());
+            }
+            Change::TaskLaunched { .. } => event.state = "STAGING".into(),
+            Change::ServiceChanged { service, .. } => event.state = service.name().into(),
+            _ => {}
+        }
+        match &self.subject {
+            Some(Subject::Task(task)) => event.task_id = task.to_string(),
+            Some(Subject::Executor(executor)) => event.executor_id = executor.to_string(),
+            None => {}
+        }
+        match (agent_of(change), framework_of(change)) {
+            (Some(_), _) => event.hostname.clone_from(&self.name),
+            (None, Some(_)) => event.framework_name.clone_from(&self.name),
+            (None, None) => {}
+        }
+        pb::Event {
+            framework_id: framework_of(change).unwrap_or_default().0,
+            agent_id: agent_of(change).unwrap_or_default().0,
+            launch_id: launch_of(change).unwrap_or_default().0,
+            text: self.text(change),
+            ..event
         }
     }
 
-    fn text(&self) -> String {
-        let framework = framework_of(&self.change).map(|id| id.text(self.cell)).unwrap_or_default();
-        let agent = agent_of(&self.change).map(|id| id.text(self.cell)).unwrap_or_default();
+    fn text(&self, change: &Change) -> String {
+        let named = |id: String| if self.name.is_empty() { id } else { format!("{id} ({})", self.name) };
+        let framework_id = framework_of(change).map(|id| id.text(self.cell)).unwrap_or_default();
+        let framework = named(framework_id.clone());
+        let agent = named(agent_of(change).map(|id| id.text(self.cell)).unwrap_or_default());
         let (what, name) = match &self.subject {
             Some(Subject::Task(task)) => ("task", task.as_str()),
             Some(Subject::Executor(executor)) => ("executor", executor.as_str()),
             None => ("task", "?"),
         };
-        match &self.change {
+        match change {
             Change::Formed => "the cluster is formed".into(),
             Change::Masters(change) => masters_text(change),
             Change::Access(_) => self.name.clone(),
-            Change::AgentRegistered { .. } => format!("agent {agent} on {} registered", self.name),
-            Change::AgentAttached { returned: true, .. } => format!("agent {agent} is back"),
-            Change::AgentAttached { .. } => format!("agent {agent} opened its session"),
-            Change::AgentUnreachable { .. } => {
-                format!("agent {agent} on {} is out of contact", self.name)
-            }
-            Change::AgentRemoved { .. } => format!("agent {agent} is removed"),
+            Change::AgentRegistered { .. } => format!("agent {agent} registered"),
+            Change::AgentAttached { returned: true, .. } => format!("agent {agent} is reachable again"),
+            Change::AgentAttached { .. } => format!("agent {agent} connected"),
+            Change::AgentUnreachable { .. } => format!("agent {agent} is unreachable"),
+            Change::AgentRemoved { .. } => format!("agent {agent} was removed"),
             Change::ServiceChanged { service, windows, .. } => {
                 let planned = match windows {
                     0 => String::new(),
-                    1 => "; 1 window is planned".to_owned(),
-                    windows => format!("; {windows} windows are planned"),
+                    1 => "; 1 maintenance window is scheduled".to_owned(),
+                    windows => format!("; {windows} maintenance windows are scheduled"),
                 };
                 let what = match service {
-                    AgentService::Active => "takes tasks",
-                    AgentService::Deactivated => "takes no more tasks",
-                    AgentService::Draining(_) => "is being drained",
+                    AgentService::Active => "is active",
+                    AgentService::Deactivated => "is deactivated",
+                    AgentService::Draining(_) => "is draining",
                     AgentService::Drained(_) => "is drained",
                 };
-                format!("agent {agent} on {} {what}{planned}", self.name)
+                format!("agent {agent} {what}{planned}")
             }
-            Change::FrameworkAdded { .. } => format!("framework {framework} `{}` registered", self.name),
+            Change::FrameworkAdded { .. } => format!("framework {framework} registered"),
             Change::SessionOpened { .. } => format!("framework {framework} opened a session"),
-            Change::FrameworkReconnected { .. } => format!("framework {framework} is connected again"),
-            Change::FrameworkDisconnected { .. } => {
-                format!("framework {framework} is disconnected: its failover timeout runs")
-            }
-            Change::FrameworkUpdated { .. } => {
-                format!("framework {framework} `{}` was updated", self.name)
-            }
+            Change::FrameworkReconnected { .. } => format!("framework {framework} reconnected"),
+            Change::FrameworkDisconnected { .. } => format!("framework {framework} disconnected"),
+            Change::FrameworkUpdated { .. } => format!("framework {framework} was updated"),
             Change::FrameworkCompleted { reason, .. } => {
-                format!("framework {framework} `{}` is completed: {}", self.name, reason.name())
+                format!("framework {framework} completed: {}", reason.name().replace('_', " "))
             }
             Change::TaskLaunched { resources, .. } => {
-                format!("{what} {framework}/{name} is launched on {agent} with {resources}")
+                let resources = amounts(resources).replace('\u{a0}', " ");
+                format!("{what} {framework_id}/{name} was launched on {agent} with {resources}")
             }
-            Change::KillOrdered { .. } => format!("{what} {name} on {agent} is to end"),
+            Change::KillOrdered { .. } => format!("{what} {name} is being killed on {agent}"),
             Change::StatusChanged { from, status, .. } => {
-                let mut text = format!("{what} {framework}/{name}: {} after {}", status.state, from);
-                if status.reason != Reason::None {
-                    text.push_str(&format!(", {}", status.reason));
+                let mut text = format!("{what} {framework_id}/{name}: {} after {}", status.state, from);
+                let outcome = outcome(status.reason.name(), status.exit_code, status.signal);
+                if !outcome.is_empty() {
+                    text.push_str(&format!(", {outcome}"));
                 }
                 if !status.message.is_empty() {
                     text.push_str(&format!(": {}", status.message));
@@ -402,14 +465,14 @@ impl Event {
 fn masters_text(change: &MastersChange) -> String {
     match change {
         MastersChange::Upgraded { level } => {
-            format!("the upgrade of the masters is finished: their log has level {level}")
+            format!("the upgrade is finished: the cluster version is {level}")
         }
         MastersChange::Added { master, replaces: Some(old) } => {
-            format!("master {} was added in place of master {}", master.0, old.0)
+            format!("master {} was added to replace master {}", master.0, old.0)
         }
         MastersChange::Added { master, replaces: None } => format!("master {} was added", master.0),
         MastersChange::Removed { master } => format!("master {} was removed", master.0),
-        MastersChange::Moved { master } => format!("master {} has another address", master.0),
+        MastersChange::Moved { master } => format!("master {} changed its address", master.0),
         MastersChange::Left { master } => format!("master {} has left", master.0),
     }
 }
@@ -433,7 +496,7 @@ struct Ring {
 
 /// The events that were asked for are kept no more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("events up to index {} are kept no more: begin after it, or without a place to begin", floor.index)]
+#[error("events up to index {} are no longer retained: start after it, or omit the start position", floor.index)]
 pub struct Lost {
     /// Where what is kept begins.
     pub floor: Cursor,
@@ -577,7 +640,7 @@ mod tests {
             subject: None,
             name: String::new(),
             whose: Whose::Clusters,
-            change: Change::Formed,
+            fact: Fact::Changed(Change::Formed),
         }
     }
 

@@ -259,11 +259,20 @@ impl Replica {
         let mut audited = Vec::new();
         let mut masters_changed = false;
         let mut access_changed = false;
-        for entry in entries {
+        for (place, entry) in entries.iter().enumerate() {
             if entry.data.is_empty() || entry.change {
                 // An empty entry for each new leader, or a change of Raft's members. A linearizable read may wait for its
                 // index.
                 self.registry.pass(entry.index);
+                if !entry.change {
+                    let leader = self.role.leader.filter(|_| self.role.term == entry.term);
+                    // The entry has no time. When a log is replayed, the next command's is closer than the present.
+                    let mut later =
+                        entries[place..].iter().filter(|entry| !entry.data.is_empty() && !entry.change);
+                    let next = later.next().and_then(|next| proffer_wire::log::decode_entry(&next.data).ok());
+                    let wall_ms = next.map_or(now.wall_ms, |next| next.wall_ms);
+                    told.extend(events::elected(&self.registry, entry.index, entry.term, leader, wall_ms));
+                }
                 continue;
             }
             let decoded = match proffer_wire::log::decode_entry(&entry.data) {

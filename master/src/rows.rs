@@ -9,7 +9,7 @@ use proffer_types::resources::{AMOUNT_MAX, Custom, Quantities, Resources, Scalar
 use proffer_types::service::{AfterDrain, Window};
 use proffer_types::{
     Agent, AgentId, AgentService, AgentState, ClusterTime, Framework, FrameworkId, FrameworkState, MasterId,
-    Task, TaskId,
+    Task, TaskId, ports,
 };
 use proffer_wire::rows::{
     AgentRow, DrainRow, ExecutorRow, FrameworkRow, MasterRow, OfferRow, PageToken, StatusSummary, TaskFilter,
@@ -95,6 +95,7 @@ pub(crate) fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
         group: task.group,
         executor: task.spec.executor.as_ref().map(|executor| executor.id.to_string()).unwrap_or_default(),
         terminal: task.spec.container.terminal,
+        published: ports::published(&task.resources, &task.env, &task.spec),
     }
 }
 

@@ -1,7 +1,7 @@
 // Opens the dashboard in Chromium. Called by tests/tests/browser.rs:
 //   node pages.mjs walk BASE        opens every page in every size and colour scheme, and checks each
 //   node pages.mjs sign-in BASE     signs in with the token in TOKEN, and out again
-//   node pages.mjs live BASE AGENT  follows one task and a change of leaders on pages that stay open
+//   node pages.mjs live BASE AGENT  follows one task, a change of leaders and a loss of quorum on pages that stay open
 // Problems are printed as lines beginning with `problem: `. SHOTS names a directory for pictures.
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
@@ -47,7 +47,7 @@ async function open(options, path) {
 // The addresses of all pages that can be reached, one of each shape.
 async function addresses() {
   const page = await open({}, '/ui');
-  const shape = path => path.replace(/(fw|agt)_[0-9a-f]+_[0-9a-f]+(\/[^?]+)?/, '$1').replace(/[?&](q|framework|role|agent|state|before|page|log)=[^&]*/g, '');
+  const shape = path => path.replace(/(fw|agt)_[0-9a-f]+_[0-9a-f]+(\/[^?]+)?/, '$1').replace(/[?&](q|framework|role|agent|state|before|page|log|sort)=[^&]*/g, '');
   const found = new Map([['/ui', '/ui']]);
   for (const path of found.values()) {
     await page.goto(base + path, { waitUntil: 'load' });
@@ -130,6 +130,12 @@ async function live() {
     return rows.some(row => row.includes('Leader') && !row.includes(leader));
   }, leader, { polling: 50, timeout: 60000 });
   console.log('recovered');
+  await told.next();
+  await overview.waitForFunction(() => document.querySelector('#live b').textContent === 'No leader');
+  if (!await overview.isVisible('text=The cluster has no leader')) problem('no banner says that there is no leader');
+  console.log('leaderless');
+  await overview.waitForFunction(() => document.querySelector('#live b').textContent === 'Live');
+  console.log('live');
   await browser.close();
 }
 

@@ -126,6 +126,15 @@ async fn open_pages_follow_tasks_and_leaders() {
     cluster.masters[leader].kill();
     say.write_all(format!("{address}\n").as_bytes()).await.expect("it listens");
     assert_eq!(next().await, "recovered");
+    let events = good(cluster.run(LIMIT, &["events"]).await);
+    assert!(events.contains("LEADER_CHANGED") && events.contains("was elected leader"), "{events}");
+    // Only the master that serves the pages is left.
+    let third = 3 - leader - follower;
+    cluster.masters[third].kill();
+    say.write_all(b"quorum is lost\n").await.expect("it listens");
+    assert_eq!(next().await, "leaderless");
+    cluster.masters[third].start();
+    assert_eq!(next().await, "live");
     assert!(pages.wait().await.expect("its end").success());
     assert_eq!(cluster.end(), Vec::<String>::new());
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use proffer_tests::cluster::{Cluster, Options, until};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
 
@@ -135,6 +135,54 @@ async fn bad_requests_are_refused_with_the_cause() {
             answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.contains(part),
             "{line}: {answer}"
         );
+    }
+    assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn pages_show_what_tasks_did() {
+    let _machine = beside_others().await;
+    let cluster = Cluster::start(Options::default()).await;
+    let own = cluster.masters[0].address.clone();
+    // HTTP/1.0, as nginx speaks by default.
+    let get = async |path: &str| raw(&own, &format!("GET {path} HTTP/1.0\r\nhost: {own}\r\n\r\n")).await;
+    let crash = "echo starting; seq 9000 >&2; printf '\\033[31mKeyError\\033[0m\\n' >&2; exit 3";
+    assert_eq!(cluster.run(LIMIT, &["run", "--name", "crash", "--", "sh", "-c", crash]).await.code, Some(3));
+    good(
+        cluster
+            .run(LIMIT, &["run", "--name", "batch", "--cpus", "0.25", "--array", "1-10", "--", "true"])
+            .await,
+    );
+
+    let page = get("/ui/tasks/crash/crash").await;
+    for part in ["<span class=\"ansi red\">KeyError</span>", "Output is truncated", "failed with exit code 3"]
+    {
+        assert!(page.contains(part), "{part}: {page}");
+    }
+    assert!(get("/ui/tasks/crash/crash?log=stdout").await.contains("data-follow>starting\n<"));
+    assert!(get("/ui/tasks/batch/batch.2").await.contains("<h1>batch.2</h1>"));
+    let list = get("/ui/tasks?sort=-name").await;
+    let places = ["crash", "batch.10", "batch.9", "batch.1"].map(|name| list.find(&format!("\">{name}</a>")));
+    assert!(places[0].is_some() && places.is_sorted() && list.contains(">0.25<"), "{places:?}: {list}");
+
+    let agent = &cluster.agent_rows().await[0];
+    let found = get(&format!("/ui/tasks?q={}", agent.hostname)).await;
+    assert!(found.contains("class=\"found\"><h2>Agents"), "{found}");
+    assert!(get("/ui/tasks?q=BATCH").await.contains("class=\"found\"><h2>Frameworks"));
+    assert!(get("/ui/events").await.contains("failed, exit code 3"));
+    assert!(get("/api/v1/events").await.contains("\"exit_code\":3"));
+
+    for path in
+        ["/api/v1/events?follow=true", "/ui/stream?page=/ui", "/api/v1/tasks/crash/crash/output?follow=true"]
+    {
+        let mut stream = BufReader::new(TcpStream::connect(&own).await.expect("a connection"));
+        stream
+            .write_all(format!("GET {path} HTTP/1.0\r\nhost: {own}\r\n\r\n").as_bytes())
+            .await
+            .expect("sent");
+        let mut head = String::new();
+        while stream.read_line(&mut head).await.expect("a header") > 2 {}
+        assert!(head.contains("x-accel-buffering: no"), "{path}: {head}");
     }
     assert_eq!(cluster.end(), Vec::<String>::new());
 }

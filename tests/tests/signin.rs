@@ -193,6 +193,27 @@ async fn programs_show_their_token_on_every_route() {
     assert_eq!(secured.cluster.end(), Vec::<String>::new());
 }
 
+#[tokio::test]
+async fn a_framework_account_gets_the_pages_of_its_own_tasks() {
+    let _machine = beside_others().await;
+    let secured = Secured::start().await;
+    let master = secured.addresses().remove(0);
+    let mut visitor = Visitor::new(&secured.keyring.trust(), 1);
+    visitor.sign_in(&master, "/ui", &secured.token("ads", &["framework:ads"], 0).await.text()).await;
+    let start = visitor.get(&master, "/ui").await;
+    assert_eq!((start.status, start.header("location")), (303, "/ui/tasks"), "{start:?}");
+    for path in ["/ui/tasks", "/ui/tasks?q=agt", "/ui/frameworks", "/ui/roles", "/ui/events"] {
+        let page = visitor.get(&master, path).await;
+        assert!(page.is_for("ads") && !page.text.contains("/ui/agents"), "{path}: {page:?}");
+    }
+    for path in
+        ["/ui/agents", "/ui/agents/none", "/ui/masters", "/ui/stream?page=/ui", "/ui/stream?page=/ui/agents"]
+    {
+        assert_eq!(visitor.get(&master, path).await.status, 403, "{path}");
+    }
+    assert_eq!(secured.cluster.end(), Vec::<String>::new());
+}
+
 /// What a browser gets that was not told to encrypt.
 #[tokio::test]
 async fn plaintext_is_told_to_encrypt() {

@@ -1,7 +1,7 @@
 //! What the containerizer, or an executor, is given for a launch: command, limits, checks and the environment that
 //! tasks may rely on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use proffer_containerizer::{
@@ -131,19 +131,9 @@ fn check(asked: &CheckAsked, order: &LaunchOrder) -> Check {
     Check { probe, delay_ms, interval_ms, timeout_ms, good_codes }
 }
 
-/// The ports that a launch holds. A variable `PORTn` of its own that names one of them puts that one in place n; the others fill
-/// the remaining places.
-fn ports(order: &LaunchOrder) -> impl Iterator<Item = u64> + '_ {
-    let held = || order.resources.entries().iter().flat_map(|entry| entry.quantities.ports().values());
-    let mut unplaced: BTreeSet<u64> = held().collect();
-    let asked = |(place, _)| {
-        let name = format!("PORT{place}");
-        let port = order.env.get(&name).or_else(|| order.spec.env.get(&name))?.parse().ok()?;
-        unplaced.take(&port)
-    };
-    let places: Vec<Option<u64>> = held().enumerate().map(asked).collect();
-    let mut others = held().filter(move |port| unplaced.contains(port));
-    places.into_iter().filter_map(move |asked| asked.or_else(|| others.next()))
+/// The ports that a launch holds, in the order of the variables `PORTn`.
+fn ports(order: &LaunchOrder) -> impl Iterator<Item = u64> {
+    proffer_types::ports::in_order(&order.resources, &order.env, &order.spec).into_iter()
 }
 
 /// The whole environment: what every task gets, then what the spec asks for, then what the task asks for, each over

@@ -9,7 +9,7 @@ use proffer_view::{Agent, Task, Window};
 
 use crate::agents::attributes;
 use crate::data::{AgentPage, Amount, Frame};
-use crate::format::{NONE, bytes, count, cpus, ports, span, things, with_unit};
+use crate::format::{NONE, bytes, count, cpus, date, ports, span, things, with_unit};
 use crate::frame::{Place, Top};
 use crate::gauge::{Gauge, gauges};
 use crate::look::{self, Palette, Role, State};
@@ -31,6 +31,8 @@ struct View<'a> {
     lost: Option<(String, String)>,
     gauges: Vec<Gauge>,
     held: Vec<Held>,
+    /// Whether it has GPUs.
+    gpus: bool,
     table: TaskTable,
     /// All its tasks that have not ended; the table may have fewer.
     tasks: String,
@@ -67,20 +69,19 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
     let mut sub = vec![Word::text("Registered "), Word::past(&agent.registered_at, now), Word::text(".")];
     if reachable {
         let takes = match agent.service.as_str() {
-            _ if !agent.connected => "Has no session with the leader just now. ",
-            "ACTIVE" => "Takes new tasks. ",
-            _ => "Takes no new tasks. ",
+            _ if !agent.connected => "Not connected to the leader. ",
+            "ACTIVE" => "Accepting new tasks. ",
+            _ => "Not accepting new tasks. ",
         };
         sub.insert(0, Word::text(takes));
     }
     let lost = match agent.live_tasks {
-        0 => "It had no tasks.".into(),
-        1 => "Its task may still run.".into(),
-        tasks => format!("Its {} tasks may still run.", count(tasks)),
+        0 => "The agent had no tasks.".into(),
+        1 => "Its task may still be running.".into(),
+        tasks => format!("Its {} tasks may still be running.", count(tasks)),
     };
     let colours = Palette::new(frame);
-    let mut table = TaskTable::new(&data.tasks, &data.names, frame);
-    table.with_agent = false;
+    let table = TaskTable::new(&data.tasks, &data.names, frame, false).of(agent.live_tasks);
     let offer = |offer: &proffer_view::Offer| {
         let who = named(&data.names, &offer.framework_id, url::framework(&offer.framework_id));
         OfferRow::new(offer, who, &colours, now)
@@ -94,6 +95,7 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
         lost: (!reachable).then(|| (lost, span(AGENT_EXPIRY_MS))),
         gauges: gauges(data.usage.as_ref()),
         held: held(agent, &data.tasks, &colours),
+        gpus: agent.row.total.scalar(ScalarKind::Gpus) > 0,
         table,
         tasks: count(agent.live_tasks),
         all: url::query("/ui/tasks", &[("agent", &agent.agent_id)]),
@@ -102,7 +104,7 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
         active: agent.service == "ACTIVE",
         drains: matches!(agent.service.as_str(), "ACTIVE" | "DEACTIVATED"),
         here: url::agent(&agent.agent_id),
-        why: Why::new("Who is offered it, and why", &data.why, now),
+        why: Why::new("Offer status", &data.why, now),
         facts: facts(agent, now),
         attributes: Fact::said(attributes(agent).into_iter().map(attribute).collect()),
         features: agent.features.join(", "),
@@ -117,15 +119,18 @@ fn service(agent: &Agent) -> Vec<String> {
             let tasks = things(agent.live_tasks, "task");
             let left = span(drain.remaining_ms);
             said.push(format!(
-                "{tasks} must leave by {}, in {left}. Their frameworks were told.",
-                drain.deadline
+                "Draining: {tasks} must stop by {} (in {left}). Frameworks have been notified.",
+                date(&drain.deadline)
             ));
         }
-        said.extend(drain.returns_at.as_ref().map(|at| format!("It takes tasks again at {at}.")));
-        said.extend(drain.remove.then(|| "It is removed when it is empty and out of contact.".to_owned()));
+        said.extend(drain.returns_at.as_ref().map(|at| format!("The agent is reactivated on {}.", date(at))));
+        said.extend(
+            drain.remove.then(|| "The agent is removed once it is drained and disconnected.".to_owned()),
+        );
     }
-    let window =
-        |window: &Window| format!("It will be empty from {} to {}.", window.begins_at, window.ends_at);
+    let window = |window: &Window| {
+        format!("Maintenance is scheduled from {} to {}.", date(&window.begins_at), date(&window.ends_at))
+    };
     said.extend(agent.windows.iter().map(window));
     said
 }
@@ -144,7 +149,7 @@ fn held(agent: &Agent, tasks: &[Task], colours: &Palette<'_>) -> Vec<Held> {
     }
     let line = |role: Option<Role>, word, number: Option<u64>, amount: Amount, class| {
         let bar = |text: String, part, whole| (Meter::new(text.clone(), whole, &[(class, part)]), text);
-        let mut cpu = bar(with_unit(amount.cpus_milli, "cpu"), amount.cpus_milli, total.cpus_milli);
+        let mut cpu = bar(with_unit(amount.cpus_milli, "CPU"), amount.cpus_milli, total.cpus_milli);
         cpu.1 = cpus(amount.cpus_milli);
         Held {
             role,
@@ -162,14 +167,14 @@ fn held(agent: &Agent, tasks: &[Task], colours: &Palette<'_>) -> Vec<Held> {
     });
     let mut held: Vec<Held> = by_role.collect();
     if rest != Amount::default() {
-        held.push(line(None, "others", None, rest, "u"));
+        held.push(line(None, "Other", None, rest, "u"));
     }
     if offered != Amount::default() {
-        held.push(line(None, "offered", None, offered, "o"));
+        held.push(line(None, "Offered", None, offered, "o"));
     }
     let free = each(each(total, used, u64::saturating_sub), offered, u64::saturating_sub);
     // Its bar is a bed.
-    held.push(line(None, "free", None, free, "bed"));
+    held.push(line(None, "Free", None, free, "bed"));
     held
 }
 
@@ -196,10 +201,10 @@ fn facts(agent: &Agent, now_ms: u64) -> Vec<Fact> {
         range.push_str(&format!("; {} in use", things(taken, "port")));
     }
     let mut facts = vec![
-        Fact::id("Id", agent.agent_id.clone()),
+        Fact::id("ID", agent.agent_id.clone()),
         Fact::text("Isolation", agent.isolation.clone()),
         Fact::text("Version", agent.version.clone()),
-        Fact::text("Cpus", cpus(total.cpus_milli())),
+        Fact::text("CPUs", cpus(total.cpus_milli())),
         Fact::text("Memory", bytes(total.memory_bytes())),
         Fact::text("Disk", some(ScalarKind::Disk, bytes)),
         Fact::text("GPUs", some(ScalarKind::Gpus, cpus)),

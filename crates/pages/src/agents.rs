@@ -3,6 +3,7 @@
 use askama::Template;
 use proffer_view::{Agent, AgentCounts};
 
+use crate::columns::{Column, columns};
 use crate::data::{Agents, Amount, Frame};
 use crate::floor::{Block, blocks};
 use crate::format::{NONE, bytes, count, cpus, things};
@@ -35,6 +36,7 @@ struct View<'a> {
     /// Whether the whole list is a live part.
     whole: bool,
     shown: Shown,
+    columns: Vec<Column>,
     pager: Pager,
 }
 
@@ -87,7 +89,7 @@ pub fn agents(frame: &Frame, data: &Agents) -> Page {
         ("DRAINED", "Drained"),
     ];
     let states = states.into_iter().map(|(value, text)| (value.to_owned(), text.to_owned()));
-    let nothing = (UNGROUPED.to_owned(), "Nothing".to_owned());
+    let nothing = (UNGROUPED.to_owned(), "None".to_owned());
     let attributes = data.attributes.iter().map(|name| (name.clone(), name.clone())).chain([nothing]);
     let colours = Palette::new(frame);
     let shown = match data.agents.len() {
@@ -98,11 +100,23 @@ pub fn agents(frame: &Frame, data: &Agents) -> Page {
     };
     let mut sub = standing(&frame.agents, all);
     sub.push_str(match shown {
-        Shown::Tiles { .. } => " Each bar shows cpus, the thin one below it memory.",
-        Shown::Floor { .. } => " Every column is one agent, filled as far as its cpus are used.",
+        Shown::Tiles { .. } => " The thick bar shows CPUs, the thin one memory.",
+        Shown::Floor { .. } => " Each column is one agent; its height shows the allocated CPUs.",
         _ => "",
     });
+    let headers = [
+        ("State", "w-st", "state"),
+        ("Host", "", "name"),
+        ("Tasks", "num p2 w-n", "-tasks"),
+        ("CPUs", "w-l", "-cpus"),
+        ("Memory", "p2 w-l", "-memory"),
+        ("GPUs", "num p3 w-n", "-gpus"),
+        ("Attributes", "p4 w-l", ""),
+        ("Registered", "num p4 w-n", "-created"),
+    ];
+    let headers = headers.into_iter().filter(|(title, ..)| frame.has_gpus || *title != "GPUs");
     Page::of(&View {
+        columns: columns(&frame.sort, "name", headers),
         top: Top::new(frame, Place::Agents, "Agents"),
         title,
         sub: sub.trim().to_owned(),
@@ -132,11 +146,11 @@ fn standing(agents: &AgentCounts, all: u64) -> String {
     };
     let out: Vec<String> = out.into_iter().filter_map(some).collect();
     match out.split_last() {
-        None if all > 1 => "All take new tasks.".into(),
+        None if all > 1 => "All are accepting tasks.".into(),
         None => String::new(),
-        Some((last, [])) => format!("{} take new tasks. {last}.", count(agents.active.into())),
+        Some((last, [])) => format!("{} accepting tasks; {last}.", count(agents.active.into())),
         Some((last, others)) => {
-            format!("{} take new tasks. {} and {last}.", count(agents.active.into()), others.join(", "))
+            format!("{} accepting tasks; {} and {last}.", count(agents.active.into()), others.join(", "))
         }
     }
 }
@@ -144,7 +158,7 @@ fn standing(agents: &AgentCounts, all: u64) -> String {
 fn row(agent: &Agent, now_ms: u64) -> Row {
     let [total, used, offered] = [&agent.row.total, &agent.row.used, &agent.row.offered].map(Amount::from);
     let held = |of: fn(&Amount) -> u64, text: fn(u64) -> String, what: &str| {
-        let label = format!("{} of {} {what} used", text(of(&used)), text(of(&total)));
+        let label = format!("{} of {} {what} allocated", text(of(&used)), text(of(&total)));
         let meter = Meter::new(label, of(&total), &[("u", of(&used)), ("o", of(&offered))]);
         Held { meter, used: text(of(&used)), total: text(of(&total)) }
     };
@@ -153,13 +167,17 @@ fn row(agent: &Agent, now_ms: u64) -> Row {
         state: look::agent(agent),
         host: Word::link(agent.hostname.clone(), url::agent(&agent.agent_id)),
         tasks: count(agent.live_tasks),
-        cpus: held(|amount| amount.cpus_milli, cpus, "cpus"),
+        cpus: held(|amount| amount.cpus_milli, cpus, "CPUs"),
         memory: held(|amount| amount.memory_bytes, bytes, "of memory"),
         gpus: match total.gpus_milli {
             0 => NONE.into(),
             gpus => format!("{}/{}", cpus(used.gpus_milli), cpus(gpus)),
         },
-        attributes: attributes(agent).into_iter().map(|(_, value)| value).collect::<Vec<_>>().join(", "),
+        attributes: attributes(agent)
+            .into_iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect::<Vec<_>>()
+            .join(", "),
         joined: Word::age(&agent.registered_at, now_ms),
     }
 }

@@ -29,6 +29,43 @@ pub struct Frame {
     pub user: String,
     /// Where the page's stream of changes is, such as `/ui/stream?page=...`; empty for a page without one.
     pub stream: String,
+    /// Whether the reader may see the overview and the masters.
+    pub sees_cluster: bool,
+    /// Whether the reader may see agents.
+    pub sees_agents: bool,
+    /// Whether the reader may use the page's actions, such as killing its task.
+    pub may_act: bool,
+    /// Whether any agent has GPUs. If not, tables have no column for them.
+    pub has_gpus: bool,
+    /// The order of the page's table.
+    pub sort: Sort,
+}
+
+/// The order of a table, from the parameter `sort`: `cpus`, or `-cpus` for descending.
+#[derive(Clone, Debug, Default)]
+pub struct Sort {
+    /// The column; empty for the table's default order.
+    pub key: String,
+    pub descending: bool,
+    /// The page's URL without `sort` and `page`.
+    pub address: String,
+}
+
+impl Sort {
+    /// Parses the parameter.
+    pub fn new(given: &str, address: String) -> Self {
+        let key = given.strip_prefix('-');
+        Self {
+            key: key.unwrap_or(given).to_owned(),
+            descending: key.is_some_and(|key| !key.is_empty()),
+            address,
+        }
+    }
+
+    /// The value of the parameter.
+    pub fn text(&self) -> String {
+        format!("{}{}", if self.descending { "-" } else { "" }, self.key)
+    }
 }
 
 /// The sign-in page.
@@ -175,6 +212,18 @@ pub struct Tasks {
     pub frameworks: Vec<(String, String)>,
     pub roles: Vec<String>,
     pub page: Pages,
+    /// Agents that match the search.
+    pub found_agents: Matches,
+    /// Frameworks that match the search.
+    pub found_frameworks: Matches,
+}
+
+/// Search results of one kind.
+#[derive(Clone, Debug, Default)]
+pub struct Matches {
+    /// ID and name of the first few.
+    pub first: Vec<(String, String)>,
+    pub total: u64,
 }
 
 /// As in the address.
@@ -213,6 +262,10 @@ pub struct Output {
     pub text: String,
     /// Bytes in the whole stream; absent if unknown.
     pub bytes: Option<u64>,
+    /// Bytes before `text` that are not shown.
+    pub skipped: u64,
+    /// Bytes in the task's other stream; absent if unknown.
+    pub other_bytes: Option<u64>,
     /// Why it cannot be read; empty if it can.
     pub problem: String,
     /// Where the whole stream can be downloaded.
@@ -287,7 +340,7 @@ pub struct RoleRow {
 pub struct Events {
     /// The newest first.
     pub events: Vec<Event>,
-    /// `tasks`, `agents`, `frameworks`, `access` or empty.
+    /// `tasks`, `agents`, `frameworks`, `masters`, `access` or empty.
     pub kind: String,
     /// Whether the reader is told who may come in.
     pub administers: bool,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use askama::filters::{Escaper, Html, Safe};
+use askama::filters::{Escaper, Html};
 use proffer_view::text::clean;
 
 /// What every `{{ … }}` of every template goes through, attributes too: besides what HTML needs, control characters and
@@ -20,26 +20,6 @@ impl Escaper for Shown {
     }
 }
 
-/// Output of a task as HTML: as other text, but with its lines and tabs.
-pub(crate) fn output(text: &str) -> Safe<String> {
-    let mut html = String::with_capacity(text.len() + text.len() / 8);
-    for line in text.split_inclusive('\n') {
-        let (line, end) = match line.strip_suffix('\n') {
-            Some(line) => (line.strip_suffix('\r').unwrap_or(line), "\n"),
-            None => (line, ""),
-        };
-        for (index, field) in line.split('\t').enumerate() {
-            if index > 0 {
-                html.push('\t');
-            }
-            // A string takes everything.
-            let _ = Shown.write_escaped_str(&mut html, field);
-        }
-        html.push_str(end);
-    }
-    Safe(html)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,11 +34,5 @@ mod tests {
     fn text_stays_text_and_can_be_seen() {
         assert_eq!(shown("<a b=\"c\" d='e'>&"), "&#60;a b=&#34;c&#34; d=&#39;e&#39;&#62;&#38;");
         assert_eq!(shown("a\nb\u{1}\u{202e}ö\u{a0}m"), "a\\nb\\u{1}\\u{202e}ö\u{a0}m");
-    }
-
-    #[test]
-    fn output_keeps_its_lines() {
-        assert_eq!(output("a\tb\r\n<\u{1b}[1m\n\nc").0, "a\tb\n&#60;\\u{1b}[1m\n\nc");
-        assert_eq!(output("").0, "");
     }
 }

@@ -1,4 +1,4 @@
-//! What became true.
+//! The list of events.
 
 use askama::Template;
 
@@ -22,14 +22,20 @@ struct View<'a> {
 
 /// `/ui/events`.
 pub fn events(frame: &Frame, data: &Events) -> Page {
-    let kinds = [("tasks", "Tasks"), ("agents", "Agents"), ("frameworks", "Frameworks")];
-    let kinds = kinds.into_iter().chain(data.administers.then_some(("access", "Access")));
-    let kinds = kinds.map(|(value, text)| (value.to_owned(), text.to_owned()));
+    let kinds = [
+        ("tasks", "Tasks", true),
+        ("agents", "Agents", frame.sees_agents),
+        ("frameworks", "Frameworks", true),
+        ("masters", "Masters", frame.sees_cluster),
+        ("access", "Access", data.administers),
+    ];
+    let kinds = kinds.into_iter().filter(|(.., is_seen)| *is_seen);
+    let kinds = kinds.map(|(value, text, _)| (value.to_owned(), text.to_owned()));
     Page::of(&View {
         top: Top::new(frame, Place::Events, "Events"),
         kinds: choices(kinds, &data.kind),
         before: &data.before,
-        lines: data.events.iter().map(|event| Line::new(event, frame.now_ms)).collect(),
+        lines: data.events.iter().map(|event| Line::new(event, frame.now_ms, frame.sees_agents)).collect(),
         newest: url::query("/ui/events", &[("kind", &data.kind)]),
         older: if data.older.is_empty() { String::new() } else { url::local(&data.older) },
     })

@@ -7,7 +7,7 @@ use proffer_view::Agent;
 use crate::data::Agents;
 use crate::format::percent;
 use crate::look::Palette;
-use crate::meter::scaled;
+use crate::meter::visible;
 use crate::tiles::{grouped, sum};
 use crate::url;
 
@@ -70,7 +70,7 @@ fn filled(data: &Agents, agents: &[&Agent], colours: &Palette<'_>) -> Vec<(&'sta
         let roles = data.roles.get(&agent.agent_id);
         let most = roles.and_then(|roles| roles.iter().max_by_key(|(_, held)| held.cpus_milli));
         let (class, height) = if agent.state == "REACHABLE" {
-            let height = scaled(agent.row.used.cpus_milli(), agent.row.total.cpus_milli(), HEIGHT);
+            let height = visible(agent.row.used.cpus_milli(), agent.row.total.cpus_milli(), HEIGHT, 1);
             (most.map_or("u", |(role, _)| colours.colour(role)), height)
         } else {
             ("fw", HEIGHT)

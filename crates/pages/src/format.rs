@@ -23,22 +23,22 @@ pub(crate) fn count(number: u64) -> String {
 }
 
 /// `1 task`, `2 tasks`.
-pub(crate) fn things(number: u64, thing: &str) -> String {
+pub fn things(number: u64, thing: &str) -> String {
     format!("{} {thing}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
-/// Cpus or gpus, of thousandths: one decimal, whole numbers from 100 on. Very little is not shown as nothing.
+/// CPUs or GPUs, from thousandths: exact below 10, two decimals below 100, one below 1,000.
 pub(crate) fn cpus(milli: u64) -> String {
-    let tenths = milli.saturating_add(50) / 100;
-    match tenths {
-        0 => proffer_types::resources::milli(milli),
-        1_000.. => count(milli.saturating_add(500) / 1_000),
-        _ if tenths.is_multiple_of(10) => (tenths / 10).to_string(),
-        _ => format!("{}.{}", tenths / 10, tenths % 10),
-    }
+    let step = match milli {
+        0..10_000 => 1,
+        10_000..100_000 => 10,
+        100_000..999_950 => 100,
+        _ => return count(milli.saturating_add(500) / 1_000),
+    };
+    proffer_types::resources::milli((milli + step / 2) / step * step)
 }
 
-/// `8 cpus`.
+/// `8 CPUs`.
 pub(crate) fn with_unit(milli: u64, unit: &str) -> String {
     let number = cpus(milli);
     let s = if number == "1" { "" } else { "s" };
@@ -73,18 +73,24 @@ pub(crate) fn percent(part: u64, whole: u64) -> String {
     match thousandths {
         0 if part > 0 => "<0.1\u{a0}%".into(),
         1..10 => format!("0.{thousandths}\u{a0}%"),
+        995..1_000 => format!("99.{}\u{a0}%", thousandths % 10),
         _ => format!("{}\u{a0}%", (thousandths + 5) / 10),
     }
 }
 
-/// `8 cpus, 48 GiB, 2 gpus`.
-pub(crate) fn amounts(resources: &Resources) -> String {
+/// A framework's dominant share. One that rounds down to 0 thousandths is not nothing if it `holds` resources.
+pub(crate) fn share(milli: u64, holds: bool) -> String {
+    if milli == 0 && holds { percent(1, u64::MAX) } else { percent(milli, 1_000) }
+}
+
+/// `8 CPUs, 48 GiB, 2 GPUs`.
+pub fn amounts(resources: &Resources) -> String {
     let mut parts = Vec::new();
     let amount = |kind| Some(resources.scalar(kind)).filter(|amount| *amount > 0);
-    parts.extend(amount(ScalarKind::Cpus).map(|milli| with_unit(milli, "cpu")));
+    parts.extend(amount(ScalarKind::Cpus).map(|milli| with_unit(milli, "CPU")));
     parts.extend(amount(ScalarKind::Memory).map(bytes));
-    parts.extend(amount(ScalarKind::Disk).map(|disk| format!("{} of disk", bytes(disk))));
-    parts.extend(amount(ScalarKind::Gpus).map(|milli| with_unit(milli, "gpu")));
+    parts.extend(amount(ScalarKind::Disk).map(|disk| format!("{} disk", bytes(disk))));
+    parts.extend(amount(ScalarKind::Gpus).map(|milli| with_unit(milli, "GPU")));
     let ports: u64 = resources.entries().iter().map(|entry| entry.quantities.ports().count()).sum();
     if ports > 0 {
         parts.push(things(ports, "port"));
@@ -125,14 +131,14 @@ pub(crate) fn moment(text: &str) -> Option<u64> {
     text.parse::<Timestamp>().ok()?.as_millisecond().try_into().ok()
 }
 
-/// The time of day in UTC, or the day if it is not today's.
-pub(crate) fn clock(ms: u64, now_ms: u64) -> String {
-    written(ms, if ms / DAY_MS == now_ms / DAY_MS { "%H:%M:%S" } else { "%-d %b" })
+/// The time of day, with the day if that is not today: `14:05:09 UTC`.
+pub fn clock(ms: u64, now_ms: u64) -> String {
+    written(ms, if ms / DAY_MS == now_ms / DAY_MS { "%H:%M:%S UTC" } else { "%-d %b %H:%M:%S UTC" })
 }
 
-/// The time of day in UTC, and the day if it is not today's.
-pub(crate) fn day_and_clock(ms: u64, now_ms: u64) -> String {
-    written(ms, if ms / DAY_MS == now_ms / DAY_MS { "%H:%M:%S" } else { "%-d %b %H:%M:%S" })
+/// A time in RFC 3339 as `18 Dec 2026 15:14:09 UTC`.
+pub(crate) fn date(at: &str) -> String {
+    moment(at).map_or_else(|| NONE.into(), |ms| written(ms, "%-d %b %Y %H:%M:%S UTC"))
 }
 
 /// Hours and minutes in UTC.
@@ -173,18 +179,17 @@ mod tests {
     }
 
     #[test]
-    fn cpus_have_one_decimal_and_none_from_100_on() {
+    fn small_amounts_of_cpus_are_exact() {
         let cases = [
             (0, "0"),
             (1, "0.001"),
-            (49, "0.049"),
-            (50, "0.1"),
-            (500, "0.5"),
+            (50, "0.05"),
+            (250, "0.25"),
             (2_000, "2"),
             (31_900, "31.9"),
-            (99_940, "99.9"),
-            (99_960, "100"),
-            (187_400, "187"),
+            (63_949, "63.95"),
+            (99_996, "100"),
+            (187_440, "187.4"),
             (1_021_600, "1,022"),
             (u64::MAX, "18,446,744,073,709,551"),
         ];
@@ -192,8 +197,8 @@ mod tests {
             assert_eq!(cpus(milli), text, "{milli}");
         }
         assert_eq!(
-            [with_unit(1_000, "cpu"), with_unit(500, "gpu")].map(|t| plain(&t)),
-            ["1 cpu", "0.5 gpus"]
+            [with_unit(1_000, "CPU"), with_unit(500, "GPU")].map(|t| plain(&t)),
+            ["1 CPU", "0.5 GPUs"]
         );
     }
 
@@ -225,6 +230,7 @@ mod tests {
             (1, 9_999, "<0.1 %"),
             (3, 1_000, "0.3 %"),
             (546, 1_022, "53 %"),
+            (997, 1_000, "99.7 %"),
             (8, 8, "100 %"),
             (u64::MAX, 1, "1844674407370955161500 %"),
         ];
@@ -236,7 +242,7 @@ mod tests {
     #[test]
     fn resources_are_read_as_a_sentence() {
         let resources = Resources::parse("cpus:8;mem:48GiB;gpus:1;ports:[31500-31502]").unwrap();
-        assert_eq!(plain(&amounts(&resources)), "8 cpus, 48 GiB, 1 gpu, 3 ports");
+        assert_eq!(plain(&amounts(&resources)), "8 CPUs, 48 GiB, 1 GPU, 3 ports");
         assert_eq!(amounts(&Resources::new()), "–");
         let all = resources.entries()[0].quantities.ports().clone();
         assert_eq!(ports(&all).collect::<Vec<_>>(), ["31500–31502"]);
@@ -265,8 +271,8 @@ mod tests {
         assert_eq!(exact(NOW), "2026-12-18T15:14:09Z");
         assert_eq!(moment("2026-12-18T15:14:09Z"), Some(NOW));
         assert_eq!([moment(""), moment("<b>"), moment("1912-01-01T00:00:00Z")], [None; 3]);
-        assert_eq!([clock(NOW, NOW), clock(NOW - 2 * DAY_MS, NOW)], ["15:14:09", "16 Dec"]);
-        assert_eq!(day_and_clock(NOW - 2 * DAY_MS, NOW), "16 Dec 15:14:09");
+        assert_eq!([clock(NOW, NOW), clock(NOW - 2 * DAY_MS, NOW)], ["15:14:09 UTC", "16 Dec 15:14:09 UTC"]);
+        assert_eq!(date("2026-12-18T15:14:09.250Z"), "18 Dec 2026 15:14:09 UTC");
         assert_eq!([minute(NOW), minute(u64::MAX)], ["15:14", "–"]);
     }
 }

@@ -86,11 +86,20 @@ impl<'a> Top<'a> {
         };
         Self {
             title: title.into(),
-            entries: ENTRIES.iter().map(entry).collect(),
+            entries: ENTRIES.iter().filter(|(at, ..)| is_open(frame, *at)).map(entry).collect(),
             index: count(frame.index),
             as_of: clock(frame.now_ms, frame.now_ms),
             frame,
         }
+    }
+}
+
+/// Whether the reader may open a page of the rail.
+fn is_open(frame: &Frame, place: Place) -> bool {
+    match place {
+        Place::Overview | Place::Masters => frame.sees_cluster,
+        Place::Agents => frame.sees_agents,
+        _ => true,
     }
 }
 
@@ -102,7 +111,7 @@ pub(crate) fn agents(frame: &Frame) -> u64 {
 fn number(frame: &Frame, place: Place) -> (String, String) {
     match place {
         Place::Agents => some_of(frame.agents.reachable.into(), agents(frame), "unreachable"),
-        Place::Masters => some_of(frame.masters_connected, frame.masters, "out of contact"),
+        Place::Masters => some_of(frame.masters_connected, frame.masters, "unreachable"),
         // A number that says nothing yet is left out.
         Place::Tasks if frame.live_tasks > 0 => (count(frame.live_tasks), String::new()),
         Place::Frameworks if frame.frameworks > 0 => (count(frame.frameworks), String::new()),

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use proffer_types::Resources;
 use proffer_view::{Framework, Offer};
 
 use crate::data::{Frame, FrameworkPage};
-use crate::format::{amounts, count, percent, span, things};
+use crate::format::{amounts, count, share, span, things};
 use crate::frame::{Place, Top};
 use crate::look::{self, Palette, State};
 use crate::meter::Meter;
 use crate::page::Page;
-use crate::rows::{OfferRow, TaskTable, named};
+use crate::rows::{OfferRow, TaskTable};
 use crate::url;
 use crate::why::Why;
 use crate::words::{Fact, Word};
@@ -54,27 +55,32 @@ pub fn framework(frame: &Frame, data: &FrameworkPage) -> Page {
     sub.push(Word::text("."));
     let colours = Palette::new(frame);
     let offer = |offer: &Offer| {
-        OfferRow::new(offer, named(&data.hosts, &offer.agent_id, url::agent(&offer.agent_id)), &colours, now)
+        let host = data.hosts.get(&offer.agent_id).map_or("", String::as_str);
+        OfferRow::new(offer, Word::agent(host, &offer.agent_id, frame), &colours, now)
     };
-    let share = percent(data.share_milli, 1_000);
+    let share = share(data.share_milli, !framework.row.used.is_empty());
     let names = BTreeMap::from([(framework.framework_id.clone(), name.clone())]);
     Page::of(&View {
         top: Top::new(frame, Place::Frameworks, name.clone()),
         name,
-        state: look::framework(&framework.state),
+        state: look::framework(framework),
         sub,
         away: away(framework),
-        teardown: if framework.state == "COMPLETED" { String::new() } else { format!("{here}/teardown") },
+        teardown: if framework.state == "COMPLETED" || !frame.may_act {
+            String::new()
+        } else {
+            format!("{here}/teardown")
+        },
         busy: framework.live_tasks > 0,
         number: count(framework.live_tasks),
         tasks: things(framework.live_tasks, "task"),
         all: url::query("/ui/tasks", &[("framework", &framework.framework_id)]),
-        why: Why::new("What it is offered, and why", &data.why, now),
-        meter: Meter::new(format!("holds {share}"), 1_000, &[("u", data.share_milli)]),
+        why: Why::new("Offer status", &data.why, now),
+        meter: Meter::new(format!("Dominant share: {share}"), 1_000, &[("u", data.share_milli)]),
         share,
         holds: amounts(&framework.row.used),
         offers: data.offers.iter().map(offer).collect(),
-        table: TaskTable::new(&data.tasks, &names, frame),
+        table: TaskTable::new(&data.tasks, &names, frame, true).of(framework.live_tasks),
         facts: facts(framework),
     })
 }
@@ -83,35 +89,39 @@ pub fn framework(frame: &Frame, data: &FrameworkPage) -> Page {
 fn away(framework: &Framework) -> String {
     let tasks = match framework.live_tasks {
         0 => "It has no tasks.".into(),
-        1 => "Its task runs on.".into(),
-        tasks => format!("Its {} tasks run on.", count(tasks)),
+        1 => "Its task keeps running.".into(),
+        tasks => format!("Its {} tasks keep running.", count(tasks)),
     };
     match (framework.state.as_str(), framework.remaining_ms) {
-        ("DISCONNECTED", Some(ms)) => format!("{tasks} Unless it returns within {}, it is ended.", span(ms)),
-        ("DISCONNECTED", None) => tasks,
+        ("DISCONNECTED", Some(ms)) => {
+            format!("{tasks} The framework is torn down unless it reconnects within {}.", span(ms))
+        }
+        ("DISCONNECTED", None) if !framework.ends_with_tasks => tasks,
         _ => String::new(),
     }
 }
 
 fn facts(framework: &Framework) -> Vec<Fact> {
     let fate = match (framework.ends_with_tasks, framework.failover_timeout_ms) {
-        (true, _) => "it ends with its tasks".into(),
-        (false, 0) => "its tasks end at once".into(),
-        (false, ms) => format!("its tasks run on for {}", span(ms)),
+        (true, _) => "None: completes with its last task".into(),
+        (false, 0) => "0: tasks are killed on disconnect".into(),
+        (false, ms) => span(ms),
     };
     let mut facts = vec![
-        Fact::id("Id", framework.framework_id.clone()),
+        Fact::id("ID", framework.framework_id.clone()),
         Fact::text("Roles", framework.roles.join(", ")),
         Fact::text("User", framework.user.clone()),
         Fact::text("Host", framework.hostname.clone()),
-        Fact::text("If it goes", fate),
+        Fact::text("Failover timeout", fate),
         Fact::text(
             "Completed",
             framework.completion_reason.as_deref().map(look::sentence).unwrap_or_default(),
         ),
     ];
-    facts.extend(
-        framework.labels.iter().map(|(name, value)| Fact::new(name.clone(), Word::text(value.clone()))),
-    );
+    let label = |(name, value): (&String, &String)| match Resources::parse(value) {
+        Ok(wanted) if name == "wants" => Fact::text("Needs per task", amounts(&wanted)),
+        _ => Fact::text(name, value.clone()),
+    };
+    facts.extend(framework.labels.iter().map(label));
     Fact::said(facts)
 }

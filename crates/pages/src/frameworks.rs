@@ -2,8 +2,9 @@
 
 use askama::Template;
 
+use crate::columns::{Column, columns};
 use crate::data::{Frame, FrameworkRow, Frameworks};
-use crate::format::{NONE, count, percent, things};
+use crate::format::{NONE, count, share, things};
 use crate::frame::{Place, Top};
 use crate::look::{self, State};
 use crate::meter::Meter;
@@ -19,6 +20,7 @@ struct View<'a> {
     top: Top<'a>,
     title: String,
     sub: String,
+    columns: Vec<Column>,
     rows: Vec<Row>,
     pager: Pager,
 }
@@ -38,14 +40,23 @@ struct Row {
 /// `/ui/frameworks`.
 pub fn frameworks(frame: &Frame, data: &Frameworks) -> Page {
     let rows = data.page.rows.max(data.frameworks.len() as u64);
-    let mut sub = "They decide what runs.".to_owned();
+    let mut sub = "Frameworks accept resource offers and launch tasks.".to_owned();
     if rows == data.frameworks.len() as u64 {
         let connected =
             data.frameworks.iter().filter(|row| row.framework.state == "CONNECTED").count() as u64;
         let are = if connected == 1 { "is" } else { "are" };
         sub.push_str(&format!(" {} {are} connected.", count(connected)));
     }
+    let headers = [
+        ("State", "w-st", "state"),
+        ("Framework and roles", "", "name"),
+        ("Share", "w-l", "-share"),
+        ("Tasks", "num p2 w-n", "-tasks"),
+        ("Offers", "num p2 w-n", "-offers"),
+        ("Status", "p3", ""),
+    ];
     Page::of(&View {
+        columns: columns(&frame.sort, "-share", headers),
         top: Top::new(frame, Place::Frameworks, "Frameworks"),
         title: if rows == 0 { "No frameworks yet".into() } else { things(rows, "framework") },
         sub,
@@ -56,13 +67,13 @@ pub fn frameworks(frame: &Frame, data: &Frameworks) -> Page {
 
 fn row(row: &FrameworkRow) -> Row {
     let framework = &row.framework;
-    let share = percent(row.share_milli, 1_000);
+    let share = share(row.share_milli, !framework.row.used.is_empty());
     Row {
         id: url::segment(&framework.framework_id),
-        state: look::framework(&framework.state),
+        state: look::framework(framework),
         name: Word::link(named(framework), url::framework(&framework.framework_id)),
         roles: framework.roles.join(", "),
-        meter: Meter::new(format!("holds {share}"), 1_000, &[("u", row.share_milli)]),
+        meter: Meter::new(format!("Dominant share: {share}"), 1_000, &[("u", row.share_milli)]),
         share,
         tasks: count(framework.live_tasks),
         offers: if row.offers == 0 { NONE.into() } else { count(row.offers) },

@@ -20,6 +20,6 @@ pub(crate) fn gauges(usage: Option<&Usage>) -> Vec<Gauge> {
         meter: Meter::new(format!("{title}: {} of {}", text(used), text(total)), total, &[("u", used)]),
     };
     let both =
-        |usage: &Usage| [gauge("Cpus", usage.cpus_milli, cpus), gauge("Memory", usage.memory_bytes, bytes)];
+        |usage: &Usage| [gauge("CPUs", usage.cpus_milli, cpus), gauge("Memory", usage.memory_bytes, bytes)];
     usage.map(both).into_iter().flatten().collect()
 }

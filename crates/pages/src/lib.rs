@@ -2,15 +2,16 @@
 //!
 //! A [`Page`] knows its live parts: the elements that are sent again, to readers who have the page open, when they
 //! change. `assets/live.js` puts them in their place by id. The lists `events` and `log` are no such parts, because
-//! they only grow: [`event_item`] and [`log_text`] give what is added to them.
+//! they only grow: [`event_item`] and [`OutputHtml`] give what is added to them.
 
 mod agent;
 mod agents;
+mod columns;
 pub mod data;
 mod escape;
 mod events;
 mod floor;
-mod format;
+pub mod format;
 mod frame;
 mod framework;
 mod frameworks;
@@ -19,6 +20,7 @@ mod lines;
 mod look;
 mod masters;
 mod meter;
+mod output;
 mod overview;
 mod page;
 mod problem;
@@ -41,6 +43,7 @@ pub use frameworks::frameworks;
 pub use lines::event_item;
 pub use look::statement;
 pub use masters::masters;
+pub use output::OutputHtml;
 pub use overview::overview;
 pub use page::{Page, differs};
 pub use problem::{no_leader, problem};
@@ -48,11 +51,6 @@ pub use roles::roles;
 pub use session::{come_in, sign_in};
 pub use task::task;
 pub use tasks::tasks;
-
-/// Output of a task as HTML, to be added at the end of the element `log`.
-pub fn log_text(text: &str) -> String {
-    escape::output(text).0
-}
 
 /// The files under `/ui/assets/`: file name, content type, bytes.
 pub const ASSETS: &[(&str, &str, &[u8])] = &[

@@ -18,10 +18,10 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    pub(crate) fn new(event: &Event, now_ms: u64) -> Self {
+    pub(crate) fn new(event: &Event, now_ms: u64, sees_agents: bool) -> Self {
         let (class, icon) = look::event(&event.kind, &event.state);
         let clock = moment(&event.at).map_or_else(String::new, |at| clock(at, now_ms));
-        Self { at: event.at.clone(), clock, class, icon, words: words(event) }
+        Self { at: event.at.clone(), clock, class, icon, words: words(event, sees_agents) }
     }
 }
 
@@ -32,52 +32,71 @@ struct Item {
 }
 
 /// An event as an item of the list `events`, to be added at its top.
-pub fn event_item(event: &Event, now_ms: u64) -> String {
-    Item { line: Line::new(event, now_ms) }.render().unwrap_or_default()
+pub fn event_item(event: &Event, now_ms: u64, sees_agents: bool) -> String {
+    Item { line: Line::new(event, now_ms, sees_agents) }.render().unwrap_or_default()
 }
 
 /// What happened, as a sentence about its task if there is one.
-fn words(event: &Event) -> Vec<Word> {
+fn words(event: &Event, sees_agents: bool) -> Vec<Word> {
     match (change(event), &event.framework_id) {
         (Some(rest), Some(framework)) => {
             let verb = match event.state.as_str() {
-                "STARTING" => "starts",
-                "RUNNING" => "runs",
-                "KILLING" => "is told to end",
+                "STARTING" => "is starting",
+                "RUNNING" => "is running",
+                "KILLING" => "is being killed",
                 "FINISHED" => "finished",
                 "FAILED" => "failed",
-                "KILLED" => "was ended",
+                "KILLED" => "was killed",
                 "DROPPED" => "was dropped",
-                _ => return linked(&event.text, event),
+                "STAGING" => "is staging",
+                "UNREACHABLE" => "is unreachable",
+                "ERROR" => "was rejected",
+                "GONE_BY_OPERATOR" => "is gone",
+                _ => return linked(&event.text, event, sees_agents),
             };
             let link = Word::link(event.task_id.clone(), url::task(framework, &event.task_id));
             let mut words = vec![link, Word::text(format!(" {verb}"))];
-            words.extend(linked(&rest, event));
+            words.extend(linked(&rest, event, sees_agents));
             words
         }
-        _ => linked(event.text.strip_prefix("task ").unwrap_or(&event.text), event),
+        _ => match event.text.strip_prefix("task ") {
+            Some(text) => linked(text, event, sees_agents),
+            None => linked(&look::capital(&event.text), event, sees_agents),
+        },
     }
 }
 
-/// What the text of an event about a task's new state says besides the task and the states: `, oom: it held 32MiB`.
+/// The text of an event about a task, after `task FRAMEWORK/TASK`.
+pub(crate) fn after_name(event: &Event) -> Option<&str> {
+    let rest = event.text.strip_prefix("task ")?.strip_prefix(event.framework_id.as_deref()?)?;
+    rest.strip_prefix('/')?.strip_prefix(event.task_id.as_str())
+}
+
+/// What the text of an event about a task's new state says besides the task and the states: `, exit code 7`.
 pub(crate) fn change(event: &Event) -> Option<String> {
-    let (_, rest) = event.text.split_once(event.task_id.as_str()).filter(|_| !event.task_id.is_empty())?;
-    let rest = rest.strip_prefix(": ")?.strip_prefix(event.state.as_str())?.strip_prefix(" after ")?;
-    let rest = rest.find([',', ':']).map_or("", |at| &rest[at..]);
-    Some(rest.replacen(&event.reason, &event.reason.replace('_', " "), 1))
+    let rest =
+        after_name(event)?.strip_prefix(": ")?.strip_prefix(event.state.as_str())?.strip_prefix(" after ")?;
+    Some(rest.find([',', ':']).map_or("", |at| &rest[at..]).to_owned())
 }
 
 /// `text` with links where it names the task, the agent or the framework of `event`.
-pub(crate) fn linked(text: &str, event: &Event) -> Vec<Word> {
+/// `ID (NAME)` is shortened to the name.
+pub(crate) fn linked(text: &str, event: &Event, sees_agents: bool) -> Vec<Word> {
     let mut known: Vec<(String, Word)> = Vec::new();
+    let mut add = |id: &String, name: &str, href: String| {
+        let link = Word::link(if name.is_empty() { id.as_str() } else { name }, href);
+        known.extend([(format!("{id} ({name})"), link.clone()), (id.clone(), link)]);
+    };
+    if let Some(id) = &event.agent_id {
+        add(id, &event.hostname, if sees_agents { url::agent(id) } else { String::new() });
+    }
     if let Some(framework) = &event.framework_id {
+        add(framework, &event.framework_name, url::framework(framework));
         if !event.task_id.is_empty() {
             let link = Word::link(event.task_id.clone(), url::task(framework, &event.task_id));
             known.push((format!("{framework}/{}", event.task_id), link));
         }
-        known.push((framework.clone(), Word::link(framework.clone(), url::framework(framework))));
     }
-    known.extend(event.agent_id.iter().map(|id| (id.clone(), Word::link(id.clone(), url::agent(id)))));
     known.retain(|(name, _)| !name.is_empty());
 
     let mut words = Vec::new();
@@ -119,18 +138,17 @@ mod tests {
             at: "2026-12-18T15:14:09Z".into(),
             framework_id: Some("fw_7f3a_1".into()),
             agent_id: Some("agt_7f3a_c".into()),
-            launch_id: None,
             task_id: "a b".into(),
-            executor_id: String::new(),
             state: "FAILED".into(),
             reason: "not_oom".into(),
             text: "task fw_7f3a_1/a b: FAILED on agt_7f3a_c, not agt_7f3a_c1".into(),
+            ..Event::default()
         }
     }
 
     #[test]
     fn what_an_event_is_about_is_linked() {
-        let words = linked(&event().text, &event());
+        let words = linked(&event().text, &event(), true);
         let expected = [
             Word::text("task "),
             Word::link("a b", "/ui/tasks/fw_7f3a_1/a%20b".into()),
@@ -139,26 +157,28 @@ mod tests {
             Word::text(", not agt_7f3a_c1"),
         ];
         assert_eq!(words, expected);
-        assert_eq!(linked("", &event()), []);
+        assert_eq!(linked("", &event(), true), []);
+        let named = Event { hostname: "node1".into(), ..event() };
+        assert_eq!(linked("on agt_7f3a_c (node1)", &named, false), [Word::text("on "), Word::text("node1")]);
     }
 
     #[test]
     fn new_states_are_sentences() {
         let text = |text: &str| {
             let event = Event { text: text.into(), ..event() };
-            words(&event).into_iter().map(|word| word.text).collect::<String>()
+            words(&event, true).into_iter().map(|word| word.text).collect::<String>()
         };
         assert_eq!(text("task fw_7f3a_1/a b: FAILED after RUNNING, oom: 32MiB"), "a b failed, oom: 32MiB");
         assert_eq!(text("task fw_7f3a_1/a b: FAILED after RUNNING"), "a b failed");
-        assert_eq!(text("task fw_7f3a_1/a b: FAILED after RUNNING, not_oom: x"), "a b failed, not oom: x");
+        assert_eq!(text("task fw_7f3a_1/a b: FAILED after RUNNING, exit code 7"), "a b failed, exit code 7");
         assert_eq!(text("task fw_7f3a_1/a b is launched"), "a b is launched");
-        assert_eq!(text("agent x is back"), "agent x is back");
+        assert_eq!(text("agent x reconnected"), "Agent x reconnected");
     }
 
     #[test]
     fn an_item_is_one_element() {
-        let html = event_item(&event(), 0);
+        let html = event_item(&event(), 0, true);
         assert!(html.starts_with("<li><time") && html.ends_with("</p></li>"), "{html}");
-        assert!(html.contains("<span class=\"bad\">") && html.contains(">18 Dec<"), "{html}");
+        assert!(html.contains("<span class=\"bad\">") && html.contains(">18 Dec 15:14:09 UTC<"), "{html}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_view::Agent;
+use proffer_view::{Agent, Framework};
 
 use crate::data::Frame;
 
@@ -114,8 +114,11 @@ pub(crate) fn agent(agent: &Agent) -> State {
     State::new(word, look)
 }
 
-pub(crate) fn framework(state: &str) -> State {
+pub(crate) fn framework(framework: &Framework) -> State {
+    let state = framework.state.as_str();
     let look = match state {
+        // `proffer run --detach` has no scheduler by design.
+        "DISCONNECTED" if framework.ends_with_tasks => return State::new("detached", ("", RING)),
         "CONNECTED" => ("", DISC),
         "COMPLETED" => ("", TICK),
         _ => (PAST, RING),
@@ -128,7 +131,7 @@ pub(crate) fn master(role: &str) -> State {
     match role {
         "leader" => State::new(role, ("", CROWN)),
         "follower" | "candidate" => State::new(role, ("", RING)),
-        "unknown" => State::new("no answer", (WARN, LOST)),
+        "unknown" => State::new("unreachable", (WARN, LOST)),
         _ => State::new(role, (PAST, RING)),
     }
 }
@@ -147,7 +150,7 @@ pub(crate) fn event(kind: &str, state: &str) -> (&'static str, &'static str) {
         ("FRAMEWORK", "DISCONNECTED") => ("", RING),
         ("FRAMEWORK", "UPDATED") => ("", CYCLE),
         ("FRAMEWORK", "COMPLETED") => ("", TICK),
-        ("CLUSTER", _) => ("", CROWN),
+        ("CLUSTER" | "LEADER", _) => ("", CROWN),
         ("ACCESS", "WITHDRAWN") | ("ACCESS_TOKEN" | "ACCESS_NODE", "REVOKED") => ("", MINUS),
         _ => ("", DISC),
     };
@@ -208,7 +211,7 @@ mod tests {
     fn states_are_words() {
         assert_eq!(task("GONE_BY_OPERATOR").word, "Gone by operator");
         assert_eq!([sentence(""), sentence("östlich"), sentence("A")], ["", "Östlich", "A"]);
-        assert_eq!(master("unknown").word, "No answer");
+        assert_eq!(master("unknown").word, "Unreachable");
         assert_eq!(["", "it is gone", "Why?"].map(statement), ["", "It is gone.", "Why?"]);
     }
 

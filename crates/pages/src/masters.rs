@@ -49,8 +49,8 @@ pub fn masters(frame: &Frame, data: &Masters) -> Page {
             id: master.id,
             address: master.addr.clone(),
             note: match master.standing.as_str() {
-                "learner" => "Receives the log and does not vote.",
-                "leaving" => "Leaves when another takes its place.",
+                "learner" => "Learner: replicates the log but does not vote.",
+                "leaving" => "Leaving once another master replaces it.",
                 _ => "",
             },
             state: look::master(&master.role),
@@ -61,18 +61,18 @@ pub fn masters(frame: &Frame, data: &Masters) -> Page {
     };
     let silent = data.masters.iter().filter(|master| master.role == "unknown");
     let title = if data.leader_id == 0 {
-        "No master leads".into()
+        "No leader".into()
     } else {
-        format!("Master {} leads", data.leader_id)
+        format!("Master {} is the leader", data.leader_id)
     };
     Page::of(&View {
         top: Top::new(frame, Place::Masters, "Masters"),
         title,
         sub: sub(frame),
-        silent: silent.map(|master| format!("Master {} does not answer.", master.id)).collect(),
+        silent: silent.map(|master| format!("Master {} is unreachable.", master.id)).collect(),
         masters: data.masters.iter().map(row).collect(),
         facts: vec![
-            Fact::id("Id", data.cluster_id.clone()),
+            Fact::id("ID", data.cluster_id.clone()),
             Fact::text("Term", count(data.term)),
             Fact::text("Log index", count(newest)),
         ],
@@ -86,9 +86,9 @@ fn newest(masters: &[Master]) -> u64 {
 /// How far the log of `master` is behind that of the first of them.
 pub(crate) fn lag(master: &Master, masters: &[Master]) -> String {
     match newest(masters).saturating_sub(master.index) {
-        _ if master.role == "leader" => "leads".into(),
-        _ if master.role == "unknown" => "no answer".into(),
-        0 => "level".into(),
+        _ if master.role == "leader" => "Leader".into(),
+        _ if master.role == "unknown" => "Unreachable".into(),
+        0 => "In sync".into(),
         behind => format!("{} behind", count(behind)),
     }
 }
@@ -96,13 +96,13 @@ pub(crate) fn lag(master: &Master, masters: &[Master]) -> String {
 /// Who answers, and how many more may be lost.
 fn sub(frame: &Frame) -> String {
     let (all, there) = (frame.masters, frame.masters_connected);
-    let answer = format!("{} of {} answer.", count(there), things(all, "master"));
+    let answer = format!("{} of {} reachable.", count(there), things(all, "master"));
     let spare = there.saturating_sub(all / 2 + 1);
     let rest = match (all, spare) {
-        (0 | 1, _) => "Nothing new starts while it is away; tasks run on.".into(),
-        (_, 0) => "If another one is lost, nothing new starts until it is back; tasks run on.".into(),
-        (_, 1) => "The cluster survives the loss of any one of them.".into(),
-        (_, spare) => format!("The cluster survives the loss of any {spare} of them."),
+        (0 | 1, _) => "While it is down, tasks keep running but none can be launched.".into(),
+        (_, 0) => "If one more fails, quorum is lost: tasks keep running but none can be launched.".into(),
+        (_, 1) => "The cluster tolerates the failure of one master.".into(),
+        (_, spare) => format!("The cluster tolerates the failure of {spare} masters."),
     };
     if all <= 1 { format!("It is the only master. {rest}") } else { format!("{answer} {rest}") }
 }
@@ -131,6 +131,6 @@ mod tests {
             master("unknown", 0),
         ];
         let lags: Vec<String> = all.iter().map(|master| lag(master, &all)).collect();
-        assert_eq!(lags, ["leads", "level", "1,200 behind", "no answer"]);
+        assert_eq!(lags, ["Leader", "In sync", "1,200 behind", "Unreachable"]);
     }
 }

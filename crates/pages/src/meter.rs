@@ -7,6 +7,8 @@ use crate::format::minute;
 const WIDTH: u64 = 1_000;
 /// What is there can be seen.
 const WIDTH_MIN: u64 = 3;
+/// The least height of an amount in a chart, of 1,000.
+const HEIGHT_MIN: u64 = 15;
 const MINUTE_MS: u64 = 60_000;
 /// Minutes that a chart shows.
 const MINUTES: u64 = 60;
@@ -18,6 +20,11 @@ pub(crate) fn scaled(amount: u64, whole: u64, length: u64) -> u64 {
     }
     let exact = u128::from(amount) * u128::from(length) / u128::from(whole);
     u64::try_from(exact).unwrap_or(length).min(length)
+}
+
+/// As [`scaled`], but at least `least` if there is any amount at all.
+pub(crate) fn visible(amount: u64, whole: u64, length: u64, least: u64) -> u64 {
+    scaled(amount, whole, length).max(if amount > 0 && whole > 0 { least } else { 0 })
 }
 
 /// A bar.
@@ -80,7 +87,8 @@ impl Chart {
             .map(|(x, sample)| {
                 let (total, used) = (of(&sample.total), of(&sample.used));
                 let both = used.saturating_add(of(&sample.offered));
-                (x, WIDTH - scaled(used, total, WIDTH), WIDTH - scaled(both, total, WIDTH))
+                let y = |amount| WIDTH - visible(amount, total, WIDTH, HEIGHT_MIN);
+                (x, y(used), y(both))
             })
             .collect();
         let line = |y: fn(&(u64, u64, u64)) -> u64| joined(points.iter().map(|point| (point.0, y(point))));
@@ -96,7 +104,7 @@ impl Chart {
                 String::new()
             },
             used: format!("M{used}L{MINUTES} 100L{first} 100z"),
-            axis: (0..4).map(quarter).chain(["now".into()]).collect(),
+            axis: vec![format!("{} UTC", quarter(0)), quarter(2), "now".into()],
         }
     }
 }
@@ -144,7 +152,7 @@ mod tests {
         assert_eq!(chart.trace, "M58 75L59 50L60 49.5");
         assert_eq!(chart.used, "M58 75L59 50L60 49.5L60 100L58 100z");
         assert_eq!(chart.offered, "M58 75L59 40L60 49.5L60 49.5L59 50L58 75z");
-        assert_eq!(chart.axis, ["00:42", "00:57", "01:12", "01:27", "now"]);
+        assert_eq!(chart.axis, ["00:42 UTC", "01:12", "now"]);
         now.at_ms += 59_000;
         assert_eq!(Chart::new(&history, now, cpus), chart, "nothing moves between two samples");
         assert_eq!(Chart::new(&[], now, cpus).trace, "M60 49.5");

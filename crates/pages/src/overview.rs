@@ -81,7 +81,7 @@ struct Welcome<'a> {
 }
 
 /// What a reader of the welcome page sees once there is an agent.
-const ARRIVED: &str = r#"<p class="live" id="first-agent" role="status"><span class="dot"></span>An agent is here. <a href="/ui">See the cluster</a></p>"#;
+const ARRIVED: &str = r#"<p class="live" id="first-agent" role="status"><span class="dot"></span>An agent has registered. <a href="/ui">Open the overview</a></p>"#;
 
 /// `/ui`.
 pub fn overview(frame: &Frame, data: &Overview) -> Page {
@@ -93,22 +93,26 @@ pub fn overview(frame: &Frame, data: &Overview) -> Page {
     }
     let running = data.status.tasks.get("RUNNING").copied().unwrap_or(0);
     let reachable = things(frame.agents.reachable.into(), "agent");
-    let verb = if running == 1 { "runs" } else { "run" };
     let title = match running {
-        0 => format!("No task runs in the pool of {reachable}"),
-        _ => format!("{} {verb} in a pool of {reachable}", things(running, "task")),
+        0 => format!("No tasks running on {reachable}"),
+        _ => format!("{} running on {reachable}", things(running, "task")),
     };
     let sub = match data.attention.len() as u64 {
-        0 => "Everything is as it should be.".into(),
-        1 => "1 thing needs attention. Everything else is as it should be.".into(),
-        n => format!("{n} things need attention. Everything else is as it should be."),
+        0 => "No problems detected.".into(),
+        1 => "1 problem needs attention.".into(),
+        n => format!("{n} problems need attention."),
     };
     let page = Page::of(&Full {
         title,
         sub,
         notices: data.attention.iter().map(call).collect(),
         pool: pool(frame, data),
-        events: data.events.iter().take(EVENTS).map(|event| Line::new(event, frame.now_ms)).collect(),
+        events: data
+            .events
+            .iter()
+            .take(EVENTS)
+            .map(|event| Line::new(event, frame.now_ms, frame.sees_agents))
+            .collect(),
         events_max: EVENTS,
         states: tallies(data),
         masters: data.status.masters.iter().map(|one| master(one, data)).collect(),
@@ -158,7 +162,7 @@ fn pool(frame: &Frame, data: &Overview) -> Vec<Figure> {
             total: text(total),
             share: percent(used, total),
             label: format!(
-                "{title} over the last hour: {} of {} used now, {} offered",
+                "{title} over the last hour: {} of {} allocated now, {} offered",
                 text(used),
                 text(total),
                 text(offered)
@@ -169,7 +173,9 @@ fn pool(frame: &Frame, data: &Overview) -> Vec<Figure> {
             free: text(of(&free)),
         }
     };
-    POOL.into_iter().map(figure).collect()
+    let exists =
+        |(_, _, of, _): &Resource| data.history.iter().chain([&now]).any(|sample| of(&sample.total) > 0);
+    POOL.into_iter().filter(exists).map(figure).collect()
 }
 
 /// Tasks by state. The longest bar is that of the largest number among those that have one.
@@ -202,7 +208,7 @@ fn holders(frameworks: &[Framework], total: &Resources) -> Vec<Holder> {
             name: named(framework),
             href: url::framework(&framework.framework_id),
             cpus: cpus(used),
-            meter: Meter::new(with_unit(used, "cpu"), total.cpus_milli(), &[("u", used)]),
+            meter: Meter::new(with_unit(used, "CPU"), total.cpus_milli(), &[("u", used)]),
         }
     };
     frameworks.iter().take(FRAMEWORKS).map(holder).collect()

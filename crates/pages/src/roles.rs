@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use askama::Template;
 
+use crate::columns::{Column, columns};
 use crate::data::{Frame, RoleRow, Roles};
 use crate::format::{NONE, bytes, count, cpus, things, with_unit};
 use crate::frame::{Place, Top};
@@ -21,6 +22,7 @@ const DEPTH_MAX: usize = 2;
 struct View<'a> {
     top: Top<'a>,
     title: String,
+    columns: Vec<Column>,
     rows: Vec<Row>,
 }
 
@@ -43,7 +45,17 @@ pub fn roles(frame: &Frame, data: &Roles) -> Page {
     let colours = Palette::new(frame);
     let row = |(one, depth): (&RoleRow, usize)| row(one, depth, most, colours.colour(&one.name));
     let rows = data.roles.iter().zip(depths).map(row).collect();
+    let headers = [
+        ("Role", "w-l", "name"),
+        ("CPUs allocated", "", "-cpus"),
+        ("Tasks", "num p2 w-n", "-tasks"),
+        ("Memory", "num p3 w-n", "-memory"),
+        ("GPUs", "num p3 w-n", "-gpus"),
+        ("Frameworks", "p4 w-l", ""),
+    ];
+    let headers = headers.into_iter().filter(|(title, ..)| frame.has_gpus || *title != "GPUs");
     Page::of(&View {
+        columns: columns(&frame.sort, "name", headers),
         top: Top::new(frame, Place::Roles, "Roles"),
         title: if data.roles.is_empty() {
             "No roles yet".into()
@@ -89,7 +101,7 @@ fn row(role: &RoleRow, depth: usize, most: u64, colour: &'static str) -> Row {
         role: Role { name: name.to_owned(), colour },
         href: url::query("/ui/tasks", &[("role", &role.name)]),
         cpus: cpus(used.cpus_milli),
-        meter: Meter::new(with_unit(used.cpus_milli, "cpu"), most, &[(colour, used.cpus_milli)]),
+        meter: Meter::new(with_unit(used.cpus_milli, "CPU"), most, &[(colour, used.cpus_milli)]),
         tasks: count(role.live_tasks),
         memory: bytes(used.memory_bytes),
         gpus: if used.gpus_milli == 0 { NONE.into() } else { cpus(used.gpus_milli) },

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use proffer_view::{Offer, Task};
+use proffer_view::{Offer, Task, outcome};
 
+use crate::columns::{Column, columns};
 use crate::data::Frame;
-use crate::format::{amounts, bytes, cpus, moment};
+use crate::format::{NONE, amounts, bytes, count, cpus, moment, took};
 use crate::look::{self, Palette, Role, State};
 use crate::url;
 use crate::words::Word;
@@ -21,56 +22,101 @@ pub(crate) struct TaskRow {
     pub(crate) role: Role,
     pub(crate) cpus: String,
     pub(crate) memory: String,
-    /// How long it has been in its state.
-    pub(crate) since: Word,
+    /// How long it has been running, or ran.
+    pub(crate) duration: Word,
+    pub(crate) created: Word,
 }
 
 /// A table of tasks.
 pub(crate) struct TaskTable {
+    pub(crate) columns: Vec<Column>,
     pub(crate) rows: Vec<TaskRow>,
     pub(crate) with_agent: bool,
     /// Whether each row is a live part; otherwise what is around the table may be one.
     pub(crate) live: bool,
+    /// Says that there are more tasks than rows; empty if there are not.
+    pub(crate) cut: String,
 }
 
 impl TaskTable {
     /// `names` are those of the frameworks, by id.
-    pub(crate) fn new(tasks: &[Task], names: &BTreeMap<String, String>, frame: &Frame) -> Self {
+    pub(crate) fn new(
+        tasks: &[Task],
+        names: &BTreeMap<String, String>,
+        frame: &Frame,
+        with_agent: bool,
+    ) -> Self {
         let colours = Palette::new(frame);
-        let rows = tasks.iter().map(|task| TaskRow::new(task, names, &colours, frame.now_ms)).collect();
-        Self { rows, with_agent: true, live: false }
+        let rows = tasks.iter().map(|task| TaskRow::new(task, names, &colours, frame)).collect();
+        let headers = [
+            ("State", "w-st", "state"),
+            ("Task", "", "name"),
+            ("Agent", "p3 w-m", "agent"),
+            ("Role", "p4 w-m", "role"),
+            ("CPUs", "num p2 w-n", "-cpus"),
+            ("Memory", "num p3 w-n", "-memory"),
+            ("Duration", "num w-n", "-duration"),
+            ("Created", "num p4 w-m", "-created"),
+        ];
+        let headers = headers.into_iter().filter(|(title, ..)| with_agent || *title != "Agent");
+        let columns = columns(&frame.sort, "-created", headers);
+        Self { columns, rows, with_agent, live: false, cut: String::new() }
+    }
+
+    /// The table shows some or all of `total` tasks.
+    pub(crate) fn of(mut self, total: u64) -> Self {
+        let shown = self.rows.len() as u64;
+        if shown < total {
+            self.cut = format!("Showing {} of {} tasks.", count(shown), count(total));
+        }
+        self
     }
 }
 
 impl TaskRow {
-    fn new(task: &Task, names: &BTreeMap<String, String>, colours: &Palette<'_>, now_ms: u64) -> Self {
+    fn new(task: &Task, names: &BTreeMap<String, String>, colours: &Palette<'_>, frame: &Frame) -> Self {
         let framework = names.get(&task.framework_id).filter(|name| !name.is_empty());
         let framework = framework.unwrap_or(&task.framework_id);
-        let why = task.why();
+        let why = match (task.row.status.state.is_terminal(), task.healthy, task.ready) {
+            (false, Some(false), _) => "unhealthy".into(),
+            (false, _, Some(false)) => "not ready".into(),
+            _ if task.reason == Some("check_changed") => String::new(),
+            _ => outcome(
+                task.reason.unwrap_or_default(),
+                task.exit_code.filter(|code| *code != 0),
+                task.signal,
+            ),
+        };
         Self {
             id: url::task_row(&task.framework_id, &task.task_id),
             state: look::task(task.state),
-            name: Word::link(task.name.clone(), url::task(&task.framework_id, &task.task_id)),
+            name: Word::link(label(task), url::task(&task.framework_id, &task.task_id)),
             under: if why.is_empty() { framework.clone() } else { format!("{why} · {framework}") },
-            agent: Word::link(task.hostname.clone(), url::agent(&task.agent_id)),
+            agent: Word::agent(&task.hostname, &task.agent_id, frame),
             role: colours.role(&task.role),
             cpus: cpus(task.row.resources.cpus_milli()),
             memory: bytes(task.row.resources.memory_bytes()),
-            since: since(task, now_ms),
+            duration: duration(task, frame.now_ms),
+            created: Word::past(&task.created_at, frame.now_ms),
         }
     }
 }
 
-/// How long a task has been in its state.
-fn since(task: &Task, now_ms: u64) -> Word {
-    let status = task.row.status.wall_ms;
-    let at = match task.state {
-        // A check may have changed since.
-        "RUNNING" => task.started_at.as_deref().and_then(moment),
-        "STAGING" => moment(&task.created_at),
-        _ => task.finished_at.as_deref().and_then(moment).or_else(|| Some(status).filter(|at| *at > 0)),
-    };
-    at.map_or_else(|| Word::age(&task.created_at, now_ms), |at| Word::age_of(at, now_ms))
+/// What a task is called on pages. It always includes the ID, because names are not unique: an array's tasks share one.
+pub(crate) fn label(task: &Task) -> String {
+    if task.task_id.contains(&task.name) {
+        task.task_id.clone()
+    } else {
+        format!("{} ({})", task.name, task.task_id)
+    }
+}
+
+fn duration(task: &Task, now_ms: u64) -> Word {
+    match (task.started_at.as_deref().and_then(moment), task.finished_at.as_deref().and_then(moment)) {
+        (Some(started), None) => Word::age_of(started, now_ms),
+        (Some(started), Some(finished)) => Word::text(took(finished.saturating_sub(started))),
+        (None, _) => Word::text(NONE),
+    }
 }
 
 /// An outstanding offer.

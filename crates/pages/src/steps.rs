@@ -2,8 +2,8 @@
 
 use proffer_view::Event;
 
-use crate::format::{day_and_clock, moment, took};
-use crate::lines::{change, linked};
+use crate::format::{clock, moment, took};
+use crate::lines::{after_name, change, linked};
 use crate::look::{self, State};
 use crate::words::Word;
 
@@ -16,30 +16,35 @@ pub(crate) struct Step {
     pub(crate) text: Vec<Word>,
 }
 
-pub(crate) fn steps(timeline: &[Event], now_ms: u64) -> Vec<Step> {
+pub(crate) fn steps(timeline: &[Event], now_ms: u64, sees_agents: bool) -> Vec<Step> {
     let mut before = None;
     let step = |event: &Event| {
         let at = moment(&event.at);
         let time = match (before, at) {
             (Some(before), Some(at)) => format!("+ {}", took(at.saturating_sub(before))),
-            (_, Some(at)) => day_and_clock(at, now_ms),
+            (_, Some(at)) => clock(at, now_ms),
             _ => String::new(),
         };
         before = at.or(before);
         let state = if event.kind.ends_with("KILL_ORDERED") { "KILLING" } else { &event.state };
-        Step { state: look::task(state), at: event.at.clone(), time, text: linked(&detail(event), event) }
+        Step {
+            state: look::task(state),
+            at: event.at.clone(),
+            time,
+            text: linked(&detail(event), event, sees_agents),
+        }
     };
     timeline.iter().map(step).collect()
 }
 
 /// What the text of an event says besides the task's name and its states, which stand above it.
 fn detail(event: &Event) -> String {
-    let behind_name = || event.text.split_once(event.task_id.as_str()).filter(|_| !event.task_id.is_empty());
     let rest = match change(event) {
         Some(rest) => rest.trim_start_matches([',', ':']).to_owned(),
-        None => behind_name().map_or(event.text.as_str(), |(_, rest)| rest).to_owned(),
+        None if event.kind.ends_with("KILL_ORDERED") => "kill requested".to_owned(),
+        None => after_name(event).unwrap_or(&event.text).to_owned(),
     };
-    look::capital(rest.trim().trim_start_matches("is "))
+    look::capital(rest.trim().trim_start_matches("is ").trim_start_matches("was "))
 }
 
 #[cfg(test)]
@@ -53,13 +58,10 @@ mod tests {
             kind: "TASK_STATUS".into(),
             at: at.into(),
             framework_id: Some("fw_1".into()),
-            agent_id: None,
-            launch_id: None,
             task_id: "web".into(),
-            executor_id: String::new(),
             state: state.into(),
-            reason: String::new(),
             text: text.into(),
+            ..Event::default()
         }
     }
 
@@ -83,7 +85,7 @@ mod tests {
         let at = ["2026-12-18T15:14:09Z", "2026-12-18T15:14:09.053Z", "?", "2026-12-18T15:14:13.253Z"];
         let timeline = at.map(|at| event("RUNNING", "", at));
         let times: Vec<String> =
-            steps(&timeline, 0).into_iter().map(|step| step.time.replace('\u{a0}', " ")).collect();
-        assert_eq!(times, ["18 Dec 15:14:09", "+ 53 ms", "", "+ 4.2 s"]);
+            steps(&timeline, 0, true).into_iter().map(|step| step.time.replace('\u{a0}', " ")).collect();
+        assert_eq!(times, ["18 Dec 15:14:09 UTC", "+ 53 ms", "", "+ 4.2 s"]);
     }
 }

@@ -2,15 +2,16 @@
 
 use askama::Template;
 use askama::filters::Safe;
-use proffer_view::{Task, meaning};
+use proffer_view::{Task, meaning, outcome};
 
-use crate::data::{File, Frame, TaskPage};
-use crate::escape::output;
+use crate::data::{File, Frame, Output, TaskPage};
 use crate::format::{NONE, bytes, cpus, exact, moment, took};
 use crate::frame::{Place, Top};
 use crate::gauge::{Gauge, gauges};
 use crate::look::{self, Palette, Role, State, statement};
+use crate::output::OutputHtml;
 use crate::page::Page;
+use crate::rows::label;
 use crate::steps::{Step, steps};
 use crate::url;
 use crate::why::Why;
@@ -20,7 +21,8 @@ use crate::words::{Fact, Word, shell};
 #[template(path = "task.html")]
 struct View<'a> {
     top: Top<'a>,
-    name: &'a str,
+    name: String,
+    ended: bool,
     framework: Word,
     state: State,
     sub: Vec<Word>,
@@ -29,9 +31,11 @@ struct View<'a> {
     /// Where to end it; empty once it has ended.
     kill: String,
     gauges: Vec<Gauge>,
-    streams: [(&'static str, String, bool); 2],
-    download: (String, String),
+    streams: [(String, String, bool); 2],
+    download: String,
     problem: String,
+    /// Says that the output is truncated; empty if it is not.
+    cut: String,
     log: Safe<String>,
     files: Vec<Entry>,
     no_files: String,
@@ -58,40 +62,66 @@ pub fn task(frame: &Frame, data: &TaskPage) -> Page {
     let here = url::task(&task.framework_id, &task.task_id);
     let framework = if data.framework.is_empty() { &task.framework_id } else { &data.framework };
     let stream = |name: &'static str| {
-        (name, url::query(&here, &[("log", name), ("path", &data.path)]), data.output.stream == name)
+        let is_shown = data.output.stream == name;
+        // The size of a running task's output would soon be wrong.
+        let size = if is_shown { data.output.bytes } else { data.output.other_bytes }.filter(|_| ended);
+        let text = size.map_or_else(|| name.to_owned(), |size| format!("{name} ({})", bytes(size)));
+        (text, url::query(&here, &[("log", name), ("path", &data.path)]), is_shown)
     };
-    let download = data.output.bytes.map_or_else(String::new, |size| format!(" {}", bytes(size)));
     let link = |href: &String| if href.is_empty() { String::new() } else { url::local(href) };
     let parent = data.path.trim_end_matches('/').rsplit_once('/').map_or("", |(parent, _)| parent);
     let verb = if ended { "task show" } else { "exec -it" };
     let rest = if ended { "" } else { " -- sh" };
     let full = shell(&format!("{}/{}", task.framework_id, task.task_id));
     Page::of(&View {
-        top: Top::new(frame, Place::Tasks, task.name.clone()),
-        name: &task.name,
+        top: Top::new(frame, Place::Tasks, label(task)),
+        name: label(task),
+        ended,
         framework: Word::link(framework.clone(), url::framework(&task.framework_id)),
         state: look::task(task.state),
-        sub: story(task, now),
+        sub: story(task, frame),
         trouble: trouble(task),
-        kill: if ended { String::new() } else { format!("{here}/kill") },
+        kill: if ended || !frame.may_act { String::new() } else { format!("{here}/kill") },
         gauges: gauges(data.usage.as_ref()),
         streams: [stream("stdout"), stream("stderr")],
-        download: (link(&data.output.download), download),
+        download: link(&data.output.download),
         problem: statement(&data.output.problem),
-        log: match (data.output.text.is_empty(), ended) {
-            (false, _) => output(&data.output.text),
-            (true, true) => Safe("<i>It printed nothing.</i>".into()),
-            // Still true when something follows.
-            (true, false) => Safe("<i>What it prints appears here.</i>\n".into()),
+        cut: match data.output.skipped {
+            0 => String::new(),
+            skipped => format!(
+                "Output is truncated: the first {} are not shown. Download it to read more.",
+                bytes(skipped)
+            ),
         },
+        log: log(&data.output, ended),
         files: data.files.iter().flatten().map(|file| entry(file, now)).collect(),
-        no_files: data.files.as_ref().err().map_or_else(|| "Empty.".into(), |why| statement(why)),
+        no_files: data
+            .files
+            .as_ref()
+            .err()
+            .map_or_else(|| "The directory is empty.".into(), |why| statement(why)),
         path: &data.path,
         up: url::query(&here, &[("log", &data.output.stream), ("path", parent)]),
-        steps: steps(&data.timeline, now),
-        why: Why::new("Why it is here", &data.why, now),
+        steps: steps(&data.timeline, now, frame.sees_agents),
+        why: Why::new("Explanation", &data.why, now),
         facts: facts(task, &Palette::new(frame).role(&task.role)),
         command: format!("proffer {verb} {full}{rest}"),
+    })
+}
+
+/// The end of the output, or a note in its place.
+fn log(output: &Output, ended: bool) -> Safe<String> {
+    let (shown, other) = if output.stream == "stderr" { ("stderr", "stdout") } else { ("stdout", "stderr") };
+    Safe(match (output.text.is_empty(), ended, output.other_bytes) {
+        (false, ..) => OutputHtml::default().push(&output.text),
+        // Still true when something follows.
+        (true, false, _) => format!("<i>Output on {shown} appears here.</i>\n"),
+        _ if output.skipped > 0 => "<i>The output is no longer retained.</i>".into(),
+        (true, true, Some(0)) => "<i>The task wrote nothing to stdout or stderr.</i>".into(),
+        (true, true, Some(size)) => {
+            format!("<i>Nothing on {shown}. The task wrote {} to {other}.</i>", bytes(size))
+        }
+        (true, true, None) => format!("<i>Nothing on {shown}.</i>"),
     })
 }
 
@@ -105,29 +135,31 @@ fn entry(file: &File, now_ms: u64) -> Entry {
 }
 
 /// What it does, or did, where and for how long.
-fn story(task: &Task, now_ms: u64) -> Vec<Word> {
-    let host = Word::link(task.hostname.clone(), url::agent(&task.agent_id));
+fn story(task: &Task, frame: &Frame) -> Vec<Word> {
+    let (host, now_ms) = (Word::agent(&task.hostname, &task.agent_id, frame), frame.now_ms);
     let started = task.started_at.as_deref();
     let age = |at: &str| Word::age(at, now_ms);
     match (task.state, started, task.finished_at.as_deref()) {
-        ("UNREACHABLE", ..) => vec![host, Word::text(" is out of contact. The task may still run there.")],
-        ("KILLING", ..) => vec![Word::text("It was told to end, on "), host, Word::text(".")],
+        ("UNREACHABLE", ..) => {
+            vec![host, Word::text(" is unreachable. The task may still be running there.")]
+        }
+        ("KILLING", ..) => vec![Word::text("Being killed on "), host, Word::text(".")],
         (_, Some(started), None) => {
             let check = match (task.healthy, task.ready) {
-                (Some(false), _) => ". Its health check fails.",
-                (_, Some(false)) => ". It is not ready yet.",
-                (Some(true), Some(true)) => ". Its check passes and it is ready.",
-                (Some(true), None) => ". Its check passes.",
-                (None, Some(true)) => ". It is ready.",
+                (Some(false), _) => ". The health check is failing.",
+                (_, Some(false)) => ". Not ready yet.",
+                (Some(true), Some(true)) => ". Healthy and ready.",
+                (Some(true), None) => ". Healthy.",
+                (None, Some(true)) => ". Ready.",
                 (None, None) => ".",
             };
-            vec![Word::text("Runs for "), age(started), Word::text(" on "), host, Word::text(check)]
+            vec![Word::text("Running for "), age(started), Word::text(" on "), host, Word::text(check)]
         }
         (_, None, None) => {
             vec![
-                Word::text("Accepted "),
+                Word::text("Launched "),
                 Word::past(&task.created_at, now_ms),
-                Word::text(" for "),
+                Word::text(" on "),
                 host,
                 Word::text("."),
             ]
@@ -136,9 +168,15 @@ fn story(task: &Task, now_ms: u64) -> Vec<Word> {
             let time = started.and_then(moment).zip(moment(finished));
             let ran = match time {
                 Some((from, to)) => format!("Ran for {} on ", took(to.saturating_sub(from))),
-                None => "Never ran on ".into(),
+                None => "Never started on ".into(),
             };
-            vec![Word::text(ran), host, Word::text(", ended "), Word::past(finished, now_ms), Word::text(".")]
+            vec![
+                Word::text(ran),
+                host,
+                Word::text(", stopped "),
+                Word::past(finished, now_ms),
+                Word::text("."),
+            ]
         }
     }
 }
@@ -151,29 +189,46 @@ fn trouble(task: &Task) -> Option<(String, String, String)> {
         return None;
     }
     let (what, advice) = match task.reason.and_then(meaning) {
-        _ if failing => ("its health check fails", "try the check by hand"),
+        _ if failing => ("the health check is failing", "run the check manually with proffer exec"),
         Some(found) => found,
         None => (state.word.as_str(), ""),
     };
     // The manual goes on with details, and quotes names with backticks.
     let first = what.split(". ").next().unwrap_or_default();
-    let bare = |text: &str| statement(&text.replace('`', ""));
-    Some((bare(first), statement(&task.message), bare(advice)))
+    let bare = |text: &str| statement(&without_links(text).replace('`', ""));
+    let what = match task.reason {
+        Some(reason @ ("exit_code" | "signal")) if !failing => {
+            statement(&format!("the task failed with {}", outcome(reason, task.exit_code, task.signal)))
+        }
+        _ => bare(first),
+    };
+    Some((what, statement(&task.message), bare(advice)))
+}
+
+/// `[text](target)` of the manual as `text`.
+fn without_links(mut markdown: &str) -> String {
+    let mut plain = String::new();
+    while let Some((before, rest)) = markdown.split_once('[')
+        && let Some((text, rest)) = rest.split_once("](")
+        && let Some((_, rest)) = rest.split_once(')')
+    {
+        plain.extend([before, text]);
+        markdown = rest;
+    }
+    plain + markdown
 }
 
 fn facts(task: &Task, role: &Role) -> Vec<Fact> {
     let some = |text: Option<String>| text.unwrap_or_default();
-    let range = |[first, last]: &[u64; 2]| {
-        if first == last { first.to_string() } else { format!("{first}–{last}") }
-    };
     let words: Vec<String> = task.command.iter().map(|word| shell(word)).collect();
     let size = |size: u64| if size == 0 { String::new() } else { bytes(size) };
     let group =
-        task.group.as_ref().map(|group| format!("{group}, of {}", task.group_size.unwrap_or_default()));
+        task.group.as_ref().map(|group| format!("{group} ({} tasks)", task.group_size.unwrap_or_default()));
     Fact::said(vec![
         Fact::id("Task", format!("{}/{}", task.framework_id, task.task_id)),
         Fact::id("Launch", task.launch_id.clone()),
         Fact::role("Role", role),
+        Fact::id("Ports", task.endpoints().join(", ").replace("->", "\u{a0}→\u{a0}")),
         Fact::id("Command", words.join(" ")),
         Fact::id("Image", some(task.image.clone())),
         Fact::id("Digest", some(task.image_digest.clone())),
@@ -182,13 +237,12 @@ fn facts(task: &Task, role: &Role) -> Vec<Fact> {
         Fact::id("Group", some(group)),
         Fact::text("User", some(task.user.clone())),
         Fact::text("Isolation", some(task.isolation.clone())),
-        Fact::text("Cpus", cpus(task.row.resources.cpus_milli())),
+        Fact::text("CPUs", cpus(task.row.resources.cpus_milli())),
         Fact::text("Memory", size(task.row.resources.memory_bytes())),
         Fact::text("Peak memory", some(task.memory_peak_bytes.map(bytes))),
         Fact::text("Disk", size(task.disk_bytes)),
-        Fact::text("Ports", task.ports.iter().map(range).collect::<Vec<_>>().join(", ")),
         Fact::text("Exit code", some(task.exit_code.map(|code| code.to_string()))),
         Fact::text("Signal", some(task.signal.map(|signal| signal.to_string()))),
-        Fact::text("Output lost", some(task.output_dropped_bytes.filter(|lost| *lost > 0).map(bytes))),
+        Fact::text("Output dropped", some(task.output_dropped_bytes.filter(|lost| *lost > 0).map(bytes))),
     ])
 }

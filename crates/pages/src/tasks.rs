@@ -3,13 +3,14 @@
 use askama::Template;
 use proffer_types::limits::FINISHED_TASKS_PER_FRAMEWORK;
 
-use crate::data::{Frame, Pages, TaskFilter, Tasks};
+use crate::data::{Frame, Matches, Pages, TaskFilter, Tasks};
 use crate::format::{count, things};
 use crate::frame::{Place, Top};
 use crate::look::{self, TASK_STATES};
 use crate::page::Page;
 use crate::rows::TaskTable;
 use crate::url;
+use crate::words::Word;
 
 #[derive(Template)]
 #[template(path = "tasks.html")]
@@ -21,9 +22,17 @@ struct View<'a> {
     filter: &'a TaskFilter,
     frameworks: Vec<Choice>,
     roles: Vec<Choice>,
+    found: Vec<Found>,
     picks: Vec<Pick>,
     table: TaskTable,
     pager: Pager,
+}
+
+/// Agents or frameworks that match the search.
+struct Found {
+    title: &'static str,
+    number: String,
+    links: Vec<Word>,
 }
 
 /// An option of a `<select>`.
@@ -63,7 +72,7 @@ pub fn tasks(frame: &Frame, data: &Tasks) -> Page {
         (false, false) => things(data.page.rows, "task"),
     };
     let roles = data.roles.iter().map(|role| (role.clone(), role.clone()));
-    let mut table = TaskTable::new(&data.tasks, &data.names, frame);
+    let mut table = TaskTable::new(&data.tasks, &data.names, frame, true);
     table.live = true;
     Page::of(&View {
         top: Top::new(frame, Place::Tasks, "Tasks"),
@@ -72,7 +81,14 @@ pub fn tasks(frame: &Frame, data: &Tasks) -> Page {
         kept: count(FINISHED_TASKS_PER_FRAMEWORK as u64),
         frameworks: choices(data.frameworks.iter().cloned(), &filter.framework),
         roles: choices(roles, &filter.role),
-        picks: picks(data, all),
+        found: [
+            found("Agents", &data.found_agents, url::agent),
+            found("Frameworks", &data.found_frameworks, url::framework),
+        ]
+        .into_iter()
+        .flatten()
+        .collect(),
+        picks: picks(data, all, &frame.sort.text()),
         table,
         pager: Pager::new(&data.page, data.tasks.len()),
         filter,
@@ -92,13 +108,28 @@ pub(crate) fn choices(all: impl Iterator<Item = (String, String)>, chosen: &str)
     choices
 }
 
-fn picks(data: &Tasks, all: u64) -> Vec<Pick> {
+fn found(title: &'static str, matches: &Matches, href: fn(&str) -> String) -> Option<Found> {
+    let mut links = Vec::new();
+    for (id, name) in &matches.first {
+        if !links.is_empty() {
+            links.push(Word::text(", "));
+        }
+        links.push(Word::link(if name.is_empty() { id } else { name }, href(id)));
+    }
+    let more = matches.total.saturating_sub(matches.first.len() as u64);
+    if more > 0 {
+        links.push(Word::text(format!(" and {} more", count(more))));
+    }
+    (matches.total > 0).then(|| Found { title, number: count(matches.total), links })
+}
+
+fn picks(data: &Tasks, all: u64, sort: &str) -> Vec<Pick> {
     let filter = &data.filter;
     let href = |state: &str| {
         let rest = [("framework", &filter.framework), ("role", &filter.role), ("agent", &filter.agent)];
         let mut values = vec![("q", filter.q.as_str())];
         values.extend(rest.map(|(name, value)| (name, value.as_str())));
-        values.push(("state", state));
+        values.extend([("state", state), ("sort", sort)]);
         url::query("/ui/tasks", &values)
     };
     let first = Pick {

@@ -58,7 +58,7 @@ pub(crate) fn groups(data: &Agents, colours: &Palette<'_>) -> Vec<Group> {
         Group {
             name,
             number: things(agents.len() as u64, "agent"),
-            used: format!("{} of {} cpus used", cpus(used), cpus(total)),
+            used: format!("{} of {} CPUs allocated", cpus(used), cpus(total)),
             tiles: agents
                 .into_iter()
                 .map(|agent| tile(agent, data.roles.get(&agent.agent_id), colours))
@@ -92,14 +92,14 @@ fn tile(agent: &Agent, roles: Option<&BTreeMap<String, Amount>>, colours: &Palet
         tasks => things(tasks, "task"),
     };
     if total.gpus_milli > 0 {
-        foot.push_str(&format!(" · {}/{} gpus", cpus(used.gpus_milli), cpus(total.gpus_milli)));
+        foot.push_str(&format!(" · {}/{} GPUs", cpus(used.gpus_milli), cpus(total.gpus_milli)));
     }
     Tile {
         id: url::segment(&agent.agent_id),
         href: url::agent(&agent.agent_id),
         host: agent.hostname.clone(),
         share: percent(used.cpus_milli, total.cpus_milli),
-        held: format!("{} used of {}", amounts(&agent.row.used), amounts(&agent.row.total)),
+        held: format!("{} allocated of {}", amounts(&agent.row.used), amounts(&agent.row.total)),
         cpus: lane(|amount| amount.cpus_milli),
         memory: lane(|amount| amount.memory_bytes),
         foot,

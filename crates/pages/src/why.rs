@@ -52,7 +52,7 @@ fn text(cause: &Cause, now_ms: u64) -> Vec<Word> {
     let since = cause.since.as_deref().filter(|since| moment(since).is_some());
     let mut words = vec![Word::text(cause.text.clone())];
     if let Some(since) = since {
-        let gap = if cause.text.is_empty() { "For " } else { " For " };
+        let gap = if cause.text.is_empty() { "Duration: " } else { " Duration: " };
         words.extend([Word::text(gap), Word::age(since, now_ms), Word::text(".")]);
     }
     words

@@ -1,7 +1,9 @@
 //! Sentences with links and ages in them, and lists of facts.
 
+use crate::data::Frame;
 use crate::format::{NONE, exact, moment, span};
 use crate::look::Role;
+use crate::url;
 
 /// A piece of a sentence: text, a link, or an age that `live.js` keeps up to date.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -20,6 +22,12 @@ impl Word {
 
     pub(crate) fn link(text: impl Into<String>, href: String) -> Self {
         Self { text: text.into(), href, at: String::new() }
+    }
+
+    /// An agent's name, linked if the reader may open its page.
+    pub(crate) fn agent(name: &str, id: &str, frame: &Frame) -> Self {
+        let name = if name.is_empty() { id } else { name };
+        if frame.sees_agents { Self::link(name, url::agent(id)) } else { Self::text(name) }
     }
 
     /// `6 min`, or a dash if `at` is no time.

@@ -22,6 +22,7 @@ pub mod limits;
 pub mod master;
 pub mod names;
 pub mod offer;
+pub mod ports;
 pub mod recent;
 pub mod resources;
 pub mod service;

@@ -3,27 +3,27 @@
 /// What to do next, by the reason that a master gives for an error; empty where the message says it all.
 pub fn advice(reason: &str) -> &'static str {
     match reason {
-        "TASK_NOT_RUNNING" => "see its state with `proffer task show`",
-        "NO_SUCH_FILE" => "list what is there with `proffer task files`",
-        "AGENT_UNREACHABLE" => "see the agent with `proffer agent list`",
-        "CONNECTION_LOST" => "try again; `proffer status` and `proffer agent list` say who is there",
+        "TASK_NOT_RUNNING" => "check its state with `proffer task show`",
+        "NO_SUCH_FILE" => "list the files with `proffer task files`",
+        "AGENT_UNREACHABLE" => "check the agent with `proffer agent list`",
+        "CONNECTION_LOST" => {
+            "retry; `proffer status` and `proffer agent list` show which nodes are reachable"
+        }
         "AGENT_DRAINING" | "AGENT_DRAINED" => {
-            "`proffer agent show` says how far it is; `proffer agent reactivate` gives it tasks again"
+            "`proffer agent show` shows the progress; `proffer agent reactivate` returns the agent to service"
         }
         "AGENT_DEACTIVATED" => {
-            "`proffer agent drain` has its tasks leave; `proffer agent reactivate` gives it tasks again"
+            "`proffer agent drain` evicts its tasks; `proffer agent reactivate` returns the agent to service"
         }
-        "AGENT_ACTIVE" => "see it with `proffer agent show`",
+        "AGENT_ACTIVE" => "inspect it with `proffer agent show`",
         "AGENT_GONE" | "UNKNOWN_AGENT" => {
-            "`proffer agent list` shows the agents; a node that returns has a new id"
+            "`proffer agent list` shows the agents; a node that rejoins gets a new ID"
         }
-        "AGENT_CONNECTED" => {
-            "stop its agent first, or have its tasks leave with `proffer agent drain --gone`"
-        }
-        "AGENT_HAS_TASKS" => "if the node will never return, say so with `proffer agent gone --yes`",
-        "WINDOW_PAST" => "to drain it now, leave `--at` and `--for` out",
+        "AGENT_CONNECTED" => "stop its agent first, or evict its tasks with `proffer agent drain --gone`",
+        "AGENT_HAS_TASKS" => "if the node will never return, confirm with `proffer agent gone --yes`",
+        "WINDOW_PAST" => "to drain it now, omit `--at` and `--for`",
         "WINDOW_OVERLAPS" | "TOO_MANY_WINDOWS" => {
-            "`proffer agent show` lists what is planned; `proffer agent reactivate --windows` cancels all of it"
+            "`proffer agent show` lists the maintenance windows; `proffer agent reactivate --windows` cancels all of them"
         }
         _ => "",
     }

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use crate::text;
 
 /// An event of the cluster.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct Event {
     pub index: u64,
     pub ordinal: u32,
@@ -28,6 +28,18 @@ pub struct Event {
     pub state: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
+    /// The exit code, if the event reports that a task or executor exited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
+    /// The signal that terminated the task or executor, if one did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signal: Option<i32>,
+    /// The agent's host name, in events about agents, launches and kills.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub hostname: String,
+    /// The framework's name, in events about frameworks.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub framework_name: String,
     pub text: String,
 }
 
@@ -45,6 +57,10 @@ impl Event {
             executor_id: row.executor_id,
             state: row.state,
             reason: row.reason,
+            exit_code: row.exit_code,
+            signal: row.signal,
+            hostname: row.hostname,
+            framework_name: row.framework_name,
             text: row.text,
         }
     }

@@ -28,8 +28,8 @@ pub use framework::{Framework, Offer};
 pub use image::Image;
 pub use new_task::{Launched, NewTask};
 pub use node::{Agent, Drain, Window};
-pub use reason::meaning;
-pub use task::{Executor, Task};
+pub use reason::{meaning, outcome};
+pub use task::{Executor, PublishedPort, Task};
 pub use usage::{NodeUsage, TaskUsage, Usage};
 
 fn optional(text: &str) -> Option<String> {

@@ -14,11 +14,54 @@ pub fn meaning(reason: &str) -> Option<(&'static str, &'static str)> {
     })
 }
 
+/// A status's reason, exit code and signal in a few words: `exit code 7`, `out of memory, signal 9 (SIGKILL)`.
+pub fn outcome(reason: &str, exit_code: Option<i32>, signal: Option<i32>) -> String {
+    let reason = match reason {
+        "exit_code" if exit_code.is_some() => String::new(),
+        "signal" if signal.is_some() => String::new(),
+        "oom" => "out of memory".into(),
+        "max_completion_time" => "time limit exceeded".into(),
+        other => other.replace('_', " "),
+    };
+    let end = match (signal, exit_code) {
+        (Some(signal), _) => match SIGNALS.iter().find(|(number, _)| *number == signal) {
+            Some((_, name)) => format!("signal {signal} (SIG{name})"),
+            None => format!("signal {signal}"),
+        },
+        (None, Some(code)) => format!("exit code {code}"),
+        (None, None) => String::new(),
+    };
+    [reason, end].into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
+}
+
+/// Signals that commonly terminate a process and have the same number on every architecture.
+const SIGNALS: [(i32, &str); 10] = [
+    (1, "HUP"),
+    (2, "INT"),
+    (3, "QUIT"),
+    (4, "ILL"),
+    (6, "ABRT"),
+    (8, "FPE"),
+    (9, "KILL"),
+    (11, "SEGV"),
+    (13, "PIPE"),
+    (15, "TERM"),
+];
+
 #[cfg(test)]
 mod tests {
     use proffer_types::Reason;
 
     use super::*;
+
+    #[test]
+    fn outcomes_name_the_exit_code_or_signal() {
+        assert_eq!(outcome("exit_code", Some(7), None), "exit code 7");
+        assert_eq!(outcome("signal", None, Some(11)), "signal 11 (SIGSEGV)");
+        assert_eq!(outcome("oom", None, Some(9)), "out of memory, signal 9 (SIGKILL)");
+        assert_eq!(outcome("exec_failed", Some(127), None), "exec failed, exit code 127");
+        assert_eq!(outcome("", None, None), "");
+    }
 
     #[test]
     fn every_reason_has_a_meaning() {

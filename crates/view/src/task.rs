@@ -1,6 +1,7 @@
 //! Tasks and executors.
 
 use proffer_types::CellTag;
+use proffer_types::ports::PortMapping;
 use proffer_wire::rows::{ExecutorRow, TaskRow};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -25,7 +26,10 @@ pub struct Task {
     pub cpus: f64,
     pub memory_bytes: u64,
     pub disk_bytes: u64,
+    /// The node's ports that are allocated to it, as inclusive ranges.
     pub ports: Vec<[u64; 2]>,
+    /// How those map to ports of its container. Empty unless it uses the bridge network.
+    pub published_ports: Vec<PublishedPort>,
     pub memory_peak_bytes: Option<u64>,
     pub output_dropped_bytes: Option<u64>,
     pub healthy: Option<bool>,
@@ -53,10 +57,27 @@ pub struct Task {
     pub row: TaskRow,
 }
 
+/// A port of a node that maps to a port of a container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+pub struct PublishedPort {
+    /// The node's host name.
+    pub host: String,
+    pub host_port: u16,
+    pub container_port: u16,
+    /// `tcp` or `udp`.
+    pub protocol: &'static str,
+}
+
 impl Task {
     pub fn new(row: TaskRow, cell: CellTag) -> Self {
         let amounts = Amounts::from(&row.resources);
         let status = &row.status;
+        let published = |port: &PortMapping| PublishedPort {
+            host: row.hostname.clone(),
+            host_port: port.host,
+            container_port: port.container,
+            protocol: if port.udp { "udp" } else { "tcp" },
+        };
         Self {
             task_id: row.task_id.to_string(),
             framework_id: row.framework.text(cell),
@@ -74,6 +95,7 @@ impl Task {
             memory_bytes: amounts.memory_bytes,
             disk_bytes: amounts.disk_bytes,
             ports: amounts.ports,
+            published_ports: row.published.iter().map(published).collect(),
             memory_peak_bytes: status.memory_peak_bytes,
             output_dropped_bytes: status.output_dropped_bytes,
             healthy: status.healthy,
@@ -94,6 +116,22 @@ impl Task {
             command: row.argv.clone(),
             row,
         }
+    }
+
+    /// Where the task is reached: `node1:31000->80/tcp` for each published port, or `node1:31000-31002` on the node's network.
+    pub fn endpoints(&self) -> Vec<String> {
+        let host =
+            if self.hostname.contains(':') { format!("[{}]", self.hostname) } else { self.hostname.clone() };
+        if self.published_ports.is_empty() {
+            let range = |[first, last]: &[u64; 2]| {
+                if first == last { format!("{host}:{first}") } else { format!("{host}:{first}-{last}") }
+            };
+            return self.ports.iter().map(range).collect();
+        }
+        let mapping = |port: &PublishedPort| {
+            format!("{host}:{}->{}/{}", port.host_port, port.container_port, port.protocol)
+        };
+        self.published_ports.iter().map(mapping).collect()
     }
 
     /// What is to be known of its downloads, if some were taken as they came.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_types::event::Group;
+use proffer_types::ports::PortMapping;
 use proffer_types::{
     AgentId, AttributeValue, ClusterId, ClusterTime, FrameworkId, FrameworkInfo, LaunchId, MasterId,
     Resources, Role, Status, TaskId, TaskState,
@@ -116,6 +117,8 @@ pub struct TaskRow {
     pub executor: String,
     /// Whether it has a terminal.
     pub terminal: bool,
+    /// How its ports on `hostname` map to ports of its container; empty unless it uses the bridge network.
+    pub published: Vec<PortMapping>,
 }
 
 /// An executor of a framework on an agent.
@@ -320,4 +323,12 @@ pub struct EventRow {
     pub reason: String,
     /// For people.
     pub text: String,
+    /// The exit code, if a task or executor exited.
+    pub exit_code: Option<i32>,
+    /// The signal that terminated it, if one did.
+    pub signal: Option<i32>,
+    /// The agent's host name; empty if the event does not have it.
+    pub hostname: String,
+    /// The framework's name; empty if the event does not have it.
+    pub framework_name: String,
 }

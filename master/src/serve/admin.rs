@@ -303,8 +303,11 @@ impl AdminService for Admin {
         let sight = connection(&request)?.sight();
         let view = self.view(sight, ReadOptions { min_index: 0, linearizable: true }).await?;
         // Whoever may take everything away sees everything.
-        let hidden =
-            || Status::permission_denied("a backup holds everything, and some of it is hidden from you");
+        let hidden = || {
+            Status::permission_denied(
+                "a backup contains the whole cluster state, and you lack permission to view all of it",
+            )
+        };
         let registry = view.registry.whole().cloned().ok_or_else(hidden)?;
         let (pieces, messages) = mpsc::channel(SNAPSHOT_PIECES);
         tokio::task::spawn_blocking(move || {
@@ -424,7 +427,7 @@ impl AdminService for Admin {
         let mut inbound = request.into_inner();
         let first = relay::first(&mut inbound).await?;
         let Some(pb::exec_request::Message::Start(start)) = &first.message else {
-            return Err(relay::out_of_place("an exec begins with `start`"));
+            return Err(relay::out_of_place("the first Exec message must be `start`"));
         };
         let target = relay::task(start.framework_id, &start.task_id)?;
         parsed(from_proto::exec_start(start))?;
@@ -442,7 +445,7 @@ impl AdminService for Admin {
         let mut inbound = request.into_inner();
         let first = relay::first(&mut inbound).await?;
         let Some(pb::attach_request::Message::Start(start)) = &first.message else {
-            return Err(relay::out_of_place("an attach begins with `start`"));
+            return Err(relay::out_of_place("the first Attach message must be `start`"));
         };
         let target = relay::task(start.framework_id, &start.task_id)?;
         let mut link = self.relay.open(sight, target, DataAction::Attach, Ask::Attach(first)).await?;
@@ -485,7 +488,7 @@ impl AdminService for Admin {
         let mut inbound = request.into_inner();
         let first = relay::first(&mut inbound).await?;
         let Some(start) = &first.start else {
-            return Err(relay::out_of_place("a writing of files begins with `start`"));
+            return Err(relay::out_of_place("the first WriteFiles message must include `start`"));
         };
         let target = relay::task(start.framework_id, &start.task_id)?;
         parsed(from_proto::sandbox_path(&start.path, "start.path"))?;

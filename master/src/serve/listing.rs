@@ -30,7 +30,7 @@ impl Listing {
             .map(|Held { status, .. }| size_of::<Held>() + status.message.len() + status.data.len());
         let bytes = sizes.sum();
         if !self.budget.take(bytes) {
-            let text = "there is no room for all that this agent and others list";
+            let text = "the master has no memory left for task lists from reconnecting agents";
             return Err(status::busy("BUSY", text.into(), RETRY_MS));
         }
         self.bytes += bytes;

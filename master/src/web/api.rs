@@ -58,11 +58,11 @@ pub(super) async fn serve(
     let (route, path) = match find(&parts.method, parts.uri.path()) {
         Found::Route(route, path) => (route, path),
         Found::OtherMethod(methods) => {
-            return Err(Problem::new(405, "METHOD", format!("this takes {methods}")).into());
+            return Err(Problem::new(405, "METHOD", format!("this route only accepts {methods}")).into());
         }
         Found::Nothing => {
             let problem = Problem::new(404, "UNKNOWN_ROUTE", "there is no such route");
-            return Err(problem.advice(format!("{DOCUMENT} lists them")).into());
+            return Err(problem.advice(format!("{DOCUMENT} lists all routes")).into());
         }
     };
     let query = Query::parse(parts.uri.query().unwrap_or_default(), route.query)?;
@@ -104,7 +104,7 @@ impl Asked<'_> {
                 let grace_ms = match fields.remove("grace_ms") {
                     None | Some(Value::Null) => None,
                     Some(value) => {
-                        Some(value.as_u64().ok_or_else(|| invalid("grace_ms", "it must be a whole number"))?)
+                        Some(value.as_u64().ok_or_else(|| invalid("grace_ms", "must be an integer"))?)
                     }
                 };
                 let (framework_id, task_id) = self.task()?;
@@ -231,7 +231,7 @@ impl Asked<'_> {
 
     fn page(&self) -> Result<Option<pb::Page>, Problem> {
         let size = self.query.count("page_size")?.unwrap_or(0);
-        let size = u32::try_from(size).map_err(|_| invalid("page_size", "it must be at most 1000"))?;
+        let size = u32::try_from(size).map_err(|_| invalid("page_size", "must be at most 1000"))?;
         Ok(Some(pb::Page { size, token: self.query.text("page_token").unwrap_or_default().to_owned() }))
     }
 
@@ -241,9 +241,7 @@ impl Asked<'_> {
         let state = |name: &str| {
             let found = TaskState::ALL.iter().copied().find(|state| state.name().eq_ignore_ascii_case(name));
             let known = || TaskState::ALL.iter().map(|state| state.name()).collect::<Vec<_>>().join(", ");
-            found.ok_or_else(|| {
-                invalid("state", "there is no such state").advice(format!("it is one of {}", known()))
-            })
+            found.ok_or_else(|| invalid("state", "unknown state").advice(format!("use one of {}", known())))
         };
         let states = names.map(state).collect::<Result<_, _>>()?;
         let filter = proffer_wire::rows::TaskFilter {
@@ -282,7 +280,7 @@ impl Asked<'_> {
             framework_id,
             task_id,
             path: self.query.text("path").unwrap_or_default().to_owned().into(),
-            size: u32::try_from(size).map_err(|_| invalid("page_size", "it must be at most 1000"))?,
+            size: u32::try_from(size).map_err(|_| invalid("page_size", "must be at most 1000"))?,
             token: token_bytes(self.query.text("page_token").unwrap_or_default())?.into(),
         };
         let answer = self.web.admin.list_files(self.request(request)).await?.into_inner();
@@ -294,7 +292,7 @@ impl Asked<'_> {
         let (framework_id, task_id) = self.task()?;
         let path = self.query.text("path").unwrap_or_default();
         if path.is_empty() {
-            return Err(invalid("path", "it names no file").into());
+            return Err(invalid("path", "is required").into());
         }
         let request = pb::ReadFilesRequest { framework_id, task_id, path: path.to_owned().into() };
         let answer = self.web.admin.read_files(self.request(request)).await?.into_inner();
@@ -315,7 +313,9 @@ impl Asked<'_> {
                 }
             }
             if is_directory {
-                return Err(Status::failed_precondition("it is a directory: `proffer task cp` copies it"));
+                return Err(Status::failed_precondition(
+                    "the path is a directory: copy it with `proffer task cp`",
+                ));
             }
             Ok(Bytes::from(data))
         });
@@ -386,7 +386,7 @@ fn fields(parts: &Parts, body: &Bytes, route: &Route) -> Result<Map<String, Valu
         None => Ok(fields),
         Some(name) => {
             let name: String = name.chars().take(80).collect();
-            Err(invalid(&name, "there is no such field here"))
+            Err(invalid(&name, "unknown field"))
         }
     }
 }
@@ -409,7 +409,7 @@ fn token_bytes(text: &str) -> Result<Vec<u8>, Problem> {
     let pairs = text.as_bytes().chunks(2);
     let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
     let bytes: Option<Vec<u8>> = pairs.map(|pair| byte(pair).filter(|_| pair.len() == 2)).collect();
-    bytes.ok_or_else(|| invalid("page_token", "it is not `next` of the page before"))
+    bytes.ok_or_else(|| invalid("page_token", "is not the `next` value of the previous page"))
 }
 
 /// Streams bytes. The first piece is awaited for a moment, so that an error before it has a status of its own; a later one
@@ -431,5 +431,5 @@ async fn stream(
             headers.insert(header::CONTENT_DISPOSITION, value);
         }
     }
-    Ok(response)
+    Ok(events::unbuffered(response))
 }

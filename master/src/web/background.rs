@@ -28,7 +28,7 @@ pub(super) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'st
         }
     });
     let sent = JOBS.get_or_init(start).send(job);
-    let failed = || Fault::from(Problem::new(500, "", "the page cannot be made: the master's log says more"));
+    let failed = || Fault::from(Problem::new(500, "", "cannot render the page: see the master's log"));
     sent.map_err(|_| failed())?;
     result.await.map_err(|_| failed())
 }
@@ -38,14 +38,14 @@ fn start() -> Sender<Job> {
     let work = move || {
         // On Linux this holds for the calling thread alone.
         if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-            tracing::warn!(%error, "pages are rendered with the priority of everything else");
+            tracing::warn!(%error, "cannot lower the priority of the dashboard thread");
         }
         for job in waiting {
             let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job));
         }
     };
     if let Err(error) = std::thread::Builder::new().name("pages".into()).spawn(work) {
-        tracing::warn!(%error, "there is no thread for the dashboard");
+        tracing::warn!(%error, "cannot start the dashboard thread");
     }
     jobs
 }

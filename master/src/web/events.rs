@@ -7,7 +7,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use proffer_types::{CellTag, Sight};
 use proffer_view::Event;
 use proffer_wire::from_proto;
@@ -43,7 +43,7 @@ pub(super) async fn serve(
     let streams = query.yes("follow") || accepts(&parts.headers, "text/event-stream");
     let most = query.count("limit")?.unwrap_or(EVENTS_MAX).min(EVENTS_MAX) as usize;
     if most == 0 {
-        return Err(invalid("limit", "it must be at least 1").into());
+        return Err(invalid("limit", "must be at least 1").into());
     }
     let sight = connection.sight();
     let batch = feed.read(&sight, after, if streams { 0 } else { most }).map_err(|lost| gone(&lost))?;
@@ -73,6 +73,14 @@ pub(super) fn event_stream(pieces: mpsc::Receiver<Bytes>) -> Response {
     let mut response = Response::new(Body::from_stream(pieces));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    unbuffered(response)
+}
+
+/// Tells reverse proxies to pass each piece on at once. By default, nginx waits until its buffer is full.
+pub(super) fn unbuffered(mut response: Response) -> Response {
+    response
+        .headers_mut()
+        .insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
     response
 }
 
@@ -136,12 +144,12 @@ fn start(headers: &HeaderMap, query: &Query) -> Result<Option<Cursor>, Problem> 
     let last = headers.get("last-event-id").and_then(|value| value.to_str().ok()).filter(|id| !id.is_empty());
     let Some(given) = last.or_else(|| query.text("after")) else { return Ok(None) };
     let at = Cursor::parse(given);
-    at.map(Some).ok_or_else(|| invalid("after", "it must be a log index, or `next` of an earlier answer"))
+    at.map(Some).ok_or_else(|| invalid("after", "must be a log index, or `next` from an earlier response"))
 }
 
 fn gone(lost: &Lost) -> Problem {
     let problem = Problem::new(410, "RESYNC", lost.to_string());
-    problem.advice(format!("begin with after={}, or leave it out for all that are kept", lost.floor.index))
+    problem.advice(format!("start with after={}, or omit it to get all retained events", lost.floor.index))
 }
 
 pub(super) fn cell(batch: &Batch) -> CellTag {

@@ -140,7 +140,7 @@ async fn connect(leader: &str, tls: Option<&Tls>) -> Option<SendRequest<Full<Byt
     match timeout(CONNECT_TIMEOUT, client.connect(stream)).await.ok()? {
         Ok(stream) => speak(stream).await,
         Err(error) => {
-            debug!(leader, %error, "the leader cannot be asked over TLS");
+            debug!(leader, %error, "cannot connect to the leader over TLS");
             None
         }
     }

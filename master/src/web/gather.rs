@@ -3,14 +3,19 @@
 use std::collections::BTreeMap;
 
 use proffer_pages::data::{
-    Agents, Amount, Frame, FrameworkRow, Frameworks, Masters, Notice, NoticeKind, Overview, Pages, RoleRow,
-    Roles, Sample, TaskFilter, Tasks,
+    Agents, Amount, Frame, FrameworkRow, Frameworks, Masters, Matches, Notice, NoticeKind, Overview, Pages,
+    RoleRow, Roles, Sample, Sort, TaskFilter, Tasks,
 };
-use proffer_types::{AgentId, AgentService, CellTag, Framework, Resources, Task, TaskState};
+use proffer_pages::format::{clock, things};
+use proffer_types::resources::ScalarKind;
+use proffer_types::{
+    Action, AgentId, AgentService, CellTag, Framework, FrameworkId, Object, Resources, Task, TaskState,
+};
 use proffer_view as view;
 use proffer_view::{AgentCounts, Event, Explanation, Status};
 use proffer_wire::rows::StatusSummary;
 
+use super::sort;
 use crate::driver::View;
 use crate::rows;
 
@@ -24,6 +29,8 @@ const TOP_FRAMEWORKS: usize = 6;
 const RECENT_MS: u64 = 15 * 60 * 1_000;
 /// Agents that the overview names as lost.
 const LOST_MAX: usize = 4;
+/// Agents, and frameworks, that a search lists by name.
+const MATCHES_MAX: usize = 20;
 
 pub(super) fn cell(view: &View) -> CellTag {
     view.registry.cluster().unwrap_or_default().tag()
@@ -58,6 +65,11 @@ pub(super) fn frame(view: &View, token: String, stream: String) -> Frame {
         user: String::new(),
         stream,
         roles: role_names(view),
+        sees_cluster: view.registry.sight().may(Action::ViewCluster, Object::Any),
+        sees_agents: view.registry.sight().may(Action::ViewAgents, Object::Any),
+        may_act: false,
+        has_gpus: view.registry.agents().any(|agent| agent.info.resources.scalar(ScalarKind::Gpus) > 0),
+        sort: Sort::default(),
     }
 }
 
@@ -94,8 +106,11 @@ fn attention(view: &View, starving: Vec<(view::Framework, Explanation)>) -> Vec<
     for master in view.masters.iter().filter(|master| master.leads.is_none()) {
         notices.push(Notice {
             kind: NoticeKind::Lost,
-            title: format!("Master {} does not answer", master.id),
-            text: format!("{}. The others go on as long as most of them are left.", master.address),
+            title: format!("Master {} is unreachable", master.id),
+            text: format!(
+                "{}. The cluster stays available while a majority of the masters is running.",
+                master.address
+            ),
             href: "/ui/masters".into(),
         });
     }
@@ -104,9 +119,9 @@ fn attention(view: &View, starving: Vec<(view::Framework, Explanation)>) -> Vec<
         let tasks = view.registry.tasks_on_agent(agent.id).count();
         let text = match tasks {
             0 if agent.used.is_empty() => "It has no tasks.".to_owned(),
-            0 => "Tasks may still run on it; nothing is started twice.".to_owned(),
-            1 => "Its task may still run; nothing is started twice.".to_owned(),
-            tasks => format!("Its {tasks} tasks may still run; nothing is started twice."),
+            0 => "Tasks may still be running on it.".to_owned(),
+            1 => "Its task may still be running.".to_owned(),
+            tasks => format!("Its {tasks} tasks may still be running."),
         };
         notices.push(Notice {
             kind: NoticeKind::Lost,
@@ -119,7 +134,7 @@ fn attention(view: &View, starving: Vec<(view::Framework, Explanation)>) -> Vec<
         notices.push(Notice {
             kind: NoticeKind::Lost,
             title: format!("{} more agents are unreachable", lost.len() - LOST_MAX),
-            text: "Their tasks may still run; nothing is started twice.".into(),
+            text: "Their tasks may still be running.".into(),
             href: "/ui/agents?view=table&state=UNREACHABLE".into(),
         });
     }
@@ -128,22 +143,21 @@ fn attention(view: &View, starving: Vec<(view::Framework, Explanation)>) -> Vec<
         _ => None,
     });
     for (agent, drain) in draining.take(LOST_MAX) {
-        let tasks = view.registry.tasks_on_agent(agent.id).count();
-        let tasks = if tasks == 1 { "1 task".to_owned() } else { format!("{tasks} tasks") };
+        let tasks = things(view.registry.tasks_on_agent(agent.id).count() as u64, "task");
         notices.push(Notice {
             kind: NoticeKind::Waits,
             title: format!("{} is being drained", agent.info.hostname),
-            text: format!("{tasks} must leave by {}.", view::text::time(drain.deadline.wall_ms)),
+            text: format!("{tasks} must stop by {}.", clock(drain.deadline.wall_ms, view::text::now_ms())),
             href: format!("/ui/agents/{}", agent.id.text(cell(view))),
         });
     }
     let failed = recent_failures(view);
     if failed > 0 {
-        let tasks = if failed == 1 { "1 task".to_owned() } else { format!("{failed} tasks") };
+        let tasks = things(failed as u64, "task");
         notices.push(Notice {
             kind: NoticeKind::Failed,
             title: format!("{tasks} failed in the last 15 minutes"),
-            text: "Each says why on its page.".into(),
+            text: "Each task's page shows the reason and its output.".into(),
             href: "/ui/tasks?state=FAILED".into(),
         });
     }
@@ -201,7 +215,7 @@ pub(super) struct AgentQuery {
     pub(super) page: usize,
 }
 
-pub(super) fn agents(view: &View, query: AgentQuery, link: impl Fn(usize) -> String) -> Agents {
+pub(super) fn agents(view: &View, query: AgentQuery, order: &Sort, link: impl Fn(usize) -> String) -> Agents {
     let mut attributes: Vec<String> = Vec::new();
     for name in view.registry.agents().flat_map(|agent| agent.info.attributes.keys()) {
         if !attributes.contains(name) {
@@ -245,7 +259,7 @@ pub(super) fn agents(view: &View, query: AgentQuery, link: impl Fn(usize) -> Str
             })
         })
         .collect();
-    found.sort_by(|a, b| a.info.hostname.cmp(&b.info.hostname).then(a.id.cmp(&b.id)));
+    sort::agents(view, &mut found, order);
     let size = if query.table { PAGE_ROWS } else { TILES_MAX };
     let (range, page) = pages(query.page, size, found.len(), link);
     let offered = rows::offered_by_agent(view);
@@ -288,8 +302,14 @@ fn add(sum: &mut Amount, resources: &Resources) {
     sum.gpus_milli = sum.gpus_milli.saturating_add(more.gpus_milli);
 }
 
-/// The tasks that a filter lets through, the newest first.
-pub(super) fn tasks(view: &View, filter: TaskFilter, page: usize, link: impl Fn(usize) -> String) -> Tasks {
+/// The tasks that match a filter, and the agents and frameworks that match its search.
+pub(super) fn tasks(
+    view: &View,
+    filter: TaskFilter,
+    order: &Sort,
+    page: usize,
+    link: impl Fn(usize) -> String,
+) -> Tasks {
     let tag = cell(view);
     let q = filter.q.trim().to_lowercase();
     let mut states: BTreeMap<String, u64> = BTreeMap::new();
@@ -299,12 +319,18 @@ pub(super) fn tasks(view: &View, filter: TaskFilter, page: usize, link: impl Fn(
         hosts.get(&task.agent).is_some_and(|host| *host == filter.agent)
             || task.agent.text(tag) == filter.agent
     };
+    let has = |text: &str| text.to_lowercase().contains(&q);
+    let (agents, frameworks) = search(view, &q);
     let matches = |task: &Task| {
-        let has = |text: &str| text.to_lowercase().contains(&q);
         has(task.task_id.as_str())
             || has(&task.name)
             || has(task.status.reason.name())
-            || has(&task.framework.text(tag))
+            || q.split_once('/').is_some_and(|(of, id)| {
+                task.task_id.as_str().eq_ignore_ascii_case(id) && task.framework.text(tag) == of
+            })
+            || agents.contains_key(&task.agent)
+            || frameworks.contains_key(&task.framework)
+            || has(&task.spec.container.image)
             || has(&task.launch_id.text(tag))
             || task.spec.argv.iter().any(|word| has(word))
     };
@@ -320,7 +346,11 @@ pub(super) fn tasks(view: &View, filter: TaskFilter, page: usize, link: impl Fn(
                 && (q.is_empty() || matches(task))
         })
         .collect();
-    found.sort_unstable_by_key(|(task, _)| std::cmp::Reverse(task.launch_id));
+    sort::tasks(view, &mut found, order);
+    let sees_agents = view.registry.sight().may(Action::ViewAgents, Object::Any);
+    let found_agents =
+        first_matches(agents.iter().filter(|_| sees_agents).map(|(id, name)| (id.text(tag), *name)));
+    let found_frameworks = first_matches(frameworks.iter().map(|(id, name)| (id.text(tag), *name)));
     let (range, page) = pages(page, PAGE_ROWS, found.len(), link);
     let shown =
         found[range].iter().map(|(task, retired)| view::Task::new(rows::task_row(view, task, *retired), tag));
@@ -337,6 +367,33 @@ pub(super) fn tasks(view: &View, filter: TaskFilter, page: usize, link: impl Fn(
         frameworks,
         roles: role_names(view),
         page,
+        found_agents,
+        found_frameworks,
+    }
+}
+
+/// The agents and the frameworks whose ID or name contains `q`, which is in lower case, with their names.
+fn search<'a>(view: &'a View, q: &str) -> (BTreeMap<AgentId, &'a str>, BTreeMap<FrameworkId, &'a str>) {
+    if q.is_empty() {
+        return Default::default();
+    }
+    let tag = cell(view);
+    let has = |id: String, name: &str| id.contains(q) || name.to_lowercase().contains(q);
+    let agents = view.registry.agents().map(|agent| (agent.id, agent.info.hostname.as_str()));
+    let frameworks = view.registry.frameworks().map(|framework| (framework.id, framework.info.name.as_str()));
+    (
+        agents.filter(|(id, name)| has(id.text(tag), name)).collect(),
+        frameworks.filter(|(id, name)| has(id.text(tag), name)).collect(),
+    )
+}
+
+fn first_matches<'a>(all: impl Iterator<Item = (String, &'a str)>) -> Matches {
+    let mut all: Vec<(String, &str)> = all.collect();
+    all.sort_by(|(_, a), (_, b)| sort::natural(a, b));
+    let total = all.len() as u64;
+    Matches {
+        first: all.into_iter().take(MATCHES_MAX).map(|(id, name)| (id, name.to_owned())).collect(),
+        total,
     }
 }
 
@@ -356,14 +413,24 @@ pub(super) fn hosts(view: &View) -> BTreeMap<String, String> {
 }
 
 /// Those of these tasks that have not ended, at most [`PAGE_ROWS`].
-pub(super) fn live_tasks<'a>(view: &View, tasks: impl Iterator<Item = &'a Task>) -> Vec<view::Task> {
-    let live = tasks.filter(|task| !task.is_terminal()).take(PAGE_ROWS);
-    live.map(|task| view::Task::new(rows::task_row(view, task, false), cell(view))).collect()
+pub(super) fn live_tasks<'a>(
+    view: &'a View,
+    tasks: impl Iterator<Item = &'a Task>,
+    order: &Sort,
+) -> Vec<view::Task> {
+    let mut live: Vec<(&Task, bool)> =
+        tasks.filter(|task| !task.is_terminal()).map(|task| (task, false)).collect();
+    sort::tasks(view, &mut live, order);
+    live.into_iter()
+        .take(PAGE_ROWS)
+        .map(|(task, _)| view::Task::new(rows::task_row(view, task, false), cell(view)))
+        .collect()
 }
 
 /// `why` explains a framework in few words.
 pub(super) fn frameworks(
     view: &View,
+    order: &Sort,
     page: usize,
     link: impl Fn(usize) -> String,
     why: impl Fn(&Framework) -> Explanation,
@@ -371,8 +438,7 @@ pub(super) fn frameworks(
     let shares = rows::shares(view);
     let share = |framework: &Framework| shares.get(&framework.id).copied().unwrap_or(0);
     let mut found: Vec<&Framework> = view.registry.frameworks().filter(|f| !f.is_completed()).collect();
-    found
-        .sort_by_key(|framework| (std::cmp::Reverse((share(framework), framework.live_tasks)), framework.id));
+    sort::frameworks(view, &mut found, order, share);
     let (range, page) = pages(page, PAGE_ROWS, found.len(), link);
     let row = |framework: &&Framework| FrameworkRow {
         framework: view::Framework::new(rows::framework_row(view, framework), cell(view)),
@@ -384,7 +450,7 @@ pub(super) fn frameworks(
 }
 
 /// Every role that is used, with its parents. What a role uses counts for its parents too.
-pub(super) fn roles(view: &View) -> Roles {
+pub(super) fn roles(view: &View, order: &Sort) -> Roles {
     let tag = cell(view);
     let mut found: BTreeMap<String, RoleRow> = BTreeMap::new();
     let empty = |name: &str| RoleRow {
@@ -415,7 +481,7 @@ pub(super) fn roles(view: &View) -> Roles {
             row.live_tasks += 1;
         }
     }
-    Roles { roles: found.into_values().collect() }
+    Roles { roles: sort::roles(&found.into_values().collect::<Vec<_>>(), order) }
 }
 
 pub(super) fn masters(view: &View) -> Masters {

@@ -33,28 +33,55 @@ impl Hosts {
     /// Refuses what another website has sent, reads too.
     pub(super) fn check(&self, request: &Parts, is_encrypted: bool) -> Result<(), Problem> {
         let Some(host) = host(request) else {
-            return Err(Problem::new(400, "NO_HOST", "the request does not say which host it is for"));
+            return Err(Problem::new(400, "NO_HOST", "the request has no Host header"));
         };
         if !self.has(host) {
             let host: String = host.chars().take(100).collect();
-            let detail = format!("this master is not known as `{host}`");
-            let advice = "use its address, or add the name to --web-hosts";
+            let detail = format!("the host name `{host}` is not allowed for this master");
+            let advice = "use the master's IP address, or add the name to --web-hosts";
             return Err(Problem::new(421, "UNKNOWN_HOST", detail).advice(advice));
         }
         let foreign = Problem::new(403, "FOREIGN_ORIGIN", "the request comes from another website");
         if let Some(origin) = text(&request.headers, ORIGIN.as_str()) {
-            // With its port: tasks may serve pages on others of this machine. In plaintext, anybody on the way could have made
-            // the page.
-            let own = origin.split_once("://").is_some_and(|(scheme, from)| {
-                from.eq_ignore_ascii_case(host) && (!is_encrypted || scheme.eq_ignore_ascii_case("https"))
-            });
-            return if own { Ok(()) } else { Err(foreign) };
+            // A page that was loaded in plaintext could have been forged on the way.
+            let from = origin
+                .split_once("://")
+                .filter(|(scheme, _)| !is_encrypted || scheme.eq_ignore_ascii_case("https"));
+            // The port counts: tasks may serve pages on other ports of this machine.
+            let is_own =
+                |from: &str| from.eq_ignore_ascii_case(host) || self.is_proxied(request, from, is_encrypted);
+            let advice = "behind a reverse proxy, add the name that browsers use to --web-hosts, or have the proxy preserve \
+                          the Host header (nginx: `proxy_set_header Host $http_host;`)";
+            return if from.is_some_and(|(_, from)| is_own(from)) {
+                Ok(())
+            } else {
+                Err(foreign.advice(advice))
+            };
         }
         let site = text(&request.headers, "sec-fetch-site").unwrap_or("none");
         // A link on another page may lead here, but no other page may load a part of itself from here.
         let is_link =
             request.method == Method::GET && text(&request.headers, "sec-fetch-mode") == Some("navigate");
         if matches!(site, "none" | "same-origin") || is_link { Ok(()) } else { Err(foreign) }
+    }
+
+    /// Whether a request whose `Origin` differs from its `Host` comes from the dashboard behind a reverse proxy. By default,
+    /// nginx and Apache replace `Host` with the upstream's address.
+    fn is_proxied(&self, request: &Parts, origin: &str, is_encrypted: bool) -> bool {
+        // An unknown name may be an attacker's that resolves to the proxy.
+        if !self.has(origin) {
+            return false;
+        }
+        match text(&request.headers, "sec-fetch-site") {
+            // The browser has compared the page with the URL that it really used.
+            Some(site) => site == "same-origin",
+            // Browsers omit that header over plain HTTP. Forms are protected by their token, which no other origin can read.
+            None => {
+                let is_form =
+                    !is_encrypted && request.method == Method::POST && request.uri.path().starts_with("/ui/");
+                is_form || (!origin.contains(':') && self.0.contains(&name_of(origin)))
+            }
+        }
     }
 }
 
@@ -113,6 +140,30 @@ mod tests {
         assert!(
             !check("http://10.0.0.1:5050") && !check("https://10.0.0.1:31000") && !check("https://10.0.0.1")
         );
+    }
+
+    #[test]
+    fn a_proxy_may_replace_the_host_header() {
+        let allowed = |path: &str, origin: &str, site: Option<&str>| {
+            let request = Request::post(path).header("host", "127.0.0.1:5050").header("origin", origin);
+            let request =
+                site.into_iter().fold(request, |request, site| request.header("sec-fetch-site", site));
+            let checked =
+                Hosts::new(["proffer.example"]).check(&request.body(()).unwrap().into_parts().0, false);
+            checked.inspect_err(|problem| assert!(problem.advice.as_ref().unwrap().contains("Host"))).is_ok()
+        };
+        let (rest, form) = ("/api/v1/tasks", "/ui/tasks/a/b/kill");
+        assert!(allowed(rest, "https://proffer.example:8443", Some("same-origin")));
+        assert!(allowed(rest, "http://proffer.example", None));
+        assert!(allowed(form, "http://proffer.example:8080", None) && allowed(form, "http://10.0.0.9", None));
+        assert!(
+            !allowed(rest, "http://proffer.example:31000", None) && !allowed(rest, "http://10.0.0.9", None)
+        );
+        for path in [rest, form] {
+            assert!(!allowed(path, "https://proffer.example:31000", Some("same-site")));
+            assert!(!allowed(path, "https://other.example", Some("same-origin")));
+            assert!(!allowed(path, "http://other.example", None) && !allowed(path, "null", None));
+        }
     }
 
     #[test]

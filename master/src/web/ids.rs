@@ -34,7 +34,7 @@ pub(super) fn agent(registry: &Seen, given: &str) -> Result<AgentId, Problem> {
         && let Some(gone) = registry.gone_agent(id)
     {
         let since = proffer_view::text::time(gone.since.wall_ms);
-        let what = format!("agent `{given}` is gone: an operator has removed it at {since}");
+        let what = format!("agent `{given}` is gone: an operator removed it at {since}");
         return Err(Problem::new(404, "AGENT_GONE", what).advice(proffer_view::advice("AGENT_GONE")));
     }
     let named = registry.agents().filter(|agent| agent.info.hostname == given).map(|agent| agent.id);
@@ -47,8 +47,8 @@ fn one<I: Copy>(what: &str, reason: &str, given: &str, found: &[I]) -> Result<I,
         [one] => Ok(*one),
         [] => Err(Problem::new(404, reason, format!("there is no {what} `{given}`"))),
         _ => {
-            let problem = Problem::new(409, "AMBIGUOUS", format!("several {what}s are called `{given}`"));
-            Err(problem.advice("use the id"))
+            let problem = Problem::new(409, "AMBIGUOUS", format!("several {what}s are named `{given}`"));
+            Err(problem.advice("use the ID"))
         }
     }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use axum::response::Response;
 use bytes::Bytes;
 use http::request::Parts;
-use proffer_pages::{Page, differs, event_item, log_text};
-use proffer_types::{Caller, Sight};
-use proffer_view::text::{now_ms, time};
+use proffer_pages::{OutputHtml, Page, differs, event_item};
+use proffer_types::{Action, Caller, Object, Sight};
+use proffer_view::text::{now_ms, size, time};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::admin_service_server::AdminService;
 use tokio::sync::mpsc;
@@ -35,8 +35,13 @@ const MEASURE: Duration = Duration::from_secs(2);
 const BEAT: Duration = Duration::from_secs(5);
 /// New events that are sent at once.
 const EVENTS_MAX: usize = 500;
-const PARAMS: &[Param] =
-    &[Param { name: "page", kind: Kind::Text, text: "" }, Param { name: "from", kind: Kind::Text, text: "" }];
+const PARAMS: &[Param] = &[
+    Param { name: "page", kind: Kind::Text, text: "" },
+    Param { name: "from", kind: Kind::Text, text: "" },
+    Param { name: "log", kind: Kind::Text, text: "" },
+];
+/// The path of the stream.
+pub(super) const STREAM: &str = "/ui/stream";
 
 /// Pages that are open somewhere, as rendered last, by address and by who sees them. Ten readers who see everything on a page
 /// cost as much as one.
@@ -67,11 +72,19 @@ impl Open {
     }
 }
 
-/// Answers `/ui/stream?page=ADDRESS`. `from` is where the reader's list of events, or the task's output, ends.
+/// Tells an open page that there is no leader, and to ask again soon. A script cannot read the status of a refused stream.
+pub(super) fn leaderless() -> Response {
+    let (sender, pieces) = mpsc::channel(1);
+    let _ = sender.try_send(Bytes::from_static(b"retry: 1000\nevent: leaderless\ndata:\n\n"));
+    event_stream(pieces)
+}
+
+/// Answers `/ui/stream?page=ADDRESS`. `from` is where the reader's list of events, or the task's output, ends; `log` is the
+/// output stream that the page shows.
 pub(super) async fn serve(web: &Web, connection: &Connection, parts: &Parts) -> Result<Response, Fault> {
     let query = Query::parse(parts.uri.query().unwrap_or_default(), PARAMS)?;
-    let address = query.text("page").ok_or_else(|| invalid("page", "it is missing"))?.to_owned();
-    if !address.starts_with("/ui") || address.starts_with("/ui/stream") {
+    let address = query.text("page").ok_or_else(|| invalid("page", "is required"))?.to_owned();
+    if !address.starts_with("/ui") || address.starts_with(STREAM) {
         return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such page").into());
     }
     let last = parts.headers.get("last-event-id").and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
@@ -82,6 +95,7 @@ pub(super) async fn serve(web: &Web, connection: &Connection, parts: &Parts) -> 
         slot: web.open.slot(&address, &connection.sight()),
         address,
         from: last.or_else(|| query.text("from")).map(str::to_owned),
+        log: if query.text("log") == Some("stderr") { "stderr" } else { "stdout" },
         sender,
     };
     // At once, so that an error has a status.
@@ -104,6 +118,7 @@ struct Reader {
     slot: Slot,
     address: String,
     from: Option<String>,
+    log: &'static str,
     sender: mpsc::Sender<Bytes>,
 }
 
@@ -174,13 +189,17 @@ impl Reader {
     /// Sends a task's output as it comes; waits for ever on other pages.
     async fn output(&self) -> Option<()> {
         if let Some(mut pieces) = self.follow().await {
-            let mut rest = Vec::new();
+            let (mut rest, mut html) = (Vec::new(), OutputHtml::default());
             while let Some(Ok(piece)) = pieces.next().await {
                 let end = piece.offset + piece.data.len() as u64;
                 rest.extend_from_slice(&piece.data);
                 let text = whole_characters(&mut rest);
                 let id = format!("id: {}\n", end - rest.len() as u64);
-                if !send(&self.sender, id + &event("add", "log", &log_text(&text))).await? {
+                let gap = match piece.lost {
+                    0 => String::new(),
+                    lost => format!("<i>[{} of output skipped: no longer retained]</i>\n", size(lost)),
+                };
+                if !send(&self.sender, id + &event("add", "log", &(gap + &html.push(&text)))).await? {
                     return Some(());
                 }
             }
@@ -189,19 +208,16 @@ impl Reader {
     }
 
     async fn follow(&self) -> Option<<crate::serve::Admin as AdminService>::ReadLogsStream> {
-        let (path, query) = self.address.split_once('?').unwrap_or((&self.address, ""));
+        let path = self.address.split('?').next()?;
         let mut parts = path.strip_prefix("/ui/tasks/")?.split('/');
         let decoded =
             |part: &str| percent_encoding::percent_decode_str(part).decode_utf8_lossy().into_owned();
         let (framework, task) = (decoded(parts.next()?), decoded(parts.next()?));
         let registry = self.web.seen(&self.connection).await.ok()?;
-        let asked = |name: &str| {
-            form_urlencoded::parse(query.as_bytes()).find(|(n, _)| n == name).map(|(_, v)| v.into_owned())
-        };
         let request = pb::ReadLogsRequest {
             framework_id: ids::framework(&registry, &framework).ok()?.0,
             task_id: task,
-            stream: asked("log").filter(|log| log == "stderr").unwrap_or_else(|| "stdout".into()),
+            stream: self.log.to_owned(),
             offset: self.from.as_ref()?.parse().ok()?,
             limit: 0,
             follow: true,
@@ -247,10 +263,10 @@ impl News {
             self.after = None;
             return text;
         };
-        let cell = cell(&batch);
+        let (cell, sees_agents) = (cell(&batch), self.sight.may(Action::ViewAgents, Object::Any));
         for one in batch.events.iter().filter(|event| topic.is_empty() || event.topic() == topic) {
             text.push_str(&format!("id: {}\n", one.at));
-            text.push_str(&event("add", "events", &event_item(&record(one, cell), now_ms())));
+            text.push_str(&event("add", "events", &event_item(&record(one, cell), now_ms(), sees_agents)));
         }
         self.after = Some(batch.cursor);
         text

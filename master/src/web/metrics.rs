@@ -26,7 +26,7 @@ pub(super) struct Page(Arc<Mutex<Option<(Instant, Bytes)>>>);
 
 impl Page {
     pub(super) async fn serve(&self, handle: &Handle, sight: Sight) -> Result<Response, Fault> {
-        let stops = || Problem::new(503, "STOPPING", "this master stops");
+        let stops = || Problem::new(503, "STOPPING", "this master is shutting down");
         // Whoever comes meanwhile waits for the same text.
         let mut last = self.0.lock().await;
         let fresh = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH && sight.sees_all());

@@ -21,6 +21,7 @@ mod routes;
 mod run;
 mod service;
 mod session;
+mod sort;
 mod token;
 
 use std::sync::Arc;
@@ -155,6 +156,9 @@ impl Web {
         let is_page = parts.uri.path().starts_with("/ui") || parts.uri.path() == "/";
         let mut response = match answer {
             Ok(response) => response,
+            Err(problem) if parts.uri.path() == live::STREAM && problem.reason == NO_LEADER => {
+                live::leaderless()
+            }
             Err(problem) if is_page && problem.reason == NO_LEADER => self.no_leader(),
             // In a browser that gets nothing else from here.
             Err(problem) if is_page && problem.reason == TLS_REQUIRED => {
@@ -194,7 +198,7 @@ impl Web {
         self.hosts.check(parts, !matches!(connection.proof(), Proof::Plain))?;
         if identified.as_ref().is_err_and(|stranger| status::reason(stranger) == TLS_REQUIRED) {
             let (host, path) = (guard::host(parts).unwrap_or_default(), parts.uri.path());
-            let detail = format!("this cluster speaks only TLS: use https://{host}{path}");
+            let detail = format!("this cluster requires TLS: use https://{host}{path}");
             return Err(Problem::new(400, TLS_REQUIRED, detail));
         }
         if let Some(name) = parts.uri.path().strip_prefix("/ui/assets/") {
@@ -236,14 +240,15 @@ impl Web {
                 Forwarded::Answered(response) => return Ok(response),
                 Forwarded::Unanswered if parts.method == Method::POST => {
                     let problem =
-                        Problem::new(503, "OUTCOME_UNKNOWN", "the leader was lost before it had answered");
-                    return Err(problem.advice("look whether it was done before you repeat it"));
+                        Problem::new(503, "OUTCOME_UNKNOWN", "the leader was lost before it responded");
+                    return Err(problem.advice("check whether the request took effect before you retry"));
                 }
                 Forwarded::NotSent | Forwarded::Unanswered => leader = forward::known(&self.handle).await,
             }
         }
-        let problem = Problem::new(503, NO_LEADER, "the masters have no leader at the moment");
-        Err(problem.advice("try again: electing one takes less than a second if most masters run"))
+        let problem = Problem::new(503, NO_LEADER, "the cluster has no leader");
+        Err(problem
+            .advice("retry: an election takes less than a second if a majority of the masters is running"))
     }
 
     async fn route(&self, parts: &Parts, body: &Bytes, connection: &Connection) -> Result<Response, Fault> {
@@ -263,13 +268,13 @@ impl Web {
         if path == "/ui" || path.starts_with("/ui/") {
             return pages::serve(self, connection, parts, body).await;
         }
-        let problem = Problem::new(404, "UNKNOWN_ROUTE", "there is nothing at this address");
+        let problem = Problem::new(404, "UNKNOWN_ROUTE", "there is no such route");
         Err(problem.advice("see /api/v1/openapi.json; anything else on this port is gRPC").into())
     }
 
     /// What is around a page with an error; `None` on a follower, which knows too little, and for those who may see no page.
     async fn frame(&self, reader: Option<&Connection>) -> Option<proffer_pages::data::Frame> {
-        let reader = reader.filter(|reader| reader.may(Action::ViewCluster, Object::Any).is_ok())?;
+        let reader = reader.filter(|reader| reader.may(Action::ViewTasks, Object::Any).is_ok())?;
         let view = self.handle.view(reader.sight(), false, 0).await.ok()?;
         let frame = gather::frame(&view, self.tokens.mint(), String::new());
         Some(proffer_pages::data::Frame { user: session::user(reader), ..frame })
@@ -284,11 +289,11 @@ impl Web {
     /// Whether this master can answer anything, itself or by way of the leader.
     async fn readiness(&self) -> Response {
         match self.handle.state().await {
-            Ok(_) => plain(StatusCode::OK, "ready: this master leads\n"),
+            Ok(_) => plain(StatusCode::OK, "ready: this master is the leader\n"),
             Err(Refused::NotLeader { leader: Some(leader) }) => {
-                plain(StatusCode::OK, &format!("ready: {leader} leads\n"))
+                plain(StatusCode::OK, &format!("ready: the leader is {leader}\n"))
             }
-            Err(_) => plain(StatusCode::SERVICE_UNAVAILABLE, "not ready: the masters have no leader\n"),
+            Err(_) => plain(StatusCode::SERVICE_UNAVAILABLE, "not ready: the cluster has no leader\n"),
         }
     }
 
@@ -358,7 +363,7 @@ impl Web {
             let node = NodeUsage::between(&node_before, &node, id.text(cell), tasks.len());
             return Ok(Usage { agents: vec![NodeUsage { hostname, ..node }], tasks });
         }
-        Err(Problem::new(503, "AGENT_LOST", "the agent stopped measuring").into())
+        Err(Problem::new(503, "AGENT_LOST", "the agent stopped reporting usage").into())
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn document() -> Value {
         "info": {
             "title": "proffer",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "Any master answers. Errors are problem details with a reason for programs.",
+            "description": "Every master serves this API. Errors are RFC 9457 problem details with a machine-readable `reason`.",
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
         "servers": [{ "url": "/" }],
@@ -32,7 +32,7 @@ pub(super) fn document() -> Value {
             "securitySchemes": { "token": {
                 "type": "http",
                 "scheme": "bearer",
-                "description": "The token of an account, as `proffer auth token create` makes it. Clusters without keys need none.",
+                "description": "An account token from `proffer auth token create`. Insecure clusters need none.",
             } },
         },
     })
@@ -43,9 +43,9 @@ fn operation(route: &Route) -> Value {
     let mut parameters: Vec<Value> = in_path
         .map(|name| {
             let text = match name {
-                "framework" => "The framework's id, or its name if no other has it",
-                "agent" => "The agent's id or host name",
-                _ => "The task's id in its framework",
+                "framework" => "The framework's ID, or its name if that is unique",
+                "agent" => "The agent's ID or host name",
+                _ => "The task's ID within its framework",
             };
             json!({ "name": name, "in": "path", "required": true, "description": text, "schema": { "type": "string" } })
         })
@@ -74,7 +74,7 @@ fn operation(route: &Route) -> Value {
         "summary": route.text,
         "parameters": parameters,
         "responses": {
-            "200": { "description": "Done", "content": content },
+            "200": { "description": "Success", "content": content },
             "default": {
                 "description": "An error",
                 "content": { "application/problem+json": { "schema": reference("Problem") } },

@@ -17,7 +17,7 @@ use proffer_pages::data::{
 };
 use proffer_types::event::Refused;
 use proffer_types::text::parse_duration_ms;
-use proffer_types::{Action, AgentId, FrameworkId, FrameworkState, LaunchId, Object, TaskId};
+use proffer_types::{Action, AgentId, FrameworkId, FrameworkState, LaunchId, Object, TaskId, TaskState};
 use proffer_view as view;
 use proffer_view::Explanation;
 use proffer_wire::admin::v1 as pb;
@@ -31,7 +31,7 @@ use super::gather::AgentQuery;
 use super::problem::Problem;
 use super::query::{Query, invalid};
 use super::routes::{Kind, Param};
-use super::{Fault, Web, api, background, events, gather, ids, live, service, session};
+use super::{Fault, Web, api, background, events, gather, ids, live, service, session, sort};
 use crate::driver::View;
 use crate::events::Cursor;
 use crate::explain;
@@ -67,6 +67,7 @@ const PARAMS: &[Param] = &[
     text("before"),
     text("log"),
     text("path"),
+    text("sort"),
     Param { name: "page", kind: Kind::Integer, text: "" },
 ];
 
@@ -81,7 +82,7 @@ pub(super) async fn serve(
     if path == session::SIGN_IN {
         return Ok(session::ask(connection, parts));
     }
-    if path == "/ui/stream" {
+    if path == live::STREAM {
         return live::serve(web, connection, parts).await;
     }
     if path == session::SIGN_OUT && parts.method == Method::POST {
@@ -91,7 +92,11 @@ pub(super) async fn serve(
         return act(web, connection, path, body).await;
     }
     if !matches!(parts.method, Method::GET | Method::HEAD) {
-        return Err(Problem::new(405, "METHOD", "pages are read with GET").into());
+        return Err(Problem::new(405, "METHOD", "pages only accept GET").into());
+    }
+    if path.trim_end_matches('/') == "/ui" && connection.may(Action::ViewCluster, Object::Any).is_err() {
+        // The start page for accounts that see only their own tasks.
+        return Ok(session::lead_to("/ui/tasks"));
     }
     let address = parts.uri.path_and_query().map_or("/ui", http::uri::PathAndQuery::as_str);
     let page = render(web, connection, address, false).await?;
@@ -152,6 +157,14 @@ fn page_link(path: &str, query: &str) -> impl Fn(usize) -> String + use<> {
     }
 }
 
+/// The address without its order and page number.
+fn unsorted(path: &str, query: &str) -> String {
+    let kept = form_urlencoded::parse(query.as_bytes())
+        .filter(|(name, value)| name != "page" && name != "sort" && !value.is_empty());
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).finish();
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}
+
 /// Renders the page of an address. For a reader who has it open, `live`, what never changes by itself is left out.
 pub(super) async fn render(
     web: &Web,
@@ -160,15 +173,23 @@ pub(super) async fn render(
     live: bool,
 ) -> Result<Page, Fault> {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
-    let _place = web.gate.admit(Rpc::GetStatus, connection)?;
+    // A page needs the same permission as the call that returns its data.
+    let rpc = match path.split('/').nth(2) {
+        Some("agents") => Rpc::ListAgents,
+        Some("frameworks" | "roles") => Rpc::ListFrameworks,
+        Some("" | "masters") | None => Rpc::GetStatus,
+        Some(_) => Rpc::ListTasks,
+    };
+    let _place = web.gate.admit(rpc, connection)?;
     let view = web.handle.view(connection.sight(), false, 0).await?;
     let stream = format!("/ui/stream?page={}", utf8_percent_encode(address, NON_ALPHANUMERIC));
     let is_list = matches!(path.trim_end_matches('/'), "/ui" | "/ui/events");
     let from = if is_list { format!("&from={}", view.registry.applied()) } else { String::new() };
     let frame = gather::frame(&view, web.tokens.mint(), stream + &from);
-    let frame = Frame { user: session::user(connection), ..frame };
     let asked = Query::parse(query, PARAMS)?;
     let given = |name: &str| asked.text(name).unwrap_or_default().to_owned();
+    let sort = sort::parse(&given("sort"), unsorted(path, query))?;
+    let frame = Frame { user: session::user(connection), sort, ..frame };
     let page = asked.integer("page").and_then(|page| usize::try_from(page).ok()).unwrap_or(1);
     let link = page_link(path, query);
     let parts: Vec<String> = path
@@ -188,7 +209,8 @@ pub(super) async fn render(
                 group: asked.text("group").map(str::to_owned),
                 page,
             };
-            background::run(move || html::agents(&frame, &gather::agents(&view, query, link))).await
+            background::run(move || html::agents(&frame, &gather::agents(&view, query, &frame.sort, link)))
+                .await
         }
         ["agents", id] => agent(web, connection, &frame, &view, id).await,
         ["tasks"] => {
@@ -199,7 +221,10 @@ pub(super) async fn render(
                 agent: given("agent"),
                 state: given("state"),
             };
-            background::run(move || html::tasks(&frame, &gather::tasks(&view, filter, page, link))).await
+            background::run(move || {
+                html::tasks(&frame, &gather::tasks(&view, filter, &frame.sort, page, link))
+            })
+            .await
         }
         ["tasks", framework, task] => {
             let asked = TaskQuery { log: given("log"), path: given("path"), live };
@@ -215,18 +240,18 @@ pub(super) async fn render(
                 why.get(&framework.id).cloned().unwrap_or_default()
             };
             background::run(move || {
-                html::frameworks(&frame, &gather::frameworks(&view, page, link, explained))
+                html::frameworks(&frame, &gather::frameworks(&view, &frame.sort, page, link, explained))
             })
             .await
         }
         ["frameworks", id] => framework(web, connection, frame, view, id).await,
-        ["roles"] => background::run(move || html::roles(&frame, &gather::roles(&view))).await,
+        ["roles"] => background::run(move || html::roles(&frame, &gather::roles(&view, &frame.sort))).await,
         ["events"] => {
             let kind = given("kind");
             let before = asked.text("before").map(|index| index.replace([',', ' '], ""));
-            let at = before.as_deref().map(|before| {
-                Cursor::parse(before).ok_or_else(|| invalid("before", "it must be a log index"))
-            });
+            let at = before
+                .as_deref()
+                .map(|before| Cursor::parse(before).ok_or_else(|| invalid("before", "must be a log index")));
             let at = at.transpose()?;
             let (found, more, cluster) =
                 web.handle.feed().latest(view.registry.sight(), at, EVENTS_LONG, |event| {
@@ -245,7 +270,7 @@ pub(super) async fn render(
             Ok(html::events(&frame, &Events { events, kind, administers, before, older }))
         }
         ["masters"] => Ok(html::masters(&frame, &gather::masters(&view))),
-        _ => Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no page at this address").into()),
+        _ => Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such page").into()),
     }
 }
 
@@ -310,7 +335,7 @@ async fn agent(
     });
     let data = AgentPage {
         agent: view::Agent::new(rows::agent_row(view, agent, &rows::offered_by_agent(view)), cell),
-        tasks: gather::live_tasks(view, view.registry.tasks_on_agent(id)),
+        tasks: gather::live_tasks(view, view.registry.tasks_on_agent(id), &frame.sort),
         offers: rows::offer_rows(view)
             .filter(|row| row.agent == id)
             .map(|row| view::Offer::new(row, cell))
@@ -319,7 +344,8 @@ async fn agent(
         why: why?,
         usage: node,
     };
-    Ok(html::agent(frame, &data))
+    let may_act = connection.may(Rpc::DrainAgent.first_action(), Rpc::DrainAgent.object()).is_ok();
+    Ok(html::agent(&Frame { may_act, ..frame.clone() }, &data))
 }
 
 async fn framework(
@@ -331,12 +357,11 @@ async fn framework(
 ) -> Result<Page, Fault> {
     let id = ids::framework(&view.registry, given)?;
     let why = web.explanation(connection, Subject::FrameworkId(id.0)).await?;
-    let gone = || Problem::new(404, "UNKNOWN_FRAMEWORK", "there is no such framework any more");
-    let row = view
-        .registry
-        .framework(id)
-        .map(|framework| rows::framework_row(&view, framework))
-        .ok_or_else(gone)?;
+    let gone = || Problem::new(404, "UNKNOWN_FRAMEWORK", "the framework no longer exists");
+    let record = view.registry.framework(id).ok_or_else(gone)?;
+    let row = rows::framework_row(&view, record);
+    let may_act = view.registry.sight().check_framework(Action::EndFramework, record).is_ok();
+    let frame = Frame { may_act, ..frame };
     background::run(move || {
         let cell = gather::cell(&view);
         let offers = rows::offer_rows(&view).filter(|row| row.framework == id);
@@ -345,7 +370,7 @@ async fn framework(
             share_milli: rows::shares(&view).get(&id).copied().unwrap_or(0),
             offers: offers.map(|row| view::Offer::new(row, cell)).collect(),
             hosts: gather::hosts(&view),
-            tasks: gather::live_tasks(&view, view.registry.tasks_of_framework(id)),
+            tasks: gather::live_tasks(&view, view.registry.tasks_of_framework(id), &frame.sort),
             why,
         };
         html::framework(&frame, &data)
@@ -370,17 +395,20 @@ async fn task(
 ) -> Result<Page, Fault> {
     let framework_id = ids::framework(&view.registry, framework)?;
     let name = TaskId::new(name)
-        .map_err(|error| Problem::new(400, "INVALID_FIELD", format!("the task's id: {error}")))?;
+        .map_err(|error| Problem::new(400, "INVALID_FIELD", format!("invalid task ID: {error}")))?;
     let (task, retired) = rows::find_task(view, framework_id, &name).map_err(status::rejected)?;
-    let stream = if asked.log == "stderr" { "stderr" } else { "stdout" };
+    let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Error);
     let address = TaskAddress { framework: framework_id, task: name.as_str() };
     let connected = view.connected.contains(&task.agent);
     let files_and_output = async {
         if asked.live {
             return (Output::default(), Ok(Vec::new()));
         }
-        let output = web.output(connection, &address, stream);
-        tokio::join!(output, web.files(connection, &address, &asked.path))
+        let stdout = web.output(connection, &address, "stdout");
+        let stderr = web.output(connection, &address, "stderr");
+        let (stdout, stderr, files) =
+            tokio::join!(stdout, stderr, web.files(connection, &address, &asked.path));
+        (choose(stdout, stderr, &asked.log, has_failed), files)
     };
     let runs = !task.is_terminal() && connected;
     let subject = Subject::Task(pb::TaskName { framework_id: framework_id.0, task_id: name.to_string() });
@@ -391,8 +419,9 @@ async fn task(
     );
     let row = rows::task_row(view, task, retired);
     // New output is added from there on.
-    let from = output.bytes.map(|bytes| format!("&from={bytes}")).unwrap_or_default();
-    let frame = &Frame { stream: format!("{}{from}", frame.stream), ..frame.clone() };
+    let from = output.bytes.map(|bytes| format!("&from={bytes}&log={}", output.stream)).unwrap_or_default();
+    let may_act = view.registry.check_task(Action::KillTask, task).is_ok();
+    let frame = &Frame { stream: format!("{}{from}", frame.stream), may_act, ..frame.clone() };
     let used = usage.and_then(|(_, tasks)| {
         let (_, used) = tasks.into_iter().find(|(launch, _)| *launch == task.launch_id)?;
         Some(Usage {
@@ -417,6 +446,17 @@ async fn task(
         why: why?,
     };
     Ok(html::task(frame, &data))
+}
+
+/// The stream that a task's page shows: the one `asked` for, or else stderr if it has text and the task failed or wrote nothing
+/// to stdout.
+fn choose(stdout: Output, stderr: Output, asked: &str, has_failed: bool) -> Output {
+    let shows_stderr = match asked {
+        "" => !stderr.text.is_empty() && (has_failed || stdout.text.is_empty()),
+        asked => asked == "stderr",
+    };
+    let (shown, other) = if shows_stderr { (stderr, stdout) } else { (stdout, stderr) };
+    Output { other_bytes: other.bytes, ..shown }
 }
 
 /// A task, as its pages are addressed.
@@ -498,16 +538,17 @@ impl Web {
         let download = format!("/api/v1/tasks/{id}/{name}/output?stream={stream}");
         let shown = Output { stream: stream.to_owned(), download, ..Output::default() };
         match timeout(AGENT_PATIENCE, read).await {
-            Err(_) => Output { problem: "its agent does not answer".into(), ..shown },
+            Err(_) => Output { problem: "the agent is not responding".into(), ..shown },
             Ok(Err(error)) => Output { problem: error.message().to_owned(), ..shown },
             Ok(Ok((bytes, end))) => {
                 let whole = end <= bytes.len() as u64;
-                // Otherwise it begins in the middle of a line.
-                let start =
-                    bytes.iter().position(|byte| *byte == b'\n').filter(|_| !whole).map_or(0, |at| at + 1);
+                // Otherwise it starts in the middle of a line, which is dropped unless it is the only one.
+                let first_break = bytes.trim_ascii_end().iter().position(|byte| *byte == b'\n');
+                let start = first_break.filter(|_| !whole).map_or(0, |at| at + 1);
                 Output {
                     text: String::from_utf8_lossy(&bytes[start..]).into_owned(),
                     bytes: Some(end),
+                    skipped: end.saturating_sub((bytes.len() - start) as u64),
                     ..shown
                 }
             }
@@ -534,7 +575,7 @@ impl Web {
             token: Bytes::new(),
         };
         let listed = timeout(AGENT_PATIENCE, self.admin.list_files(api::request(request, connection))).await;
-        let listed = listed.map_err(|_| "its agent does not answer".to_owned())?;
+        let listed = listed.map_err(|_| "the agent is not responding".to_owned())?;
         let entries = listed.map_err(|error| error.message().to_owned())?.into_inner().entries;
         let id = self.cell_text(task.framework).await;
         let name = utf8_percent_encode(task.task, NON_ALPHANUMERIC);
@@ -618,7 +659,9 @@ async fn act(web: &Web, connection: &Connection, path: &str, body: &Bytes) -> Re
                 .ok_or(Refused::Rejected(proffer_types::command::Rejection::UnknownFramework))?;
             let expected = if record.info.name.is_empty() { framework } else { record.info.name.as_str() };
             if registry.live_tasks(record) > 0 && field("name") != expected.trim() {
-                return Err(invalid("name", "it is not the framework's: nothing was ended").into());
+                return Err(
+                    invalid("name", "does not match the framework's name, so nothing was torn down").into()
+                );
             }
             web.teardown(connection, id.0, Some(request)).await?;
             path.strip_suffix("/teardown").unwrap_or(path).to_owned()

@@ -16,13 +16,13 @@ impl Query {
                 let known: Vec<&str> = params.iter().map(|param| param.name).collect();
                 let name: String = name.chars().take(80).collect();
                 let advice = match known.as_slice() {
-                    [] => "leave the query out".to_owned(),
-                    known => format!("it takes {}", known.join(", ")),
+                    [] => "omit the query".to_owned(),
+                    known => format!("accepted parameters: {}", known.join(", ")),
                 };
-                return Err(invalid(&name, "there is no such parameter here").advice(advice));
+                return Err(invalid(&name, "there is no such parameter for this route").advice(advice));
             };
             if found.text(param.name).is_some() {
-                return Err(invalid(param.name, "it is given twice"));
+                return Err(invalid(param.name, "specified more than once"));
             }
             if value.is_empty() {
                 continue;
@@ -33,8 +33,8 @@ impl Query {
                 Kind::Boolean => matches!(&*value, "true" | "false"),
             };
             if !fits {
-                let kind = if param.kind == Kind::Integer { "a whole number" } else { "true or false" };
-                return Err(invalid(param.name, &format!("it must be {kind}")));
+                let kind = if param.kind == Kind::Integer { "an integer" } else { "true or false" };
+                return Err(invalid(param.name, &format!("must be {kind}")));
             }
             found.0.push((param.name, value.into_owned()));
         }
@@ -52,7 +52,7 @@ impl Query {
     /// A number that cannot be negative.
     pub(super) fn count(&self, name: &'static str) -> Result<Option<u64>, Problem> {
         let number = self.integer(name).map(u64::try_from).transpose();
-        number.map_err(|_| invalid(name, "it must not be negative"))
+        number.map_err(|_| invalid(name, "must not be negative"))
     }
 
     pub(super) fn yes(&self, name: &str) -> bool {
@@ -86,7 +86,7 @@ mod tests {
         );
         for (query, part) in [
             ("x=1", "x: there is no"),
-            ("n=1&n=2", "n: it is given twice"),
+            ("n=1&n=2", "n: specified more than once"),
             ("n=1.5", "n: "),
             ("b=yes", "b: "),
         ] {

@@ -91,13 +91,13 @@ const fn param(name: &'static str, kind: Kind, text: &'static str) -> Param {
 }
 
 const PAGE_SIZE: Param =
-    param("page_size", Kind::Integer, "The largest number of rows, at most 1000 [default: 1000]");
-const PAGE_TOKEN: Param = param("page_token", Kind::Text, "`next` of the page before");
+    param("page_size", Kind::Integer, "Maximum number of rows, at most 1000 [default: 1000]");
+const PAGE_TOKEN: Param = param("page_token", Kind::Text, "`next` from the previous page");
 const FRAMEWORK: Param =
-    param("framework", Kind::Text, "Only of this framework: its id, or its name if no other has it");
-const AGENT: Param = param("agent", Kind::Text, "Only on this agent: its id or host name");
+    param("framework", Kind::Text, "Filter by framework: its ID, or its name if that is unique");
+const AGENT: Param = param("agent", Kind::Text, "Filter by agent: its ID or host name");
 const STREAM: Param = param("stream", Kind::Text, "`stdout` or `stderr` [default: stdout]");
-const FOLLOW: Param = param("follow", Kind::Boolean, "Whether to go on with what comes [default: false]");
+const FOLLOW: Param = param("follow", Kind::Boolean, "Keep streaming new output [default: false]");
 
 const fn get(
     path: &'static str,
@@ -112,20 +112,13 @@ const fn get(
 
 /// Every route.
 pub(super) static ROUTES: &[Route] = &[
-    get(
-        "/api/v1/status",
-        Op::Status,
-        Rpc::GetStatus,
-        "getStatus",
-        "The cluster at a glance",
-        Answer::One("Status"),
-    ),
+    get("/api/v1/status", Op::Status, Rpc::GetStatus, "getStatus", "Cluster summary", Answer::One("Status")),
     Route {
         query: &[
             FRAMEWORK,
             AGENT,
-            param("state", Kind::Text, "Only in these states, separated by commas, such as RUNNING"),
-            param("task_id", Kind::Text, "Only with this id"),
+            param("state", Kind::Text, "Filter by comma-separated states, such as RUNNING"),
+            param("task_id", Kind::Text, "Filter by task ID"),
             PAGE_SIZE,
             PAGE_TOKEN,
         ],
@@ -156,22 +149,26 @@ pub(super) static ROUTES: &[Route] = &[
         body: &[param(
             "grace_ms",
             Kind::Integer,
-            "Time between SIGTERM and SIGKILL, instead of the task's own",
+            "Grace period between SIGTERM and SIGKILL; overrides the task's own",
         )],
         ..get(
             "/api/v1/tasks/{framework}/{task}/kill",
             Op::KillTask,
             Rpc::KillTask,
             "killTask",
-            "End a task",
+            "Kill a task",
             Answer::Done,
         )
     },
     Route {
         query: &[
             STREAM,
-            param("offset", Kind::Integer, "The first byte; negative: that many before the end [default: 0]"),
-            param("limit", Kind::Integer, "The largest number of bytes [default: no limit]"),
+            param(
+                "offset",
+                Kind::Integer,
+                "Offset of the first byte; a negative value counts from the end [default: 0]",
+            ),
+            param("limit", Kind::Integer, "Maximum number of bytes [default: no limit]"),
             FOLLOW,
         ],
         ..get(
@@ -185,7 +182,7 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         query: &[
-            param("path", Kind::Text, "A directory below the sandbox [default: the sandbox]"),
+            param("path", Kind::Text, "A directory relative to the sandbox [default: the sandbox]"),
             PAGE_SIZE,
             PAGE_TOKEN,
         ],
@@ -199,7 +196,7 @@ pub(super) static ROUTES: &[Route] = &[
         )
     },
     Route {
-        query: &[param("path", Kind::Text, "The file, below the sandbox")],
+        query: &[param("path", Kind::Text, "The file, relative to the sandbox")],
         ..get(
             "/api/v1/tasks/{framework}/{task}/file",
             Op::ReadFile,
@@ -235,27 +232,27 @@ pub(super) static ROUTES: &[Route] = &[
             param(
                 "deadline_ms",
                 Kind::Integer,
-                "How long its tasks have. With `begins_at`: how long before that the drain begins [default: 600000]",
+                "Time until the remaining tasks are killed. With `begins_at`: how long before that time the drain starts [default: 600000]",
             ),
             param(
                 "grace_max_ms",
                 Kind::Integer,
-                "The longest time between SIGTERM and SIGKILL; tasks with a shorter one keep theirs",
+                "Maximum grace period between SIGTERM and SIGKILL; tasks with a shorter one keep theirs",
             ),
             param(
                 "remove",
                 Kind::Boolean,
-                "Whether the node will not return: the agent is removed when it is drained and out of contact",
+                "Decommission the node: remove the agent once it is drained and disconnected",
             ),
             param(
                 "begins_at",
                 Kind::Text,
-                "From when on it shall be empty, as in RFC 3339 [default: the deadline]",
+                "Start of the maintenance window, in RFC 3339 [default: the deadline]",
             ),
             param(
                 "length_ms",
                 Kind::Integer,
-                "For how long, from `begins_at` on. It takes tasks again after that",
+                "Length of the maintenance window, after which the agent is reactivated",
             ),
         ],
         ..get(
@@ -263,7 +260,7 @@ pub(super) static ROUTES: &[Route] = &[
             Op::DrainAgent,
             Rpc::DrainAgent,
             "drainAgent",
-            "Have an agent's tasks leave, now or at a planned time",
+            "Drain an agent, now or for a maintenance window",
             Answer::Done,
         )
     },
@@ -274,25 +271,25 @@ pub(super) static ROUTES: &[Route] = &[
             Op::DeactivateAgent,
             Rpc::DeactivateAgent,
             "deactivateAgent",
-            "Give an agent no more tasks",
+            "Stop scheduling new tasks on an agent",
             Answer::Done,
         )
     },
     Route {
         changes: true,
-        body: &[param("windows", Kind::Boolean, "Whether planned times are cancelled too")],
+        body: &[param("windows", Kind::Boolean, "Also cancel maintenance windows")],
         ..get(
             "/api/v1/agents/{agent}/reactivate",
             Op::ReactivateAgent,
             Rpc::ReactivateAgent,
             "reactivateAgent",
-            "Give an agent tasks again",
+            "Return an agent to service",
             Answer::Done,
         )
     },
     Route {
         changes: true,
-        body: &[param("with_tasks", Kind::Boolean, "Whether to remove it even if tasks may still run there")],
+        body: &[param("with_tasks", Kind::Boolean, "Remove it even if tasks may still be running on it")],
         ..get(
             "/api/v1/agents/{agent}/gone",
             Op::RemoveAgent,
@@ -307,7 +304,7 @@ pub(super) static ROUTES: &[Route] = &[
         Op::Usage,
         Rpc::WatchUsage,
         "getUsage",
-        "What an agent and its tasks use, over half a second",
+        "Resource usage of an agent and its tasks, measured over half a second",
         Answer::One("Usage"),
     ),
     get(
@@ -320,7 +317,7 @@ pub(super) static ROUTES: &[Route] = &[
     ),
     Route {
         query: &[
-            param("completed", Kind::Boolean, "Whether to include completed ones [default: false]"),
+            param("completed", Kind::Boolean, "Include completed frameworks [default: false]"),
             PAGE_SIZE,
             PAGE_TOKEN,
         ],
@@ -348,7 +345,7 @@ pub(super) static ROUTES: &[Route] = &[
             Op::Teardown,
             Rpc::TeardownFramework,
             "teardownFramework",
-            "End a framework and its tasks",
+            "Tear down a framework and kill its tasks",
             Answer::Done,
         )
     },
@@ -363,7 +360,7 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         query: &[
             FRAMEWORK,
-            param("ended", Kind::Boolean, "Whether to include ended ones [default: false]"),
+            param("ended", Kind::Boolean, "Include terminated executors [default: false]"),
             PAGE_SIZE,
             PAGE_TOKEN,
         ],
@@ -397,13 +394,13 @@ pub(super) static ROUTES: &[Route] = &[
             param(
                 "after",
                 Kind::Text,
-                "Only later ones: a log index, or the `next` or `id` of an earlier answer",
+                "Return events after this position: a log index, or `next` or `id` from an earlier response",
             ),
-            param("limit", Kind::Integer, "The largest number of events, at most 1000 [default: 1000]"),
+            param("limit", Kind::Integer, "Maximum number of events, at most 1000 [default: 1000]"),
             param(
                 "follow",
                 Kind::Boolean,
-                "Whether to stream them as server-sent events; so does `Accept: text/event-stream` [default: false]",
+                "Stream server-sent events, as does `Accept: text/event-stream` [default: false]",
             ),
         ],
         ..get(
@@ -411,7 +408,7 @@ pub(super) static ROUTES: &[Route] = &[
             Op::Events,
             Rpc::WatchEvents,
             "listEvents",
-            "What changed, in the order of the log",
+            "State changes, in log order",
             Answer::List("events", "Event"),
         )
     },

@@ -82,13 +82,13 @@ fn drain(agent_id: u64, fields: &Map<String, Value>) -> Result<pb::DrainAgentReq
         None | Some(Value::Null) => None,
         Some(value) => {
             let at = value.as_str().and_then(text::parse_time);
-            Some(at.ok_or_else(|| invalid("begins_at", "it must be a time such as 2026-12-24T02:00:00Z"))?)
+            Some(at.ok_or_else(|| invalid("begins_at", "must be a time such as 2026-12-24T02:00:00Z"))?)
         }
     };
     let window = match (begins_at, count(fields, "length_ms")?) {
         (None, None) => None,
         (Some(begins_ms), Some(length_ms)) => Some(pb::drain_agent_request::Window { begins_ms, length_ms }),
-        _ => return Err(invalid("length_ms", "it and `begins_at` must be given together")),
+        _ => return Err(invalid("length_ms", "must be specified together with `begins_at`")),
     };
     Ok(pb::DrainAgentRequest {
         call: None,
@@ -103,13 +103,13 @@ fn drain(agent_id: u64, fields: &Map<String, Value>) -> Result<pb::DrainAgentReq
 fn count(fields: &Map<String, Value>, name: &str) -> Result<Option<u64>, Problem> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
-        Some(value) => value.as_u64().map(Some).ok_or_else(|| invalid(name, "it must be a whole number")),
+        Some(value) => value.as_u64().map(Some).ok_or_else(|| invalid(name, "must be an integer")),
     }
 }
 
 fn yes(fields: &Map<String, Value>, name: &str) -> Result<bool, Problem> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(false),
-        Some(value) => value.as_bool().ok_or_else(|| invalid(name, "it must be true or false")),
+        Some(value) => value.as_bool().ok_or_else(|| invalid(name, "must be true or false")),
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn instead(parts: &Parts, reason: &str) -> Response {
     }
     let problem = match reason {
         "TOKEN_REQUIRED" => "",
-        _ => "Your session has ended, or was begun at another address.",
+        _ => "Your session has expired, was revoked, or was started from another IP address.",
     };
     page(StatusCode::UNAUTHORIZED, parts, to, problem.to_owned())
 }
@@ -97,7 +97,7 @@ pub(super) async fn sign_in(
     let authority = current.known.access.authorities().last();
     let pin = authority.and_then(|authority| Pin::of(&authority.certificate.as_slice().into()));
     let pin =
-        pin.ok_or_else(|| Problem::new(503, "KEYS", "this master does not know the cluster's keys yet"))?;
+        pin.ok_or_else(|| Problem::new(503, "KEYS", "this master has not loaded the cluster's keys yet"))?;
     let token = Token::new(Kind::Account, pin);
     let (account, id) = (party.caller.principal.clone(), token.id());
     let session = session(&token, until, from, current.known.now());
@@ -177,7 +177,7 @@ fn field(form: &[u8], name: &str) -> String {
     found.map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
 }
 
-fn lead_to(to: &str) -> Response {
+pub(super) fn lead_to(to: &str) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;
     let location = HeaderValue::try_from(to).unwrap_or(HeaderValue::from_static("/ui"));

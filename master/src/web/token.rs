@@ -28,8 +28,8 @@ impl Tokens {
         let known = token.split_at_checked(16).is_some_and(|(nonce, seal)| self.seal(nonce) == seal);
         if !known {
             let problem =
-                Problem::new(403, "STALE_FORM", "the form is from another website, or from an older page");
-            return Err(problem.advice("load the page again, and repeat the action there"));
+                Problem::new(403, "STALE_FORM", "the form has expired, or comes from another website");
+            return Err(problem.advice("reload the page and retry"));
         }
         let digest = Sha256::new().chain_update(self.0).chain_update(token).chain_update(path).finalize();
         let mut id = [0; 16];

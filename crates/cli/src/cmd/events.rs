@@ -52,10 +52,10 @@ pub(crate) async fn events(
         if !follow || from.is_some() && printed.is_none() {
             let what = format!("events from index {} on: {error}", from.unwrap_or_default());
             return Err(Failure::new(Code::Conflict, what)
-                .next("leave --from out to begin with the oldest event that is kept"));
+                .next("omit --from to start with the oldest retained event"));
         }
         tell!(
-            "proffer: some events were missed: no master keeps them any more; continuing with the oldest that is kept"
+            "proffer: some events were missed: no master retains them any longer; continuing with the oldest retained event"
         );
         after = None;
     }

@@ -69,13 +69,13 @@ async fn kill(cluster: &Cluster, args: KillArgs, out: &Out) -> Result<u8, Failur
                 if error.is_not_found() { cluster.admin.task(framework, &task).await.ok() } else { None };
             return Err(match row.map(|row| row.status.state).filter(|state| state.is_terminal()) {
                 Some(state) => {
-                    Failure::new(Code::NotFound, format!("task {name} has ended already ({state})"))
+                    Failure::new(Code::NotFound, format!("task {name} has already terminated ({state})"))
                 }
                 None => error.into(),
             });
         }
         if !out.is_quiet() {
-            tell!("task {name} is being ended");
+            tell!("task {name} is being killed");
         }
         Ok::<(), Failure>(())
     };

@@ -121,7 +121,7 @@ async fn ask(
                             return;
                         }
                     }
-                    Ok(None) => break "the connection ended".to_owned(),
+                    Ok(None) => break "the connection was closed".to_owned(),
                     Err(error) => break error.to_string(),
                 }
             },
@@ -214,7 +214,8 @@ fn draw(
         writeln!(page, "and {hidden} more").expect("a String takes it");
     }
     if left_out > 0 {
-        writeln!(page, "{left_out} more agents are not asked: --agent names one").expect("a String takes it");
+        writeln!(page, "{left_out} more agents are not shown: select one with --agent")
+            .expect("a String takes it");
     }
     show(&page, live).map(|()| true)
 }

@@ -35,6 +35,13 @@ pub(crate) trait Record: Serialize {
     /// Those of them that a narrow terminal can do without, the first of them first.
     const OPTIONAL: &'static [&'static str];
 
+    /// A last column that a table has only if some row has a value for it.
+    const EXTRA: &'static str = "";
+
+    /// Its value in that column, free of control characters; empty for none.
+    fn extra(&self) -> String {
+        String::new()
+    }
     /// Its id, for `--quiet`.
     fn id(&self) -> String;
     /// Its row, one cell per column, free of control characters. `now_ms` is the wall clock.
@@ -141,6 +148,10 @@ impl Out {
             Format::Jsonl => rows.iter().map(|row| line(row)).collect(),
             Format::Table if self.quiet => {
                 rows.iter().map(|row| format!("{}\n", text::clean(&row.id()))).collect()
+            }
+            Format::Table if rows.iter().any(|row| !row.extra().is_empty()) => {
+                let row = |row: &R| [row.row(now_ms), vec![text::or_dash(row.extra()).into()]].concat();
+                self.table(&[R::COLUMNS, &[R::EXTRA]].concat(), R::OPTIONAL, rows.iter().map(row).collect())
             }
             Format::Table => {
                 self.table(R::COLUMNS, R::OPTIONAL, rows.iter().map(|row| row.row(now_ms)).collect())

@@ -23,6 +23,16 @@ impl Record for Task {
     const PLURAL: &'static str = "tasks";
     const COLUMNS: &'static [&'static str] = &["TASK", "STATE", "WHY", "AGENT", "ROLE", "CPUS", "MEM", "AGE"];
     const OPTIONAL: &'static [&'static str] = &["ROLE", "AGENT", "MEM", "CPUS", "AGE", "WHY"];
+    const EXTRA: &'static str = "PORTS";
+
+    fn extra(&self) -> String {
+        // Once it has stopped, its ports may belong to another task.
+        if self.row.status.state.is_terminal() {
+            String::new()
+        } else {
+            text::clean(&self.endpoints().join(","))
+        }
+    }
 
     fn id(&self) -> String {
         format!("{}/{}", self.framework_id, self.task_id)
@@ -62,6 +72,7 @@ impl Record for Task {
             ("role", text::clean(&self.role)),
             ("resources", text::amounts(&self.row.resources)),
         ]);
+        lines.extend((!self.ports.is_empty()).then(|| ("ports", text::clean(&self.endpoints().join(", ")))));
         lines.extend(self.memory_peak_bytes.map(|peak| ("memory peak", text::size(peak))));
         let yes = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
         lines.extend(self.healthy.map(|healthy| ("healthy", yes(healthy))));
@@ -71,7 +82,9 @@ impl Record for Task {
         let group = self.group.as_ref().zip(self.group_size);
         lines.extend(group.map(|(first, size)| ("group", format!("{size} tasks, the first is {first}"))));
         lines.extend(self.executor_id.as_ref().map(|id| ("executor", text::clean(id))));
-        lines.extend(self.terminal.then(|| ("terminal", "yes: `proffer task attach` joins it".to_owned())));
+        lines.extend(
+            self.terminal.then(|| ("terminal", "yes (attach with `proffer task attach`)".to_owned())),
+        );
         lines.extend([
             ("isolation", text::clean(&optional(&self.isolation))),
             ("agent", format!("{} ({})", self.agent_id, text::clean(&self.hostname))),
@@ -178,14 +191,13 @@ impl Record for Agent {
             ("service", text::clean(&self.service)),
         ];
         if let Some(drain) = &self.drain {
-            lines.push(("empty by", drain.deadline.clone()));
+            lines.push(("drain deadline", drain.deadline.clone()));
             lines.extend(drain.returns_at.as_ref().map(|at| ("active from", at.clone())));
-            let removed = || ("then", "removed when it is out of contact".to_owned());
+            let removed = || ("then", "removed once it is disconnected".to_owned());
             lines.extend(drain.remove.then(removed));
         }
-        let window = |window: &proffer_view::Window| {
-            ("planned", format!("empty from {} to {}", window.begins_at, window.ends_at))
-        };
+        let window =
+            |window: &proffer_view::Window| ("window", format!("{} to {}", window.begins_at, window.ends_at));
         lines.extend(self.windows.iter().map(window));
         lines.extend([
             ("live tasks", self.live_tasks.to_string()),
@@ -240,7 +252,9 @@ impl Record for Framework {
             ("state", text::clean(&self.state)),
         ];
         lines.extend(self.completion_reason.as_ref().map(|why| ("completed by", text::clean(why))));
-        lines.extend(self.remaining_ms.map(|ms| ("ends in", format!("{}s unless it returns", ms / 1_000))));
+        lines.extend(
+            self.remaining_ms.map(|ms| ("torn down in", format!("{}s unless it reconnects", ms / 1_000))),
+        );
         let labels: Vec<String> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         lines.extend([
             ("roles", text::clean(&self.roles.join(" "))),

@@ -47,6 +47,7 @@ fn task(name: &str, state: TaskState, reason: Reason) -> Task {
         group: None,
         executor: String::new(),
         terminal: false,
+        published: Vec::new(),
     };
     Task::new(row, CELL)
 }
@@ -73,6 +74,23 @@ fw_7f3a_1c/seven  FAILED   exit 7  agt_7f3a_3  *     0.1   64MiB  1m
         out(Format::Table).list_text::<Task>(&[], NOW),
         "TASK  STATE  WHY  AGENT  ROLE  CPUS  MEM  AGE\n"
     );
+}
+
+#[test]
+fn published_ports_are_listed_and_shown() {
+    let mut row = task("web", TaskState::Running, Reason::None).row;
+    row.resources = Resources::parse("cpus:0.1;mem:64MiB;ports:[31000-31001]").unwrap();
+    let on_host = Task::new(row.clone(), CELL);
+    let port = |host, container, udp| proffer_types::ports::PortMapping { host, container, udp };
+    row.published = vec![port(31_000, 80, false), port(31_001, 53, true)];
+    let rows = [Task::new(row, CELL), on_host, task("none", TaskState::Running, Reason::None)];
+    let table = out(Format::Table).list_text(&rows, NOW);
+    let last: Vec<&str> = table.lines().filter_map(|line| line.rsplit(' ').next()).collect();
+    assert_eq!(last, ["PORTS", "node1:31000->80/tcp,node1:31001->53/udp", "node1:31000-31001", "-"]);
+    assert!(rows[0].details().contains(&("ports", "node1:31000->80/tcp, node1:31001->53/udp".into())));
+    let expected =
+        serde_json::json!({ "host": "node1", "host_port": 31_001, "container_port": 53, "protocol": "udp" });
+    assert_eq!(serde_json::to_value(&rows[0]).unwrap()["published_ports"][1], expected);
 }
 
 #[test]
@@ -113,6 +131,7 @@ fn a_task_in_json() {
         "memory_bytes": 67_108_864,
         "disk_bytes": 0,
         "ports": [],
+        "published_ports": [],
         "memory_peak_bytes": null,
         "output_dropped_bytes": null,
         "healthy": null,

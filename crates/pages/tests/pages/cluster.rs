@@ -82,6 +82,7 @@ fn task_row(n: u64, framework: u64, name: &str, role: &str) -> TaskRow {
         group: None,
         executor: String::new(),
         terminal: false,
+        published: Vec::new(),
     }
 }
 

@@ -102,6 +102,11 @@ impl Default for Data {
                 token: "4f1c".into(),
                 user: "ops".into(),
                 stream: String::new(),
+                sees_cluster: true,
+                sees_agents: true,
+                may_act: true,
+                has_gpus: true,
+                sort: Sort::new("", "/ui/tasks".into()),
             },
             overview: Overview {
                 status: status.clone(),
@@ -150,6 +155,8 @@ impl Default for Data {
                     previous: String::new(),
                     next: "/ui/tasks?page=2".into(),
                 },
+                found_agents: Matches { first: vec![("agt_7f3a_c".into(), "r2-node05".into())], total: 3 },
+                found_frameworks: Matches::default(),
             },
             task: TaskPage {
                 task: tasks[20].clone(),
@@ -160,6 +167,8 @@ impl Default for Data {
                     text: "GET /v2/search?q=winter+boots 200 11 ms\nGET /v2/search?q=<b>sale</b> 200\n"
                         .repeat(9),
                     bytes: Some(3_250_586),
+                    skipped: 3_234_202,
+                    other_bytes: Some(0),
                     problem: String::new(),
                     download: "/ui/tasks/a/b/download".into(),
                 },

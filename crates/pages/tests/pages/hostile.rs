@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use proffer_pages::data::{Frame, Output, Pages, SignIn};
-use proffer_pages::{event_item, log_text};
+use proffer_pages::data::{Frame, Output, Pages, SignIn, Sort};
+use proffer_pages::{OutputHtml, event_item};
 use proffer_view::{Agent, Event, Explanation, Framework, Offer, Task};
 
 use crate::data::{Data, pages};
@@ -23,6 +23,8 @@ fn filled(text: &str) -> Data {
     let map = || BTreeMap::from([(own(), own())]);
 
     data.frame = Frame { token: own(), user: own(), stream: own(), roles: vec![own()], ..data.frame };
+    data.frame.sort = Sort::new(text, own());
+    data.tasks.found_agents.first = vec![(own(), own())];
     data.sign_in = SignIn { host: own(), to: own(), problem: own() };
     for notice in &mut data.overview.attention {
         (notice.title, notice.text, notice.href) = (own(), own(), own());
@@ -64,8 +66,7 @@ fn filled(text: &str) -> Data {
     fill_task(&mut data.task.task, text);
     data.task.framework = own();
     data.task.path = own();
-    data.task.output =
-        Output { stream: own(), text: own(), bytes: None, problem: String::new(), download: own() };
+    data.task.output = Output { stream: own(), text: own(), download: own(), ..Output::default() };
     for file in data.task.files.iter_mut().flatten() {
         (file.name, file.href) = (own(), own());
     }
@@ -98,6 +99,7 @@ fn fill_event(event: &mut Event, text: &str) {
     (event.kind, event.at, event.state, event.reason, event.text) = (own(), own(), own(), own(), own());
     (event.framework_id, event.agent_id, event.launch_id) = (Some(own()), Some(own()), Some(own()));
     (event.task_id, event.executor_id) = (own(), own());
+    (event.hostname, event.framework_name) = (own(), own());
 }
 
 fn fill_agent(agent: &mut Agent, text: &str) {
@@ -144,7 +146,11 @@ fn fill_why(why: &mut Explanation, text: &str) {
 /// Whatever a text says, the page has the same elements with the same attributes.
 #[test]
 fn no_markup_comes_of_text() {
-    let shapes = |html: &str| elements(html).iter().map(Element::shape).collect::<Vec<_>>();
+    let shapes = |html: &str| {
+        // The one exception: ANSI colours in output.
+        let is_text = |element: &&Element| element.get("class") != Some("ansi red");
+        elements(html).iter().filter(is_text).map(Element::shape).collect::<Vec<_>>()
+    };
     let hidden = |c: char| {
         (c.is_control() && c != '\n' && c != '\t') || "\u{202e}\u{200f}\u{2066}\u{200b}\u{feff}".contains(c)
     };
@@ -165,6 +171,10 @@ fn no_markup_comes_of_text() {
 fn what_is_added_to_lists_is_text_too() {
     let mut event = Data::default().events.events.remove(0);
     fill_event(&mut event, &hostile());
-    assert_eq!(elements(&event_item(&event, 0)).iter().filter(|element| element.name == "img").count(), 0);
-    assert_eq!(elements(&format!("<p>{}</p>", log_text(&hostile()))).len(), 1);
+    assert_eq!(
+        elements(&event_item(&event, 0, true)).iter().filter(|element| element.name == "img").count(),
+        0
+    );
+    let output = elements(&OutputHtml::default().push(&hostile()));
+    assert_eq!(output.iter().map(Element::shape).collect::<Vec<_>>(), ["span class"], "only the colour");
 }

@@ -1,6 +1,7 @@
 //! Every page, rendered from a made-up cluster.
 
 mod cluster;
+mod content;
 mod data;
 mod hostile;
 mod markup;

@@ -86,9 +86,7 @@ fn live_parts_are_the_elements_with_their_ids() {
             assert!(ids.insert(id), "{name}: {id} twice");
         }
         let expected: &[&str] = match name {
-            "index" => {
-                &["head", "n-tasks", "attention", "pool-gpu", "task-states", "masters", "top-frameworks"]
-            }
+            "index" => &["head", "n-tasks", "attention", "pool", "task-states", "masters", "top-frameworks"],
             "empty" => &["first-agent"],
             "agents" => &["topology"],
             "agents-table" => &["agents"],

@@ -6,6 +6,7 @@ use proffer_types::call::Call;
 use proffer_types::command::AdminId;
 use proffer_types::event::Group;
 use proffer_types::limits::{DURATION_MAX_MS, PAGE_ROWS_MAX};
+use proffer_types::ports::PortMapping;
 use proffer_types::resources::Resources;
 use proffer_types::service::ServiceOrder;
 use proffer_types::{AgentId, AgentService, ClusterTime, FrameworkId, LaunchId, MasterId, TaskId};
@@ -273,8 +274,14 @@ pub fn task_row(task: pb::Task) -> Result<TaskRow, Malformed> {
                 .then_some(Group { first: LaunchId(task.group_first), size: task.group_size }),
             executor: task.executor_id,
             terminal: task.terminal,
+            published: task.published_ports.iter().filter_map(published_port).collect(),
         })
     })
+}
+
+fn published_port(port: &pb::PublishedPort) -> Option<PortMapping> {
+    let (host, container) = (port.host_port.try_into().ok()?, port.container_port.try_into().ok()?);
+    Some(PortMapping { host, container, udp: port.udp })
 }
 
 /// A list of executors that is asked for: of which framework, and whether ended ones are wanted.

@@ -121,6 +121,10 @@ pub fn event_row(event: pb::Event) -> EventRow {
         state: event.state,
         reason: event.reason,
         text: event.text,
+        exit_code: event.exit_code,
+        signal: event.signal,
+        hostname: event.hostname,
+        framework_name: event.framework_name,
     }
 }
 

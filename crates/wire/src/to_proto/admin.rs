@@ -1,6 +1,7 @@
 //! What operators ask and see.
 
 use proffer_types::command::AdminId;
+use proffer_types::ports::PortMapping;
 use proffer_types::{AgentId, FrameworkId, TaskId};
 
 use super::agents::attributes;
@@ -130,7 +131,12 @@ pub fn task_row(task: &TaskRow) -> pb::Task {
         group_size: task.group.map(|group| group.size).unwrap_or_default(),
         executor_id: task.executor.clone(),
         terminal: task.terminal,
+        published_ports: task.published.iter().map(published_port).collect(),
     }
+}
+
+fn published_port(port: &PortMapping) -> pb::PublishedPort {
+    pb::PublishedPort { host_port: port.host.into(), container_port: port.container.into(), udp: port.udp }
 }
 
 /// An executor.
