@@ -1,17 +1,22 @@
 //! The file of a backup: the whole replicated state at one index of the log.
 //!
-//! It begins with `PROFFERB`, the version (2 bytes), and the term of the last entry (8). Each snapshot segment follows behind
-//! its length (4). After a length of 0 comes the SHA-256 of everything before. All numbers are little-endian.
+//! It begins with `PROFFERB`, the version (2 bytes), the term of the last entry (8) and, from version 2, the time at which it
+//! was saved (8, milliseconds since 1970). Each snapshot segment follows behind its length (4). After a length of 0 comes the
+//! SHA-256 of everything before. All numbers are little-endian.
 
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use proffer_registry::Registry;
+use proffer_types::level;
+use proffer_view::text::now_ms;
 use proffer_wire::log::{decode_segment, encode_segment};
 use sha2::{Digest, Sha256};
 
 const MAGIC: &[u8; 8] = b"PROFFERB";
-const VERSION: u16 = 1;
+const VERSION: u16 = 2;
+/// Written until the upgrade to 0.3 is finished, so that a master that is downgraded can still restore it.
+const VERSION_WITHOUT_TIME: u16 = 1;
 const DIGEST_BYTES: usize = 32;
 /// A segment has about a thousand records.
 const SEGMENT_BYTES_MAX: usize = 1 << 30;
@@ -39,7 +44,11 @@ pub enum Error {
 /// Encodes a backup and passes it on piece by piece, until `write` says that nobody reads it any more.
 pub(crate) fn encode(registry: &Registry, term: u64, mut write: impl FnMut(Bytes) -> bool) {
     let mut hash = Sha256::new();
-    let head = [&MAGIC[..], &VERSION.to_le_bytes(), &term.to_le_bytes()].concat();
+    let head = if registry.level() >= level::V0_3 {
+        [&MAGIC[..], &VERSION.to_le_bytes(), &term.to_le_bytes(), &now_ms().to_le_bytes()].concat()
+    } else {
+        [&MAGIC[..], &VERSION_WITHOUT_TIME.to_le_bytes(), &term.to_le_bytes()].concat()
+    };
     let segments = registry.image().flat_map(|segment| {
         let bytes = encode_segment(&segment);
         let length = u32::try_from(bytes.len()).expect("segments are small").to_le_bytes();
@@ -55,11 +64,21 @@ pub(crate) fn encode(registry: &Registry, term: u64, mut write: impl FnMut(Bytes
     write(Bytes::copy_from_slice(&hash.finalize()));
 }
 
-/// Reads a backup: the state, and the term of its last entry.
+/// The content of a backup.
+#[derive(Debug)]
+pub struct Backup {
+    pub registry: Registry,
+    /// The term of its last entry.
+    pub term: u64,
+    /// When it was saved, in milliseconds since 1970; `None` in the first format.
+    pub saved_ms: Option<u64>,
+}
+
+/// Reads a backup and verifies its checksum.
 ///
 /// # Errors
 /// See [`Error`].
-pub fn decode(mut file: impl Read) -> Result<(Registry, u64), Error> {
+pub fn read(mut file: impl Read) -> Result<Backup, Error> {
     let mut hash = Sha256::new();
     let mut take = |length: usize| -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
@@ -73,12 +92,15 @@ pub fn decode(mut file: impl Read) -> Result<(Registry, u64), Error> {
     }
     let head = take(10)?;
     let version = u16::from_le_bytes([head[0], head[1]]);
-    if version != VERSION {
+    if !(VERSION_WITHOUT_TIME..=VERSION).contains(&version) {
         return Err(Error::Newer { found: version });
     }
     let term = u64::from_le_bytes(head[2..].try_into().expect("eight bytes"));
     hash.update(&magic);
     hash.update(&head);
+    let saved = if version == VERSION_WITHOUT_TIME { Vec::new() } else { take(8)? };
+    hash.update(&saved);
+    let saved_ms = saved.try_into().ok().map(u64::from_le_bytes);
     let mut segments = Vec::new();
     loop {
         let length = take(4)?;
@@ -100,7 +122,8 @@ pub fn decode(mut file: impl Read) -> Result<(Registry, u64), Error> {
     let decoded: Result<Vec<_>, _> = segments.iter().map(|bytes| decode_segment(bytes)).collect();
     let registry = Registry::from_image(decoded.map_err(|error| Error::State(error.to_string()))?);
     // What exactly contradicts what is the error's source.
-    Ok((registry.map_err(|error| Error::State(format!("{:#}", anyhow::Error::new(error))))?, term))
+    let registry = registry.map_err(|error| Error::State(format!("{:#}", anyhow::Error::new(error))))?;
+    Ok(Backup { registry, term, saved_ms })
 }
 
 #[cfg(test)]
@@ -119,10 +142,10 @@ mod tests {
     #[test]
     fn a_backup_comes_back_or_says_what_is_wrong() {
         let bytes = backup();
-        let (registry, term) = decode(bytes.as_slice()).expect("a backup");
+        let Backup { registry, term, .. } = read(bytes.as_slice()).expect("a backup");
         assert_eq!((registry.state_hash(), term), (Registry::new().state_hash(), 7));
         for end in 0..bytes.len() {
-            let error = decode(&bytes[..end]).expect_err("cut short");
+            let error = read(&bytes[..end]).expect_err("cut short");
             assert!(
                 if end < 8 { matches!(error, Error::Other) } else { matches!(error, Error::Short) },
                 "{end}"
@@ -131,10 +154,10 @@ mod tests {
         for at in 0..bytes.len() {
             let mut bad = bytes.clone();
             bad[at] ^= 1;
-            assert!(decode(bad.as_slice()).is_err(), "byte {at}");
+            assert!(read(bad.as_slice()).is_err(), "byte {at}");
         }
         let mut newer = bytes.clone();
         newer[8] = 9;
-        assert!(matches!(decode(newer.as_slice()), Err(Error::Newer { found: 9 })));
+        assert!(matches!(read(newer.as_slice()), Err(Error::Newer { found: 9 })));
     }
 }

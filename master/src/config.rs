@@ -11,6 +11,8 @@ use proffer_telemetry::Format;
 use proffer_types::limits;
 use proffer_types::text::{bare, parse_address, parse_listen};
 
+use crate::recovery::KeyOptions;
+
 /// Read if `--config` does not name another file and this one is there.
 const CONFIG_FILE: &str = "/etc/proffer/master.toml";
 /// Where masters listen unless they are told otherwise.
@@ -98,11 +100,27 @@ pub enum Verb {
         /// Revoke the tokens of all accounts. Otherwise tokens revoked after the backup become valid again
         #[arg(long)]
         revoke_tokens: bool,
+        #[command(flatten)]
+        keys: KeyOptions,
+    },
+    /// Verify a backup and describe it, without restoring it.
+    Inspect {
+        /// A file written by `proffer admin snapshot save`.
+        file: PathBuf,
+        /// Also verify that the recovery key in this file decrypts it; `-` for standard input; may be repeated
+        #[arg(long, value_name = "PATH")]
+        recovery_key_file: Vec<PathBuf>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Recover the cluster from this master's data directory after quorum is permanently lost.
     ///
     /// All other masters of the cluster must be stopped. Then start this one without --peers, and add others to it.
-    Recover,
+    Recover {
+        #[command(flatten)]
+        keys: KeyOptions,
+    },
 }
 
 /// The settings in force.

@@ -10,19 +10,20 @@ use proffer_master::recovery;
 fn main() -> ExitCode {
     proffer_identity::keep_memory_private();
     let flags = Flags::parse();
-    let config = match Config::load(&flags) {
-        Ok(config) => config,
-        Err(problems) => {
+    let done = match (&flags.verb, Config::load(&flags)) {
+        // Works on any machine, whatever its configuration.
+        (Some(Verb::Inspect { file, recovery_key_file, json }), _) => {
+            recovery::inspect(file, recovery_key_file, *json).and_then(tell)
+        }
+        (_, Err(problems)) => {
             eprintln!("proffer-master: {problems}");
             return ExitCode::from(2);
         }
-    };
-    let done = match &flags.verb {
-        Some(Verb::Restore { file, generation, revoke_tokens }) => {
-            recovery::restore(&config, file, *generation, *revoke_tokens).and_then(tell)
+        (Some(Verb::Restore { file, generation, revoke_tokens, keys }), Ok(config)) => {
+            recovery::restore(&config, file, *generation, *revoke_tokens, keys).and_then(tell)
         }
-        Some(Verb::Recover) => recovery::recover(&config).and_then(tell),
-        None => proffer_master::daemon::run(flags, &config),
+        (Some(Verb::Recover { keys }), Ok(config)) => recovery::recover(&config, keys).and_then(tell),
+        (None, Ok(config)) => proffer_master::daemon::run(flags, &config),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,8 +1,11 @@
-//! The worst day: a cluster goes on from a backup, or from the one data directory that is left.
+//! Disaster recovery: a cluster continues from a backup, or from the one data directory that is left.
 //!
-//! Either way one master begins alone, with the state under a new recovery generation: its orders count more than those of
-//! any leader before, whatever their term. Others are added to it as usual.
+//! Either way one master starts alone, with the state under a new recovery generation: its orders take precedence over those
+//! of any earlier leader, whatever their term. Other masters are added as usual.
 
+mod dirs;
+mod inspect;
+mod keys;
 mod valid;
 
 use std::fs;
@@ -16,97 +19,160 @@ use proffer_types::{Master, MasterId, TaskState};
 use proffer_view::text::{age, now_ms};
 use proffer_wire::log::{decode_entry, decode_segment, encode_segment};
 
-use crate::backup;
+use crate::backup::{self, Backup};
 use crate::config::Config;
+use dirs::Created;
+pub use inspect::inspect;
+pub use keys::KeyOptions;
+use keys::Prepared;
 
 /// Where [`recover`] puts what was in the data directory.
 const BEFORE: &str = "before-recovery";
 /// Where it makes the new content first, so that a full disk changes nothing.
 const AFTER: &str = "after-recovery";
 
-/// Makes the data directory of a new, single master from a backup, without any account's tokens if `revoke_tokens`. Returns
-/// what to tell the operator.
+/// Creates the data directory and the keys of a new, single master from a backup, without any account's tokens if
+/// `revoke_tokens`. Returns what to tell the operator.
 ///
 /// # Errors
-/// The file is no backup, or the directory is not empty.
+/// The file is not a backup, the recovery key is missing or wrong, or the directory is not empty. Nothing is left behind.
 pub fn restore(
     config: &Config,
     file: &Path,
     generation: Option<u16>,
     revoke_tokens: bool,
+    options: &KeyOptions,
 ) -> anyhow::Result<String> {
     let dir = &config.data_dir;
-    let opened = fs::File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
-    let (mut registry, term) =
-        backup::decode(BufReader::new(opened)).with_context(|| file.display().to_string())?;
-    let cluster = registry.cluster().unwrap_or_default();
-    ensure!(registry.cluster().is_some(), "{} is of a cluster that has not begun", file.display());
-    let _lock = DirLock::take(dir)?;
+    let unchanged = || format!("nothing is changed in {}", dir.display());
+    let Backup { mut registry, term, .. } = open(file)?;
+    let cluster = registry.cluster().with_context(|| format!("{} contains no cluster", file.display()))?;
     let (summary, applied) = (summary(&registry), registry.applied());
     let least = next_generation(&registry)?;
     let generation = generation.unwrap_or(least);
     ensure!(generation >= least, "--generation {generation}: the backup needs at least {least}");
+    let keys = Prepared::new(config, &registry, options).with_context(unchanged)?;
     if revoke_tokens {
         registry.end_tokens();
     }
-    let registry = recovered(config, registry, generation);
+    let registry = recovered(config, registry, generation, keys.as_ref());
     let valid = valid::list(&registry, now_ms());
-    begin(dir, config, &registry, term)
-        .with_context(|| format!("nothing is changed in {}", dir.display()))?;
+    let mut created = Created::default();
+    let installed = match write(config, &registry, term, keys.as_ref(), &mut created) {
+        Ok(installed) => installed,
+        Err(error) => {
+            created.remove();
+            return Err(error.context(unchanged()));
+        }
+    };
+    dirs::hand_over(config).context("the backup is restored, but the master may not be able to read it")?;
     Ok(format!(
-        "{} has the state of cluster {cluster} as of log index {applied}: {summary}. This is recovery generation \
+        "Restored cluster {cluster} as of log index {applied} into {}: {summary}. This is recovery generation \
          {generation}.\n\
-         What changed after that is lost: agents end the tasks that they were given later.\n{valid}{}",
+         Later changes are lost: agents stop the tasks that were launched after the backup.\n{installed}{valid}{}",
         dir.display(),
-        next(config)
+        next(config, keys.is_some())
     ))
 }
 
-/// Lets the master whose data directory is left go on alone. What was there is kept beside it. Returns what to tell the
-/// operator.
+fn open(file: &Path) -> anyhow::Result<Backup> {
+    let opened = fs::File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
+    backup::read(BufReader::new(opened)).with_context(|| file.display().to_string())
+}
+
+/// Writes a restored state and its keys, or neither.
+fn write(
+    config: &Config,
+    registry: &Registry,
+    term: u64,
+    keys: Option<&Prepared>,
+    created: &mut Created,
+) -> anyhow::Result<String> {
+    let dir = &config.data_dir;
+    created.create(dir)?;
+    let had_lock = dir.join("lock").exists();
+    let _lock = DirLock::take(dir)?;
+    let written = begin(dir, config, registry, term).and_then(|()| {
+        install(config, keys, created).inspect_err(|_| {
+            for part in found::PARTS.map(|part| dir.join(part)) {
+                let _ = fs::remove_file(&part).or_else(|_| fs::remove_dir_all(&part));
+            }
+        })
+    });
+    if written.is_err() && !had_lock {
+        let _ = fs::remove_file(dir.join("lock"));
+    }
+    written
+}
+
+fn install(config: &Config, keys: Option<&Prepared>, created: &mut Created) -> anyhow::Result<String> {
+    let Some(keys) = keys else { return Ok(String::new()) };
+    created.create(&config.keys_dir)?;
+    keys.install(&config.keys_dir)
+}
+
+/// Lets the master whose data directory is left continue alone. The previous content is kept in a subdirectory. Returns what
+/// to tell the operator.
 ///
 /// # Errors
-/// The directory holds no cluster, is damaged or in use.
-pub fn recover(config: &Config) -> anyhow::Result<String> {
+/// The directory holds no cluster, is damaged or in use, or the keys of a secured cluster are missing.
+pub fn recover(config: &Config, options: &KeyOptions) -> anyhow::Result<String> {
     let dir = &config.data_dir;
     ensure!(
         dir.join("identity").is_file(),
-        "{} is no master's data directory: set --data-dir",
+        "{} is not a master's data directory: set --data-dir",
         dir.display()
     );
     let _lock = DirLock::take(dir)?;
+    let report = recover_locked(config, options);
+    // Also after a failure: opening the log may have created files.
+    let handed_over = dirs::hand_over(config);
+    let report = report?;
+    handed_over.context("the cluster is recovered, but the master may not be able to read it")?;
+    Ok(report)
+}
+
+fn recover_locked(config: &Config, options: &KeyOptions) -> anyhow::Result<String> {
+    let dir = &config.data_dir;
+    let unchanged = || format!("nothing is changed in {}", dir.display());
     let Some(content) = found::read(dir)? else {
         bail!("the master in {} never belonged to a cluster: there is nothing to recover", dir.display());
     };
     ensure!(content.id == config.id, "{} belongs to master {}: set --id {1}", dir.display(), content.id);
     let (registry, last) = replay(&content)?;
-    let cluster = registry.cluster().context("its cluster has not begun")?;
+    let cluster = registry.cluster().context("its cluster was never formed: there is nothing to recover")?;
     let generation = next_generation(&registry)?;
-    let summary = summary(&registry);
-    let applied = registry.applied();
+    let (summary, applied) = (summary(&registry), registry.applied());
+    let keys = Prepared::new(config, &registry, options).with_context(unchanged)?;
+    let registry = recovered(config, registry, generation, keys.as_ref());
     let new = dir.join(AFTER);
-    // Of an earlier try that was interrupted.
+    // Left by an interrupted attempt.
     let _ = fs::remove_dir_all(&new);
-    if let Err(error) = begin(&new, config, &recovered(config, registry, generation), last.term) {
-        let _ = fs::remove_dir_all(&new);
-        return Err(error.context(format!("nothing is changed in {}", dir.display())));
-    }
+    let mut created = Created::default();
+    let written =
+        begin(&new, config, &registry, last.term).and_then(|()| install(config, keys.as_ref(), &mut created));
+    let installed = match written {
+        Ok(installed) => installed,
+        Err(error) => {
+            let _ = fs::remove_dir_all(&new);
+            created.remove();
+            return Err(error.context(unchanged()));
+        }
+    };
     let kept = free_name(dir);
     // An identity without its log would be a master that has forgotten its votes: it goes first and comes last.
     move_parts(dir, &kept, found::PARTS.into_iter())?;
     move_parts(&new, dir, found::PARTS.into_iter().rev())?;
     fs::remove_dir(&new).with_context(|| format!("cannot remove {}", new.display()))?;
-    fs::File::open(dir).and_then(|dir| dir.sync_all()).context("store the names of files")?;
+    fs::File::open(dir).and_then(|dir| dir.sync_all()).context("cannot sync the data directory")?;
     Ok(format!(
-        "Master {} goes on alone with the state of cluster {cluster} as of log index {}: {}. This is recovery generation \
-         {generation}.\n{}\n\
-         What was in the data directory is in {}.\n{}",
+        "Master {} is now the only master of cluster {cluster}, as of log index {applied}: {summary}. This is recovery \
+         generation {generation}.\n{}\n\
+         The previous content of the data directory is in {}.\n{installed}{}",
         config.id,
-        applied,
-        summary,
         lost(&content, &last),
         kept.display(),
-        next(config)
+        next(config, keys.is_some())
     ))
 }
 
@@ -147,19 +213,17 @@ pub fn replay(content: &Content) -> anyhow::Result<(Registry, Last)> {
 fn lost(content: &Content, last: &Last) -> String {
     let when = match last.wall_ms {
         0 => "Its log has no entry after its last snapshot".to_owned(),
-        _ => format!("The last entry of its log was made {} ago", age(last.wall_ms, now_ms())),
+        _ => format!("The last entry of its log was written {} ago", age(last.wall_ms, now_ms())),
     };
     let open = content.entries.iter().filter(|entry| entry.index > content.commit).count();
     let open = match open {
         0 => String::new(),
-        1 => " Whether the cluster had confirmed the last entry is not known; it counts.".to_owned(),
-        open => format!(
-            " Of the last {open} entries it is not known whether the cluster had confirmed them; they count."
-        ),
+        1 => " The last entry may not have been committed; it is applied.".to_owned(),
+        open => format!(" The last {open} entries may not have been committed; they are applied."),
     };
     format!(
-        "{when}. If other masters confirmed anything later, that is lost: tasks launched since then are ended, frameworks \
-         registered since then must register again, and of tasks that ended since then the result is unknown.{open}"
+        "{when}. Anything that other masters committed later is lost: tasks launched since then are stopped, frameworks \
+         registered since then must register again, and the results of tasks that exited since then are unknown.{open}"
     )
 }
 
@@ -169,10 +233,11 @@ fn summary(registry: &Registry) -> String {
     format!("{} agents, {frameworks} frameworks, {running} running tasks", registry.agents_len())
 }
 
-fn next(config: &Config) -> String {
+fn next(config: &Config, is_secured: bool) -> String {
+    let how = if is_secured { "`proffer auth join-token --master`" } else { "`proffer master add`" };
     format!(
-        "Start master {} as before, without --peers. Then add others, each with an empty data directory: `proffer master \
-         add`. Agents and frameworks must be told the new addresses if these changed",
+        "Start master {}, without `peers` in its configuration. Then add other masters, each with an empty data directory: \
+         {how}. If the masters' addresses changed, update agents and frameworks.",
         config.id
     )
 }
@@ -184,7 +249,7 @@ fn free_name(dir: &Path) -> PathBuf {
 
 /// Moves these parts of a data directory, in this order.
 fn move_parts<'a>(from: &Path, to: &Path, parts: impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
-    fs::create_dir_all(to).with_context(|| format!("cannot make {}", to.display()))?;
+    fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
     for part in parts.filter(|part| from.join(part).exists()) {
         let from = from.join(part);
         fs::rename(&from, to.join(part)).with_context(|| format!("cannot move {}", from.display()))?;
@@ -197,8 +262,13 @@ fn next_generation(registry: &Registry) -> anyhow::Result<u16> {
 }
 
 /// The state of a cluster whose only master is this one.
-fn recovered(config: &Config, registry: Registry, generation: u16) -> Registry {
-    registry.recovered(generation, Master::founder(MasterId(config.id), config.advertise.clone()))
+fn recovered(config: &Config, registry: Registry, generation: u16, keys: Option<&Prepared>) -> Registry {
+    let mut registry =
+        registry.recovered(generation, Master::founder(MasterId(config.id), config.advertise.clone()));
+    if let Some(keys) = keys {
+        keys.register(config, &mut registry);
+    }
+    registry
 }
 
 /// Writes the state as that of a master which is alone.

@@ -99,7 +99,7 @@ pub(crate) fn state_of(data: &Path, index: u64) -> Registry {
 
 /// The state in a backup.
 fn state_in(backup: &str) -> Registry {
-    backup::decode(fs::File::open(backup).expect("a backup")).expect("a whole one").0
+    backup::read(fs::File::open(backup).expect("a backup")).expect("a whole one").registry
 }
 
 /// Compares the hashes of two states of which the second was recovered from the first: what that changes on purpose is

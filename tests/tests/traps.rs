@@ -197,7 +197,7 @@ async fn an_operator_changes_secrets_and_no_accounts() {
     let roles: Vec<&str> = secrets.iter().map(|secret| secret.role.as_str()).collect();
     assert_eq!(roles, ["eng/web"]);
     let denied = access::get(&client).await.expect_err("accounts are for administrators").to_string();
-    assert!(denied.contains("auth.change") && denied.contains("admin:/"), "{denied}");
+    assert!(denied.contains("auth.change") && denied.contains("admin:eng"), "{denied}");
     let delete =
         |role: &str| Order::DeleteSecret(access::DeleteSecret { role: role.into(), name: "db".into() });
     access::change(&client, delete("eng/web")).await.expect("its own role");

@@ -703,6 +703,9 @@ pub(crate) enum SnapshotVerb {
     /// Create a new master's data directory from a backup.
     ///
     /// Runs `proffer-master restore`. That master starts as the only member; then add others.
+    #[command(
+        after_help = "Example:\n  proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key"
+    )]
     Restore {
         /// A file written by `snapshot save`.
         file: PathBuf,
@@ -715,6 +718,16 @@ pub(crate) enum SnapshotVerb {
         #[command(flatten)]
         master: LocalMaster,
     },
+    /// Verify a backup and show what it contains, and which recovery key it needs.
+    ///
+    /// Runs `proffer-master inspect`; needs no cluster.
+    Inspect {
+        /// A file written by `snapshot save`.
+        file: PathBuf,
+        /// Also verify that the recovery key in this file decrypts the backup; `-` for standard input; may be repeated.
+        #[arg(long, value_name = "PATH")]
+        recovery_key_file: Vec<PathBuf>,
+    },
 }
 
 /// A master on this machine that does not run.
@@ -726,6 +739,13 @@ pub(crate) struct LocalMaster {
     /// Its id [default: as in its settings].
     #[arg(long, value_name = "N")]
     pub(crate) id: Option<u64>,
+    /// A file with the output of `proffer auth recovery-key`, or `-` for standard input; may be repeated. Required for a
+    /// secured cluster, unless its keys are still on this machine.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) recovery_key_file: Vec<PathBuf>,
+    /// Delete secrets that none of the keys decrypts, instead of failing.
+    #[arg(long)]
+    pub(crate) drop_unreadable_secrets: bool,
 }
 
 fn interval(text: &str) -> Result<Duration, String> {

@@ -34,7 +34,7 @@ pub async fn change(client: &AdminClient, order: Order) -> Result<ChangeAccessRe
     let what = "change the access configuration";
     let call = Some(to_proto::admin_call(client.new_call().await?));
     let request = ChangeAccessRequest { call, order: Some(order) };
-    let answer = client.ask_any(what, async |c| service(c).change_access(request.clone()).await).await?;
+    let answer = client.ask_change(what, async |c| service(c).change_access(request.clone()).await).await?;
     client.seen_in(what, answer.view.clone())?;
     Ok(answer)
 }

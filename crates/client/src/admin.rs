@@ -313,7 +313,8 @@ impl AdminClient {
     ) -> Result<Vec<MasterRow>, Error> {
         let call = Some(to_proto::admin_call(self.new_call().await?));
         let request = pb::ChangeMastersRequest { call, change: Some(change) };
-        let answer = self.ask(what, async |mut c| c.change_masters(request.clone()).await).await?;
+        let answer =
+            self.ask_change(what, async |c| admin_service(c).change_masters(request.clone()).await).await?;
         self.seen_in(what, answer.view)?;
         Ok(answer.masters.into_iter().map(from_proto::master_row).collect())
     }
@@ -350,7 +351,8 @@ impl AdminClient {
         let what = "kill a task";
         let grace_ms = grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX));
         let request = to_proto::kill_task(self.new_call().await?, framework, task, grace_ms);
-        let answer = self.ask(what, async |mut c| c.kill_task(request.clone()).await).await?;
+        let answer =
+            self.ask_change(what, async |c| admin_service(c).kill_task(request.clone()).await).await?;
         self.seen_in(what, answer.view)
     }
 
@@ -358,7 +360,9 @@ impl AdminClient {
     pub async fn teardown(&self, framework: FrameworkId) -> Result<(), Error> {
         let what = "tear down a framework";
         let request = to_proto::teardown_framework(self.new_call().await?, framework);
-        let answer = self.ask(what, async |mut c| c.teardown_framework(request.clone()).await).await?;
+        let answer = self
+            .ask_change(what, async |c| admin_service(c).teardown_framework(request.clone()).await)
+            .await?;
         self.seen_in(what, answer.view)
     }
 
@@ -366,7 +370,8 @@ impl AdminClient {
     pub async fn drain_agent(&self, agent: AgentId, drain: &DrainOptions) -> Result<(), Error> {
         let what = "drain an agent";
         let request = to_proto::drain_agent(self.new_call().await?, agent, drain);
-        let answer = self.ask(what, async |mut c| c.drain_agent(request.clone()).await).await?;
+        let answer =
+            self.ask_change(what, async |c| admin_service(c).drain_agent(request.clone()).await).await?;
         self.seen_in(what, answer.view)
     }
 
@@ -374,7 +379,8 @@ impl AdminClient {
     pub async fn deactivate_agent(&self, agent: AgentId) -> Result<(), Error> {
         let what = "deactivate an agent";
         let request = to_proto::deactivate_agent(self.new_call().await?, agent);
-        let answer = self.ask(what, async |mut c| c.deactivate_agent(request.clone()).await).await?;
+        let answer =
+            self.ask_change(what, async |c| admin_service(c).deactivate_agent(request.clone()).await).await?;
         self.seen_in(what, answer.view)
     }
 
@@ -382,7 +388,8 @@ impl AdminClient {
     pub async fn reactivate_agent(&self, agent: AgentId, windows: bool) -> Result<(), Error> {
         let what = "reactivate an agent";
         let request = to_proto::reactivate_agent(self.new_call().await?, agent, windows);
-        let answer = self.ask(what, async |mut c| c.reactivate_agent(request.clone()).await).await?;
+        let answer =
+            self.ask_change(what, async |c| admin_service(c).reactivate_agent(request.clone()).await).await?;
         self.seen_in(what, answer.view)
     }
 
@@ -390,7 +397,8 @@ impl AdminClient {
     pub async fn remove_agent(&self, agent: AgentId, with_tasks: bool) -> Result<(), Error> {
         let what = "remove an agent";
         let request = to_proto::remove_agent(self.new_call().await?, agent, with_tasks);
-        let answer = self.ask(what, async |mut c| c.remove_agent(request.clone()).await).await?;
+        let answer =
+            self.ask_change(what, async |c| admin_service(c).remove_agent(request.clone()).await).await?;
         self.seen_in(what, answer.view)
     }
 

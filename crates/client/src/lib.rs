@@ -26,6 +26,7 @@
 
 pub mod access;
 pub mod admin;
+mod change;
 pub mod channel;
 mod convert;
 pub mod core;

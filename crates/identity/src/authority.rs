@@ -24,6 +24,9 @@ pub const VALID_BEFORE: Duration = DAY.saturating_mul(7);
 pub const VALID_AFTER: Duration = DAY.saturating_mul(90);
 const CA_VALID_AFTER: Duration = DAY.saturating_mul(3652);
 
+/// How many rotations a client that trusts only one CA can follow: the path length constraint of CA certificates.
+const SUCCESSORS_MAX: u8 = 3;
+
 /// The name that all masters' certificates have, whatever their addresses.
 pub const MASTER_NAME: &str = "master.proffer";
 /// The server name with which nodes connect: only they are asked for a certificate.
@@ -114,8 +117,7 @@ impl Authority {
     /// If the time is none that a certificate can have.
     pub fn new(cluster: ClusterId, number: u32, now: SystemTime) -> Result<Self, Error> {
         let key = Key::generate();
-        // One CA below it: its successor, which it signs when it is replaced.
-        let params = authority_params(cluster, number, 1, now)?;
+        let params = authority_params(cluster, number, now)?;
         let certificate = params.self_signed(&key.0)?.der().clone();
         Ok(Self { cluster, number, certificate, key })
     }
@@ -159,7 +161,7 @@ impl Authority {
     /// # Errors
     /// If the time is none that a certificate can have.
     pub fn cross_sign(&self, successor: &Self, now: SystemTime) -> Result<Cross, Error> {
-        let params = authority_params(successor.cluster, successor.number, 0, now)?;
+        let params = authority_params(successor.cluster, successor.number, now)?;
         let certificate = params.signed_by(&successor.key.0, &self.issuer())?.der().clone();
         Ok(Cross { certificate, by: self.certificate.clone() })
     }
@@ -221,6 +223,26 @@ impl Authority {
     }
 }
 
+/// The CAs whose clients could no longer verify masters if one more CA were added, because the chain of cross certificates
+/// would be too long. `authorities` are the trusted ones, oldest first: number, certificate and cross certificate.
+pub fn cut_off_by_rotation(authorities: &[(u32, &[u8], &[u8])]) -> Vec<u32> {
+    // The certificate at `at` is followed by the cross certificates of all later CAs, and of the new one.
+    let allows = |certificate, at: usize| usize::from(path_length(certificate)) >= authorities.len() - at;
+    let is_reached = |from: usize| {
+        let mut later = authorities.iter().enumerate().skip(from + 1);
+        allows(authorities[from].1, from) && later.all(|(at, (_, _, cross))| allows(cross, at))
+    };
+    (0..authorities.len()).filter(|at| !is_reached(*at)).map(|at| authorities[at].0).collect()
+}
+
+/// The path length constraint of a CA certificate that this module has made. Release 0.2 wrote 1, and 0 in cross certificates.
+fn path_length(certificate: &[u8]) -> u8 {
+    /// The critical extension basicConstraints with `cA` true, in DER, up to its last byte.
+    const BEFORE: &[u8] = &[6, 3, 0x55, 0x1d, 0x13, 1, 1, 0xff, 4, 8, 0x30, 6, 1, 1, 0xff, 2, 1];
+    let found = certificate.windows(BEFORE.len() + 1).find(|bytes| bytes.starts_with(BEFORE));
+    found.map_or(0, |bytes| bytes[BEFORE.len()])
+}
+
 /// A node's certificate, signed with its own key. Only the key in it counts, so it never ends.
 pub fn node_certificate(key: &Key) -> CertificateDer<'static> {
     let mut params = CertificateParams::default();
@@ -259,15 +281,10 @@ fn authority_name(cluster: ClusterId, number: u32) -> DistinguishedName {
     name(&format!("proffer CA {number} of {cluster}"))
 }
 
-fn authority_params(
-    cluster: ClusterId,
-    number: u32,
-    below: u8,
-    now: SystemTime,
-) -> Result<CertificateParams, Error> {
+fn authority_params(cluster: ClusterId, number: u32, now: SystemTime) -> Result<CertificateParams, Error> {
     let mut params = params("", (now, CA_VALID_AFTER))?;
     params.distinguished_name = authority_name(cluster, number);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(SUCCESSORS_MAX));
     params.key_usages = AUTHORITY_USAGES.to_vec();
     params.use_authority_key_identifier_extension = true;
     Ok(params)

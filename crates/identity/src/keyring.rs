@@ -28,6 +28,9 @@ const UNUSED: &str = "unused.json";
 /// There once the cluster refuses plaintext. A master that starts must not accept it until it has read its log.
 const REQUIRED: &str = "required";
 
+/// The number of the last cluster key of which an operator has a copy.
+const COPIED: &str = "recovery-key-shown";
+
 /// Notes that plaintext is refused, for the next start.
 ///
 /// # Errors
@@ -44,6 +47,19 @@ pub fn require_encryption(dir: &Path) -> Result<(), Error> {
 pub fn set_aside(dir: &Path) -> Result<(), Error> {
     let path = dir.join(FILE);
     fs::rename(&path, dir.join(UNUSED)).map_err(|why| Error::Io { path, why })
+}
+
+/// Keeps the keys of a directory under a second name, which is returned, before they are replaced.
+///
+/// # Errors
+/// If the disk does not take it.
+pub fn keep_copy(dir: &Path) -> Result<PathBuf, Error> {
+    let mut names = (1_u64..).map(|number| dir.join(format!("keyring.replaced-{number}.json")));
+    let path = names.find(|path| !path.exists()).expect("names never run out");
+    match fs::hard_link(dir.join(FILE), &path) {
+        Ok(()) => Ok(path),
+        Err(why) => Err(Error::Io { path, why }),
+    }
 }
 
 /// Whether plaintext was refused before.
@@ -197,6 +213,21 @@ impl Keyring {
         let text = serde_json::to_string_pretty(&stored).expect("texts and numbers");
         let path = dir.join(FILE);
         write_private(dir, &path, text.as_bytes()).map_err(|why| Error::Io { path, why })
+    }
+
+    /// Notes in the keys' directory that an operator has a copy of the current cluster key.
+    ///
+    /// # Errors
+    /// If the disk does not take it.
+    pub fn note_copied(&self, dir: &Path) -> Result<(), Error> {
+        let path = dir.join(COPIED);
+        fs::write(&path, self.cluster_key.number().to_string()).map_err(|why| Error::Io { path, why })
+    }
+
+    /// Whether an operator has a copy of the current cluster key.
+    pub fn was_copied(&self, dir: &Path) -> bool {
+        let copied = fs::read_to_string(dir.join(COPIED)).ok();
+        copied.and_then(|number| number.trim().parse().ok()) == Some(self.cluster_key.number())
     }
 
     /// Whether another master has won a race to begin: the log has another first authority than these keys, which were

@@ -72,6 +72,28 @@ impl ClusterKey {
         Self::read(&text).ok_or(KeyError::Mistyped)
     }
 
+    /// Finds all keys in a saved file, whatever surrounds them: notes, JSON, a byte order mark, line breaks within a key. The
+    /// file may be in UTF-8 or UTF-16.
+    ///
+    /// # Errors
+    /// It has no intact key.
+    pub fn find_all(file: &[u8]) -> Result<Vec<Self>, KeyError> {
+        let letters = file.iter().filter(|byte| byte.is_ascii_graphic());
+        let text: Zeroizing<String> =
+            Zeroizing::new(letters.map(|byte| char::from(byte.to_ascii_lowercase())).collect());
+        let at = |start: usize| {
+            let digits = text[start + PREFIX.len() + 1..].bytes().take_while(u8::is_ascii_digit).count();
+            let length = PREFIX.len() + 1 + digits + 1 + base32::len(32) + 1 + base32::len(4);
+            Self::read(text.get(start..start + length)?)
+        };
+        let keys: Vec<Self> = text.match_indices("pfk_").filter_map(|(start, _)| at(start)).collect();
+        match (keys.is_empty(), text.contains("pfk_")) {
+            (false, _) => Ok(keys),
+            (true, true) => Err(KeyError::Mistyped),
+            (true, false) => Err(KeyError::NoKey),
+        }
+    }
+
     fn read(text: &str) -> Option<Self> {
         let (body, check) = text.rsplit_once('_')?;
         let (number, key) = body.strip_prefix(PREFIX)?.strip_prefix('_')?.split_once('_')?;
@@ -211,6 +233,30 @@ mod tests {
     fn equal_values_look_different() {
         let key = ClusterKey::new(1);
         assert_ne!(key.seal(&CONTEXT, b"a"), key.seal(&CONTEXT, b"a"));
+    }
+
+    #[test]
+    fn keys_are_found_however_they_were_saved() {
+        let (key, other) = (ClusterKey::new(12), ClusterKey::new(3));
+        let text = key.text().to_string();
+        let found = |file: &[u8]| {
+            ClusterKey::find_all(file).map(|keys| keys.iter().map(|key| *key.bytes()).collect::<Vec<_>>())
+        };
+        let utf16 = format!("\u{feff}{text}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let files = [
+            format!("\u{feff}{text}\r\n"),
+            format!("# the key (pfk_…)\n{text}\nstore this key separately\n"),
+            format!("{{\"recovery_key\": \"{text}\"}}"),
+            format!("KEY='{}\n  {}'", text[..30].to_uppercase(), &text[30..]),
+        ];
+        for file in files.map(String::into_bytes).into_iter().chain([utf16]) {
+            assert_eq!(found(&file), Ok(vec![*key.bytes()]), "{}", String::from_utf8_lossy(&file));
+        }
+        let both = format!("{text}\n{}", *other.text());
+        assert_eq!(found(both.as_bytes()), Ok(vec![*key.bytes(), *other.bytes()]));
+        assert_eq!(found(&text.as_bytes()[..text.len() - 1]), Err(KeyError::Mistyped));
+        assert_eq!(found(b"pfk_"), Err(KeyError::Mistyped));
+        assert_eq!(found(b""), Err(KeyError::NoKey));
     }
 
     #[test]

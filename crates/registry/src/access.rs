@@ -25,6 +25,8 @@ pub struct Access {
     pub(crate) secrets: Table<(Role, Arc<str>), Secret>,
     /// The accounts of tokens: an index, which neither snapshots nor hashes contain.
     pub(crate) token_accounts: Table<TokenId, Arc<str>>,
+    /// Derived from the recovery generation, and so in neither snapshots nor hashes.
+    pub(crate) is_recovered: bool,
 }
 
 impl std::fmt::Debug for Access {
@@ -52,6 +54,17 @@ impl Access {
     /// The lowest number of an authority by which masters believe each other.
     pub fn master_authority(&self) -> u32 {
         self.meta.master_authority
+    }
+
+    /// Whether the cluster was ever restored or recovered. Masters may then have existed of which this state knows nothing.
+    pub fn is_recovered(&self) -> bool {
+        self.is_recovered
+    }
+
+    /// Whether a token was created before the newest CA, and so pins an earlier one. Known only of rotations at cluster
+    /// version 7 or later.
+    pub fn pins_previous_ca(&self, token: TokenId) -> bool {
+        self.meta.previous_ca_tokens.binary_search(&token).is_ok()
     }
 
     /// The node with this key, also if the key was revoked.

@@ -111,6 +111,7 @@ impl Registry {
             registry.take(segment)?;
         }
         registry.index_settled();
+        registry.access.is_recovered = registry.generation() > 0;
         registry.check()?;
         Ok(registry)
     }

@@ -1,6 +1,9 @@
 //! The state with which a cluster goes on after a disaster.
 
-use proffer_types::{Master, level};
+use std::sync::Arc;
+
+use proffer_types::access::{KeyId, Node, NodeRole};
+use proffer_types::{Master, MasterId, Role, level};
 
 use crate::Registry;
 use crate::state::GENERATION_SHIFT;
@@ -16,16 +19,44 @@ impl Registry {
         self.access.retain_tokens(self.meta.applied, |_| false);
     }
 
+    /// Deletes a secret that no key decrypts. Only on a state that no master runs with.
+    pub fn drop_secret(&mut self, role: &Role, name: &Arc<str>) {
+        if let Some(secret) = self.access.secrets.remove(&(role.clone(), name.clone())) {
+            let meta = Arc::make_mut(&mut self.access.meta);
+            meta.last_version = meta.last_version.max(secret.version);
+        }
+    }
+
+    /// Registers the key of the master of a [`recovered`](Self::recovered) state. Another key with its id is forgotten, and so
+    /// refused like that of any unknown master.
+    pub fn register_master_key(&mut self, id: MasterId, key: KeyId, name: String) {
+        if self.access.node(key).is_some() {
+            return;
+        }
+        let role = NodeRole::Master(id);
+        let before = self.access.nodes().find(|node| node.role == role).map(|node| node.key);
+        if let Some(before) = before {
+            self.access.nodes.remove(&before);
+        }
+        let node = Node { key, name, role, token: None, later_tokens: Vec::new(), revoked: false };
+        self.access.nodes.insert(key, node);
+    }
+
     /// The same state under a new recovery generation, with a single master. Ids that were minted after this state, and
     /// are lost with it, are never minted again. No master of an earlier version is left that the log must suit.
     ///
     /// What was revoked after this state would be valid again, so nothing short-lived survives: join tokens, and the tokens
-    /// of browsers.
+    /// of browsers. The keys of all other masters are revoked.
     #[must_use]
     pub fn recovered(mut self, generation: u16, master: Master) -> Self {
         self.meta.last_id = u64::from(generation) << GENERATION_SHIFT;
         let masters = self.meta.masters.iter().map(|master| master.id).filter(|id| *id != master.id);
         self.access.keep_master_ids(masters.collect::<Vec<_>>());
+        let lost = self.masters_with_keys().into_iter().filter(|id| *id != master.id);
+        for id in lost {
+            self.access.revoke_master(id);
+        }
+        self.access.is_recovered = true;
         self.access.end_short_lived(self.meta.applied);
         self.meta.masters = vec![master];
         self.meta.level = level::KNOWN;

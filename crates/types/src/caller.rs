@@ -74,6 +74,12 @@ impl Caller {
         (self.kind, &*self.principal) == (other.kind, &*other.principal)
     }
 
+    /// The owner of what this account leaves behind when it is revoked. No account has a slash in its name.
+    #[must_use]
+    pub fn revoked(&self) -> Self {
+        Self { principal: format!("revoked/{}", self.principal).into(), kind: self.kind, revision: 0 }
+    }
+
     /// The same party at any time: what records keep as an owner, and compare.
     pub fn party(&self) -> Self {
         Self { revision: 0, ..self.clone() }

@@ -86,6 +86,8 @@ pub struct AccessMeta {
     pub last_version: u64,
     /// Masters believe each other only by authorities from this number on.
     pub master_authority: u32,
+    /// The tokens that existed when the newest authority was added, sorted. Clients that use them trust an earlier one.
+    pub previous_ca_tokens: Vec<crate::access::TokenId>,
 }
 
 /// A framework's session.

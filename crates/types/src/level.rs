@@ -5,7 +5,7 @@
 //! level in force. It rises when an operator finishes an upgrade, and never falls: from then on, programs of earlier
 //! versions refuse the log.
 
-use crate::access::AccessOrder;
+use crate::access::{AccessOrder, Policy};
 use crate::command::{Command, Operation};
 
 /// The level of every log that was written before there were levels.
@@ -40,6 +40,11 @@ impl Command {
                 AccessOrder::ReplaceKey { .. }
                 | AccessOrder::Reseal(_)
                 | AccessOrder::TrustMasters { .. } => KEYS,
+                AccessOrder::Grant { grant, .. } | AccessOrder::Withdraw { grant, .. }
+                    if grant.policy == Policy::Logs =>
+                {
+                    V0_3
+                }
                 _ => ACCESS,
             },
             // Proposed only when every master has said that it knows the new level.

@@ -5,7 +5,7 @@ use proffer_types::access::{Account, AccountToken, Node, NodeRole};
 use proffer_types::service::Moment;
 use proffer_view::text::{clean, time};
 
-/// For an operator, who knows what he has revoked. Empty if the cluster has no keys.
+/// The valid credentials, for the operator to review. Empty if the cluster is not secured.
 pub(super) fn list(registry: &Registry, wall_ms: u64) -> String {
     let now = Moment { at: registry.time(), wall_ms };
     let cell = registry.cluster().unwrap_or_default().tag();
@@ -32,9 +32,9 @@ pub(super) fn list(registry: &Registry, wall_ms: u64) -> String {
         return String::new();
     }
     format!(
-        "These count, also if they were revoked after the backup was made:\n{}\n\
-         When the master runs, revoke again what must not: `proffer auth revoke` with a token, an account or a key, `proffer agent \
-         gone ID --revoke`, `proffer master remove ID --stolen`.\n",
+        "These credentials are valid, even if they were revoked after the backup was saved:\n{}\n\
+         Once the master runs, revoke them again where needed: `proffer auth revoke TOKEN|ACCOUNT|KEY`. An agent that trusts \
+         only a CA created after the backup needs `proffer join` again.\n",
         lines.join("\n")
     )
 }

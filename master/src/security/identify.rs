@@ -118,6 +118,11 @@ pub(crate) enum Stranger {
         "this master's certificate is signed by a CA that is no longer trusted: run `proffer join` on its machine"
     )]
     FormerAuthority,
+    #[error(
+        "this master's key is not registered: the cluster was restored or recovered without it. Run `proffer reset` and \
+         `proffer join` on its machine"
+    )]
+    LostMaster,
 }
 
 /// What a caller shows besides its connection.
@@ -146,6 +151,13 @@ pub(crate) fn identify(
             if *since < access.master_authority() =>
         {
             return Err(Stranger::FormerAuthority);
+        }
+        // Masters that joined after the state that was restored have a good certificate, and nobody could revoke their key.
+        (_, Proof::Relayed { by: key, .. } | Proof::Key { id: key, master: Ok(_), .. })
+            if access.is_recovered()
+                && !access.node(*key).is_some_and(|node| matches!(node.role, NodeRole::Master(_))) =>
+        {
+            return Err(Stranger::LostMaster);
         }
         // It may have come in plaintext, as it could have to this master.
         (Protection::Optional, Proof::Relayed { .. }) if shown.token.is_none() => {

@@ -179,7 +179,7 @@ impl Server {
         let keeper = Keeper::new(security.clone(), handle.clone());
         tokio::spawn(keeper.clone().run(handle.known()));
         tokio::spawn(security::follow(security.clone(), handle.leader()));
-        let access = access::Access::new(handle.clone(), keeper.clone());
+        let access = access::Access::new(handle.clone(), security.clone(), keeper.clone());
         let scheduler = scheduler::Scheduler::new(handle.clone(), heartbeat_ms);
         let keys = agent_keys::KeyNews::new(security.clone(), keeper.clone());
         let agent = agent::Agents::new(handle.clone(), keeper.clone(), keys, audit.clone());
@@ -248,14 +248,14 @@ impl Server {
     fn turned_away(&self, stranger: &Stranger) -> Status {
         let reason = match stranger {
             Stranger::TlsRequired => "TLS_REQUIRED",
-            Stranger::UnknownToken(_) => {
+            Stranger::UnknownToken(_) | Stranger::LostMaster => {
                 let leader = self.leader.borrow();
                 if !leader.is_self {
-                    // This master may not have applied yet what made the token.
+                    // This master may not have applied yet the entry that added the token or the key.
                     let leader = Some(leader.address.clone()).filter(|address| !address.is_empty());
                     return status::refused(&Refused::NotLeader { leader });
                 }
-                "UNKNOWN_TOKEN"
+                if *stranger == Stranger::LostMaster { "KEY_REVOKED" } else { "UNKNOWN_TOKEN" }
             }
             Stranger::Alone => return status::refused(&Refused::NotLeader { leader: None }),
             Stranger::Ended(_) => "TOKEN_ENDED",

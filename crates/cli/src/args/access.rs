@@ -150,7 +150,7 @@ pub(crate) struct TokenArgs {
     /// The account.
     #[arg(value_name = "NAME", value_parser = parse::id)]
     pub(crate) account: String,
-    /// A grant, as POLICY:ROLE; may be repeated. The policies are viewer, framework, operator and admin; `/` stands
+    /// A grant, as POLICY:ROLE; may be repeated. The policies are viewer, logs, framework, operator and admin; `/` stands
     /// for all roles.
     #[arg(long, value_name = "POLICY:ROLE", value_parser = Grant::parse)]
     pub(crate) grant: Vec<Grant>,
@@ -170,7 +170,7 @@ pub(crate) struct GrantArgs {
     /// The account.
     #[arg(value_name = "NAME", value_parser = parse::id)]
     pub(crate) account: String,
-    /// POLICY:ROLE. The policies are viewer, framework, operator and admin; `/` stands for all roles.
+    /// POLICY:ROLE. The policies are viewer, logs, framework, operator and admin; `/` stands for all roles.
     #[arg(value_name = "POLICY:ROLE", value_parser = Grant::parse)]
     pub(crate) grant: Grant,
     /// A Unix user that its tasks may run as, instead of `nobody`; may be repeated.

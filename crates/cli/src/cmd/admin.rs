@@ -5,13 +5,14 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use super::Cluster;
 use super::audit::audit;
 use super::master::show;
-use crate::args::{AdminVerb, LocalMaster, SnapshotVerb};
+use crate::args::{AdminVerb, Format, LocalMaster, SnapshotVerb};
 use crate::fail::{Code, Failure};
+use crate::node::service::beside;
 use crate::render::{Out, tell};
 
 pub(crate) async fn admin(cluster: &Cluster, verb: AdminVerb, out: &Out) -> Result<(), Failure> {
@@ -33,6 +34,9 @@ pub(crate) async fn admin(cluster: &Cluster, verb: AdminVerb, out: &Out) -> Resu
                 verb.push("--revoke-tokens".into());
             }
             Err(run_master(&verb, &master))
+        }
+        AdminVerb::Snapshot(SnapshotVerb::Inspect { file, recovery_key_file }) => {
+            inspect(&file, &recovery_key_file, out)
         }
         AdminVerb::Audit(verb) => audit(verb, out),
         AdminVerb::Recover(master) => Err(run_master(&["recover".into()], &master)),
@@ -71,19 +75,50 @@ async fn save(cluster: &Cluster, path: &Path, out: &Out) -> Result<(), Failure> 
     out.line(&saved, |_| format!("saved {bytes} bytes into {}", path.display())).map(drop)
 }
 
-/// Runs the master's program in place of this one. Returns only if that fails.
+/// Only the master's binary can decode a backup.
+fn inspect(file: &Path, key_files: &[PathBuf], out: &Out) -> Result<(), Failure> {
+    let mut command = master_command(&["inspect".into()], key_files);
+    if out.format() == Format::Table {
+        let error = command.arg("--").arg(file).exec();
+        return Err(not_run(&command, &error));
+    }
+    let output = command.args(["--json", "--"]).arg(file).stdin(Stdio::inherit()).output();
+    let output = output.map_err(|error| not_run(&command, &error))?;
+    match serde_json::from_slice::<serde_json::Value>(&output.stdout) {
+        Ok(report) if output.status.success() => out.document(&report),
+        _ => {
+            let why = String::from_utf8_lossy(&output.stderr);
+            Err(Failure::new(Code::Failed, why.trim().trim_start_matches("proffer-master: ")))
+        }
+    }
+}
+
+/// Runs the master's binary in place of this one. Returns only if that fails.
 fn run_master(verb: &[std::ffi::OsString], master: &LocalMaster) -> Failure {
-    let beside = std::env::current_exe().ok().and_then(|own| Some(own.parent()?.join("proffer-master")));
-    let program = beside.filter(|path| path.is_file()).unwrap_or_else(|| "proffer-master".into());
-    let mut command = Command::new(&program);
-    command.args(verb);
+    let mut command = master_command(verb, &master.recovery_key_file);
     if let Some(dir) = &master.data_dir {
         command.arg("--data-dir").arg(dir);
     }
     if let Some(id) = master.id {
         command.arg("--id").arg(id.to_string());
     }
+    if master.drop_unreadable_secrets {
+        command.arg("--drop-unreadable-secrets");
+    }
     let error = command.exec();
-    let what = format!("cannot run {}: {error}", program.display());
-    Failure::new(Code::Failed, what).next("run this command on a machine where proffer-master is installed")
+    not_run(&command, &error)
+}
+
+fn master_command(verb: &[std::ffi::OsString], key_files: &[PathBuf]) -> Command {
+    let mut command = Command::new(beside("proffer-master"));
+    command.args(verb);
+    for path in key_files {
+        command.arg("--recovery-key-file").arg(path);
+    }
+    command
+}
+
+fn not_run(command: &Command, error: &std::io::Error) -> Failure {
+    Failure::new(Code::Failed, format!("cannot run {}: {error}", command.get_program().display()))
+        .next("run this command on a machine where proffer-master is installed")
 }

@@ -672,7 +672,7 @@ impl AccessService for Fake {
         let call = request.into_inner().call.expect("the client always sends one");
         state.access_requests.push(call.request_id.to_vec());
         let view = state.view();
-        state.answer(access::ChangeAccessResponse { view })
+        state.answer(access::ChangeAccessResponse { view, ..Default::default() })
     }
 
     async fn get_access(&self, _: Request<access::GetAccessRequest>) -> Answer<access::GetAccessResponse> {

@@ -31,6 +31,37 @@ async fn whoever_trusts_either_ca_accepts_the_new_one() {
     assert!(matches!(refusal(&retired, Trust::pin(old.pin())).await, Some(Why::Stranger { .. })));
 }
 
+#[test]
+fn the_first_ca_is_followed_through_as_many_rotations_as_predicted() {
+    let mut all = vec![(authority(1), None::<crate::authority::Cross>)];
+    loop {
+        let listed: Vec<(u32, &[u8], &[u8])> = all
+            .iter()
+            .map(|(ca, cross)| {
+                (
+                    ca.number(),
+                    &ca.certificate()[..],
+                    cross.as_ref().map_or(&[][..], |cross| &cross.certificate[..]),
+                )
+            })
+            .collect();
+        let cut_off = crate::authority::cut_off_by_rotation(&listed);
+        if !cut_off.is_empty() {
+            return assert_eq!((cut_off, all.len()), (vec![1], 4));
+        }
+        let next = authority(all.len() as u32 + 1);
+        let cross = all[all.len() - 1].0.cross_sign(&next, now()).expect("the clock is right");
+        let own = next.sign_master(MASTER, &[], &Key::generate(), now()).expect("no further names");
+        all.push((next, Some(cross)));
+        let crosses: Vec<_> = all.iter().rev().filter_map(|(_, cross)| cross.clone()).collect();
+        let chain = all[all.len() - 1].0.chain(own, &crosses);
+        for (ca, _) in &all {
+            trust(ca).judge(&chain, now()).expect("an agent that was offline");
+            Trust::pin(ca.pin()).judge(&chain, now()).expect("a token from before");
+        }
+    }
+}
+
 #[tokio::test]
 async fn the_old_ca_cannot_speak_for_the_new_one() {
     let (old, new) = (authority(1), authority(2));

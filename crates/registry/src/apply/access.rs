@@ -14,7 +14,7 @@ use proffer_types::limits::{
     SECRET_BYTES_MAX, SECRETS_BYTES_MAX, SECRETS_MAX, TOKENS_PER_ACCOUNT,
 };
 use proffer_types::service::Moment;
-use proffer_types::{AgentId, FrameworkId, MasterId, Role};
+use proffer_types::{AgentId, Caller, CallerKind, FrameworkId, MasterId, Role, level};
 
 use super::Step;
 use crate::access::Access;
@@ -65,6 +65,16 @@ impl Step<'_> {
         let last = self.state.access.authorities().last().map_or(0, |last| last.number);
         if last.checked_add(1) != Some(authority.number) {
             return Err(Rejection::AuthorityExists);
+        }
+        if self.state.level() >= level::V0_3 {
+            let access = &self.state.access;
+            // Browsers do not use the pin of their token.
+            let of_accounts =
+                access.accounts().flat_map(|account| &account.tokens).filter(|token| !token.browser);
+            let tokens = of_accounts.map(|token| token.id).chain(access.join_tokens().map(|token| token.id));
+            let mut tokens: Vec<TokenId> = tokens.collect();
+            tokens.sort();
+            self.access_meta().previous_ca_tokens = tokens;
         }
         self.access_meta().authorities.push(authority.clone());
         self.tell_access(AccessChange::AuthorityAdded { number: authority.number });
@@ -161,7 +171,10 @@ impl Step<'_> {
             return match known {
                 Node { revoked: true, .. } => Err(Rejection::NodeRevoked),
                 known if known.role.kind() != kind => Err(Rejection::NodeOfOtherKind),
-                _ => Ok(()),
+                _ => {
+                    self.note_later_token(key, token);
+                    Ok(())
+                }
             };
         }
         if let Some(token) = token {
@@ -188,20 +201,34 @@ impl Step<'_> {
                 NodeRole::Master(id)
             }
         };
-        let node = Node { key, name: name.to_owned(), role, token, revoked: false };
+        let node = Node { key, name: name.to_owned(), role, token, later_tokens: Vec::new(), revoked: false };
         self.state.access.nodes.insert(key, node);
         self.tell_access(AccessChange::NodeJoined { key });
         Ok(())
     }
 
-    /// The token ends too: whoever has the node's disk may have that as well.
+    /// Records that a known node has joined again with another token, so that revoking the node revokes that one too.
+    fn note_later_token(&mut self, key: KeyId, token: Option<TokenId>) {
+        let Some(token) = token.filter(|_| self.state.level() >= level::V0_3) else { return };
+        let (now, access) = (self.moment(), &self.state.access);
+        let Some(node) = access.node(key).filter(|node| node.token != Some(token)) else { return };
+        // Keeping only usable tokens bounds the list.
+        let is_usable = |id: &TokenId| access.join_token(*id).is_some_and(|token| token.end(now).is_none());
+        let tokens: BTreeSet<TokenId> =
+            node.later_tokens.iter().copied().chain([token]).filter(is_usable).collect();
+        if let Some(node) = self.state.access.nodes.get_mut(&key) {
+            node.later_tokens = tokens.into_iter().collect();
+        }
+    }
+
+    /// Its join tokens are revoked too: anyone with the node's disk may have them as well.
     fn revoke_node(&mut self, key: KeyId) -> Result<(), Rejection> {
         let node = self.state.access.nodes.get_mut(&key).ok_or(Rejection::UnknownNode)?;
-        let token = node.token;
+        let tokens: Vec<TokenId> = node.token.iter().chain(&node.later_tokens).copied().collect();
         if !std::mem::replace(&mut node.revoked, true) {
             self.tell_access(AccessChange::NodeRevoked { key });
         }
-        if let Some(token) = token {
+        for token in tokens {
             self.revoke_join_token(token);
         }
         Ok(())
@@ -340,8 +367,23 @@ impl Step<'_> {
                 framework.given_to = None;
             }
         }
+        if self.state.level() >= level::V0_3 {
+            self.orphan_frameworks(name);
+        }
         self.tell_access(AccessChange::AccountRemoved { account: name.clone(), grants });
         Ok(())
+    }
+
+    /// The frameworks of a removed account keep their tasks, under an owner that nobody can authenticate as.
+    fn orphan_frameworks(&mut self, name: &Arc<str>) {
+        let owner = Caller { principal: name.clone(), kind: CallerKind::Account, revision: 0 };
+        let owned = self.state.frameworks().filter(|framework| framework.owner == owner);
+        for id in owned.map(|framework| framework.id).collect::<Vec<_>>() {
+            let Some(framework) = self.state.frameworks.get_mut(&id) else { continue };
+            framework.owner = owner.revoked();
+            let origin = std::mem::take(&mut framework.origin);
+            self.state.index.origins.remove(&(owner.clone(), origin));
+        }
     }
 
     fn give_framework(&mut self, id: FrameworkId, name: &Arc<str>) -> Result<(), Rejection> {

@@ -138,7 +138,8 @@ fn framework_step(a: &Framework, b: &Framework) -> Result<(), Violation> {
     let taken =
         b.owner.kind == CallerKind::Account && b.origin == RequestId::default() && b.session > a.session;
     let kept = (&a.owner, a.origin) == (&b.owner, b.origin);
-    ensure("a framework changes hands with a new session", kept || taken, || format!("{id:?}"))?;
+    let orphaned = b.owner == a.owner.revoked() && b.origin == RequestId::default();
+    ensure("a framework changes hands with a new session", kept || taken || orphaned, || format!("{id:?}"))?;
     let last = !a.is_completed() || (a.state == b.state && a.completion_reason == b.completion_reason);
     ensure("completion is final", last, || format!("{id:?}"))?;
     ensure("sessions rise", a.session <= b.session, || format!("{id:?}"))?;

@@ -20,21 +20,37 @@ macro_rules! in_order {
 in_order! {
     Authority { number, certificate, cross, key, sealed_with }
     JoinToken { id, secret, node, uses, until, revoked }
-    Node { key, name, role, token, revoked }
     Account { name, revision, grants, tokens }
     AccountToken { id, secret, until, from, browser }
     Grant { policy, roles, users }
     Secret { role, name, version, sealed, sealed_with, wall_ms }
 }
 
+impl Canonical for Node {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { key, name, role, token, later_tokens, revoked } = self;
+        (key, name).encode(out);
+        (role, token).encode(out);
+        revoked.encode(out);
+        // States from before this field keep their hash.
+        if !later_tokens.is_empty() {
+            later_tokens.encode(out);
+        }
+    }
+}
+
 impl Canonical for AccessMeta {
     fn encode(&self, out: &mut dyn Sink) {
-        let Self { protection, authorities, last_master, last_version, master_authority } = self;
+        let Self { protection, authorities, last_master, last_version, master_authority, previous_ca_tokens } =
+            self;
         (protection, authorities).encode(out);
         (last_master, last_version).encode(out);
         // States from before there was such a number have the hash that they always had.
         if *master_authority > 0 {
             master_authority.encode(out);
+        }
+        if !previous_ca_tokens.is_empty() {
+            previous_ca_tokens.encode(out);
         }
     }
 }

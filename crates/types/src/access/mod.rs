@@ -185,6 +185,8 @@ pub struct Node {
     pub role: NodeRole,
     /// The token that let it in; `None` if it enrolled on a connection that was not encrypted.
     pub token: Option<TokenId>,
+    /// Other join tokens that it has joined with since, sorted. Those that can no longer be used are dropped over time.
+    pub later_tokens: Vec<TokenId>,
     /// Its key opens nothing any more.
     pub revoked: bool,
 }
@@ -301,7 +303,7 @@ impl Grant {
         let (policy, roles) = text.split_once(':').unwrap_or((text, "/"));
         let policy =
             Policy::ALL.into_iter().find(|known| known.name() == policy.trim()).ok_or_else(|| {
-                let names = Policy::ALL.map(Policy::name).join(", ");
+                let names = Policy::BY_POWER.map(Policy::name).join(", ");
                 format!("{}: a grant is POLICY:ROLE, and the policies are {names}", crate::text::quoted(text))
             })?;
         let roles = Subtree::parse(roles).map_err(|error| format!("the role of {text:?} {error}"))?;
@@ -322,12 +324,15 @@ pub enum Policy {
     Framework,
     Operator,
     Admin,
+    /// A viewer that also reads the output and files of tasks.
+    Logs,
 }
 
 impl Policy {
-    /// Every policy, by its number in the log minus 1. A later one may do what an earlier one may, except that viewers
-    /// see what frameworks do not.
-    pub const ALL: [Self; 4] = [Self::Viewer, Self::Framework, Self::Operator, Self::Admin];
+    /// Every policy, by its number in the log minus 1.
+    pub const ALL: [Self; 5] = [Self::Viewer, Self::Framework, Self::Operator, Self::Admin, Self::Logs];
+    /// Every policy, the least powerful first.
+    pub const BY_POWER: [Self; 5] = [Self::Viewer, Self::Logs, Self::Framework, Self::Operator, Self::Admin];
 
     /// The word for people.
     pub fn name(self) -> &'static str {
@@ -336,6 +341,7 @@ impl Policy {
             Self::Framework => "framework",
             Self::Operator => "operator",
             Self::Admin => "admin",
+            Self::Logs => "logs",
         }
     }
 }
@@ -410,7 +416,7 @@ pub enum AccessOrder {
     /// Nobody trusts authorities below this number any more.
     RetireAuthorities { below: u32 },
     /// The cluster gets another cluster key, and an authority whose key is sealed with it. `masters` have stored the cluster
-    /// key: all that have keys, or this is refused.
+    /// key, or are knowingly left without it: all that have keys, or this is refused.
     ReplaceKey { authority: Authority, masters: Vec<MasterId> },
     /// A secret is sealed with another cluster key. Nothing happens if it has another version by now.
     Reseal(Secret),
@@ -430,7 +436,7 @@ pub enum AccessOrder {
         /// For a master that is part of the cluster already, and gets its keys: which it is.
         master: Option<MasterId>,
     },
-    /// A node's key opens nothing any more, nor does the token that let it in.
+    /// A node's key opens nothing any more, nor does any token that it has joined with.
     RevokeNode { key: KeyId },
     /// A token of either kind ends.
     RevokeToken { token: TokenId },

@@ -82,7 +82,7 @@ impl Policy {
     /// The table for accounts.
     pub fn reach(self, action: Action) -> Reach {
         use Action as A;
-        use Policy::{Admin, Framework, Operator, Viewer};
+        use Policy::{Admin, Framework, Logs, Operator, Viewer};
         match (action, self) {
             // Larger grants do not allow to speak for somebody else's framework.
             (A::RunFramework, Framework | Operator | Admin) => Reach::Own,
@@ -91,8 +91,9 @@ impl Policy {
             (A::KillTask | A::EndFramework, Framework) => Reach::Own,
             (
                 A::ViewCluster | A::ViewAgents | A::ViewTasks | A::ViewFrameworks,
-                Viewer | Operator | Admin,
+                Viewer | Logs | Operator | Admin,
             ) => Reach::All,
+            (A::ReadOutput, Logs) => Reach::All,
             (A::ReadOutput | A::EnterTask | A::KillTask | A::EndFramework, Operator | Admin) => Reach::All,
             (A::ChangeSecret | A::ChangeAgents, Operator | Admin) => Reach::All,
             (A::ChangeMasters | A::ChangeAccess, Admin) => Reach::All,
@@ -179,11 +180,19 @@ pub struct Denied {
     pub needed: Option<Grant>,
 }
 
+/// Stands for the role in an advised grant where the request does not tell it.
+const ROLE_UNKNOWN: &str = "ROLE";
+
 fn needed_text(caller: &Caller, needed: Option<&Grant>) -> String {
     let Some(grant) = needed else { return String::new() };
     let users =
         if grant.users.is_empty() { String::new() } else { format!(" --as-user {}", grant.users.join(",")) };
-    format!(": an administrator can allow it with `proffer auth grant {} {grant}{users}`", caller.principal)
+    let is_open = matches!(&grant.roles, Subtree::Below(role) if role.as_str() == ROLE_UNKNOWN);
+    let role = if is_open { ", where ROLE is the role to work in" } else { "" };
+    format!(
+        ": an administrator can allow it with `proffer auth grant {} {grant}{users}`{role}",
+        caller.principal
+    )
 }
 
 impl Rights {
@@ -238,7 +247,10 @@ pub fn authorise(
     if rights.allow(action, object) {
         return Ok(rights.grant_for(action, object).cloned().map_or(Verdict::Always, Verdict::By));
     }
-    let needed = matches!(rights, Rights::Granted(_)).then(|| needed(action, object)).flatten();
+    let needed = match rights {
+        Rights::Granted(held) => needed(held, action, object),
+        _ => None,
+    };
     Err(Denied { caller: caller.clone(), action, object: object.text(), needed })
 }
 
@@ -281,18 +293,45 @@ impl Object<'_> {
     }
 }
 
-/// The smallest grant that would allow it, if any does.
-fn needed(action: Action, object: Object<'_>) -> Option<Grant> {
+/// The smallest grant that would allow it to an account with the grants `held`, if any does.
+fn needed(held: &[Grant], action: Action, object: Object<'_>) -> Option<Grant> {
     let roles = match object {
         Object::Role { role, .. } => Subtree::Below(role.clone()),
-        Object::Any | Object::Cluster => Subtree::All,
+        Object::Any => likely_roles(held, action),
+        Object::Cluster => Subtree::All,
     };
     let users = match object {
         Object::Role { user: Some(user), .. } if user != "nobody" => vec![user.to_owned()],
         _ => Vec::new(),
     };
-    let grants = Policy::ALL.map(|policy| Grant { policy, roles: roles.clone(), users: users.clone() });
-    grants.into_iter().find(|grant| grant.allows(action, object))
+    // Where the object is not known, it may be another account's. Only running a framework is always one's own matter.
+    let is_enough = |grant: &Grant| {
+        object != Object::Any || action == Action::RunFramework || grant.policy.reach(action) == Reach::All
+    };
+    let grants = Policy::BY_POWER.map(|policy| Grant { policy, roles: roles.clone(), users: users.clone() });
+    grants.into_iter().find(|grant| grant.allows(action, object) && is_enough(grant))
+}
+
+/// The roles for which to advise a grant when a request is refused before its role is known.
+fn likely_roles(held: &[Grant], action: Action) -> Subtree {
+    use Action as A;
+    let mut own = held.iter().map(|grant| &grant.roles).filter(|roles| **roles != Subtree::All);
+    let likely = match action {
+        A::ChangeAgents | A::ChangeMasters => return Subtree::All,
+        // A grant on any role allows these; lists then show that role.
+        A::ViewCluster
+        | A::ViewAgents
+        | A::ViewTasks
+        | A::ViewFrameworks
+        | A::ChangeSecret
+        | A::ChangeAccess => own.next(),
+        // The task is among those that the account sees.
+        A::ReadOutput | A::EnterTask | A::KillTask | A::EndFramework => {
+            own.find(|roles| held.iter().all(|grant| roles.contains(&grant.roles)))
+        }
+        _ => None,
+    };
+    likely.cloned().unwrap_or_else(|| Subtree::Below(Role::new(ROLE_UNKNOWN).expect("a valid role")))
 }
 
 #[cfg(test)]
@@ -366,6 +405,31 @@ mod tests {
         let needed = denied.expect_err("a viewer").needed.expect("a grant would do");
         assert_eq!(needed.to_string(), "operator:eng/web");
         assert!(may(&Rights::Granted([needed].into()), Action::KillTask, of(&role, false)));
+    }
+
+    #[test]
+    fn a_grant_on_all_roles_is_advised_only_if_nothing_narrower_helps() {
+        let web = Role::new("eng/web").expect("a role");
+        for (held, action, object, advised) in [
+            (&["viewer:/"][..], Action::ReadOutput, of(&web, false), "logs:eng/web"),
+            (&["viewer:eng"], Action::ReadOutput, Object::Any, "logs:eng"),
+            (&["viewer:eng"], Action::KillTask, Object::Any, "operator:eng"),
+            (&["viewer:ads", "viewer:eng"], Action::ReadOutput, Object::Any, "logs:ROLE"),
+            (&["framework:ads"], Action::ViewCluster, Object::Any, "viewer:ads"),
+            (&["framework:ads"], Action::ChangeSecret, Object::Any, "operator:ads"),
+            (&["framework:/"], Action::ViewCluster, Object::Any, "viewer:ROLE"),
+            (&["viewer:ads"], Action::RunFramework, Object::Any, "framework:ROLE"),
+            (&["operator:eng"], Action::ChangeAgents, Object::Cluster, "operator:/"),
+        ] {
+            let denied = authorise(&Caller::anonymous(), &granted(held), action, object).expect_err("denied");
+            assert_eq!(denied.needed.expect("a grant would do").to_string(), advised, "{held:?} {action:?}");
+        }
+    }
+
+    #[test]
+    fn the_logs_policy_adds_only_output_to_a_viewer() {
+        let more = |action: &&Action| Policy::Logs.reach(**action) != Policy::Viewer.reach(**action);
+        assert_eq!(Action::ALL.iter().filter(more).collect::<Vec<_>>(), [&Action::ReadOutput]);
     }
 
     #[test]

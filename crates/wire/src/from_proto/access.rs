@@ -118,6 +118,7 @@ pub(super) fn meta(given: pb::Access, at: Path<'_>, problems: &mut Problems) -> 
         last_master: MasterId(given.last_master),
         last_version: given.last_version,
         master_authority: given.master_authority,
+        previous_ca_tokens: given.previous_ca_tokens.into_iter().map(TokenId).collect(),
     })
 }
 
@@ -141,6 +142,7 @@ pub(super) fn node(given: pb::Node, at: &Path<'_>, problems: &mut Problems) -> O
             (NodeKind::Master, None) => return problems.invalid(at.field("id"), "is missing"),
         },
         token: given.token.map(TokenId),
+        later_tokens: given.later_tokens.into_iter().map(TokenId).collect(),
         revoked: given.revoked,
     })
 }

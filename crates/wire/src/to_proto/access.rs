@@ -77,6 +77,7 @@ pub(super) fn meta(meta: &AccessMeta) -> pb::Access {
         last_master: meta.last_master.0,
         last_version: meta.last_version,
         master_authority: meta.master_authority,
+        previous_ca_tokens: meta.previous_ca_tokens.iter().map(|token| token.0).collect(),
     }
 }
 
@@ -100,6 +101,7 @@ pub(super) fn node(node: &Node) -> pb::Node {
             NodeRole::Agent(id) => id.map(|id| id.0),
         },
         token: node.token.map(|token| token.0),
+        later_tokens: node.later_tokens.iter().map(|token| token.0).collect(),
         revoked: node.revoked,
     }
 }
@@ -126,6 +128,7 @@ fn grant(grant: &Grant) -> pb::Grant {
             Policy::Framework => 2,
             Policy::Operator => 3,
             Policy::Admin => 4,
+            Policy::Logs => 5,
         },
         role: match &grant.roles {
             Subtree::All => None,

@@ -717,6 +717,7 @@ impl Dice {
                 last_master: MasterId(self.number()),
                 last_version: self.number(),
                 master_authority: if self.version > 4 { self.number() as u32 } else { 0 },
+                previous_ca_tokens: self.token_ids(),
             }),
             11 => Segment::Nodes(self.some(3, Self::node)),
             12 => Segment::AgentKeys(self.some(3, |dice| (AgentId(dice.number()), KeyId(dice.digest())))),

@@ -4,6 +4,8 @@ mod answers;
 mod orders;
 mod running;
 
+use std::time::Duration;
+
 use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::{Kind, Token};
 use proffer_registry::Registry;
@@ -20,19 +22,24 @@ use proffer_wire::admin::v1 as admin_pb;
 use proffer_wire::malformed::{InvalidField, Malformed};
 use proffer_wire::rows::{ReadOptions, ViewStamp};
 use proffer_wire::{from_proto, status, to_proto};
+use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 use tracing::info;
 
 use super::scheduler::settle;
 use super::{Connection, connection};
 use crate::driver::{Handle, View};
-use crate::security::{Keeper, KeyRefusal, Proof};
+use crate::security::{Keeper, KeyRefusal, Proof, Security};
 use crate::seen::Seen;
+
+/// How long to wait until authentication reflects a committed change. It takes a moment.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves the access service.
 #[derive(Clone)]
 pub(crate) struct Access {
     handle: Handle,
+    security: Security,
     keeper: Keeper,
     running: running::Running,
 }
@@ -51,8 +58,8 @@ fn refused(refusal: KeyRefusal) -> Status {
 }
 
 impl Access {
-    pub(crate) fn new(handle: Handle, keeper: Keeper) -> Self {
-        Self { handle, keeper, running: running::Running::default() }
+    pub(crate) fn new(handle: Handle, security: Security, keeper: Keeper) -> Self {
+        Self { handle, security, keeper, running: running::Running::default() }
     }
 
     async fn view(&self, sight: Sight, read: ReadOptions) -> Result<View, Status> {
@@ -179,6 +186,8 @@ impl AccessService for Access {
         };
         let node = Sight::new(Caller::anonymous(), Rights::Nobody);
         let index = self.order(node.clone(), call, order).await?;
+        // Its next request authenticates with this key.
+        let _ = timeout(PUBLISH_TIMEOUT, self.security.until(|access| access.node(key).is_some())).await;
         let view = self.view(node, ReadOptions { min_index: index, linearizable: false }).await?;
         Ok(Response::new(self.welcome(&view.registry, key).await?))
     }
@@ -251,7 +260,10 @@ impl AccessService for Access {
         };
         let view =
             self.view(connection.sight(), ReadOptions { min_index: index, linearizable: true }).await?;
-        Ok(Response::new(pb::ChangeAccessResponse { view: Some(stamp(&view)) }))
+        Ok(Response::new(pb::ChangeAccessResponse {
+            view: Some(stamp(&view)),
+            masters_without_keys: Vec::new(),
+        }))
     }
 
     async fn prepare_keys(

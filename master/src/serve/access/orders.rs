@@ -135,7 +135,7 @@ fn change_grant(change: pb::ChangeGrant) -> Result<(Arc<str>, Grant), Status> {
     let grant = change.grant.ok_or_else(|| invalid("grant", "it is missing"))?;
     let policy = Policy::ALL.into_iter().find(|policy| policy.name() == grant.policy);
     let policy = policy.ok_or_else(|| {
-        invalid("grant.policy", format!("must be one of {}", Policy::ALL.map(Policy::name).join(", ")))
+        invalid("grant.policy", format!("must be one of {}", Policy::BY_POWER.map(Policy::name).join(", ")))
     })?;
     let roles = Subtree::parse(&grant.roles).map_err(|error| invalid("grant.roles", error.to_string()))?;
     let mut users = grant.users;

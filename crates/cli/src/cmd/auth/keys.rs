@@ -1,6 +1,5 @@
 //! The keys of the cluster, as people need them.
 
-use std::fs;
 use std::path::Path;
 
 use proffer_client::access;
@@ -12,11 +11,8 @@ use serde_json::json;
 use crate::args::access::Places;
 use crate::cmd::Cluster;
 use crate::fail::{Code, Failure};
-use crate::node::{failed, root};
+use crate::node::root;
 use crate::render::{Out, tell};
-
-/// Beside the keys: the number of the last cluster key that somebody has copied.
-const SHOWN: &str = "recovery-key-shown";
 
 /// `proffer auth ca`
 pub(super) async fn authorities(cluster: &Cluster, out: &Out) -> Result<(), Failure> {
@@ -41,9 +37,7 @@ pub(super) fn recovery_key(out: &Out) -> Result<(), Failure> {
     let (keyring, dir) = root::keyring(Path::new(Places::CONFIG_DIR))?;
     let key = keyring.cluster_key.text();
     out.said(&json!({ "recovery_key": *key, "cluster_id": keyring.cluster.to_string() }), &key)?;
-    let path = dir.join(SHOWN);
-    fs::write(&path, keyring.cluster_key.number().to_string())
-        .map_err(|error| failed("write", &path, &error))?;
+    keyring.note_copied(&dir).map_err(|error| Failure::new(Code::Failed, format!("cannot write {error}")))?;
     if !out.is_quiet() {
         tell!("store this key separately from backups: together they decrypt the cluster's secrets");
     }
@@ -52,6 +46,5 @@ pub(super) fn recovery_key(out: &Out) -> Result<(), Failure> {
 
 /// Whether somebody has copied the cluster key that is in use.
 pub(crate) fn was_shown(keyring: &Keyring, dir: &Path) -> bool {
-    let shown = fs::read_to_string(dir.join(SHOWN)).ok();
-    shown.and_then(|number| number.trim().parse().ok()) == Some(keyring.cluster_key.number())
+    keyring.was_copied(dir)
 }

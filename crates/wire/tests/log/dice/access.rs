@@ -21,6 +21,11 @@ impl Dice {
         }
     }
 
+    /// For the lists of tokens that came with version 7.
+    pub(super) fn token_ids(&mut self) -> Vec<TokenId> {
+        if self.version > 6 { self.some(3, |dice| TokenId(dice.number())) } else { Vec::new() }
+    }
+
     pub(super) fn node(&mut self) -> Node {
         Node {
             key: KeyId(self.digest()),
@@ -30,6 +35,7 @@ impl Dice {
                 false => NodeRole::Agent(self.maybe(|dice| AgentId(dice.number()))),
             },
             token: self.maybe(|dice| TokenId(dice.number())),
+            later_tokens: self.token_ids(),
             revoked: self.flag(),
         }
     }
@@ -47,7 +53,7 @@ impl Dice {
 
     pub(super) fn grant(&mut self) -> Grant {
         Grant {
-            policy: self.of(&Policy::ALL),
+            policy: self.of(&Policy::ALL[..if self.version > 6 { 5 } else { 4 }]),
             roles: self.maybe(Self::role).map_or(Subtree::All, Subtree::Below),
             users: self.some(2, Self::word),
         }

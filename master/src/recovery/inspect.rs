@@ -1,0 +1,118 @@
+//! Describes a backup without restoring it.
+
+use std::path::{Path, PathBuf};
+
+use proffer_registry::Registry;
+use proffer_types::TaskState;
+use proffer_view::text::time;
+use serde::Serialize;
+
+use super::keys::{self, Unlocked};
+
+/// What `snapshot inspect` prints.
+#[derive(Serialize)]
+struct Report {
+    file: String,
+    cluster_id: String,
+    /// Absent in backups of cluster versions before 7.
+    saved_at: Option<String>,
+    /// The newest timestamp in the state: the backup is at least this recent.
+    last_activity_at: Option<String>,
+    index: u64,
+    term: u64,
+    generation: u16,
+    cluster_version: u32,
+    secured: bool,
+    encryption: &'static str,
+    /// The numbers of the recovery keys that a restore needs.
+    recovery_keys: Vec<u32>,
+    /// Whether keys were given and decrypt everything.
+    recovery_key_verified: bool,
+    masters: usize,
+    agents: usize,
+    frameworks: usize,
+    tasks: usize,
+    running_tasks: usize,
+    accounts: usize,
+    secrets: usize,
+}
+
+/// Verifies a backup, and that the keys in `key_files` decrypt it if there are any. Returns its description as text or JSON.
+///
+/// # Errors
+/// The file is not an intact backup, or the keys do not fit.
+pub fn inspect(file: &Path, key_files: &[PathBuf], json: bool) -> anyhow::Result<String> {
+    let backup = super::open(file)?;
+    let (registry, access) = (&backup.registry, backup.registry.access());
+    let secured = !access.authorities().is_empty();
+    let verifies = secured && !key_files.is_empty();
+    if verifies {
+        Unlocked::find(registry, &keys::read(key_files)?)?.check_secrets()?;
+    }
+    let report = Report {
+        file: file.display().to_string(),
+        cluster_id: registry.cluster().unwrap_or_default().to_string(),
+        saved_at: backup.saved_ms.map(time),
+        last_activity_at: last_activity(registry).map(time),
+        index: registry.applied(),
+        term: backup.term,
+        generation: registry.generation(),
+        cluster_version: registry.level(),
+        secured,
+        encryption: access.protection().name(),
+        recovery_keys: keys::needed(registry).into_iter().collect(),
+        recovery_key_verified: verifies,
+        masters: registry.masters().len(),
+        agents: registry.agents_len(),
+        frameworks: registry.frameworks().filter(|framework| !framework.is_completed()).count(),
+        tasks: registry.tasks().filter(|task| !task.is_terminal()).count(),
+        running_tasks: registry.tasks().filter(|task| task.status.state == TaskState::Running).count(),
+        accounts: access.accounts().count(),
+        secrets: access.secrets().count(),
+    };
+    Ok(if json { serde_json::to_string(&report)? } else { report.text() })
+}
+
+fn last_activity(registry: &Registry) -> Option<u64> {
+    let tasks = registry.launches().chain(registry.history());
+    let tasks =
+        tasks.map(|task| task.finished_wall_ms.or(task.started_wall_ms).unwrap_or(task.created_wall_ms));
+    let agents = registry.agents().map(|agent| agent.registered_wall_ms);
+    let frameworks = registry.frameworks().map(|framework| framework.registered_wall_ms);
+    let secrets = registry.access().secrets().map(|secret| secret.wall_ms);
+    tasks.chain(agents).chain(frameworks).chain(secrets).max()
+}
+
+impl Report {
+    fn text(&self) -> String {
+        let saved = match (&self.saved_at, &self.last_activity_at) {
+            (Some(saved), _) => saved.clone(),
+            (None, Some(last)) => format!("{last} or later (this backup format has no timestamp)"),
+            (None, None) => "unknown (this backup format has no timestamp)".to_owned(),
+        };
+        let keys = self.recovery_keys.iter().map(|number| format!("key {number} (pfk_{number}_…)"));
+        let keys = keys.collect::<Vec<_>>().join(" and ");
+        let key = match (self.secured, self.recovery_key_verified) {
+            (false, _) => "not needed".to_owned(),
+            (true, false) => format!("needs {keys}"),
+            (true, true) => format!("needs {keys}; verified"),
+        };
+        let lines = [
+            ("file", format!("{} (checksum verified)", self.file)),
+            ("cluster", self.cluster_id.clone()),
+            ("saved", saved),
+            ("index", format!("{} (term {})", self.index, self.term)),
+            ("generation", self.generation.to_string()),
+            ("cluster version", self.cluster_version.to_string()),
+            ("secured", if self.secured { format!("yes (TLS {})", self.encryption) } else { "no".into() }),
+            ("recovery key", key),
+            ("masters", self.masters.to_string()),
+            ("agents", self.agents.to_string()),
+            ("frameworks", self.frameworks.to_string()),
+            ("tasks", format!("{} ({} running)", self.tasks, self.running_tasks)),
+            ("accounts", self.accounts.to_string()),
+            ("secrets", self.secrets.to_string()),
+        ];
+        lines.map(|(name, value)| format!("{name:<17}{value}")).join("\n")
+    }
+}
