@@ -1,11 +1,12 @@
 //! The audit log: what people, programs and root have changed, and whom this master has refused. Each master writes its own,
 //! from the entries that it applies.
 
+mod writer;
+
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::io;
+use std::path::Path;
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,15 +15,14 @@ use proffer_types::access::{AccessOrder, Action};
 use proffer_types::call::Call;
 use proffer_types::command::{Command, Entry};
 use proffer_types::{AgentId, Caller, CallerKind, CellTag};
+use proffer_view::AuditLine;
 use proffer_view::text::time;
-use proffer_view::{AuditLine, audit_hash};
+use tokio::sync::oneshot;
 use tracing::warn;
 
+use writer::Writer;
+
 const FILE: &str = "audit.jsonl";
-/// A file of this size is set aside, and a new one begins with its last hash.
-const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Files that are kept, the current one among them: 1 GiB.
-const FILES_MAX: usize = 16;
 /// Lines that wait for the disk.
 const WAITING_MAX: usize = 4_096;
 /// Refusals that are written in a second, and as many readings: nobody may fill the disk.
@@ -114,6 +114,8 @@ enum Message {
     Local(AuditLine),
     /// Tells when all before is on the disk.
     Flush(SyncSender<()>),
+    /// Tells whether all before is on the disk and another line would fit, or why not.
+    Check(oneshot::Sender<Result<(), String>>),
 }
 
 /// What may still be written in this second.
@@ -170,6 +172,16 @@ impl Audit {
         if self.lines.send(Message::Flush(done)).is_ok() {
             let _ = flushed.recv();
         }
+    }
+
+    /// Checks that the log is up to date and can take another line.
+    ///
+    /// # Errors
+    /// Which file cannot be written, and why.
+    pub(crate) async fn check(&self) -> Result<(), String> {
+        let (done, checked) = oneshot::channel();
+        self.lines.try_send(Message::Check(done)).map_err(|_| "its disk does not keep up".to_owned())?;
+        checked.await.unwrap_or_else(|_| Err("its writer has stopped".into()))
     }
 
     /// Somebody was refused.
@@ -235,101 +247,11 @@ impl Audit {
     }
 }
 
-struct Writer {
-    dir: PathBuf,
-    file: File,
-    bytes: u64,
-    /// The hash of the last line.
-    prev: String,
-    /// The entry of the last line.
-    seen: u64,
-}
-
-impl Writer {
-    fn open(dir: &Path) -> io::Result<Self> {
-        let path = dir.join(FILE);
-        let mut text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(error),
-        };
-        let whole = text.rfind('\n').map_or(0, |end| end + 1);
-        if whole < text.len() {
-            // The end of a line that a crash has cut off. Its entry is applied again.
-            text.truncate(whole);
-            OpenOptions::new().write(true).open(&path)?.set_len(whole as u64)?;
-        }
-        let file = OpenOptions::new().append(true).create(true).open(&path)?;
-        let prev = text.lines().last().map(audit_hash).unwrap_or_default();
-        let seen = |line: &str| serde_json::from_str::<AuditLine>(line).ok().map(|line| line.index);
-        let seen = text.lines().rev().filter_map(seen).find(|index| *index > 0).unwrap_or(0);
-        Ok(Self { dir: dir.to_owned(), file, bytes: text.len() as u64, prev, seen })
-    }
-
-    fn run(mut self, waiting: &Receiver<Message>) {
-        while let Ok(message) = waiting.recv() {
-            let result = self.take(message);
-            if let Err(error) = result {
-                warn!(%error, dir = %self.dir.display(), "the audit log cannot be written");
-            }
-        }
-    }
-
-    fn take(&mut self, message: Message) -> io::Result<()> {
-        match message {
-            Message::Applied(lines) => {
-                for line in lines {
-                    // After a start, entries that were seen before are applied again.
-                    if line.index > self.seen {
-                        self.seen = line.index;
-                        self.write(line)?;
-                    }
-                }
-            }
-            Message::Gap { index } => {
-                let object = format!("{}-{index}", self.seen + 1);
-                let why = "some of these entries came as a snapshot: other masters have them";
-                let (action, verdict) = ("gap".into(), why.into());
-                self.seen = self.seen.max(index);
-                self.write(AuditLine { index, action, object, verdict, ..AuditLine::default() })?;
-            }
-            Message::Local(line) => self.write(line)?,
-            Message::Flush(done) => {
-                let _ = done.send(());
-                return Ok(());
-            }
-        }
-        self.file.sync_data()
-    }
-
-    fn write(&mut self, mut line: AuditLine) -> io::Result<()> {
-        if self.bytes >= FILE_BYTES_MAX {
-            self.turn_over()?;
-        }
-        line.prev.clone_from(&self.prev);
-        let text = line.text();
-        self.file.write_all(format!("{text}\n").as_bytes())?;
-        self.bytes += text.len() as u64 + 1;
-        self.prev = audit_hash(&text);
-        Ok(())
-    }
-
-    fn turn_over(&mut self) -> io::Result<()> {
-        let old = |n: usize| self.dir.join(format!("{FILE}.{n}"));
-        for n in (1..FILES_MAX - 1).rev() {
-            if old(n).exists() {
-                fs::rename(old(n), old(n + 1))?;
-            }
-        }
-        fs::rename(self.dir.join(FILE), old(1))?;
-        self.file = OpenOptions::new().append(true).create(true).open(self.dir.join(FILE))?;
-        self.bytes = 0;
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, OpenOptions};
+    use std::io::Write;
+
     use proffer_view::verify_audit;
 
     use super::*;
@@ -368,16 +290,5 @@ mod tests {
         audit.flush();
         // A second may end in between, more than once on a busy machine.
         assert!((10..500).contains(&text(dir.path()).lines().count()));
-    }
-
-    #[test]
-    fn a_full_file_is_set_aside_and_the_chain_goes_on() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let mut writer = Writer::open(dir.path()).expect("open");
-        writer.take(Message::Applied(vec![line(1)])).expect("written");
-        writer.bytes = FILE_BYTES_MAX;
-        writer.take(Message::Applied(vec![line(2)])).expect("written");
-        let old = fs::read_to_string(dir.path().join("audit.jsonl.1")).expect("set aside");
-        assert_eq!(verify_audit([("both", &*(old + &text(dir.path())))]), Ok(2));
     }
 }

@@ -1,11 +1,11 @@
 //! Makes, keeps and renews this master's keys.
 
+mod rotation;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use proffer_client::access;
-use proffer_client::credentials::Credentials;
 use proffer_identity::authority::{Authority, Key};
 use proffer_identity::keyring::{self, Keyring, record_of};
 use proffer_identity::seal::{ClusterKey, Context};
@@ -17,7 +17,7 @@ use proffer_types::access::{
 use proffer_types::event::Refused;
 use proffer_types::{Caller, ClusterId, MasterId, Rights, Role, Sight, level};
 use proffer_wire::access::v1 as pb;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, MutexGuard, watch};
 use tracing::{info, warn};
 
 use super::{Current, Known, Security, Tls};
@@ -27,9 +27,6 @@ use crate::driver::Handle;
 const RENEW_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Before something that failed is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long all masters may take to use a new authority. They need some milliseconds.
-const TAKE_UP_PATIENCE: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Why keys cannot be made or changed now.
 #[derive(Debug, thiserror::Error)]
@@ -46,11 +43,16 @@ pub(crate) enum Refusal {
     #[error("the cluster is already secured")]
     HasKeys,
     #[error(
-        "earlier authorities are still trusted, and there can be two at most: say `proffer auth retire-ca` first"
+        "a previous CA is still trusted, and another rotation could lock out its clients. Nothing has changed: replace the \
+         tokens that pin it (`proffer auth status`), then run `proffer auth retire-ca`"
     )]
-    TwoAuthorities,
+    Unretired,
     #[error(
-        "master {master} cannot take the new keys ({why}), and nothing has changed: start it, or take it out with `proffer \
+        "the keys were replaced, but master {master} does not use them yet ({why}), so masters still trust the previous CA"
+    )]
+    Unfinished { master: u64, why: String },
+    #[error(
+        "master {master} cannot take the new keys ({why}), so no key was replaced: start it, or remove it with `proffer \
          master remove {master} --stolen`"
     )]
     Away { master: u64, why: String },
@@ -84,7 +86,15 @@ impl Keeper {
     }
 
     /// Follows what the log says until the master stops.
-    pub(crate) async fn run(self, mut known: watch::Receiver<Known>) {
+    pub(crate) async fn run(self, known: watch::Receiver<Known>) {
+        // Side by side: a revocation must not wait for thousands of secrets to be re-encrypted.
+        tokio::select! {
+            () = self.follow(known) => {}
+            () = self.keep_resealing() => {}
+        }
+    }
+
+    async fn follow(&self, mut known: watch::Receiver<Known>) {
         loop {
             let news = known.borrow_and_update().clone();
             let mut pause = RENEW_EVERY;
@@ -104,10 +114,6 @@ impl Keeper {
                         pause = PAUSE;
                     }
                 }
-            }
-            if let Err(error) = self.reseal().await {
-                warn!(%error, "secrets are not all encrypted with the newest cluster key yet");
-                pause = PAUSE;
             }
             tokio::select! {
                 changed = known.changed() => if changed.is_err() { return },
@@ -161,13 +167,15 @@ impl Keeper {
             }
             return Ok(None);
         }
-        // While the log has none, the keys are either new or older than what was applied so far.
-        let learned = !authorities.is_empty() && keyring.learn(authorities, known.access.master_authority());
+        // While the log is replayed, it is behind the keys: its authorities may be retired by now.
+        let newest = |authorities: &[Record]| authorities.last().map(|last| last.number);
+        let is_current = !authorities.is_empty() && newest(authorities) >= newest(&keyring.authorities);
+        let learned = is_current && keyring.learn(authorities, known.access.master_authority());
         let tls = match own {
             Some(own) if !learned && own.made.elapsed().is_ok_and(|age| age < RENEW_EVERY) => own.clone(),
             _ => Arc::new(Tls::new(&keyring, &settings.names, self.security.site())?),
         };
-        let forgets = !authorities.is_empty() && keyring.forget_keys(&sealed_with(&known.access));
+        let forgets = is_current && keyring.forget_keys(&sealed_with(&known.access));
         if learned || forgets {
             // Only now is it certain that this master can open them.
             keyring.save(dir)?;
@@ -257,108 +265,10 @@ impl Keeper {
         self.order(caller, AccessOrder::Protect(protection)).await
     }
 
-    /// Makes the next authority, which signs from now on. Whoever trusts the one before accepts it.
-    pub(crate) async fn rotate(&self, caller: &Caller) -> Result<AccessOrder, Refusal> {
-        let _turn = self.busy.lock().await;
-        let keyring = self.keyring().await?;
-        if keyring.authorities.len() > 1 {
-            return Err(Refusal::TwoAuthorities);
-        }
-        let now = SystemTime::now();
-        let signer = keyring.signer()?;
-        let next = Authority::new(keyring.cluster, signer.number() + 1, now).map_err(keyring::Error::from)?;
-        let cross = signer.cross_sign(&next, now).map_err(keyring::Error::from)?;
-        info!(%caller, number = next.number(), "rotating the CA");
-        let record = record_of(&next, Some(&cross), &keyring.cluster_key, keyring.cluster);
-        Ok(AccessOrder::AddAuthority(record))
-    }
-
-    /// Gives the cluster another cluster key, and another authority whose key is sealed with it. Each master stores the key
-    /// before the log names it. If it was `stolen`, masters then believe each other only by the new authority.
-    pub(crate) async fn replace_keys(&self, caller: &Caller, stolen: bool) -> Result<(), Refusal> {
-        let _turn = self.busy.lock().await;
-        let state = self.handle.state().await?;
-        if state.registry.level() < level::KEYS {
-            return Err(Refused::Rejected(proffer_types::command::Rejection::UpgradeUnfinished).into());
-        }
-        let keyring = self.keyring().await?;
-        let next = ClusterKey::new(keyring.cluster_key.number() + 1);
-        for master in state.registry.masters_with_keys() {
-            let asked = self.ask(&state.registry, master, &next.text()).await;
-            asked.map_err(|why| Refusal::Away { master: master.0, why })?;
-        }
-        let now = SystemTime::now();
-        let signer = keyring.signer()?;
-        let authority =
-            Authority::new(keyring.cluster, signer.number() + 1, now).map_err(keyring::Error::from)?;
-        let cross = signer.cross_sign(&authority, now).map_err(keyring::Error::from)?;
-        let (number, key) = (authority.number(), next.number());
-        info!(%caller, key, authority = number, "rotating the cluster key and the CA");
-        let authority = record_of(&authority, Some(&cross), &next, keyring.cluster);
-        let masters = state.registry.masters_with_keys().into_iter().collect();
-        self.order(caller, AccessOrder::ReplaceKey { authority, masters }).await?;
-        if stolen {
-            self.is_taken_up(&state.registry, number).await?;
-            self.order(caller, AccessOrder::TrustMasters { from: number }).await?;
-        }
-        Ok(())
-    }
-
-    /// Waits a moment until the certificates of all masters are signed by this authority, or a later one.
-    pub(crate) async fn is_taken_up(&self, registry: &Registry, authority: u32) -> Result<(), Refusal> {
-        let until = tokio::time::Instant::now() + TAKE_UP_PATIENCE;
-        for master in registry.masters_with_keys() {
-            loop {
-                let why = match self.ask(registry, master, "").await {
-                    Ok(signer) if signer >= authority => break,
-                    Ok(signer) => format!("its certificate is of CA {signer}"),
-                    Err(why) => why,
-                };
-                if tokio::time::Instant::now() > until {
-                    return Err(Refusal::Behind { master: master.0, why });
-                }
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
-        }
-        Ok(())
-    }
-
-    /// Gives a master the next cluster key, if there is one, and returns the number of the authority behind its certificate.
-    async fn ask(&self, registry: &Registry, master: MasterId, key: &str) -> Result<u32, String> {
-        if master == self.security.settings().master {
-            if let Ok(key) = ClusterKey::parse(key) {
-                self.prepare(key).map_err(|error| error.to_string())?;
-            }
-            return Ok(self.signed_by());
-        }
-        let known = registry.master(master).ok_or("it has joined, but was not added")?;
-        let current = self.security.current();
-        let tls = current.tls.as_ref().ok_or_else(|| Refusal::NoKeys.to_string())?;
-        let credentials = Credentials::node(tls.trust.clone(), &tls.credentials);
-        let answer = access::prepare_keys(&known.address, credentials, key).await;
-        answer.map(|answer| answer.authority).map_err(|error| error.to_string())
-    }
-
-    /// On the leader: seals what is sealed with a former cluster key with the newest one.
-    async fn reseal(&self) -> Result<(), Refusal> {
-        let current = self.security.current();
-        let access = &current.known.access;
-        let Some(newest) = access.authorities().last() else { return Ok(()) };
-        let is_old = |secret: &&Secret| secret.sealed_with < newest.sealed_with;
-        if !self.handle.leader().borrow().is_self || access.secrets().all(|secret| !is_old(&secret)) {
-            return Ok(());
-        }
-        let keyring = self.keyring().await?;
-        for secret in access.secrets().filter(is_old) {
-            let name = format!("{}/{}", secret.role, secret.name);
-            let context = Context { cluster: keyring.cluster, kind: "secret", name: &name, version: 0 };
-            let value = open_secret(&keyring, secret)?;
-            let sealed = keyring.cluster_key.seal(&context, &value);
-            let sealed_with = keyring.cluster_key.number();
-            let secret = Secret { sealed, sealed_with, ..secret.clone() };
-            self.order(&Caller::master(), AccessOrder::Reseal(secret)).await?;
-        }
-        Ok(())
+    /// Keeps the cluster key from being replaced. A value that is sealed must be proposed before that happens: afterwards
+    /// masters forget the keys that no secret needs.
+    pub(crate) async fn hold_keys(&self) -> MutexGuard<'_, ()> {
+        self.busy.lock().await
     }
 
     /// Whether plaintext can be refused without locking anybody out, as far as this master knows.

@@ -11,8 +11,8 @@ mod used;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
@@ -24,8 +24,12 @@ use proffer_registry::Access;
 use proffer_types::access::{KeyId, Protection};
 use proffer_types::service::Moment;
 use proffer_types::{CallerKind, ClusterId, ClusterTime, MasterId};
+use proffer_wire::status;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
+use tonic::{Code, Status};
+
+use crate::audit::Audit;
 
 pub(crate) use alone::follow;
 pub(crate) use identify::{Party, Proof, Shown, Stranger, identify};
@@ -99,6 +103,8 @@ pub struct Security {
     alone: Arc<AtomicBool>,
     /// Counts the changes of the picture.
     changes: watch::Sender<u64>,
+    /// Opened later than the keys.
+    audit: Arc<OnceLock<Audit>>,
 }
 
 impl Security {
@@ -130,6 +136,7 @@ impl Security {
             site,
             alone: Arc::default(),
             changes: watch::channel(0).0,
+            audit: Arc::default(),
         })
     }
 
@@ -152,6 +159,24 @@ impl Security {
                 Ok(())
             }
         }
+    }
+
+    /// Names the log that [`check_audit`](Self::check_audit) looks at.
+    pub(crate) fn audit_to(&self, audit: Audit) {
+        let _ = self.audit.set(audit);
+    }
+
+    /// Refuses a change of access that this master could not record.
+    pub(crate) async fn check_audit(&self) -> Result<(), Status> {
+        let Some(audit) = self.audit.get() else { return Ok(()) };
+        audit.check().await.map_err(|why| {
+            let text = format!(
+                "master {} cannot write its audit log ({why}), so it accepts no changes of access: fix that on its machine, or \
+                 let another master lead with `proffer master transfer`",
+                self.settings.master.0
+            );
+            status::status(Code::FailedPrecondition, "AUDIT_UNWRITABLE", text, &[])
+        })
     }
 
     pub(crate) fn site(&self) -> &Site {

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use proffer_types::{CallerKind, Rights};
+use proffer_types::{Action, CallerKind, Rights};
 use proffer_wire::status;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{Class, Connection, Rpc};
 
@@ -60,6 +60,17 @@ pub(crate) struct Gate {
     accounts: Arc<Mutex<BTreeMap<Arc<str>, Room>>>,
 }
 
+/// Whether a call that the gate has denied should reach its handler, only to learn the role for which to advise a grant. These
+/// handlers check the same action on that role before they do anything, and what is denied everywhere is denied there.
+pub(super) fn handler_advises(rpc: Rpc, connection: &Connection, denial: &Status) -> bool {
+    let names_role = rpc == Rpc::Subscribe
+        || matches!(
+            rpc.action(),
+            Action::ReadOutput | Action::EnterTask | Action::KillTask | Action::EndFramework
+        );
+    names_role && denial.code() == Code::PermissionDenied && connection.caller().kind == CallerKind::Account
+}
+
 /// No account has this name.
 const STRANGERS: &str = "";
 
@@ -71,6 +82,11 @@ impl Gate {
     /// Checks that the caller may make this call to something. Returns its place among those under way.
     pub(crate) fn admit(&self, rpc: Rpc, connection: &Connection) -> Result<Option<Place>, Status> {
         connection.may(rpc.first_action(), rpc.object())?;
+        self.place(rpc, connection)
+    }
+
+    /// Takes a place among the calls under way, if this kind of call needs one.
+    pub(super) fn place(&self, rpc: Rpc, connection: &Connection) -> Result<Option<Place>, Status> {
         let Some(all) = self.all.places(rpc.class()) else { return Ok(None) };
         let caller = connection.caller();
         let account = match caller.kind {
@@ -108,7 +124,6 @@ mod tests {
     use proffer_types::access::{Grant, Rights};
     use proffer_types::{Caller, Sight};
     use proffer_wire::status::Problem;
-    use tonic::Code;
 
     use super::*;
 

@@ -175,6 +175,9 @@ impl Server {
         masters: &[(u64, String)],
         audit: Option<Audit>,
     ) -> Self {
+        if let Some(audit) = &audit {
+            security.audit_to(audit.clone());
+        }
         let leader = handle.leader();
         let keeper = Keeper::new(security.clone(), handle.clone());
         tokio::spawn(keeper.clone().run(handle.known()));
@@ -310,13 +313,31 @@ impl Server {
         })
     }
 
+    /// Serves a call if its caller may make it.
     async fn serve(
         &self,
         rpc: Rpc,
         request: Request<Incoming>,
         connection: Connection,
     ) -> Result<Response, Status> {
-        let _place = self.gate.admit(rpc, &connection)?;
+        let denial = match self.gate.admit(rpc, &connection) {
+            Ok(_place) => return self.route(rpc, request, connection).await,
+            Err(denial) if gate::handler_advises(rpc, &connection, &denial) => denial,
+            Err(status) => return Err(status),
+        };
+        // The handler refuses too, and names the role. Nothing else that it says is passed on.
+        let _place = self.gate.place(rpc, &connection)?;
+        let response = self.route(rpc, request, connection).await?;
+        let is_useful = |status: &Status| matches!(status.code(), Code::PermissionDenied | Code::Unavailable);
+        Err(Status::from_header_map(response.headers()).filter(is_useful).unwrap_or(denial))
+    }
+
+    async fn route(
+        &self,
+        rpc: Rpc,
+        request: Request<Incoming>,
+        connection: Connection,
+    ) -> Result<Response, Status> {
         let deadline = grpc_timeout(request.headers())?;
         let budget = connection.budget.clone();
         let mut request = request.map(|body| Body::new(Limited::new(body, rpc, budget)));

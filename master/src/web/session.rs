@@ -102,6 +102,7 @@ pub(super) async fn sign_in(
     let (account, id) = (party.caller.principal.clone(), token.id());
     let session = session(&token, until, from, current.known.now());
     let sight = Sight::new(party.caller, party.rights);
+    web.security.check_audit().await?;
     web.handle.change_access(sight, AccessOrder::AddToken { account, token: session }).await?;
     let is_known = web.security.until(move |access| access.account_of_token(id).is_some());
     let _ = timeout(PATIENCE, is_known).await;

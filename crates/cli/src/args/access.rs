@@ -88,6 +88,8 @@ pub(crate) enum AuthVerb {
     /// Remove a grant from an account.
     Withdraw(GrantArgs),
     /// Revoke a token, an agent's key, or an account with its grants and tokens.
+    ///
+    /// The tasks of a revoked account keep running. Revoking a key also revokes every token that the machine joined with.
     Revoke {
         /// A token ID (the second part of the token), an account name, or a key as shown by `auth status`.
         #[arg(value_name = "ID|NAME|KEY", value_parser = parse::id)]

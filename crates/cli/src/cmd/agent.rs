@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proffer_client::access::{self, Order, RevokeNode};
 use proffer_client::admin::{DrainOptions, Error};
 use proffer_client::explain::ExplainSubject;
 use proffer_client::rows::{AgentRow, TaskFilter};
 use proffer_types::{AgentId, TaskState};
-use tokio::time::Instant;
 
 use super::Cluster;
 use crate::args::{AgentVerb, DrainArgs};
@@ -18,8 +16,6 @@ use crate::render::{Agent, Out, tell, text};
 
 /// How often `drain --wait` looks.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long masters may take to close the connection of an agent whose key was revoked.
-const HANG_UP_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) async fn agent(cluster: &Cluster, verb: AgentVerb, out: &Out) -> Result<(), Failure> {
     match verb {
@@ -58,34 +54,18 @@ pub(crate) async fn agent(cluster: &Cluster, verb: AgentVerb, out: &Out) -> Resu
                 .await
         }
         AgentVerb::Gone { agent, yes, revoke } => {
-            let id = ids::agent(cluster, &agent, Use::Change).await?;
-            let done = if revoke {
-                revoke_and_remove(cluster, id, yes).await
+            let id = if revoke {
+                super::auth::machines::revoke_agent(cluster, &agent, yes).await?
             } else {
-                cluster.admin.remove_agent(id, yes).await
+                let id = ids::agent(cluster, &agent, Use::Change).await?;
+                cluster.admin.remove_agent(id, yes).await.map_err(|error| refused(cluster, id, error))?;
+                id
             };
-            done.map_err(|error| refused(cluster, id, error))?;
             if !out.is_quiet() {
                 tell!("agent {} is removed", id.text(cluster.cell()));
             }
             Ok(())
         }
-    }
-}
-
-/// Refuses the agent's key, which ends its connection, and then removes it.
-async fn revoke_and_remove(cluster: &Cluster, id: AgentId, with_tasks: bool) -> Result<(), Error> {
-    let order = Order::RevokeNode(RevokeNode { agent_id: id.0, key: String::new() });
-    access::change(&cluster.admin, order).await?;
-    let deadline = Instant::now() + HANG_UP_TIMEOUT;
-    loop {
-        let done = cluster.admin.remove_agent(id, with_tasks).await;
-        let is_connected =
-            |error: &Error| error.refused().is_some_and(|refused| refused.reason == "AGENT_CONNECTED");
-        if !done.as_ref().is_err_and(is_connected) || Instant::now() > deadline {
-            return done;
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 

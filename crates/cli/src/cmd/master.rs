@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use proffer_client::access::{self, Order, ReplaceKeys, RevokeNode};
 use proffer_client::rows::MasterRow;
 use proffer_types::MasterId;
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
+use super::auth::machines::revoke_master;
 use crate::args::MasterVerb;
 use crate::fail::{Code, Failure};
-use crate::render::{Master, Out, tell, text};
+use crate::render::{Master, Out, tell};
 
 /// How long a transfer of the leadership may take. It takes some milliseconds.
 const TRANSFER_PATIENCE: Duration = Duration::from_secs(5);
@@ -27,7 +27,9 @@ pub(crate) async fn master(cluster: &Cluster, verb: MasterVerb, out: &Out) -> Re
             };
             (masters, format!("master {master} is added: {then}"))
         }
-        MasterVerb::Remove { id, stolen: true } => (disown(cluster, MasterId(id), out).await?, String::new()),
+        MasterVerb::Remove { id, stolen: true } => {
+            (revoke_master(cluster, MasterId(id), out).await?, String::new())
+        }
         MasterVerb::Remove { id: master, stolen: false } => {
             let masters = cluster.admin.remove_master(MasterId(master)).await?;
             let notice = format!(
@@ -44,39 +46,10 @@ pub(crate) async fn master(cluster: &Cluster, verb: MasterVerb, out: &Out) -> Re
     show(masters, out)
 }
 
-/// Takes a master out whose disk somebody else may have. Each step is harmless if it was done before.
-async fn disown(cluster: &Cluster, id: MasterId, out: &Out) -> Result<Vec<MasterRow>, Failure> {
-    let masters = cluster.admin.masters().await?;
-    if masters.iter().any(|master| master.id == id && master.role == "leader") {
-        transfer(cluster, None).await?;
-    }
-    let masters = match masters.iter().any(|master| master.id == id) {
-        true => cluster.admin.remove_master(id).await?,
-        false => masters,
-    };
-    let known = access::get(&cluster.admin).await?;
-    let keys = known.nodes.iter().filter(|node| node.master_id == id.0 && !node.revoked);
-    for key in keys.map(|node| node.key.clone()) {
-        access::change(&cluster.admin, Order::RevokeNode(RevokeNode { agent_id: 0, key })).await?;
-    }
-    access::change(&cluster.admin, Order::ReplaceKeys(ReplaceKeys { stolen: true })).await?;
-    if !out.is_quiet() {
-        tell!(
-            "master {} is revoked, and its keys cannot decrypt anything written from now on. Remaining steps:\n  \
-             keep the new cluster key: sudo proffer auth recovery-key\n  \
-             replace tokens that rely on the former CA, then: proffer auth retire-ca",
-            id.0
-        );
-        let secrets = known.secrets.iter().map(|secret| format!("{}/{}", secret.role, secret.name));
-        let secrets: Vec<String> = secrets.map(|name| text::clean(&name).to_string()).collect();
-        if !secrets.is_empty() {
-            tell!("  change these secrets, which were on its disk: {}", secrets.join(", "));
-        }
-    }
-    Ok(masters)
-}
-
-async fn transfer(cluster: &Cluster, to: Option<MasterId>) -> Result<(Vec<MasterRow>, String), Failure> {
+pub(super) async fn transfer(
+    cluster: &Cluster,
+    to: Option<MasterId>,
+) -> Result<(Vec<MasterRow>, String), Failure> {
     let leader = |masters: &[MasterRow]| masters.iter().find(|m| m.role == "leader").map(|m| m.id);
     let before = leader(&cluster.admin.masters().await?);
     cluster.admin.transfer_leadership(to).await?;

@@ -21,8 +21,8 @@ pub(super) fn access(
     pb::GetAccessResponse {
         encryption: access.protection().name().into(),
         authorities: access.authorities().iter().map(authority).collect(),
-        accounts: access.accounts().filter(whole).map(account).collect(),
-        join_tokens: access.join_tokens().filter(|_| everything).map(join_token).collect(),
+        accounts: access.accounts().filter(whole).map(|one| account(access, one)).collect(),
+        join_tokens: access.join_tokens().filter(|_| everything).map(|one| join_token(access, one)).collect(),
         nodes: access.nodes().filter(|_| everything).map(node).collect(),
         secrets: access
             .secrets()
@@ -42,11 +42,11 @@ pub(super) fn authority(authority: &Authority) -> pb::Authority {
     }
 }
 
-fn account(account: &Account) -> pb::Account {
+fn account(access: &Access, account: &Account) -> pb::Account {
     pb::Account {
         name: (*account.name).into(),
         grants: account.grants.iter().map(grant).collect(),
-        tokens: account.tokens.iter().map(account_token).collect(),
+        tokens: account.tokens.iter().map(|one| account_token(access, one)).collect(),
     }
 }
 
@@ -58,23 +58,25 @@ fn grant(grant: &Grant) -> pb::Grant {
     }
 }
 
-fn account_token(token: &AccountToken) -> pb::AccountToken {
+fn account_token(access: &Access, token: &AccountToken) -> pb::AccountToken {
     pb::AccountToken {
         id: token.id.to_string(),
         until_ms: token.until.map_or(0, |until| until.wall_ms),
         from: token.from.iter().map(ToString::to_string).collect(),
         browser: token.browser,
+        previous_ca: access.pins_previous_ca(token.id),
         ..pb::AccountToken::default()
     }
 }
 
-fn join_token(token: &JoinToken) -> pb::JoinToken {
+fn join_token(access: &Access, token: &JoinToken) -> pb::JoinToken {
     pb::JoinToken {
         id: token.id.to_string(),
         for_masters: token.node == NodeKind::Master,
         uses: token.uses,
         until_ms: token.until.wall_ms,
         revoked: token.revoked,
+        previous_ca: access.pins_previous_ca(token.id),
         ..pb::JoinToken::default()
     }
 }

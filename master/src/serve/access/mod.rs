@@ -174,6 +174,7 @@ impl AccessService for Access {
             (NodeKind::Master, id) => Some(MasterId(id)),
             (NodeKind::Agent, _) => return Err(status::rejected(Rejection::JoinTokenForOther)),
         };
+        self.security.check_audit().await?;
         let name: String = request.hostname.chars().filter(|c| !c.is_control()).take(255).collect();
         info!(%key, token = %token.id(), name, "a new {} joins", known.node.name());
         let order = AccessOrder::Admit { key, kind: known.node, name, token: Some(token.id()), master };
@@ -200,6 +201,10 @@ impl AccessService for Access {
         let caller = connection.caller().clone();
         let request = request.into_inner();
         let is_secret = matches!(request.order, Some(Order::PutSecret(_) | Order::DeleteSecret(_)));
+        // First what this order needs, so that a denial advises a grant that allows it.
+        if let Some((action, roles)) = request.order.as_ref().and_then(orders::scope) {
+            may_change(&connection, action, &roles)?;
+        }
         may_change_some(&connection, is_secret)?;
         let call = from_proto::admin_call(request.call).map_err(|error| status::malformed(&error))?;
         let order = request.order.ok_or_else(|| invalid("order", "it is missing"))?;
@@ -211,6 +216,12 @@ impl AccessService for Access {
         let now = Moment { at: registry.time(), wall_ms: now_ms() };
         // What was done already is answered again, whatever is true by now.
         let repeated = registry.admin_answer(call.request).is_some();
+        if !repeated {
+            self.security.check_audit().await?;
+        }
+        let _keys =
+            if matches!(order, Order::PutSecret(_)) { Some(self.keeper.hold_keys().await) } else { None };
+        let mut masters_without_keys = Vec::new();
         let order = match order {
             Order::Secure(pb::Secure {}) => {
                 connection.may(Action::ChangeMasters, Object::Cluster)?;
@@ -241,8 +252,9 @@ impl AccessService for Access {
             Order::ReplaceKeys(pb::ReplaceKeys { stolen }) => {
                 connection.may(Action::ChangeMasters, Object::Cluster)?;
                 let (keeper, caller) = (self.keeper.clone(), caller.clone());
-                let change = async move { keeper.replace_keys(&caller, stolen).await.map_err(refused) };
-                self.running.once(call.request, change).await?;
+                let change = async move { keeper.replace_keys(&caller, call, stolen).await.map_err(refused) };
+                let left_out = self.running.once(call.request, change).await?;
+                masters_without_keys.extend(left_out.iter().map(|master| master.0));
                 None
             }
             Order::PutSecret(secret) => {
@@ -260,10 +272,7 @@ impl AccessService for Access {
         };
         let view =
             self.view(connection.sight(), ReadOptions { min_index: index, linearizable: true }).await?;
-        Ok(Response::new(pb::ChangeAccessResponse {
-            view: Some(stamp(&view)),
-            masters_without_keys: Vec::new(),
-        }))
+        Ok(Response::new(pb::ChangeAccessResponse { view: Some(stamp(&view)), masters_without_keys }))
     }
 
     async fn prepare_keys(

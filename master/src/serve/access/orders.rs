@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use proffer_registry::Registry;
 use proffer_types::access::{
-    AccessOrder, AccountToken, Grant, JoinToken, KeyId, Network, NodeKind, Policy, Secret, Subtree, TokenId,
+    AccessOrder, AccountToken, Grant, JoinToken, KeyId, Network, NodeKind, NodeRole, Policy, Secret, Subtree,
+    TokenId,
 };
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
@@ -46,7 +47,10 @@ pub(super) fn parse(
                 0 => KeyId::parse(&key)
                     .ok_or_else(|| invalid("revoke_node.key", "is not 64 hexadecimal digits"))?,
                 id => {
-                    let key = registry.access().key_of_agent(AgentId(id));
+                    let (access, role) = (registry.access(), NodeRole::Agent(Some(AgentId(id))));
+                    // The key of an agent that was removed is still valid.
+                    let removed = || access.nodes().find(|node| node.role == role).map(|node| node.key);
+                    let key = access.key_of_agent(AgentId(id)).or_else(removed);
                     key.ok_or_else(|| status::rejected(Rejection::UnknownNode))?
                 }
             };
@@ -55,6 +59,7 @@ pub(super) fn parse(
         Order::Grant(change) => {
             let (account, grant) = change_grant(change)?;
             may_grant(connection, registry, &account, &grant)?;
+            check_no_inheritance(registry, &account)?;
             AccessOrder::Grant { account, grant }
         }
         Order::Withdraw(change) => {
@@ -69,20 +74,6 @@ pub(super) fn parse(
         }
         Order::RemoveAccount(pb::RemoveAccount { account }) => {
             may_change_account(connection, registry, &account)?;
-            let owns = |framework: &&Framework| {
-                let owner = &framework.owner;
-                !framework.is_completed() && owner.kind == CallerKind::Account && *owner.principal == *account
-            };
-            if let Some(framework) = registry.frameworks().find(owns) {
-                // A new account of this name would have it.
-                let cell = registry.cluster().unwrap_or_default().tag();
-                let reason = format!(
-                    "{account} has the framework {0}: end it with `proffer framework teardown {0}`, or give it to another \
-                     account, first",
-                    framework.id.text(cell)
-                );
-                return Err(status::refused(&Refused::NotNow { reason }));
-            }
             AccessOrder::RemoveAccount { account: account_name(&account)? }
         }
         Order::GiveFramework(pb::GiveFramework { framework_id, account }) => {
@@ -104,6 +95,50 @@ pub(super) fn parse(
         | Order::RetireAuthorities(_)
         | Order::ReplaceKeys(_) => return Err(invalid("order", "it is made elsewhere")),
     })
+}
+
+/// The permission that an order needs at least, if the order alone tells.
+pub(super) fn scope(order: &Order) -> Option<(Action, Subtree)> {
+    match order {
+        Order::PutSecret(pb::PutSecret { role, .. }) | Order::DeleteSecret(pb::DeleteSecret { role, .. }) => {
+            Some((Action::ChangeSecret, Subtree::Below(Role::new(role).ok()?)))
+        }
+        Order::Grant(change) | Order::Withdraw(change) => {
+            let grant = change.grant.as_ref()?;
+            let is_plain = grant.users.iter().all(|user| user == "nobody");
+            Some((
+                Action::ChangeAccess,
+                if is_plain { Subtree::parse(&grant.roles).ok()? } else { Subtree::All },
+            ))
+        }
+        Order::AddJoinToken(_) | Order::RevokeNode(_) | Order::GiveFramework(_) => {
+            Some((Action::ChangeAccess, Subtree::All))
+        }
+        Order::Secure(_)
+        | Order::RequireEncryption(_)
+        | Order::RotateAuthority(_)
+        | Order::RetireAuthorities(_)
+        | Order::ReplaceKeys(_) => Some((Action::ChangeMasters, Subtree::All)),
+        Order::RevokeToken(_) | Order::AddToken(_) | Order::RemoveAccount(_) => None,
+    }
+}
+
+/// Before cluster version 7, frameworks keep the name of an account that was revoked. A new account must not get them by it.
+fn check_no_inheritance(registry: &Registry, account: &str) -> Result<(), Status> {
+    if registry.access().account(account).is_some() {
+        return Ok(());
+    }
+    let owns = |framework: &&Framework| {
+        let owner = &framework.owner;
+        !framework.is_completed() && owner.kind == CallerKind::Account && *owner.principal == *account
+    };
+    let Some(framework) = registry.frameworks().find(owns) else { return Ok(()) };
+    let reason = format!(
+        "a new account {account} would inherit framework {0} from the revoked account of that name: choose another name, or \
+         first run `proffer framework teardown {0}`",
+        framework.id.text(registry.cluster().unwrap_or_default().tag())
+    );
+    Err(status::refused(&Refused::NotNow { reason }))
 }
 
 pub(super) fn secret_name(role: &str, name: &str) -> Result<(Role, Arc<str>), Status> {

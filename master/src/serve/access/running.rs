@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use proffer_types::RequestId;
+use proffer_types::{MasterId, RequestId};
 use tokio::sync::watch;
 use tonic::Status;
 
-/// What has become of a change; `None` while it goes on.
-type Outcome = Option<Result<(), Status>>;
+/// What has become of a change, with the masters that it has left out; `None` while it goes on.
+type Outcome = Option<Result<Vec<MasterId>, Status>>;
 
 /// A change, by the request that began it.
 type Last = (RequestId, watch::Receiver<Outcome>);
@@ -23,8 +23,8 @@ impl Running {
     pub(super) async fn once(
         &self,
         request: RequestId,
-        change: impl Future<Output = Result<(), Status>> + Send + 'static,
-    ) -> Result<(), Status> {
+        change: impl Future<Output = Result<Vec<MasterId>, Status>> + Send + 'static,
+    ) -> Result<Vec<MasterId>, Status> {
         let mut outcome = {
             let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
             match &*last {

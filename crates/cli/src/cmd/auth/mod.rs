@@ -1,29 +1,33 @@
 //! `proffer auth`
 
+mod create;
 pub(crate) mod keys;
+pub(crate) mod machines;
 mod status;
 pub(crate) mod tokens;
 
 use proffer_client::access::{
     self, CheckAccessRequest, CheckAccessResponse, Order, RemoveAccount, ReplaceKeys, RequireEncryption,
-    RetireAuthorities, RevokeNode, RevokeToken, RotateAuthority,
+    RevokeNode, RevokeToken, RotateAuthority,
 };
 use proffer_identity::token::Token;
 use proffer_types::access::{Grant, NodeKind};
 use serde_json::json;
 
 use super::Cluster;
-use crate::args::access::{AuthVerb, CheckArgs, GrantArgs, JoinTokenArgs, TokenArgs, TokenVerb};
+use crate::args::access::{AuthVerb, CheckArgs, GrantArgs, JoinTokenArgs, TokenVerb};
 use crate::fail::{Code, Failure};
 use crate::render::{Out, text};
 
 /// How much of a key is shown, and enough to name it.
 const KEY_DIGITS: usize = 16;
+const AFTER_ROTATION: &str = "Existing tokens pin the previous CA and work until it is retired: replace them (`proffer auth \
+                              status` marks them), then run `proffer auth retire-ca`";
 
 pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result<u8, Failure> {
     match verb {
         AuthVerb::JoinToken(args) => join_token(cluster, &args, out).await?,
-        AuthVerb::Token(TokenVerb::Create(args)) => create(cluster, args, out).await?,
+        AuthVerb::Token(TokenVerb::Create(args)) => create::create(&cluster.admin, args, out).await?,
         AuthVerb::Grant(args) => {
             let (account, grant) = given(args);
             tokens::grant(&cluster.admin, &account, &grant).await?;
@@ -57,21 +61,17 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
         AuthVerb::RecoveryKey => keys::recovery_key(out)?,
         AuthVerb::RotateKey => {
             access::change(&cluster.admin, Order::ReplaceKeys(ReplaceKeys { stolen: false })).await?;
-            let sentence = "the cluster has a new key and a new CA. Keep the key (`sudo proffer auth recovery-key`): backups from now \
-                            on need it. Tokens that were made before rely on the former CA: replace them, then run `proffer \
-                            auth retire-ca`";
-            out.said(&json!({ "rotated": true }), sentence)?;
+            let sentence = format!(
+                "rotated the cluster key and the CA. Save the new key (`sudo proffer auth recovery-key`): new backups need it, \
+                 and older ones need the previous key. {AFTER_ROTATION}"
+            );
+            out.said(&json!({ "rotated": true }), &sentence)?;
         }
         AuthVerb::RotateCa => {
             access::change(&cluster.admin, Order::RotateAuthority(RotateAuthority {})).await?;
-            let sentence = "the cluster has a new CA. Tokens that were made before rely on the former one: replace them, then \
-                            run `proffer auth retire-ca`";
-            out.said(&json!({ "rotated": true }), sentence)?;
+            out.said(&json!({ "rotated": true }), &format!("rotated the CA. {AFTER_ROTATION}"))?;
         }
-        AuthVerb::RetireCa => {
-            access::change(&cluster.admin, Order::RetireAuthorities(RetireAuthorities {})).await?;
-            out.said(&json!({ "retired": true }), "only the newest CA is trusted")?;
-        }
+        AuthVerb::RetireCa => keys::retire(cluster, out).await?,
         AuthVerb::RequireTls { force } => {
             access::change(&cluster.admin, Order::RequireEncryption(RequireEncryption { force })).await?;
             out.said(&json!({ "encryption": "required" }), "connections without TLS are now rejected")?;
@@ -90,24 +90,12 @@ async fn join_token(cluster: &Cluster, args: &JoinTokenArgs, out: &Out) -> Resul
     let until = made.until_ms.map(text::time);
     let record =
         json!({ "id": made.id, "for": node.name(), "token": *made.text, "until": until, "command": command });
-    out.said(&record, &command)
-}
-
-async fn create(cluster: &Cluster, args: TokenArgs, out: &Out) -> Result<(), Failure> {
-    let access = access::get(&cluster.admin).await?;
-    let pin = tokens::pin(&access)?;
-    let account = &args.account;
-    if args.grant.is_empty() && !access.accounts.iter().any(|known| known.name == *account) {
-        let what = format!("account {account} does not exist, and a new account needs at least one grant");
-        let next = format!("add a grant: proffer auth token create {account} --grant POLICY:ROLE");
-        return Err(Failure::new(Code::NotFound, what).next(next));
+    let printed = out.said(&record, &command);
+    if printed.is_err() {
+        // Nobody has seen it, and it expires if this fails too.
+        let _ = access::change(&cluster.admin, Order::RevokeToken(RevokeToken { id: made.id })).await;
     }
-    for grant in args.grant {
-        tokens::grant(&cluster.admin, account, &Grant { users: args.as_user.clone(), ..grant }).await?;
-    }
-    let made = tokens::account_token(&cluster.admin, pin, account, args.ttl, &args.from).await?;
-    let until = made.until_ms.map(text::time);
-    out.said(&json!({ "id": made.id, "account": account, "token": *made.text, "until": until }), &made.text)
+    printed
 }
 
 fn given(args: GrantArgs) -> (String, Grant) {
@@ -147,8 +135,23 @@ async fn revoke(cluster: &Cluster, which: &str, out: &Out) -> Result<(), Failure
                 .next("`proffer auth status` lists them"));
         }
     };
+    // Read first: the caller may be revoking its own access. A failure must not stand in the way.
+    let is_account = matches!(order, Order::RemoveAccount(_));
+    let rows =
+        if is_account { cluster.admin.frameworks(false).await.unwrap_or_default() } else { Vec::new() };
+    let owned = rows.iter().filter(|row| row.principal == which);
+    let frameworks: Vec<String> = owned.map(|row| row.id.text(cluster.cell())).collect();
     access::change(&cluster.admin, order).await?;
-    out.said(&json!({ "revoked": revoked }), &sentence)
+    let left = match frameworks.as_slice() {
+        [] => String::new(),
+        list => format!(
+            "\nits frameworks are disconnected, but their tasks keep running: {}\n  \
+             to stop them: proffer framework teardown FRAMEWORK\n  \
+             to hand them over: proffer framework give FRAMEWORK ACCOUNT",
+            list.join(" ")
+        ),
+    };
+    out.said(&json!({ "revoked": revoked, "frameworks": frameworks }), &(sentence + &left))
 }
 
 async fn check(cluster: &Cluster, args: &CheckArgs) -> Result<CheckAccessResponse, Failure> {

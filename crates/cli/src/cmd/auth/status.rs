@@ -32,7 +32,7 @@ fn record(access: &GetAccessResponse, cell: CellTag) -> Value {
     let end = |ms: u64| (ms > 0).then(|| text::time(ms));
     let account = |account: &Account| {
         let tokens = account.tokens.iter().map(|token| {
-            json!({ "id": token.id, "until": end(token.until_ms), "from": token.from, "browser": token.browser })
+            json!({ "id": token.id, "until": end(token.until_ms), "from": token.from, "browser": token.browser, "previous_ca": token.previous_ca })
         });
         let grants =
             account.grants.iter().map(|grant| json!({ "grant": grant_text(grant), "users": grant.users }));
@@ -40,7 +40,7 @@ fn record(access: &GetAccessResponse, cell: CellTag) -> Value {
     };
     let join_token = |token: &JoinToken| {
         let node = if token.for_masters { "master" } else { "agent" };
-        json!({ "id": token.id, "for": node, "uses": token.uses, "until": end(token.until_ms), "revoked": token.revoked })
+        json!({ "id": token.id, "for": node, "uses": token.uses, "until": end(token.until_ms), "revoked": token.revoked, "previous_ca": token.previous_ca })
     };
     let node = |node: &Node| {
         json!({
@@ -84,11 +84,18 @@ fn for_people(access: &GetAccessResponse, cell: CellTag, now_ms: u64, out: &Out)
     let grants = |account: &Account| account.grants.iter().map(grant_text).collect::<Vec<_>>().join(" ");
     let accounts = access.accounts.iter().map(|account| vec![account.name.clone(), grants(account)]);
     table(&["ACCOUNT", "GRANTS"], accounts.collect());
+    let pinned = |previous: bool| if previous { "previous".to_owned() } else { String::new() };
     let of_accounts = access.accounts.iter().flat_map(|account| {
         account.tokens.iter().map(|token| {
             let what =
                 if token.browser { format!("{} (browser)", account.name) } else { account.name.clone() };
-            vec![token.id.clone(), what, ends(token.until_ms, now_ms), token.from.join(" ")]
+            vec![
+                token.id.clone(),
+                what,
+                ends(token.until_ms, now_ms),
+                token.from.join(" "),
+                pinned(token.previous_ca),
+            ]
         })
     });
     let of_nodes = access.join_tokens.iter().map(|token| {
@@ -98,9 +105,15 @@ fn for_people(access: &GetAccessResponse, cell: CellTag, now_ms: u64, out: &Out)
             JoinToken { uses: 0, .. } => "used up".into(),
             token => ends(token.until_ms, now_ms),
         };
-        vec![token.id.clone(), format!("join, {} {kind}", token.uses), end, String::new()]
+        vec![
+            token.id.clone(),
+            format!("join, {} {kind}", token.uses),
+            end,
+            String::new(),
+            pinned(token.previous_ca),
+        ]
     });
-    table(&["TOKEN", "FOR", "EXPIRES", "FROM"], of_accounts.chain(of_nodes).collect());
+    table(&["TOKEN", "FOR", "EXPIRES", "FROM", "CA"], of_accounts.chain(of_nodes).collect());
     let nodes = access.nodes.iter().map(|node| {
         let id = match (node.master_id, node.agent_id) {
             (0, 0) => "agent".to_owned(),

@@ -1,0 +1,71 @@
+//! `proffer auth token create`, which takes one request for each grant and one for the token. A failure undoes them.
+
+use proffer_client::AdminClient;
+use proffer_client::access::{self, Account, ChangeGrant, Order, RemoveAccount, RevokeToken};
+use proffer_types::access::Grant;
+use serde_json::json;
+
+use super::tokens;
+use crate::args::access::TokenArgs;
+use crate::fail::{Code, Failure};
+use crate::render::{Out, text};
+
+pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> Result<(), Failure> {
+    let access = access::get(admin).await?;
+    let pin = tokens::pin(&access)?;
+    let account = &args.account;
+    let before = access.accounts.iter().find(|known| known.name == *account);
+    if args.grant.is_empty() && before.is_none() {
+        let what = format!("account {account} does not exist, and a new account needs at least one grant");
+        let next = format!("add a grant: proffer auth token create {account} --grant POLICY:ROLE");
+        return Err(Failure::new(Code::NotFound, what).next(next));
+    }
+    let mut users = args.as_user.clone();
+    users.sort();
+    users.dedup();
+    let (mut granted, mut token) = (Vec::new(), None);
+    let steps = async {
+        for grant in &args.grant {
+            let grant = Grant { users: users.clone(), ..grant.clone() };
+            tokens::grant(admin, account, &grant).await?;
+            granted.extend(tokens::change_grant(account, &grant).grant);
+        }
+        let made = tokens::account_token(admin, pin, account, args.ttl, &args.from).await?;
+        token = Some(made.id.clone());
+        let until = made.until_ms.map(text::time);
+        out.said(
+            &json!({ "id": made.id, "account": account, "token": *made.text, "until": until }),
+            &made.text,
+        )
+    };
+    let Err(failure) = steps.await else { return Ok(()) };
+    for order in undo(account, before, &granted, token) {
+        if access::change(admin, order).await.is_err_and(|error| !error.is_not_found()) {
+            let what = format!("{}. The outcome is unknown: {account} may keep the new grants", failure.what);
+            return Err(Failure::new(failure.code, what).next("check with `proffer auth status`"));
+        }
+    }
+    Err(failure)
+}
+
+/// The orders that bring an account back to how it was `before`.
+fn undo(
+    account: &str,
+    before: Option<&Account>,
+    granted: &[access::Grant],
+    token: Option<String>,
+) -> Vec<Order> {
+    let Some(before) = before else {
+        let remove = Order::RemoveAccount(RemoveAccount { account: account.into() });
+        return if granted.is_empty() { Vec::new() } else { vec![remove] };
+    };
+    let change = |grant: &access::Grant| ChangeGrant { account: account.into(), grant: Some(grant.clone()) };
+    let mut orders: Vec<Order> = token.map(|id| Order::RevokeToken(RevokeToken { id })).into_iter().collect();
+    for grant in granted.iter().filter(|grant| !before.grants.contains(grant)) {
+        orders.push(Order::Withdraw(change(grant)));
+        // Withdrawing a grant without users also withdraws those with users.
+        let is_like = |old: &&access::Grant| (&old.policy, &old.roles) == (&grant.policy, &grant.roles);
+        orders.extend(before.grants.iter().filter(is_like).map(|old| Order::Grant(change(old))));
+    }
+    orders
+}
