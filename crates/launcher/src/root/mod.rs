@@ -31,8 +31,8 @@ use crate::user_namespace::IdRange;
 use make::Maker;
 use stage::Stage;
 
-/// The most layers of an image: as many as Docker makes.
-pub const LAYERS_MAX: usize = 127;
+/// The most layers of a root. Docker builds up to 127, other tools more, and overlayfs takes 500.
+pub const LAYERS_MAX: usize = 256;
 
 /// What a container's root is made of.
 #[derive(Debug, Default)]

@@ -113,7 +113,7 @@ fn what_cannot_be_made_is_named() {
     let text = error(RootSpec::default());
     assert!(text.contains(&format!("0 layers: an image has 1 to {LAYERS_MAX}")), "{text}");
     let text = error(images.spec(&vec![images.programs.as_path(); LAYERS_MAX], None));
-    assert!(text.contains("128 layers"), "{text}");
+    assert!(text.contains(&format!("{} layers", LAYERS_MAX + 1)), "{text}");
     let text = error(RootSpec { upper: None, files: vec![file("/x", "")], ..images.spec(&[], None) });
     assert!(text.contains("place file /x: Read-only"), "{text}");
     let text = error(RootSpec { files: vec![file("/x", ""), file("/x", "")], ..images.spec(&[], None) });
