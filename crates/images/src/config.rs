@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::document::field;
 
 /// What a container gets if neither image nor task sets it; Docker's.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -80,24 +83,46 @@ pub enum ProcessError {
 }
 
 impl Config {
-    pub(crate) fn new(config: oci_spec::image::Config) -> Self {
-        let sorted = |names: &Option<Vec<String>>| {
-            let mut names = names.clone().unwrap_or_default();
-            names.sort();
-            names
+    /// Reads the `config` object of an image's configuration as Docker does: any field may be missing or null, and a list
+    /// of one string may be that string.
+    ///
+    /// # Errors
+    /// The name of a field that has another type.
+    pub(crate) fn new(config: &Value) -> Result<Self, &'static str> {
+        let text = |value: &Value, name| match value {
+            Value::Null => Ok(String::new()),
+            Value::String(text) => Ok(text.clone()),
+            Value::Number(number) => Ok(number.to_string()),
+            _ => Err(name),
         };
-        let variables = config.env().iter().flatten();
-        Self {
-            entrypoint: config.entrypoint().clone().unwrap_or_default(),
-            cmd: config.cmd().clone().unwrap_or_default(),
-            env: variables.map(|text| text.split_once('=').unwrap_or((text, ""))).map(owned).collect(),
-            user: config.user().clone().unwrap_or_default(),
-            working_dir: config.working_dir().clone().unwrap_or_default(),
-            stop_signal: config.stop_signal().clone().unwrap_or_default(),
-            exposed_ports: sorted(config.exposed_ports()),
-            volumes: sorted(config.volumes()),
-            labels: config.labels().clone().unwrap_or_default().into_iter().collect(),
-        }
+        let one = |name: &'static str| text(field(config, name), name);
+        let list = |name: &'static str| match field(config, name) {
+            Value::Null => Ok(Vec::new()),
+            Value::Array(items) => items.iter().map(|item| text(item, name)).collect(),
+            single => text(single, name).map(|text| vec![text]),
+        };
+        let set = |name: &'static str| {
+            let keys = field(config, name).as_object().map(|set| set.keys().cloned().collect());
+            let mut names: Vec<String> = keys.map_or_else(|| list(name), Ok)?;
+            names.sort();
+            Ok::<_, &'static str>(names)
+        };
+        let variables = list("Env")?;
+        let variables = variables.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
+        let labels = field(config, "Labels").as_object().into_iter().flatten();
+        Ok(Self {
+            entrypoint: list("Entrypoint")?,
+            cmd: list("Cmd")?,
+            env: variables.filter(|(name, _)| !name.is_empty()).map(owned).collect(),
+            user: one("User")?,
+            working_dir: one("WorkingDir")?,
+            stop_signal: one("StopSignal")?,
+            exposed_ports: set("ExposedPorts")?,
+            volumes: set("Volumes")?,
+            labels: labels
+                .map(|(name, value)| (name.clone(), text(value, "Labels").unwrap_or_default()))
+                .collect(),
+        })
     }
 
     /// Joins what the image wants with what a task says, as Docker does.
@@ -110,9 +135,11 @@ impl Config {
             Some(entrypoint) => (entrypoint, [].as_slice()),
             None => (&self.entrypoint, self.cmd.as_slice()),
         };
+        // `ENTRYPOINT [""]` is how a Dockerfile removes the entrypoint of its base image.
+        let entrypoint = if *entrypoint == [""] { [].as_slice() } else { entrypoint.as_slice() };
         let args = if task.args.is_empty() { cmd } else { &task.args };
         let argv: Vec<String> = entrypoint.iter().chain(args).cloned().collect();
-        if argv.is_empty() {
+        if argv.is_empty() || argv == [""] {
             return Err(ProcessError::NoCommand);
         }
 
@@ -149,7 +176,12 @@ fn signal(text: &str) -> Option<i32> {
         return (1..=SIGNAL_MAX).contains(&number).then_some(number);
     }
     let name = text.to_ascii_uppercase();
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
+    let name = match name.strip_prefix("SIG").unwrap_or(&name) {
+        "IOT" => "ABRT",
+        "CLD" => "CHLD",
+        "POLL" => "IO",
+        name => name,
+    };
     if let Some(position) = SIGNALS.iter().position(|known| *known == name) {
         return i32::try_from(position + 1).ok();
     }

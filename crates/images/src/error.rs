@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::digest::Digest;
+use crate::net;
 use crate::unpack::Refusal;
 
 /// Why an image cannot be had, or a store not be used.
@@ -59,6 +60,12 @@ pub enum Error {
         #[source]
         source: Arc<io::Error>,
     },
+    /// A host's TLS certificate is not accepted.
+    #[error("the TLS certificate of {host} is rejected: {why}")]
+    Certificate { host: String, why: String },
+    /// A proxy is misconfigured, or refuses a request.
+    #[error("{why}")]
+    Proxy { why: String },
     /// A host said nothing for too long.
     #[error("{host} timed out after {after:?}; try again, or use a closer mirror")]
     Silent { host: String, after: Duration },
@@ -86,13 +93,15 @@ pub enum Error {
         message: String,
     },
     /// A registry answered with another error.
-    #[error("{host} returned HTTP {status} for {what}{}", said(message))]
+    #[error("{host} returned HTTP {status} for {what}{}{}", said(message), wait(*retry_after))]
     Answer {
         host: String,
         status: u16,
         what: String,
         /// The registry's own words.
         message: String,
+        /// How long it asks clients to wait.
+        retry_after: Option<Duration>,
     },
     /// A blob has another length than its manifest says.
     #[error(
@@ -139,6 +148,10 @@ impl Error {
             Self::Unreachable { .. } => {
                 "check the registry's name, and that the node can reach it directly, through HTTPS_PROXY or through a mirror"
             }
+            Self::Certificate { .. } => net::CERTIFICATE_REMEDY,
+            Self::Answer { status: 429, .. } => {
+                "the registry's rate limit is reached: try again later, give the agent credentials, or use a mirror"
+            }
             Self::Forbidden { .. } | Self::Redirect { .. } => {
                 "pull the image from another registry or a mirror"
             }
@@ -157,7 +170,7 @@ impl Error {
     pub fn is_temporary(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Silent { .. } => true,
-            Self::Answer { status, .. } => matches!(status, 408 | 500..),
+            Self::Answer { status, .. } => net::is_temporary(*status),
             _ => false,
         }
     }
@@ -186,6 +199,11 @@ impl Error {
 /// The registry's words in parentheses, if it said any.
 fn said(message: &str) -> String {
     if message.is_empty() { String::new() } else { format!(" (message: {message})") }
+}
+
+/// The delay that a server asks for, if any.
+pub(crate) fn wait(retry_after: Option<Duration>) -> String {
+    retry_after.map(|delay| format!(" and asks to retry after {} s", delay.as_secs())).unwrap_or_default()
 }
 
 /// A stranger's text, short and without what a terminal would act on.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use crate::merged::Merged;
+use crate::unpack::container_id;
 use crate::{Config, Digest, Error, User};
 
 /// Of the image's list of users, and of other files that are read here.
@@ -50,12 +51,23 @@ impl Texts {
 impl Image {
     /// Finds a user as [`User::find`] does, with the lists that a container of this image would see. Blocks.
     ///
+    /// Ids above 65535 that come from the image become 65534, as the owners of its files do.
+    ///
     /// # Errors
     /// If there is no such user or group.
     pub fn user(&self, text: &str) -> Result<User, Error> {
         let list = |path: &str| self.text(Path::new(path));
         let found = User::find(text, &list(USERS)?, &list(GROUPS)?);
-        found.map_err(|why| Error::document(&self.digest.to_string(), why.to_string()))
+        let mut user = found.map_err(|why| Error::document(&self.digest.to_string(), why.to_string()))?;
+        let is_from_task =
+            |id: u32| text != self.config.user && text.split(':').any(|part| part.parse() == Ok(id));
+        for id in [&mut user.uid, &mut user.gid].into_iter().chain(&mut user.groups) {
+            if !is_from_task(*id) {
+                *id = container_id(*id);
+            }
+        }
+        user.groups.dedup();
+        Ok(user)
     }
 
     /// Whether its lists of users and groups are in memory, so that they need not be read from the disk again.

@@ -24,6 +24,7 @@
 //! |---|---|
 //! | What does a name mean? | `reference`, then `mirror` |
 //! | Where may a registry lead this machine? | `net/reach` |
+//! | Which role may use a cached image? | `store/access` |
 //! | What of a layer is unpacked, and how? | `unpack` |
 //! | What is where on the disk, and what does a crash leave? | `store/disk` |
 //! | Who downloads files for tasks, and with which rights? | `downloads` |
@@ -31,9 +32,8 @@
 //! # Why the client is our own
 //! The crate `oci-client` speaks to registries, but builds its HTTP client itself. That one follows redirects, and the
 //! addresses for tokens, wherever a registry points, the machine's own loopback and link-local services included. Its
-//! name service and its redirects cannot be replaced from outside. What would remain of it are the types of manifests,
-//! and those come from `oci-spec` here as they do there. So requests are made with `hyper`, each on a connection of its
-//! own: the address that is connected to is the one that was judged.
+//! name service and its redirects cannot be replaced from outside. So requests are made with `hyper`, each on a
+//! connection of its own: the address that is connected to is the one that was judged.
 
 mod config;
 mod digest;
@@ -49,6 +49,7 @@ mod lock;
 mod merged;
 mod mirror;
 mod net;
+mod platform;
 mod reference;
 mod rooted;
 mod source;
@@ -66,6 +67,6 @@ pub use error::Error;
 pub use image::Image;
 pub use mirror::Mirror;
 pub use reference::{Reference, ReferenceError};
-pub use store::{Listed, Listing, Options, Phase, Pinned, Progress, Prune, Pruned, Store};
+pub use store::{Listed, Listing, Options, Phase, Pinned, Progress, Prune, Pruned, RoleCredentials, Store};
 pub use unpack::Refusal;
 pub use user::{User, UserError};

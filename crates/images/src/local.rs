@@ -9,14 +9,14 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
-use oci_spec::image::{ImageConfiguration, ImageIndex};
 use rustix::fs::{Mode, OFlags};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::digest::Digest;
-use crate::document::{Blob, DOCUMENT_BYTES_MAX};
+use crate::document::{Blob, DOCUMENT_BYTES_MAX, Descriptor, Index, choose, diff_ids, nullable};
 use crate::error::{Error, printable};
+use crate::platform::Machine;
 use crate::reference::{Kind, Reference};
 use crate::rooted;
 use crate::store::Scratch;
@@ -63,6 +63,7 @@ struct Saved {
     config: String,
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
+    #[serde(default, deserialize_with = "nullable")]
     layers: Vec<String>,
 }
 
@@ -158,31 +159,46 @@ impl Local {
     }
 
     fn tagged(&self, tag: Option<&str>) -> Result<Digest, Error> {
-        let index: ImageIndex = self.parse("index.json")?;
-        let tags = index.manifests().iter().map(|entry| {
-            let annotations = entry.annotations().as_ref();
-            annotations.and_then(|annotations| annotations.get(TAG)).into_iter().cloned().collect()
-        });
-        let chosen = self.choose(tag, tags.collect(), |wanted, tag| wanted == tag)?;
-        Ok(Blob::new(&self.name, &index.manifests()[chosen])?.digest)
+        let index: Index = self.parse("index.json")?;
+        let mut entries: Vec<Descriptor> = index.manifests.into_iter().filter(Descriptor::is_image).collect();
+        let tags: Vec<Option<String>> =
+            entries.iter().map(|entry| entry.annotation(TAG).map(str::to_owned)).collect();
+        if tag.is_some() {
+            entries.retain(|entry| entry.annotation(TAG) == tag);
+        }
+        // One image may have several entries: one for each of its tags, or one for each platform.
+        if let Some(first) = entries.first() {
+            let is_variant =
+                |entry: &Descriptor| entry.has_platform() && entry.annotation(TAG) == first.annotation(TAG);
+            if entries.len() > 1 && entries.iter().all(is_variant) {
+                return Ok(choose(&self.name, &entries, &Machine::HERE)?.digest);
+            }
+            if tag.is_some() || entries.iter().all(|entry| entry.digest == first.digest) {
+                return Ok(Blob::new(&self.name, first)?.digest);
+            }
+        }
+        Err(self.no_image(tag, tags.into_iter().flatten()))
     }
 
     fn docker(&self, tag: Option<&str>) -> Result<Docker, Error> {
         let mut saved: Vec<Saved> = self.parse("manifest.json")?;
-        let tags = saved.iter().map(|image| image.repo_tags.clone().unwrap_or_default()).collect();
+        let tags: Vec<Vec<String>> =
+            saved.iter().map(|image| image.repo_tags.clone().unwrap_or_default()).collect();
         let full = |name: &str| name.parse::<Reference>().ok();
-        let chosen = self.choose(tag, tags, |wanted, tag| {
+        let same = |wanted: &str, tag: &str| {
             wanted == tag || full(wanted).is_some_and(|name| Some(name) == full(tag))
-        })?;
+        };
+        let chosen = match tag {
+            Some(wanted) => tags.iter().position(|tags| tags.iter().any(|tag| same(wanted, tag))),
+            None => (tags.len() == 1).then_some(0),
+        };
+        let chosen = chosen.ok_or_else(|| self.no_image(tag, tags.into_iter().flatten()))?;
         let image = saved.swap_remove(chosen);
 
         let config = self.read(&image.config)?;
-        let read: ImageConfiguration = serde_json::from_slice(&config)
+        let read: Value = serde_json::from_slice(&config)
             .map_err(|_| Error::document(&self.name, format!("{} cannot be read", image.config)))?;
-        let digests = read.rootfs().diff_ids().iter().map(|text| text.parse::<Digest>());
-        let digests: Vec<Digest> = digests
-            .collect::<Result<_, _>>()
-            .map_err(|error| Error::document(&self.name, error.to_string()))?;
+        let digests = diff_ids(&self.name, &read)?;
         if digests.len() != image.layers.len() {
             return Err(Error::document(
                 &self.name,
@@ -211,26 +227,14 @@ impl Local {
         Ok(Docker { manifest: manifest.to_string().into_bytes(), files })
     }
 
-    /// The position of the image with a tag, or of the only one.
-    fn choose(
-        &self,
-        wanted: Option<&str>,
-        tags: Vec<Vec<String>>,
-        same: impl Fn(&str, &str) -> bool,
-    ) -> Result<usize, Error> {
-        let found = match wanted {
-            Some(wanted) => tags.iter().position(|tags| tags.iter().any(|tag| same(wanted, tag))),
-            None if tags.len() == 1 => Some(0),
-            None => None,
+    /// The error for a tag that no image has, or for a missing tag where there are several images.
+    fn no_image(&self, wanted: Option<&str>, tags: impl Iterator<Item = String>) -> Error {
+        let known: Vec<String> = tags.map(|tag| printable(&tag)).collect();
+        let known = if known.is_empty() { "none with a tag".to_owned() } else { known.join(", ") };
+        let why = match wanted {
+            Some(wanted) => format!("there is no image {wanted}; there are: {known}"),
+            None => format!("there is not exactly one image; add `:` and the tag of one of: {known}"),
         };
-        found.ok_or_else(|| {
-            let known: Vec<String> = tags.into_iter().flatten().map(|tag| printable(&tag)).collect();
-            let known = if known.is_empty() { "none with a tag".to_owned() } else { known.join(", ") };
-            let why = match wanted {
-                Some(wanted) => format!("there is no image {wanted}; there are: {known}"),
-                None => format!("there is not exactly one image; add `:` and the tag of one of: {known}"),
-            };
-            Error::document(&self.name, why)
-        })
+        Error::document(&self.name, why)
     }
 }

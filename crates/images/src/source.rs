@@ -22,7 +22,7 @@ impl Source {
     /// Fetches a manifest or index and verifies its digest.
     pub(crate) async fn manifest(&self, digest: Digest) -> Result<Fetched, Error> {
         let fetched = match self {
-            Self::Registry(registry) => registry.manifest(&digest.to_string()).await?,
+            Self::Registry(registry) => registry.manifest(&digest.to_string(), true).await?,
             Self::Local(local) => Fetched { bytes: read(local, digest).await?, media_type: None },
         };
         self.verify(digest, &fetched.bytes)?;
@@ -77,7 +77,7 @@ impl Source {
         }
     }
 
-    fn verify(&self, expected: Digest, bytes: &[u8]) -> Result<(), Error> {
+    pub(crate) fn verify(&self, expected: Digest, bytes: &[u8]) -> Result<(), Error> {
         let found = Digest::of(bytes);
         if found == expected {
             return Ok(());

@@ -138,7 +138,7 @@ async fn answer(mut stream: TcpStream, state: Arc<State>) {
     if path == "/files/tool" && method == "GET" {
         state.files.fetch_add(1, Ordering::SeqCst);
     }
-    if path.ends_with("/manifests/1") {
+    if path.ends_with("/manifests/1") && method == "HEAD" {
         state.tags.fetch_add(1, Ordering::SeqCst);
     }
     if path.contains("/blobs/") {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::FILE_BYTES_MAX;
 use super::message::Failure;
 use crate::Digest;
-use crate::error::printable;
+use crate::error::{printable, wait};
+use crate::net::CERTIFICATE_REMEDY;
 
 /// Why a task's files cannot be had.
 ///
@@ -27,8 +28,14 @@ pub enum DownloadError {
     )]
     Denied { url: String, status: u16, shown: bool },
     /// The server answered with another error.
-    #[error("{url}: the server returned HTTP {status}; try again later, or contact its operator")]
-    Answer { url: String, status: u16 },
+    #[error("{url}: the server returned HTTP {status}{}; try again later, or contact its operator", wait(*retry_after))]
+    Answer { url: String, status: u16, retry_after: Option<Duration> },
+    /// The host's TLS certificate is not accepted.
+    #[error("{url}: the TLS certificate of {host} is rejected: {why}; {CERTIFICATE_REMEDY}")]
+    Certificate { url: String, host: String, why: String },
+    /// A proxy is misconfigured, or refuses the request.
+    #[error("{url}: {why}")]
+    Proxy { url: String, why: String },
     /// The host could not be reached.
     #[error("{url}: no response from {host}: {why}; check the name, and whether this node can reach it")]
     Unreachable { url: String, host: String, why: String },
@@ -91,8 +98,10 @@ impl DownloadError {
         Some(match failure {
             Failure::NotFound => Self::NotFound { url },
             Failure::Denied { status, shown } => Self::Denied { url, status, shown },
-            Failure::Answer { status } => Self::Answer { url, status },
-            Failure::Range => Self::Answer { url, status: 416 },
+            Failure::Answer { status, retry_after } => Self::Answer { url, status, retry_after },
+            Failure::Certificate { host, why } => Self::Certificate { url, host: text(host), why: text(why) },
+            Failure::Proxy(why) => Self::Proxy { url, why: text(why) },
+            Failure::Range => Self::Answer { url, status: 416, retry_after: None },
             Failure::Unreachable { host, why } => Self::Unreachable { url, host: text(host), why: text(why) },
             Failure::Silent { host, after } => Self::Silent { url, host: text(host), after },
             Failure::Forbidden { host, address, why } => {

@@ -328,6 +328,7 @@ impl Inner {
                 (false, true) => Loopback::Followed,
                 (false, false) => Loopback::Refused,
             },
+            proxies: self.proxies.clone(),
             bytes_max,
             silence: self.options.silence,
             pause: self.pause,

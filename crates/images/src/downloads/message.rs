@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
+use crate::net::Proxies;
 
 /// The first message to the process. Descriptors come with it, in the order that each kind of work says.
 #[derive(Serialize, Deserialize)]
@@ -36,6 +37,7 @@ pub(super) struct Fetch {
     /// Whether a broken answer may be continued by another: only a digest shows whether both belong together.
     pub(super) resumes: bool,
     pub(super) loopback: Loopback,
+    pub(super) proxies: Proxies,
     pub(super) bytes_max: u64,
     /// How long the server may say nothing.
     pub(super) silence: Duration,
@@ -101,6 +103,7 @@ pub(super) enum Failure {
     },
     Answer {
         status: u16,
+        retry_after: Option<Duration>,
     },
     /// There is nothing from the wanted byte on.
     Range,
@@ -108,6 +111,11 @@ pub(super) enum Failure {
         host: String,
         why: String,
     },
+    Certificate {
+        host: String,
+        why: String,
+    },
+    Proxy(String),
     Silent {
         host: String,
         after: Duration,

@@ -30,7 +30,7 @@ use tokio::sync::Semaphore;
 
 use crate::flights::Flights;
 use crate::mirror::Mirror;
-use crate::net::PACE_SILENCES;
+use crate::net::{PACE_SILENCES, Proxies};
 use crate::{Digest, Error, Prune};
 use disk::Disk;
 use get::{Kept, Transferred};
@@ -42,8 +42,6 @@ pub use process::download_process;
 
 /// Of one file, unpacked or not. Language models have tens of gigabytes.
 const FILE_BYTES_MAX: u64 = 256 << 30;
-/// What a decompressor may have of the past to refer to. The strongest presets of `xz` and `zstd` use 64 and 128 MiB.
-const WINDOW_BYTES_MAX: u64 = 256 << 20;
 /// Of a download process, its program and the stacks of its threads included.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Downloads side by side, each with two processes of a few megabytes.
@@ -101,6 +99,7 @@ pub struct Wanted {
 
 /// What tests replace.
 struct Setup {
+    proxies: Proxies,
     program: Program,
     /// Before a failed request is repeated.
     pause: Duration,
@@ -122,6 +121,7 @@ pub struct Downloads {
 struct Inner {
     disk: Arc<Disk>,
     options: DownloadOptions,
+    proxies: Proxies,
     program: Program,
     pause: Duration,
     flights: Arc<Flights<Digest, Kept, Transferred, DownloadError>>,
@@ -149,7 +149,11 @@ impl Downloads {
             patience: options.silence * PACE_SILENCES,
         };
         let (pause, patience) = (Duration::from_millis(250), Duration::from_secs(5));
-        Self::open_with(dir, options, Setup { program, pause, boot, patience })
+        Self::open_with(
+            dir,
+            options,
+            Setup { proxies: Proxies::from_environment(), program, pause, boot, patience },
+        )
     }
 
     fn open_with(dir: &Path, options: DownloadOptions, setup: Setup) -> Result<Self, Error> {
@@ -159,6 +163,7 @@ impl Downloads {
         let inner = Inner {
             disk: Arc::new(disk),
             options,
+            proxies: setup.proxies,
             program: setup.program,
             pause: setup.pause,
             flights: Arc::default(),

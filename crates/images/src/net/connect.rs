@@ -4,17 +4,31 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use http::Request;
+use http::header::{HOST, PROXY_AUTHORIZATION, USER_AGENT};
+use http_body_util::Empty;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::http::PRODUCT;
+use super::proxy::{Proxies, Proxy};
 use super::reach::Reach;
+use super::tls::{self, Trust};
 use crate::Error;
+
+/// How long an address gets before the next one is tried in parallel (Happy Eyeballs, RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// How long to wait for DNS when a proxy connects. Nodes behind a proxy often cannot resolve external names.
+const PROXIED_LOOKUP_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) type Eventually<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -41,64 +55,102 @@ impl Network for HostNetwork {
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
+/// An open connection.
+pub(super) struct Opened {
+    pub(super) stream: Box<dyn Stream>,
+    /// The proxy at the other end, if it forwards requests instead of tunnelling them.
+    pub(super) forwarder: Option<Proxy>,
+}
+
 /// Opens connections.
 #[derive(Clone)]
 pub(crate) struct Connector {
     network: Arc<dyn Network>,
-    tls: Arc<OnceLock<Arc<ClientConfig>>>,
+    trust: Arc<Trust>,
+    proxies: Arc<Proxies>,
     /// How long each step may take.
     silence: Duration,
 }
 
 impl Connector {
     pub(crate) fn new(network: Arc<dyn Network>, silence: Duration) -> Self {
-        Self { network, tls: Arc::default(), silence }
+        Self { network, trust: Arc::new(Trust::Node(Mutex::default())), proxies: Arc::default(), silence }
     }
 
-    /// Reads the machine's authorities now, and not when the first server with TLS is met.
-    pub(crate) fn load_authorities(&self) {
-        self.tls.get_or_init(|| client_config(host_roots()));
+    /// Connects through these proxies.
+    pub(crate) fn through(self, proxies: Proxies) -> Self {
+        Self { proxies: Arc::new(proxies), ..self }
     }
 
-    /// Trusts these authorities instead of the machine's.
-    #[cfg(test)]
-    pub(crate) fn trusting(self, roots: RootCertStore) -> Self {
-        Self { tls: Arc::new(OnceLock::from(client_config(roots))), ..self }
+    /// Reads the node's trust store now and never again, for a process that is about to lose access to it.
+    pub(crate) fn with_current_trust(self) -> Self {
+        self.trusting(tls::node_certificates())
+    }
+
+    /// Trusts these certificates instead of the node's.
+    pub(crate) fn trusting(self, trusted: Vec<CertificateDer<'static>>) -> Self {
+        Self { trust: Arc::new(Trust::fixed(trusted)), ..self }
     }
 
     /// Whether the registry is on this machine's loopback, which decides what it may lead to.
     ///
     /// # Errors
     /// If its name leads to no address.
-    pub(crate) async fn reach_of(&self, host: &str, port: u16) -> Result<Reach, Error> {
+    pub(crate) async fn reach_of(&self, tls: bool, host: &str, port: u16) -> Result<Reach, Error> {
+        if self.proxies.select(tls, host, port)?.is_some() {
+            return Ok(Reach::Others);
+        }
         let addresses = self.lookup(host, port).await?;
         let home = addresses.iter().all(|address| address.ip().to_canonical().is_loopback());
         Ok(if home { Reach::Loopback } else { Reach::Others })
     }
 
-    /// Connects to the first address that answers, of those within reach.
-    pub(crate) async fn open(
-        &self,
-        host: &str,
-        port: u16,
-        tls: bool,
-        reach: Reach,
-    ) -> Result<Box<dyn Stream>, Error> {
-        let addresses = self.lookup(host, port).await?;
-        let mut failure = None;
-        for address in addresses {
-            // The very address that is connected to is judged: a second look-up could have another answer.
-            if let Some(why) = reach.forbids(address.ip()) {
-                let error = Error::Forbidden { host: host.to_owned(), address: address.ip(), why };
-                failure.get_or_insert(error);
-                continue;
-            }
-            match self.connect(host, address, tls).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => failure = Some(error),
-            }
+    /// Connects to a server that is within reach, directly or through its proxy.
+    pub(super) async fn open(&self, tls: bool, host: &str, port: u16, reach: Reach) -> Result<Opened, Error> {
+        let open = || Box::pin(self.open_once(tls, host, port, reach));
+        match open().await {
+            // The operator may just have installed the CA.
+            Err(Error::Certificate { .. }) if self.trust.reload() => open().await,
+            opened => opened,
         }
-        Err(failure.expect("a look-up gives an address or fails"))
+    }
+
+    async fn open_once(&self, tls: bool, host: &str, port: u16, reach: Reach) -> Result<Opened, Error> {
+        let forbidden = |address: &SocketAddr| {
+            let why = reach.forbids(address.ip())?;
+            Some(Error::Forbidden { host: host.to_owned(), address: address.ip(), why })
+        };
+        let Some(proxy) = self.proxies.select(tls, host, port)? else {
+            // The very address that is connected to is judged: a second look-up could have another answer.
+            let mut addresses = self.lookup(host, port).await?;
+            let refusal = addresses.iter().find_map(forbidden);
+            addresses.retain(|address| forbidden(address).is_none());
+            return match refusal.filter(|_| addresses.is_empty()) {
+                Some(refusal) => Err(refusal),
+                None => Ok(Opened { stream: self.connect(tls, host, addresses).await?, forwarder: None }),
+            };
+        };
+
+        // The proxy resolves the name itself and may pick any address, so none that is known here may be forbidden.
+        if let Ok(Ok(addresses)) = tokio::time::timeout(PROXIED_LOOKUP_MAX, self.lookup(host, port)).await
+            && let Some(refusal) = addresses.iter().find_map(forbidden)
+        {
+            return Err(refusal);
+        }
+        let connected = async {
+            let addresses = self.lookup(&proxy.host, proxy.port).await?;
+            self.connect(proxy.tls, &proxy.host, addresses).await
+        };
+        let stream = connected.await.map_err(|error| match error {
+            Error::Unreachable { source, .. } => Error::Unreachable { host: proxy.name(), source },
+            Error::Silent { after, .. } => Error::Silent { host: proxy.name(), after },
+            other => other,
+        })?;
+        if !tls {
+            return Ok(Opened { stream, forwarder: Some(proxy) });
+        }
+        let tunnel = self.timed(&proxy.name(), tunnel(stream, &proxy, host, port)).await??;
+        Ok(Opened { stream: self.secure(host, tunnel).await?, forwarder: None })
     }
 
     async fn lookup(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Error> {
@@ -115,19 +167,52 @@ impl Connector {
         Ok(addresses)
     }
 
-    async fn connect(&self, host: &str, address: SocketAddr, tls: bool) -> Result<Box<dyn Stream>, Error> {
-        let connected = self.timed(host, self.network.connect(address)).await?;
-        let stream = connected.map_err(|source| Error::unreachable(host, source))?;
-        if !tls {
-            return Ok(Box::new(stream));
+    /// Connects to one of a host's addresses, of which there is at least one.
+    async fn connect(
+        &self,
+        tls: bool,
+        host: &str,
+        mut addresses: Vec<SocketAddr>,
+    ) -> Result<Box<dyn Stream>, Error> {
+        loop {
+            let connected = self.timed(host, self.race(&addresses)).await?;
+            let (address, stream) = connected.map_err(|source| Error::unreachable(host, source))?;
+            if !tls {
+                return Ok(Box::new(stream));
+            }
+            addresses.retain(|other| *other != address);
+            match self.secure(host, Box::new(stream)).await {
+                Err(Error::Unreachable { .. } | Error::Silent { .. }) if !addresses.is_empty() => {}
+                secured => return secured,
+            }
         }
+    }
+
+    /// Returns the first connection that succeeds. Each attempt starts when the previous one fails or is slow.
+    async fn race(&self, addresses: &[SocketAddr]) -> io::Result<(SocketAddr, TcpStream)> {
+        let mut waiting = alternating(addresses).into_iter();
+        let mut attempts = FuturesUnordered::new();
+        loop {
+            if let Some(address) = waiting.next() {
+                attempts
+                    .push(async move { self.network.connect(address).await.map(|stream| (address, stream)) });
+            }
+            match tokio::time::timeout(ATTEMPT_DELAY, attempts.next()).await {
+                Ok(Some(Ok(connected))) => return Ok(connected),
+                Ok(Some(Err(error))) if attempts.is_empty() && waiting.len() == 0 => return Err(error),
+                Ok(None) => return Err(io::ErrorKind::AddrNotAvailable.into()),
+                Ok(Some(Err(_))) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn secure(&self, host: &str, stream: Box<dyn Stream>) -> Result<Box<dyn Stream>, Error> {
         let name = host.trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(name)
             .map_err(|_| Error::unreachable(host, io::Error::other("not a valid TLS server name")))?;
-        let config = self.tls.get_or_init(|| client_config(host_roots()));
-        let handshake = TlsConnector::from(Arc::clone(config)).connect(name, stream);
-        let secured = self.timed(host, handshake).await?;
-        Ok(Box::new(secured.map_err(|source| Error::unreachable(host, source))?))
+        let connector = TlsConnector::from(self.trust.config().await?);
+        let secured = self.timed(host, connector.connect(name, stream)).await?;
+        Ok(Box::new(secured.map_err(|source| tls::handshake_error(host, source))?))
     }
 
     async fn timed<T>(&self, host: &str, step: impl Future<Output = T>) -> Result<T, Error> {
@@ -136,25 +221,49 @@ impl Connector {
     }
 }
 
-fn client_config(roots: RootCertStore) -> Arc<ClientConfig> {
-    // rustls wants providers with post-quantum key exchange, which ring does not have.
-    #[expect(deprecated)]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the provider has TLS 1.2 and 1.3");
-    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Arc::new(config)
+/// Alternates between IPv6 and IPv4, so that a broken family costs one delay. Keeps the resolver's order otherwise.
+fn alternating(addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut seen = [0; 2];
+    let rank = |address: &SocketAddr| {
+        let count = &mut seen[usize::from(address.is_ipv6())];
+        *count += 1;
+        (*count, *address)
+    };
+    let mut ranked: Vec<(usize, SocketAddr)> = addresses.iter().map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, address)| address).collect()
 }
 
-/// The authorities that this machine trusts.
-fn host_roots() -> RootCertStore {
-    let found = rustls_native_certs::load_native_certs();
-    for error in &found.errors {
-        tracing::warn!(%error, "some of this machine's certificates of authorities cannot be read");
+/// Turns a connection to a proxy into one to a server, with `CONNECT`.
+async fn tunnel(
+    stream: Box<dyn Stream>,
+    proxy: &Proxy,
+    host: &str,
+    port: u16,
+) -> Result<Box<dyn Stream>, Error> {
+    let broken = |source: hyper::Error| Error::unreachable(&proxy.name(), io::Error::other(source));
+    let target = format!("{host}:{port}");
+    let mut request = Request::connect(&target).header(HOST, &target).header(USER_AGENT, PRODUCT);
+    if let Some(authorization) = &proxy.authorization {
+        request = request.header(PROXY_AUTHORIZATION, authorization);
     }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    roots
+    let request = request.body(Empty::<Bytes>::new()).expect("parts of a valid URL");
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+    let upgraded = async {
+        let response = sender.send_request(request).await.map_err(broken)?;
+        if !response.status().is_success() {
+            return Err(proxy.refusal(response.status().as_u16(), host));
+        }
+        hyper::upgrade::on(response).await.map_err(broken)
+    };
+    let driven = async {
+        // Its error is also the request's.
+        let _ = connection.with_upgrades().await;
+        std::future::pending::<std::convert::Infallible>().await
+    };
+    tokio::select! {
+        upgraded = upgraded => Ok(Box::new(TokioIo::new(upgraded?))),
+        never = driven => match never {},
+    }
 }

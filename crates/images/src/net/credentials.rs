@@ -2,19 +2,49 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 
 use crate::Error;
+use crate::document::nullable;
 
 /// What the file is at most; a real one has a few entries.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The key under which Docker keeps those of its own registry.
-const DOCKER_KEY: &str = "index.docker.io";
+/// The keys under which Docker, Podman and people keep the credentials of Docker Hub.
+const DOCKER_KEYS: [&str; 3] = ["index.docker.io", "docker.io", DOCKER_HOST];
 const DOCKER_HOST: &str = "registry-1.docker.io";
+
+/// Whose credentials a registry accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Grant {
+    /// It required none.
+    Anonymous,
+    /// Those that the node has for all roles.
+    Node,
+    /// Those of a role.
+    Role(String),
+}
+
+/// What the credentials files have for one repository.
+#[derive(Default)]
+pub(super) struct Found {
+    /// In the order of the files.
+    pub(super) credentials: Vec<(Grant, Credentials)>,
+    /// The error to report if access is denied, because a file delegates to a credential helper.
+    pub(super) helper: Option<Error>,
+}
+
+/// What one file has for a repository.
+#[derive(Debug, PartialEq, Eq)]
+enum Stored {
+    Nothing,
+    Credentials(Credentials),
+    /// The name of a credential helper.
+    Helper(String),
+}
 
 /// How to prove to a registry who asks.
 #[derive(Clone, PartialEq, Eq)]
@@ -36,11 +66,11 @@ impl fmt::Debug for Credentials {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct File {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     auths: BTreeMap<String, Entry>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     creds_store: String,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     cred_helpers: BTreeMap<String, String>,
 }
 
@@ -54,48 +84,77 @@ struct Entry {
     registrytoken: String,
 }
 
-/// Reads what a file has for a registry. It is read for each pull, so that a changed password counts at once.
+/// Reads what the files have for a repository. They are read for each pull, so that a changed password applies at once.
 ///
 /// # Errors
-/// If the file cannot be read, or leaves the password to a program of Docker's, which is not run here.
-pub(crate) fn read(path: &Path, registry: &str) -> Result<Option<Credentials>, Error> {
+/// If a file cannot be read.
+pub(super) fn read(files: &[(Grant, PathBuf)], registry: &str, repository: &str) -> Result<Found, Error> {
+    let mut found = Found::default();
+    for (grant, path) in files {
+        match find(&contents(path)?, registry, repository).map_err(|why| Error::credentials(path, why))? {
+            Stored::Nothing => {}
+            Stored::Credentials(credentials) => found.credentials.push((grant.clone(), credentials)),
+            Stored::Helper(helper) => {
+                let why = format!(
+                    "{registry} denies access to {repository}: the image does not exist, or it needs the password that \
+                     this file delegates to docker-credential-{helper}. Credential helpers are not supported; write \
+                     the password into `auths`, as `docker login` does without a credential store"
+                );
+                found.helper.get_or_insert_with(|| Error::credentials(path, why));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn contents(path: &Path) -> Result<Vec<u8>, Error> {
     let failed = |source| Error::path("read credentials from", path, source);
     let length = std::fs::metadata(path).map_err(failed)?.len();
     if length > FILE_BYTES_MAX {
         return Err(Error::credentials(path, "the file is longer than 1 MiB"));
     }
-    let text = std::fs::read(path).map_err(failed)?;
-    find(&text, registry).map_err(|why| Error::credentials(path, why))
+    std::fs::read(path).map_err(failed)
 }
 
-fn find(text: &[u8], registry: &str) -> Result<Option<Credentials>, String> {
+fn find(text: &[u8], registry: &str, repository: &str) -> Result<Stored, String> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    // Docker accepts an empty file.
+    if text.trim_ascii().is_empty() {
+        return Ok(Stored::Nothing);
+    }
     // What the parser says could quote a password.
     let file: File = serde_json::from_slice(text).map_err(|error| {
         format!("line {} does not match the format of Docker's config.json", error.line())
     })?;
-    let key = if registry == DOCKER_HOST { DOCKER_KEY } else { registry };
-    if let Some(entry) = entry(&file.auths, key) {
-        return entry.credentials(key);
+    let hosts = if registry == DOCKER_HOST { DOCKER_KEYS.to_vec() } else { vec![registry] };
+    // `docker login` with a credential store leaves empty entries behind.
+    let entries = file.auths.iter().filter(|(_, entry)| !entry.is_empty());
+    let ranked = entries.filter_map(|(key, entry)| Some((rank(key, &hosts, repository)?, key, entry)));
+    if let Some((_, key, entry)) = ranked.rev().max_by_key(|(rank, ..)| *rank) {
+        return entry.credentials(key).map(Stored::Credentials);
     }
-    let helper = file.cred_helpers.get(key).unwrap_or(&file.creds_store);
-    if helper.is_empty() {
-        return Ok(None);
-    }
-    Err(format!(
-        "it leaves the password for {key} to the program docker-credential-{helper}, which is not run here; write it \
-         into `auths`, as `docker login` does without a credential store"
-    ))
+    let helper = file.cred_helpers.iter().find(|(key, _)| rank(key, &hosts, repository).is_some());
+    let helper = helper.map_or(&file.creds_store, |(_, helper)| helper);
+    Ok(if helper.is_empty() { Stored::Nothing } else { Stored::Helper(helper.clone()) })
 }
 
-/// Keys are hosts, or the addresses that former versions of Docker wrote.
-fn entry<'a>(auths: &'a BTreeMap<String, Entry>, key: &str) -> Option<&'a Entry> {
-    let host = |written: &str| {
-        let rest = written.trim_start_matches("https://").trim_start_matches("http://");
-        rest.split('/').next() == Some(key)
-    };
-    let found = auths.get(key).or_else(|| auths.iter().find(|(written, _)| host(written)).map(|(_, e)| e));
-    // `docker login` with a credential store leaves empty entries behind.
-    found.filter(|entry| !entry.is_empty())
+/// How well a key fits; `None` if it is for another host. Keys are hosts, Podman's `host/namespace`, or the URLs that older
+/// versions of Docker wrote, whose path means nothing.
+fn rank(key: &str, hosts: &[&str], repository: &str) -> Option<usize> {
+    let rest = key.trim_start_matches("https://").trim_start_matches("http://");
+    let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+    if !hosts.iter().any(|known| known.eq_ignore_ascii_case(host)) {
+        return None;
+    }
+    let is_namespace =
+        repository.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    Some(if key == host {
+        1
+    } else if is_namespace {
+        1 + path.len()
+    } else {
+        0
+    })
 }
 
 impl Entry {
@@ -105,22 +164,20 @@ impl Entry {
             .all(|text| text.is_empty())
     }
 
-    fn credentials(&self, key: &str) -> Result<Option<Credentials>, String> {
+    fn credentials(&self, key: &str) -> Result<Credentials, String> {
         if !self.registrytoken.is_empty() {
-            return Ok(Some(Credentials::Token(self.registrytoken.clone())));
+            return Ok(Credentials::Token(self.registrytoken.clone()));
         }
         if !self.identitytoken.is_empty() {
-            return Ok(Some(Credentials::Refresh(self.identitytoken.clone())));
+            return Ok(Credentials::Refresh(self.identitytoken.clone()));
         }
         if self.auth.is_empty() {
             let pair = format!("{}:{}", self.username, self.password);
-            return Ok(Some(Credentials::Password(BASE64_STANDARD.encode(pair))));
+            return Ok(Credentials::Password(BASE64_STANDARD.encode(pair)));
         }
         let pair = BASE64_STANDARD.decode(self.auth.trim()).ok();
         match pair {
-            Some(pair) if pair.contains(&b':') => {
-                Ok(Some(Credentials::Password(BASE64_STANDARD.encode(pair))))
-            }
+            Some(pair) if pair.contains(&b':') => Ok(Credentials::Password(BASE64_STANDARD.encode(pair))),
             _ => Err(format!("`auth` of {key} is not USER:PASSWORD in base64")),
         }
     }
@@ -130,8 +187,22 @@ impl Entry {
 mod tests {
     use super::*;
 
-    fn password(pair: &str) -> Result<Option<Credentials>, String> {
-        Ok(Some(Credentials::Password(BASE64_STANDARD.encode(pair))))
+    fn password(pair: &str) -> Result<Stored, String> {
+        Ok(Stored::Credentials(Credentials::Password(BASE64_STANDARD.encode(pair))))
+    }
+
+    fn find(text: &[u8], registry: &str) -> Result<Stored, String> {
+        super::find(text, registry, "team/app")
+    }
+
+    #[test]
+    fn entries_are_found_as_podman_and_editors_write_them() {
+        let text =
+            br#"{"credHelpers": null, "auths": {"docker.io": {"auth": "YTpi"}, "q.example": {"auth": "YTpi"},
+            "q.example/team": {"username": "c", "password": "d"}, "q.example/team/ap": {"auth": "YTpi"}}}"#;
+        assert_eq!(find(&[&b"\xef\xbb\xbf"[..], &text[..]].concat(), DOCKER_HOST), password("a:b"));
+        assert_eq!(find(text, "q.example"), password("c:d"));
+        assert_eq!(find(b"\n", "q.example"), Ok(Stored::Nothing));
     }
 
     #[test]
@@ -145,19 +216,19 @@ mod tests {
         }, "HttpHeaders": {"x": "y"}}"#;
         assert_eq!(find(text, DOCKER_HOST), password("a:b"));
         assert_eq!(find(text, "127.0.0.1:5000"), password("c:d"));
-        assert_eq!(find(text, "quay.io"), Ok(Some(Credentials::Refresh("r".into()))));
-        assert_eq!(find(text, "ghcr.io"), Ok(Some(Credentials::Token("t".into()))));
-        assert_eq!(find(text, "empty.example"), Ok(None));
-        assert_eq!(find(text, "127.0.0.1"), Ok(None));
+        assert_eq!(find(text, "quay.io"), Ok(Stored::Credentials(Credentials::Refresh("r".into()))));
+        assert_eq!(find(text, "ghcr.io"), Ok(Stored::Credentials(Credentials::Token("t".into()))));
+        assert_eq!(find(text, "empty.example"), Ok(Stored::Nothing));
+        assert_eq!(find(text, "127.0.0.1"), Ok(Stored::Nothing));
     }
 
     #[test]
-    fn programs_are_refused_by_name() {
+    fn credential_helpers_are_named() {
         let text = br#"{"auths": {"a.example": {"auth": "YTpi"}, "b.example": {}},
             "credsStore": "secretservice", "credHelpers": {"c.example": "ecr-login"}}"#;
         assert_eq!(find(text, "a.example"), password("a:b"));
-        assert!(find(text, "b.example").unwrap_err().contains("docker-credential-secretservice"));
-        assert!(find(text, "c.example").unwrap_err().contains("docker-credential-ecr-login"));
+        assert_eq!(find(text, "b.example"), Ok(Stored::Helper("secretservice".into())));
+        assert_eq!(find(text, "c.example"), Ok(Stored::Helper("ecr-login".into())));
     }
 
     #[test]

@@ -3,24 +3,29 @@
 //! Redirects are followed here and not by a library, because each may lead elsewhere, and [`Reach`] is asked each time.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, HeaderValue, LOCATION, USER_AGENT};
+use http::header::{
+    AUTHORIZATION, CONTENT_TYPE, HOST, HeaderMap, HeaderValue, LOCATION, PROXY_AUTHORIZATION, USER_AGENT,
+};
 use http::response::Parts;
-use http::{Request, Uri};
+use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::task::AbortHandle;
 
-use super::connect::Connector;
+use super::connect::{Connector, Opened};
+use super::location::join;
+use super::proxy::Proxy;
 use super::reach::Reach;
+use super::retry::retry_after;
 use crate::Error;
 
 const REDIRECTS_MAX: usize = 10;
-/// Of an address that a registry gives.
-const URL_BYTES_MAX: usize = 16 << 10;
+/// The value of `User-Agent`.
+pub(super) const PRODUCT: &str = concat!("proffer/", env!("CARGO_PKG_VERSION"));
 
 /// A transfer is given up if it brings less than so many bytes in so many times the allowed silence.
 pub(crate) const PACE_BYTES: usize = 64 << 10;
@@ -49,15 +54,20 @@ pub(crate) struct Client {
 /// What is asked for.
 #[derive(Clone, Debug)]
 pub(crate) struct Ask {
+    pub(crate) method: Method,
     pub(crate) url: Uri,
     pub(crate) headers: HeaderMap,
-    /// A form to post; without one, it is a GET.
+    /// The body of a POST.
     pub(crate) form: Option<String>,
 }
 
 /// An answer, whose body still arrives.
 pub(crate) struct Answer {
     pub(crate) head: Parts,
+    /// The URL that responded, after redirects.
+    pub(crate) url: Uri,
+    /// Whether a redirect led to another scheme, host or port. The request's credentials were dropped there.
+    pub(crate) is_foreign: bool,
     body: Incoming,
     host: String,
     silence: Duration,
@@ -84,13 +94,14 @@ impl Client {
 
     /// Sends a request, and follows redirects as far as `reach` allows.
     pub(crate) async fn send(&self, mut ask: Ask, reach: Reach) -> Result<Answer, Error> {
+        let mut is_foreign = false;
         for _ in 0..=REDIRECTS_MAX {
-            let answer = self.send_once(&ask, reach).await?;
+            let answer = Box::pin(self.send_once(&ask, reach)).await?;
             let moved = matches!(answer.head.status.as_u16(), 301 | 302 | 303 | 307 | 308);
             let Some(location) = answer.head.headers.get(LOCATION).filter(|_| moved) else {
-                return Ok(answer);
+                return Ok(Answer { is_foreign, ..answer });
             };
-            let target = location.to_str().ok().and_then(|location| join(&ask.url, location));
+            let target = join(&ask.url, location.as_bytes());
             let refuse = |why| Error::Redirect { host: answer.host.clone(), why };
             let target = target.ok_or_else(|| refuse("to an invalid HTTP URL"))?;
             if ask.url.scheme_str() == Some("https") && target.scheme_str() != Some("https") {
@@ -102,6 +113,7 @@ impl Client {
                     return Err(refuse("a request with credentials to another server"));
                 }
                 ask.headers.remove(AUTHORIZATION);
+                is_foreign = true;
             }
             ask.url = target;
         }
@@ -112,7 +124,7 @@ impl Client {
     async fn send_once(&self, ask: &Ask, reach: Reach) -> Result<Answer, Error> {
         let (tls, host, port) = origin(&ask.url)
             .ok_or_else(|| Error::Redirect { host: ask.url.to_string(), why: "to an invalid HTTP URL" })?;
-        let stream = self.connector.open(host, port, tls, reach).await?;
+        let Opened { stream, forwarder } = self.connector.open(tls, host, port, reach).await?;
         let broken = |source: hyper::Error| Error::unreachable(host, io::Error::other(source));
         let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(broken)?;
@@ -124,32 +136,52 @@ impl Client {
             .abort_handle(),
         );
 
-        let answer = tokio::time::timeout(self.silence, sender.send_request(request(ask)?)).await;
+        let request = request(ask, forwarder.as_ref());
+        let answer = tokio::time::timeout(self.silence, sender.send_request(request)).await;
         let silent = |_| Error::Silent { host: host.to_owned(), after: self.silence };
         let (head, body) = answer.map_err(silent)?.map_err(broken)?.into_parts();
-        Ok(Answer { head, body, host: host.to_owned(), silence: self.silence, _connection: connection })
+        if let Some(proxy) = forwarder.filter(|_| head.status == StatusCode::PROXY_AUTHENTICATION_REQUIRED) {
+            return Err(proxy.refusal(head.status.as_u16(), host));
+        }
+        Ok(Answer {
+            head,
+            url: ask.url.clone(),
+            is_foreign: false,
+            body,
+            host: host.to_owned(),
+            silence: self.silence,
+            _connection: connection,
+        })
     }
 }
 
-fn request(ask: &Ask) -> Result<Request<Full<Bytes>>, Error> {
-    let path = ask.url.path_and_query().map_or("/", |path| path.as_str());
-    let method = if ask.form.is_some() { "POST" } else { "GET" };
-    let body = Full::new(ask.form.clone().unwrap_or_default().into());
-    let mut request =
-        Request::builder().method(method).uri(path).body(body).expect("parts of a valid address");
-    let headers = request.headers_mut();
-    *headers = ask.headers.clone();
+fn request(ask: &Ask, forwarder: Option<&Proxy>) -> Request<Full<Bytes>> {
     let authority = ask.url.authority().expect("an address with an origin has an authority");
     let host = authority.as_str().rsplit('@').next().unwrap_or_default();
+    let origin = if forwarder.is_some() { format!("http://{host}") } else { String::new() };
+    let query = ask.url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let body = Full::new(ask.form.clone().unwrap_or_default().into());
+    let request = Request::builder().method(&ask.method).uri(format!("{origin}{}{query}", ask.url.path()));
+    let mut request = request.body(body).expect("parts of a valid address");
+    let headers = request.headers_mut();
+    *headers = ask.headers.clone();
     headers.insert(HOST, HeaderValue::from_str(host).expect("part of a valid address"));
-    headers.insert(USER_AGENT, HeaderValue::from_static(concat!("proffer/", env!("CARGO_PKG_VERSION"))));
+    headers.insert(USER_AGENT, HeaderValue::from_static(PRODUCT));
+    if let Some(authorization) = forwarder.and_then(|proxy| proxy.authorization.clone()) {
+        headers.insert(PROXY_AUTHORIZATION, authorization);
+    }
     if ask.form.is_some() {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
     }
-    Ok(request)
+    request
 }
 
 impl Answer {
+    /// How long the server asks the client to wait before it retries.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        retry_after(&self.head.headers, SystemTime::now())
+    }
+
     pub(crate) fn host(&self) -> &str {
         &self.host
     }
@@ -207,42 +239,4 @@ pub(crate) fn origin(url: &Uri) -> Option<(bool, &str, u16)> {
     };
     let host = url.host().filter(|host| !host.is_empty())?;
     Some((tls, host, url.port_u16().unwrap_or(if tls { 443 } else { 80 })))
-}
-
-/// The address that a `Location` means.
-fn join(base: &Uri, location: &str) -> Option<Uri> {
-    if location.len() > URL_BYTES_MAX {
-        return None;
-    }
-    let location = location.split('#').next().unwrap_or_default();
-    let (scheme, authority) = (base.scheme_str()?, base.authority()?);
-    let whole = if let Some(rest) = location.strip_prefix("//") {
-        format!("{scheme}://{rest}")
-    } else if location.starts_with('/') {
-        format!("{scheme}://{authority}{location}")
-    } else if location.contains("://") {
-        location.to_owned()
-    } else {
-        let directory = base.path().rsplit_once('/').map_or("", |(directory, _)| directory);
-        format!("{scheme}://{authority}{directory}/{location}")
-    };
-    whole.parse::<Uri>().ok().filter(|url| origin(url).is_some())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn locations_are_joined_to_the_address_that_they_came_from() {
-        let base = Uri::from_static("https://r.example:5000/v2/a/blobs/x?y");
-        let joined = |location| join(&base, location).map(|url| url.to_string());
-        assert_eq!(joined("http://cdn.example/x?sig=1#y").as_deref(), Some("http://cdn.example/x?sig=1"));
-        assert_eq!(joined("//cdn.example/x").as_deref(), Some("https://cdn.example/x"));
-        assert_eq!(joined("/x").as_deref(), Some("https://r.example:5000/x"));
-        assert_eq!(joined("z").as_deref(), Some("https://r.example:5000/v2/a/blobs/z"));
-        assert_eq!(joined("ftp://cdn.example/x"), None);
-        assert_eq!(joined("file:///etc/passwd"), None);
-        assert_eq!(joined("http:///x"), None);
-    }
 }

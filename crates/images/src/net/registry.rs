@@ -1,26 +1,31 @@
 //! A repository of a registry, by the distribution specification: manifests, blobs, and the tokens that they need.
+//!
+//! Credentials go to the registry itself, and to the token server that the registry names in its own response. A server
+//! that is reached by a redirect to another scheme, host or port only ever gets an anonymous token of its own.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, RANGE, WWW_AUTHENTICATE};
-use http::{StatusCode, Uri};
+use http::{Method, StatusCode, Uri};
 use http_auth::ChallengeRef;
 use serde::Deserialize;
 use tokio::sync::OnceCell;
 
-use super::credentials::{self, Credentials};
+use super::credentials::{self, Credentials, Found, Grant};
 use super::http::{Answer, Ask, Client, origin};
 use super::reach::Reach;
+use super::retry::Backoff;
 use crate::digest::Digest;
 use crate::document::{ACCEPTED, DOCUMENT_BYTES_MAX, Fetched};
 use crate::error::{Error, printable};
 use crate::mirror::Location;
 use crate::worker;
 
-/// How often a request is sent before its failure counts.
-const ATTEMPTS: u32 = 3;
+/// Registries in a chain of redirects that may each ask for a token.
+const FOREIGN_MAX: usize = 3;
+const CONTENT_DIGEST: &str = "docker-content-digest";
 /// What an answer with an error or a token is at most.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
@@ -28,11 +33,29 @@ const ANSWER_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct Registry {
     client: Client,
     location: Location,
-    credentials: Option<PathBuf>,
+    /// Credentials files, in the order in which they are tried.
+    credentials: Vec<(Grant, PathBuf)>,
     /// The first pause before a request is repeated; each further one is twice as long.
     pause: Duration,
     reach: OnceCell<Reach>,
-    authorization: Mutex<Option<HeaderValue>>,
+    /// The latest `Authorization` that the registry accepted.
+    authorization: Mutex<Option<(HeaderValue, Grant)>>,
+}
+
+/// What a HEAD request says of a manifest.
+pub(crate) enum Head {
+    Digest(Digest),
+    /// The registry does not support HEAD, names no digest, or refuses. A GET has a body that says more.
+    Unknown,
+    /// The registry is failing or limits requests, and retries did not help.
+    Failing,
+}
+
+/// A `401` response.
+struct Challenge {
+    /// The URL that sent it.
+    url: Uri,
+    headers: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -58,7 +81,7 @@ impl Registry {
     pub(crate) fn new(
         client: Client,
         location: Location,
-        credentials: Option<PathBuf>,
+        credentials: Vec<(Grant, PathBuf)>,
         pause: Duration,
     ) -> Self {
         Self { client, location, credentials, pause, reach: OnceCell::new(), authorization: Mutex::new(None) }
@@ -69,14 +92,37 @@ impl Registry {
         format!("{}/{}", self.location.registry, self.location.repository)
     }
 
-    /// Fetches a manifest or an index by tag or digest.
-    pub(crate) async fn manifest(&self, tag_or_digest: &str) -> Result<Fetched, Error> {
-        let mut headers = HeaderMap::new();
-        for media_type in ACCEPTED {
-            headers.append(ACCEPT, HeaderValue::from_static(media_type));
-        }
+    /// Whose credentials the latest successful request had.
+    pub(crate) fn grant(&self) -> Grant {
+        let authorization = self.authorization.lock().expect("no panic inside");
+        authorization.as_ref().map_or(Grant::Anonymous, |(_, grant)| grant.clone())
+    }
+
+    /// Asks for the digest of a manifest or index with HEAD, which Docker Hub does not count against its pull limit.
+    pub(crate) async fn head(&self, tag_or_digest: &str) -> Result<Head, Error> {
         let what = format!("{}:{tag_or_digest}", self.name());
-        let mut answer = self.get(&format!("manifests/{tag_or_digest}"), &headers, &what).await?;
+        match self.request(&self.manifest_request(Method::HEAD, tag_or_digest), &what).await {
+            Ok(answer) => {
+                let digest = answer.head.headers.get(CONTENT_DIGEST);
+                Ok(digest
+                    .and_then(|value| value.to_str().ok()?.parse().ok())
+                    .map_or(Head::Unknown, Head::Digest))
+            }
+            Err(Error::Answer { status: 429, .. }) => Ok(Head::Failing),
+            Err(error @ Error::Silent { .. }) => Err(error),
+            Err(error) if error.is_temporary() => Ok(Head::Failing),
+            Err(_) => Ok(Head::Unknown),
+        }
+    }
+
+    /// Fetches a manifest or an index by tag or digest. Without `retry`, it sends one request only.
+    pub(crate) async fn manifest(&self, tag_or_digest: &str, retry: bool) -> Result<Fetched, Error> {
+        let what = format!("{}:{tag_or_digest}", self.name());
+        let ask = self.manifest_request(Method::GET, tag_or_digest);
+        let mut answer = match retry {
+            true => self.request(&ask, &what).await?,
+            false => Box::pin(self.request_once(&ask, &what)).await?,
+        };
         let media_type = answer.head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let media_type =
             media_type.map(|value| value.split(';').next().unwrap_or_default().trim().to_owned());
@@ -87,11 +133,11 @@ impl Registry {
 
     /// Asks for a blob from a byte on. The answer says whether it begins there (206) or at the beginning (200).
     pub(crate) async fn blob(&self, digest: Digest, from: u64) -> Result<Answer, Error> {
-        let mut headers = HeaderMap::new();
+        let mut ask = self.ask(Method::GET, &format!("blobs/{digest}"));
         if from > 0 {
-            headers.insert(RANGE, HeaderValue::from_str(&format!("bytes={from}-")).expect("digits"));
+            ask.headers.insert(RANGE, HeaderValue::from_str(&format!("bytes={from}-")).expect("digits"));
         }
-        self.get(&format!("blobs/{digest}"), &headers, &format!("{}@{digest}", self.name())).await
+        self.request(&ask, &format!("{}@{digest}", self.name())).await
     }
 
     /// Waits before an attempt that follows a failed one.
@@ -99,68 +145,134 @@ impl Registry {
         tokio::time::sleep(self.pause * 2_u32.saturating_pow(failures.min(6))).await;
     }
 
-    async fn get(&self, path: &str, headers: &HeaderMap, what: &str) -> Result<Answer, Error> {
-        let mut failures = 0;
-        loop {
-            match self.get_once(path, headers, what).await {
-                // Silence has already taken its time.
-                Err(error) if error.is_temporary() && !matches!(error, Error::Silent { .. }) => {
-                    failures += 1;
-                    if failures == ATTEMPTS {
-                        return Err(error);
-                    }
-                    tracing::debug!(%error, what, "asking the registry again");
-                    self.pause(failures).await;
-                }
-                done => return done,
-            }
-        }
-    }
-
-    async fn get_once(&self, path: &str, headers: &HeaderMap, what: &str) -> Result<Answer, Error> {
+    fn ask(&self, method: Method, path: &str) -> Ask {
         let scheme = if self.location.insecure { "http" } else { "https" };
         let Location { registry, repository, .. } = &self.location;
-        let url: Uri =
-            format!("{scheme}://{registry}/v2/{repository}/{path}").parse().expect("a checked name");
-        let (_, host, port) = origin(&url).expect("it has a host");
-        let reach = *self.reach.get_or_try_init(|| self.client.connector().reach_of(host, port)).await?;
-
-        let mut ask = Ask { url: url.clone(), headers: headers.clone(), form: None };
-        let known = self.authorization.lock().expect("no panic inside").clone();
-        if let Some(value) = known {
-            ask.headers.insert(AUTHORIZATION, value);
-        }
-        let mut answer = self.client.send(ask.clone(), reach).await?;
-        if answer.head.status == StatusCode::UNAUTHORIZED {
-            let challenges = answer.head.headers.get_all(WWW_AUTHENTICATE).iter();
-            let challenges: Vec<String> =
-                challenges.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect();
-            let value = self.authorize(&challenges, reach, what).await?;
-            ask.headers.insert(AUTHORIZATION, value.clone());
-            *self.authorization.lock().expect("no panic inside") = Some(value);
-            answer = self.client.send(ask, reach).await?;
-        }
-        if answer.head.status.is_success() { Ok(answer) } else { Err(refusal(answer, what).await) }
+        let url = format!("{scheme}://{registry}/v2/{repository}/{path}").parse().expect("a checked name");
+        Ask { method, url, headers: HeaderMap::new(), form: None }
     }
 
-    /// Gets what the registry wants to see.
-    async fn authorize(&self, challenges: &[String], reach: Reach, what: &str) -> Result<HeaderValue, Error> {
-        let credentials = match self.credentials.clone() {
-            Some(path) => {
-                let registry = self.location.registry.clone();
-                worker::run("credentials", move || credentials::read(&path, &registry)).await?
+    fn manifest_request(&self, method: Method, tag_or_digest: &str) -> Ask {
+        let mut ask = self.ask(method, &format!("manifests/{tag_or_digest}"));
+        for media_type in ACCEPTED {
+            ask.headers.append(ACCEPT, HeaderValue::from_static(media_type));
+        }
+        ask
+    }
+
+    async fn request(&self, ask: &Ask, what: &str) -> Result<Answer, Error> {
+        let mut backoff = Backoff::new(self.pause);
+        loop {
+            let error = match Box::pin(self.request_once(ask, what)).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            let delay = match &error {
+                Error::Answer { status, retry_after, .. } => backoff.next(Some(*status), *retry_after),
+                Error::Unreachable { .. } => backoff.next(None, None),
+                // A timeout has already taken its time.
+                _ => None,
+            };
+            let Some(delay) = delay else { return Err(error) };
+            tracing::debug!(%error, what, ?delay, "retrying a request to the registry");
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    async fn request_once(&self, ask: &Ask, what: &str) -> Result<Answer, Error> {
+        let (tls, host, port) = origin(&ask.url).expect("it has a host");
+        let reach = *self.reach.get_or_try_init(|| self.client.connector().reach_of(tls, host, port)).await?;
+        let known = self.authorization.lock().expect("no panic inside").clone();
+        let answer = self.send(ask, known.map(|(value, _)| value), reach, what).await?;
+        if answer.head.status != StatusCode::UNAUTHORIZED || answer.is_foreign {
+            return success(answer, what).await;
+        }
+
+        let challenge = Challenge::of(answer);
+        let Found { credentials, helper } = self.read_credentials().await?;
+        let mut candidates: Vec<_> =
+            credentials.into_iter().map(|(grant, found)| (grant, Some(found))).collect();
+        if candidates.is_empty() {
+            candidates.push((Grant::Anonymous, None));
+        }
+        // A role may have several accounts at one registry: its own, its parents', and the node's.
+        let mut refused = None;
+        for (grant, credentials) in candidates {
+            let attempt = async {
+                let value = self.authorize(&challenge, credentials, reach, what).await?;
+                let answer = self.send(ask, Some(value.clone()), reach, what).await?;
+                Ok::<_, Error>((value, success(answer, what).await))
+            };
+            match attempt.await {
+                Err(error @ (Error::Denied { .. } | Error::NotFound { .. }))
+                | Ok((_, Err(error @ (Error::Denied { .. } | Error::NotFound { .. })))) => {
+                    refused.get_or_insert(error);
+                }
+                Err(error) => return Err(error),
+                Ok((value, answer)) => {
+                    *self.authorization.lock().expect("no panic inside") = Some((value, grant));
+                    return answer;
+                }
             }
-            None => None,
-        };
+        }
+        match (refused.expect("there was a candidate"), helper) {
+            (Error::Denied { .. }, Some(helper)) => Err(helper),
+            (refused, _) => Err(refused),
+        }
+    }
+
+    /// Sends a request, and gets anonymous tokens for other registries to which it is redirected.
+    async fn send(
+        &self,
+        ask: &Ask,
+        authorization: Option<HeaderValue>,
+        reach: Reach,
+        what: &str,
+    ) -> Result<Answer, Error> {
+        let mut ask = ask.clone();
+        ask.headers.extend(authorization.map(|value| (AUTHORIZATION, value)));
+        let mut answer = self.client.send(ask.clone(), reach).await?;
+        let mut is_foreign = false;
+        for _ in 0..FOREIGN_MAX {
+            if answer.head.status != StatusCode::UNAUTHORIZED || !answer.is_foreign {
+                break;
+            }
+            is_foreign = true;
+            let challenge = Challenge::of(answer);
+            ask.headers.insert(AUTHORIZATION, self.authorize(&challenge, None, reach, what).await?);
+            ask.url = challenge.url;
+            answer = self.client.send(ask.clone(), reach).await?;
+        }
+        answer.is_foreign |= is_foreign;
+        Ok(answer)
+    }
+
+    async fn read_credentials(&self) -> Result<Found, Error> {
+        if self.credentials.is_empty() {
+            return Ok(Found::default());
+        }
+        let (files, Location { registry, repository, .. }) =
+            (self.credentials.clone(), self.location.clone());
+        worker::run("credentials", move || credentials::read(&files, &registry, &repository)).await
+    }
+
+    /// Gets the `Authorization` that a challenge asks for.
+    async fn authorize(
+        &self,
+        challenge: &Challenge,
+        credentials: Option<Credentials>,
+        reach: Reach,
+        what: &str,
+    ) -> Result<HeaderValue, Error> {
         if let Some(Credentials::Token(token)) = &credentials {
             return header("Bearer", token);
         }
-        let parsed = challenges.iter().flat_map(|text| http_auth::parse_challenges(text).unwrap_or_default());
+        let parsed =
+            challenge.headers.iter().flat_map(|text| http_auth::parse_challenges(text).unwrap_or_default());
         let parsed: Vec<ChallengeRef<'_>> = parsed.collect();
-        let with =
-            |scheme: &str| parsed.iter().find(|challenge| challenge.scheme.eq_ignore_ascii_case(scheme));
-        if let Some(challenge) = with("bearer") {
-            return self.token(self.token_request(challenge, credentials)?, reach, what).await;
+        let with = |scheme: &str| parsed.iter().find(|parsed| parsed.scheme.eq_ignore_ascii_case(scheme));
+        if let Some(bearer) = with("bearer") {
+            return self.token(token_request(&challenge.url, bearer, credentials)?, reach, what).await;
         }
         match credentials {
             Some(Credentials::Password(pair)) if with("basic").is_some() => header("Basic", &pair),
@@ -170,54 +282,63 @@ impl Registry {
 
     /// Gets a token from the server that the registry names.
     async fn token(&self, ask: Ask, reach: Reach, what: &str) -> Result<HeaderValue, Error> {
-        let mut answer = self.client.send(ask, reach).await?;
-        if !answer.head.status.is_success() {
-            return Err(refusal(answer, what).await);
-        }
+        let mut answer = success(self.client.send(ask, reach).await?, what).await?;
         let body = answer.whole(ANSWER_BYTES_MAX).await?.unwrap_or_default();
         let token: Option<Token> = serde_json::from_slice(&body).ok();
-        let token = token.and_then(|token| token.token.or(token.access_token));
+        let token =
+            token.and_then(|token| token.token.filter(|token| !token.is_empty()).or(token.access_token));
         header("Bearer", &token.ok_or_else(|| Error::document(what, "the registry's token cannot be read"))?)
     }
+}
 
-    /// The request for a token, as a challenge wants it.
-    fn token_request(
-        &self,
-        challenge: &ChallengeRef<'_>,
-        credentials: Option<Credentials>,
-    ) -> Result<Ask, Error> {
-        let value = |name: &str| {
-            let found = challenge.params.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-            found.map(|(_, value)| value.to_unescaped())
-        };
-        let refuse = |why| Error::Redirect { host: self.location.registry.clone(), why };
-        let url =
-            value("realm").and_then(|realm| realm.parse::<Uri>().ok()).filter(|url| origin(url).is_some());
-        let url = url.ok_or_else(|| refuse("for a token to an invalid HTTP URL"))?;
-        if !self.location.insecure && url.scheme_str() != Some("https") {
-            return Err(refuse("for a token to unencrypted HTTP"));
-        }
-
-        let scope = value("scope").unwrap_or_else(|| format!("repository:{}:pull", self.location.repository));
-        let mut query = form_urlencoded::Serializer::new(String::new());
-        query.append_pair("service", &value("service").unwrap_or_default()).append_pair("scope", &scope);
-        let mut headers = HeaderMap::new();
-        match credentials {
-            Some(Credentials::Refresh(token)) => {
-                query.append_pair("grant_type", "refresh_token").append_pair("client_id", "proffer");
-                query.append_pair("refresh_token", &token);
-                return Ok(Ask { url, headers, form: Some(query.finish()) });
-            }
-            Some(Credentials::Password(pair)) => {
-                headers.insert(AUTHORIZATION, header("Basic", &pair)?);
-            }
-            Some(Credentials::Token(_)) | None => {}
-        }
-        let separator = if url.query().is_some() { '&' } else { '?' };
-        let url = format!("{url}{separator}{}", query.finish()).parse();
-        let url = url.map_err(|_| refuse("for a token to an invalid HTTP URL"))?;
-        Ok(Ask { url, headers, form: None })
+impl Challenge {
+    fn of(answer: Answer) -> Self {
+        let headers = answer.head.headers.get_all(WWW_AUTHENTICATE).iter();
+        let headers = headers.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect();
+        Self { url: answer.url, headers }
     }
+}
+
+/// The request for a token, as the challenge of a response to `asked` specifies it.
+fn token_request(
+    asked: &Uri,
+    challenge: &ChallengeRef<'_>,
+    credentials: Option<Credentials>,
+) -> Result<Ask, Error> {
+    let value = |name: &str| {
+        let found = challenge.params.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
+        found.map(|(_, value)| value.to_unescaped()).filter(|value| !value.is_empty())
+    };
+    let refuse = |why| Error::Redirect { host: asked.host().unwrap_or_default().to_owned(), why };
+    let url = value("realm").and_then(|realm| realm.parse::<Uri>().ok()).filter(|url| origin(url).is_some());
+    let url = url.ok_or_else(|| refuse("for a token to an invalid HTTP URL"))?;
+    if asked.scheme_str() == Some("https") && url.scheme_str() != Some("https") {
+        return Err(refuse("for a token to unencrypted HTTP"));
+    }
+
+    // The path is `/v2/REPOSITORY/KIND/NAME`.
+    let repository = asked.path().strip_prefix("/v2/").and_then(|rest| rest.rsplitn(3, '/').nth(2));
+    let scope =
+        value("scope").unwrap_or_else(|| format!("repository:{}:pull", repository.unwrap_or_default()));
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    query.extend_pairs(value("service").map(|service| ("service", service)));
+    let mut headers = HeaderMap::new();
+    match credentials {
+        Some(Credentials::Refresh(token)) => {
+            query.append_pair("scope", &scope).append_pair("client_id", "proffer");
+            query.append_pair("grant_type", "refresh_token").append_pair("refresh_token", &token);
+            return Ok(Ask { method: Method::POST, url, headers, form: Some(query.finish()) });
+        }
+        Some(Credentials::Password(pair)) => {
+            headers.insert(AUTHORIZATION, header("Basic", &pair)?);
+        }
+        Some(Credentials::Token(_)) | None => {}
+    }
+    query.extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
+    let separator = if url.query().is_some() { '&' } else { '?' };
+    let url = format!("{url}{separator}{}", query.finish()).parse();
+    let url = url.map_err(|_| refuse("for a token to an invalid HTTP URL"))?;
+    Ok(Ask { method: Method::GET, url, headers, form: None })
 }
 
 fn header(scheme: &str, value: &str) -> Result<HeaderValue, Error> {
@@ -228,9 +349,12 @@ fn header(scheme: &str, value: &str) -> Result<HeaderValue, Error> {
     Ok(value)
 }
 
-/// The error that an answer means.
-async fn refusal(mut answer: Answer, what: &str) -> Error {
-    let status = answer.head.status;
+/// Returns a successful response, or the error that another one means.
+async fn success(mut answer: Answer, what: &str) -> Result<Answer, Error> {
+    let (status, retry_after) = (answer.head.status, answer.retry_after());
+    if status.is_success() {
+        return Ok(answer);
+    }
     let body = answer.whole(ANSWER_BYTES_MAX).await.ok().flatten().unwrap_or_default();
     let message = match serde_json::from_slice::<Errors>(&body) {
         Ok(Errors { errors }) => errors
@@ -241,9 +365,15 @@ async fn refusal(mut answer: Answer, what: &str) -> Error {
     };
     let message = message.unwrap_or_default();
     let what = what.to_owned();
-    match status {
+    Err(match status {
         StatusCode::NOT_FOUND => Error::NotFound { what },
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Error::Denied { what, message },
-        _ => Error::Answer { host: answer.host().to_owned(), status: status.as_u16(), what, message },
-    }
+        _ => Error::Answer {
+            host: answer.host().to_owned(),
+            status: status.as_u16(),
+            what,
+            message,
+            retry_after,
+        },
+    })
 }

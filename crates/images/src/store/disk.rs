@@ -62,13 +62,19 @@ pub(super) struct Disk {
 }
 
 /// What the store knows of an image.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     /// As which it was pulled.
     pub(super) names: BTreeSet<String>,
     /// Digests of indexes that led to it.
     #[serde(default)]
     pub(super) indexes: BTreeSet<Digest>,
+    /// Whether a registry served it without credentials. Recorded only in a scoped store, like `roles`.
+    #[serde(default)]
+    pub(super) public: bool,
+    /// The roles whose credentials a registry accepted for it.
+    #[serde(default)]
+    pub(super) roles: BTreeSet<String>,
     /// Lowest first.
     pub(super) layers: Vec<Digest>,
     pub(super) config: Config,

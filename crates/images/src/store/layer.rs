@@ -34,7 +34,7 @@ impl Inner {
         blob: Blob,
         progress: Arc<LayerProgress>,
     ) -> Result<Digest, Error> {
-        let part = self.disk.part(blob.digest);
+        let part = self.disk.part(self.key(&source, blob.digest));
         let permit = self.downloads.acquire().await.expect("never closed");
         if matches!(source, Source::Registry(_)) {
             let there = std::fs::metadata(&part).map_or(0, |part| part.len());
@@ -48,7 +48,7 @@ impl Inner {
         let watch = Arc::clone(&progress.unpacking);
         let _cancel = Cancel(Arc::clone(&watch));
         let inner = Arc::clone(&self);
-        worker::run("unpack", move || {
+        let layer = worker::run("unpack", move || {
             let unpacked = inner.unpack(section, blob.digest, &watch);
             // Once it is unpacked, or found to be something that never will be, the blob is of no use.
             if matches!(unpacked, Ok(_) | Err(Error::Layer { .. }))
@@ -59,7 +59,9 @@ impl Inner {
             }
             unpacked
         })
-        .await
+        .await?;
+        self.note_layer(&source, layer);
+        Ok(layer)
     }
 
     /// Unpacks a layer into the store. Blocks.

@@ -1,11 +1,13 @@
 //! The images on this machine's disk.
 
+mod access;
 mod archives;
 mod disk;
 mod durable;
 mod layer;
 mod prune;
 mod pull;
+mod resolve;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
@@ -16,24 +18,28 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 
 use crate::digest::Digest;
-use crate::document::{Fetched, Machine};
+use crate::document::Fetched;
 use crate::flights::Flights;
 use crate::image::Image;
 use crate::local::{Local, open_archive};
 use crate::mirror::{Mirror, locate};
-use crate::net::{Client, Connector, HostNetwork, Registry};
+use crate::net::{Client, Connector, HostNetwork, Proxies, Registry};
+use crate::platform::Machine;
 use crate::reference::{Kind, Place, Reference};
 use crate::source::Source;
 use crate::unpack::{Limits, Section, spread};
 use crate::{Error, worker};
 
+use access::{Access, Proofs};
 use archives::Archives;
 use disk::{Disk, Record};
 use layer::LayerProgress;
 
+pub use access::RoleCredentials;
 pub(crate) use disk::Scratch;
 pub use prune::{Listed, Listing, Prune, Pruned};
-pub use pull::{Phase, Pinned, Progress};
+pub use pull::{Phase, Progress};
+pub use resolve::Pinned;
 
 /// Layers that are downloaded side by side.
 const DOWNLOADS_MAX: usize = 4;
@@ -51,8 +57,11 @@ const KEY_BYTES_MAX: usize = 200;
 #[derive(Clone, Debug)]
 pub struct Options {
     pub mirrors: Vec<Mirror>,
-    /// Passwords for registries, in the format of Docker's `config.json`. Credential helpers are refused.
+    /// Passwords for registries, in the format of Docker's `config.json`. Credential helpers are not run.
     pub credentials: Option<PathBuf>,
+    /// Whether some images are for some roles only. A caller then gets a cached image only if it could pull it as well: see
+    /// [`Store::with_credentials`].
+    pub scoped: bool,
     /// How long a registry may say nothing before a request has failed.
     pub silence: Duration,
     /// What pulls leave free on the disk.
@@ -67,6 +76,7 @@ impl Default for Options {
         Self {
             mirrors: Vec::new(),
             credentials: None,
+            scoped: false,
             silence: Duration::from_secs(30),
             reserve_bytes: 1 << 30,
             holds: None,
@@ -94,7 +104,8 @@ impl Setup {
         let boot = Path::new("/proc/sys/kernel/random/boot_id");
         let boot = std::fs::read_to_string(boot).map_err(|source| Error::path("read", boot, source))?;
         Ok(Self {
-            connector: Connector::new(Arc::new(HostNetwork), options.silence),
+            connector: Connector::new(Arc::new(HostNetwork), options.silence)
+                .through(Proxies::from_environment()),
             machine: Machine::HERE,
             limits: Limits::default(),
             pause: Duration::from_millis(250),
@@ -112,6 +123,7 @@ impl Setup {
 #[derive(Clone)]
 pub struct Store {
     inner: Arc<Inner>,
+    access: Access,
 }
 
 struct Inner {
@@ -125,7 +137,9 @@ struct Inner {
     state: Mutex<State>,
     /// Held until the files of removed images are gone. Taken before `state`.
     pruning: Mutex<()>,
-    documents: Arc<Flights<String, (Digest, Fetched), ()>>,
+    lookups: Arc<Flights<String, (Digest, Option<Fetched>), ()>>,
+    documents: Arc<Flights<String, Fetched, ()>>,
+    /// By [`Inner::key`].
     layers: Arc<Flights<Digest, Digest, LayerProgress>>,
     downloads: Semaphore,
     unpackings: Semaphore,
@@ -145,7 +159,8 @@ struct State {
     prunings: u64,
     /// Layers of images that are being pulled, and for how many pulls.
     pinned: HashMap<Digest, usize>,
-    /// Manifests and configurations.
+    proofs: Proofs,
+    /// Manifests and configurations, by [`Inner::key`].
     recent: VecDeque<(Digest, Fetched)>,
     archives: Archives,
 }
@@ -160,7 +175,7 @@ impl Store {
         Self::open_with(dir, options, setup)
     }
 
-    pub(crate) fn open_with(dir: &Path, options: Options, setup: Setup) -> Result<Self, Error> {
+    pub(crate) fn open_with(dir: &Path, mut options: Options, setup: Setup) -> Result<Self, Error> {
         if !rustix::process::geteuid().is_root() {
             return Err(Error::NotRoot);
         }
@@ -169,6 +184,8 @@ impl Store {
         let dir = std::path::absolute(dir).map_err(|source| Error::path("find", dir, source))?;
         let (disk, found) =
             Disk::open(&dir, options.holds.as_deref(), options.reserve_bytes, setup.boot, setup.patience)?;
+        // Images of a role stay private after the operator has removed the last role's credentials.
+        options.scoped |= found.images.iter().any(|(_, record)| !record.roles.is_empty());
         let state = State {
             images: found.images.into_iter().collect(),
             layers: found.layers.into_iter().collect(),
@@ -185,18 +202,19 @@ impl Store {
             leisure: setup.leisure,
             state: Mutex::new(state),
             pruning: Mutex::default(),
+            lookups: Arc::default(),
             documents: Arc::default(),
             layers: Arc::default(),
             downloads: Semaphore::new(DOWNLOADS_MAX),
             unpackings: Semaphore::new(UNPACKINGS_MAX),
             archives: Semaphore::new(1),
         };
-        let store = Self { inner: Arc::new(inner) };
+        let store = Self { inner: Arc::new(inner), access: Access::default() };
         store.inner.make_durable();
         Ok(store)
     }
 
-    /// Finds an image that is there, without asking anybody.
+    /// Finds an image that is there, without asking anybody. [`permits`](Self::permits) says whether the caller may use it.
     pub fn image(&self, image: Digest) -> Option<Image> {
         let state = self.inner.state();
         let record = state.images.get(&image)?;
@@ -204,9 +222,12 @@ impl Store {
         Some(Image { digest: image, layers, config: record.config.clone(), texts: record.texts.clone() })
     }
 
-    /// Finds the image that a name with a digest means, if it is there.
+    /// Finds the image that a name with a digest means, if it is there and the caller may use it.
     pub fn at_hand(&self, reference: &Reference) -> Option<Digest> {
-        reference.digest().and_then(|digest| self.inner.known(digest))
+        reference
+            .digest()
+            .and_then(|digest| self.inner.known(digest))
+            .filter(|image| self.permits(reference, *image))
     }
 
     /// Keeps an image from being removed, until the key is released. The image need not be there yet: hold it first,
@@ -286,11 +307,16 @@ impl Inner {
     }
 
     /// Opens what a reference leads to. `contents` says whether layers will be read.
-    async fn source(self: &Arc<Self>, reference: &Reference, contents: bool) -> Result<Source, Error> {
+    async fn source(
+        self: &Arc<Self>,
+        access: &Access,
+        reference: &Reference,
+        contents: bool,
+    ) -> Result<Source, Error> {
         let (kind, path, tag) = match &reference.0 {
             Place::Registry(name) => {
                 let location = locate(name, &self.options.mirrors);
-                let credentials = self.options.credentials.clone();
+                let credentials = access.files(self.options.credentials.as_deref());
                 let registry = Registry::new(self.client.clone(), location, credentials, self.pause);
                 return Ok(Source::Registry(Arc::new(registry)));
             }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tar::{EntryType, Header};
 
 use crate::Digest;
-use crate::document::Machine;
+use crate::platform::Machine;
 
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 

@@ -1,13 +1,16 @@
 //! Tests with whole images: built here, served from loopback, pulled, and looked at on the disk.
 
 pub(crate) mod build;
+mod formats;
 mod kill;
 mod layers;
 mod local;
+pub(crate) mod network;
 mod prune;
 mod pull;
 mod refusals;
 pub(crate) mod registry;
+mod roles;
 pub(crate) mod secured;
 
 use std::collections::HashMap;
@@ -22,8 +25,8 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-use crate::document::Machine;
 use crate::net::{Connector, Eventually, Network};
+use crate::platform::Machine;
 use crate::store::Setup;
 use crate::unpack::Limits;
 use crate::{Image, Options, Reference, Store};
@@ -38,6 +41,8 @@ pub(crate) struct Wires {
     names: HashMap<&'static str, Vec<IpAddr>>,
     /// Servers of the test, by the addresses at which they are reached.
     servers: HashMap<SocketAddr, SocketAddr>,
+    /// Addresses at which a connection neither succeeds nor fails.
+    lost: Vec<SocketAddr>,
     /// What was to be connected to.
     dialed: Mutex<Vec<SocketAddr>>,
 }
@@ -74,6 +79,7 @@ impl Network for Wires {
     fn connect(&self, address: SocketAddr) -> Eventually<'_, io::Result<TcpStream>> {
         self.dialed.lock().unwrap().push(address);
         match self.servers.get(&address) {
+            None if self.lost.contains(&address) => Box::pin(std::future::pending()),
             Some(server) => Box::pin(TcpStream::connect(*server)),
             None => Box::pin(std::future::ready(Err(io::ErrorKind::ConnectionRefused.into()))),
         }

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 use super::build::{Archive, ImageParts, index, noise};
 use super::registry::{Manners, Server};
 use super::{Place, Wires, chain, is_root, overtake, pull, reference, small, until};
-use crate::document::Machine;
+use crate::platform::Machine;
 use crate::{Digest, Mirror, Phase, Progress, Prune};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,7 +39,8 @@ async fn an_image_is_pulled_once() {
 
     // The manifest was asked for once, though it was needed twice; nothing is asked for again.
     let requests = server.requests();
-    assert_eq!(requests.iter().filter(|path| path.contains("/manifests/")).count(), 1, "{requests:?}");
+    let manifests: Vec<&String> = requests.iter().filter(|path| path.contains("/manifests/")).collect();
+    assert_eq!(manifests, ["/v2/lib/bb/manifests/1 HEAD", "/v2/lib/bb/manifests/1"]);
     store.pull(&name, digest, |_| ()).await.unwrap();
     drop(store);
     let store = place.open();
@@ -223,7 +224,10 @@ async fn tokens_are_for_those_with_the_password() {
     fs::write(&file, r#"{"credsStore": "pass"}"#).unwrap();
     server.behave(Manners { token: Some(None), ..Manners::default() });
     let other = Place::new(Wires::to(&server)).with(&place.options);
-    let error = pull(&other.open(), &server.name("a:1")).await.unwrap_err().to_string();
+    let store = other.open();
+    pull(&store, &server.name("a:1")).await.expect("a public image needs no credential helper");
+    server.behave(Manners { token: Some(Some("Basic YTpi")), ..Manners::default() });
+    let error = pull(&store, &server.name("a:1")).await.unwrap_err().to_string();
     assert!(error.contains("docker-credential-pass"), "{error}");
 }
 

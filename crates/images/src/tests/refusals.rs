@@ -37,7 +37,7 @@ async fn what_a_registry_does_not_have_or_give_is_named() {
     server.requests();
     server.behave(Manners { status: Some((503, "")), ..Manners::default() });
     assert!(error(&store, &server.name("a:1")).await.contains("returned HTTP 503"));
-    assert_eq!(server.requests().len(), 3, "a temporary error is tried again");
+    assert_eq!(server.requests().len(), 4, "three times HEAD, and one GET for the message");
 
     let away = error(&store, "127.0.0.1:1/a").await;
     assert!(away.contains("no response from 127.0.0.1"), "{away}");

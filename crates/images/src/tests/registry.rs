@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
@@ -45,6 +45,14 @@ pub(crate) struct Manners {
     pub(crate) silent: bool,
     /// The status of every answer, with a message.
     pub(crate) status: Option<(u16, &'static str)>,
+    /// The status of every answer to HEAD.
+    pub(crate) head_status: Option<u16>,
+    /// Manifests come without `Docker-Content-Digest`.
+    pub(crate) no_digest: bool,
+    /// So many requests get 429, with this `Retry-After`.
+    pub(crate) limited: Option<(usize, &'static str)>,
+    /// Authorized requests are redirected to the same path at this origin.
+    pub(crate) moved: Option<String>,
 }
 
 #[derive(Default)]
@@ -63,7 +71,7 @@ pub(crate) struct Server {
 struct Shared {
     content: Mutex<Content>,
     manners: Mutex<Manners>,
-    /// Paths, with ranges and passwords if there were any.
+    /// Paths, with `HEAD`, ranges and passwords if there were any.
     requests: Mutex<Vec<String>>,
     address: SocketAddr,
 }
@@ -129,11 +137,18 @@ async fn answer(State(server): State<Arc<Shared>>, request: Request) -> Response
     let headers = request.headers().clone();
     let range = headers.get(header::RANGE).map(|range| format!(" {}", range.to_str().unwrap()));
     let shown = headers.get(header::AUTHORIZATION).map(|value| format!(" {}", value.to_str().unwrap()));
-    let line = format!("{path}{}{}", range.unwrap_or_default(), shown.unwrap_or_default());
+    let is_head = request.method() == Method::HEAD;
+    let method = if is_head { " HEAD" } else { "" };
+    let line = format!("{path}{method}{}{}", range.unwrap_or_default(), shown.unwrap_or_default());
     server.requests.lock().unwrap().push(line);
-    let (silent, status) = {
-        let manners = server.manners.lock().unwrap();
-        (manners.silent, manners.status)
+    let (silent, status, moved) = {
+        let mut manners = server.manners.lock().unwrap();
+        if let Some((left @ 1.., retry_after)) = &mut manners.limited {
+            *left -= 1;
+            return (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, *retry_after)]).into_response();
+        }
+        let of_head = manners.head_status.filter(|_| is_head).map(|status| (status, ""));
+        (manners.silent, manners.status.or(of_head), manners.moved.clone())
     };
     if silent {
         std::future::pending::<()>().await;
@@ -148,6 +163,10 @@ async fn answer(State(server): State<Arc<Shared>>, request: Request) -> Response
     }
     if let Some(refused) = server.challenge(&headers) {
         return refused;
+    }
+    if let Some(origin) = moved {
+        return (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, format!("{origin}{path}"))])
+            .into_response();
     }
     let file = server.content.lock().unwrap().files.get(&path).copied();
     if let Some(digest) = file {
@@ -199,10 +218,15 @@ impl Shared {
     }
 
     fn manifest(&self, name: &str) -> Response {
+        let no_digest = self.manners.lock().unwrap().no_digest;
         let content = self.content.lock().unwrap();
         let digest = name.parse().ok().or_else(|| content.tags.get(name).copied());
         match digest.and_then(|digest| content.blobs.get(&digest)) {
-            Some(manifest) => manifest.clone().into_response(),
+            Some(manifest) if no_digest => manifest.clone().into_response(),
+            Some(manifest) => {
+                ([("docker-content-digest", Digest::of(manifest).to_string())], manifest.clone())
+                    .into_response()
+            }
             None => StatusCode::NOT_FOUND.into_response(),
         }
     }

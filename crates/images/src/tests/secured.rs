@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use rcgen::{Certificate, CertifiedKey, generate_simple_self_signed};
+use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
+use rustls::ServerConfig;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
-use rustls::{RootCertStore, ServerConfig};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -15,7 +15,12 @@ use crate::Store;
 
 /// Puts TLS before a server. Gives the address, and the certificate, which is its own authority.
 pub(crate) async fn secure(server: &Server, name: &str) -> (std::net::SocketAddr, Certificate) {
-    let CertifiedKey { cert, signing_key } = generate_simple_self_signed([name.to_owned()]).unwrap();
+    secure_with(server, CertificateParams::new([name.to_owned()]).unwrap()).await
+}
+
+async fn secure_with(server: &Server, params: CertificateParams) -> (std::net::SocketAddr, Certificate) {
+    let signing_key = KeyPair::generate().unwrap();
+    let cert = params.self_signed(&signing_key).unwrap();
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(signing_key.serialize_der()));
     #[expect(deprecated)]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -50,14 +55,12 @@ async fn certificates_are_checked_and_nothing_leaves_tls() {
     wires.servers.insert("198.51.100.7:443".parse().unwrap(), address);
     wires.servers.insert("198.51.100.7:80".parse().unwrap(), server.address);
     let place = Place::new(wires);
-    let mut roots = RootCertStore::empty();
-    roots.add(certificate.der().clone()).unwrap();
     let mut setup = place.setup();
-    setup.connector = setup.connector.trusting(roots);
+    setup.connector = setup.connector.trusting(vec![certificate.der().clone()]);
     let store = Store::open_with(&place.path(), place.options.clone(), setup).unwrap();
 
     let other = chain(&pull(&store, "other.example/a:1").await.map(|image| image.digest).unwrap_err());
-    assert!(other.contains("no response from other.example") && other.contains("certificate"), "{other}");
+    assert!(other.contains("the TLS certificate of other.example is rejected"), "{other}");
     for redirect in ["http://registry.example/x", "http://198.51.100.7/x"] {
         server.behave(Manners { redirect: Some(redirect.to_owned()), ..Manners::default() });
         let plain = chain(&pull(&store, "registry.example/a:1").await.map(|image| image.digest).unwrap_err());
@@ -70,4 +73,73 @@ async fn certificates_are_checked_and_nothing_leaves_tls() {
     server.behave(Manners::default());
     pull(&store, "registry.example/a:1").await.unwrap();
     assert!(place.wires.dialed().iter().all(|address| address.port() == 443));
+}
+
+/// As `openssl req -x509` makes them.
+fn own_ca(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_self_signed_certificate_must_be_trusted_valid_and_for_the_host() {
+    if !is_root("a_self_signed_certificate_must_be_trusted_valid_and_for_the_host") {
+        return;
+    }
+    let server = Server::start().await;
+    server.add("1", &small());
+    let mut expired = own_ca("registry.example");
+    expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let (_, other) = secure_with(&server, own_ca("registry.example")).await;
+    for (params, is_trusted, why) in [
+        (own_ca("registry.example"), true, None),
+        (own_ca("registry.example"), false, Some("self-signed")),
+        (own_ca("other.example"), true, Some("not valid for name")),
+        (expired, true, Some("expired")),
+    ] {
+        let (address, certificate) = secure_with(&server, params).await;
+        let mut wires = Wires::default().name("registry.example", &["198.51.100.7"]);
+        wires.servers.insert("198.51.100.7:443".parse().unwrap(), address);
+        let place = Place::new(wires);
+        let mut setup = place.setup();
+        let trusted = if is_trusted { &certificate } else { &other };
+        setup.connector = setup.connector.trusting(vec![trusted.der().clone()]);
+        let store = Store::open_with(&place.path(), place.options.clone(), setup).unwrap();
+        let error = pull(&store, "registry.example/a:1").await.err().map(|error| error.to_string());
+        match why {
+            Some(why) => assert!(error.as_ref().is_some_and(|error| error.contains(why)), "{why}: {error:?}"),
+            None => assert_eq!(error, None),
+        }
+    }
+}
+
+/// The trust store is named by a variable, so the test runs in a process of its own.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_ca_applies_without_a_restart() {
+    const NAME: &str = "tests::secured::a_new_ca_applies_without_a_restart";
+    const IS_CHILD: &str = "PROFFER_IMAGES_TEST_TRUST";
+    if !is_root("a_new_ca_applies_without_a_restart") {
+        return;
+    }
+    let Some(file) = std::env::var_os(IS_CHILD) else {
+        let file = tempfile::Builder::new().prefix("proffer-images-").tempfile().unwrap();
+        let mut child = tokio::process::Command::new(std::env::current_exe().unwrap());
+        child.args(["--exact", NAME]).env(IS_CHILD, file.path()).env("SSL_CERT_FILE", file.path());
+        let output = child.output().await.unwrap();
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(said.contains(" 1 passed"), "{said}");
+        return;
+    };
+    let server = Server::start().await;
+    server.add("1", &small());
+    let (address, certificate) = secure(&server, "registry.example").await;
+    let mut wires = Wires::default().name("registry.example", &["198.51.100.7"]);
+    wires.servers.insert("198.51.100.7:443".parse().unwrap(), address);
+    let place = Place::new(wires);
+    let store = place.open();
+    let error = pull(&store, "registry.example/a:1").await.unwrap_err();
+    assert!(error.remedy().is_some_and(|remedy| remedy.contains("update-ca-certificates")), "{error}");
+    std::fs::write(file, certificate.pem()).unwrap();
+    pull(&store, "registry.example/a:1").await.unwrap();
 }

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, Read};
 use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::source::Chunks;
-use super::{Attributes, Failure, Refusal};
+use super::{Attributes, Failure, Refusal, container_id};
 use crate::digest::Hasher;
 
 const BLOCK: u64 = 512;
@@ -150,13 +150,14 @@ impl Archive {
             b'1' => Kind::HardLink,
             b'2' => Kind::SymbolicLink,
             b'3' | b'4' => Kind::Device,
-            b'5' => Kind::Directory,
+            // `D` is a directory of `tar --listed-incremental`, with a list of names as its data.
+            b'5' | b'D' => Kind::Directory,
             b'6' => Kind::Fifo,
             _ => return Err(Refusal::entry(&path, "is not a file, directory or link").into()),
         };
         let length = extensions.bytes.unwrap_or(length);
         // The others have no data, whatever their header says.
-        self.begin(if kind == Kind::File { length } else { 0 });
+        self.begin(if kind == Kind::File || flag == b'D' { length } else { 0 });
         // A bomb is seen here before a byte of it is written.
         self.input.expect(self.left)?;
 
@@ -174,8 +175,8 @@ impl Archive {
                 .unwrap_or_default(),
             kind,
             mode: u32::try_from(mode & 0o7777).expect("12 bits"),
-            uid,
-            gid,
+            uid: container_id(uid),
+            gid: container_id(gid),
             mtime: extensions.mtime.unwrap_or(Time { seconds, nanoseconds: 0 }),
             attributes: extensions.attributes,
             bytes: length,

@@ -10,6 +10,7 @@
 //!   gets a directory of its own anyway.
 //! - **Owners, modes and times** are kept, with setuid and setgid: the layers' directory is root's alone, and a
 //!   container's root is to be mounted with `nosuid`.
+//! - **Owners above 65535** become 65534 ([`container_id`]).
 //! - **Extended attributes**: `user.*` and `security.capability` are kept, as those belong to programs. Others belong to
 //!   the machine; `trusted.overlay.*` and `user.overlay.*` would let a layer speak to overlayfs.
 //! - **Whiteouts** (`.wh.NAME`) become character devices 0:0, and opaque directories (`.wh..wh..opq`) get the attribute
@@ -18,6 +19,7 @@
 
 mod archive;
 mod attributes;
+mod compression;
 mod source;
 mod tree;
 mod walk;
@@ -39,6 +41,13 @@ pub(crate) use attributes::{Attributes, OPAQUE, attributes};
 pub(crate) use source::{Chunks, Section};
 use tree::Tree;
 pub(crate) use walk::disk_bytes;
+
+/// The id that a user or group of an image has in a container. A container's user namespace has the ids 0 to 65535, and not
+/// even its root could use a file of another owner. Archives made on Windows or in a directory domain have such owners.
+pub(crate) fn container_id(id: u32) -> u32 {
+    const NOBODY: u32 = 65_534;
+    if id > u32::from(u16::MAX) { NOBODY } else { id }
+}
 
 /// What a layer may have at most.
 #[derive(Clone, Copy, Debug)]
@@ -83,7 +92,7 @@ pub enum Refusal {
     #[error("its archive is damaged: {0}")]
     Damaged(String),
     /// It is compressed in a way that is not supported.
-    #[error("it is compressed with {0}; only gzip and zstd are supported")]
+    #[error("it is compressed with {0}; only gzip, zstd, bzip2 and xz are supported")]
     Compression(&'static str),
     /// It has more entries than any real archive.
     #[error("it has more than {0} files and directories")]
@@ -208,7 +217,7 @@ fn extract(
     watch: &Arc<Watch>,
 ) -> Result<(Tree, Digest), Failure> {
     let bytes_max = limits.bytes_max(archive.len());
-    let (chunks, decoder) = Chunks::of(archive, source::layer, bytes_max, watch);
+    let (chunks, decoder) = Chunks::of(archive, bytes_max, watch);
     // Decompression takes about as long as everything else.
     let decoder = thread::Builder::new().name("images-decode".to_owned()).spawn(decoder);
     let decoder = decoder.map_err(|source| Failure::Io { operation: "start a thread", source })?;

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 
-use flate2::bufread::MultiGzDecoder;
-
+use super::compression::decode;
 use super::{Refusal, Watch};
 use crate::digest::Hasher;
 
@@ -64,22 +63,6 @@ impl Read for Section {
     }
 }
 
-/// Decompresses what is compressed.
-pub(crate) type Decode = fn(BufReader<Section>) -> io::Result<Box<dyn Read + Send>>;
-
-/// How layers are decompressed. It is seen in the first bytes, because media types are not always right.
-pub(super) fn layer(mut input: BufReader<Section>) -> io::Result<Box<dyn Read + Send>> {
-    let head = input.fill_buf()?;
-    let unknown = |name| Err(io::Error::other(Stop::Refused(Refusal::Compression(name))));
-    match head {
-        [0x1f, 0x8b, ..] => Ok(Box::new(MultiGzDecoder::new(input))),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => Ok(Box::new(zstd::stream::read::Decoder::with_buffer(input)?)),
-        [b'B', b'Z', b'h', ..] => unknown("bzip2"),
-        [0xfd, b'7', b'z', b'X', b'Z', ..] => unknown("xz"),
-        _ => Ok(Box::new(input)),
-    }
-}
-
 /// The decompressed bytes, counted and hashed as they are used.
 pub(crate) struct Chunks {
     chunks: Receiver<io::Result<Vec<u8>>>,
@@ -95,7 +78,6 @@ impl Chunks {
     /// Also gives what has to run on another thread. It ends when the chunks are dropped.
     pub(crate) fn of(
         mut section: Section,
-        decode: Decode,
         bytes_max: u64,
         watch: &Arc<Watch>,
     ) -> (Self, impl FnOnce() + Send + 'static) {
@@ -111,7 +93,7 @@ impl Chunks {
             left: bytes_max,
             bytes_max,
         };
-        (chunks, move || work(section, decode, &full, &empty))
+        (chunks, move || work(section, &full, &empty))
     }
 
     /// Refuses to go on if this many further bytes would be too many.
@@ -126,7 +108,7 @@ impl Chunks {
     }
 }
 
-fn work(section: Section, decode: Decode, full: &SyncSender<io::Result<Vec<u8>>>, empty: &Receiver<Vec<u8>>) {
+fn work(section: Section, full: &SyncSender<io::Result<Vec<u8>>>, empty: &Receiver<Vec<u8>>) {
     let mut input = match decode(BufReader::with_capacity(CHUNK_BYTES, section)) {
         Ok(input) => input,
         Err(error) => {

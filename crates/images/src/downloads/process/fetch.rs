@@ -3,18 +3,15 @@
 use std::io::Write;
 use std::net::IpAddr;
 
-use http::StatusCode;
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_RANGE, HeaderMap, HeaderValue, RANGE,
 };
+use http::{Method, StatusCode};
 
 use super::super::message::{Failure, Fetch, Loopback, Report};
 use super::system;
 use crate::Error;
-use crate::net::{Answer, Ask, Client, Connector, Reach, origin};
-
-/// Requests in a row that bring no new byte before the server is given up.
-const ATTEMPTS: u32 = 3;
+use crate::net::{Answer, Ask, Backoff, Client, Connector, Reach, origin};
 
 /// A file on its way.
 struct Transfer<'a> {
@@ -37,11 +34,12 @@ pub(in super::super) async fn fetch(
     tell: &mut dyn FnMut(Report),
 ) -> Result<(), Failure> {
     let url = order.url.parse().map_err(|error| system("read a URL", error))?;
-    let (_, host, port) = origin(&url).ok_or_else(|| system("read a URL", "no host"))?;
+    let connector = connector.through(order.proxies.clone());
+    let (tls, host, port) = origin(&url).ok_or_else(|| system("read a URL", "no host"))?;
     let reach = match order.loopback {
         Loopback::Refused => Reach::Others,
         Loopback::Allowed => Reach::Loopback,
-        Loopback::Followed => connector.reach_of(host, port).await.map_err(|error| failure(&error))?,
+        Loopback::Followed => connector.reach_of(tls, host, port).await.map_err(|error| failure(&error))?,
     };
     let mut headers = HeaderMap::new();
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
@@ -56,27 +54,31 @@ pub(in super::super) async fn fetch(
     let mut transfer = Transfer {
         order,
         client: Client::new(connector, order.silence),
-        ask: Ask { url, headers, form: None },
+        ask: Ask { method: Method::GET, url, headers, form: None },
         reach,
         at: order.from,
         announced: None,
         received: 0,
     };
 
-    let mut failures = 0;
+    let mut backoff = Backoff::new(order.pause);
     loop {
         let before = transfer.at;
         let Err(failure) = transfer.request(pipe, tell).await else { return Ok(()) };
         let is_new = transfer.at > before;
         let mixed = !order.resumes && transfer.at > 0;
-        if mixed || !is_temporary(&failure, is_new) {
-            return Err(failure);
+        if is_new {
+            backoff = Backoff::new(order.pause);
         }
-        failures = if is_new { 1 } else { failures + 1 };
-        if failures == ATTEMPTS {
-            return Err(failure);
-        }
-        tokio::time::sleep(order.pause * 2_u32.pow(failures)).await;
+        let delay = match &failure {
+            _ if mixed => None,
+            // A timeout without progress has already taken its time.
+            Failure::Silent { .. } if is_new => backoff.next(None, None),
+            Failure::Unreachable { .. } | Failure::Short { .. } => backoff.next(None, None),
+            Failure::Answer { status, retry_after } => backoff.next(Some(*status), *retry_after),
+            _ => None,
+        };
+        tokio::time::sleep(delay.ok_or(failure)?).await;
     }
 }
 
@@ -127,7 +129,7 @@ impl Transfer<'_> {
         match status {
             StatusCode::PARTIAL_CONTENT => match range {
                 Some(range) if range.starts_with(&format!("bytes {}-", self.at)) => Ok(0),
-                _ => Err(Failure::Answer { status: status.as_u16() }),
+                _ => Err(Failure::Answer { status: status.as_u16(), retry_after: None }),
             },
             _ if status.is_success() => Ok(self.at),
             StatusCode::RANGE_NOT_SATISFIABLE if self.at > 0 => Err(Failure::Range),
@@ -135,24 +137,13 @@ impl Transfer<'_> {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                 Err(Failure::Denied { status: status.as_u16(), shown: self.order.password.is_some() })
             }
-            _ => Err(Failure::Answer { status: status.as_u16() }),
+            _ => Err(Failure::Answer { status: status.as_u16(), retry_after: answer.retry_after() }),
         }
     }
 
     fn check(&self, bytes: u64) -> Result<(), Failure> {
         let bytes_max = self.order.bytes_max;
         if bytes > bytes_max { Err(Failure::Long { bytes_max }) } else { Ok(()) }
-    }
-}
-
-/// Whether another request could succeed a little later. `is_new` says whether this one brought something.
-fn is_temporary(failure: &Failure, is_new: bool) -> bool {
-    match failure {
-        // It has already taken its time.
-        Failure::Silent { .. } => is_new,
-        Failure::Unreachable { .. } | Failure::Short { .. } => true,
-        Failure::Answer { status } => matches!(status, 408 | 429 | 500..),
-        _ => false,
     }
 }
 
@@ -168,6 +159,8 @@ fn failure(error: &Error) -> Failure {
             }
             Failure::Unreachable { host: host.clone(), why }
         }
+        Error::Certificate { host, why } => Failure::Certificate { host: host.clone(), why: why.clone() },
+        Error::Proxy { why } => Failure::Proxy(why.clone()),
         Error::Silent { host, after } => Failure::Silent { host: host.clone(), after: *after },
         Error::Forbidden { host, address, why } => {
             let why = if own(address) {

@@ -72,9 +72,7 @@ fn work(order: Order, descriptors: Vec<OwnedFd>, reporter: &mut Reporter<'_>) ->
     match &order.work {
         Work::Fetch(fetch) => {
             let mut pipe = next()?;
-            let connector = Connector::new(Arc::new(HostNetwork), fetch.silence);
-            // Read while it still may.
-            connector.load_authorities();
+            let connector = Connector::new(Arc::new(HostNetwork), fetch.silence).with_current_trust();
             give_up(c"proffer-fetch", Need::Network)?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|error| system("start a runtime", error))?;

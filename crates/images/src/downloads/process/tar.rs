@@ -1,17 +1,12 @@
 //! Unpacks tar archives, whatever they are compressed with.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
 
-use bzip2::bufread::MultiBzDecoder;
-use flate2::bufread::MultiGzDecoder;
-use lzma_rust2::XzReader;
-
+use super::super::FILE_BYTES_MAX;
 use super::super::message::{Failure, Report};
-use super::super::{FILE_BYTES_MAX, WINDOW_BYTES_MAX};
 use super::system;
 use super::tree::{Tree, parts, refused};
 use crate::unpack::{self, Archive, Chunks, Entry, Kind, Limits, Refusal, Section, Watch};
@@ -26,7 +21,7 @@ pub(super) fn unpack(
     let is_page = is_page(&file);
     let watch = Arc::new(Watch::default());
     let section = Section::new(Arc::new(file), 0, bytes);
-    let (chunks, decoder) = Chunks::of(section, decode, Limits::default().bytes_max(bytes), &watch);
+    let (chunks, decoder) = Chunks::of(section, Limits::default().bytes_max(bytes), &watch);
     // Decompression takes about as long as everything else.
     thread::Builder::new().spawn(decoder).map_err(|error| system("start a thread", error))?;
 
@@ -49,22 +44,6 @@ pub(super) fn unpack(
     // A damaged end shows only when it is read.
     archive.finish()?;
     Ok(())
-}
-
-/// Its first bytes say how a file is compressed; its name can say anything.
-fn decode(mut input: BufReader<Section>) -> io::Result<Box<dyn Read + Send>> {
-    let memory = u32::try_from(WINDOW_BYTES_MAX >> 10).expect("in KiB");
-    Ok(match input.fill_buf()? {
-        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),
-        [b'B', b'Z', b'h', ..] => Box::new(MultiBzDecoder::new(input)),
-        [0xfd, b'7', b'z', b'X', b'Z', ..] => Box::new(XzReader::new_mem_limit(input, true, memory)),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => {
-            let mut decoder = zstd::stream::read::Decoder::with_buffer(input)?;
-            decoder.window_log_max(WINDOW_BYTES_MAX.ilog2())?;
-            Box::new(decoder)
-        }
-        _ => Box::new(input),
-    })
 }
 
 /// Servers answer with a page when they want a password, or have moved the file.

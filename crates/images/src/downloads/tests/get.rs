@@ -188,7 +188,7 @@ async fn servers_have_names_and_certificates() {
     let mut place = Place::new();
     let wanted = [file(&format!("https://localhost:{}/a", address.port()), b"a")];
     let unknown = get(&place, &place.open(), "a", &wanted).await.unwrap_err();
-    assert!(unknown.contains("no response from localhost: invalid peer certificate"), "{unknown}");
+    assert!(unknown.contains("the TLS certificate of localhost is rejected: it is self-signed"), "{unknown}");
     let authorities = place.dir.path().join("authorities.pem");
     fs::write(&authorities, certificate.pem()).unwrap();
     place.environment = vec![("SSL_CERT_FILE".into(), authorities.into())];

@@ -3,6 +3,7 @@
 mod archives;
 mod get;
 mod kill;
+mod network;
 mod refusals;
 mod rights;
 
@@ -17,6 +18,7 @@ use tempfile::TempDir;
 use super::process::{self, ARGUMENT};
 use super::start::Program;
 use super::{DownloadOptions, Downloads, Setup, USER, Wanted};
+use crate::net::Proxies;
 use crate::tests::chain;
 use crate::{Digest, Error};
 
@@ -40,6 +42,7 @@ struct Place {
     /// Only download processes of this place have it in their command lines.
     mark: String,
     environment: Vec<(OsString, OsString)>,
+    proxies: Proxies,
     user: Option<u32>,
     /// What a shell does instead of this test.
     script: Option<&'static str>,
@@ -63,6 +66,7 @@ impl Place {
             boot: "this".to_owned(),
             mark,
             environment: Vec::new(),
+            proxies: Proxies::default(),
             user,
             script: None,
         }
@@ -82,7 +86,8 @@ impl Place {
             patience: self.options.silence * 10,
         };
         let (pause, patience) = (Duration::from_millis(1), Duration::from_secs(10));
-        let setup = Setup { program, pause, boot: self.boot.clone(), patience };
+        let setup =
+            Setup { proxies: self.proxies.clone(), program, pause, boot: self.boot.clone(), patience };
         Downloads::open_with(&self.cache, self.options.clone(), setup)
     }
 

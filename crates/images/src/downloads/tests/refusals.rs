@@ -59,7 +59,7 @@ async fn errors_name_the_url_the_reason_and_the_remedy() {
     assert!(away.contains("no response from 127.0.0.1: Connection refused"), "{away}");
     for (task, wrong) in [("i", "http://mary:secret@h:x/?secret"), ("j", "ftp://mary:secret@h/")] {
         let wrong = get(&place, &downloads, task, &[file(wrong, b"")]).await.unwrap_err();
-        assert!(wrong.contains("cannot be used") && !wrong.contains("secret"), "{wrong}");
+        assert!(wrong.contains("invalid URL") && !wrong.contains("secret"), "{wrong}");
     }
     let nameless = get(&place, &downloads, "k", &[file("http://127.0.0.1:1/", b"")]).await.unwrap_err();
     assert!(nameless.contains("specify a path for the file"), "{nameless}");
@@ -135,6 +135,7 @@ async fn fetched(wires: Wires, url: &str, loopback: Loopback) -> Result<String, 
         from: 0,
         resumes: true,
         loopback,
+        proxies: crate::net::Proxies::default(),
         bytes_max: 1000,
         silence,
         pause: Duration::from_millis(1),
