@@ -66,6 +66,10 @@ impl Keys {
         self.0.credentials.borrow().clone()
     }
 
+    pub(crate) fn work_dir(&self) -> &Path {
+        &self.0.work_dir
+    }
+
     pub(crate) fn have_joined(&self) -> bool {
         self.0.credentials.borrow().is_some()
     }

@@ -4,6 +4,7 @@
 //! <work-dir>/
 //!   lock           held while the agent runs; a second agent on the same directory is refused
 //!   identity       agent id, instance, cluster, greatest epoch, boot id; replaced durably (fsync)
+//!   masters        the masters that the agent has learned of; void without the identity
 //!   reserve        keeps room for the next identity on a full disk
 //!   lost           there while the loss of the checkpoint is being written down
 //!   checkpoint/    launches, kills and statuses, in order: a record log, written without fsync
@@ -152,6 +153,10 @@ impl Store {
                 why: format!("{} bytes where {IDENTITY_BYTES} are expected", body.len()),
             })?),
         };
+        let masters = dir.join(crate::session::masters::FILE);
+        if identity.is_none() && disk.open(&masters).is_ok() {
+            disk.remove(&masters).map_err(|e| directory("remove the list of masters from", e))?;
+        }
         // The identity that was read must not be replaced by an older one when power is lost.
         sync_names(disk.as_ref(), dir)?;
         let checkpoint = dir.join("checkpoint");

@@ -3,6 +3,8 @@
 //! One worker does this while the agent runs. It passes messages on without interpreting them. The driver closes a
 //! stream by dropping its end.
 
+pub(crate) mod masters;
+
 use std::time::Duration;
 
 use proffer_client::channel::{self, Channel, Habits};
@@ -72,6 +74,8 @@ pub(crate) enum Order {
 /// Connects to the leader again and again, while the driver runs.
 pub(crate) struct Worker {
     masters: Vec<String>,
+    /// Takes the masters to remember across a restart.
+    learned: watch::Sender<Vec<String>>,
     next: usize,
     streams: u64,
     backoff: Duration,
@@ -109,12 +113,14 @@ enum Outcome {
 impl Worker {
     /// A worker that connects while `wanted` is true.
     pub(crate) fn new(
-        masters: Vec<String>,
+        configured: Vec<String>,
         keys: Keys,
         events: mpsc::Sender<Event>,
         wanted: watch::Receiver<bool>,
     ) -> Self {
+        let masters = masters::known(keys.work_dir(), &configured);
         Self {
+            learned: masters::store(keys.work_dir(), configured),
             encrypts: keys.have_joined(),
             leader: leader_as(&masters, &keys),
             keys,
@@ -205,6 +211,14 @@ impl Worker {
         }
     }
 
+    /// Stores the masters of the leadership that has welcomed this agent. Those of another could be another cluster's.
+    fn remember_masters(&self) {
+        let leader = self.leader.borrow();
+        if let Some(leader) = leader.as_ref().filter(|l| l.epoch == self.epoch && !l.masters.is_empty()) {
+            self.learned.send_replace(leader.masters.clone());
+        }
+    }
+
     /// The address of a leader that was elected since this agent followed one. It is returned once: if it cannot be
     /// reached, the masters are tried in turn.
     fn next_leader(&mut self) -> Option<String> {
@@ -285,10 +299,16 @@ impl Worker {
         mut closed: oneshot::Receiver<()>,
     ) -> (Outcome, String) {
         let mut served = false;
+        let mut news = self.leader.clone();
+        news.mark_changed();
         let over = |served| if served { Outcome::Served } else { Outcome::Nowhere };
         loop {
             let message = tokio::select! {
                 message = inbound.message() => message,
+                Ok(()) = news.changed(), if served => {
+                    self.remember_masters();
+                    continue;
+                }
                 _ = &mut closed => return (over(served), "was disconnected by this agent (see the previous log \
                  line)".into()),
                 () = elected(self.leader.clone(), self.epoch, address) => return (over(served), REPLACED.into()),
@@ -427,7 +447,10 @@ fn refused(status: &Status) -> (Outcome, String) {
         Code::Unavailable => format!("cannot open a session now: {message}"),
         // The agent keeps its key and goes on trying: it may be known again.
         Code::Unauthenticated => {
-            format!("does not let this agent in: {message}. If it stays so, run `proffer join` on this node")
+            format!(
+                "rejects this agent's credentials: {message}. If the node was revoked, run `proffer reset` on it; then \
+                 run `proffer join` with a new token"
+            )
         }
         code => format!("refuses the session: {message} ({code:?})"),
     };

@@ -231,7 +231,8 @@ impl Makers {
 async fn secrets(masters: &[String], keys: &Keys, order: &LaunchOrder) -> Result<Vec<Secret>, Unmade> {
     let credentials = keys.credentials().ok_or(Unmade::NoKeys)?;
     let values = loop {
-        match access::secrets(masters, credentials.clone(), order.launch).await {
+        let masters = crate::session::masters::known(keys.work_dir(), masters);
+        match access::secrets(&masters, credentials.clone(), order.launch).await {
             Ok(values) => break values,
             Err(admin::Error::Unavailable { .. }) => tokio::time::sleep(ASK_AGAIN).await,
             Err(error) => return Err(error.into()),
