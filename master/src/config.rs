@@ -121,6 +121,9 @@ pub enum Verb {
         #[command(flatten)]
         keys: KeyOptions,
     },
+    /// Print this master's id and the addresses of the masters that it knows of; used by `proffer reset`.
+    #[command(hide = true)]
+    Members,
 }
 
 /// The settings in force.

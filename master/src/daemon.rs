@@ -1,8 +1,10 @@
 //! The running master: Raft, the driver and the served port, each on threads of its own.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use proffer_telemetry::service;
@@ -18,6 +20,10 @@ use crate::driver::{Driver, Handle, MasterSettings};
 use crate::listen::listen;
 use crate::security::{self, Security};
 use crate::serve::Server;
+
+/// The data disk is full with less free space than this. The log is preallocated, but the audit log and snapshots are not.
+const FREE_BYTES_MIN: u64 = 1 << 20;
+const DISK_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Runs a master until SIGTERM or SIGINT.
 ///
@@ -75,6 +81,8 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
     driver.audit_to(audit.clone());
     info!(master.id = config.id, listen = %config.listen, data_dir = %config.data_dir.display(), "serving");
 
+    watch_disk(config.data_dir.clone(), &handle)?;
+
     let (stop, stopped) = watch::channel(false);
     let replica = {
         let (raft, stop) = (raft.clone(), stop.clone());
@@ -125,6 +133,41 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
     raft.shutdown();
     info!("stopped");
     result
+}
+
+/// Reports whether the data disk is full, from a thread of its own because a stalled file system blocks the call.
+fn watch_disk(data_dir: PathBuf, handle: &Handle) -> std::io::Result<()> {
+    let signals = Arc::downgrade(handle.signals());
+    let check = move || {
+        while let Some(signals) = signals.upgrade() {
+            let free = rustix::fs::statvfs(&data_dir).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+            let full = free.is_ok_and(|free| free < FREE_BYTES_MIN);
+            match (signals.set_disk_full(full), full) {
+                (false, true) => warn!(
+                    data_dir = %data_dir.display(),
+                    "the data disk is full: this master will stop when its log needs more space. Free some, but delete \
+                     nothing in the data directory"
+                ),
+                (true, false) => info!("the data disk has free space again"),
+                _ => {}
+            }
+            std::thread::sleep(DISK_CHECK_PERIOD);
+        }
+    };
+    std::thread::Builder::new().name("disk".into()).spawn(check).map(drop)
+}
+
+/// The id in the data directory, then the addresses of the masters that it and the settings name; one per line.
+///
+/// # Errors
+/// The data directory's identity cannot be read.
+pub fn members(config: &Config) -> anyhow::Result<String> {
+    let identity = proffer_raft::bootstrap::Identity::read(&config.data_dir)?;
+    let identity = identity.with_context(|| format!("{} has no identity", config.data_dir.display()))?;
+    let stored = identity.cluster.and_then(|cluster| cluster.changed).map(|changed| changed.addresses);
+    let all = stored.into_iter().flatten().chain(config.masters()).map(|(_, address)| address);
+    let addresses: Vec<String> = all.collect::<BTreeSet<_>>().into_iter().collect();
+    Ok(format!("{}\n{}", identity.id, addresses.join("\n")))
 }
 
 /// Opens the port for as many callers at once as the kernel lets wait. The standard library's 128 are too few: all agents come
@@ -179,7 +222,6 @@ fn prepare(data_dir: &Path) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::net::TcpStream;
-    use std::time::Duration;
 
     use super::*;
 

@@ -23,6 +23,7 @@ fn main() -> ExitCode {
             recovery::restore(&config, file, *generation, *revoke_tokens, keys).and_then(tell)
         }
         (Some(Verb::Recover { keys }), Ok(config)) => recovery::recover(&config, keys).and_then(tell),
+        (Some(Verb::Members), Ok(config)) => proffer_master::daemon::members(&config).and_then(tell),
         (None, Ok(config)) => proffer_master::daemon::run(flags, &config),
     };
     match done {

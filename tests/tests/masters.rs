@@ -5,9 +5,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use proffer_client::AdminClient;
 use proffer_client::credentials::Credentials;
-use proffer_tests::cluster::{Cluster, Framework, Options, info, shell, until};
+use proffer_tests::cluster::{Cluster, Framework, Options, info, is_root, shell, until, until_true};
 use proffer_types::{MasterId, TaskState};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -176,4 +177,123 @@ async fn wrong_changes_of_masters_are_refused() {
     .await;
     let after = good(cluster.run(LIMIT, &["master", "list", "-o", "json"]).await);
     assert_eq!(masters(&before), masters(&after));
+}
+
+#[tokio::test]
+async fn a_new_master_takes_the_address_of_a_removed_one() {
+    let _machine = beside_others().await;
+    let mut cluster = Cluster::start(Options { masters: 3, agents: 0, ..Options::default() }).await;
+    let lost = cluster.follower().await;
+    let old = lost as u64 + 1;
+    let master = &mut cluster.masters[lost];
+    master.kill();
+    fs::remove_dir_all(&master.dir).expect("its data directory");
+    master.replace_flag("--id", "4");
+    master.flag("--join", "true");
+    master.start();
+    until("advice to replace it", LIMIT, async || {
+        let ran = cluster.run(LIMIT, &["master", "add", "4"]).await;
+        ran.stderr.contains(&format!("--replace {old}")).then_some(())
+    })
+    .await;
+    let admin = cluster.admin();
+    admin.remove_master(MasterId(old)).await.expect("removed");
+    until("the new master is added", LIMIT, async || admin.add_master(MasterId(4), None).await.ok()).await;
+    voters(&admin, &(1..=4).filter(|id| *id != old).collect::<Vec<_>>()).await;
+}
+
+#[tokio::test]
+async fn a_restarted_agent_remembers_masters_that_its_settings_lack() {
+    let _machine = beside_others().await;
+    let mut cluster = Cluster::prepare(&Options { masters: 3, ..Options::default() });
+    let addresses = cluster.addresses();
+    cluster.agents[0].replace_flag("--masters", &addresses[0]);
+    let mut cluster = cluster.started().await;
+    let file = cluster.agents[0].dir.join("masters");
+    until_true("the stored masters", LIMIT, || {
+        fs::read_to_string(&file).is_ok_and(|text| text.contains(&addresses[2]))
+    })
+    .await;
+    cluster.agents[0].kill();
+    cluster.masters[0].kill();
+    cluster.agents[0].start();
+    assert_eq!(good(cluster.run(LIMIT, &["run", "--", "echo", "found"]).await), "found\n");
+}
+
+/// Makes the packets of one namespace to an address fail.
+fn block(cluster: &Cluster, from: u8, address: &str) {
+    let (host, _) = address.rsplit_once(':').expect("a port");
+    let mut route = std::process::Command::new("ip");
+    route.args(["-n", &cluster.net().namespace(from), "route", "add", "unreachable", host]);
+    assert!(route.status().expect("ip").success());
+}
+
+#[tokio::test]
+async fn a_leader_that_no_agent_can_reach_hands_over() {
+    let _machine = beside_others().await;
+    let mut cluster = match Cluster::prepare_in_namespaces(&Options { masters: 3, ..Options::default() }) {
+        Ok(cluster) => cluster,
+        Err(why) => return println!("SKIPPED: a_leader_that_no_agent_can_reach_hands_over: {why}"),
+    };
+    cluster.masters.iter_mut().for_each(|master| master.start());
+    let reachable = cluster.follower().await;
+    for other in (0..3).filter(|master| *master != reachable) {
+        block(&cluster, cluster.agent_node(0), &cluster.masters[other].address);
+    }
+    cluster.agents[0].start();
+    cluster.ready(LIMIT).await;
+    assert_eq!(cluster.leader().await, reachable);
+}
+
+#[tokio::test]
+async fn a_master_that_only_the_leader_can_reach_is_not_added() {
+    let _machine = beside_others().await;
+    let options = Options { masters: 3, agents: 0, ..Options::default() };
+    let mut cluster = match Cluster::prepare_in_namespaces(&options) {
+        Ok(cluster) => cluster.started().await,
+        Err(why) => return println!("SKIPPED: a_master_that_only_the_leader_can_reach_is_not_added: {why}"),
+    };
+    voters(&cluster.admin(), &[1, 2, 3]).await;
+    let cut_off = cluster.follower().await;
+    let address = cluster.masters[2].address.replace(".3:", ".4:");
+    block(&cluster, cluster.master_node(cut_off), &address);
+    let new = cluster.join_master();
+    assert_eq!(cluster.masters[new].address, address);
+    until("the refusal", LIMIT, async || {
+        let refusal = cluster.admin().add_master(MasterId(4), None).await.expect_err("it is not added");
+        refusal.to_string().contains(&format!("with these masters: {}.", cut_off + 1)).then_some(())
+    })
+    .await;
+}
+
+/// A small file system, until it is dropped.
+struct Disk(std::path::PathBuf);
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = umount2(&self.0, MntFlags::MNT_DETACH);
+    }
+}
+
+/// Its log is preallocated, so Raft does not notice for a long time.
+#[tokio::test]
+async fn a_leader_with_a_full_disk_hands_over() {
+    if !is_root("a_leader_with_a_full_disk_hands_over") {
+        return;
+    }
+    let _machine = beside_others().await;
+    let mut cluster = Cluster::prepare(&Options { masters: 3, agents: 0, ..Options::default() });
+    let dir = cluster.masters[0].dir.clone();
+    mount(Some("proffer-full"), &dir, Some("tmpfs"), MsFlags::empty(), Some("size=20m")).expect("a tmpfs");
+    let _disk = Disk(dir.clone());
+    cluster.masters.iter_mut().for_each(|master| master.start());
+    let admin = cluster.admin();
+    until("master 1 leads", LIMIT, async || {
+        admin.transfer_leadership(Some(MasterId(1))).await.ok()?;
+        (cluster.leader().await == 0).then_some(())
+    })
+    .await;
+    fs::write(dir.join("other"), vec![0; 20 << 20]).expect_err("it fills the disk");
+    until("another leader", LIMIT, async || (cluster.leader().await != 0).then_some(())).await;
+    assert!(cluster.masters[0].poll().is_none(), "it still replicates");
 }

@@ -59,3 +59,16 @@ async fn daemons_tell_when_they_are_ready_alive_and_ending() {
     }
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
+
+/// By default systemd gives up after five starts in ten seconds, as on a full disk.
+#[test]
+fn the_units_restart_their_daemons_without_a_limit() {
+    let master = include_str!("../../deploy/proffer-master.service");
+    for unit in [master, include_str!("../../deploy/proffer-agent.service")] {
+        let (general, service) = unit.split_once("[Service]").expect("two sections");
+        let has = |section: &str, setting: &str| section.lines().any(|line| line == setting);
+        // It has no effect in the other section.
+        assert!(has(general, "StartLimitIntervalSec=0"), "{unit}");
+        assert!(has(service, "Restart=always") && has(service, "RestartSec=2"), "{unit}");
+    }
+}

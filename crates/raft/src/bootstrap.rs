@@ -270,6 +270,15 @@ impl Identity {
         Ok(identity)
     }
 
+    /// Reads the identity in a data directory, also while its master runs. `None` if there is none, or it is malformed.
+    ///
+    /// # Errors
+    /// The file is unreadable, damaged or of a newer version.
+    pub fn read(dir: &Path) -> Result<Option<Identity>, proffer_wal::Error> {
+        let sealed = read_sealed(&proffer_wal::FsDisk, &path_of(dir), MAGIC, VERSION_CHANGED)?;
+        Ok(sealed.and_then(|(_, body)| Identity::decode(&body)))
+    }
+
     fn create(disk: &dyn Disk, dir: &Path, id: u64, nonce: Nonce) -> Result<Identity, IdentityError> {
         let names = match disk.list(dir) {
             Ok(names) => names,

@@ -16,6 +16,8 @@ pub struct BadMessage {
 
 const RAFT: u8 = 1;
 const FETCH_NEWS: u8 = 2;
+/// For the embedding; the core never sees it.
+const NOTE: u8 = 3;
 
 /// A decoded message.
 #[derive(Debug)]
@@ -45,6 +47,15 @@ pub(crate) fn encode_news(news: FetchNews) -> Bytes {
     out.put_u64_le(news.index);
     out.put_u8(news.failed.into());
     out.into()
+}
+
+pub(crate) fn encode_note(data: &[u8]) -> Bytes {
+    [&[NOTE][..], data].concat().into()
+}
+
+/// The content of a message, if it is a note.
+pub(crate) fn decode_note(message: &Bytes) -> Option<Bytes> {
+    (message.first() == Some(&NOTE)).then(|| message.slice(1..))
 }
 
 /// Decodes a message and refuses what raft-rs would trust blindly or panic on.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_raft::{Conf, Member, Status};
+use proffer_raft::{Conf, Member, Newcomer, Status};
 use proffer_registry::Registry;
 use proffer_types::call::{MasterChange, MasterNews};
 use proffer_types::command::Rejection;
@@ -96,19 +96,46 @@ impl View<'_> {
                 peers.join(",")
             )));
         };
-        let same = masters.iter().find(|master| master.address == newcomer.advertise);
-        if let Some(other) = same.filter(|other| replaces != Some(other.id)) {
-            return Err(not_now(format!(
-                "master {} says that others reach it at {}, which is the address of master {}: check its --advertise",
-                id.0, newcomer.advertise, other.id.0
-            )));
-        }
+        self.check_address(newcomer, replaces).map_err(not_now)?;
         Ok(Action::Propose(MasterChange::Add {
             master: id,
             address: newcomer.advertise.clone(),
             nonce: newcomer.nonce.0,
             replaces,
         }))
+    }
+
+    /// Whether the masters that stay can connect to a newcomer, at an address that none of them has.
+    fn check_address(&self, newcomer: &Newcomer, replaces: Option<MasterId>) -> Result<(), String> {
+        let Newcomer { id, advertise, .. } = newcomer;
+        let advice = "Check its advertised address (--advertise), its listen address, and firewalls";
+        let waits_for = newcomer.callback.as_ref().map_err(|why| {
+            format!(
+                "master {} cannot connect to new master {id} at {advertise}: {why}. {advice}",
+                self.status.id
+            )
+        })?;
+        let stay = self.registry.masters().iter().filter(|m| !m.leaves && Some(m.id) != replaces);
+        if let Some(old) = stay.clone().find(|master| master.address == *advertise) {
+            return Err(format!(
+                "new master {id} has the address of master {0}, {advertise}: if master {0} is lost, add --replace {0}",
+                old.id.0
+            ));
+        }
+        // Older versions do not call back.
+        let calls_back = |master: &MasterId| {
+            let peer = self.status.peers.iter().find(|peer| peer.id == master.0);
+            peer.is_some_and(|peer| peer.connected && u32::from(peer.level) >= level::V0_3)
+        };
+        let cut_off: Vec<MasterId> =
+            stay.map(|master| master.id).filter(|m| waits_for.contains(&m.0) && calls_back(m)).collect();
+        if cut_off.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "new master {id} at {advertise} has no two-way connection with these masters: {}. {advice}",
+            list(&cut_off)
+        ))
     }
 
     fn remove(&self, id: MasterId) -> Result<Action, Refused> {

@@ -3,6 +3,7 @@
 
 mod data;
 mod figures;
+mod handover;
 mod leader;
 mod masters;
 mod outbox;
@@ -32,6 +33,7 @@ use crate::events::Feed;
 use crate::meter::Meter;
 use crate::security::Known;
 use crate::seen::Seen;
+use handover::Signals;
 use outbox::Outbox;
 
 /// Length of the queue of calls; callers wait when it is full. A call takes some microseconds.
@@ -170,6 +172,7 @@ pub struct Handle {
     known: watch::Receiver<Known>,
     feed: Feed,
     meter: Arc<Meter>,
+    signals: Arc<Signals>,
 }
 
 impl Handle {
@@ -304,6 +307,11 @@ impl Handle {
         &self.meter
     }
 
+    /// The inputs for the decision to hand over the leadership.
+    pub(crate) fn signals(&self) -> &Arc<Signals> {
+        &self.signals
+    }
+
     /// The callback that is told of each write to Raft's log.
     pub fn log_writes(&self) -> impl Fn(std::time::Duration) + Send + Sync + 'static {
         let meter = self.meter.clone();
@@ -374,7 +382,15 @@ pub(crate) fn channel() -> (Handle, Inbox) {
     let (leader_in, leader) = watch::channel(Leader::default());
     let (known_in, known) = watch::channel(Known::default());
     let connections = Arc::new(AtomicU64::new(1));
-    let handle =
-        Handle { asks, notices, connections, leader, known, feed: Feed::default(), meter: Arc::default() };
+    let handle = Handle {
+        asks,
+        notices,
+        connections,
+        leader,
+        known,
+        feed: Feed::default(),
+        meter: Arc::default(),
+        signals: Arc::default(),
+    };
     (handle, Inbox { asks: asks_out, notices: notices_out, leader: leader_in, known: known_in })
 }

@@ -16,6 +16,7 @@ use tracing::{debug, info, warn};
 
 use super::data::{CHUNKS_QUEUED, REQUESTS_QUEUED, TICKET_MS, TICKETS_MAX, find_target};
 use super::figures::Waits;
+use super::handover::{Handover, Signals};
 use super::masters::{self, Action, Wish};
 use super::outbox::Outbox;
 use super::{
@@ -109,6 +110,8 @@ pub struct Driver {
     /// Proposals whose outcome is not known, by tag, and when they were made.
     pub(super) proposed: BTreeMap<u64, Instant>,
     pub(super) waits: Waits,
+    pub(super) handover: Handover,
+    pub(super) signals: Arc<Signals>,
     epoch: Epoch,
     /// When to look at the masters again.
     masters_due: Instant,
@@ -147,6 +150,8 @@ impl Driver {
             meter: handle.meter().clone(),
             proposed: BTreeMap::new(),
             waits: Waits::default(),
+            handover: Handover::default(),
+            signals: handle.signals().clone(),
             epoch: Epoch::default(),
             masters_due: Instant::now(),
             strangers: BTreeSet::new(),
@@ -211,6 +216,7 @@ impl Driver {
         if now >= self.masters_due {
             self.masters_due = now + MASTERS_PERIOD;
             self.tend_masters();
+            self.tend_leadership();
         }
         self.tickets.retain(|_, ticket| ticket.expires > now && !ticket.data.chunks.is_closed());
         self.end_reads(now);
@@ -346,6 +352,7 @@ impl Driver {
             RaftEvent::PeerRefused { peer, reason, other_cluster } => {
                 self.peer_refused(peer, &reason, other_cluster)
             }
+            RaftEvent::Note { from, data } => self.handover.on_report(from, &data, now.mono_ms),
             RaftEvent::Fault { error } => self.fault = Some(error),
         }
     }
@@ -409,6 +416,9 @@ impl Driver {
         match ask {
             Ask::Call { call, .. } if self.is_late(&call) => {}
             Ask::Call { sight, call, reply } => {
+                if matches!(call, Call::AgentAlive { .. } | Call::AgentStatuses { .. }) {
+                    self.signals.agent_request();
+                }
                 if let Some(audit) = &self.audit {
                     audit.called(self.replica.registry(), sight.caller(), &call);
                 }

@@ -99,6 +99,7 @@ impl AgentService for Agents {
         let opening = Opening::begin(&self.openings)
             .ok_or_else(|| status::busy("BUSY", "too many agents are opening sessions".into(), RETRY_MS))?;
         let client = connection(&request)?;
+        self.handle.signals().agent_request();
         // Only a leader has sessions, and a session belongs to one leadership.
         let epoch = self.handle.state().await.map_err(|refused| status::refused(&refused))?.epoch;
         let (id, stream) = self.handle.open_agent();

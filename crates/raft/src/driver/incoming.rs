@@ -9,8 +9,8 @@ use super::guard::Connection;
 use super::node::Input;
 use super::peer::{is_gone, learn};
 use super::wire::{self, Purpose, Version};
-use super::{Registered, Shared, lock, segments};
-use crate::bootstrap::Hello;
+use super::{Registered, Shared, callback, lock, segments};
+use crate::bootstrap::{Hello, Refusal};
 
 /// Bytes from one connection that wait for the node thread; beyond them the reader waits.
 const INBOX_BYTES_MAX: usize = 64 << 20;
@@ -60,6 +60,9 @@ fn hear(shared: &Arc<Shared>, mut stream: TcpStream, registered: Registered) -> 
                 stream.write_all(&[wire::MAGIC, shared.options.level])?;
                 return Ok(None);
             }
+            if purpose == Purpose::Callback {
+                return callback::reply(shared, &mut stream).map(|()| None);
+            }
             if !shared.options.guard.accepts_plain() {
                 return refuse_plain(shared, &mut stream);
             }
@@ -84,6 +87,10 @@ fn hear(shared: &Arc<Shared>, mut stream: TcpStream, registered: Registered) -> 
         return Err(io::Error::other(what));
     }
     if let Err(error) = learn(shared, &hello) {
+        if let Some(Refusal::New { .. }) = error.get_ref().and_then(|inner| inner.downcast_ref::<Refusal>()) {
+            // Before the refusal, for which the newcomer waits: its retries then cannot pile up callbacks.
+            shared.note_newcomer(&hello, callback::call(shared.options.id, &hello));
+        }
         wire::write_refusal(&mut connection, &error.to_string())?;
         return Err(error);
     }
@@ -126,7 +133,7 @@ impl Accepted {
                 let store = lock(&shared.snapshots).clone();
                 store.map_or(Ok(()), |store| segments::serve(&store, &mut self.connection))
             }
-            Purpose::Probe => Ok(()),
+            Purpose::Probe | Purpose::Callback => Ok(()),
         }
     }
 

@@ -93,11 +93,12 @@ impl Shared {
     }
 
     /// Remembers a master that wants to join.
-    pub(super) fn note_newcomer(&self, hello: &Hello) {
+    pub(super) fn note_newcomer(&self, hello: &Hello, callback: Result<Vec<u64>, String>) {
         let mut newcomers = lock(&self.newcomers);
         newcomers.retain(|_, (_, at)| at.elapsed() < NEWCOMER_TIME);
         if newcomers.len() < NEWCOMERS_MAX || newcomers.contains_key(&hello.id) {
-            let newcomer = Newcomer { id: hello.id, nonce: hello.nonce, advertise: hello.advertise.clone() };
+            let newcomer =
+                Newcomer { id: hello.id, nonce: hello.nonce, advertise: hello.advertise.clone(), callback };
             newcomers.insert(hello.id, (newcomer, Instant::now()));
         }
     }
@@ -113,11 +114,7 @@ impl Shared {
     /// hence before anyone can speak or act as a member.
     pub(super) fn learn(self: &Arc<Shared>, hello: &Hello) -> Result<(), Refusal> {
         let mut formation = lock(&self.formation);
-        let heard = formation.on_hello(hello);
-        if let Err(Refusal::New { .. }) = heard {
-            self.note_newcomer(hello);
-        }
-        let heard = heard?;
+        let heard = formation.on_hello(hello)?;
         self.met.store(true, Ordering::SeqCst);
         let news = heard != Heard::Nothing || self.unsaved.swap(false, Ordering::SeqCst);
         let stored = news.then(|| self.store_identity(&formation));

@@ -12,6 +12,7 @@
 //! Only the node thread touches raft. A panic there or in the log thread ends the process: a node that is
 //! unsure of its own state must not go on speaking.
 
+mod callback;
 mod greeting;
 mod guard;
 mod incoming;
@@ -264,6 +265,8 @@ pub enum Event {
         /// node has the wrong data directory or the wrong peers.
         other_cluster: bool,
     },
+    /// What a peer gave to [`Handle::send_note`].
+    Note { from: u64, data: Bytes },
     /// The node has stopped after a fault of its disk, and nothing more comes: the process should end.
     Fault {
         /// What happened.
@@ -338,6 +341,8 @@ pub struct Newcomer {
     pub nonce: Nonce,
     /// Where it says that others reach it.
     pub advertise: String,
+    /// The result of connecting to that address: those of its peers that have not done so too, or why it failed.
+    pub callback: Result<Vec<u64>, String>,
 }
 
 /// A member, as the state machine knows it.
@@ -492,6 +497,13 @@ impl Handle {
     /// Hands the leadership to this voter, or to the one that has most of the log. Nothing happens on a follower.
     pub fn transfer(&self, to: Option<u64>) {
         self.shared.tell(Input::Transfer { to });
+    }
+
+    /// Sends a few bytes to a peer's embedding, outside the log. They may be lost.
+    pub fn send_note(&self, to: u64, data: &[u8]) {
+        if let Some(link) = self.shared.link(to) {
+            link.send(crate::message::encode_note(data));
+        }
     }
 
     /// A connection that the embedding accepted and whose first byte, still unread in the socket, is `0xB7`.

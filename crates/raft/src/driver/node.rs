@@ -255,7 +255,9 @@ impl<'a> Node<'a> {
     fn take(&mut self, input: Input) -> Result<Next, Error> {
         match input {
             Input::Message { from, message, .. } => {
-                if let Err(bad) = self.core.step(from, &message) {
+                if let Some(data) = crate::message::decode_note(&message) {
+                    (self.on_event)(Event::Note { from, data });
+                } else if let Err(bad) = self.core.step(from, &message) {
                     tracing::warn!("{bad}");
                 }
             }

@@ -27,7 +27,7 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 const WRITE_BYTES: usize = 1 << 20;
 /// Between attempts to connect: the first pause, and the longest.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(250));
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a writer looks whether its connection still counts.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often an encrypted connection is tried while a plain one is open.
@@ -66,6 +66,8 @@ pub(super) struct Link {
     inward: Mutex<Trouble>,
     /// Whether encrypted connections to the peer fail where plain ones do not.
     wrapping: Mutex<Trouble>,
+    /// When the peer last called back, while this node asks to join.
+    called_back: Mutex<Option<Instant>>,
 }
 
 impl Link {
@@ -87,6 +89,7 @@ impl Link {
             outward: Mutex::default(),
             inward: Mutex::default(),
             wrapping: Mutex::default(),
+            called_back: Mutex::default(),
         }
     }
 
@@ -116,6 +119,14 @@ impl Link {
 
     pub(super) fn has_host(&self, host: IpAddr) -> bool {
         lock(&self.hosts).contains(&host.to_canonical())
+    }
+
+    pub(super) fn note_callback(&self) {
+        *lock(&self.called_back) = Some(Instant::now());
+    }
+
+    pub(super) fn has_called_back(&self, within: Duration) -> bool {
+        lock(&self.called_back).is_some_and(|at| at.elapsed() < within)
     }
 
     /// Ends the link: its threads stop.

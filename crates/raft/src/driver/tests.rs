@@ -130,7 +130,11 @@ fn run_machine(handle: &Handle, seen: &Mutex<Seen>, closing: &AtomicBool, queue:
             Event::Read { ctx, index } => drop(seen.reads.insert(ctx, index)),
             Event::PeerRefused { reason, .. } => seen.refused.push(reason),
             Event::Fault { error } => seen.fault = Some(error),
-            Event::Formed { .. } | Event::Role(_) | Event::Members(_) | Event::Level(_) => {}
+            Event::Formed { .. }
+            | Event::Role(_)
+            | Event::Members(_)
+            | Event::Level(_)
+            | Event::Note { .. } => {}
         }
     }
 }

@@ -39,6 +39,8 @@ pub(super) enum Purpose {
     /// Is this process alive, and which level does it know? Answered without a hello, by [`MAGIC`] and the level. Programs
     /// of the first level answer by [`MAGIC`] alone. Never encrypted, as the answer must come within milliseconds.
     Probe = 3,
+    /// Is this the master that asks to join? Never encrypted: it carries only ids. See [`super::callback`].
+    Callback = 4,
 }
 
 impl Purpose {
@@ -47,6 +49,7 @@ impl Purpose {
             1 => Ok(Purpose::Messages),
             2 => Ok(Purpose::Segments),
             3 => Ok(Purpose::Probe),
+            4 => Ok(Purpose::Callback),
             other => Err(io::Error::other(format!("connection for an unknown purpose {other}"))),
         }
     }
