@@ -1,6 +1,7 @@
 //! The command line.
 
 pub(crate) mod access;
+pub(crate) mod reset;
 pub(crate) mod run;
 
 use std::path::PathBuf;
@@ -112,6 +113,12 @@ pub(crate) enum Verb {
     ///
     /// It is idempotent, so it is safe to retry.
     Join(JoinArgs),
+    /// Erase this machine's membership after it was removed or revoked, so that it can join again. Requires root.
+    ///
+    /// Stops its daemons, kills its tasks, and deletes its identity, keys, state, sandboxes and task logs. It keeps the
+    /// audit log, cached images and downloads, and all files that are not proffer's. The settings files are renamed to
+    /// NAME.toml.reset, and the next `join` carries over what does not belong to the old cluster.
+    Reset(reset::ResetArgs),
     /// Manage authentication and authorization: accounts, tokens, nodes and keys.
     #[command(subcommand)]
     Auth(AuthVerb),

@@ -55,10 +55,12 @@ async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
         credentials::set(Some(root.credentials));
     }
     let cluster = cmd::Cluster::new(masters, out);
+    let named = cli.named_masters();
     match cli.verb {
         Verb::Dev(args) => return cmd::dev::dev(args, out).await,
         Verb::Init(args) => cmd::init::init(args, out).await?,
         Verb::Join(args) => cmd::join::join(args, out).await?,
+        Verb::Reset(args) => cmd::reset::reset(args, named, out).await?,
         Verb::Run(args) => return cmd::run::run(&cluster, args, out).await,
         Verb::Status => cmd::status(&cluster, out).await?,
         Verb::Task(verb) => return cmd::task::task(&cluster, verb, out).await,

@@ -12,6 +12,8 @@
 )]
 mod net;
 
+#[path = "machines/reuse.rs"]
+mod reuse;
 #[path = "machines/site.rs"]
 mod site;
 

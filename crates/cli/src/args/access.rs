@@ -58,6 +58,9 @@ pub(crate) struct JoinArgs {
     /// Read the join token from this file.
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub(crate) token_file: Option<PathBuf>,
+    /// Take the place of this master, which is removed. The new master gets a new id, and may have the old one's address.
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) replace: Option<u64>,
     /// Address that the daemon listens on [default: port 5050 on all addresses for a master, 127.0.0.1:5051 for an agent].
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) listen: Option<SocketAddr>,
@@ -247,7 +250,7 @@ fn address(text: &str) -> Result<String, String> {
     }
 }
 
-fn directory(text: &str) -> Result<PathBuf, String> {
+pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
     let good = path.is_absolute() && path.parent().is_some();
     if good { Ok(path) } else { Err(format!("`{text}` is not an absolute path of a directory below /")) }

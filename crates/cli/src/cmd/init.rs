@@ -36,7 +36,7 @@ pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     let runs = http::listens(master.local).await;
     let has_keys = Keyring::open(&master.keys_dir).map_err(root::unusable)?.is_some();
     node::make_keys_dir(&master.data_dir, &master.keys_dir)?;
-    let mut service = Service::start("master", &args.places, runs)?;
+    let mut service = Service::start("master", &args.places, runs)?.with_progress(out);
     if runs && !has_keys {
         secure(&master).await?;
     }

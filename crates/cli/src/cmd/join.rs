@@ -1,13 +1,14 @@
 //! `proffer join`
 
+mod master;
+
 use std::io::Read;
-use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use proffer_client::access::{self, JoinError, Joined, MasterKeys};
+use proffer_client::admin;
 use proffer_client::node::NodeKeys;
-use proffer_client::{AdminClient, admin};
 use proffer_identity::keyring::Keyring;
 use proffer_identity::seal::{self, ClusterKey};
 use proffer_identity::token::{Kind, Token, TokenError};
@@ -18,20 +19,19 @@ use tokio::task::JoinSet;
 use tokio_rustls::rustls;
 use toml::Value;
 
+use super::reset::{self, LocalMaster};
 use crate::args::access::JoinArgs;
+use crate::args::reset::Daemon;
 use crate::fail::{Code, Failure};
 use crate::node::http::{self, Glimpse, Health};
 use crate::node::service::Service;
-use crate::node::settings::{Agent, File, Master, keys_beside};
+use crate::node::settings::{Agent, DATA_DIR, File, Master, WORK_DIR, has_state, keys_beside};
 use crate::node::staged::{Staged, chain};
-use crate::node::{self, root};
+use crate::node::{self, is_revoked, root, with_progress};
 use crate::render::{Out, tell};
 
 /// Clocks that differ by more are worth a word.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
-const WORK_DIR: &str = "/var/lib/proffer/agent";
-const DATA_DIR: &str = "/var/lib/proffer/master";
-const MASTER_PORT: u16 = 5050;
 /// A token of the other kind than the node is already.
 const OTHER_KIND: [&str; 2] = ["NODE_OF_OTHER_KIND", "JOIN_TOKEN_FOR_OTHER"];
 
@@ -39,24 +39,39 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     node::needs_root(&args.places, "join")?;
     let text = token(&args)?;
     let token = Token::parse_as(Kind::Join, &text).map_err(|error| mistyped(&error))?;
-    let before = Before::read(&args)?;
-    let glimpse = reach(&args.addresses.0, Trust::pin(token.pin()).at_any_date()).await?;
+    let mut before = Before::read(&args)?;
+    let reached = reach(&args.addresses.0, Trust::pin(token.pin()).at_any_date());
+    let glimpse =
+        with_progress(out, &format!("connecting to {}", args.addresses.0.join(", ")), reached).await?;
     if let Some(difference) = glimpse.clock.and_then(difference).filter(|_| !out.is_quiet()) {
         tell!(
             "proffer: this machine's clock is {difference} that of the master: synchronize it, or TLS certificates \
              will be rejected"
         );
     }
-    let (joined, key) = ask(&args, &text, &before).await?;
+    if let Some(old) = before.master.clone().filter(|master| !has_state(&master.data_dir)) {
+        if args.replace == Some(old.id) {
+            // Only its settings and keys are left.
+            LocalMaster::of(old).reset(&args.places).await?;
+            before = Before::read(&args)?;
+        } else if before.keyring.is_none() && before.agent.is_none() {
+            return Err(master::lost_data(&args, &old));
+        }
+    }
+    let (joined, key) = with_progress(out, "waiting for the leader", ask(&args, &text, &before)).await?;
     if let Some(problem) = &joined.problem {
         tell!("proffer: the node is registered, but will not be able to connect: {problem}");
     }
     let node = match (&joined.master, key) {
-        (Some(keys), key) => {
-            Node::Master(keys.master_id, master(&args, &joined, keys, key, glimpse.from).await?)
-        }
+        (Some(keys), key) => Node::Master(
+            keys.master_id,
+            master::join(&args, &before, (&joined, keys), key, glimpse.from, out).await?,
+        ),
         (None, Key::Staged(Staged { keys, .. }) | Key::Agent(keys)) => {
-            Node::Agent(agent(&args, &joined, keys).await?)
+            if args.replace.is_some() {
+                tell!("proffer: this token is for agents, so --replace is ignored and no master is replaced");
+            }
+            Node::Agent(agent(&args, &before, &joined, keys, out).await?)
         }
         (None, Key::Master) => {
             return Err(Failure::new(Code::Failed, "the master's response has no keys for a master"));
@@ -71,6 +86,13 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
             ("agent", None, format!("this machine is an agent of cluster {cluster}{notice}"))
         }
     };
+    let (daemon, former) = match id {
+        Some(_) => (Daemon::Master, &before.former_master),
+        None => (Daemon::Agent, &before.former_agent),
+    };
+    if former.is_some() && !out.is_quiet() {
+        tell!("settings were carried over from {}", File::retired(&daemon.settings(&args.places)).display());
+    }
     let record = serde_json::json!({ "node": kind, "master_id": id, "cluster_id": cluster });
     out.said(&record, &sentence)
 }
@@ -84,22 +106,41 @@ enum Node {
 /// What this machine was before.
 struct Before {
     work_dir: PathBuf,
+    data_dir: PathBuf,
+    keys_dir: PathBuf,
     agent: Option<NodeKeys>,
     master: Option<Master>,
     keyring: Option<Keyring>,
+    /// The settings that `reset` has retired, unless there are new ones.
+    former_master: Option<File>,
+    former_agent: Option<File>,
 }
 
 impl Before {
     fn read(args: &JoinArgs) -> Result<Self, Failure> {
         let config_dir = &args.places.config_dir;
+        let former = |daemon: Daemon| {
+            let path = daemon.settings(&args.places);
+            if path.exists() { Ok(None) } else { File::read(&File::retired(&path)) }
+        };
+        let (former_master, former_agent) = (former(Daemon::Master)?, former(Daemon::Agent)?);
         let work_dir = Agent::read(config_dir)?.map(|agent| agent.work_dir).or_else(|| args.work_dir.clone());
-        let work_dir = work_dir.unwrap_or_else(|| WORK_DIR.into());
+        let work_dir =
+            work_dir.or_else(|| former_agent.as_ref()?.dir("work-dir")).unwrap_or_else(|| WORK_DIR.into());
         let agent = NodeKeys::open(&work_dir).map_err(|error| Failure::new(Code::Failed, chain(&error)))?;
         let master = Master::read(config_dir)?;
-        let keys_dir =
-            master.as_ref().map_or_else(|| keys_beside(&data_dir(args)), |master| master.keys_dir.clone());
+        let (data_dir, keys_dir) = match (&master, &args.places.data_dir) {
+            (Some(master), _) => (master.data_dir.clone(), master.keys_dir.clone()),
+            (None, Some(dir)) => (dir.clone(), keys_beside(dir)),
+            (None, None) => {
+                let dir = |key: &str| former_master.as_ref()?.dir(key);
+                let data_dir = dir("data-dir").unwrap_or_else(|| DATA_DIR.into());
+                let keys_dir = dir("keys-dir").unwrap_or_else(|| keys_beside(&data_dir));
+                (data_dir, keys_dir)
+            }
+        };
         let keyring = Keyring::open(&keys_dir).map_err(root::unusable)?;
-        Ok(Self { work_dir, agent, master, keyring })
+        Ok(Self { work_dir, data_dir, keys_dir, agent, master, keyring, former_master, former_agent })
     }
 }
 
@@ -114,11 +155,24 @@ enum Key {
 async fn ask(args: &JoinArgs, token: &str, before: &Before) -> Result<(Joined, Key), Failure> {
     let addresses = &args.addresses.0;
     let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
+    let or_reset = |error: JoinError, daemon: Daemon, dir: &Path, this: &str| match &error {
+        JoinError::Call(call) if is_revoked(call) => {
+            let what = format!(
+                "this machine's {} was removed or revoked, and cannot join with its old key",
+                daemon.name()
+            );
+            let reset = reset::command(daemon, &args.places, dir);
+            Failure::new(Code::Denied, what).next(format!("run `{reset}`, then join again"))
+        }
+        _ => refused(error, this),
+    };
     if before.agent.is_some() {
         // Opened once more, because it is to be changed.
         let keys = Staged::make(&before.work_dir)?.keys;
         let joined = access::join(addresses, token, keys.key(), &host, None).await;
-        return joined.map(|joined| (joined, Key::Agent(keys))).map_err(|error| refused(error, "an agent"));
+        return joined
+            .map(|joined| (joined, Key::Agent(keys)))
+            .map_err(|error| or_reset(error, Daemon::Agent, &before.work_dir, "an agent"));
     }
     if let Some(keyring) = &before.keyring {
         let key = keyring.credentials(&[], SystemTime::now()).map_err(root::unusable)?;
@@ -126,7 +180,7 @@ async fn ask(args: &JoinArgs, token: &str, before: &Before) -> Result<(Joined, K
             Ok(joined) => return Ok((joined, Key::Master)),
             // A master's machine may be an agent besides.
             Err(JoinError::Call(error)) if is_for_other(&error) => {}
-            Err(error) => return Err(refused(error, "a master")),
+            Err(error) => return Err(or_reset(error, Daemon::Master, &before.data_dir, "a master")),
         }
     }
     // A master from before the cluster was secured keeps its id.
@@ -139,7 +193,18 @@ async fn ask(args: &JoinArgs, token: &str, before: &Before) -> Result<(Joined, K
             if !matches!(error, JoinError::Call(admin::Error::Unavailable { .. })) {
                 staged.discard();
             }
-            Err(refused(error, if id.is_some() { "a master" } else { "a new machine" }))
+            let is_unknown = matches!(&error, JoinError::Call(error) if error.is_not_found());
+            let failure = refused(error, if id.is_some() { "a master" } else { "a new machine" });
+            Err(match id.filter(|_| is_unknown) {
+                Some(id) => {
+                    let reset = reset::command(Daemon::Master, &args.places, &before.data_dir);
+                    failure.next(format!(
+                        "this machine was master {}: if that was removed, run `{reset}` first",
+                        id.0
+                    ))
+                }
+                None => failure,
+            })
         }
     }
 }
@@ -235,7 +300,13 @@ fn difference(there: SystemTime) -> Option<String> {
 }
 
 /// Writes what an agent needs, and starts it.
-async fn agent(args: &JoinArgs, joined: &Joined, mut keys: NodeKeys) -> Result<String, Failure> {
+async fn agent(
+    args: &JoinArgs,
+    before: &Before,
+    joined: &Joined,
+    mut keys: NodeKeys,
+    out: &Out,
+) -> Result<String, Failure> {
     let is_new = keys.cluster().is_none();
     let saved = keys.save_cluster(joined.cluster, &joined.authorities);
     saved.map_err(|error| Failure::new(Code::Conflict, chain(&error)))?;
@@ -245,15 +316,18 @@ async fn agent(args: &JoinArgs, joined: &Joined, mut keys: NodeKeys) -> Result<S
         let dirs = [("work-dir", &args.work_dir), ("runtime-dir", &args.runtime_dir)];
         settings.extend(dirs.into_iter().filter_map(|(key, dir)| Some((key, path_value(dir.as_ref()?)))));
         settings.extend(args.listen.map(|listen| ("listen", Value::from(listen.to_string()))));
+        if let Some(former) = &before.former_agent {
+            former.carry_over(&mut settings, &[]);
+        }
         File::write(&path, "join", &settings)?;
     }
     let agent = Agent::read(&args.places.config_dir)?.expect("it was read or written just now");
-    let before = http::health(agent.local).await;
-    if before == Health::In && !is_new {
+    let health = http::health(agent.local).await;
+    if health == Health::In && !is_new {
         return Ok("; it had already joined".into());
     }
-    let runs = !matches!(before, Health::Absent(_));
-    let mut service = Service::start("agent", &args.places, runs)?;
+    let runs = !matches!(health, Health::Absent(_));
+    let mut service = Service::start("agent", &args.places, runs)?.with_progress(out);
     if runs && is_new {
         service.restart()?;
     }
@@ -264,93 +338,6 @@ async fn agent(args: &JoinArgs, joined: &Joined, mut keys: NodeKeys) -> Result<S
             Health::Out(why) | Health::Absent(why) => service.pause(&why).await?,
         }
     }
-}
-
-/// Writes what a master needs, starts it and has the others add it.
-async fn master(
-    args: &JoinArgs,
-    joined: &Joined,
-    keys: &MasterKeys,
-    key: Key,
-    from: IpAddr,
-) -> Result<String, Failure> {
-    let id = MasterId(keys.master_id);
-    let config_dir = &args.places.config_dir;
-    let path = config_dir.join("master.toml");
-    let known = Master::read(config_dir)?;
-    let data_dir = known.as_ref().map_or_else(|| data_dir(args), |master| master.data_dir.clone());
-    let keys_dir = known.as_ref().map_or_else(|| keys_beside(&data_dir), |master| master.keys_dir.clone());
-    if let Some(other) = known.as_ref().filter(|master| master.id != id.0) {
-        let what = format!(
-            "{} has `id = {}`, but the cluster knows this machine as master {}",
-            path.display(),
-            other.id,
-            id.0
-        );
-        return Err(Failure::new(Code::Conflict, what)
-            .next(format!("write `id = {}` there, and run this again", id.0)));
-    }
-    let is_new = matches!(key, Key::Staged(_));
-    let mut caught_up = false;
-    if let Key::Staged(staged) = key {
-        keyring(joined, keys, &staged)?.save(&keys_dir).map_err(root::unusable)?;
-        staged.discard();
-    } else if let Some(mut keyring) = Keyring::open(&keys_dir).map_err(root::unusable)? {
-        // It was off while the others got new keys.
-        let (cluster_key, authority) = shared(keys)?;
-        caught_up = keyring.catch_up(cluster_key, authority);
-        if caught_up {
-            keyring.save(&keys_dir).map_err(root::unusable)?;
-        }
-    }
-    // Also if an earlier join has ended here.
-    node::give_to_owner_of(&data_dir, &keys_dir)?;
-    if known.is_none() {
-        let listen = args.listen.unwrap_or_else(|| node::everywhere(from, MASTER_PORT));
-        let advertise =
-            args.advertise.clone().unwrap_or_else(|| SocketAddr::new(from, listen.port()).to_string());
-        let peers = joined
-            .masters
-            .iter()
-            .filter(|peer| peer.id != id.0)
-            .map(|peer| format!("{}={}", peer.id, peer.address));
-        let mut settings = vec![
-            ("id", Value::Integer(i64::try_from(id.0).unwrap_or(i64::MAX))),
-            ("listen", Value::from(listen.to_string())),
-            ("advertise", Value::from(advertise)),
-            ("peers", list(peers.collect())),
-            ("join", Value::from(true)),
-            ("secure", Value::from(true)),
-        ];
-        settings.extend(args.places.data_dir.as_ref().map(|dir| ("data-dir", path_value(dir))));
-        File::write(&path, "join", &settings)?;
-    }
-    let keyring = Keyring::open(&keys_dir).map_err(root::unusable)?;
-    let keyring = keyring
-        .ok_or_else(|| Failure::new(Code::Failed, format!("there are no keys in {}", keys_dir.display())))?;
-    let others: Vec<String> = masters(joined, &args.addresses.0);
-    let admin = AdminClient::new(&others).with_credentials(root::credentials(&keyring)?);
-    let is_member = async || Ok::<_, Failure>(admin.masters().await?.iter().any(|row| row.id == id));
-    if !is_new && !caught_up && is_member().await? {
-        return Ok("; it had already joined".into());
-    }
-    let local = Master::read(config_dir)?.expect("it was read or written just now").local;
-    let runs = http::listens(local).await;
-    let mut service = Service::start("master", &args.places, runs)?;
-    if caught_up && runs {
-        service.restart()?;
-    }
-    while !is_member().await? {
-        // Refused until the new master answers the others.
-        if let Err(error) = admin.add_master(id, None).await {
-            service.pause(&error.to_string()).await?;
-        }
-    }
-    let count = admin.masters().await?.len();
-    Ok(match count % 2 {
-        0 => "; it becomes a voter when one more master joins".into(),
-        _ => String::new(),
-    })
 }
 
 /// The keys that the cluster has given to a master, with its own.
@@ -383,10 +370,6 @@ fn masters(joined: &Joined, typed: &[String]) -> Vec<String> {
     let more: Vec<String> = typed.iter().filter(|address| !masters.contains(address)).cloned().collect();
     masters.extend(more);
     masters
-}
-
-fn data_dir(args: &JoinArgs) -> PathBuf {
-    args.places.data_dir.clone().unwrap_or_else(|| DATA_DIR.into())
 }
 
 fn list(items: Vec<String>) -> Value {

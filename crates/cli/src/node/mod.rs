@@ -6,15 +6,45 @@ pub(crate) mod root;
 pub(crate) mod service;
 pub(crate) mod settings;
 pub(crate) mod staged;
+pub(crate) mod stop;
 
 use std::fmt::Display;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
 use std::path::Path;
+use std::time::Duration;
+
+use proffer_client::admin;
 
 use crate::args::access::Places;
 use crate::fail::{Code, Failure};
+use crate::render::{Out, tell};
+
+/// A step that takes longer than this is announced.
+const PROGRESS_AFTER: Duration = Duration::from_secs(2);
+
+/// Runs a step, and says what it is if it takes a while.
+pub(crate) async fn with_progress<T>(out: &Out, what: &str, step: impl Future<Output = T>) -> T {
+    let mut step = std::pin::pin!(step);
+    if let Ok(result) = tokio::time::timeout(PROGRESS_AFTER, &mut step).await {
+        return result;
+    }
+    if !out.is_quiet() {
+        tell!("{what} …");
+    }
+    step.await
+}
+
+/// Whether the masters refused a call because this machine's key was revoked.
+pub(crate) fn is_revoked(error: &admin::Error) -> bool {
+    error.refused().is_some_and(|refused| match refused.reason.as_str() {
+        "NODE_REVOKED" => true,
+        // A member that missed a CA rotation gets the same reason.
+        "KEY_REVOKED" => refused.message.contains("revoked"),
+        _ => false,
+    })
+}
 
 /// `cannot OPERATION PATH: WHY`
 pub(crate) fn failed(operation: &str, path: &Path, why: &dyn Display) -> Failure {
@@ -26,7 +56,7 @@ pub(crate) fn needs_root(places: &Places, verb: &str) -> Result<(), Failure> {
     if nix::unistd::geteuid().is_root() || places.config_dir != Path::new(Places::CONFIG_DIR) {
         return Ok(());
     }
-    let what = format!("`proffer {verb}` writes settings and starts a service: it needs root");
+    let what = format!("`proffer {verb}` changes this machine's settings and services: it needs root");
     Err(Failure::new(Code::Denied, what).next(format!("run it again as `sudo proffer {verb} …`")))
 }
 

@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::failed;
+use super::{PROGRESS_AFTER, failed};
 use crate::args::access::Places;
+use crate::args::reset::Daemon;
 use crate::fail::{Code, Failure};
+use crate::render::{Out, tell};
 
 /// systemd's own test for whether it runs.
 const BOOTED: &str = "/run/systemd/system";
@@ -18,6 +20,8 @@ const BOOTED: &str = "/run/systemd/system";
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Between two looks at it.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Between two reports of what is awaited.
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 /// Lines of its log that are shown of a daemon that has ended.
 const LOG_LINES: usize = 15;
 /// Settings come from the file alone, and a token is nobody else's business.
@@ -34,6 +38,8 @@ pub(crate) struct Service {
     /// If this program has started it.
     child: Option<Child>,
     deadline: Instant,
+    /// When to report next what is awaited, if at all.
+    progress: Option<Instant>,
 }
 
 impl Service {
@@ -43,11 +49,24 @@ impl Service {
         let is_default = places.config_dir == Path::new(Places::CONFIG_DIR);
         if is_default && Path::new(BOOTED).is_dir() {
             systemctl(&["enable", "--now"], kind)?;
-            return Ok(Self { kind, log: None, child: None, deadline });
+            return Ok(Self { kind, log: None, child: None, deadline, progress: None });
         }
         let path = places.log_dir.join(format!("{kind}.log"));
         let child = if runs { None } else { Some(spawn(kind, places, &path)?) };
-        Ok(Self { kind, log: Some(path), child, deadline })
+        Ok(Self { kind, log: Some(path), child, deadline, progress: None })
+    }
+
+    /// Reports on standard error while the daemon is not ready.
+    pub(crate) fn with_progress(self, out: &Out) -> Self {
+        Self { progress: (!out.is_quiet()).then(|| Instant::now() + PROGRESS_AFTER), ..self }
+    }
+
+    /// Advice for a daemon that does not become ready.
+    pub(crate) fn where_to_look(&self) -> String {
+        match &self.log {
+            Some(path) => format!("see {}, and run this again", path.display()),
+            None => format!("see `journalctl -u proffer-{}`, and run this again", self.kind),
+        }
     }
 
     /// Has a daemon that ran before begin anew. Tasks go on.
@@ -73,11 +92,11 @@ impl Service {
         if Instant::now() > self.deadline {
             let what =
                 format!("{daemon} was started, but is not ready after {} s: {why}", PATIENCE.as_secs());
-            let next = match &self.log {
-                Some(path) => format!("see {}, and run this again", path.display()),
-                None => format!("see `journalctl -u {daemon}`, and run this again"),
-            };
-            return Err(Failure::new(Code::Unavailable, what).next(next));
+            return Err(Failure::new(Code::Unavailable, what).next(self.where_to_look()));
+        }
+        if self.progress.is_some_and(|due| Instant::now() >= due) {
+            self.progress = Some(Instant::now() + PROGRESS_EVERY);
+            tell!("waiting for {daemon}: {why}");
         }
         sleep(LOOK_EVERY).await;
         Ok(())
@@ -106,7 +125,21 @@ fn spawn(kind: &str, places: &Places, path: &Path) -> Result<Child, Failure> {
     })
 }
 
-fn systemctl(verb: &[&str], kind: &str) -> Result<(), Failure> {
+/// Whether systemd runs the daemon with these settings.
+pub(crate) fn uses_unit(daemon: Daemon, places: &Places) -> bool {
+    places.config_dir == Path::new(Places::CONFIG_DIR)
+        && daemon.settings(places).exists()
+        && Path::new(BOOTED).is_dir()
+        && systemctl(&["cat"], daemon.name()).is_ok()
+}
+
+/// Whether `proffer-KIND` is running or stopping.
+pub(super) fn is_unit_active(kind: &str) -> bool {
+    let state = Command::new("systemctl").arg("is-active").arg(format!("proffer-{kind}")).output();
+    state.is_ok_and(|output| matches!(output.stdout.trim_ascii(), b"active" | b"deactivating"))
+}
+
+pub(super) fn systemctl(verb: &[&str], kind: &str) -> Result<(), Failure> {
     let unit = format!("proffer-{kind}");
     let output = Command::new("systemctl").args(verb).arg(&unit).stdin(Stdio::null()).output();
     let output =

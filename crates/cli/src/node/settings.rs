@@ -10,11 +10,13 @@ use toml::{Table, Value};
 
 use super::failed;
 use crate::fail::Failure;
+use crate::parse;
 
 /// The defaults of `proffer-master` and `proffer-agent`.
-const MASTER_PORT: u16 = 5050;
-const DATA_DIR: &str = "/var/lib/proffer/master";
-const WORK_DIR: &str = "/var/lib/proffer/agent";
+pub(crate) const MASTER_PORT: u16 = 5050;
+pub(crate) const DATA_DIR: &str = "/var/lib/proffer/master";
+pub(crate) const WORK_DIR: &str = "/var/lib/proffer/agent";
+pub(crate) const RUNTIME_DIR: &str = "/run/proffer";
 const AGENT_LISTENS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5051);
 
 /// A settings file.
@@ -55,7 +57,31 @@ impl File {
         new.persist_noclobber(path).map(drop).map_err(|error| failed("write", path, &error.error))
     }
 
-    fn text(&self, key: &str) -> Option<String> {
+    /// Where `reset` keeps the settings file `path`.
+    pub(crate) fn retired(path: &Path) -> PathBuf {
+        path.with_extension("toml.reset")
+    }
+
+    /// Renames a settings file, so that its daemon does not start. Returns the new name; `None` if there is no such file.
+    pub(crate) fn retire(path: &Path) -> Result<Option<PathBuf>, Failure> {
+        let to = Self::retired(path);
+        match fs::rename(path, &to) {
+            Ok(()) => Ok(Some(to)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(failed("rename", path, &error)),
+        }
+    }
+
+    /// Adds this file's settings to new ones, except those that these have and the `dropped` ones.
+    pub(crate) fn carry_over<'a>(&'a self, settings: &mut Vec<(&'a str, Value)>, dropped: &[&str]) {
+        for (key, value) in &self.table {
+            if !dropped.contains(&key.as_str()) && settings.iter().all(|(known, _)| *known != key.as_str()) {
+                settings.push((key.as_str(), value.clone()));
+            }
+        }
+    }
+
+    pub(crate) fn text(&self, key: &str) -> Option<String> {
         match self.table.get(key)? {
             Value::String(text) => Some(text.clone()),
             Value::Array(items) => Some(items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")),
@@ -63,7 +89,7 @@ impl File {
         }
     }
 
-    fn dir(&self, key: &str) -> Option<PathBuf> {
+    pub(crate) fn dir(&self, key: &str) -> Option<PathBuf> {
         self.text(key).map(PathBuf::from)
     }
 
@@ -119,12 +145,19 @@ pub(crate) fn keys_beside(data_dir: &Path) -> PathBuf {
     proffer_identity::keyring::dir_of(data_dir)
 }
 
+/// Whether a master's data directory has a log, which it gets when the master becomes a member.
+pub(crate) fn has_state(data_dir: &Path) -> bool {
+    data_dir.join("log").try_exists().unwrap_or(true)
+}
+
 /// This machine's agent, by its settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Agent {
     /// Where it says how it is.
     pub(crate) local: SocketAddr,
     pub(crate) work_dir: PathBuf,
+    pub(crate) runtime_dir: PathBuf,
+    pub(crate) masters: Vec<String>,
 }
 
 impl Agent {
@@ -133,6 +166,12 @@ impl Agent {
         Ok(File::read(&config_dir.join("agent.toml"))?.map(|file| Self {
             local: file.local(AGENT_LISTENS),
             work_dir: file.dir("work-dir").unwrap_or_else(|| WORK_DIR.into()),
+            runtime_dir: file.dir("runtime-dir").unwrap_or_else(|| RUNTIME_DIR.into()),
+            masters: file
+                .text("masters")
+                .and_then(|text| parse::masters(&text).ok())
+                .map(|list| list.0)
+                .unwrap_or_default(),
         }))
     }
 }
