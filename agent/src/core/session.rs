@@ -68,7 +68,8 @@ pub enum Fatal {
     /// The masters are of another cluster.
     #[error(
         "this agent belongs to cluster {mine}, and the masters {}: correct --masters. To move this node to the other \
-         cluster, stop its tasks first, then remove the file `identity` from the work directory: remaining tasks of the first cluster are then killed, and that cluster is not notified",
+         cluster, stop its tasks first, then run `proffer reset` or remove the file `identity` from the work directory: \
+         remaining tasks of the first cluster are then killed, and that cluster is not notified",
         theirs.map_or("to another one".to_owned(), |c| format!("to cluster {c}"))
     )]
     WrongCluster {
@@ -81,7 +82,8 @@ pub enum Fatal {
     #[error(
         "this agent's ID is registered to another installation: the work directory is a copy of another agent's, \
          or the masters were restored from a backup that is older than this agent. To have it register as a new agent, \
-         remove the file `identity` from the work directory: remaining tasks are then killed, and the cluster is not notified"
+         run `proffer reset` or remove the file `identity` from the work directory: remaining tasks are then killed, and \
+         the cluster is not notified"
     )]
     WrongInstance,
     /// Another agent with the same identity is connected and answers.

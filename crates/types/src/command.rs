@@ -635,7 +635,7 @@ impl std::fmt::Display for Rejection {
                 "the framework was registered without an account: an administrator can assign it to yours with `proffer framework give`"
             }
             Self::UnknownNode => "no node has this key",
-            Self::NodeRevoked => "the node's key was revoked: delete it on the node, then join with a new token",
+            Self::NodeRevoked => "the node's key was revoked: run `proffer reset` on it, then join with a new token",
             Self::NodeOfOtherKind => {
                 "this key belongs to the other kind of node: masters and agents need separate keys"
             }

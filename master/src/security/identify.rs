@@ -112,7 +112,7 @@ pub(crate) enum Stranger {
         "this master has lost contact with the leader and cannot authenticate requests: try another master"
     )]
     Alone,
-    #[error("the key {0} was revoked")]
+    #[error("the key {0} was revoked: run `proffer reset` on its machine before it joins again")]
     Revoked(KeyId),
     #[error(
         "this master's certificate is signed by a CA that is no longer trusted: run `proffer join` on its machine"

@@ -40,8 +40,8 @@ pub(crate) async fn with_progress<T>(out: &Out, what: &str, step: impl Future<Ou
 pub(crate) fn is_revoked(error: &admin::Error) -> bool {
     error.refused().is_some_and(|refused| match refused.reason.as_str() {
         "NODE_REVOKED" => true,
-        // A member that missed a CA rotation gets the same reason.
-        "KEY_REVOKED" => refused.message.contains("revoked"),
+        // A member that missed a CA rotation gets the same reason, and other advice.
+        "KEY_REVOKED" => ["was revoked", "proffer reset"].iter().any(|words| refused.message.contains(words)),
         _ => false,
     })
 }

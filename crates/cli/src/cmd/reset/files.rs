@@ -13,8 +13,7 @@ use std::path::{Path, PathBuf};
 use crate::fail::{Code, Failure};
 use crate::node::failed;
 
-const MASTER_STATE: [&str; 7] =
-    ["before-recovery", "after-recovery", "snapshot", "log", "identity.tmp", "identity", "lock"];
+const MASTER_STATE: [&str; 6] = ["after-recovery", "snapshot", "log", "identity.tmp", "identity", "lock"];
 const MASTER_KEYS: [&str; 6] =
     ["recovery-key-shown", "required", "required.new", "keyring.new", "unused.json", "keyring.json"];
 const AGENT_RECORDS: [&str; 6] = ["masters", "masters.tmp", "lost", "reserve", "identity.tmp", "identity"];
@@ -60,8 +59,10 @@ pub(super) fn has_run_agent(work_dir: &Path) -> bool {
 }
 
 pub(super) fn of_master(data_dir: &Path, keys_dir: &Path) -> Vec<PathBuf> {
-    let mut paths = existing(keys_dir, &MASTER_KEYS);
+    let mut paths = entries(keys_dir, |name| name.starts_with("keyring.replaced-"));
+    paths.extend(existing(keys_dir, &MASTER_KEYS));
     if has_run_master(data_dir) {
+        paths.extend(entries(data_dir, |name| name.starts_with("before-recovery")));
         paths.extend(existing(data_dir, &MASTER_STATE));
     }
     paths
