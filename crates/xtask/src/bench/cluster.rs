@@ -34,7 +34,7 @@ const AGENT_ABOVE: u16 = 10;
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Which {
     /// How the programs are built.
-    #[arg(long, default_value = "release")]
+    #[arg(long, default_value = "dist")]
     profile: String,
     /// Measure the programs of this directory instead of building them.
     #[arg(long, value_name = "DIR", conflicts_with = "profile")]
@@ -102,7 +102,7 @@ impl Programs {
         if beside.is_file() {
             return Ok(beside);
         }
-        let flags = ["--release", "-p", "proffer-images", "--example", "bench_unpack"];
+        let flags = ["--profile=dist", "-p", "proffer-images", "--example", "bench_unpack"];
         let built = workspace::build(&flags, BUILD_LIMIT)?;
         let program = built.into_iter().find(|built| built.name == "bench_unpack");
         Ok(program.context("cargo built no bench_unpack")?.program)

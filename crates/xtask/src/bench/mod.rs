@@ -72,7 +72,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     match &args.what {
         What::Allocator { agents, iterations } => {
             let mut command = workspace::cargo();
-            command.args(["run", "--quiet", "--release", "-p", "proffer-allocator", "--example"]);
+            command.args(["run", "--quiet", "--profile=dist", "-p", "proffer-allocator", "--example"]);
             command.args(["bench_allocator", "--", &iterations.to_string(), &agents.to_string()]);
             Ok(process::show(command, LIMIT)?.ok())
         }
@@ -81,7 +81,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         What::AgentRestart(args) => restart::run(args),
         What::Failover(args) => failover::run(args),
         What::Dashboard => {
-            let flags = ["--release", "-p", "proffer-master", "-p", "proffer-tests", "--bins"];
+            let flags = ["--profile=dist", "-p", "proffer-master", "-p", "proffer-tests", "--bins"];
             let built = workspace::build(&flags, LIMIT)?;
             let program = built.iter().find(|built| built.name == "proffer-scale");
             let program = program.ok_or_else(|| anyhow::anyhow!("cargo built no proffer-scale"))?;
