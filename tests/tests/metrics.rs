@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use tokio::process::{Child, Command};
 use super::python::{done, repository};
 use super::{LIMIT, beside_others};
 
-const PROMETHEUS: &str = "/usr/bin/prometheus";
+const PROMETHEUS: &str = "prometheus";
 /// A tool that reads its files again; it needs some seconds at most.
 const TOOL_LIMIT: Duration = Duration::from_secs(60);
 /// Alerts that `tests/data/alerts.yml` provokes.
@@ -84,7 +84,7 @@ impl Prometheus {
         let (ip, _) = cluster.masters[0].address.split_once(':').expect("an address");
         let address = format!("{ip}:9090");
         let log = fs::File::create(dir.join("log")).expect("a file");
-        let mut command = Command::new(PROMETHEUS);
+        let mut command = Command::new(prometheus().expect("it was found before"));
         command.arg(format!("--config.file={}", dir.join("prometheus.yml").display()));
         command.arg(format!("--storage.tsdb.path={}", dir.join("data").display()));
         command.arg(format!("--web.listen-address={address}"));
@@ -163,9 +163,14 @@ async fn keep_busy(framework: &mut Framework, round: usize) {
     assert!(outcomes.iter().all(Result::is_err), "the name is in use");
 }
 
+fn prometheus() -> Option<PathBuf> {
+    let path = std::env::var_os("PATH")?;
+    std::env::split_paths(&path).map(|dir| dir.join(PROMETHEUS)).find(|file| file.is_file())
+}
+
 #[tokio::test]
 async fn prometheus_finds_everything_and_every_alert_fires() {
-    if !Path::new(PROMETHEUS).exists() {
+    if prometheus().is_none() {
         return println!("SKIPPED: there is no {PROMETHEUS}");
     }
     let _machine = beside_others().await;

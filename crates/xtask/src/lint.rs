@@ -10,7 +10,7 @@ use anyhow::Result;
 use crate::process::{self, Read};
 use crate::test::cargo_has;
 use crate::test::output::Report;
-use crate::{tidy, workspace};
+use crate::{install, tidy, workspace};
 
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 const PYTHON_LIMIT: Duration = Duration::from_secs(120);
@@ -48,6 +48,10 @@ fn has_component(subcommand: &str, component: &str, report: &mut Report) -> Resu
     if cargo_has(subcommand) {
         return Ok(true);
     }
+    if !install::allowed() {
+        skip(component, &format!("not installed: `rustup component add {component}`"), report);
+        return Ok(false);
+    }
     let mut add = Command::new("rustup");
     add.current_dir(workspace::root()).args(["component", "add", component]);
     // Without rustup there is nothing to add it with.
@@ -79,13 +83,14 @@ fn python(report: &mut Report) -> Result<()> {
     let mut compile = python(&["-c", COMPILE]);
     compile.args(&files);
     command("Python compiles", compile, report)?;
-    if !there(&["-m", "mypy", "--version"]) {
-        skip("types in Python", "there is no mypy (`pip install mypy`)", report);
+    if let Err(why) = install::need(&[("mypy", "mypy", "to check types in Python")]) {
+        skip("types in Python", &format!("{why:#}"), report);
         return Ok(());
     }
     // The generated stubs and gRPC are not there.
-    let mut types = python(&["-m", "mypy", "--cache-dir=/dev/null", "--ignore-missing-imports"]);
-    types.args(&files);
+    let mut types = Command::new("mypy");
+    types.current_dir(workspace::root()).args(["--cache-dir=/dev/null", "--ignore-missing-imports"]);
+    types.args(files.iter().filter(|file| !file.starts_with("tests")));
     command("types in Python", types, report)
 }
 

@@ -8,6 +8,7 @@
 mod bench;
 mod dev;
 mod dist;
+mod install;
 mod interrupt;
 mod lint;
 mod process;
@@ -28,11 +29,16 @@ use crate::test::output::Report;
 struct Cli {
     #[command(subcommand)]
     verb: Verb,
+    /// Install no Debian package and no toolchain component. Tests that need a missing one are skipped.
+    #[arg(long, global = true)]
+    no_install: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Run the tests: units, properties, stories, real clusters, the simulator.
+    /// Run the tests: unit and property tests, real clusters, the simulator.
+    ///
+    /// As root, this installs the Debian packages that the selected tests need, unless --no-install is given.
     Test(test::Args),
     /// Run the tests of containers on pure cgroup v2, in a virtual machine.
     TestVm(vm::Args),
@@ -42,21 +48,24 @@ enum Verb {
     TestDist,
     /// Check format, lints and house rules.
     Lint,
-    /// `lint`, then `test`, counted together.
+    /// `lint`, then `test`, counted together. A skip that .ci/expected-skips does not list is a failure.
     Ci(test::Args),
     /// Start a local cluster of three masters and two agents and show what it does.
     Dev(dev::Args),
     /// Run the simulator over many seeds, or show that it catches planted bugs.
     Sim(sim::Args),
-    /// Measure; one JSON object per figure.
+    /// Measure; one JSON object per result.
     Bench(bench::Args),
 }
 
 fn main() -> ExitCode {
-    let verb = Cli::parse().verb;
+    let Cli { verb, no_install } = Cli::parse();
+    if no_install {
+        install::forbid();
+    }
     interrupt::catch();
     let result = match verb {
-        Verb::Test(args) => test::run(&args, Report::default()),
+        Verb::Test(args) => test::run(&args, Report::default(), in_ci()),
         Verb::TestVm(args) => vm::run(&args),
         Verb::Dist => dist::run(),
         Verb::TestDist => dist::trial::run(),
@@ -79,5 +88,10 @@ fn main() -> ExitCode {
 fn ci(args: &test::Args) -> anyhow::Result<bool> {
     let mut report = Report::default();
     lint::check(&mut report)?;
-    test::run(args, report)
+    test::run(args, report, true)
+}
+
+/// CI services set this variable.
+fn in_ci() -> bool {
+    std::env::var("CI").is_ok_and(|value| !["", "0", "false"].contains(&value.as_str()))
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::install::{self, Needed};
 use crate::process::{self, Read};
-use crate::test::prerequisites::{self, Needed};
 
 const PROGRAMS: [Needed; 3] = [
     ("busybox", "busybox-static", "as what images have"),
@@ -34,7 +34,7 @@ pub(super) fn pinned(name: &str) -> Result<String> {
 
 /// Makes `count` images in `dir`, and gives their names.
 pub(super) fn make(dir: &Path, count: u32) -> Result<Vec<String>> {
-    prerequisites::need(&PROGRAMS)?;
+    install::need(&PROGRAMS)?;
     let (root, layout) = (dir.join("root"), dir.join("layout"));
     fs::create_dir_all(root.join("bin")).with_context(|| format!("create {}", root.display()))?;
     let busybox = ["/bin/busybox", "/usr/bin/busybox"].into_iter().find(|path| Path::new(path).is_file());

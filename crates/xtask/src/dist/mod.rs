@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use package::deb;
 use tree::Tree;
 
-use crate::test::prerequisites::{self, Needed};
+use crate::install::{self, Needed};
 use crate::workspace::{self, Built};
 
 /// The released programs, with their packages.
@@ -36,8 +36,8 @@ const BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
 
 /// Builds and packs.
 pub(crate) fn run() -> Result<bool> {
-    prerequisites::need(&TOOLS)?;
-    let mut flags = vec!["--release"];
+    install::need(&TOOLS)?;
+    let mut flags = vec!["--profile=dist"];
     PROGRAMS.iter().for_each(|(_, package)| flags.extend(["-p", package]));
     let programs = workspace::build(&flags, BUILD_LIMIT)?;
     // Nobody needs it to be fast, and optimising it would take as long as all of the above.

@@ -12,9 +12,9 @@ use anyhow::{Context, Result};
 
 use super::tree::{Tree, mode, tool};
 use super::{MANUAL, PROGRAMS, TOOLS, deb, find, one, version};
+use crate::install::{self, Needed};
 use crate::process::{self, Read};
 use crate::test::output::Report;
-use crate::test::prerequisites::{self, Needed};
 use crate::vm::{self, Image};
 use crate::workspace::{self, Built};
 
@@ -33,7 +33,8 @@ const STEPS: [&str; 11] = [
     "purge: no file is left",
 ];
 /// What the package depends on, and what the steps call.
-const PACKAGES: &str = "systemd,systemd-sysv,init-system-helpers,passwd,libgcc-s1,diffutils,findutils";
+const PACKAGES: &str =
+    "systemd,systemd-sysv,init-system-helpers,passwd,ca-certificates,libgcc-s1,diffutils,findutils";
 const DEBOOTSTRAP: [Needed; 1] = [("debootstrap", "debootstrap", "to make a clean Debian")];
 const DEBOOTSTRAP_LIMIT: Duration = Duration::from_secs(15 * 60);
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
@@ -66,7 +67,7 @@ pub(crate) fn run() -> Result<bool> {
 /// If the package or the machine cannot be made.
 pub(crate) fn test(built: &[Built]) -> Result<Report> {
     let mut report = Report::default();
-    let needed = prerequisites::need(&TOOLS).and_then(|()| prerequisites::need(&DEBOOTSTRAP));
+    let needed = install::need(&TOOLS).and_then(|()| install::need(&DEBOOTSTRAP));
     let (kernel, debian) = match needed.and_then(|()| Ok((vm::prepare()?, debian()?))) {
         Ok(prepared) => prepared,
         Err(why) => {

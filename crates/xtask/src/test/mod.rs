@@ -13,6 +13,7 @@
 
 pub(crate) mod output;
 pub(crate) mod prerequisites;
+mod skips;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -23,7 +24,7 @@ use anyhow::Result;
 
 use crate::process::{self, Limit, Read};
 use crate::workspace::{self, Built};
-use crate::{dist, sim, vm};
+use crate::{dist, install, sim, vm};
 use output::Report;
 pub(crate) use prerequisites::cargo_has;
 
@@ -57,12 +58,13 @@ pub(crate) struct Args {
     package: Vec<String>,
 }
 
-/// Runs everything; whether nothing failed. `report` has what ran before.
-pub(crate) fn run(args: &Args, mut report: Report) -> Result<bool> {
-    prerequisites::check()?;
+/// Runs everything; whether nothing failed. `report` has what ran before. With `strict`, unexpected skips are failures.
+pub(crate) fn run(args: &Args, mut report: Report, strict: bool) -> Result<bool> {
+    let expected = strict.then(skips::Expected::read).transpose()?;
+    prerequisites::check(&args.package);
     let (kernel, built) = std::thread::scope(|scope| {
         // Its downloads need no processor, which the compiler does.
-        let kernel = vm::has_tests_of(&args.package).then(|| scope.spawn(vm::prepare));
+        let kernel = vm::has_tests_of(&args.package, args.long).then(|| scope.spawn(vm::prepare));
         let built = build(&args.package);
         (kernel.map(|kernel| kernel.join().expect("it does not panic")), built)
     });
@@ -95,6 +97,9 @@ pub(crate) fn run(args: &Args, mut report: Report) -> Result<bool> {
     if whole && args.long {
         report.join(dist::trial::test(&built)?);
     }
+    if let Some(expected) = &expected {
+        report.fail_skips_except(expected);
+    }
     println!("\n{report}");
     Ok(report.failed == 0)
 }
@@ -126,6 +131,7 @@ fn run_programs(args: &Args, built: &[Built], stories: bool, report: &mut Report
         let mut command = Command::new(&program.program);
         // As cargo does it: in the package's directory.
         command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir);
+        command.env("PATH", install::path());
         command.arg("--show-output").args(time_flags(&program.program)).env(UNSTABLE.0, UNSTABLE.1);
         if stories {
             // They wait more than they work.

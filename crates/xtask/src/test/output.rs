@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use super::skips::{self, Expected};
 use crate::process::Ended;
 
 /// How much of a program that gave no account of itself is shown.
@@ -182,6 +183,17 @@ impl Report {
     /// Something that could not run.
     pub(crate) fn skip(&mut self, title: &str, reason: &str) {
         self.skipped.push((title.to_owned(), reason.to_owned()));
+    }
+
+    /// Counts every skip that is not expected as a failure.
+    pub(super) fn fail_skips_except(&mut self, expected: &Expected) {
+        for (test, reason) in std::mem::take(&mut self.skipped) {
+            if expected.contains(&test, &reason) {
+                self.skipped.push((test, reason));
+            } else {
+                self.add_one(&format!("{test}: skipped, but not listed in {}: {reason}", skips::FILE), false);
+            }
+        }
     }
 
     /// Something that is one test.

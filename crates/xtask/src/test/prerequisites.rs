@@ -1,89 +1,58 @@
 //! What the tests need of the machine.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Stdio;
 
-use anyhow::{Result, ensure};
 use nix::unistd::geteuid;
 
-use crate::process::{self, Read};
+use crate::install::{self, Needed};
 
-/// Program, Debian packages, and what for.
-pub(crate) type Needed = (&'static str, &'static str, &'static str);
+const ALL: &[&str] = &[];
+const CLUSTERS: &[&str] = &["tests"];
+const DISKS: &[&str] = &["quota", "tests"];
+const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
+const PYTHON: &[&str] = &["containerizer", "executor", "launcher", "quota", "tests"];
 
-const PROGRAMS: [Needed; 17] = [
-    ("cc", "gcc libc6-dev", "to link the programs"),
-    ("git", "git", "to list the repository's files, and to plant bugs"),
-    ("sh", "dash", "as the payload of tasks"),
-    ("busybox", "busybox-static", "as what images have"),
-    ("nft", "nftables", "to count the rules that networks leave"),
-    ("mkfs.btrfs", "btrfs-progs", "to make disks with quotas"),
-    ("mkfs.xfs", "xfsprogs", "to make disks with quotas"),
-    ("repquota", "quota", "to look at their limits"),
-    ("jq", "jq", "for the walk through the API"),
-    ("npm", "npm", "to fetch a stock gRPC client for that walk"),
-    ("chromium", "chromium", "to open the dashboard"),
-    ("prometheus", "prometheus", "to read the metrics and try the alert rules"),
-    ("python3", "python3 python3-venv python3-pip", "for the example framework"),
-    ("mmdebstrap", "mmdebstrap", "to make images of real software"),
-    ("umoci", "umoci", "to make images of real software"),
-    ("skopeo", "skopeo", "to copy those images into a registry"),
-    ("docker-registry", "docker-registry", "to serve those images"),
+/// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
+const TOOLS: [(Needed, &[&str]); 20] = [
+    (("cc", "gcc libc6-dev", "to link the binaries"), ALL),
+    (("sh", "dash", "as the command of tasks"), ALL),
+    (("git", "git", "to list the repository's files"), &["xtask"]),
+    (("openssl", "openssl", "to check certificates"), &["identity", "images", "tests"]),
+    (("busybox", "busybox-static", "as the content of test images"), &["cli", "tests"]),
+    (("curl", "curl", "to run the manual's commands"), &["cli", "tests"]),
+    (("ip", "iproute2", "to create network namespaces"), NETWORKS),
+    (("nft", "nftables", "to inspect and change firewall rules"), NETWORKS),
+    (("mkfs.btrfs", "btrfs-progs", "to create disks with quotas"), DISKS),
+    (("mkfs.xfs", "xfsprogs", "to create disks with quotas"), DISKS),
+    (("repquota", "quota", "to inspect quotas"), DISKS),
+    (("python3", "python3 python3-venv python3-pip", "for tasks and the example framework"), PYTHON),
+    (("jq", "jq", "to run the API tutorial"), CLUSTERS),
+    (("npm", "npm", "to fetch a stock gRPC client"), CLUSTERS),
+    (("chromium", "chromium", "to open the dashboard"), CLUSTERS),
+    (("prometheus", "prometheus", "to scrape metrics and test the alert rules"), CLUSTERS),
+    (("mmdebstrap", "mmdebstrap", "to build images of real software"), CLUSTERS),
+    (("umoci", "umoci", "to build images of real software"), CLUSTERS),
+    (("skopeo", "skopeo", "to copy those images into a registry"), CLUSTERS),
+    (("docker-registry", "docker-registry", "to serve those images"), CLUSTERS),
 ];
-const INSTALL_LIMIT: Duration = Duration::from_secs(300);
 
-/// Says what there is, and installs what is missing where that is possible.
-pub(crate) fn check() -> Result<()> {
+/// Describes the machine, and installs what the tests of `packages` need; no names stand for all packages.
+pub(crate) fn check(packages: &[impl AsRef<str>]) {
     let root = geteuid().is_root();
-    println!("user: {}", if root { "root" } else { "not root: tests of containers will be skipped" });
+    println!("user: {}", if root { "root" } else { "not root: container tests will be skipped" });
     println!("cgroups: {}", cgroups());
-    if let Err(why) = need(&PROGRAMS) {
+    if let Err(why) = install::need(&needed_by(packages)) {
         println!("{why:#}");
     }
-    Ok(())
 }
 
-/// Installs those that are missing, as root, by apt.
-///
-/// # Errors
-/// If some are still missing: which, and what for.
-pub(crate) fn need(programs: &[Needed]) -> Result<()> {
-    let missing = || programs.iter().filter(|(program, _, _)| !there(program));
-    if missing().next().is_none() {
-        return Ok(());
-    }
-    if geteuid().is_root() && there("apt-get") {
-        let packages: Vec<&str> = missing().flat_map(|(_, packages, _)| packages.split(' ')).collect();
-        println!("installing {}", packages.join(", "));
-        let install = [&["install", "-y", "--no-install-recommends"][..], &packages].concat();
-        // A machine that never fetched the lists knows no package.
-        if !apt(&install)? && apt(&["update"])? {
-            apt(&install)?;
-        }
-    }
-    let left: Vec<String> = missing()
-        .map(|(program, package, what_for)| format!("missing: {program}, {what_for} (Debian: {package})"))
-        .collect();
-    ensure!(left.is_empty(), "{}", left.join("; "));
-    Ok(())
-}
-
-fn apt(args: &[&str]) -> Result<bool> {
-    let mut command = Command::new("apt-get");
-    command.arg("-q").args(args).env("DEBIAN_FRONTEND", "noninteractive");
-    let (ended, text) = process::text(command, INSTALL_LIMIT, Read::Both)?;
-    if !ended.ok() {
-        println!("apt-get {}: {}\n{text}", args.join(" "), ended.how());
-    }
-    Ok(ended.ok())
-}
-
-/// Whether `program` is in PATH, or where root's programs are.
-fn there(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let sbin = ["/usr/sbin", "/sbin"].map(Into::into);
-    std::env::split_paths(&path).chain(sbin).any(|dir| dir.join(program).is_file())
+fn needed_by(packages: &[impl AsRef<str>]) -> Vec<Needed> {
+    let selected = |users: &[&str]| {
+        let mut names = packages.iter().map(|name| name.as_ref().trim_start_matches("proffer-"));
+        packages.is_empty() || users.is_empty() || names.any(|name| users.contains(&name))
+    };
+    TOOLS.iter().filter(|(_, users)| selected(users)).map(|(needed, _)| *needed).collect()
 }
 
 /// Which versions are mounted where.
@@ -116,4 +85,17 @@ pub(crate) fn cargo_has(name: &str) -> bool {
     let mut command = crate::workspace::cargo();
     command.args([name, "--version"]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().is_ok_and(|status| status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_tools_of_the_selected_packages_are_needed() {
+        let tools = |packages: &[&str]| needed_by(packages).iter().map(|needed| needed.0).collect::<Vec<_>>();
+        assert_eq!(tools(&["proffer-wal"]), ["cc", "sh"]);
+        assert_eq!(tools(&["proffer-wal", "proffer-network"]), ["cc", "sh", "ip", "nft"]);
+        assert_eq!(tools(&[]).len(), TOOLS.len());
+    }
 }

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::process::{self, Read};
-use crate::workspace;
+use crate::{install, workspace};
 
 /// Packages that depend on the newest kernel of their line; the first that is known is taken. From 6.3 on a tmpfs can be
 /// mounted with other user ids.
@@ -58,6 +58,7 @@ pub(super) fn get() -> Result<Kernel> {
     }
     // Lists that were never fetched name nothing, and old ones name what is no longer there.
     if fetch(&dir).is_err() {
+        ensure!(install::allowed(), "cannot download a kernel, and --no-install forbids `apt-get update`");
         apt("apt-get", &["-q", "update"], &dir)?;
         fetch(&dir)?;
     }

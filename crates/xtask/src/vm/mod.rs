@@ -17,8 +17,9 @@ use anyhow::{Result, ensure};
 pub(crate) use image::{Image, Staging, pack};
 pub(crate) use run::machine;
 
+use crate::install::{self, Needed};
 use crate::test::output::{self, Report};
-use crate::test::prerequisites::{self, Needed};
+use crate::test::prerequisites;
 use crate::workspace::{self, Built};
 
 /// The packages whose tests run in the machine, in order, and with which arguments: names of tests, if not all. Those
@@ -111,7 +112,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let packages: Vec<&str> = TESTS.into_iter().map(|(name, _)| name).filter(|name| asked(name)).collect();
     ensure!(!packages.is_empty(), "the machine has no tests of {}", args.package.join(", "));
     // The machine gets its tools from this one.
-    prerequisites::check()?;
+    prerequisites::check(&packages);
     let mut flags = vec!["--bins", "--lib", "--tests"];
     packages.iter().for_each(|package| flags.extend(["-p", package]));
     // The containerizer's tests start the supervisor, the stories everything.
@@ -140,8 +141,10 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 }
 
 /// Whether any of these packages has tests for the machine; no names stand for all packages.
-pub(crate) fn has_tests_of(packages: &[String]) -> bool {
-    packages.is_empty() || packages.iter().any(|name| TESTS.iter().any(|(package, _)| name == package))
+pub(crate) fn has_tests_of(packages: &[String], long: bool) -> bool {
+    let in_all = |name: &String| TESTS.iter().any(|(package, _)| name == package);
+    let in_short = |name: &String| SHORT.iter().any(|(package, _, _)| name == package);
+    packages.is_empty() || packages.iter().any(|name| if long { in_all(name) } else { in_short(name) })
 }
 
 /// The part of `cargo xtask test` that runs in the machine, with what was built for it: all of it, or [`SHORT`].
@@ -213,7 +216,7 @@ fn products(programs: &[Program<'_>]) -> Vec<PathBuf> {
 
 /// Gets what the machine needs of this one; an error is the reason why there can be none.
 pub(crate) fn prepare() -> Result<kernel::Kernel> {
-    prerequisites::need(&PROGRAMS)?;
+    install::need(&PROGRAMS)?;
     kernel::get()
 }
 
