@@ -83,6 +83,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the container's own request is the cause, so that no other node would do better.
+    pub fn is_invalid_request(&self) -> bool {
+        matches!(self, Self::Port { .. } | Self::TooManyPorts { .. })
+    }
+
     /// For `map_err`.
     pub(crate) fn kernel(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Kernel { operation, source }

@@ -11,7 +11,7 @@
 //! chooses the way, and the kernel sends nothing from there to another link unless the link's `route_localnet` is
 //! set. It is set on `proffer-NAME` alone, after the rule that drops what arrives there for 127.0.0.0/8. Other
 //! machines never use that link, so what holds for them stays as it was. If somebody flushes all rules of the node
-//! (`systemctl restart nftables` does), then until [`Maker::refresh`](crate::Maker::refresh) it is only the missing
+//! (`systemctl restart nftables` does), then until [`Maker::watch`](crate::Maker::watch) restores them it is only the missing
 //! capabilities that keep a container from sending such packets.
 //!
 //! **Forwarding.** Answers to containers arrive on the node's other links, and the kernel forwards only what arrives
@@ -19,7 +19,8 @@
 //! Otherwise it is switched on for links with an IPv4 address, together with a rule that drops what strangers send
 //! through them to others than containers. `ip_forward` itself stays off: links that appear later would forward
 //! without that rule. The value written is 2, which the kernel treats like 1. So every agent of the machine sees that
-//! the setting is proffer's, adds its own rule, and the last one switches it off.
+//! the setting is proffer's, adds its own rule, and the last one switches it off. Routing rules (`guard.rs`) keep the
+//! restriction in force while the nftables rules are flushed.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -32,7 +33,7 @@ use crate::nftables::{self, Table};
 use crate::options::{PREFIX, choose_subnet, overlap};
 use crate::record::{Container, Shared};
 use crate::route::{self, Link, Mac, Port};
-use crate::{Error, Options, namespace, sysctl};
+use crate::{Error, Options, guard, namespace, sysctl};
 
 pub(crate) const MTU_DEFAULT: u32 = 1500;
 /// In the namespace in which everything is tried once.
@@ -237,6 +238,7 @@ impl Gateway {
                 _ => Error::Kernel { operation: "write the containers' rules", source },
             }
         })?;
+        guard::enforce(&mut sockets.route, &opened).map_err(Error::kernel("write the routing rules"))?;
         for (link, value) in links {
             if value != FORWARDING_OURS {
                 sysctl::write_ipv4(&forwarding(&link), &FORWARDING_OURS.to_string())?;
@@ -256,7 +258,9 @@ impl Gateway {
         let to_open = self.links_to_open(&mut sockets.route)?;
         Ok(route::index(&self.link).is_ok_and(|index| index == ready.pair.gateway)
             && to_open.iter().map(|(link, _)| link).eq(&ready.opened)
-            && to_open.iter().all(|(_, value)| *value == FORWARDING_OURS))
+            && to_open.iter().all(|(_, value)| *value == FORWARDING_OURS)
+            && guard::is_enforced(&mut sockets.route, &ready.opened)
+                .map_err(Error::kernel("list the routing rules"))?)
     }
 
     /// Whether another link has addresses of the containers' subnet.
@@ -280,7 +284,10 @@ impl Gateway {
         }
         nftables::remove(&mut sockets.netfilter, &self.table)
             .map_err(Error::kernel("remove the containers' rules"))?;
-        route::remove(route, &self.link).map_err(Error::kernel("remove the containers' link"))
+        route::remove(route, &self.link).map_err(Error::kernel("remove the containers' link"))?;
+        let open = self.links_to_open(route)?.into_iter().filter(|(_, value)| *value == FORWARDING_OURS);
+        let open: Vec<String> = open.map(|(link, _)| link).collect();
+        guard::enforce(route, &open).map_err(Error::kernel("remove the routing rules"))
     }
 
     /// Whether the link exists. An error if it is another agent's.

@@ -2,7 +2,8 @@
 //!
 //! The crate connects containers and nothing else: it starts no process, gives out no host ports (they belong to a
 //! task already), knows nothing of tasks, and changes no link, rule or namespace that it has not made. What it makes
-//! is called `proffer…`. One setting of the node's own links is the exception: `gateway.rs` says which, and why.
+//! is called `proffer…`. The exceptions are one setting of the node's own links (`gateway.rs`) and the routing rules that
+//! restrict it (`guard.rs`).
 //!
 //! ```no_run
 //! use proffer_network::{Maker, Options, Port, Protocol};
@@ -59,7 +60,9 @@
 
 mod conntrack;
 mod error;
+mod firewall;
 mod gateway;
+mod guard;
 mod maker;
 mod namespace;
 mod netlink;
@@ -72,10 +75,13 @@ mod spare;
 mod sysctl;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 pub use error::Error;
+pub use firewall::{Blocker, watch_firewall};
 pub use ipnet::Ipv4Net;
 pub use maker::{Made, Maker};
 pub use namespace::isolated;
 pub use options::{Options, parse_subnet};
 pub use ports::{Port, Protocol};
+pub use watch::Watch;

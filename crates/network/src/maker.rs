@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::Ipv4Net;
 
 use crate::gateway::{self, Gateway, Ready, Sockets};
 use crate::record::{Container, Records, Shared};
 use crate::spare::{Connected, Spares};
-use crate::{Error, Options, Port, Protocol, conntrack, namespace, nftables, ports, route};
+use crate::{Error, Options, Port, Protocol, Watch, conntrack, namespace, nftables, ports, route};
 
 /// Two agents that start at the same time may choose the same subnet. Each sees it afterwards and chooses again.
 const SUBNET_ATTEMPTS: u32 = 10;
@@ -176,11 +176,31 @@ impl Maker {
         for address in state.spares.expire() {
             state.addresses.remove(&address);
         }
+        self.repair(state, false)
+    }
+
+    /// Repairs at once whatever other processes change in this agent's table of nftables, its routing rules and its link, for as
+    /// long as the result is kept.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn watch(self: &Arc<Self>) -> Result<Watch, Error> {
+        let maker = self.clone();
+        Watch::start("restore the containers' network rules", move |changes| {
+            let state = &mut *maker.lock();
+            let own = state.sockets.netfilter.port().map_err(Error::kernel("get a netlink socket's port"))?;
+            let is_tampered = changes.touch(maker.gateway.table(), own);
+            if is_tampered || changes.touch_routing() { maker.repair(state, is_tampered) } else { Ok(()) }
+        })
+    }
+
+    /// Writes everything again if the table was changed, or something is found to be missing.
+    fn repair(&self, state: &mut State, is_tampered: bool) -> Result<(), Error> {
         let Some(ready) = &state.ready else { return Ok(()) };
-        if self.gateway.is_current(&mut state.sockets, ready)? {
+        if !is_tampered && self.gateway.is_current(&mut state.sockets, ready)? {
             return Ok(());
         }
-        tracing::info!("writing the containers' rules again: the node's network has changed");
+        tracing::info!("restoring the containers' network rules: the node's firewall or network has changed");
         let shared = ready.shared;
         self.restore(state, &shared)
     }
@@ -189,7 +209,7 @@ impl Maker {
     ///
     /// # Errors
     /// If the kernel refuses.
-    pub fn close(self) -> Result<(), Error> {
+    pub fn close(&self) -> Result<(), Error> {
         let state = &mut *self.lock();
         if state.ready.is_none() || !state.containers.is_empty() {
             return Ok(());
@@ -226,7 +246,9 @@ impl Maker {
             );
         }
         state.ready = Some(self.gateway.set_up(&mut state.sockets, shared, state.containers.values())?);
-        Ok(())
+        // UDP senders that kept sending without the rules have conntrack entries that bypass them.
+        let mut containers = state.containers.values();
+        containers.try_for_each(|container| forget_conversations(&mut state.sockets, &container.ports))
     }
 
     /// Takes address and ports, and writes them down.
@@ -274,10 +296,7 @@ impl Maker {
             self.records.write_shared(&shared)?;
             let ready = self.gateway.set_up(&mut state.sockets, &shared, state.containers.values());
             match ready {
-                Ok(ready) if !self.gateway.is_contested(&mut state.sockets, &ready)? => {
-                    self.warn_of_strict_tables(&mut state.sockets);
-                    return Ok(ready);
-                }
+                Ok(ready) if !self.gateway.is_contested(&mut state.sockets, &ready)? => return Ok(ready),
                 Ok(_) => self.tear_down(state)?,
                 Err(error) => {
                     if let Err(error) = self.tear_down(state) {
@@ -332,8 +351,11 @@ impl Maker {
         }
         if !container.ports.is_empty() {
             let state = &mut *self.lock();
-            nftables::map(&mut state.sockets.netfilter, self.gateway.table(), container)
-                .map_err(Error::kernel("map a container's ports"))?;
+            match nftables::map(&mut state.sockets.netfilter, self.gateway.table(), container) {
+                // Flushed a moment ago. The restored table has this container's ports too.
+                Err(error) if error.raw_os_error() == Some(libc::ENOENT) => self.restore(state, &shared)?,
+                result => result.map_err(Error::kernel("map a container's ports"))?,
+            }
             forget_conversations(&mut state.sockets, &container.ports)?;
         }
         Ok(Made { namespace, address: container.address })
@@ -358,19 +380,6 @@ impl Maker {
         self.records.remove(key)?;
         state.held.remove(&key);
         Ok(())
-    }
-
-    fn warn_of_strict_tables(&self, sockets: &mut Sockets) {
-        match nftables::strict_tables(&mut sockets.netfilter) {
-            Ok(tables) if tables.is_empty() => (),
-            Ok(tables) => tracing::warn!(
-                ?tables,
-                "these tables of nftables drop what the node forwards unless they know it, and so do containers' packets: \
-                 have them accept what comes from and goes to `proffer-*` (with Docker: `iptables -I DOCKER-USER -i \
-                 proffer-+ -j ACCEPT`, and the same with `-o`)"
-            ),
-            Err(error) => tracing::warn!(%error, "list the chains of nftables"),
-        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -5,10 +5,11 @@
 //! order and aligned to four bytes. (The netfilter subsystems put numbers of the network's order into it.)
 
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use nix::sys::socket::{
-    self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, setsockopt, sockopt::SndBufForce,
+    self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, setsockopt,
+    sockopt::SndBufForce,
 };
 
 const HEADER: usize = 16;
@@ -28,6 +29,8 @@ const DUMP: u16 = libc::NLM_F_DUMP as u16;
 /// `NLM_F_DUMP_INTR`: something changed while the kernel listed it, so that an entry may be missing.
 const INTERRUPTED: u16 = 0x10;
 const DUMP_ATTEMPTS: u32 = 20;
+/// Reads of notifications in a row, so that a stream of changes cannot delay the reaction indefinitely.
+const DRAIN_MAX: u32 = 1_000;
 
 /// A dump's answers come in pieces of at most this size, and single answers are smaller.
 const RECEIVE_BYTES: usize = 64 * 1024;
@@ -189,6 +192,38 @@ impl Socket {
         Ok(Self { fd, sent: 0, buffer: Vec::new() })
     }
 
+    /// Subscribes to the notifications of multicast groups, numbered from 1 to 32. The socket is then used for nothing else.
+    pub(crate) fn subscribe(&self, groups: &[u32]) -> io::Result<()> {
+        let mask = groups.iter().fold(0, |mask, group| mask | 1 << (group - 1));
+        Ok(socket::bind(self.fd.as_raw_fd(), &NetlinkAddr::new(0, mask))?)
+    }
+
+    /// The port by which notifications name this socket as the cause of a change. Assigned with its first message.
+    pub(crate) fn port(&self) -> io::Result<u32> {
+        Ok(socket::getsockname::<NetlinkAddr>(self.fd.as_raw_fd())?.pid())
+    }
+
+    /// Reads the notifications that have arrived. Returns `false` if some were lost or are left.
+    pub(crate) fn drain(&mut self, mut each: impl FnMut(&Notification<'_>)) -> bool {
+        self.buffer.resize(RECEIVE_BYTES, 0);
+        let mut complete = true;
+        for _ in 0..DRAIN_MAX {
+            match socket::recv(self.fd.as_raw_fd(), &mut self.buffer, MsgFlags::MSG_DONTWAIT) {
+                Ok(received) => {
+                    let mut rest = &self.buffer[..received];
+                    while let Some((message, next)) = split(rest) {
+                        each(&Notification { port: message.port, content: message.content });
+                        rest = next;
+                    }
+                }
+                Err(nix::errno::Errno::EAGAIN) => return complete,
+                // ENOBUFS: the receive buffer overflowed.
+                Err(_) => complete = false,
+            }
+        }
+        false
+    }
+
     /// Has the kernel do what `messages` say. One of them must ask for an acknowledgement.
     ///
     /// # Errors
@@ -258,6 +293,19 @@ impl Socket {
     }
 }
 
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
+/// The kernel's report of a change.
+pub(crate) struct Notification<'a> {
+    /// The port of the socket that requested the change.
+    pub(crate) port: u32,
+    pub(crate) content: &'a [u8],
+}
+
 /// Whether nothing changed while the kernel listed it.
 #[derive(PartialEq)]
 struct Consistent(bool);
@@ -266,6 +314,7 @@ struct Message<'a> {
     kind: u16,
     flags: u16,
     number: u32,
+    port: u32,
     content: &'a [u8],
 }
 
@@ -276,6 +325,7 @@ fn split(bytes: &[u8]) -> Option<(Message<'_>, &[u8])> {
         kind: u16::from_ne_bytes(bytes.get(4..6)?.try_into().ok()?),
         flags: u16::from_ne_bytes(bytes.get(6..8)?.try_into().ok()?),
         number: u32::from_ne_bytes(bytes.get(8..12)?.try_into().ok()?),
+        port: u32::from_ne_bytes(bytes.get(12..16)?.try_into().ok()?),
         content: bytes.get(HEADER..length)?,
     };
     Some((message, bytes.get(length.next_multiple_of(4)..).unwrap_or_default()))

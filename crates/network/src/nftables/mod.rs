@@ -4,6 +4,8 @@
 //! longer than the rest of a container's start. `nft list table inet proffer-NAME` shows the result.
 
 mod expression;
+pub(crate) mod foreign;
+pub(crate) mod trace;
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -12,12 +14,11 @@ use ipnet::Ipv4Net;
 use libc::{
     NF_INET_FORWARD, NF_INET_INGRESS, NF_INET_LOCAL_OUT, NF_INET_POST_ROUTING, NF_INET_PRE_ROUTING,
     NF_IP_PRI_FILTER, NF_IP_PRI_NAT_DST, NF_IP_PRI_NAT_SRC, NFNL_MSG_BATCH_BEGIN, NFNL_MSG_BATCH_END,
-    NFNL_SUBSYS_NFTABLES, NFPROTO_INET, NFT_MSG_DELSETELEM, NFT_MSG_DELTABLE, NFT_MSG_GETCHAIN,
-    NFT_MSG_GETTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE, NFT_MSG_NEWSET, NFT_MSG_NEWSETELEM,
-    NFT_MSG_NEWTABLE,
+    NFNL_SUBSYS_NFTABLES, NFPROTO_INET, NFT_MSG_DELSETELEM, NFT_MSG_DELTABLE, NFT_MSG_GETTABLE,
+    NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE, NFT_MSG_NEWSET, NFT_MSG_NEWSETELEM, NFT_MSG_NEWTABLE,
 };
 
-use crate::netlink::{Attributes, CREATE, Messages, Socket, attribute, text};
+use crate::netlink::{Attributes, CREATE, Messages, Notification, Socket, attribute, text};
 use crate::options::PREFIX;
 use crate::record::Container;
 use crate::{Port, Protocol};
@@ -105,23 +106,12 @@ pub(crate) fn unmap(socket: &mut Socket, table: &str, container: &Container) -> 
     commit(socket, batch)
 }
 
-/// Tables of others whose rules drop what the node forwards unless they know it. That would be the containers' packets,
-/// too: a rule can only accept for its own table.
-pub(crate) fn strict_tables(socket: &mut Socket) -> io::Result<Vec<String>> {
-    const DROP: u32 = 0;
-    let mut any_family = HEADER;
-    any_family[0] = 0;
-    let chains = socket.dump(message(NFT_MSG_GETCHAIN), &any_family, |_| ())?;
-    let number = |value: &[u8]| Some(u32::from_be_bytes(value.try_into().ok()?));
-    let strict = |content: &Vec<u8>| {
-        let (header, attributes) = content.split_at_checked(HEADER.len())?;
-        let hook = attribute(attribute(attributes, NFTA_CHAIN_HOOK)?, NFTA_HOOK_HOOKNUM).and_then(number)?;
-        let policy = attribute(attributes, NFTA_CHAIN_POLICY).and_then(number)?;
-        let ip = [libc::NFPROTO_IPV4, NFPROTO_INET].contains(&i32::from(header[0]));
-        let table = text(attribute(attributes, NFTA_CHAIN_TABLE)?);
-        (ip && hook == NF_INET_FORWARD as u32 && policy == DROP).then_some(table)
-    };
-    Ok(chains.iter().filter_map(strict).collect())
+/// The `inet` or `ip` table that a notification is about.
+pub(crate) fn changed_table(notification: &Notification<'_>) -> Option<String> {
+    let (header, attributes) = notification.content.split_at_checked(HEADER.len())?;
+    // The end of a transaction has no family. All other messages have the table's name in the same attribute.
+    let is_ipv4 = [libc::NFPROTO_IPV4, NFPROTO_INET].contains(&i32::from(header[0]));
+    attribute(attributes, NFTA_TABLE_NAME).filter(|_| is_ipv4).map(text)
 }
 
 impl Table<'_> {
@@ -319,7 +309,7 @@ pub(crate) fn contents(socket: &mut Socket) -> Vec<String> {
     let mut lines = Vec::new();
     for (kind, names) in [
         (NFT_MSG_GETTABLE, [NFTA_TABLE_NAME, NFTA_TABLE_NAME]),
-        (NFT_MSG_GETCHAIN, [NFTA_CHAIN_TABLE, NFTA_CHAIN_NAME]),
+        (libc::NFT_MSG_GETCHAIN, [NFTA_CHAIN_TABLE, NFTA_CHAIN_NAME]),
         (libc::NFT_MSG_GETRULE, [NFTA_RULE_TABLE, NFTA_RULE_CHAIN]),
     ] {
         for content in socket.dump(message(kind), &any_family, |_| ()).unwrap() {
@@ -345,22 +335,4 @@ pub(crate) fn contents(socket: &mut Socket) -> Vec<String> {
         }
     }
     lines
-}
-
-/// A table like that of a firewall that drops what it does not know.
-#[cfg(test)]
-pub(crate) fn add_strict_table(socket: &mut Socket, table: &str) {
-    let mut batch = begin();
-    add_table(&mut batch, table);
-    batch.add(message(NFT_MSG_NEWCHAIN), CREATE, &HEADER, |chain| {
-        chain.text(NFTA_CHAIN_TABLE, table);
-        chain.text(NFTA_CHAIN_NAME, "forward");
-        chain.nest(NFTA_CHAIN_HOOK, |place| {
-            place.network_number(NFTA_HOOK_HOOKNUM, NF_INET_FORWARD as u32);
-            place.network_number(NFTA_HOOK_PRIORITY, 0);
-        });
-        chain.text(NFTA_CHAIN_TYPE, "filter");
-        chain.network_number(NFTA_CHAIN_POLICY, 0);
-    });
-    commit(socket, batch).unwrap();
 }

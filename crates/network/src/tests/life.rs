@@ -320,13 +320,3 @@ fn two_agents_that_chose_the_same_subnet_notice() {
         assert_ne!(gateway.choose(&mut sockets.route, &options(&directory)).unwrap(), shared);
     });
 }
-
-#[test]
-fn a_firewall_that_drops_what_it_does_not_know_is_named() {
-    alone!(|| {
-        let mut sockets = Sockets::open().unwrap();
-        assert!(nftables::strict_tables(&mut sockets.netfilter).unwrap().is_empty());
-        nftables::add_strict_table(&mut sockets.netfilter, "firewall");
-        assert_eq!(nftables::strict_tables(&mut sockets.netfilter).unwrap(), ["firewall"]);
-    });
-}

@@ -1,6 +1,7 @@
 //! What containers reach and who reaches them, on a network of namespaces. Needs root, and says so without.
 
 mod crash;
+mod firewall;
 mod life;
 mod reach;
 mod world;

@@ -150,6 +150,11 @@ pub(crate) fn call_in_vain(namespace: &OwnedFd, protocol: Protocol, address: imp
     assert!(answer.is_err(), "{address} {protocol}: {answer:?}");
 }
 
+/// Whether a TCP server answers soon.
+pub(crate) fn answers(namespace: &OwnedFd, address: impl Into<IpAddr>, port: u16) -> bool {
+    ask(namespace, Protocol::Tcp, SocketAddr::new(address.into(), port), SILENCE).is_ok()
+}
+
 fn ask(
     namespace: &OwnedFd,
     protocol: Protocol,
@@ -196,7 +201,8 @@ pub(crate) fn container(maker: &Maker, key: u64, ports: &[Port], name: &'static 
 /// What the node's network consists of, in words. What the kernel learns and forgets by itself is left out.
 pub(crate) fn inventory() -> Vec<String> {
     let mut lines = Vec::new();
-    let objects: [&[&str]; 4] = [
+    let objects: [&[&str]; 5] = [
+        &["-4", "rule"],
         &["-oneline", "link"],
         &["-4", "-oneline", "address"],
         &["-4", "route"],
