@@ -6,15 +6,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use proffer_containerizer::{Ipv4Net, Users, parse_subnet};
+use proffer_containerizer::{Ipv4Net, RoleDir, Users, parse_subnet};
 use proffer_images::Mirror;
 use proffer_settings::{Problems, Reader, parse_bool, parse_dir};
 use proffer_telemetry::Format;
 use proffer_types::event::{AgentReport, Hello};
 use proffer_types::limits::{EXECUTOR_REGISTRATION_MS, KILL_GRACE_MAX_MS};
-use proffer_types::resources::{parse_bytes, parse_milli};
+use proffer_types::resources::parse_bytes;
 use proffer_types::text;
-use proffer_types::{AgentInfo, AttributeValue, BootId, Epoch, RequestId, Resources};
+use proffer_types::{AgentInfo, AttributeValue, BootId, Epoch, RequestId, Resources, Role};
 use proffer_wire::{from_proto, to_proto};
 
 use crate::make;
@@ -53,6 +53,9 @@ pub struct Flags {
     /// Node attributes for placement constraints, as in rack:a1;generation:3
     #[arg(long, env = "PROFFER_ATTRIBUTES", value_name = "NAME:VALUE;…")]
     attributes: Option<String>,
+    /// Host name that the agent reports, shown in offers and listings [default: the node's host name]
+    #[arg(long, env = "PROFFER_HOSTNAME", value_name = "NAME")]
+    hostname: Option<String>,
     /// Task isolation: `linux` (cgroups and namespaces), `cgroup` (resource limits only), `process` (none), or
     /// `auto`: linux, or refuse to start [default: auto]
     #[arg(long, env = "PROFFER_CONTAINERIZER", value_name = "auto|linux|cgroup|process")]
@@ -108,6 +111,10 @@ pub struct Flags {
     /// Host directories that tasks of all roles may mount as volumes, including subdirectories [default: none]
     #[arg(long, env = "PROFFER_VOLUME_DIRS", value_name = "DIR,…")]
     volume_dirs: Option<String>,
+    /// Host directories that only tasks of one role and its subroles may mount, even inside --volume-dirs, as in
+    /// eng=/srv/eng,ops=/srv/ops; tasks without an image cannot see them [default: none]
+    #[arg(long, env = "PROFFER_ROLE_VOLUME_DIRS", value_name = "ROLE=DIR,…")]
+    role_volume_dirs: Vec<String>,
     /// Subnet for tasks in bridge networks, as in 10.200.0.0/20 [default: a private range that this node has no route to]
     #[arg(long, env = "PROFFER_BRIDGE_SUBNET", value_name = "ADDRESS/PREFIX")]
     bridge_subnet: Option<String>,
@@ -166,6 +173,8 @@ pub struct Config {
     pub resources: Option<Resources>,
     /// Facts about the node.
     pub attributes: BTreeMap<String, AttributeValue>,
+    /// The host name to report, if not the node's.
+    pub hostname: Option<String>,
     /// How tasks are separated.
     pub containerizer: Containerizer,
     /// Where the cgroup hierarchies are mounted, if not found by itself.
@@ -194,6 +203,8 @@ pub struct Config {
     pub enforce_disk: bool,
     /// Directories of this node that tasks may have.
     pub volume_dirs: Vec<PathBuf>,
+    /// Those that only some roles may have.
+    pub role_volume_dirs: Vec<RoleDir>,
     /// The addresses of tasks in bridge networks, if the operator has chosen them.
     pub bridge_subnet: Option<Ipv4Net>,
     /// Whether the node joins a cluster that is being secured only by `proffer join`.
@@ -211,11 +222,11 @@ impl Config {
     /// # Errors
     /// Everything that is wrong with the settings.
     pub fn load(flags: &Flags) -> Result<Self, Problems> {
-        Self::resolve(Reader::open(
-            flags.list(),
-            flags.config.as_deref().map(Path::new),
-            Path::new(CONFIG_FILE),
-        )?)
+        // This flag may be repeated.
+        let role_dirs = (!flags.role_volume_dirs.is_empty()).then(|| flags.role_volume_dirs.join(","));
+        let mut list = flags.list();
+        list.insert("role-volume-dirs", role_dirs.as_deref());
+        Self::resolve(Reader::open(list, flags.config.as_deref().map(Path::new), Path::new(CONFIG_FILE))?)
     }
 
     fn resolve(mut reader: Reader<'_>) -> Result<Self, Problems> {
@@ -235,8 +246,10 @@ impl Config {
                 .unwrap_or(defaults.listen),
             work_dir: reader.get("work-dir", parse_dir).unwrap_or(defaults.work_dir),
             runtime_dir: reader.get("runtime-dir", parse_dir).unwrap_or(defaults.runtime_dir),
-            resources: reader.get("resources", |text| Resources::parse(text).map_err(|e| e.to_string())),
-            attributes: reader.get("attributes", parse_attributes).unwrap_or_default(),
+            resources: reader
+                .get_list("resources", ";", |text| Resources::parse(text).map_err(|e| e.to_string())),
+            attributes: reader.get_list("attributes", ";", parse_attributes).unwrap_or_default(),
+            hostname: reader.get("hostname", parse_hostname),
             containerizer: reader.get("containerizer", parse_containerizer).unwrap_or_default(),
             cgroup_root: reader.get("cgroup-root", parse_dir),
             cgroup_unit: reader.get("cgroup-unit", |text| Ok(text.to_owned())),
@@ -261,6 +274,7 @@ impl Config {
             task_disk: reader.get("task-disk", parse_room).unwrap_or(defaults.task_disk),
             enforce_disk: reader.get("enforce-disk", parse_bool).unwrap_or(false),
             volume_dirs: reader.get("volume-dirs", parse_dirs).unwrap_or_default(),
+            role_volume_dirs: reader.get("role-volume-dirs", parse_role_dirs).unwrap_or_default(),
             bridge_subnet: reader.get("bridge-subnet", parse_subnet),
             no_enrol: reader.get("no-enrol", parse_bool).unwrap_or(false),
             insecure: reader.get("insecure", parse_bool).unwrap_or(false),
@@ -292,6 +306,11 @@ impl Config {
                 self.users.base,
                 range = Users::RANGE
             ));
+        }
+        if !self.role_volume_dirs.is_empty()
+            && matches!(self.containerizer, Containerizer::Cgroup | Containerizer::Process)
+        {
+            reader.problem("role-volume-dirs: needs --containerizer linux; with the others, every task sees the host's files");
         }
         if self.work_dir == self.runtime_dir {
             reader.problem("runtime-dir: must differ from work-dir");
@@ -341,6 +360,7 @@ impl Default for Config {
             runtime_dir: "/run/proffer".into(),
             resources: None,
             attributes: BTreeMap::new(),
+            hostname: None,
             containerizer: Containerizer::Auto,
             cgroup_root: None,
             cgroup_unit: None,
@@ -355,6 +375,7 @@ impl Default for Config {
             task_disk: 10 << 30,
             enforce_disk: false,
             volume_dirs: Vec::new(),
+            role_volume_dirs: Vec::new(),
             bridge_subnet: None,
             no_enrol: false,
             insecure: false,
@@ -374,6 +395,7 @@ impl Flags {
             ("runtime-dir", &self.runtime_dir),
             ("resources", &self.resources),
             ("attributes", &self.attributes),
+            ("hostname", &self.hostname),
             ("containerizer", &self.containerizer),
             ("cgroup-root", &self.cgroup_root),
             ("cgroup-unit", &self.cgroup_unit),
@@ -444,6 +466,27 @@ fn parse_dirs(text: &str) -> Result<Vec<PathBuf>, String> {
     text.split(',').map(str::trim).filter(|dir| !dir.is_empty()).map(parse_dir).collect()
 }
 
+fn parse_role_dirs(text: &str) -> Result<Vec<RoleDir>, String> {
+    let scope = |item: &str| {
+        let pair = item.split_once('=').filter(|_| !item.starts_with('/'));
+        let (role, dir) = pair.ok_or_else(|| {
+            format!("`{item}` is not ROLE=DIR, as in eng=/srv/eng; each directory needs its role")
+        })?;
+        let role = Role::new(role.trim()).map_err(|why| format!("the role in `{item}` {why}"))?;
+        Ok(RoleDir { role, dir: parse_dir(dir.trim())? })
+    };
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(scope).collect()
+}
+
+fn parse_hostname(text: &str) -> Result<String, String> {
+    let name = text::bare(text);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
+    match (1..=253).contains(&name.len()) && name.chars().all(is_allowed) {
+        true => Ok(name.to_owned()),
+        false => Err(format!("`{text}` is not a host name: use 1 to 253 letters, digits, `-`, `_` and `.`")),
+    }
+}
+
 fn parse_on(text: &str) -> Result<Option<bool>, String> {
     match text {
         "auto" => Ok(None),
@@ -467,7 +510,7 @@ fn parse_containerizer(text: &str) -> Result<Containerizer, String> {
     }
 }
 
-/// Reads `rack:a1;generation:3`: a value that is a decimal number is one, any other is text.
+/// Reads `rack:a1;generation:3`.
 fn parse_attributes(text: &str) -> Result<BTreeMap<String, AttributeValue>, String> {
     let mut attributes = BTreeMap::new();
     for item in text::bare(text).split(';').map(str::trim).filter(|item| !item.is_empty()) {
@@ -476,11 +519,7 @@ fn parse_attributes(text: &str) -> Result<BTreeMap<String, AttributeValue>, Stri
         if name.is_empty() || value.is_empty() {
             return Err(format!("`{item}` is not NAME:VALUE"));
         }
-        let value = match parse_milli(value).ok().and_then(|milli| i64::try_from(milli).ok()) {
-            Some(milli) => AttributeValue::Milli(milli),
-            None => AttributeValue::Text(value.to_owned()),
-        };
-        if attributes.insert(name.to_owned(), value).is_some() {
+        if attributes.insert(name.to_owned(), AttributeValue::parse(value)).is_some() {
             return Err(format!("`{name}` is specified twice"));
         }
     }
@@ -568,6 +607,30 @@ mod tests {
         for wrong in [&["--id-base", "1000"][..], &["--id-ranges", "65536"], &["--user-namespaces", "maybe"]]
         {
             assert!(resolve(wrong, "").is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn arrays_in_the_file_keep_their_items_apart() {
+        let file = "attributes = ['rack:007', 'zone:b']\nresources = ['cpus:1', 'mem:1GiB']\n\
+                    role_volume_dirs = ['eng/ml=/srv/ml', 'ops = /srv/ops']";
+        let config = resolve(&[], file).unwrap();
+        assert_eq!(config.attributes["rack"], AttributeValue::Text("007".into()));
+        assert_eq!(config.resources.unwrap().to_string(), "cpus:1;mem:1GiB");
+        assert_eq!(
+            config.role_volume_dirs[1],
+            RoleDir { role: Role::new("ops").unwrap(), dir: "/srv/ops".into() }
+        );
+        for wrong in [
+            "role-volume-dirs = 'eng=/a,/b'",
+            "role-volume-dirs = '=/a'",
+            "role-volume-dirs = 'eng=a'",
+            "role-volume-dirs = 'eng=/a'\ncontainerizer = 'process'",
+            "hostname = 'a b'",
+            "hostname = 1.10",
+            "work-dir = '/a'\nwork_dir = '/b'",
+        ] {
+            assert!(resolve(&[], wrong).is_err(), "{wrong}");
         }
     }
 

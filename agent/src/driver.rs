@@ -36,6 +36,7 @@ enum Question {
     View(oneshot::Sender<View>),
     Figures(oneshot::Sender<Figures>),
     Alive(oneshot::Sender<()>),
+    Firewall(Option<String>),
     Stop,
 }
 
@@ -65,6 +66,11 @@ impl Handle {
     pub async fn is_alive(&self) -> bool {
         let (reply, answer) = oneshot::channel();
         self.questions.send(Question::Alive(reply)).await.is_ok() && answer.await.is_ok()
+    }
+
+    /// Passes on which firewall chains drop container traffic. Blocks, so it must not be called from async code.
+    pub(crate) fn report_firewall(&self, chains: Option<String>) {
+        let _ = self.questions.blocking_send(Question::Firewall(chains));
     }
 
     /// Ends the driver. Tasks and their supervisors go on.
@@ -236,6 +242,10 @@ impl Driver {
                         drop(reply.send(Figures { told, in_session }));
                     }
                     Question::Alive(reply) => drop(reply.send(())),
+                    Question::Firewall(chains) => {
+                        self.look_at_the_clock();
+                        self.core.on_firewall(chains);
+                    }
                     Question::Stop => return Ok(()),
                 },
                 () = sleep_until(deadline.unwrap_or(self.begun)), if deadline.is_some() => {}

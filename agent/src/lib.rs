@@ -11,6 +11,7 @@ pub mod detect;
 pub mod driver;
 mod effects;
 mod executors;
+mod firewall;
 pub mod keys;
 pub mod make;
 mod metrics;

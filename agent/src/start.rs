@@ -26,7 +26,7 @@ use crate::driver::{Driver, Handle, fresh_instance, wall_ms};
 use crate::keys::Keys;
 use crate::make::{Makers, holds};
 use crate::recover::{self, Recovered, Store};
-use crate::serve;
+use crate::{firewall, serve};
 
 /// The supervisor's program, beside the agent's own.
 const EXECUTOR: &str = "proffer-executor";
@@ -50,17 +50,18 @@ const COVERS: &[&str] = &["/etc/proffer", "/var/lib/proffer"];
 pub async fn run(flags: Flags, config: Config) -> Result<()> {
     let level = proffer_telemetry::init(config.log_format, &config.log)?;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), ?config, "proffer-agent starts");
+    check_role_dirs(&config)?;
     allow_descriptors();
     let listener = serve::listen(config.listen).await?;
     let boot_id = detect::boot_id()?;
     make_room(&config.work_dir);
     let (store, found) = open_store(&config.work_dir, boot_id).await?;
-    let hostname = detect::hostname()?;
+    let hostname = config.hostname.clone().map_or_else(detect::hostname, Ok)?;
     let keys = Keys::open(&config.work_dir, &hostname, !config.no_enrol)?;
     let (to_driver, container) = mpsc::unbounded_channel();
     let options = options(&config)?;
     let disk = DiskRule::in_force(&options);
-    let containerizer = open_containerizer(&config, options, to_driver)?;
+    let containerizer = open_containerizer(&config, options.clone(), to_driver)?;
     let resources = match &config.resources {
         Some(given) => given.clone(),
         None => Totals::detect(&config.work_dir)?.offered()?,
@@ -81,6 +82,7 @@ pub async fn run(flags: Flags, config: Config) -> Result<()> {
     let makers =
         Makers::new(work_dir, runtime_dir, config.images.clone(), disk, masters.clone(), keys.clone());
     let (driver, handle) = Driver::new(core, store, containerizer, container, masters, keys.clone(), makers);
+    let _firewall = firewall::watch(&options, handle.clone());
     let socket = state_socket(&config);
     tokio::spawn(serve::serve(listener, handle.clone(), keys.clone(), socket.clone()));
     tokio::spawn(serve::serve_state(socket, handle.clone(), keys));
@@ -91,6 +93,20 @@ pub async fn run(flags: Flags, config: Config) -> Result<()> {
         .await
         .with_context(|| format!("the agent with the work directory {}", config.work_dir.display()))?;
     tracing::info!("proffer-agent is exiting; its tasks keep running");
+    Ok(())
+}
+
+/// Only a directory that exists can be hidden from tasks.
+fn check_role_dirs(config: &Config) -> Result<()> {
+    for scope in &config.role_volume_dirs {
+        let (role, dir) = (&scope.role, scope.dir.display());
+        let real = std::fs::canonicalize(&scope.dir).with_context(|| {
+            format!("role-volume-dirs: {role}={dir} must exist when the agent starts: create it, or correct the path")
+        })?;
+        if !real.is_dir() || real.parent().is_none() {
+            bail!("role-volume-dirs: {role}={dir} must be a directory other than /");
+        }
+    }
     Ok(())
 }
 
@@ -216,6 +232,8 @@ fn options(config: &Config) -> Result<Options> {
         Containerizer::Cgroup => Isolation::Cgroup,
         Containerizer::Process => Isolation::Process,
     };
+    // One supervisor runs tasks of all roles of its framework, so these are hidden from every task without an image.
+    let role_dirs = config.role_volume_dirs.iter().map(|scope| scope.dir.clone());
     Ok(Options {
         isolation,
         agent_instance: instance_name(&config.work_dir)?,
@@ -224,7 +242,7 @@ fn options(config: &Config) -> Result<Options> {
         work_dir: config.work_dir.clone(),
         runtime_dir: config.runtime_dir.clone(),
         executor: executor(config)?,
-        covers: COVERS.iter().map(PathBuf::from).filter(|dir| dir.is_dir()).collect(),
+        covers: COVERS.iter().map(PathBuf::from).filter(|dir| dir.is_dir()).chain(role_dirs).collect(),
         task_users: config.task_users.clone(),
         supervisor_idle: SUPERVISOR_IDLE,
         supervisor_answers: SUPERVISOR_ANSWERS,
@@ -235,6 +253,7 @@ fn options(config: &Config) -> Result<Options> {
         disk_default_bytes: config.task_disk,
         enforce_disk: config.enforce_disk,
         volume_dirs: config.volume_dirs.clone(),
+        role_volume_dirs: config.role_volume_dirs.clone(),
         bridge_subnet: config.bridge_subnet,
         users: users(config, isolation)?,
         seccomp: seccomp_profiles(config)?,

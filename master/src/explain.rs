@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_broker::{Standing, Verdict};
-use proffer_types::agent::TASKS_HOLD_MORE;
+use proffer_types::agent::{TASKS_HOLD_MORE, firewall};
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::service::{AfterDrain, Drain};
 use proffer_types::text::size;
@@ -364,6 +364,25 @@ fn advice(kind: Kind, wants: Option<&Resources>, view: &View) -> Option<String> 
 /// Why an agent's resources are offered to nobody, or to whom. `verdicts`: of each framework in each of its roles on
 /// this agent.
 pub(crate) fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict)]) -> Explanation {
+    let mut explanation = offers_of_agent(view, agent, verdicts);
+    let Some(AttributeValue::Text(chains)) = agent.info.attributes.get(firewall::ATTRIBUTE) else {
+        return explanation;
+    };
+    let mut remedies = Vec::new();
+    for chain in firewall::decode(chains) {
+        let text = format!("On this node, {}.", chain.problem());
+        explanation.causes.push(cause("firewall", None, "A firewall drops container traffic", &text));
+        remedies.push(format!("on the node, {}", chain.remedy()));
+    }
+    if !remedies.is_empty() {
+        explanation.summary.push_str(" Its firewall drops container traffic.");
+        explanation.advice =
+            Some(explanation.advice.into_iter().chain(remedies).collect::<Vec<_>>().join("; "));
+    }
+    explanation
+}
+
+fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict)]) -> Explanation {
     let host = text::clean(&agent.info.hostname);
     let away = |kind, title: &str, text: String, advice: &str| Explanation {
         causes: vec![cause(kind, None, title, &text)],

@@ -56,6 +56,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
     ContainerSpec {
         launch: order.launch,
         framework: order.framework,
+        role: order.role.clone(),
         instance,
         argv: spec.argv.clone(),
         env: environment(order, place).into_iter().collect(),

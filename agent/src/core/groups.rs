@@ -66,6 +66,14 @@ impl Core {
         self.staged.extend(waiting);
     }
 
+    /// Whether a task of the same group was dropped. Then the whole group can be launched again.
+    pub(super) fn has_dropped_member(&self, task: &super::task::Task) -> bool {
+        let mut members = task.group().into_iter().flat_map(Group::launches);
+        members.any(|member| {
+            self.held.get(&member).is_some_and(|it| it.updates.state() == Some(TaskState::Dropped))
+        })
+    }
+
     fn end_group_unstarted(&mut self, members: &[LaunchId]) {
         let killed = members.iter().any(|member| {
             let killed = |status: &Status| status.state == TaskState::Killed;

@@ -45,7 +45,8 @@ use proffer_types::event::{AgentOrder, AgentReport, DataAction, LaunchOrder};
 use proffer_types::executor::ExecutorEvent;
 use proffer_types::task::KillOrder;
 use proffer_types::{
-    AgentInfo, BootId, Epoch, FrameworkId, LaunchId, Reason, RequestId, Source, Status, TaskState,
+    AgentInfo, AttributeValue, BootId, Epoch, FrameworkId, LaunchId, Reason, RequestId, Source, Status,
+    TaskState,
 };
 
 use executors::Link;
@@ -159,6 +160,8 @@ pub struct Core {
     wall_ms: u64,
     /// Why no task can be started here now.
     problem: Option<String>,
+    /// The firewall chains that drop container traffic, as an attribute's value.
+    firewall: Option<AttributeValue>,
     /// What the last Hello said of the node.
     offered: AgentInfo,
     /// When a session was last ended only to change the offer.
@@ -199,6 +202,7 @@ impl Core {
             now_ms: 0,
             wall_ms: 0,
             problem: None,
+            firewall: None,
             offered: AgentInfo::default(),
             renewed_ms: None,
             rests_until_ms: 0,
@@ -429,7 +433,10 @@ impl Core {
                 self.on_ended(launch, status);
             }
             Event::LaunchFailed { reason, message, exit_code, .. } => {
-                let status = task.launch_failed(reason, message, exit_code);
+                let mut status = task.launch_failed(reason, message, exit_code);
+                if reason == Reason::GroupNotStarted && self.has_dropped_member(task) {
+                    status.state = TaskState::Dropped;
+                }
                 self.on_ended(launch, status);
             }
             Event::NotStarted { .. } => self.on_not_started(launch),
@@ -710,6 +717,8 @@ impl Core {
             // The stream's worker applies the reattach spread.
             AgentOrder::Welcome { agent, cluster, ping_ms, reattach_spread_ms: _, last_seq } => {
                 self.on_welcome(agent, cluster, ping_ms, last_seq);
+                // It may have changed while the Hello was on its way.
+                self.report_firewall();
             }
             AgentOrder::Refused(refusal) => self.on_refused(refusal),
         }

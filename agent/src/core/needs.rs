@@ -117,7 +117,7 @@ impl Core {
         if !self.is_making(launch) {
             return;
         }
-        let mut status = Status::new(TaskState::Failed, reason, Source::Agent);
+        let mut status = Status::new(super::task::unstarted(reason), reason, Source::Agent);
         status.message = message;
         self.conclude(launch, status);
     }

@@ -4,7 +4,7 @@
 //! hold something that it does not say it has. So the agent always says at least what its tasks hold: after a restart
 //! with fewer or other resources the rest is offered, and while no task can be started nothing is.
 
-use proffer_types::agent::TASKS_HOLD_MORE;
+use proffer_types::agent::{TASKS_HOLD_MORE, firewall};
 use proffer_types::limits::NAME_BYTES_MAX;
 use proffer_types::resources::{Custom, Quantities, Ranges, ScalarKind};
 use proffer_types::{AgentInfo, AttributeValue, Resources};
@@ -25,6 +25,7 @@ impl Core {
             info.resources = Resources::new();
             info.attributes.insert(PROBLEM.to_owned(), AttributeValue::Text(one_line(problem)));
         }
+        info.attributes.extend(self.firewall.clone().map(|chains| (firewall::ATTRIBUTE.to_owned(), chains)));
         let own = info.resources.unreserved_part().cloned().unwrap_or_default();
         let held = self.held.values().filter(|task| task.phase != Phase::Ended && !task.forget);
         let orders = held.filter_map(|task| task.order.as_ref()?.resources.unreserved_part());
@@ -45,6 +46,18 @@ impl Core {
             self.rests_until_ms = self.renewed_ms.map_or(0, |renewed| renewed + PAUSE_MS);
             self.renewed_ms = Some(self.now_ms.max(self.rests_until_ms));
             self.disconnect(Disconnect::OfferChanged);
+        }
+    }
+
+    /// The firewall chains that drop container traffic have changed. `chains` is the value of [`firewall::ATTRIBUTE`].
+    pub fn on_firewall(&mut self, chains: Option<String>) {
+        self.firewall = chains.map(AttributeValue::Text);
+        self.report_firewall();
+    }
+
+    pub(super) fn report_firewall(&mut self) {
+        if self.offered.attributes.get(firewall::ATTRIBUTE) != self.firewall.as_ref() {
+            self.renew_offer();
         }
     }
 

@@ -57,6 +57,15 @@ pub struct HeldView<'a> {
     pub forget: bool,
 }
 
+/// The state of a launch whose program never ran. `LaunchFailed` is the node's fault, so another node may well run the task.
+pub(super) fn unstarted(reason: Reason) -> TaskState {
+    match reason {
+        Reason::KilledDuringLaunch => TaskState::Killed,
+        Reason::LaunchFailed => TaskState::Dropped,
+        _ => TaskState::Failed,
+    }
+}
+
 /// One held launch.
 #[derive(Clone, Debug)]
 pub(super) struct Task {
@@ -228,7 +237,11 @@ impl Task {
 
     /// The final status of a container that could not be made, or whose program could not be executed.
     pub(super) fn launch_failed(&self, reason: Reason, message: String, exit_code: Option<i32>) -> Status {
-        let state = if reason == Reason::KilledDuringLaunch { TaskState::Killed } else { TaskState::Failed };
+        let state = if self.updates.has_started() && reason == Reason::LaunchFailed {
+            TaskState::Failed
+        } else {
+            unstarted(reason)
+        };
         let mut status = Status::new(state, reason, Source::Agent);
         status.message = message;
         status.exit_code = exit_code;

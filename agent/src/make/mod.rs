@@ -89,6 +89,24 @@ pub(crate) enum Unmade {
     Process(#[from] proffer_images::ProcessError),
 }
 
+impl Unmade {
+    /// Whether the node's disk is full, read-only or failing. Another node may be able to run the task.
+    fn is_fault_of_node(&self, work_dir: &Path) -> bool {
+        use std::io::ErrorKind::{ReadOnlyFilesystem, StorageFull};
+        let error = match self {
+            Self::Directory(_, error) => Some(error),
+            Self::Image(proffer_images::Error::Path { source, .. }) => Some(&**source),
+            // A download may have run into the task's own disk limit.
+            _ => None,
+        };
+        let is_of_disk = |error: &std::io::Error| {
+            matches!(error.kind(), StorageFull | ReadOnlyFilesystem)
+                || error.raw_os_error() == Some(nix::libc::EIO)
+        };
+        error.is_some_and(is_of_disk) || proffer_containerizer::lack_of_room(work_dir).is_some()
+    }
+}
+
 fn with_remedy(error: &proffer_images::Error) -> String {
     match error.remedy() {
         Some(remedy) => format!("{}; {remedy}", chain(error)),
@@ -157,6 +175,7 @@ impl Makers {
         let (news, order) = (self.news.clone(), order.clone());
         let (images, files) = (self.images.clone(), self.files.clone());
         let (masters, keys) = (self.masters.clone(), self.keys.clone());
+        let work_dir = self.work_dir.clone();
         let making = tokio::spawn(async move {
             let made = match need {
                 Need::Image => images.of_launch(&order, &news).await,
@@ -168,6 +187,9 @@ impl Makers {
                 Ok(made) => News::Made { launch, need, made },
                 Err(error) => {
                     let reason = match need {
+                        _ if need != Need::Secrets && error.is_fault_of_node(&work_dir) => {
+                            Reason::LaunchFailed
+                        }
                         Need::Downloads => Reason::DownloadFailed,
                         Need::Secrets => Reason::ContainerRefused,
                         Need::Image | Need::Volume(_) => Reason::ImageFailed,

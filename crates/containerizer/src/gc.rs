@@ -85,7 +85,7 @@ pub fn make_room(work: &Path) {
 /// Whether too little is free for containers to be started: less than a twentieth of a small file system, or than what
 /// a few tasks need of a large one. Says what is missing. File systems that do not count inodes say that they have
 /// none.
-pub(crate) fn lack_of_room(dir: &Path) -> Option<String> {
+pub fn lack_of_room(dir: &Path) -> Option<String> {
     let fs = rustix::fs::statvfs(dir).ok()?;
     let bytes_min = (fs.f_blocks.saturating_mul(fs.f_frsize) / 20).clamp(256 << 10, 64 << 20);
     let inodes_min = (fs.f_files / 20).clamp(8, 1024);

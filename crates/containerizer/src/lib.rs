@@ -32,9 +32,9 @@ use std::path::PathBuf;
 use proffer_types::{FrameworkId, LaunchId};
 
 pub use error::{Error, LogError};
-pub use gc::make_room;
+pub use gc::{lack_of_room, make_room};
 pub use logs::{Chunk, LogReader, Stream};
-pub use proffer_network::{Ipv4Net, parse_subnet};
+pub use proffer_network::{Blocker, Ipv4Net, Watch, parse_subnet, watch_firewall};
 pub use proffer_node::{Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Oom};
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{
@@ -42,7 +42,7 @@ pub use spec::{
     VolumeFiles,
 };
 pub use supervised::{
-    DiskRule, Supervised, linux_unavailable, open, remove_all, user_namespaces_unavailable,
+    DiskRule, RoleDir, Supervised, linux_unavailable, open, remove_all, user_namespaces_unavailable,
 };
 pub use supervision::{
     Answer, Check, ExecEvent, ExecId, ExecSink, ExecSpec, HealthCheck, NotThere, Probe, Stdio, Supervision,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use proffer_types::container::{Burst, Container, File};
-use proffer_types::{FrameworkId, LaunchId};
+use proffer_types::{FrameworkId, LaunchId, Role};
 
 use crate::{InstanceId, SeccompProfiles, Supervision};
 
@@ -72,6 +72,8 @@ pub struct Options {
     pub enforce_disk: bool,
     /// Directories of the node that tasks with images may have as volumes.
     pub volume_dirs: Vec<PathBuf>,
+    /// Those that only some roles may have. List them in `covers` too, to hide them from tasks without images.
+    pub role_volume_dirs: Vec<crate::RoleDir>,
     /// The addresses of containers in bridge networks; without it, a private range that the node does not use.
     pub bridge_subnet: Option<crate::Ipv4Net>,
     /// The user ids of containers.
@@ -80,6 +82,15 @@ pub struct Options {
     pub seccomp: SeccompProfiles,
     /// The [`LogLimits::bytes_per_second`] of containers that do not say; 0 for 32 MiB.
     pub log_bytes_per_second: u64,
+}
+
+impl Options {
+    /// The options of bridge networks.
+    pub fn networks(&self) -> proffer_network::Options {
+        let defaults =
+            proffer_network::Options::new(self.agent_instance.clone(), self.runtime_dir.join("networks"));
+        proffer_network::Options { subnet: self.bridge_subnet, ..defaults }
+    }
 }
 
 /// Ranges of user ids for containers: the first is `base` to `base + 65535`, each other follows the one before.
@@ -129,6 +140,8 @@ pub struct ContainerSpec {
     /// Unique for ever; not 0.
     pub launch: LaunchId,
     pub framework: FrameworkId,
+    /// Decides which host directories it may mount.
+    pub role: Role,
     /// As [`assign`](crate::Containerizer::assign)ed and written down.
     pub instance: InstanceId,
     /// The program and its arguments; a program without `/` is looked up in the `PATH` of `env`.

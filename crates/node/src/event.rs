@@ -17,7 +17,7 @@ pub enum Event {
     LaunchFailed {
         launch: LaunchId,
         /// `LaunchFailed`, `ExecFailed`, `UserRefused`, `ContainerRefused`, `LaunchInterrupted`, `KilledDuringLaunch`,
-        /// or `GroupNotStarted` of one whose group could not be.
+        /// or `GroupNotStarted` of one whose group could not be. Only `LaunchFailed` is a fault of the node.
         reason: Reason,
         /// For people.
         message: String,

@@ -24,6 +24,8 @@ pub struct Failure {
     /// As a shell would say, if the container was made and its program could not be executed.
     pub exit_code: Option<i32>,
     pub message: String,
+    /// Its own limit on processes left no room for the program.
+    pub lacks_pids: bool,
     pub kill_sent: KillSent,
     pub kill_cause: KillCause,
 }
@@ -109,6 +111,10 @@ impl Launch {
             }
             _ if killed => (Reason::KilledDuringLaunch, None),
             Some(code) => (Reason::ExecFailed, Some(code)),
+            // Its own limits would stop it on every node.
+            None if failure.lacks_pids || self.exceeded_its_memory(&counters) => {
+                (Reason::ContainerRefused, None)
+            }
             None => (Reason::LaunchFailed, None),
         };
         let mut message = failure.message.clone();
@@ -163,6 +169,18 @@ mod tests {
         assert!(killed(None, 64).oom.is_some() && killed(Some(1), 10).oom.is_some());
         for end in [killed(None, 40), killed(Some(0), 64)] {
             assert_eq!((end.oom, end.signal, end.oom_kills), (None, Some(9), 1));
+        }
+    }
+
+    #[test]
+    fn the_node_is_not_blamed_for_a_tasks_own_limits() {
+        let oom = Counters { oom_kills: 1, own_ooms: Some(1), memory_peak_bytes: None };
+        for (lacks_pids, counters) in [(true, Counters::default()), (false, oom)] {
+            let event = told(Outcome::Failed(Failure { lacks_pids, ..Failure::default() }), counters);
+            assert!(
+                matches!(event, Event::LaunchFailed { reason: Reason::ContainerRefused, .. }),
+                "{event:?}"
+            );
         }
     }
 

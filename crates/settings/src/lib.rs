@@ -54,15 +54,33 @@ impl<'a> Reader<'a> {
             problems.push(format!("config {}: {}", path.display(), error.to_string().trim_end()));
             toml::Table::new()
         });
-        let file = table.into_iter().map(|(key, value)| (key.replace('_', "-"), value)).collect();
+        let mut file = toml::Table::new();
+        for (key, value) in table {
+            let key = key.replace('_', "-");
+            if file.insert(key.clone(), value).is_some() {
+                problems
+                    .push(format!("config {}: `{key}` is set twice, with `-` and with `_`", path.display()));
+            }
+        }
         Self { flags, file, path: path.to_owned(), problems }
     }
 
     /// Returns one setting, if it is given. A value in the file is checked even if a flag overrides it.
     pub fn get<T>(&mut self, key: &'static str, parse: impl Fn(&str) -> Result<T, String>) -> Option<T> {
+        self.get_list(key, ",", parse)
+    }
+
+    /// The same for a setting whose items are separated by `separator`. The file may have them as an array.
+    pub fn get_list<T>(
+        &mut self,
+        key: &'static str,
+        separator: &str,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Option<T> {
         let in_file = self.file.remove(key).and_then(|value| {
             let at = format!("config {}: {key}", self.path.display());
-            let text = text_of(&value).ok_or_else(|| format!("{value} has the wrong type"));
+            let text = text_of(&value, separator)
+                .ok_or_else(|| format!("{value} has the wrong type: write it as for the flag, in quotes"));
             text.and_then(|text| parse(&text)).map_err(|why| self.problems.push(format!("{at}: {why}"))).ok()
         });
         let said = self.flags.get(key).copied().flatten();
@@ -101,15 +119,15 @@ fn has_empty_variable(key: &str) -> bool {
     std::env::var_os(name).is_some_and(|value| value.is_empty())
 }
 
-/// A value from the file, written as for the flag: the items of a list are joined with commas.
-fn text_of(value: &toml::Value) -> Option<String> {
+/// A value from the file, written as for the flag: the items of a list are joined with `separator`.
+fn text_of(value: &toml::Value, separator: &str) -> Option<String> {
     match value {
         toml::Value::String(text) => Some(text.clone()),
         toml::Value::Boolean(yes) => Some(yes.to_string()),
         toml::Value::Integer(number) => Some(number.to_string()),
         toml::Value::Array(items) => {
             let items: Option<Vec<&str>> = items.iter().map(toml::Value::as_str).collect();
-            items.map(|items| items.join(","))
+            items.map(|items| items.join(separator))
         }
         toml::Value::Float(_) | toml::Value::Datetime(_) | toml::Value::Table(_) => None,
     }

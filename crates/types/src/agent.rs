@@ -1,8 +1,12 @@
 //! Agents: the nodes of the cluster.
 
+pub mod firewall;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::resources::milli;
 use crate::service::Window;
+use crate::text::parse_milli;
 use crate::{AgentId, AgentService, BootId, ClusterTime, LaunchId, RequestId, Resources};
 
 /// The attribute of an agent whose tasks hold more of some kinds than its node has: those kinds. It returned with less;
@@ -16,6 +20,28 @@ pub enum AttributeValue {
     Text(String),
     /// A number in thousandths.
     Milli(i64),
+}
+
+impl AttributeValue {
+    /// Reads a value as an operator wrote it. It is a number only if the number is displayed as the same text: `3` and `2.5`
+    /// are numbers; `007`, `1.10`, `1e3` and numerals of more than 15 digits are text.
+    pub fn parse(text: &str) -> Self {
+        /// Clients read JSON numbers as doubles, which keep this many digits.
+        const DIGITS_MAX: usize = 15;
+        let is_short = text.bytes().filter(u8::is_ascii_digit).count() <= DIGITS_MAX;
+        let number = parse_milli(text).ok().filter(|number| is_short && milli(*number).to_string() == text);
+        number
+            .and_then(|number| number.try_into().ok())
+            .map_or_else(|| Self::Text(text.to_owned()), Self::Milli)
+    }
+
+    /// The value in thousandths, for comparing amounts: also of a text that is a decimal number, such as `2.50`.
+    pub fn as_milli(&self) -> Option<i64> {
+        match self {
+            Self::Milli(number) => Some(*number),
+            Self::Text(text) => parse_milli(text).ok()?.try_into().ok(),
+        }
+    }
 }
 
 /// The description with which an agent registers.
@@ -111,6 +137,22 @@ pub fn holdings_digest(holdings: impl IntoIterator<Item = (LaunchId, u32)>) -> u
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_attribute_is_a_number_only_if_its_text_survives() {
+        for (text, number) in [("0", 0), ("3", 3_000), ("100", 100_000), ("2.5", 2_500), ("0.001", 1)] {
+            assert_eq!(AttributeValue::parse(text), AttributeValue::Milli(number));
+        }
+        for text in
+            ["007", "1.10", "3.0", "3.", ".5", "1e3", "1.2345", "-5", "+5", "0x10", "9007199254740993", "a1"]
+        {
+            assert_eq!(AttributeValue::parse(text), AttributeValue::Text(text.into()));
+        }
+        assert_eq!(
+            ["2.50", "3", "a1"].map(|text| AttributeValue::parse(text).as_milli()),
+            [Some(2_500), Some(3_000), None]
+        );
+    }
 
     #[test]
     fn holdings_differ_by_launch_and_by_status() {

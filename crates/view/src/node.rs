@@ -90,6 +90,7 @@ impl Agent {
     pub fn new(row: AgentRow, cell: CellTag) -> Self {
         let value = |value: &AttributeValue| match value {
             AttributeValue::Text(text) => json!(text),
+            AttributeValue::Milli(milli) if milli % 1_000 == 0 => json!(milli / 1_000),
             AttributeValue::Milli(milli) => json!(*milli as f64 / 1_000.0),
         };
         Self {

@@ -6,17 +6,19 @@ use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
 use proffer_launcher::{IdRange, RootDir, RootFile, RootSpec, RootUpper, Roots, Step, loopback_network};
-use proffer_network::{Maker, Port, Protocol};
-use proffer_types::LaunchId;
+use proffer_network::{Maker, Port, Protocol, Watch};
 use proffer_types::container::{ContainerPort, File, Network};
+use proffer_types::{LaunchId, Role};
 use rustix::io::Errno;
 
 use super::disk::DiskLimits;
 use super::engine::chain;
+use super::role_dirs::{HostDirs, RoleDir};
 use super::volumes;
 use crate::cgroup::{name, parse};
 use crate::{ContainerSpec, Error, ImageFiles, Options, Users};
@@ -33,10 +35,13 @@ pub(super) struct Attachments {
     images: PathBuf,
     /// Directories of the node that tasks may have.
     volume_dirs: Vec<PathBuf>,
+    role_volume_dirs: Vec<RoleDir>,
     networks: proffer_network::Options,
     pub(super) disk: DiskLimits,
     roots: Option<Roots>,
-    network: Option<Maker>,
+    network: Option<Arc<Maker>>,
+    /// Restores the rules of networks when a firewall changes them.
+    watch: Option<Watch>,
     /// Removes directories, which may have many files.
     remover: Sender<PathBuf>,
     removing: Option<JoinHandle<()>>,
@@ -51,7 +56,6 @@ impl Attachments {
         });
         let removing = spawned
             .inspect_err(|error| tracing::warn!(%error, "start the thread that removes containers' files"));
-        let records = options.runtime_dir.join("networks");
         Self {
             layers: options.work_dir.join("layers"),
             own: BTreeMap::new(),
@@ -59,13 +63,12 @@ impl Attachments {
             made: 0,
             images: options.work_dir.join("images"),
             volume_dirs: options.volume_dirs.clone(),
-            networks: proffer_network::Options {
-                subnet: options.bridge_subnet,
-                ..proffer_network::Options::new(options.agent_instance.clone(), records)
-            },
+            role_volume_dirs: options.role_volume_dirs.clone(),
+            networks: options.networks(),
             disk: DiskLimits::new(options),
             roots: None,
             network: None,
+            watch: None,
             remover,
             removing: removing.ok(),
         }
@@ -120,6 +123,7 @@ impl Attachments {
     pub(super) fn plan_root(
         &mut self,
         launch: LaunchId,
+        role: &Role,
         image: &ImageFiles,
         ids: Option<u32>,
     ) -> Result<(&Roots, RootSpec), Error> {
@@ -137,6 +141,7 @@ impl Attachments {
         };
         let roots = self.roots.as_ref().expect("it was made above");
         let ids = ids.map(|first| IdRange { first, count: Users::RANGE });
+        let dirs = HostDirs { role, shared: &self.volume_dirs, scoped: &self.role_volume_dirs };
         let root = RootSpec {
             layers: image.layers.clone(),
             upper: Some(upper),
@@ -148,7 +153,7 @@ impl Attachments {
                 .iter()
                 .map(|path| RootDir { path: path.clone(), uid: image.uid, gid: image.gid })
                 .collect(),
-            mounts: volumes::mounts(image, ids, &self.volume_dirs, roots)?,
+            mounts: volumes::mounts(image, ids, &dirs, roots)?,
         };
         Ok((roots, root))
     }
@@ -172,9 +177,11 @@ impl Attachments {
 
     fn maker(&mut self) -> Result<&Maker, Error> {
         if self.network.is_none() {
-            self.network = Some(Maker::open(self.networks.clone()).map_err(network_error)?);
+            let maker = Arc::new(Maker::open(self.networks.clone()).map_err(network_error)?);
+            self.watch = Some(maker.watch().map_err(network_error)?);
+            self.network = Some(maker);
         }
-        Ok(self.network.as_ref().expect("it was opened above"))
+        Ok(self.network.as_deref().expect("it was opened above"))
     }
 
     pub(super) fn release_network(&self, launch: LaunchId) {
@@ -224,7 +231,7 @@ impl Attachments {
         self.remove_shared_files();
         self.disk.list().into_iter().for_each(|launch| self.disk.release(launch));
         self.list_networks().into_iter().for_each(|launch| self.release_network(launch));
-        if let Some(Err(error)) = self.network.take().map(Maker::close) {
+        if let Some(Err(error)) = self.network.as_deref().map(Maker::close) {
             tracing::warn!(error = chain(&error), "leave the node's network as it was");
         }
         // It stays if it still has records.
@@ -235,12 +242,12 @@ impl Attachments {
 
     /// Whether networks wait for their next containers, and go in time if none comes.
     pub(super) fn has_spares(&self) -> bool {
-        self.network.as_ref().is_some_and(Maker::has_spares)
+        self.network.as_deref().is_some_and(Maker::has_spares)
     }
 
     /// Repairs the rules of networks if others have removed them, and removes those that have waited too long.
     pub(super) fn refresh(&self) {
-        if let Some(Err(error)) = self.network.as_ref().map(Maker::refresh) {
+        if let Some(Err(error)) = self.network.as_deref().map(Maker::refresh) {
             tracing::warn!(error = chain(&error), "repair the rules of networks");
         }
     }
@@ -319,7 +326,13 @@ pub(super) fn root_error(error: proffer_launcher::Error) -> Error {
 }
 
 fn network_error(error: proffer_network::Error) -> Error {
-    Error::Refused { field: "container.network".into(), why: chain(&error) }
+    match error.is_invalid_request() {
+        true => Error::Refused { field: "container.network".into(), why: chain(&error) },
+        false => Error::System {
+            operation: "create the container's network",
+            source: std::io::Error::other(error),
+        },
+    }
 }
 
 #[cfg(test)]

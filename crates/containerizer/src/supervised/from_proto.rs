@@ -67,6 +67,7 @@ pub(super) fn failure(failed: pb::LaunchFailed) -> Failure {
         exit_code,
         kill_sent,
         kill_cause: kill_cause(failed.kill_cause(), kill_sent),
+        lacks_pids: failed.errno == libc::EAGAIN && failed.step == proffer_launcher::Step::ForkPayload.name(),
         message: failed.message,
     }
 }

@@ -112,7 +112,8 @@ impl Machine {
 
     fn begin_root(&mut self, parts: &Parts) -> Result<(), Error> {
         let (launch, image) = (parts.spec.launch, parts.spec.image.as_ref().expect("it needs a root"));
-        let (roots, root) = self.attachments.plan_root(launch, image, parts.granted().ids)?;
+        let (roots, root) =
+            self.attachments.plan_root(launch, &parts.spec.role, image, parts.granted().ids)?;
         let reply = self.replies.expect(launch, Need::Root);
         roots.make_then(root, move |made| reply.send(made.map(Some).map_err(root_error)));
         Ok(())

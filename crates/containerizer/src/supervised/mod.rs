@@ -23,6 +23,7 @@ mod recover;
 mod remove;
 mod replies;
 mod requests;
+mod role_dirs;
 mod sockets;
 mod start;
 mod supervisors;
@@ -55,6 +56,7 @@ use requests::Thing;
 
 pub use disk::DiskRule;
 pub use remove::remove_all;
+pub use role_dirs::RoleDir;
 
 /// Where the sandbox is inside a container of `linux`.
 const SANDBOX_INSIDE: &str = proffer_launcher::SANDBOX_PATH;

@@ -21,7 +21,7 @@ impl Machine {
                     Some((identity, process)) => {
                         pids.insert(identity.pid);
                         // After an upgrade the old program keeps what it has, and new launches go to the new one.
-                        if runs_program(identity.pid, &self.options.executor) {
+                        if runs_program(identity.pid, &self.options.executor) && self.hides_covers(instance) {
                             self.shared.current().entry(identity.framework).or_insert(instance);
                         }
                         self.links.insert(instance, Link::living(instance, process));

@@ -4,6 +4,9 @@
 //! it is built. What is bound later, elsewhere, a container can reach. It is therefore looked for such sockets now and
 //! then, and the next launches go to a new supervisor with a new view. Containers that run keep the view they have.
 
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::time::Instant;
 
 use super::link::Link;
@@ -14,9 +17,26 @@ impl Machine {
     /// Writes down what a supervisor that is about to start is going to find, or more.
     pub(super) fn note_sockets(&self, instance: InstanceId) -> Result<(), Error> {
         match self.options.isolation {
-            Isolation::Linux => self.dirs.write_seen(instance, &proffer_launcher::socket_places()),
+            Isolation::Linux => self.dirs.write_seen(instance, &self.hidden()),
             Isolation::Cgroup | Isolation::Process => Ok(()),
         }
+    }
+
+    /// What a new view would hide.
+    fn hidden(&self) -> BTreeSet<PathBuf> {
+        self.covered().chain(proffer_launcher::socket_places()).collect()
+    }
+
+    /// The configured directories, each with its inode number: a directory that replaces a hidden one is not hidden.
+    fn covered(&self) -> impl Iterator<Item = PathBuf> {
+        let covers = self.options.covers.iter().filter(|_| self.options.isolation == Isolation::Linux);
+        covers.filter_map(|dir| Some(dir.join(format!("#{}", dir.metadata().ok()?.ino()))))
+    }
+
+    /// Whether a supervisor that an earlier agent started hides the directories that are configured now.
+    pub(super) fn hides_covers(&self, instance: InstanceId) -> bool {
+        let seen = self.dirs.read_seen(instance);
+        self.covered().all(|dir| seen.contains(&dir))
     }
 
     /// When it is to be looked again.
@@ -30,7 +50,7 @@ impl Machine {
         let Some(every) = self.options.socket_look else { return };
         self.look_at = Instant::now() + every;
         self.attachments.refresh();
-        let places = proffer_launcher::socket_places();
+        let places = self.hidden();
         let current: Vec<InstanceId> = self.shared.current().values().copied().collect();
         for instance in current {
             let Some(link) = self.links.get_mut(&instance).filter(|other| other.is_up()) else {
@@ -38,7 +58,7 @@ impl Machine {
             };
             let seen = link.seen.get_or_insert_with(|| self.dirs.read_seen(instance));
             let Some(new) = places.difference(seen).next() else { continue };
-            tracing::info!(%instance, socket = %new.display(), "a socket is new: the next tasks get a new supervisor");
+            tracing::info!(%instance, path = %new.display(), "a socket or hidden directory is new: the next tasks get a new supervisor");
             // It ends when its last launch is forgotten and it has been idle for a while.
             self.shared.current().retain(|_, current| *current != instance);
         }

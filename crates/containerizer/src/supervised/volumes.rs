@@ -9,6 +9,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, fsta
 use rustix::io::Errno;
 
 use super::attach::root_error;
+use super::role_dirs::HostDirs;
 use crate::{Error, ImageFiles, VolumeFiles};
 
 const PAGE: u64 = 4_096;
@@ -18,7 +19,7 @@ const PAGE: u64 = 4_096;
 pub(super) fn mounts(
     image: &ImageFiles,
     ids: Option<IdRange>,
-    dirs: &[PathBuf],
+    dirs: &HostDirs<'_>,
     roots: &Roots,
 ) -> Result<Vec<RootMount>, Error> {
     let mut mounts: Vec<RootMount> = secrets(image).into_iter().collect();
@@ -29,7 +30,7 @@ pub(super) fn mounts(
                 RootSource::Mount(roots.make(other).map_err(root_error)?)
             }
             VolumeFiles::Host(path) => {
-                RootSource::Path(open(dirs, path, volume.writable).map_err(|why| Error::Refused {
+                RootSource::Path(dirs.open(path, volume.writable).map_err(|why| Error::Refused {
                     field: "container.volumes".into(),
                     why: format!("{}: {why}", path.display()),
                 })?)
@@ -68,7 +69,7 @@ fn secrets(image: &ImageFiles) -> Option<RootMount> {
 }
 
 /// Opens something of the node that tasks may have. Links lead nowhere out of the directory that is allowed, whoever makes them.
-fn open(dirs: &[PathBuf], path: &Path, writable: bool) -> Result<OwnedFd, String> {
+pub(super) fn open(dirs: &[PathBuf], path: &Path, writable: bool) -> Result<OwnedFd, String> {
     let Some((dir, below)) = dirs.iter().find_map(|dir| Some((dir, path.strip_prefix(dir).ok()?))) else {
         return Err(match dirs {
             [] => "this agent lets tasks have no directory of its node (its --volume-dirs)".into(),

@@ -112,6 +112,7 @@ impl Bench {
             disk_default_bytes: 1 << 30,
             enforce_disk: false,
             volume_dirs: Vec::new(),
+            role_volume_dirs: Vec::new(),
             bridge_subnet: None,
             seccomp: Default::default(),
         };
@@ -178,6 +179,7 @@ impl Bench {
         ContainerSpec {
             launch,
             framework: FRAMEWORK,
+            role: proffer_types::Role::star(),
             instance,
             argv: program.argv(),
             env: vec![("PATH".into(), "/usr/bin:/bin".into()), ("PROFFER_SANDBOX".into(), sandbox)],

@@ -110,7 +110,7 @@ fn limits_that_nothing_starts_in_fail_the_launch_clearly() {
                 Event::Started { .. } => {}
                 Event::LaunchFailed { reason, message, .. } => {
                     assert!(
-                        matches!(reason, Reason::LaunchFailed | Reason::ExecFailed),
+                        matches!(reason, Reason::ContainerRefused | Reason::ExecFailed),
                         "{reason:?} {message}"
                     );
                     let short_of = if pids_max == 0 { "clone payload" } else { "memory" };

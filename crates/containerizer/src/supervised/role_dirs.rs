@@ -1,0 +1,175 @@
+//! Which host directories a role may mount.
+//!
+//! The innermost configured directory that contains a volume's source decides. Decisions compare the inodes of what was
+//! opened, not the path that the task wrote, so symbolic links and `..` change nothing.
+
+use std::fs;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use proffer_types::Role;
+
+use super::volumes;
+
+/// A host directory that only one role, and the roles below it, may mount.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoleDir {
+    /// The topmost role that may.
+    pub role: Role,
+    /// An absolute path.
+    pub dir: PathBuf,
+}
+
+/// The host directories, as one launch may use them.
+pub(super) struct HostDirs<'a> {
+    pub(super) role: &'a Role,
+    /// For all roles.
+    pub(super) shared: &'a [PathBuf],
+    pub(super) scoped: &'a [RoleDir],
+}
+
+impl HostDirs<'_> {
+    /// Opens a volume's source, or says why the role may not.
+    pub(super) fn open(&self, path: &Path, writable: bool) -> Result<OwnedFd, String> {
+        if self.scoped.is_empty() {
+            return volumes::open(self.shared, path, writable);
+        }
+        let own = self.scoped.iter().filter(|scope| self.role.is_within(&scope.role)).map(|scope| &scope.dir);
+        let around = own.chain(self.shared).filter(|dir| path.starts_with(dir));
+        let attempts = around.map(|dir| volumes::open(std::slice::from_ref(dir), path, writable));
+        match attempts.reduce(|first, next| first.or_else(|why| next.map_err(|_| why))) {
+            Some(Ok(opened)) => {
+                let real = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+                let real = real.map_err(|error| format!("cannot be resolved: {error}"))?;
+                self.check_inside(&real)?;
+                self.check_contents(&real)?;
+                Ok(opened)
+            }
+            Some(Err(why)) => {
+                // The error must not reveal what another role's directory contains.
+                let existing = path.ancestors().find_map(|above| fs::canonicalize(above).ok());
+                self.check_inside(&existing.unwrap_or_default()).and(Err(why))
+            }
+            None => Err(format!(
+                "is not in a host directory that role {} may mount (the agent's --role-volume-dirs and --volume-dirs)",
+                self.role
+            )),
+        }
+    }
+
+    /// Refuses what is in another role's directory.
+    fn check_inside(&self, real: &Path) -> Result<(), String> {
+        let scoped: Vec<_> = self.scoped.iter().filter_map(|scope| inode(&scope.dir)).collect();
+        let shared: Vec<_> = self.shared.iter().filter_map(|dir| inode(dir)).collect();
+        let mut above = real.ancestors().filter_map(inode);
+        match above.find(|dir| scoped.contains(dir) || shared.contains(dir)) {
+            Some(dir) if scoped.contains(&dir) && !self.owns(dir) => Err(format!(
+                "is in a host directory that is reserved for another role than {} (the agent's --role-volume-dirs)",
+                self.role
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a directory on the way to another role's: a task could read that, or replace a link that leads there.
+    fn check_contents(&self, real: &Path) -> Result<(), String> {
+        let source = inode(real).ok_or("was moved or deleted while it was being opened")?;
+        for scope in self.scoped.iter().filter(|scope| !self.role.is_within(&scope.role)) {
+            if inode(&scope.dir).is_some_and(|dir| self.owns(dir)) {
+                continue;
+            }
+            let resolved: Vec<PathBuf> =
+                scope.dir.ancestors().filter_map(|dir| fs::canonicalize(dir).ok()).collect();
+            if resolved.iter().flat_map(|dir| dir.ancestors()).any(|above| inode(above) == Some(source)) {
+                return Err(format!(
+                    "contains a host directory that is reserved for another role than {} (the agent's \
+                     --role-volume-dirs); mount a subdirectory instead",
+                    self.role
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A directory may be listed for several roles.
+    fn owns(&self, dir: (u64, u64)) -> bool {
+        self.scoped.iter().any(|scope| self.role.is_within(&scope.role) && inode(&scope.dir) == Some(dir))
+    }
+}
+
+fn inode(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|found| (found.dev(), found.ino()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_role_reaches_no_other_roles_directory_by_any_path() {
+        let place = tempfile::tempdir().expect("a directory");
+        let at = |path: &str| place.path().join(path);
+        for dir in [
+            "all/pub",
+            "all/teams/eng/ml",
+            "all/teams/eng/open",
+            "all/teams/eng/src",
+            "all/links",
+            "apart",
+            "far",
+        ] {
+            fs::create_dir_all(at(dir)).expect("directories");
+        }
+        fs::write(at("all/teams/eng/file"), "").expect("a file");
+        symlink("../teams/eng", at("all/pub/eng")).expect("a link");
+        symlink("..", at("all/pub/up")).expect("a link");
+        symlink(at("far"), at("all/links/far")).expect("a link");
+        let scoped = [
+            ("eng", "all/teams/eng"),
+            ("eng/ml", "all/teams/eng/ml"),
+            ("eng", "apart"),
+            ("ops", "apart"),
+            ("eng", "all/links/far"),
+        ]
+        .map(|(role, dir)| RoleDir { role: Role::new(role).expect("a role"), dir: at(dir) });
+        let shared = [at("all"), at("all/teams/eng/open")];
+        let open = |role: &str, path: &str| {
+            HostDirs { role: &Role::new(role).expect("a role"), shared: &shared, scoped: &scoped }
+                .open(&at(path), false)
+        };
+        for (role, path) in [
+            ("eng", "all/teams/eng/src"),
+            ("eng", "all/pub/eng/file"),
+            ("eng/web", "all/teams/eng/src"),
+            ("eng/ml", "all"),
+            ("eng", "apart"),
+            ("ops", "apart"),
+            ("ops", "all/pub"),
+            ("*", "all/teams/eng/open"),
+        ] {
+            open(role, path).unwrap_or_else(|why| panic!("{role} {path}: {why}"));
+        }
+        for (role, path) in [
+            ("ops", "all/teams/eng"),
+            ("ops", "all/teams/eng/file"),
+            ("ops", "all/teams/eng/missing"),
+            ("ops", "all/pub/eng"),
+            ("ops", "all/pub/eng/missing"),
+            ("ops", "all/pub/../teams/eng/src"),
+            ("ops", "all/teams/eng/open/.."),
+            ("ops", "all/teams"),
+            ("ops", "all/pub/up"),
+            ("ops", "all/links"),
+            ("engine", "all/teams/eng/src"),
+            ("*", "apart"),
+            ("eng", "all/teams/eng/ml"),
+            ("eng", "all/teams/eng"),
+        ] {
+            let why = open(role, path).expect_err(&format!("{role} {path}"));
+            assert!(why.contains("--role-volume-dirs"), "{role} {path}: {why}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Two teams on one node: `--role-volume-dirs`.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+
+use proffer_tests::cluster::{Cluster, Framework, Options, info, shell};
+use proffer_types::TaskState;
+
+use super::images::busybox;
+use super::images::registry::Registry;
+use super::{LIMIT, beside_others, good, ran_on};
+
+#[tokio::test]
+async fn a_roles_directory_is_out_of_reach_of_other_roles() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("a_roles_directory_is_out_of_reach_of_other_roles") else { return };
+    let registry = Registry::start(busybox).await;
+    let image = registry.image("lib/box:1");
+    // Tasks without an image do not see the host's /tmp anyway.
+    let place = tempfile::Builder::new().prefix("proffer-test").tempdir_in("/opt").expect("a directory");
+    fs::set_permissions(place.path(), fs::Permissions::from_mode(0o755)).expect("ours");
+    let all = place.path().to_str().expect("a text");
+    for team in ["eng", "pub"] {
+        fs::create_dir(format!("{all}/{team}")).expect("a directory");
+        fs::write(format!("{all}/{team}/file"), team).expect("a file");
+    }
+    symlink("../eng", format!("{all}/pub/link")).expect("a link");
+    let mut cluster = Cluster::prepare(&Options { containerizer: "linux", ..Options::default() });
+    let missing = cluster.agents[0].run_to_end(&["--role-volume-dirs", &format!("eng={all}/typo")]);
+    assert!(String::from_utf8_lossy(&missing.stderr).contains("must exist"), "{missing:?}");
+    cluster.agents[0].flag("--volume-dirs", all);
+    let mut cluster = cluster.started().await;
+
+    // This framework's supervisor starts before the directory is scoped, and outlives the agent.
+    let mut early = Framework::connect(&cluster.addresses(), info("early")).await;
+    let reads = shell(&format!("cat {all}/eng/file"));
+    early.launch(LIMIT, "stays", &shell("exec sleep 300"), None).await;
+    early.launch(LIMIT, "before", &reads, None).await;
+    assert_eq!(early.end_of(LIMIT, "before").await.state, TaskState::Finished);
+    cluster.agents[0].kill();
+    cluster.agents[0].variable("PROFFER_ROLE_VOLUME_DIRS", &format!("eng={all}/eng"));
+    cluster.agents[0].start();
+    cluster.ready(LIMIT).await;
+    early.launch(LIMIT, "after", &reads, None).await;
+    assert_eq!(early.end_of(LIMIT, "after").await.exit_code, Some(1));
+    early.handle.teardown().await.expect("torn down");
+
+    let mount = async |role: &str, dir: &str| {
+        let volume = format!("/data={all}{dir}:ro");
+        cluster
+            .run(
+                LIMIT,
+                &["run", "--role", role, "--image", &image, "--volume", &volume, "--", "cat /data/file"],
+            )
+            .await
+    };
+    assert_eq!(good(mount("eng/ml", "/eng").await), "eng");
+    assert_eq!(good(mount("ops", "/pub").await), "pub");
+    for dir in ["/eng", "/pub/link", ""] {
+        let refused = mount("ops", dir).await;
+        assert!(
+            refused.code == Some(125) && refused.stderr.contains("--role-volume-dirs"),
+            "{dir}: {refused:?}"
+        );
+    }
+    let script = format!("cat {all}/*/file {all}/pub/link/file; true");
+    assert_eq!(good(cluster.run(LIMIT, &["run", "--role", "ops", "--", "sh", "-c", &script]).await), "pub");
+    ran_on();
+}
