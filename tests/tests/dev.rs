@@ -217,3 +217,30 @@ async fn the_first_offer_and_the_first_hello_are_quick() {
     }
     panic!("never quick: {seen:?}");
 }
+
+#[tokio::test]
+async fn agents_have_host_names_of_their_own_and_attributes_as_written() {
+    let _machine = super::beside_others().await;
+    let temp = tempfile::Builder::new().prefix("proffer-").tempdir().expect("a directory");
+    let flags = [
+        "--agent-flag=--attributes=rack:007;release:1.10;size:1e3;serial:12345678901234567;generation:3;speed:2.5",
+        "--agent-flag=--resources=cpus:7;mem:1GiB",
+    ];
+    let dev = Dev::start(
+        temp.path(),
+        &[&["--agents", "2", "--port", &free_ports().to_string()][..], &flags].concat(),
+    )
+    .await;
+    let listed = dev.proffer(&["-o", "json", "agent", "list"]).await;
+    let listed: serde_json::Value = serde_json::from_str(&listed).expect("JSON");
+    let agents = listed["agents"].as_array().expect("a list");
+    let names: BTreeSet<_> = agents.iter().filter_map(|agent| agent["hostname"].as_str()).collect();
+    assert_eq!(names, ["agent-1", "agent-2"].into());
+    let written = serde_json::json!({
+        "rack": "007", "release": "1.10", "size": "1e3", "serial": "12345678901234567", "generation": 3, "speed": 2.5,
+    });
+    assert!(agents.iter().all(|agent| agent["attributes"] == written), "{listed}");
+    let shown = dev.proffer(&["agent", "show", agents[0]["agent_id"].as_str().expect("an id")]).await;
+    assert!(shown.contains("generation=3 rack=007 release=1.10"), "{shown}");
+    dev.interrupt().await;
+}

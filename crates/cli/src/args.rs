@@ -289,6 +289,9 @@ pub(crate) struct DevArgs {
     /// Enable TLS and token authentication. Prints the environment variables that other commands need.
     #[arg(long)]
     pub(crate) secure: bool,
+    /// Pass a flag to every agent, as in --agent-flag=--volume-dirs=/srv/data. May be repeated.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
+    pub(crate) agent_flag: Vec<String>,
 }
 
 /// How tasks are isolated.

@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
+use super::agent_flags::AgentFlags;
 use super::children::{Children, Daemon};
 use super::{programs, secure, share};
 use crate::args::{Containerizer, DevArgs};
@@ -62,6 +63,7 @@ pub(super) struct Layout {
     secure: bool,
     programs: PathBuf,
     shares: Vec<String>,
+    agent_flags: AgentFlags,
     /// Held for as long as the cluster runs.
     _lock: Option<Flock<File>>,
 }
@@ -69,6 +71,7 @@ pub(super) struct Layout {
 impl Layout {
     /// Makes the directories and sees that the ports are free.
     pub(super) fn prepare(args: &DevArgs) -> Result<Self, Failure> {
+        let agent_flags = AgentFlags::new(&args.agent_flag)?;
         let (dir, temporary) = match &args.dir {
             Some(dir) => (make_dir(dir)?, None),
             None => {
@@ -111,6 +114,7 @@ impl Layout {
             secure,
             programs,
             shares,
+            agent_flags,
             _lock,
         };
         layout.check_ports()?;
@@ -233,7 +237,9 @@ impl Layout {
         args.extend(["--runtime-dir".into(), text(&self.runtime_dir(n))]);
         args.extend(["--resources".into(), self.shares[usize::from(n) - 1].clone()]);
         args.extend(["--containerizer".into(), self.containerizer.name().into()]);
-        self.daemon(true, n, "proffer-agent", args, self.dir.join(format!("agent-{n}/log")))
+        args.extend(["--hostname".into(), format!("agent-{n}")]);
+        let daemon = self.daemon(true, n, "proffer-agent", args, self.dir.join(format!("agent-{n}/log")));
+        Daemon { args: self.agent_flags.over(&daemon.args), ..daemon }
     }
 
     fn daemon(&self, agent: bool, n: u16, program: &str, mut args: Vec<String>, log: PathBuf) -> Daemon {
@@ -442,6 +448,7 @@ mod tests {
             secure: false,
             programs: PathBuf::new(),
             shares: vec!["cpus:1".into()],
+            agent_flags: AgentFlags::new(&[]).unwrap(),
             _lock: None,
         };
         let failure = layout.check_ports().unwrap_err();

@@ -1,5 +1,6 @@
 //! `proffer dev`: a cluster of the real programs on this machine, until Ctrl-C.
 
+mod agent_flags;
 mod children;
 mod layout;
 mod programs;

@@ -46,6 +46,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const EXPLAIN_EVERY: Duration = Duration::from_secs(15);
 /// How long the removal of the framework may delay the exit.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an agent that failed to start a task is passed over.
+const BROKEN_PAUSE: Duration = Duration::from_millis(300);
 /// Failures that are listed one by one.
 const FAILURES_LISTED: usize = 10;
 
@@ -104,6 +106,7 @@ struct Run<'a> {
     features_checked: bool,
     lost_since: Option<Instant>,
     lost_told: bool,
+    drop_told: bool,
 }
 
 pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u8, Failure> {
@@ -139,7 +142,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     let run = Run {
         cluster,
         handle,
-        plan: Plan::new(&name, args.array, has_tag(&spec)),
+        plan: Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries),
         spec,
         ports: args.ports.unwrap_or(args.publish.len() as u16),
         detach: args.detach,
@@ -161,6 +164,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         features_checked: false,
         lost_since: None,
         lost_told: false,
+        drop_told: false,
     };
     run.finish(events, signals, done).await
 }
@@ -286,7 +290,26 @@ impl Run<'_> {
     fn on_status(&mut self, task: &TaskId, status: &Status) {
         self.learn_image(status);
         match self.plan.on_status(task, status) {
-            Step::Nothing | Step::Again => {}
+            Step::Nothing => {}
+            Step::Again => {
+                // Once for all tasks of an array: the details differ, and `proffer task list` has them.
+                if !std::mem::replace(&mut self.drop_told, true) {
+                    self.notice(&format!(
+                        "task {task} did not start, launching it again: {}",
+                        exit::words(status)
+                    ));
+                }
+            }
+            Step::Retry { nth, gather } => {
+                if gather {
+                    self.gather(task.clone());
+                }
+                self.notice(&format!(
+                    "task {task}: {}; retry {nth} of {}",
+                    exit::words(status),
+                    self.plan.retries()
+                ));
+            }
             Step::Gather => self.gather(task.clone()),
             Step::Tell => self.explain(text::clean(&status.message)),
             Step::NoImage => {
@@ -320,12 +343,15 @@ impl Run<'_> {
     fn on_offer(&mut self, offer: Offer) {
         let taken = match self.unfit.remove(&offer.agent) {
             true => Vec::new(),
-            false => self.plan.take(&offer.resources, &self.spec.resources, self.ports),
+            false => self.plan.take(offer.agent, &offer.resources, &self.spec.resources, self.ports),
         };
         let handle = self.handle.clone();
         // While more tasks wait, the rest of the offer is too small for them: the default filter applies. Otherwise it
         // may be needed again at once.
-        let filter = if self.plan.wants_offers(true) { None } else { Some(Duration::ZERO) };
+        let filter = match self.plan.wants_offers(true) {
+            true => self.plan.is_broken(offer.agent).then_some(BROKEN_PAUSE),
+            false => Some(Duration::ZERO),
+        };
         if taken.is_empty() {
             self.pending.spawn(async move { Outcome::Asked(handle.decline(vec![offer.id], filter).await) });
             return;
@@ -590,7 +616,7 @@ impl Run<'_> {
 }
 
 /// What it means for our tasks that an agent is taken out of service. A command is not run twice: it may still end in
-/// time, and otherwise it is for whoever started it to run it again.
+/// time, and otherwise it is launched again only with `--retries`.
 fn leaving(agent: &str, unavailability: Option<&Unavailability>) -> String {
     match unavailability {
         Some(planned) => {

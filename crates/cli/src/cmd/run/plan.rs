@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use proffer_types::{Quantities, Resources, Status, TaskId, TaskLaunch, TaskState};
+use proffer_types::{AgentId, Quantities, Reason, Resources, Status, TaskId, TaskLaunch, TaskState};
 
 /// Most tasks whose output is not completely read. The cluster keeps 1,000 finished tasks of a framework, and the
 /// output of one that it dropped cannot be read.
 const UNGATHERED_MAX: usize = 512;
 /// After that limit was reached, offers are requested again only when so few are left, not after every single task.
 const UNGATHERED_FEW: usize = UNGATHERED_MAX / 2;
-/// A task that was never started (DROPPED) is launched again this often.
+/// A task that is never started (DROPPED) is given up after this many launches. Retries do not count.
 const ATTEMPTS_MAX: u32 = 10;
 /// Tasks that try to find out what a tag means, one after the other. With a silent registry each takes half a minute.
 pub(crate) const IMAGE_TRIES: u32 = 3;
@@ -23,13 +23,17 @@ const SPECS_MAX: usize = 200;
 pub(crate) struct Copy {
     /// From 1.
     pub(crate) index: u32,
+    /// From 1. It is part of the name, which must be new.
     attempt: u32,
+    drops: u32,
+    retries: u32,
 }
 
 /// A copy that was given to the cluster.
 #[derive(Clone, Debug)]
 struct Given {
     copy: Copy,
+    agent: AgentId,
     /// Whether the cluster has confirmed the launch.
     launched: bool,
     /// Whether its program may have run, so that there may be output.
@@ -52,8 +56,10 @@ pub(crate) enum Step {
     Nothing,
     /// Its output is there to be read.
     Gather,
-    /// It will be launched again.
+    /// It never started, and will be launched again.
     Again,
+    /// It failed or was lost, and will be launched again: for the `nth` time.
+    Retry { nth: u32, gather: bool },
     /// It says what the task waits for, such as its image. Of an array, only the first task is told of.
     Tell,
     /// No task comes to know what the tag means, and other tasks wait for that.
@@ -77,6 +83,9 @@ pub(crate) struct Plan {
     waits_for_image: bool,
     /// How many have failed at that.
     image_failures: u32,
+    retries: u32,
+    /// Agents that failed to start a task and have started none since; each with whether its next offer is to be declined.
+    broken: BTreeMap<AgentId, bool>,
 }
 
 impl Plan {
@@ -86,14 +95,30 @@ impl Plan {
             name: name.to_owned(),
             array: array.is_some(),
             total,
-            waiting: (1..=total).map(|index| Copy { index, attempt: 1 }).collect(),
+            waiting: (1..=total).map(|index| Copy { index, attempt: 1, drops: 0, retries: 0 }).collect(),
             given: BTreeMap::new(),
             ended: BTreeMap::new(),
             gathering: 0,
             stopping: false,
             waits_for_image: has_tag && total > 1,
             image_failures: 0,
+            retries: 0,
+            broken: BTreeMap::new(),
         }
+    }
+
+    /// Launches each task again up to `retries` times if it fails or is lost.
+    pub(crate) fn with_retries(self, retries: u32) -> Self {
+        Self { retries, ..self }
+    }
+
+    pub(crate) fn retries(&self) -> u32 {
+        self.retries
+    }
+
+    /// Whether the agent has failed to start a task. Its offers are declined only briefly: it may be the only one.
+    pub(crate) fn is_broken(&self, agent: AgentId) -> bool {
+        self.broken.contains_key(&agent)
     }
 
     pub(crate) fn waits_for_image(&self) -> bool {
@@ -112,10 +137,18 @@ impl Plan {
     /// Takes as many copies as `offered` holds, with what each gets of it: `each` and so many ports.
     pub(crate) fn take(
         &mut self,
+        agent: AgentId,
         offered: &Resources,
         each: &Resources,
         ports: u16,
     ) -> Vec<(Copy, Resources)> {
+        // Other agents get their chance first.
+        if self.broken.get_mut(&agent).is_some_and(std::mem::take) {
+            return Vec::new();
+        }
+        // A dropped task waits for an agent that works, if there is one. Others may find out whether this one works again.
+        let spares_dropped =
+            self.is_broken(agent) && self.given.values().any(|given| !self.is_broken(given.agent));
         let mut left = offered.clone();
         let mut taken = Vec::new();
         let launch_max = match ports {
@@ -125,12 +158,17 @@ impl Plan {
         };
         while !self.stopping && taken.len() < launch_max && self.unsettled() + taken.len() < UNGATHERED_MAX {
             let Some(held) = share(&left, each, ports) else { break };
-            let Some(copy) = self.waiting.pop_front() else { break };
+            let Some(copy) = self.waiting.front().copied() else { break };
+            if spares_dropped && copy.drops > 0 {
+                break;
+            }
+            self.waiting.pop_front();
             left.sub(&held).expect("it is a part of it");
             taken.push((copy, held));
         }
         for (copy, _) in &taken {
-            self.given.insert(self.task_id(*copy), Given { copy: *copy, launched: false, started: false });
+            self.given
+                .insert(self.task_id(*copy), Given { copy: *copy, agent, launched: false, started: false });
         }
         taken
     }
@@ -169,12 +207,24 @@ impl Plan {
         let gather = ran && !given.started;
         given.started |= ran;
         self.gathering += usize::from(gather);
-        let copy = given.copy;
+        let Given { copy, agent, .. } = *given;
+        if gather {
+            self.broken.remove(&agent);
+        }
         if status.state.is_terminal() {
             self.given.remove(task);
-            if status.state == TaskState::Dropped && copy.attempt < ATTEMPTS_MAX && !self.stopping {
-                self.waiting.push_back(Copy { attempt: copy.attempt + 1, ..copy });
+            let is_dropped = status.state == TaskState::Dropped;
+            if is_dropped && status.reason == Reason::LaunchFailed {
+                self.broken.insert(agent, true);
+            }
+            let next = Copy { attempt: copy.attempt + 1, ..copy };
+            if is_dropped && copy.drops + 1 < ATTEMPTS_MAX && !self.stopping {
+                self.waiting.push_back(Copy { drops: copy.drops + 1, ..next });
                 return Step::Again;
+            }
+            if is_retried(status) && copy.retries < self.retries && !self.stopping {
+                self.waiting.push_back(Copy { retries: copy.retries + 1, ..next });
+                return Step::Retry { nth: copy.retries + 1, gather };
             }
             self.ended.insert(copy.index, End { task: task.clone(), status: Some(status.clone()) });
             self.image_failures += u32::from(self.waits_for_image);
@@ -262,6 +312,15 @@ impl Plan {
     }
 }
 
+/// Whether a task failed or was lost with its node. One that somebody killed stays dead.
+fn is_retried(status: &Status) -> bool {
+    match status.state {
+        TaskState::Failed | TaskState::GoneByOperator => true,
+        TaskState::Killed => matches!(status.reason, Reason::AgentDraining | Reason::AgentGone),
+        _ => false,
+    }
+}
+
 /// `each` with the lowest free ports; `None` if `offered` has less.
 pub(crate) fn share(offered: &Resources, each: &Resources, ports: u16) -> Option<Resources> {
     let mut held = each.clone();
@@ -275,11 +334,14 @@ pub(crate) fn share(offered: &Resources, each: &Resources, ports: u16) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proffer_types::{Reason, Source};
+    use proffer_types::Source;
+
+    const ONE: AgentId = AgentId(1);
+    const TWO: AgentId = AgentId(2);
 
     /// Copies without ports.
     fn take(plan: &mut Plan, offered: &Resources, each: &Resources) -> Vec<Copy> {
-        plan.take(offered, each, 0).into_iter().map(|(copy, _)| copy).collect()
+        plan.take(ONE, offered, each, 0).into_iter().map(|(copy, _)| copy).collect()
     }
 
     fn r(text: &str) -> Resources {
@@ -347,11 +409,11 @@ mod tests {
     fn each_has_ports_of_its_own() {
         let mut plan = Plan::new("x", Some(9), false);
         let each = r("cpus:1");
-        let taken = plan.take(&r("cpus:9;ports:[31000,31002-31005]"), &each, 2);
+        let taken = plan.take(ONE, &r("cpus:9;ports:[31000,31002-31005]"), &each, 2);
         let held: Vec<_> = taken.into_iter().map(|(_, held)| held).collect();
         assert_eq!(held, [r("cpus:1;ports:[31000,31002]"), r("cpus:1;ports:[31003-31004]")]);
-        assert!(plan.take(&r("cpus:9"), &each, 1).is_empty(), "an offer without ports is none");
-        assert_eq!(plan.take(&r("cpus:9"), &each, 0).len(), 7);
+        assert!(plan.take(ONE, &r("cpus:9"), &each, 1).is_empty(), "an offer without ports is none");
+        assert_eq!(plan.take(ONE, &r("cpus:9"), &each, 0).len(), 7);
     }
 
     #[test]
@@ -390,6 +452,49 @@ mod tests {
         assert_eq!(plan.on_status(&id(&plan, copy), &status(TaskState::Dropped)), Step::Nothing);
         assert!(plan.is_over(), "but not for ever");
         assert_eq!(plan.ends()[&1].status.as_ref().unwrap().state, TaskState::Dropped);
+    }
+
+    #[test]
+    fn a_dropped_task_waits_for_an_agent_that_works() {
+        let (mut plan, each) = (Plan::new("x", Some(2), false), r("cpus:1"));
+        let dropped = Status::new(TaskState::Dropped, Reason::LaunchFailed, Source::Agent);
+        let first = plan.take(ONE, &each, &each, 0)[0].0;
+        let second = plan.take(TWO, &each, &each, 0)[0].0;
+        assert_eq!(plan.on_status(&id(&plan, first), &dropped), Step::Again);
+        assert!((0..5).all(|_| plan.take(ONE, &each, &each, 0).is_empty()), "the other agent works");
+        plan.on_status(&id(&plan, second), &dropped);
+        assert!(plan.take(TWO, &each, &each, 0).is_empty(), "a third one gets its chance");
+        let again = plan.take(TWO, &each, &each, 0)[0].0;
+        plan.on_status(&id(&plan, again), &status(TaskState::Running));
+        assert!(plan.is_broken(ONE) && !plan.is_broken(TWO));
+    }
+
+    #[test]
+    fn retries_are_for_failures_and_losses_and_are_counted() {
+        let steps = |ends: &[(TaskState, Reason)]| {
+            let (mut plan, each) = (Plan::new("x", None, false).with_retries(2), r("cpus:1"));
+            let step = |(state, reason): &(TaskState, Reason)| {
+                let copy = take(&mut plan, &each, &each)[0];
+                plan.on_status(&id(&plan, copy), &Status::new(*state, *reason, Source::Agent))
+            };
+            ends.iter().map(step).collect::<Vec<_>>()
+        };
+        let retry = |nth| Step::Retry { nth, gather: false };
+        let (failed, dropped) =
+            ((TaskState::Failed, Reason::HostRebooted), (TaskState::Dropped, Reason::None));
+        assert_eq!(
+            steps(&[failed, dropped, failed, failed]),
+            [retry(1), Step::Again, retry(2), Step::Nothing]
+        );
+        let lost =
+            [(TaskState::GoneByOperator, Reason::AgentGone), (TaskState::Killed, Reason::AgentDraining)];
+        assert_eq!(steps(&lost), [retry(1), retry(2)]);
+        assert_eq!(steps(&[(TaskState::Killed, Reason::KilledByOperator)]), [Step::Nothing]);
+        assert_eq!(
+            steps(&[(TaskState::Unreachable, Reason::AgentLost)]),
+            [Step::Nothing],
+            "it may still run"
+        );
     }
 
     #[test]
