@@ -29,7 +29,7 @@ impl AttributeValue {
         /// Clients read JSON numbers as doubles, which keep this many digits.
         const DIGITS_MAX: usize = 15;
         let is_short = text.bytes().filter(u8::is_ascii_digit).count() <= DIGITS_MAX;
-        let number = parse_milli(text).ok().filter(|number| is_short && milli(*number).to_string() == text);
+        let number = parse_milli(text).ok().filter(|number| is_short && milli(*number) == text);
         number
             .and_then(|number| number.try_into().ok())
             .map_or_else(|| Self::Text(text.to_owned()), Self::Milli)
