@@ -277,7 +277,7 @@ impl Worker {
             () = elected(self.leader.clone(), self.epoch, address) => Ok(Err(Status::unavailable(REPLACED))),
         };
         let (outcome, why) = match opened {
-            Err(_) => (Outcome::Nowhere, format!("does not answer within {} s", FIRST_ANSWER.as_secs())),
+            Err(_) => (Outcome::Nowhere, format!("does not respond within {} s", FIRST_ANSWER.as_secs())),
             Ok(Err(status)) => refused(&status),
             Ok(Ok(response)) => self.serve(address, (stream, encrypted), response.into_inner(), closed).await,
         };
@@ -436,13 +436,13 @@ fn refused(status: &Status) -> (Outcome, String) {
     }
     // Such a status was made on this side: the connection broke, or what answers does not speak HTTP/2.
     if let Some(error) = std::error::Error::source(status) {
-        let why = format!("does not answer as a master does ({}): is the address right?", cause(error));
+        let why = format!("does not respond like a master ({}): is the address correct?", cause(error));
         return (Outcome::Nowhere, why);
     }
     let message = status.message();
     let why = match status.code() {
         Code::Unimplemented if message.is_empty() => "serves no agents: is it a master's address?".to_owned(),
-        Code::Unimplemented => format!("does not know what this agent's version asks for: {message}"),
+        Code::Unimplemented => format!("does not support this agent's version: {message}"),
         Code::InvalidArgument | Code::OutOfRange => format!("refuses this agent: {message}"),
         Code::Unavailable => format!("cannot open a session now: {message}"),
         // The agent keeps its key and goes on trying: it may be known again.
@@ -536,7 +536,7 @@ mod tests {
         };
         assert_eq!(why(Status::invalid_argument("ports: 70000")), "refuses this agent: ports: 70000");
         assert!(why(Status::unimplemented("")).contains("address"));
-        assert!(why(Status::unimplemented("volumes")).contains("version asks for: volumes"));
+        assert!(why(Status::unimplemented("volumes")).contains("version: volumes"));
         let mut follows = Status::unavailable("no");
         follows.metadata_mut().insert(LEADER_TRAILER, "a:1".parse().expect("a value"));
         assert!(matches!(refused(&follows), (Outcome::Redirect(leader), _) if leader == "a:1"));

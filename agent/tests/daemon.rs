@@ -160,7 +160,7 @@ fn says_why_it_has_no_session() {
     // A port on which something else listens.
     let dir = tempfile::tempdir().unwrap();
     let other = Daemon::start(dir.path(), "127.0.0.1:1", &no_executor(), "process");
-    logs(&other.listen, &["does not answer as a master does"]);
+    logs(&other.listen, &["does not respond like a master"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

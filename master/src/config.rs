@@ -345,7 +345,7 @@ fn parse_peers(text: &str) -> Result<Vec<(u64, String)>, String> {
         let (id, address) = item.split_once('=').ok_or_else(|| format!("`{item}` is not ID=HOST:PORT"))?;
         let id = parse_number(id.trim(), 1, u64::MAX)?;
         if peers.iter().any(|(known, _)| *known == id) {
-            return Err(format!("master {id} is there twice"));
+            return Err(format!("master {id} is listed twice"));
         }
         peers.push((id, parse_address(address, PORT)?));
     }
@@ -370,7 +370,7 @@ mod tests {
             "id: `0`",
             "listen: 0.0.0.0",
             "advertise:",
-            "master 1 is there twice",
+            "master 1 is listed twice",
             "heartbeat-ms: `1`",
             "`peer`",
         ];

@@ -268,7 +268,7 @@ async fn a_master_of_the_version_before_is_upgraded() {
         assert_eq!(finished.code, Some(0), "{finished:?}");
     }
     let later = cluster.run(LIMIT, &["master", "add", "2"]).await;
-    assert!(later.stderr.contains("no master 2 asks to join"), "{later:?}");
+    assert!(later.stderr.contains("master 2 has not requested to join"), "{later:?}");
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
 
@@ -337,7 +337,7 @@ async fn a_master_says_which_others_it_cannot_reach_and_why() {
     let stranger = std::net::TcpListener::bind(&addresses[2]).expect("its address");
     std::thread::spawn(move || stranger.incoming().for_each(drop));
     cluster.masters[0].start();
-    for (id, why) in [(2, "nothing listens there"), (3, "does not answer as a master does")] {
+    for (id, why) in [(2, "nothing listens there"), (3, "does not respond like a master")] {
         let start = format!("no connection to master {id} at {}", addresses[id - 1]);
         let log = &cluster.masters[0];
         let said = until(&start, LIMIT, async || {

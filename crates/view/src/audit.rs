@@ -41,7 +41,7 @@ pub enum AuditFault {
     Unreadable { file: String, line: usize, why: String },
     #[error("{file}, line {line}: the line before it was changed, or lines between them are missing")]
     Broken { file: String, line: usize },
-    #[error("{first} and {second} tell different things of entry {index} of the log")]
+    #[error("{first} and {second} disagree about log entry {index}")]
     Differ { first: String, second: String, index: u64 },
 }
 

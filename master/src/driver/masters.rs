@@ -90,8 +90,7 @@ impl View<'_> {
         let Some(newcomer) = self.status.newcomers.iter().find(|newcomer| newcomer.id == id.0) else {
             let peers: Vec<String> = masters.iter().map(|m| format!("{}={}", m.id.0, m.address)).collect();
             return Err(not_now(format!(
-                "no master {0} asks to join. Start it first, with an empty data directory: proffer-master --id {0} --join \
-                 --peers {1}, and its own --listen and --advertise",
+                "master {0} has not requested to join. Start it first, with an empty data directory: proffer-master --id {0} --join --peers {1}, and its own --listen and --advertise",
                 id.0,
                 peers.join(",")
             )));

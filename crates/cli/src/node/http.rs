@@ -39,8 +39,8 @@ pub(crate) async fn health(agent: SocketAddr) -> Health {
     let asked = async { get(TcpStream::connect(agent).await?, "/readyz").await };
     match timeout(PATIENCE, asked).await {
         Ok(Ok(answer)) => judge(&answer),
-        Ok(Err(error)) => Health::Absent(format!("it does not answer at {agent}: {error}")),
-        Err(_) => Health::Absent(format!("it does not answer at {agent}")),
+        Ok(Err(error)) => Health::Absent(format!("it does not respond at {agent}: {error}")),
+        Err(_) => Health::Absent(format!("it does not respond at {agent}")),
     }
 }
 
@@ -50,7 +50,7 @@ fn judge(answer: &str) -> Health {
         return Health::In;
     }
     let body: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
-    let reason = body["reason"].as_str().unwrap_or("it does not say why").to_owned();
+    let reason = body["reason"].as_str().unwrap_or("it gives no reason").to_owned();
     // What the agent says when it is connected and something on its machine is wrong.
     if reason.starts_with("no task can be started") { Health::Troubled(reason) } else { Health::Out(reason) }
 }

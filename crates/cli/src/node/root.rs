@@ -56,7 +56,7 @@ pub(crate) fn credentials(keyring: &Keyring) -> Result<Credentials, Failure> {
 /// The keys of this machine's master.
 pub(crate) fn keyring(config_dir: &Path) -> Result<(Keyring, PathBuf), Failure> {
     let next = "run this as root on a master: sudo proffer …";
-    let none = || Failure::new(Code::NotFound, "this machine has no master with keys").next(next);
+    let none = || Failure::new(Code::NotFound, "this machine has no secured master").next(next);
     let master = Master::read(config_dir)?.ok_or_else(none)?;
     match Keyring::open(&master.keys_dir) {
         Ok(keyring) => Ok((keyring.ok_or_else(none)?, master.keys_dir)),

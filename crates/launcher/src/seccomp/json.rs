@@ -174,7 +174,7 @@ fn action(name: &str, errno: Option<u16>, at: &str) -> Result<Action, ProfileErr
         "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => Action::KillThread,
         "SCMP_ACT_KILL_PROCESS" => Action::KillProcess,
         "SCMP_ACT_NOTIFY" | "SCMP_ACT_TRACE" => {
-            return Err(wrong(at, format!("{name} needs somebody to ask, and there is nobody")));
+            return Err(wrong(at, format!("{name} is not supported")));
         }
         _ => return Err(wrong(at, format!("unknown action {name:?}"))),
     })

@@ -174,7 +174,7 @@ fn what_a_profile_may_not_say_is_named() {
         (r#"{"defaultAction":"SCMP_ACT_ALLOW","flags":[]}"#.to_owned(), "unknown field `flags`"),
         (
             r#"{"defaultAction":"SCMP_ACT_NOTIFY"}"#.to_owned(),
-            "defaultAction: SCMP_ACT_NOTIFY needs somebody",
+            "defaultAction: SCMP_ACT_NOTIFY is not supported",
         ),
         (
             r#"{"defaultAction":"SCMP_ACT_ALLOW","architectures":["SCMP_ARCH_S390X"]}"#.to_owned(),

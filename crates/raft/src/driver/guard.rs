@@ -93,7 +93,7 @@ impl Connection {
     fn check(&self) -> io::Result<()> {
         let guard = &self.registered.shared.options.guard;
         match self.wrapped {
-            true if guard.era() != self.era => Err(io::Error::other("masters prove anew who they are")),
+            true if guard.era() != self.era => Err(io::Error::other("masters must authenticate again")),
             false if !guard.accepts_plain() => {
                 Err(io::Error::other("it is not encrypted, which is not allowed any more"))
             }

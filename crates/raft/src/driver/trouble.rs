@@ -64,8 +64,7 @@ pub(super) fn unreachable(error: &io::Error) -> io::Error {
 /// Something accepted the connection but did not say hello.
 pub(super) fn no_hello(error: &io::Error) -> io::Error {
     let what = format!(
-        "what listens there does not answer as a master does ({error}): check its address in --peers, and whether \
-         that master is stuck"
+        "the listener at that address does not respond like a master ({error}): check its address in --peers, and whether that master is stuck"
     );
     io::Error::new(error.kind(), what)
 }

@@ -81,7 +81,7 @@ pub fn unknown_status() -> pb::Status {
         state: pb::TaskState::Unknown.into(),
         reason: proffer_types::Reason::Reconciliation.name().into(),
         source: pb::Source::Master.into(),
-        message: "the cluster knows no such task: it never was, or it ended and was acknowledged".into(),
+        message: "the cluster has no record of this task: it never existed, or its terminal status was acknowledged".into(),
         ..Default::default()
     }
 }
