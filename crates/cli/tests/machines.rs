@@ -12,6 +12,12 @@
 )]
 mod net;
 
+#[path = "machines/manual.rs"]
+mod manual;
+#[path = "machines/operator.rs"]
+mod operator;
+#[path = "machines/released.rs"]
+mod released;
 #[path = "machines/reuse.rs"]
 mod reuse;
 #[path = "machines/site.rs"]

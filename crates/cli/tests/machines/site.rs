@@ -25,8 +25,9 @@ while :; do sleep 1000 & wait; done"#;
 
 /// A machine that runs. Everything on it ends when this is dropped.
 pub(crate) struct Machine {
-    name: &'static str,
-    dir: PathBuf,
+    pub(crate) name: &'static str,
+    pub(crate) address: String,
+    pub(crate) dir: PathBuf,
     bin: PathBuf,
     network: String,
     first: Child,
@@ -35,14 +36,14 @@ pub(crate) struct Machine {
 
 impl Machine {
     fn start(name: &'static str, dir: &Path, bin: &Path, net: &mut Net) -> Result<Self, String> {
-        let (node, _) = net.add()?;
+        let (node, address) = net.add()?;
         let dir = dir.join(name);
         for part in ["etc", "work", "lib", "log"] {
             fs::create_dir_all(dir.join(part)).map_err(|error| error.to_string())?;
         }
         let network = format!("/run/netns/{}", net.namespace(node));
         let (first, pid) = begin(name, &dir, bin, &network)?;
-        Ok(Self { name, dir, bin: bin.to_owned(), network, first, pid })
+        Ok(Self { name, address, dir, bin: bin.to_owned(), network, first, pid })
     }
 
     /// Runs a line in a shell, as root of this machine.

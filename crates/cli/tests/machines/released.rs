@@ -1,0 +1,68 @@
+//! What release 0.2.0 (`0bb04bf`) stored on a machine with a secured master and an agent, both killed with SIGKILL.
+//!
+//! The cluster had a rotated key, the secret `eng/db`, a removed account, a cached image and three ended tasks. The archive's
+//! home directory has a backup, the recovery key, tokens, the image's name, and the output of `ps -a -o json`. None of these
+//! keys protects anything.
+
+use serde_json::Value;
+
+use crate::operator::{OPERATE, Operator};
+use crate::site::site;
+
+const ARCHIVE: &[u8] = include_bytes!("../../../../tests/data/0bb04bf/secured.tar.gz");
+const MACHINE: &str = "released";
+const UNPACK: &str = "tar -C / --numeric-owner --xattrs --xattrs-include='*' -xzf secured.tar.gz
+chown -R proffer: /var/lib/proffer/master /var/lib/proffer/master-keys
+install -d -m 700 /var/lib/tools /var/lib/images
+cp \"$(command -v busybox)\" /var/lib/tools/";
+/// The image's source is gone, so it can only come from the agent's store.
+const READ: &str = "PROFFER_TOKEN=$(cat ci.token) proffer run --role eng --image $(cat image) --secret eng/db=db \
+                    --volume /tools=/var/lib/tools:ro -- /tools/busybox cat /etc/greeting /run/secrets/db";
+
+#[test]
+fn secured_data_and_backup_of_0_2_0_open() {
+    let test = "secured_data_and_backup_of_0_2_0_open";
+    if std::env::consts::ARCH != "x86_64" {
+        return println!("SKIPPED: {test}: the stored image is for x86-64");
+    }
+    let Some(site) = site(test, [MACHINE]) else { return };
+    let you = Operator::new(&site, OPERATE);
+    std::fs::write(you.machine(MACHINE).dir.join("lib/home/secured.tar.gz"), ARCHIVE).expect("written");
+    you.on(MACHINE, UNPACK);
+    you.on(MACHINE, "systemctl start proffer-master proffer-agent");
+    is_complete(&you);
+    you.on(MACHINE, "proffer admin finish-upgrade\nsystemctl restart proffer-master");
+    is_complete(&you);
+    you.on(MACHINE, "proffer admin audit verify /var/lib/proffer/master/audit.jsonl");
+
+    you.on(
+        MACHINE,
+        "systemctl kill proffer-master
+         find /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth 1 -delete
+         sed -i 's/^id = 1$/id = 2/' /etc/proffer/master.toml",
+    );
+    let refusal = you.attempt(MACHINE, "proffer admin snapshot restore proffer.backup").expect_err("no key");
+    assert!(refusal.contains("--recovery-key-file"), "{refusal}");
+    you.on(MACHINE, "proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key");
+    you.on(MACHINE, "systemctl start proffer-master");
+    is_complete(&you);
+}
+
+fn is_complete(you: &Operator<'_>) {
+    let as_admin = |command: &str| format!("PROFFER_TOKEN=$(cat ops.token) proffer {command} -o json");
+    let json = |command: &str| serde_json::from_str::<Value>(&you.on(MACHINE, command)).expect("JSON");
+    you.until(MACHINE, &as_admin("agent list"), |list| list["agents"][0]["connected"] == true);
+
+    let (then, now) = (json("cat tasks.json"), json(&as_admin("ps -a")));
+    let tasks = |list: &Value| list["tasks"].as_array().expect("a list").clone();
+    assert_eq!(tasks(&then).len(), 3);
+    for old in tasks(&then) {
+        let new = tasks(&now).into_iter().find(|task| task["launch_id"] == old["launch_id"]);
+        let new = new.unwrap_or_else(|| panic!("{old} is not in {now}"));
+        for (field, value) in old.as_object().expect("an object") {
+            assert_eq!(&new[field], value, "{field} of {}", old["task_id"]);
+        }
+    }
+    assert_eq!(you.on(MACHINE, READ), "hello from the image\nold secret");
+    you.attempt(MACHINE, "PROFFER_TOKEN=$(cat revoked.token) proffer ps").expect_err("it stays revoked");
+}

@@ -1,0 +1,48 @@
+#!/bin/sh
+# Stands in for systemd on a test machine: runs the daemons with the users and arguments of their units.
+verb= now= units=
+for word; do
+    case $word in
+        --now) now=1 ;;
+        -*) ;;
+        *) if [ -z "$verb" ]; then verb=$word; else units="$units ${word%.service}"; fi ;;
+    esac
+done
+
+pid() { cat "/run/$1.pid" 2>/dev/null; }
+active() { [ -n "$(pid "$1")" ] && [ -e "/proc/$(pid "$1")/exe" ]; }
+
+start() {
+    kind=${1#proffer-}
+    if active "$1" || [ ! -e "/etc/proffer/$kind.toml" ]; then return 0; fi
+    if [ "$kind" = master ]; then user=proffer port=5050; else user=root port=5051; fi
+    mkdir -p /var/log/proffer
+    (cd / && exec env -i PATH="$PATH" setsid setpriv --reuid=$user --regid=$user --clear-groups \
+        "$1" --config "/etc/proffer/$kind.toml") </dev/null >>"/var/log/proffer/$kind.log" 2>&1 &
+    echo $! >"/run/$1.pid"
+    # Type=notify: the start is complete when the port is open.
+    until [ -n "$(ss -Hltn "sport = :$port")" ]; do
+        active "$1" || { echo "Job for $1.service failed" >&2; return 1; }
+        sleep 0.05
+    done
+}
+
+stop() {
+    if active "$1"; then kill "-${2:-TERM}" "$(pid "$1")"; fi
+    while active "$1"; do sleep 0.05; done
+    rm -f "/run/$1.pid"
+}
+
+for unit in $units; do
+    case $verb in
+        start) start "$unit" ;;
+        stop) stop "$unit" ;;
+        kill) stop "$unit" KILL ;;
+        restart) stop "$unit" && start "$unit" ;;
+        enable) [ -z "$now" ] || start "$unit" ;;
+        disable) [ -z "$now" ] || stop "$unit" ;;
+        is-active) if active "$unit"; then echo active; else echo inactive; false; fi ;;
+        cat) ;;
+        *) echo "systemctl $verb is not modeled" >&2; false ;;
+    esac || exit
+done
