@@ -1,5 +1,8 @@
 //! Clusters with encryption and identities: from plaintext to there, and through changes of their keys.
 
+mod restore;
+mod revocation;
+
 use std::fs;
 use std::net::SocketAddr;
 use std::time::SystemTime;
@@ -12,12 +15,14 @@ use proffer_identity::authority::{Authority, Key};
 use proffer_identity::client::Client;
 use proffer_identity::keyring::{Keyring, dir_of, open_authority, record_of};
 use proffer_identity::seal::ClusterKey;
+use proffer_identity::token::Token;
 use proffer_tests::cluster::{Cluster, Framework, Options, Ran, info, ran, shell, until, until_true};
 use proffer_types::{MasterId, TaskState};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::Command;
 
+use super::access::Secured;
 use super::masters::{Load, voters};
 use super::{LIMIT, beside_others, good, python};
 
@@ -46,6 +51,13 @@ pub(super) async fn on_master(cluster: &Cluster, master: usize, args: &[&str]) -
     // A key is made there before it is known what the machine becomes.
     let own: &[&str] = if args[0] == "join" { &["--work-dir", &work] } else { &[] };
     cluster.run(LIMIT, &[args, &["--config-dir", &dir], own].concat()).await
+}
+
+/// Runs `proffer` with an account's token.
+async fn run_as(secured: &Secured, token: &Token, args: &[&str]) -> Ran {
+    let mut command = secured.cluster.proffer(&secured.addresses(), args);
+    command.env("PROFFER_TOKEN", token.text());
+    ran(command, LIMIT).await
 }
 
 /// Gives keys to a cluster of three masters. Returns the administrator's token.
