@@ -22,7 +22,8 @@ use tracing::warn;
 
 use writer::Writer;
 
-const FILE: &str = "audit.jsonl";
+/// The name of the log in the data directory. Older parts have a number behind it.
+pub(crate) const FILE: &str = "audit.jsonl";
 /// Lines that wait for the disk.
 const WAITING_MAX: usize = 4_096;
 /// Refusals that are written in a second, and as many readings: nobody may fill the disk.

@@ -19,6 +19,7 @@ use proffer_types::{Master, MasterId, TaskState};
 use proffer_view::text::{age, now_ms};
 use proffer_wire::log::{decode_entry, decode_segment, encode_segment};
 
+use crate::audit;
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use dirs::Created;
@@ -65,14 +66,27 @@ pub fn restore(
             return Err(error.context(unchanged()));
         }
     };
+    let audit = set_audit_aside(dir).context("the backup is restored, but its changes may not be audited")?;
     dirs::hand_over(config).context("the backup is restored, but the master may not be able to read it")?;
     Ok(format!(
         "Restored cluster {cluster} as of log index {applied} into {}: {summary}. This is recovery generation \
          {generation}.\n\
-         Later changes are lost: agents stop the tasks that were launched after the backup.\n{installed}{valid}{}",
+         Later changes are lost: agents stop the tasks that were launched after the backup.\n{audit}{installed}{valid}{}",
         dir.display(),
         next(config, keys.is_some())
     ))
+}
+
+/// An audit log that has survived is ahead of the backup, and would skip new entries as seen. Returns what to tell the operator.
+fn set_audit_aside(dir: &Path) -> anyhow::Result<String> {
+    let names = fs::read_dir(dir)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let logs: Vec<String> = names.filter(|name| name.starts_with(audit::FILE)).collect();
+    if logs.is_empty() {
+        return Ok(String::new());
+    }
+    let kept = free_name(dir);
+    move_parts(dir, &kept, logs.iter().map(String::as_str))?;
+    Ok(format!("The previous audit log is in {}.\n", kept.display()))
 }
 
 fn open(file: &Path) -> anyhow::Result<Backup> {
@@ -235,8 +249,9 @@ fn summary(registry: &Registry) -> String {
 
 fn next(config: &Config, is_secured: bool) -> String {
     let how = if is_secured { "`proffer auth join-token --master`" } else { "`proffer master add`" };
+    let start = if config.peers.is_empty() { "Start" } else { "Remove `peers` from master.toml, and start" };
     format!(
-        "Start master {}, without `peers` in its configuration. Then add other masters, each with an empty data directory: \
+        "{start} master {}. Then add other masters, each with an empty data directory: \
          {how}. If the masters' addresses changed, update agents and frameworks.",
         config.id
     )

@@ -16,7 +16,7 @@ const USER: &str = "proffer";
 const OWN: [&str; 7] =
     ["identity", "log", "snapshot", "lock", "required", "recovery-key-shown", "unused.json"];
 /// The same for files that are numbered.
-const OWN_PREFIXES: [&str; 3] = ["audit.jsonl", "keyring.", super::BEFORE];
+const OWN_PREFIXES: [&str; 3] = [crate::audit::FILE, "keyring.", super::BEFORE];
 
 /// Directories that were created, the outermost first.
 #[derive(Default)]

@@ -227,7 +227,7 @@ impl Prepared {
         }
         Ok(format!(
             "{report}\nThe keys of all other masters are revoked. If their disks may be in untrusted hands, run `proffer \
-             master remove ID --stolen` once this master runs.\n"
+             auth rotate-key` once this master runs, and change the secrets.\n"
         ))
     }
 }

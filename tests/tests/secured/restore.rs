@@ -94,11 +94,14 @@ async fn a_backup_and_the_recovery_key_restore_a_secured_cluster() {
     fs::write(&key, format!("\u{feff}{right}\r\nstore this key separately\r\n")).expect("ours");
     // As the package leaves it.
     fs::create_dir(&data).expect("ours");
+    fs::write(data.join("audit.jsonl"), "").expect("ours");
     let _ = chown(&data, Some(NOBODY), Some(NOBODY));
     let owner = owners(&data)[0];
     let restored = master.run_to_end(&["restore", &backup, "--recovery-key-file", &key]);
     assert!(restored.status.success(), "{restored:?}");
     assert!([owners(&data), owners(&dir_of(&data))].concat().iter().all(|uid| *uid == owner));
+
+    assert!(data.join("before-recovery/audit.jsonl").exists(), "a log that is ahead would skip entries");
 
     let (keys, state) = (keyring(master), state_of(&data, u64::MAX));
     let secret = state.access().secret(&Role::new("eng").expect("a role"), "db").expect("the secret");

@@ -155,6 +155,7 @@ fn announce(id: MasterId, before: &GetAccessResponse, left_out: &[u64], out: &Ou
     if !out.is_quiet() {
         tell!(
             "master {} is revoked, and its keys cannot decrypt anything written from now on. Remaining steps:\n  \
+             add a master in its place: proffer auth join-token --master\n  \
              save the new recovery key: sudo proffer auth recovery-key\n  \
              replace the tokens that pin a previous CA, then: proffer auth retire-ca",
             id.0
