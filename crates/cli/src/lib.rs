@@ -55,6 +55,14 @@ async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
         credentials::set(Some(root.credentials));
     }
     let cluster = cmd::Cluster::new(masters, out);
+    let needs = cmd::auth::advice::needs(&cli.verb);
+    match execute(cli, cluster.clone(), out).await {
+        Err(failure) => Err(cmd::auth::advice::refine(&cluster, needs, failure).await),
+        done => done,
+    }
+}
+
+async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail::Failure> {
     let named = cli.named_masters();
     match cli.verb {
         Verb::Dev(args) => return cmd::dev::dev(args, out).await,

@@ -28,6 +28,7 @@ use crate::fail::Failure;
 use crate::render::{Offer, Out, Status};
 
 /// The cluster that verbs speak to.
+#[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) masters: Vec<String>,
     pub(crate) admin: AdminClient,

@@ -1,5 +1,6 @@
 //! `proffer auth`
 
+pub(crate) mod advice;
 mod create;
 pub(crate) mod keys;
 pub(crate) mod machines;

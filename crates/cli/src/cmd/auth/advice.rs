@@ -1,0 +1,82 @@
+//! Advice for a command that was denied.
+//!
+//! Most commands read something before they change it. If that read is denied, the master advises a grant that allows the read
+//! and not the command.
+
+use proffer_client::access::{self, CheckAccessRequest};
+use proffer_types::access::{Action, Grant, Subtree};
+
+use crate::args::access::{AuthVerb, SecretVerb, TokenVerb};
+use crate::args::{AdminVerb, AgentVerb, FrameworkVerb, ImageVerb, MasterVerb, Verb};
+use crate::cmd::Cluster;
+use crate::fail::{Code, Failure};
+use crate::render::text::clean;
+
+/// The permissions that a command needs, as far as its arguments tell.
+pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
+    let everywhere = |action| vec![(action, Subtree::All)];
+    let to_grant = |grant: &Grant, users: &[String]| {
+        let is_plain = users.iter().all(|user| user == "nobody");
+        (Action::ChangeAccess, if is_plain { grant.roles.clone() } else { Subtree::All })
+    };
+    match verb {
+        Verb::Agent(AgentVerb::Gone { revoke: true, .. })
+        | Verb::Auth(AuthVerb::JoinToken(_))
+        | Verb::Framework(FrameworkVerb::Give { .. }) => everywhere(Action::ChangeAccess),
+        Verb::Agent(
+            AgentVerb::Drain(_)
+            | AgentVerb::Deactivate { .. }
+            | AgentVerb::Reactivate { .. }
+            | AgentVerb::Gone { .. },
+        )
+        | Verb::Image(ImageVerb::Pull { .. } | ImageVerb::Prune { .. }) => everywhere(Action::ChangeAgents),
+        Verb::Master(MasterVerb::Add { .. } | MasterVerb::Remove { .. } | MasterVerb::Transfer { .. })
+        | Verb::Admin(AdminVerb::FinishUpgrade)
+        | Verb::Auth(
+            AuthVerb::RotateKey | AuthVerb::RotateCa | AuthVerb::RetireCa | AuthVerb::RequireTls { .. },
+        ) => everywhere(Action::ChangeMasters),
+        Verb::Auth(AuthVerb::Grant(args) | AuthVerb::Withdraw(args)) => {
+            vec![to_grant(&args.grant, &args.as_user)]
+        }
+        Verb::Auth(AuthVerb::Token(TokenVerb::Create(args))) => {
+            args.grant.iter().map(|grant| to_grant(grant, &args.as_user)).collect()
+        }
+        Verb::Secret(SecretVerb::Put { secret } | SecretVerb::Delete { secret }) => {
+            vec![(Action::ChangeSecret, Subtree::Below(secret.role.clone()))]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Replaces a denial that advises a grant by one about the first of `needs` that the caller lacks.
+pub(crate) async fn refine(cluster: &Cluster, needs: Vec<(Action, Subtree)>, failure: Failure) -> Failure {
+    // Anything after the advice, such as an unknown outcome, must not be lost.
+    let advises =
+        failure.what.contains("`proffer auth grant ") && !failure.what.contains("outcome is unknown");
+    if failure.code != Code::Denied || !advises {
+        return failure;
+    }
+    for (action, roles) in needs {
+        let request = CheckAccessRequest {
+            action: action.name().into(),
+            role: roles.to_string(),
+            ..Default::default()
+        };
+        let Ok(answer) = access::check(&cluster.admin, request).await else { break };
+        let Some(grant) = answer.grant.filter(|_| !answer.allowed) else { continue };
+        let caller = clean(&answer.caller);
+        let account = caller.strip_prefix("account ").unwrap_or(&caller);
+        let place = match roles {
+            Subtree::All => "for the whole cluster".to_owned(),
+            Subtree::Below(role) => format!("in role {role}"),
+        };
+        let what = format!(
+            "{caller} lacks the permission {} {place}: an administrator can allow it with `proffer auth grant {account} {}:{}`",
+            action.name(),
+            grant.policy,
+            grant.roles
+        );
+        return Failure { what, ..failure };
+    }
+    failure
+}
