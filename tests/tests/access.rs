@@ -555,7 +555,7 @@ async fn administrators_are_told_who_may_come_in() {
     for (token, is_told) in [(&ops, true), (&eye, false)] {
         let way = Way::Tls(Client::new(secured.keyring.trust()), Some(token.text()));
         let (_, page) = get(&secured.addresses()[0], &way, "/ui/events?kind=access").await;
-        assert_eq!(page.contains("account ci was granted framework:eng"), is_told, "{page}");
+        assert_eq!(page.contains("Account ci was granted framework:eng"), is_told, "{page}");
     }
 }
 

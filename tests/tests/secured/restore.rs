@@ -96,7 +96,7 @@ async fn a_backup_and_the_recovery_key_restore_a_secured_cluster() {
     fs::create_dir(&data).expect("ours");
     fs::write(data.join("audit.jsonl"), "").expect("ours");
     let _ = chown(&data, Some(NOBODY), Some(NOBODY));
-    let owner = owners(&data)[0];
+    let owner = fs::metadata(&data).expect("ours").uid();
     let restored = master.run_to_end(&["restore", &backup, "--recovery-key-file", &key]);
     assert!(restored.status.success(), "{restored:?}");
     assert!([owners(&data), owners(&dir_of(&data))].concat().iter().all(|uid| *uid == owner));
