@@ -78,7 +78,11 @@ pub fn framework(frame: &Frame, data: &FrameworkPage) -> Page {
         why: Why::new("Offer status", &data.why, now),
         meter: Meter::new(format!("Dominant share: {share}"), 1_000, &[("u", data.share_milli)]),
         share,
-        holds: amounts(&framework.row.used),
+        holds: if framework.row.used.is_empty() {
+            "Nothing allocated".into()
+        } else {
+            amounts(&framework.row.used)
+        },
         offers: data.offers.iter().map(offer).collect(),
         table: TaskTable::new(&data.tasks, &names, frame, true).of(framework.live_tasks),
         facts: facts(framework),

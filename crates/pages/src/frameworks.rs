@@ -77,6 +77,10 @@ fn row(row: &FrameworkRow) -> Row {
         share,
         tasks: count(framework.live_tasks),
         offers: if row.offers == 0 { NONE.into() } else { count(row.offers) },
-        now: row.why.summary.clone(),
+        now: match framework.state.as_str() {
+            "DISCONNECTED" if framework.ends_with_tasks => "All tasks launched".into(),
+            "DISCONNECTED" => "Waiting for its scheduler".into(),
+            _ => row.why.summary.clone(),
+        },
     }
 }

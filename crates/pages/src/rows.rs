@@ -91,7 +91,11 @@ impl TaskRow {
             id: url::task_row(&task.framework_id, &task.task_id),
             state: look::task(task.state),
             name: Word::link(label(task), url::task(&task.framework_id, &task.task_id)),
-            under: if why.is_empty() { framework.clone() } else { format!("{why} · {framework}") },
+            under: match (why.is_empty(), *framework == task.task_id) {
+                (_, true) => why,
+                (true, false) => framework.clone(),
+                (false, false) => format!("{why} · {framework}"),
+            },
             agent: Word::agent(&task.hostname, &task.agent_id, frame),
             role: colours.role(&task.role),
             cpus: cpus(task.row.resources.cpus_milli()),

@@ -2,7 +2,7 @@
 
 use askama::Template;
 use askama::filters::Safe;
-use proffer_view::{Task, meaning, outcome};
+use proffer_view::{Explanation, Task, meaning, outcome};
 
 use crate::data::{File, Frame, Output, TaskPage};
 use crate::format::{NONE, bytes, cpus, exact, moment, took};
@@ -103,7 +103,11 @@ pub fn task(frame: &Frame, data: &TaskPage) -> Page {
         path: &data.path,
         up: url::query(&here, &[("log", &data.output.stream), ("path", parent)]),
         steps: steps(&data.timeline, now, frame.sees_agents),
-        why: Why::new("Explanation", &data.why, now),
+        // The heading and the banner already say why it stopped, or that it simply runs.
+        why: match ended || data.why.causes.is_empty() {
+            true => Why::new("Explanation", &Explanation::default(), now),
+            false => Why::new("Explanation", &data.why, now),
+        },
         facts: facts(task, &Palette::new(frame).role(&task.role)),
         command: format!("proffer {verb} {full}{rest}"),
     })

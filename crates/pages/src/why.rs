@@ -2,7 +2,7 @@
 
 use proffer_view::{Cause, Explanation};
 
-use crate::format::{NONE, count, moment};
+use crate::format::{NONE, clock, count, moment};
 use crate::look::capital;
 use crate::words::Word;
 
@@ -49,11 +49,10 @@ impl Why {
 }
 
 fn text(cause: &Cause, now_ms: u64) -> Vec<Word> {
-    let since = cause.since.as_deref().filter(|since| moment(since).is_some());
     let mut words = vec![Word::text(cause.text.clone())];
-    if let Some(since) = since {
-        let gap = if cause.text.is_empty() { "Duration: " } else { " Duration: " };
-        words.extend([Word::text(gap), Word::age(since, now_ms), Word::text(".")]);
+    if let Some(since) = cause.since.as_deref().and_then(moment) {
+        let gap = if cause.text.is_empty() { "" } else { " " };
+        words.push(Word::text(format!("{gap}Since {}.", clock(since, now_ms))));
     }
     words
 }

@@ -330,7 +330,7 @@ async fn agent(
     let (usage, why) = tokio::join!(usage, web.explanation(connection, Subject::AgentId(id.0)));
     let cell = gather::cell(view);
     let node = usage.map(|(node, _)| Usage {
-        cpus_milli: ((node.cpus_used * 1_000.0) as u64, u64::from(node.cpus) * 1_000),
+        cpus_milli: (measured_milli(node.cpus_used.min(node.cpus.into())), u64::from(node.cpus) * 1_000),
         memory_bytes: (node.memory_used_bytes, node.memory_bytes),
     });
     let data = AgentPage {
@@ -425,7 +425,7 @@ async fn task(
     let used = usage.and_then(|(_, tasks)| {
         let (_, used) = tasks.into_iter().find(|(launch, _)| *launch == task.launch_id)?;
         Some(Usage {
-            cpus_milli: ((used.cpus_used * 1_000.0) as u64, row.resources.cpus_milli()),
+            cpus_milli: (measured_milli(used.cpus_used), row.resources.cpus_milli()),
             memory_bytes: (used.memory_used_bytes, used.memory_bytes),
         })
     });
@@ -446,6 +446,12 @@ async fn task(
         why: why?,
     };
     Ok(html::task(frame, &data))
+}
+
+/// Measured CPUs in thousandths. From 0.1 on, the last digit is noise.
+fn measured_milli(cpus: f64) -> u64 {
+    let milli = (cpus * 1_000.0) as u64;
+    if milli < 100 { milli } else { milli / 10 * 10 }
 }
 
 /// The stream that a task's page shows: the one `asked` for, or else stderr if it has text and the task failed or wrote nothing
