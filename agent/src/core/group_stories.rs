@@ -150,3 +150,25 @@ fn one_that_waits_for_its_group_does_not_wait_for_ever() {
     }
     assert_eq!(states(&story), [by_group; 2]);
 }
+
+#[test]
+fn a_group_is_dropped_only_for_a_fault_of_the_node() {
+    for (reason, state) in
+        [(Reason::LaunchFailed, TaskState::Dropped), (Reason::ContainerRefused, TaskState::Failed)]
+    {
+        let mut story = Story::open();
+        story.orders(5, vec![group()]);
+        for (launch, reason) in
+            [(101, reason), (100, Reason::GroupNotStarted), (102, Reason::GroupNotStarted)]
+        {
+            story.event(Event::LaunchFailed {
+                launch: LaunchId(launch),
+                reason,
+                message: String::new(),
+                exit_code: None,
+            });
+        }
+        let other = (state, Reason::GroupNotStarted);
+        assert_eq!(states(&story), [other, (state, reason), other]);
+    }
+}
