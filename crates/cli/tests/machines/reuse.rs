@@ -76,7 +76,8 @@ fn a_master_that_the_others_cannot_reach_is_not_added() {
     let test = "a_master_that_the_others_cannot_reach_is_not_added";
     let Some(site) = site(test, ["m1", "m2"]) else { return };
     let [m1, m2] = &site.machines[..] else { panic!("two machines") };
-    let [join, ..] = lines(&m1.good("proffer init"));
+    m1.good("proffer init");
+    let join = join_line(m1, "master");
     // The leader finds itself at that address.
     let output = m2.shell(&format!("{join} --advertise 127.0.0.1:5050"));
     let message = text(&output.stderr);
