@@ -360,10 +360,12 @@ impl Driver {
     /// If one peer belongs to another cluster, that peer is misconfigured. If all do, this master is, and stops.
     fn peer_refused(&mut self, peer: u64, reason: &str, other_cluster: bool) {
         warn!(master.id = peer, reason, "peer connection refused");
+        // A peer's own refusal of this master says nothing about its cluster. Only a working connection clears a peer.
         if !other_cluster {
-            self.strangers.remove(&peer);
             return;
         }
+        let peers = self.raft.as_ref().map(|raft| raft.status().peers).unwrap_or_default();
+        self.strangers.retain(|id| !peers.iter().any(|peer| peer.id == *id && peer.connected));
         self.strangers.insert(peer);
         let peers = self.settings.masters.iter().filter(|(id, _)| *id != self.settings.id).count();
         if self.strangers.len() == peers {

@@ -168,3 +168,16 @@ fn a_ticket_is_redeemed_by_its_own_agent() {
         assert!(driver.redeem(&callers[n], ticket).is_none(), "it is used");
     }
 }
+
+/// Each peer is refused in both directions, in any order.
+#[test]
+fn a_master_stops_when_all_peers_belong_to_another_cluster() {
+    let (_handle, mut driver) = leader();
+    driver.settings.masters = vec![(1, "a:1".into()), (2, "b:1".into()), (3, "c:1".into())];
+    for (peer, other_cluster) in [(2, true), (3, false), (2, false)] {
+        driver.peer_refused(peer, "refused", other_cluster);
+    }
+    assert_eq!(driver.fault, None);
+    driver.peer_refused(3, "refused", true);
+    assert!(driver.fault.is_some());
+}
