@@ -191,9 +191,12 @@ fn open_containerizer(
     let opened = proffer_containerizer::open(options, move |event| drop(events.send(event)));
     match opened {
         Ok(containerizer) => Ok(Box::new(containerizer)),
-        Err(error @ (Error::RuntimeInUse { .. } | Error::OtherWorkDir { .. } | Error::Unit { .. })) => {
-            Err(error.into())
-        }
+        Err(
+            error @ (Error::RuntimeInUse { .. }
+            | Error::OtherWorkDir { .. }
+            | Error::Unit { .. }
+            | Error::Kernel(_)),
+        ) => Err(error.into()),
         Err(error) if config.containerizer == Containerizer::Auto && !is_of_own_dirs(&error, config) => {
             let advice = "this node cannot isolate tasks; to run them as plain processes, without limits, use \
                           `--containerizer process`";
@@ -212,9 +215,11 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
         features::MAX_COMPLETION,
         features::TASK_GROUP,
         features::EXECUTOR,
+        features::EXEC_USER,
     ];
     let contained = [features::CONTAINMENT, features::IMAGES, features::VOLUMES, features::DOWNLOADS]
         .into_iter()
+        .chain([features::NO_INIT, features::SECRET_ENV, features::USER_GROUP])
         .chain(limits_disk.then_some(features::DISK_LIMITS))
         .filter(|_| contained);
     always.into_iter().chain(contained).map(str::to_owned).collect()

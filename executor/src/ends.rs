@@ -152,6 +152,9 @@ impl Supervisor {
     pub(crate) fn look_at(&mut self, id: u64, now: Instant) {
         let due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         let Some(launch) = self.launches.get_mut(&id) else { return };
+        if due(launch.stop_retry_at) {
+            launch.send_stop_signal(now);
+        }
         if due(launch.kill_at) {
             launch.kill_at = None;
             launch.kill.sent = KillSent::Kill;
@@ -170,7 +173,7 @@ impl Supervisor {
                 id,
                 grace_ms,
                 KillCause::MaxCompletion,
-                "it ran for as long as its max_completion_ms allows",
+                "it reached its time limit (max_completion_ms)",
             );
         }
         self.look_at_checks(id, now);

@@ -121,7 +121,7 @@ impl Supervisor {
         };
         if !(begun && is_well(end)) {
             let why = match end {
-                End::Exited(_) => format!("launch {id} of its group ended otherwise than well"),
+                End::Exited(_) => format!("launch {id} of its group failed or was killed"),
                 End::LaunchFailed(failed) => {
                     format!("launch {id} of its group could not be started: {}", failed.message)
                 }
@@ -163,7 +163,7 @@ impl Supervisor {
                 self.groups.insert(first, Group::Over);
                 let cloned = self.launches.values().filter(|launch| launch.group == Some(first));
                 for other in cloned.map(|launch| launch.id).collect::<Vec<_>>() {
-                    self.kill(other, 0, KillCause::Group, "another of its group was killed");
+                    self.kill(other, 0, KillCause::Group, "another task of its group was killed");
                 }
                 rest
             }
@@ -203,7 +203,7 @@ impl Supervisor {
 
     fn not_begun(&mut self, id: u64, sent: KillSent, cause: KillCause) {
         let text = match cause {
-            KillCause::Group => "another of its group was not started",
+            KillCause::Group => "another task of its group was not started",
             _ => "killed before its group was complete",
         };
         self.not_made(id, None, "group", 0, text.into(), Killed { sent, cause, message: String::new() });

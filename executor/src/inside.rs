@@ -67,6 +67,8 @@ struct Program<'a> {
     terminal: Option<WindowSize>,
     cgroups: Option<&'a Cgroups>,
     call: Option<Call<'a>>,
+    /// `None` for the container's user.
+    user: Option<&'a pb::ExecUser>,
 }
 
 impl Supervisor {
@@ -76,9 +78,9 @@ impl Supervisor {
         heap::keep_out_of_children();
         let request = launcher::Request {
             env: program.env,
-            uid: kept.uid,
-            gid: kept.gid,
-            groups: &kept.groups,
+            uid: program.user.map_or(kept.uid, |user| user.uid),
+            gid: program.user.map_or(kept.gid, |user| user.gid),
+            groups: program.user.map_or(&kept.groups, |user| &user.groups),
             working_directory: program.working_directory,
             limits: &kept.limits,
             sandbox: kept.sandbox.as_ref().map(|dir| Sandbox::Dir(dir.as_fd())),
@@ -219,7 +221,7 @@ impl Supervisor {
                         one.late = true;
                     }
                 }
-                let text = format!("no answer within {} ms", timeout.as_millis());
+                let text = format!("no response within {} ms", timeout.as_millis());
                 self.on_tried(id, index, Err(text), now);
             } else if watch.next.is_some_and(|next| next <= now) {
                 match self.begin_try(id, index) {
@@ -242,7 +244,7 @@ impl Supervisor {
             inside.launch == id && matches!(&inside.what, What::Try(one) if one.index == index)
         };
         if self.inside.values().any(still) {
-            return Err("an earlier try was killed and does not end".into());
+            return Err("a previous attempt was killed but has not exited".into());
         }
         let env = kept.env.unpack();
         let (_, null_in, null_out) = self.isolation(kept.linux);
@@ -254,6 +256,7 @@ impl Supervisor {
             terminal: None,
             cgroups: kept.cgroups.as_ref(),
             call: None,
+            user: None,
         };
         let mut answer = None;
         let joined = match &watch.probe {
@@ -339,16 +342,17 @@ impl Supervisor {
         }
         let execs = self.inside.values().filter(|inside| matches!(inside.what, What::Exec(_))).count();
         if execs >= EXECS_MAX {
-            return Err(format!("{EXECS_MAX} programs run at once already"));
+            return Err(format!("{EXECS_MAX} commands are already running"));
         }
         let failed = |error: nix::Error| format!("make a pipe: {error}");
+        let (uid, gid) = exec.user.as_ref().map_or((kept.uid, kept.gid), |user| (user.uid, user.gid));
         let mut pipes = Vec::new();
         let mut ends = Vec::new();
         if !exec.tty {
             for index in 0..3 {
                 let (read, write) = pipe2(OFlag::O_CLOEXEC).map_err(failed)?;
                 let (own, childs) = if index == 0 { (write, read) } else { (read, write) };
-                kept.own(&childs);
+                kept.own(&childs, uid, gid);
                 ends.push(own);
                 pipes.push(childs);
             }
@@ -357,6 +361,10 @@ impl Supervisor {
         let size =
             |value: u32, default| if value == 0 { default } else { value.try_into().unwrap_or(u16::MAX) };
         let mut env = if exec.env.is_empty() { kept.env.unpack() } else { exec.env };
+        for pair in exec.added_env {
+            env.retain(|other| other.split('=').next() != pair.split('=').next());
+            env.push(pair);
+        }
         if exec.tty {
             name_terminal(&mut env);
         }
@@ -377,6 +385,7 @@ impl Supervisor {
                 .then(|| WindowSize { rows: size(exec.rows, 24), columns: size(exec.cols, 80) }),
             cgroups: Some(&cgroups),
             call: None,
+            user: exec.user.as_ref(),
         };
         let joined = self.join(launch, kept, &program)?;
         let what = What::Exec(Exec { id: exec.exec_id, connection: serial, ends, failed: false });

@@ -14,6 +14,11 @@ use crate::checks::{Watch, results};
 use crate::logs::LogTo;
 use crate::request::Kept;
 
+/// How often a PID 1 without a handler for its stop signal is looked at again before it is killed. It may be about to
+/// install one, and a single look can miss a process that is just returning from sigwait(3).
+const STOP_RETRIES: u8 = 6;
+const STOP_RETRY_AFTER: Duration = Duration::from_millis(50);
+
 /// What the launch is doing.
 pub(crate) enum State {
     /// Cloned; init has not said that the program was executed.
@@ -45,6 +50,9 @@ pub(crate) struct Launch {
     pub(crate) kill: Killed,
     /// When SIGKILL follows.
     pub(crate) kill_at: Option<Instant>,
+    /// When to try again to deliver the stop signal.
+    pub(crate) stop_retry_at: Option<Instant>,
+    stop_retries: u8,
     /// How long it may run, and when that is over, once it does.
     pub(crate) complete_after: Option<Duration>,
     /// See `complete_after`.
@@ -103,6 +111,8 @@ impl Launch {
             init_pid: 0,
             kill: Killed::default(),
             kill_at: None,
+            stop_retry_at: None,
+            stop_retries: 0,
             complete_after: None,
             complete_at: None,
             hand_over_at: None,
@@ -123,11 +133,28 @@ impl Launch {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let watches = self.watches.iter().filter_map(Watch::deadline).min();
         let times = match self.state {
-            State::Starting => [self.kill_at, None, None, None],
-            State::Running => [self.kill_at, self.complete_at, self.hand_over_at, watches],
-            State::Ended { logs_until, .. } => [logs_until, None, None, None],
+            State::Starting => [self.kill_at, self.stop_retry_at, None, None, None],
+            State::Running => {
+                [self.kill_at, self.stop_retry_at, self.complete_at, self.hand_over_at, watches]
+            }
+            State::Ended { logs_until, .. } => [logs_until, None, None, None, None],
         };
         times.into_iter().flatten().min()
+    }
+
+    /// Sends the stop signal. If the kernel would discard it, tries again shortly, and then ends the grace period: any
+    /// process but PID 1 would have died of the signal.
+    pub(crate) fn send_stop_signal(&mut self, now: Instant) {
+        self.stop_retry_at = None;
+        let Some(container) = &self.container else { return };
+        if container.receives_stop_signal() {
+            container.terminate();
+        } else if self.stop_retries < STOP_RETRIES {
+            self.stop_retries += 1;
+            self.stop_retry_at = Some(now + STOP_RETRY_AFTER);
+        } else {
+            self.kill_at = Some(now);
+        }
     }
 
     /// The answer to a repeated `Launch`, if there is one yet.
@@ -193,7 +220,7 @@ impl Launch {
         match self.said {
             Some(Said::Exited(status)) => exited(status, false),
             Some(Said::SetupFailed(step, errno)) => {
-                failed(FailureKind::Setup, step.name(), errno, "the container could not be made".into())
+                failed(FailureKind::Setup, step.name(), errno, "the container could not be created".into())
             }
             Some(Said::ExecFailed(step, errno)) => {
                 failed(FailureKind::Exec, step.name(), errno, self.not_executed(step))
@@ -205,7 +232,7 @@ impl Launch {
                 let text = format!("init ended before the program was executed (wait status {init_status})");
                 failed(FailureKind::Setup, "init", 0, text)
             }
-            None => exited(init_status, true),
+            None => exited(init_status, self.container.as_ref().is_none_or(Container::has_init)),
         }
     }
 

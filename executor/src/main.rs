@@ -14,7 +14,7 @@ fn main() -> ExitCode {
     // A file that a container's first process runs from must not be within its reach. Where it cannot be kept from it
     // (an old kernel), only user 0 of the host could write to it anyway.
     if let Err(error) = proffer_launcher::execute_read_only() {
-        eprintln!("proffer-executor: {error}; going on");
+        eprintln!("proffer-executor: {error}; continuing");
     }
     // The supervisor starts its log pump from its own file; it is not for people to call.
     if is_called(pump::SUBCOMMAND) {

@@ -100,8 +100,8 @@ impl Supervisor {
             }
             Err(unmade) => {
                 let text = match &unmade.object {
-                    Some(object) => format!("the container could not be made ({object})"),
-                    None => "the container could not be made".into(),
+                    Some(object) => format!("the container could not be created ({object})"),
+                    None => "the container could not be created".into(),
                 };
                 if checked.executor {
                     self.records.remove_socket(id);
@@ -157,7 +157,7 @@ impl Supervisor {
             None => None,
         };
         let ends = pipes.as_ref().map(|pipes| pipes.each_ref().map(|(_, end)| end.as_fd()));
-        ends.iter().flatten().for_each(|end| kept.own(end));
+        ends.iter().flatten().for_each(|end| kept.own(end, kept.uid, kept.gid));
         let (isolation, null_in, null_out) = self.isolation(kept.linux);
         heap::keep_out_of_children();
         let container = launcher::spawn(&launcher::Request {
@@ -174,6 +174,7 @@ impl Supervisor {
             root: checked.root(),
             network: checked.network(),
             stop_signal: checked.stop_signal,
+            no_init: checked.no_init,
             user_namespace: kept.user_namespace.as_ref(),
             seccomp: &kept.seccomp,
             share: with.and_then(|with| self.launches.get(&with)?.container.as_ref()),
@@ -264,7 +265,7 @@ impl Supervisor {
         };
         if launch.kill.sent == KillSent::None {
             launch.kill.sent = KillSent::Term;
-            container.terminate();
+            launch.send_stop_signal(Instant::now());
         }
         self.rearm(id);
     }

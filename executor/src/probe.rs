@@ -146,7 +146,7 @@ fn http_answer(connection: &Connection, good: &[u8]) -> Result<(), Failed> {
         {
             [a, b, c].iter().fold(0, |code, digit| code * 10 + u32::from(digit - b'0'))
         }
-        _ => return Err(Failed::Said("the answer is not HTTP", None)),
+        _ => return Err(Failed::Said("the response is not HTTP", None)),
     };
     let is_good = match good {
         [] => (200..400).contains(&code),
@@ -201,7 +201,7 @@ fn grpc_answer(connection: &Connection) -> Result<(), Failed> {
                 connection.send(&echo)?;
             }
             FRAME_RST_STREAM if stream == 1 => return Err(Failed::Said("the call was refused", None)),
-            FRAME_GOAWAY => return Err(Failed::Said("the server goes away", None)),
+            FRAME_GOAWAY => return Err(Failed::Said("the server sent GOAWAY", None)),
             _ => {
                 connection.skip(length)?;
                 if kind == FRAME_HEADERS && ended {
@@ -227,7 +227,7 @@ fn serving(message: &[u8; 16], known: usize) -> Result<(), Failed> {
             Err(Failed::Said("the service's status is", Some((*status).into())))
         }
         Some([0, 0, 0, 0, 0, ..]) => Err(Failed::Said("the service's status is UNKNOWN", None)),
-        _ => Err(Failed::Said("the answer is no health status", None)),
+        _ => Err(Failed::Said("the response is not a health status", None)),
     }
 }
 
@@ -280,7 +280,7 @@ impl Connection {
             // SAFETY: the buffer is the caller's.
             let read = unsafe { libc::recv(self.0, buffer.as_mut_ptr().cast(), buffer.len(), 0) };
             match usize::try_from(read) {
-                Ok(0) => return Err(Failed::Said("the connection was closed without an answer", None)),
+                Ok(0) => return Err(Failed::Said("the connection was closed without a response", None)),
                 Ok(read) => buffer = buffer.get_mut(read..).unwrap_or_default(),
                 Err(_) if errno() == libc::EINTR => {}
                 Err(_) => return Err(Failed::Call("receive", errno())),
@@ -417,9 +417,9 @@ mod tests {
         assert_eq!(get(b"HTTP/1.1 503 Busy\r\n\r\n").0, Err(Failed::Said("HTTP status", Some(503))));
         assert_eq!(get(b"HTTP/1.1 199").0, Err(Failed::Said("HTTP status", Some(199))));
         for nonsense in [&b"SSH-2.0-OpenSSH_9"[..], b"HTTP/1.1 2x0 OK\r\n", b"HTTP/2.0 200 OK"] {
-            assert_eq!(get(nonsense).0, Err(Failed::Said("the answer is not HTTP", None)));
+            assert_eq!(get(nonsense).0, Err(Failed::Said("the response is not HTTP", None)));
         }
-        let closed = Err(Failed::Said("the connection was closed without an answer", None));
+        let closed = Err(Failed::Said("the connection was closed without a response", None));
         assert_eq!((get(b"HTTP/1.1").0, get(b"").0), (closed, closed));
     }
 

@@ -42,6 +42,7 @@ pub(crate) struct Checked {
     root: Option<OwnedFd>,
     network: Option<OwnedFd>,
     pub(crate) stop_signal: Option<i32>,
+    pub(crate) no_init: bool,
 }
 
 /// What a process that joins the container needs to be like it.
@@ -87,12 +88,12 @@ impl Packed {
 }
 
 impl Kept {
-    /// Gives its program's user the end of a pipe that is a standard stream of it, or else /dev/stdout and its like could not
+    /// Gives a program's user the end of a pipe that is a standard stream of it, or else /dev/stdout and its like could not
     /// be opened. Only root can do that, and only then it is needed.
-    pub(crate) fn own(&self, end: impl AsFd) {
+    pub(crate) fn own(&self, end: impl AsFd, uid: u32, gid: u32) {
         let host = |id| self.user_namespace.as_ref().and_then(|users| users.host_id(id)).unwrap_or(id);
-        let _ = fchown(&end, Some(host(self.uid).into()), Some(host(self.gid).into()));
-        if self.uid == 0 && self.user_namespace.is_some() {
+        let _ = fchown(&end, Some(host(uid).into()), Some(host(gid).into()));
+        if uid == 0 && self.user_namespace.is_some() {
             // The program may become another user and open them again. Nobody outside of the container finds the pipe.
             let _ = fchmod(&end, Mode::from_bits_truncate(0o666));
         }
@@ -211,6 +212,7 @@ impl Checked {
             root: sorted.root,
             network: sorted.network,
             stop_signal: i32::try_from(request.stop_signal).ok().filter(|signal| *signal > 0),
+            no_init: request.no_init,
         })
     }
 

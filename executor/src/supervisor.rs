@@ -364,6 +364,7 @@ impl Supervisor {
             start_ticks: self.start_ticks,
             connection: self.welcomes,
             build: self.build.clone(),
+            knows_exec_user: true,
         };
         self.send(serial, Message::Welcome(welcome));
     }

@@ -44,7 +44,7 @@ async fn what_is_sent_without_an_end_is_refused() {
     assert!(writer.send(FilePiece::Data("begun".into())).await);
     let done = tokio::time::timeout(LIMIT, writer.finish()).await.expect("an answer");
     let error = done.expect_err("refused");
-    assert!(error.to_string().contains("no end came"), "{error}");
+    assert!(error.to_string().contains("the end marker is missing"), "{error}");
     assert!(!good(cluster.run(LIMIT, &["task", "files", "web"]).await).contains("half"));
     assert_eq!(cluster.end(), Vec::<String>::new());
 }

@@ -1,5 +1,6 @@
 //! Tasks with images: their files, users and commands, networks of their own, and what becomes of them in a crash.
 
+mod docker;
 mod networks;
 pub(super) mod registry;
 
@@ -346,15 +347,15 @@ async fn a_path_that_cannot_be_used_is_named_with_the_reason() {
     let cases = [
         (
             "--volume /dev=memory:1MiB",
-            "container.volumes: /dev: /proc, /sys, /dev and /mnt/proffer are taken",
+            "container.volumes[0].path: \"/dev\": /proc, /sys, /dev and /mnt/proffer are reserved",
         ),
         (
             "--file /proc/x=/etc/passwd",
-            "container.files: /proc/x: /proc, /sys, /dev and /mnt/proffer are taken",
+            "container.files[0].path: \"/proc/x\": /proc, /sys, /dev and /mnt/proffer are reserved",
         ),
         ("--file /srv=/etc/passwd", "/srv: the image has a directory there"),
         ("--volume /etc/passwd=memory:1MiB", "a file is where this path needs a directory"),
-        ("--volume /a=memory:1MiB --volume /a/b=memory:1MiB", "/a/b: it lies in another volume"),
+        ("--volume /a=memory:1MiB --volume /a/b=memory:1MiB", "\"/a/b\" is in the volume \"/a\""),
         ("--volume /a/=memory:1MiB --file /a/b=/etc/passwd", "would be hidden by what is mounted at \"/a/\""),
     ];
     for (flags, reason) in cases {
@@ -536,6 +537,10 @@ async fn a_secret_is_a_file_that_only_the_task_reads() {
     let script = "busybox su web -c 'cat /run/secrets/password'";
     let typed = ["run", "--image", &image, "--user", "root", "--secret", "eng/db=password", "--", script];
     assert_eq!(good(run(&typed).await).trim(), VALUE.trim());
+    let both = ["--secret", "eng/db", "--secret-env", "FROM=eng/db", "--", "echo $FROM; ls /run/secrets"];
+    assert_eq!(good(run(&[&["run", "--image", &image][..], &both].concat()).await), format!("{VALUE}\ndb\n"));
+    let plain = ["run", "--secret-env", "PASSWORD=eng/db", "--", "printenv", "PASSWORD"];
+    assert_eq!(good(run(&plain).await).trim(), VALUE);
     let missing = run(&["run", "--image", &image, "--secret", "eng/other", "--", "true"]).await;
     assert!(missing.code == Some(125) && missing.stderr.contains("eng/other"), "{missing:?}");
     let listed = good(run(&["ps", "--all"]).await);
@@ -548,6 +553,19 @@ async fn a_secret_is_a_file_that_only_the_task_reads() {
     command.env("PROFFER_TOKEN", &shop);
     let denied = ran(command, LIMIT).await;
     assert!(denied.code == Some(125) && denied.stderr.contains("with these secrets"), "{denied:?}");
+
+    let as_shop = |args: &[&str]| {
+        let mut command = cluster.proffer(&cluster.addresses(), args);
+        command.env("PROFFER_TOKEN", &shop);
+        ran(command, LIMIT)
+    };
+    let denied = as_shop(&["run", "--role", "shop", "--secret-env", "A=eng/db", "--", "true"]).await;
+    assert!(denied.code == Some(125) && denied.stderr.contains("with these secrets"), "{denied:?}");
+    // It may enter its task, but only as a user that it could launch a task as.
+    good(as_shop(&["run", "-d", "--role", "shop", "--name", "idle", "--", "sleep", "1000"]).await);
+    good(as_shop(&["exec", "--user", "nobody", "idle", "--", "true"]).await);
+    let denied = as_shop(&["exec", "--user", "daemon", "idle", "--", "true"]).await;
+    assert!(denied.code != Some(0) && denied.stderr.contains("as user daemon"), "{denied:?}");
 
     // What a task prints is in its logs; nothing else has the value.
     let having = |text: &str| {

@@ -336,17 +336,17 @@ async fn a_task_with_a_terminal_is_joined_and_left() {
     good(cluster.run(LIMIT, &args).await);
     running(&cluster, "shell").await;
     let first = Terminal::new(&cluster, &["task", "attach", "shell"]);
-    first.shows(0, "joined task").await;
+    first.shows(0, "attached to task").await;
     first.type_in(b"stty size\r");
     first.shows(0, "30 100").await;
     // Another sees the same, and leaves without ending anything.
     let second = Terminal::new(&cluster, &["task", "attach", "shell"]);
-    second.shows(0, "joined task").await;
+    second.shows(0, "attached to task").await;
     first.type_in(b"echo bo''th\r");
     first.shows(0, "both").await;
     second.shows(0, "both").await;
     second.type_in(b"\x10\x11");
-    second.shows(0, "left task").await;
+    second.shows(0, "detached from task").await;
     assert_eq!(second.code().await, 0);
     first.type_in(b"exit 6\r");
     assert_eq!(first.code().await, 6);

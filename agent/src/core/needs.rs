@@ -34,7 +34,7 @@ impl Need {
         let volumes = volumes.filter(|(_, volume)| matches!(volume.source, VolumeSource::Image(_)));
         let others = [
             (!container.image.is_empty(), Self::Image),
-            (!container.secrets.is_empty(), Self::Secrets),
+            (container.all_secrets().next().is_some(), Self::Secrets),
             (!container.downloads.is_empty(), Self::Downloads),
         ];
         let others = others.into_iter().filter_map(|(needed, need)| needed.then_some(need));

@@ -55,7 +55,9 @@ pub(super) async fn run(
     let (reply, named) = oneshot::channel();
     wishes.send(Wish::Exec { launch, command, events: events_in, reply }).await.map_err(|_| Gone)?;
     let Ok(exec) = named.await else {
-        return outbound.refuse(Refusal::new("TASK_NOT_RUNNING", "the task does not run on its agent")).await;
+        return outbound
+            .refuse(Refusal::new("TASK_NOT_RUNNING", "the task is not running on its agent"))
+            .await;
     };
     let mut program = Program { exec, wishes: wishes.clone(), ended: false };
     let stdio = match events.recv().await {
@@ -69,7 +71,12 @@ pub(super) async fn run(
     let ends = match Ends::new(stdio) {
         Ok(ends) => ends,
         Err(error) => {
-            return outbound.refuse(Refusal::new("IO_ERROR", format!("the program's ends: {error}"))).await;
+            return outbound
+                .refuse(Refusal::new(
+                    "IO_ERROR",
+                    format!("cannot use the command's standard streams: {error}"),
+                ))
+                .await;
         }
     };
     let how = converse(ends, &program, &mut events, outbound, requests).await?;
@@ -274,7 +281,7 @@ pub(super) fn set_size(terminal: Option<&impl AsFd>, size: &admin::TerminalSize)
     if let Some(terminal) = terminal
         && let Err(error) = resize(terminal, terminal_size(size))
     {
-        tracing::debug!(%error, "a terminal keeps its size");
+        tracing::debug!(%error, "cannot resize a terminal");
     }
 }
 
@@ -364,7 +371,7 @@ async fn end(how: Option<ExecEvent>, outbound: &Outbound) -> Result<(), Gone> {
             admin::ExecEnd { exit_code, message, ..admin::ExecEnd::default() }
         }
         Some(ExecEvent::Lost | ExecEvent::Started(_)) | None => admin::ExecEnd {
-            message: "the program was ended: what watched it was lost".into(),
+            message: "the command was killed: the connection to its supervisor was lost".into(),
             ..admin::ExecEnd::default()
         },
     };

@@ -125,7 +125,9 @@ pub(super) async fn write(
         match next_ask(requests).await {
             Some(Ask::WriteFiles(more)) => items = more.items,
             Some(_) => {
-                return outbound.refuse(Refusal::new("INVALID", "something else than files came")).await;
+                return outbound
+                    .refuse(Refusal::new("INVALID", "received a message that is not a file"))
+                    .await;
             }
             None => return Err(Gone),
         }

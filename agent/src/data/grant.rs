@@ -41,7 +41,14 @@ pub(crate) fn grant(
             let Some(env) = environment else { return };
             let sink = Box::new(move |event| drop(events.send(event)));
             let sandbox = containerizer.sandbox_path(container);
-            let exec = containerizer.exec(container, exec_spec(command, env, &sandbox), sink);
+            let order = core.launch(container).and_then(|held| held.order);
+            let has_image = order.is_some_and(|order| !order.spec.container.image.is_empty());
+            let mut spec = ExecSpec { has_image, ..exec_spec(command, env, &sandbox) };
+            if !has_image && !spec.user.is_empty() && spec.working_directory.is_empty() {
+                // Only the task's user can enter the sandbox.
+                spec.working_directory = "/".into();
+            }
+            let exec = containerizer.exec(container, spec, sink);
             let _ = reply.send(exec);
         }
         Wish::Signal { exec, signal } => containerizer.signal_exec(exec, signal),
@@ -57,7 +64,7 @@ pub(crate) fn grant(
 
 /// `sandbox` is where the container finds its own: relative paths begin there, as those of a task's spec do.
 fn exec_spec(command: ExecCommand, env: Vec<(String, String)>, sandbox: &Path) -> ExecSpec {
-    let ExecCommand { argv, env: added, working_directory, terminal } = command;
+    let ExecCommand { argv, env: added, working_directory, terminal, user } = command;
     let working_directory = match working_directory.as_str() {
         "" => working_directory,
         path => sandbox.join(path).to_string_lossy().into_owned(),
@@ -69,7 +76,8 @@ fn exec_spec(command: ExecCommand, env: Vec<(String, String)>, sandbox: &Path) -
         let kept = env.into_iter().filter(|(name, _)| !added.contains_key(name)).collect::<Vec<_>>();
         kept.into_iter().chain(added.clone()).collect()
     };
-    ExecSpec { argv, env, working_directory, terminal: terminal.map(engine_size) }
+    let (added_env, terminal) = (added.into_iter().collect(), terminal.map(engine_size));
+    ExecSpec { argv, env, working_directory, terminal, added_env, user, has_image: false }
 }
 
 /// Measures at most `max` launches after `after`, those that run; and after which of them to go on, if there are more.

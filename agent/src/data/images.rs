@@ -102,7 +102,7 @@ impl Held {
 impl Drop for Held {
     fn drop(&mut self) {
         if let Err(error) = self.0.release(&self.1) {
-            tracing::warn!(error = &error as &dyn std::error::Error, "let go of a pulled image");
+            tracing::warn!(error = &error as &dyn std::error::Error, "cannot release a pulled image");
         }
     }
 }

@@ -189,7 +189,7 @@ fn refused(refusal: Refusal) -> pb::DataChunk {
 pub(crate) async fn serve<L: Logs>(ticket: Ticket<L>) {
     let (launch, action, master) = (ticket.launch, ticket.action, ticket.master.clone());
     if let Err(error) = bring(ticket).await {
-        tracing::warn!(launch.id = launch.0, %action, master, error = %chain(&error), "data could not be brought");
+        tracing::warn!(launch.id = launch.0, %action, master, error = %chain(&error), "data transfer failed");
     }
 }
 
@@ -275,7 +275,7 @@ async fn act<L: Logs>(
         (DataAction::ChangeImages, Some(Ask::PruneImages(prune))) => {
             images::prune(&tools.images, prune, outbound).await
         }
-        _ => outbound.refuse(Refusal::new("INVALID", "the ticket is not good for that")).await,
+        _ => outbound.refuse(Refusal::new("INVALID", "the ticket is not valid for this request")).await,
     }
 }
 

@@ -43,9 +43,9 @@ pub(super) enum Error {
     NoSandbox,
     #[error("`{}`: no such file or directory in the task's sandbox", clean(.0))]
     NotFound(PathBuf),
-    #[error("`{}`: a symbolic link is on the way, and none is followed", clean(.0))]
+    #[error("`{}`: the path contains a symbolic link, and links are not followed", clean(.0))]
     Link(PathBuf),
-    #[error("`{}`: leads out of the sandbox", clean(.0))]
+    #[error("`{}`: is outside the sandbox", clean(.0))]
     Outside(PathBuf),
     #[error("`{}`: not a directory", clean(.0))]
     NotADirectory(PathBuf),
@@ -53,7 +53,7 @@ pub(super) enum Error {
     IsADirectory(PathBuf),
     #[error("`{}`: neither a regular file nor a directory", clean(.0))]
     Special(PathBuf),
-    #[error("`{}`: has several names and belongs to another user than the task", clean(.0))]
+    #[error("`{}`: has hard links and is not owned by the task's user", clean(.0))]
     Foreign(PathBuf),
     #[error("{0}")]
     OutOfPlace(&'static str),
@@ -197,7 +197,7 @@ impl Sandbox {
         let mut dir = Dir::new(fd).map_err(|errno| fault("list", path, errno))?;
         if !token.is_empty() {
             let token =
-                token.try_into().map_err(|_| Error::OutOfPlace("token: is not one of a page before"))?;
+                token.try_into().map_err(|_| Error::OutOfPlace("token: is not from a previous page"))?;
             dir.seek(i64::from_be_bytes(token)).map_err(|errno| fault("list", path, errno))?;
         }
         Ok(dir)
@@ -505,7 +505,7 @@ impl Writing {
             }
             // What the sender left out is for its own reader to know.
             Some(Item::Skipped(_)) => Ok(()),
-            None => Err(Error::OutOfPlace("items: no end came")),
+            None => Err(Error::OutOfPlace("items: the end marker is missing")),
         }
     }
 
@@ -516,7 +516,7 @@ impl Writing {
 
     fn begin_file(&mut self, head: FileHead) -> Result<(), Error> {
         let relative = proffer_wire::from_proto::sandbox_path(&head.path, "items.head.path")
-            .map_err(|_| Error::OutOfPlace("items.head.path: not a path beneath"))?;
+            .map_err(|_| Error::OutOfPlace("items.head.path: not a path inside the target directory"))?;
         let path = if relative.as_os_str().is_empty() { self.base.clone() } else { self.base.join(relative) };
         self.sum.files += 1;
         match FileKind::try_from(head.kind) {

@@ -57,7 +57,7 @@ impl Wakers {
         let (inotify, reader) = match opened() {
             Ok((inotify, reader)) => (Some(inotify), Some(reader)),
             Err(error) => {
-                tracing::warn!(%error, "no inotify: followed output comes up to half a second late");
+                tracing::warn!(%error, "inotify is unavailable: followed output is delayed by up to 0.5 s");
                 (None, None)
             }
         };
@@ -150,7 +150,7 @@ async fn listen(mut inotify: pipe::Receiver, shared: Weak<Shared>) {
             Ok(0) => return,
             Ok(count) => count,
             Err(error) => {
-                tracing::warn!(%error, "reading inotify: followed output comes late from now on");
+                tracing::warn!(%error, "cannot read from inotify: followed output is delayed from now on");
                 return;
             }
         };

@@ -11,10 +11,11 @@ use proffer_types::container::{Container, File, Network, UserNamespace, VolumeSo
 use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
 
-use super::Unmade;
+use super::{Unmade, hosts};
 
 /// Where systemd-resolved has the name servers that it asks. Its own address is the node's loopback.
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
+const HOSTS: &str = "/etc/hosts";
 /// Of the paths of an image's working directory and volumes together. Other launches wait while they are made.
 pub(super) const DIRS_BYTES_MAX: usize = 8 << 10;
 
@@ -41,17 +42,23 @@ impl OfImage {
         let user = image.user(&process.user)?;
         let own = asked.files.iter().cloned();
         let is_own = |path: &str| asked.files.iter().any(|file| file.path == path);
-        let files = system_files(asked, image, &user)?.into_iter().filter(|file| !is_own(&file.path));
-        // With a name of its own, a launch hardly has files like another's.
-        let (usual, files): (_, Vec<File>) = match asked.hostname.is_empty() {
-            true => (files.collect(), own.collect()),
-            false => (Vec::new(), files.chain(own).collect()),
-        };
+        let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = if asked.hostname.is_empty() { &node } else { &asked.hostname };
+        let files =
+            system_files(asked, image, &user, &node, host)?.into_iter().filter(|file| !is_own(&file.path));
+        let has_address = asked.network == Network::Bridge && !is_own(HOSTS);
+        // With a name or an address of its own, a launch hardly has such a file like another's.
+        let is_usual = |file: &File| asked.hostname.is_empty() && !(has_address && file.path == HOSTS);
+        let (usual, mut files): (Vec<File>, Vec<File>) = files.partition(is_usual);
+        files.extend(own);
         let has_signal = asked.stop_signal == 0 && !image.config.stop_signal.is_empty();
-        let dirs = dirs(asked, &files, &process.working_dir, &image.config.volumes)?;
+        let has_own_directory = asked.working_directory.starts_with('/');
+        let working = if has_own_directory { &asked.working_directory } else { &process.working_dir };
+        let dirs = dirs(asked, &files, working, &image.config.volumes)?;
+        let env = [("HOME".to_owned(), user.home), ("HOSTNAME".to_owned(), host.clone())];
         Ok(Self {
             argv: process.argv,
-            env: [("HOME".to_owned(), user.home)].into_iter().chain(process.env).collect(),
+            env: env.into_iter().chain(process.env).collect(),
             working_directory: process.working_dir,
             stop_signal: has_signal.then(|| u8::try_from(process.stop_signal).unwrap_or(0)),
             files: ImageFiles {
@@ -64,6 +71,7 @@ impl OfImage {
                 dirs,
                 secrets: Vec::new(),
                 volumes: Vec::new(),
+                bridge_names: has_address.then(|| hosts::names(host)),
             },
         })
     }
@@ -79,6 +87,7 @@ impl OfImage {
         let said = |name: &str| order.spec.env.contains_key(name) || order.env.contains_key(name);
         spec.env = environment(spec.env, &said, self.env.iter().cloned());
         spec.argv.clone_from(&self.argv);
+        spec.container.no_init |= is_init_system(&self.argv);
         if spec.container.working_directory.is_empty() {
             spec.container.working_directory.clone_from(&self.working_directory);
         }
@@ -105,6 +114,49 @@ impl OfImage {
         });
         spec
     }
+}
+
+/// Whether a command starts an init system, which must be PID 1: directly, or as the only command of a shell.
+fn is_init_system(argv: &[String]) -> bool {
+    const INITS: [&str; 14] = [
+        "catatonit",
+        "docker-init",
+        "dumb-init",
+        "my_init",
+        "openrc-init",
+        "podman-init",
+        "runit",
+        "runit-init",
+        "s6-linux-init",
+        "s6-overlay-suexec",
+        "s6-svscan",
+        "systemd",
+        "tini",
+        "tini-static",
+    ];
+    // Elsewhere, a file called `init` is more likely an application's script.
+    const SYSTEM_DIRS: [&str; 7] =
+        ["", "/bin", "/sbin", "/usr/bin", "/usr/sbin", "/usr/local/bin", "/usr/local/sbin"];
+    fn split(path: &str) -> (&str, &str) {
+        path.rsplit_once('/').unwrap_or(("", path))
+    }
+    let program = match argv {
+        // Docker's shell form.
+        [shell, flag, script, ..]
+            if flag == "-c" && ["sh", "bash", "ash", "dash"].contains(&split(shell).1) =>
+        {
+            let is_simple = !script.trim().contains([';', '&', '|', '\n']);
+            let mut words = script.split_whitespace();
+            match words.next() {
+                Some("exec") => words.next(),
+                first => first.filter(|_| is_simple),
+            }
+        }
+        [wrapper, program, ..] if ["env", "busybox"].contains(&split(wrapper).1) => Some(program.as_str()),
+        _ => argv.first().map(String::as_str),
+    };
+    let (dir, name) = split(program.unwrap_or_default());
+    INITS.contains(&name) || (name == "init" && SYSTEM_DIRS.contains(&dir))
 }
 
 /// The directories that an image counts on and need not have: its working directory and its volumes, unless the task puts
@@ -134,7 +186,7 @@ fn environment(
     said: &dyn Fn(&str) -> bool,
     of_image: impl Iterator<Item = (String, String)>,
 ) -> Vec<(String, String)> {
-    const USUAL: [&str; 4] = ["PATH", "HOME", "TMPDIR", "LANG"];
+    const USUAL: [&str; 5] = ["PATH", "HOME", "HOSTNAME", "TMPDIR", "LANG"];
     let mut env: BTreeMap<String, String> = env.into_iter().collect();
     for (name, value) in of_image {
         let is_usual = USUAL.contains(&name.as_str());
@@ -147,18 +199,19 @@ fn environment(
 }
 
 /// What programs look for in every root, and images do not have.
-fn system_files(asked: &Container, image: &Image, user: &proffer_images::User) -> Result<Vec<File>, Unmade> {
+fn system_files(
+    asked: &Container,
+    image: &Image,
+    user: &proffer_images::User,
+    node: &str,
+    host: &str,
+) -> Result<Vec<File>, Unmade> {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let node = read("/proc/sys/kernel/hostname");
-    let host = match asked.hostname.as_str() {
-        "" => node.trim(),
-        own => own,
-    };
-    let hosts = format!("127.0.0.1 localhost\n::1 localhost ip6-localhost\n127.0.1.1 {host}\n");
     let hosts = match asked.network {
-        // The node's names lead to the same places there.
-        Network::Host => hosts + &read("/etc/hosts"),
-        Network::None | Network::Bridge => hosts,
+        Network::Host => hosts::for_host_network(&read(HOSTS), node, host, hosts::node_address),
+        Network::None => format!("{}{} {}\n", hosts::LOCALHOST, hosts::NO_NETWORK, hosts::names(host)),
+        // The containerizer adds the host name when the address is known.
+        Network::Bridge => hosts::LOCALHOST.to_owned(),
     };
     let resolver = read("/etc/resolv.conf");
     let resolver = match asked.network {
@@ -167,7 +220,7 @@ fn system_files(asked: &Container, image: &Image, user: &proffer_images::User) -
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
                     tracing::warn!(
-                        "tasks in bridge networks cannot resolve names: add an IPv4 name server to \
+                        "tasks in bridge networks cannot resolve names: add an IPv4 DNS server to \
                          /etc/resolv.conf that is not on the loopback"
                     )
                 });
@@ -183,7 +236,7 @@ fn system_files(asked: &Container, image: &Image, user: &proffer_images::User) -
         owner: Some((0, 0)),
     };
     let mut files = vec![
-        file("/etc/hosts", hosts),
+        file(HOSTS, hosts),
         file("/etc/hostname", format!("{host}\n")),
         file("/etc/resolv.conf", resolver),
     ];
@@ -218,6 +271,20 @@ mod tests {
         let mixed = "search example\nnameserver\t127.0.0.1\nnameserver ::1\nnameserver 192.0.2.1 # second\n";
         assert_eq!(for_bridge(mixed).as_deref(), Some("search example\nnameserver 192.0.2.1 # second\n"));
         assert_eq!(for_bridge("# nameserver 192.0.2.1\nnameserver  127.0.0.53\noptions edns0"), None);
+    }
+
+    #[test]
+    fn init_systems_are_recognised() {
+        let is_init = |line: &str| is_init_system(&line.split(',').map(str::to_owned).collect::<Vec<_>>());
+        for init in ["/init", "/sbin/init", "tini,--,x", "/lib/systemd/systemd", "/usr/bin/env,dumb-init,x"] {
+            assert!(is_init(init), "{init}");
+        }
+        assert!(is_init("/bin/sh,-c,/init") && is_init("sh,-c,exec tini -- x"));
+        for other in
+            ["/app/init", "./init", "git,init", "/init.sh", "sh,-c,/init && serve", "sh,-c,", "initdb"]
+        {
+            assert!(!is_init(other), "{other}");
+        }
     }
 
     fn pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {

@@ -6,6 +6,7 @@
 
 mod compose;
 mod downloads;
+mod hosts;
 mod images;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,6 +84,10 @@ pub(crate) enum Unmade {
     Volumes,
     #[error("only an agent of a secured cluster gets secrets: see `proffer init`")]
     NoKeys,
+    #[error(
+        "the secret for the variable {0} is not UTF-8 or contains a NUL byte; pass it as a file with --secret"
+    )]
+    SecretNotText(String),
     #[error("{0}")]
     Secrets(#[from] admin::Error),
     #[error("{0}")]
@@ -242,14 +247,20 @@ impl Makers {
     pub(crate) fn complete(&self, order: &LaunchOrder, mut spec: ContainerSpec) -> ContainerSpec {
         let Some(things) = self.launches.get(&order.launch) else { return spec };
         spec.files.clone_from(&things.files);
-        match &things.image {
-            Some(image) => image.complete(order, spec, &things.secrets, &things.volumes),
-            None => spec,
+        let (files, variables) =
+            things.secrets.split_at(order.spec.container.secrets.len().min(things.secrets.len()));
+        if let Some(image) = &things.image {
+            spec = image.complete(order, spec, files, &things.volumes);
         }
+        for Secret { file: variable, value } in variables {
+            spec.env.retain(|(name, _)| name != variable);
+            spec.env.push((variable.clone(), String::from_utf8_lossy(value).into_owned()));
+        }
+        spec
     }
 }
 
-/// The secrets of a launch. Waits while no master leads.
+/// The secrets of a launch: its files, then its variables, each under its name. Waits while no master leads.
 async fn secrets(masters: &[String], keys: &Keys, order: &LaunchOrder) -> Result<Vec<Secret>, Unmade> {
     let credentials = keys.credentials().ok_or(Unmade::NoKeys)?;
     let values = loop {
@@ -260,6 +271,14 @@ async fn secrets(masters: &[String], keys: &Keys, order: &LaunchOrder) -> Result
             Err(error) => return Err(error.into()),
         }
     };
-    let files = order.spec.container.secrets.iter().zip(values);
-    Ok(files.map(|(secret, value)| Secret { file: secret.file.clone(), value }).collect())
+    let container = &order.spec.container;
+    let files = container.secrets.iter().map(|secret| (&secret.file, false));
+    let names = files.chain(container.secret_env.iter().map(|secret| (&secret.variable, true)));
+    let secret = |((name, is_variable), value): ((&String, bool), Vec<u8>)| {
+        if is_variable && (value.contains(&0) || std::str::from_utf8(&value).is_err()) {
+            return Err(Unmade::SecretNotText(name.clone()));
+        }
+        Ok(Secret { file: name.clone(), value })
+    };
+    names.zip(values).map(secret).collect()
 }

@@ -258,6 +258,9 @@ pub(crate) struct ExecArgs {
     /// Working directory; a relative path is resolved against the sandbox [default: the task's].
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
+    /// Run as this user, if you may launch tasks as that user: a name or a number [default: the task's].
+    #[arg(short, long, value_name = "USER[:GROUP]", value_parser = parse::id)]
+    pub(crate) user: Option<String>,
     /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
     #[arg(value_parser = parse::task)]
     pub(crate) task: TaskName,

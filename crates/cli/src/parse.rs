@@ -1,14 +1,19 @@
 //! Values on the command line.
 
+mod env_file;
+mod volume;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use proffer_types::Role;
-use proffer_types::container::{ContainerPort, Download, Network, SecretFile, Volume, VolumeSource};
+use proffer_types::container::{ContainerPort, Download, Network, SecretFile, SecretVariable};
 use proffer_types::text::{parse_addresses, parse_bytes, parse_cpus, parse_duration_ms, unhex};
 
 use crate::ids::TaskName;
+pub(crate) use env_file::{EnvFile, env_file};
+pub(crate) use volume::volume;
 
 /// Where masters listen unless they are told otherwise.
 const MASTER_PORT: u16 = 5050;
@@ -77,31 +82,15 @@ pub(crate) fn secret_file(text: &str) -> Result<SecretFile, String> {
     Ok(SecretFile { role: self::role(role)?, name: name.into(), file: file.into() })
 }
 
-/// `PATH=SOURCE`, or `SOURCE:PATH` as Docker has it. A source is a directory of the node, `image:NAME` or `memory:SIZE`.
-pub(crate) fn volume(text: &str) -> Result<Volume, String> {
-    const FORMS: &str = "/data=/srv/data, /opt/spark=image:spark:4 or /cache=memory:64MiB";
-    let wrong = || format!("`{text}` is not PATH=SOURCE, as in {FORMS}");
-    let (source, mode) = match text.strip_suffix(":ro") {
-        Some(rest) => (rest, Some(false)),
-        None => text.strip_suffix(":rw").map_or((text, None), |rest| (rest, Some(true))),
+/// `VARIABLE=ROLE/NAME`.
+pub(crate) fn secret_variable(text: &str) -> Result<SecretVariable, String> {
+    let wrong = || {
+        "write VARIABLE=ROLE/NAME, as in PASSWORD=eng/db; `proffer secret list` shows the secrets".to_owned()
     };
-    let (path, source) = match source.split_once('=') {
-        Some(pair) => pair,
-        None => source.split_once(':').map(|(source, path)| (path, source)).ok_or_else(wrong)?,
-    };
-    if !path.starts_with('/') {
-        return Err(wrong());
-    }
-    let (source, writable) = if let Some(name) = source.strip_prefix("image:") {
-        (VolumeSource::Image(name.into()), mode.unwrap_or(false))
-    } else if let Some(bytes) = source.strip_prefix("memory:") {
-        (VolumeSource::Memory(size(bytes)?), true)
-    } else if source.starts_with('/') {
-        (VolumeSource::Host(source.into()), mode.unwrap_or(true))
-    } else {
-        return Err(wrong());
-    };
-    Ok(Volume { path: path.into(), source, writable })
+    let (variable, secret) =
+        text.split_once('=').filter(|(variable, _)| !variable.is_empty()).ok_or_else(wrong)?;
+    let (role, name) = secret.rsplit_once('/').ok_or_else(wrong)?;
+    Ok(SecretVariable { role: self::role(role)?, name: name.into(), variable: variable.into() })
 }
 
 /// A URL with words behind `#` that say what it is.
@@ -115,6 +104,11 @@ pub(crate) fn download(text: &str) -> Result<Download, String> {
             None if word == "unverified" => unverified = true,
             None if word == "unpack" => download.unpack = true,
             None if word == "executable" => download.executable = true,
+            Some((key @ ("path" | "sha256"), _))
+                if words.split(',').filter(|other| other.starts_with(key)).count() > 1 =>
+            {
+                return Err(format!("`{key}` is given twice"));
+            }
             Some(("path", path)) => download.path = path.into(),
             Some(("sha256", digits)) => {
                 let digest =
@@ -128,8 +122,8 @@ pub(crate) fn download(text: &str) -> Result<Download, String> {
     }
     match (download.sha256, unverified) {
         (None, false) => Err(format!(
-            "say what it must be, `{url}#sha256=…` (sha256sum FILE prints the digits), or `#unverified` to take \
-             whatever the server sends"
+            "give its checksum, `{url}#sha256=…` (sha256sum FILE prints the digits), or `#unverified` to accept \
+             any content"
         )),
         (Some(_), true) => Err("sha256=… and unverified exclude each other".into()),
         _ => Ok(download),
@@ -142,27 +136,60 @@ pub(crate) fn network(text: &str) -> Result<Network, String> {
     known.ok_or_else(|| format!("`{text}` is none of host, none, bridge"))
 }
 
-/// `80`, `80/tcp` or `53/udp`.
-pub(crate) fn container_port(text: &str) -> Result<ContainerPort, String> {
-    let (port, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let udp = match protocol {
+/// A port that is published.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Published {
+    /// The node's port; `None` for any that is free.
+    pub(crate) host: Option<u16>,
+    pub(crate) inside: ContainerPort,
+}
+
+/// `[HOST:]CONTAINER[/PROTOCOL]`, as in `80`, `8080:80` or `53/udp`.
+pub(crate) fn publish(text: &str) -> Result<Published, String> {
+    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let udp = match protocol.to_ascii_lowercase().as_str() {
         "tcp" => false,
         "udp" => true,
         _ => return Err(format!("`{protocol}` is neither tcp nor udp")),
     };
-    match port.parse() {
-        Ok(port) if port > 0 => Ok(ContainerPort { port, udp }),
-        _ => Err(format!("`{text}` is not a port of the container, as in 80 or 53/udp")),
-    }
+    let (host, inside) = ports.rsplit_once(':').unwrap_or(("", ports));
+    let host = match host.rsplit_once(':').unwrap_or(("", host)) {
+        ("" | "0.0.0.0", host) => host,
+        (address, _) => {
+            return Err(format!(
+                "cannot publish on {address} only: a published port is open on all addresses of the node. Write \
+                 HOST:CONTAINER if that is acceptable"
+            ));
+        }
+    };
+    let port = |text: &str| match text.parse::<u16>() {
+        Ok(port) if port > 0 => Ok(port),
+        _ if text.contains('-') => {
+            Err("port ranges are not supported; list the ports, as in 80,81".to_owned())
+        }
+        _ => Err(format!("`{text}` is not a port from 1 to 65535; write 80, 8080:80 or 53/udp")),
+    };
+    let host = if matches!(host, "" | "0") { None } else { Some(port(host)?) };
+    Ok(Published { host, inside: ContainerPort { port: port(inside)?, udp } })
 }
 
-/// `INT`, `SIGINT` or `2`.
+/// `INT`, `SIGINT`, `SIGRTMIN+3` or `2`.
 pub(crate) fn signal(text: &str) -> Result<u8, String> {
+    // As glibc and Docker number them.
+    const RTMIN: u8 = 34;
+    const RTMAX: u8 = 64;
     let name = text.to_ascii_uppercase();
-    let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
-    let number = text.parse::<u8>().ok().filter(|number| (1..=64).contains(number));
-    let named = || name.parse::<Signal>().ok().and_then(|signal| u8::try_from(signal as i32).ok());
-    number.or_else(named).ok_or_else(|| format!("`{text}` is no signal, as INT, SIGQUIT or 15 are"))
+    let name = name.strip_prefix("SIG").unwrap_or(&name);
+    let offset = |prefix: &str| name.strip_prefix(prefix)?.parse::<u8>().ok().filter(|n| *n <= RTMAX - RTMIN);
+    let number = match name {
+        "RTMIN" => Some(RTMIN),
+        "RTMAX" => Some(RTMAX),
+        _ => offset("RTMIN+").map(|n| RTMIN + n).or_else(|| offset("RTMAX-").map(|n| RTMAX - n)),
+    };
+    let number = number.or_else(|| text.parse().ok().filter(|number| (1..=RTMAX).contains(number)));
+    let named =
+        || format!("SIG{name}").parse::<Signal>().ok().and_then(|signal| u8::try_from(signal as i32).ok());
+    number.or_else(named).ok_or_else(|| format!("`{text}` is not a signal such as INT, SIGQUIT or 15"))
 }
 
 /// `1-N`; the result is N.
@@ -192,7 +219,7 @@ pub(crate) fn masters(text: &str) -> Result<Masters, String> {
     parse_addresses(text, MASTER_PORT).map(Masters)
 }
 
-/// An id. Empty is what an unset variable leaves, and must not be taken for the beginning of any.
+/// An id or a name. Empty is what an unset variable leaves, and must not be taken for a prefix or the default.
 pub(crate) fn id(text: &str) -> Result<String, String> {
     if text.trim().is_empty() {
         return Err("it is empty: is a variable not set?".into());
@@ -235,23 +262,24 @@ mod tests {
     }
 
     #[test]
-    fn volumes_are_read_in_both_orders() {
-        let read = |text: &str| volume(text).map(|volume| (volume.path, volume.source, volume.writable));
-        let host = |path: &str| VolumeSource::Host(path.into());
-        let good = [
-            ("/data=/srv/data", ("/data", host("/srv/data"), true)),
-            ("/data=/srv/data:ro", ("/data", host("/srv/data"), false)),
-            ("/srv/data:/data", ("/data", host("/srv/data"), true)),
-            ("/srv/data:/data:ro", ("/data", host("/srv/data"), false)),
-            ("/opt/spark=image:spark:4", ("/opt/spark", VolumeSource::Image("spark:4".into()), false)),
-            ("/cache=memory:64MiB", ("/cache", VolumeSource::Memory(64 << 20), true)),
-        ];
-        for (text, (path, source, writable)) in good {
-            assert_eq!(read(text), Ok((path.to_owned(), source, writable)), "{text}");
+    fn published_ports_are_read_or_refused_with_the_cause() {
+        let read = |text| publish(text).map(|it| (it.host, it.inside.port, it.inside.udp));
+        assert_eq!((read("80"), read("5353:53/udp")), (Ok((None, 80, false)), Ok((Some(5353), 53, true))));
+        assert_eq!(
+            (read("0.0.0.0:8080:80/TCP"), read(":80")),
+            (Ok((Some(8080), 80, false)), Ok((None, 80, false)))
+        );
+        for (wrong, why) in [
+            ("127.0.0.1:8080:80", "all addresses"),
+            ("[::1]:8080:80", "all addresses"),
+            ("8000-8002:8000-8002", "ranges"),
+            ("70000:80", "1 to 65535"),
+            ("80/sctp", "neither tcp nor udp"),
+        ] {
+            assert!(read(wrong).unwrap_err().contains(why), "{wrong}");
         }
-        for wrong in ["", "/data", "data=/srv", "/data=srv", "/cache=memory:much", "srv:data"] {
-            assert!(read(wrong).is_err(), "{wrong}");
-        }
+        assert_eq!((signal("SIGRTMIN+3"), signal("rtmax"), signal("int")), (Ok(37), Ok(64), Ok(2)));
+        assert!(signal("RTMIN+31").is_err());
     }
 
     #[test]

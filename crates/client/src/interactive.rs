@@ -385,8 +385,23 @@ impl AdminClient {
         task: &TaskId,
         command: Command,
     ) -> Result<(ExecHand, ExecOutput), Error> {
+        self.exec_as(framework, task, command, "").await
+    }
+
+    /// Like [`exec`](Self::exec), as `USER` or `USER:GROUP`; empty for the task's user. Masters before 0.3 ignore the user.
+    ///
+    /// # Errors
+    /// As `exec`, or the caller may not run commands as that user.
+    pub async fn exec_as(
+        &self,
+        framework: FrameworkId,
+        task: &TaskId,
+        command: Command,
+        user: &str,
+    ) -> Result<(ExecHand, ExecOutput), Error> {
         let Command { argv, env, working_directory, terminal } = command;
         let start = pb::ExecStart {
+            user: user.into(),
             framework_id: framework.0,
             task_id: task.as_str().into(),
             argv,

@@ -23,6 +23,9 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    /// The kernel lacks what containers need.
+    #[error("{0}")]
+    Kernel(String),
     /// A cgroup controller refused a value.
     #[error("set {what} to {value} in cgroup {path}", path = path.display())]
     Limit {
@@ -53,7 +56,7 @@ pub enum Error {
         root: String,
     },
     /// The groups of tasks cannot be made below that of a systemd unit.
-    #[error("the unit {unit}, below which the cgroups of tasks are to be, cannot be used: {why}")]
+    #[error("the unit {unit}, which should contain the tasks' cgroups, cannot be used: {why}")]
     Unit {
         /// Its name.
         unit: String,
@@ -75,7 +78,7 @@ pub enum Error {
     /// Tasks of an agent with another work directory still run under the runtime directory.
     #[error(
         "the runtime directory {runtime} belongs to an agent with the work directory {other}, and {tasks} of its tasks \
-         still run; this agent was started with the work directory {own}. To keep those tasks, {keep}. To end them, run \
+         still run; this agent was started with the work directory {own}. To keep those tasks, {keep}. To kill them, run \
          `proffer-agent --clean-up` with the other agent's two directories; the cluster is told that they failed when an \
          agent is started with these again",
         other = other.display(),
@@ -97,7 +100,7 @@ pub enum Error {
         other: PathBuf,
     },
     /// Linux containers need root.
-    #[error("containers with isolation `linux` need root; `process` does not, and contains nothing")]
+    #[error("containers with isolation `linux` need root; `process` does not, but provides no isolation")]
     NotRoot,
     /// An option has a value that cannot be used.
     #[error("{name} is {value:?}: {expected}")]

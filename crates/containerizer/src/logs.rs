@@ -203,7 +203,7 @@ impl Files<'_> {
                 if meta.is_file() {
                     Ok(Some(file))
                 } else {
-                    Err(self.fault("open a log", io::Error::other(format!("{name} is no regular file"))))
+                    Err(self.fault("open a log", io::Error::other(format!("{name} is not a regular file"))))
                 }
             }
             Err(rustix::io::Errno::NOENT) => Ok(None),

@@ -208,6 +208,8 @@ pub struct ImageFiles {
     pub secrets: Vec<Secret>,
     /// Other files that it has.
     pub volumes: Vec<Volume>,
+    /// Names that are appended to its /etc/hosts, which is among `files`, with its address in a bridge network.
+    pub bridge_names: Option<String>,
 }
 
 /// Files at a path of a container that are not its image's.

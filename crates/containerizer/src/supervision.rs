@@ -92,6 +92,13 @@ pub struct ExecSpec {
     pub working_directory: String,
     /// With a terminal of its own instead of three pipes.
     pub terminal: Option<TerminalSize>,
+    /// Variables that are added to the container's own. If there are any, `env` is used only by supervisors of 0.2 and
+    /// before, which cannot add.
+    pub added_env: Vec<(String, String)>,
+    /// `USER` or `USER:GROUP`; empty for the container's.
+    pub user: String,
+    /// Whether the container has an image, and so users of its own.
+    pub has_image: bool,
 }
 
 /// What becomes of a program that was run in a container.

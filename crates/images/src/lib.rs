@@ -57,7 +57,6 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod unpack;
-mod user;
 mod worker;
 
 pub use config::{Config, Overrides, Process, ProcessError};
@@ -66,7 +65,7 @@ pub use downloads::{DownloadError, DownloadOptions, Downloads, PrunedDownloads, 
 pub use error::Error;
 pub use image::Image;
 pub use mirror::Mirror;
+pub use proffer_launcher::{User, UserError};
 pub use reference::{Reference, ReferenceError};
 pub use store::{Listed, Listing, Options, Phase, Pinned, Progress, Prune, Pruned, RoleCredentials, Store};
 pub use unpack::Refusal;
-pub use user::{User, UserError};

@@ -37,6 +37,8 @@ pub(crate) const RECORD_EXITED: u32 = 4;
 /// Sent together with the descriptor of a terminal.
 pub(crate) const RECORD_TERMINAL: u32 = 5;
 pub(crate) const RECORD_READY: u32 = 6;
+/// Without init: the set-up is complete, so an end of file from now on is the execve.
+pub(crate) const RECORD_EXECUTING: u32 = 7;
 
 /// Becomes the container's init.
 ///
@@ -54,6 +56,14 @@ pub(crate) unsafe fn run(plan: *mut Plan) -> ! {
         report(status, Record { kind: RECORD_SETUP_FAILED, step: step as u32, value: errno });
         sys::exit(1);
     }
+    // SAFETY: as above.
+    if unsafe { (*plan).no_init } {
+        // SAFETY: the plan is this process's own.
+        if let Err((step, errno)) = unsafe { become_program(plan) } {
+            report(status, failed(step, errno));
+        }
+        sys::exit(127);
+    }
     // SAFETY: the plan is this process's own.
     let payload = unsafe { start_payload(plan) }.unwrap_or_else(|(step, errno)| {
         report(status, failed(step, errno));
@@ -69,6 +79,61 @@ pub(crate) unsafe fn run(plan: *mut Plan) -> ! {
     let _ = sys::close_range(status as u32 + 1, u32::MAX);
     report(status, Record { kind: RECORD_STARTED, step: 0, value: 0 });
     init::wait(linux, parent, payload, status, stop_signal)
+}
+
+/// Executes the program as PID 1. Returns only if that fails.
+///
+/// # Safety
+/// As [`run`].
+unsafe fn become_program(plan: *mut Plan) -> Result<(), Failed> {
+    // SAFETY: by the caller's promise the plan may be read here.
+    let (hold, status) = unsafe { ((*plan).hold, (*plan).status) };
+    if hold {
+        // SAFETY: the caller's promise.
+        unsafe { try_program(plan) }?;
+        report(status, Record { kind: RECORD_READY, step: 0, value: 0 });
+        wait_for_gate(status);
+    }
+    // SAFETY: no arguments.
+    step(Step::Setsid, check_int(unsafe { libc::setsid() }))?;
+    report(status, Record { kind: RECORD_EXECUTING, step: 0, value: 0 });
+    // SAFETY: no child shares the plan any more.
+    payload::exec(unsafe { &*plan })
+}
+
+/// Finds out whether the program can be executed. PID 1 has no parent in the container that could hold it at its execve, so
+/// a held child executes the program instead, and is killed before its first instruction.
+///
+/// # Safety
+/// As [`run`].
+unsafe fn try_program(plan: *mut Plan) -> Result<(), Failed> {
+    // SAFETY: the caller's promise; the child no longer uses the plan when `clone_payload` returns.
+    let tried = unsafe {
+        // The supervisor must receive only the terminal of the real program.
+        let terminal = std::mem::replace(&mut (*plan).terminal, ptr::null());
+        let tried = clone_payload(plan);
+        (*plan).terminal = terminal;
+        tried
+    };
+    match tried {
+        Err((Step::Hold, _)) => {
+            // SAFETY: no status is written; the plan as above.
+            unsafe {
+                libc::waitpid(-1, ptr::null_mut(), 0);
+                hold::look_for_program(&*plan)
+            }
+        }
+        Ok(child) => {
+            step(Step::Execve, hold::wait_for_stop(child))?;
+            // SAFETY: integers only; the child is not reaped yet.
+            unsafe {
+                libc::kill(child, libc::SIGKILL);
+                libc::waitpid(child, ptr::null_mut(), libc::__WALL);
+            }
+            Ok(())
+        }
+        Err(failed) => Err(failed),
+    }
 }
 
 /// Starts the payload and returns its pid once its program runs. A program that is to be held is reported as ready when

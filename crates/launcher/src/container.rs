@@ -8,13 +8,14 @@ use nix::errno::Errno;
 
 use crate::capabilities;
 use crate::child::{
-    RECORD_EXEC_FAILED, RECORD_EXITED, RECORD_READY, RECORD_SETUP_FAILED, RECORD_STARTED, RECORD_TERMINAL,
-    Record,
+    RECORD_EXEC_FAILED, RECORD_EXECUTING, RECORD_EXITED, RECORD_READY, RECORD_SETUP_FAILED, RECORD_STARTED,
+    RECORD_TERMINAL, Record,
 };
 use crate::error::{Error, Step};
 use crate::request::{Isolation, Request};
 use crate::seqpacket;
-use crate::spawn::open_gate;
+use crate::signals;
+use crate::spawn::{open_gate, root_capabilities};
 
 /// What init said, in the order in which it did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,29 +58,60 @@ pub struct Container {
     pidfd: OwnedFd,
     status: OwnedFd,
     linux: bool,
-    capabilities: capabilities::Set,
+    /// What user 0 of its user namespace has.
+    root_capabilities: capabilities::Set,
+    /// Whether /proc is masked as the host's user 0 needs it.
+    admits_host_root: bool,
+    /// The stop signal, if the program is PID 1.
+    direct_signal: Option<i32>,
+    /// Without init: the next end of file on the status socket means that the program was executed.
+    executing: Cell<bool>,
+    /// Without init: it was.
+    executed: Cell<bool>,
     reaped: Cell<bool>,
     terminal: RefCell<Option<OwnedFd>>,
     held: Cell<bool>,
 }
 
 impl Container {
-    /// Of what was started for a request, with these capabilities.
-    pub(crate) fn new(
-        pid: i32,
-        pidfd: OwnedFd,
-        status: OwnedFd,
-        request: &Request<'_>,
-        capabilities: capabilities::Set,
-    ) -> Self {
-        let linux = matches!(request.isolation, Isolation::Linux(_));
-        let (reaped, terminal, held) = (Cell::new(false), RefCell::new(None), Cell::new(request.hold));
-        Container { pid, pidfd, status, linux, capabilities, reaped, terminal, held }
+    /// Of what was started for a request.
+    pub(crate) fn new(pid: i32, pidfd: OwnedFd, status: OwnedFd, request: &Request<'_>) -> Self {
+        Container {
+            pid,
+            pidfd,
+            status,
+            linux: matches!(request.isolation, Isolation::Linux(_)),
+            root_capabilities: root_capabilities(request),
+            admits_host_root: request.uid == 0 && request.user_namespace.is_none(),
+            direct_signal: request.no_init.then(|| request.stop_signal.unwrap_or(libc::SIGTERM)),
+            executing: Cell::new(false),
+            executed: Cell::new(false),
+            reaped: Cell::new(false),
+            terminal: RefCell::new(None),
+            held: Cell::new(request.hold),
+        }
     }
 
-    /// What its program had when it was started.
-    pub(crate) fn capabilities(&self) -> capabilities::Set {
-        self.capabilities
+    /// The capabilities of user 0 of its user namespace, whichever user its program was started as.
+    pub(crate) fn root_capabilities(&self) -> capabilities::Set {
+        self.root_capabilities
+    }
+
+    /// Whether the host's user 0 may run in it. In other containers that user could write to /proc/sys.
+    pub(crate) fn admits_host_root(&self) -> bool {
+        !self.linux || self.admits_host_root
+    }
+
+    /// Whether PID 1 is proffer's init. If not, there is no [`Event::Exited`], and [`reap`](Self::reap) returns the
+    /// program's status.
+    pub fn has_init(&self) -> bool {
+        self.direct_signal.is_none()
+    }
+
+    /// Whether [`terminate`](Self::terminate) would be noticed now. The kernel discards the signal if the program is PID 1
+    /// and has no handler for it.
+    pub fn receives_stop_signal(&self) -> bool {
+        self.direct_signal.is_none_or(|signal| self.executed.get() && signals::is_expected(self.pid, signal))
     }
 
     /// Init's pid as this process sees it.
@@ -100,10 +132,17 @@ impl Container {
     /// The next event, if there is one. Never waits.
     pub fn event(&self) -> Option<Event> {
         match receive(self.status.as_fd())? {
-            Received::Record(record) => Some(decode(record)),
+            Received::Record(record) => {
+                self.executing.set(record.kind == RECORD_EXECUTING);
+                if self.executing.get() { self.event() } else { Some(decode(record)) }
+            }
             Received::Terminal(fd) => {
                 self.terminal.replace(Some(fd));
                 Some(Event::Terminal)
+            }
+            Received::End if self.executing.replace(false) => {
+                self.executed.set(true);
+                Some(Event::Started)
             }
             // End of file, or a reset by an init that was killed.
             Received::End => Some(Event::Closed),
@@ -125,9 +164,9 @@ impl Container {
     }
 
     /// Has init send SIGTERM to every other process of the container, or the request's
-    /// [`stop_signal`](crate::Request::stop_signal) to its program.
+    /// [`stop_signal`](crate::Request::stop_signal) to its program. Without init, signals the program.
     pub fn terminate(&self) -> Signalled {
-        self.signal(libc::SIGTERM)
+        self.signal(self.direct_signal.unwrap_or(libc::SIGTERM))
     }
 
     /// Ends the container: kills init, with which the pid namespace ends, or has a plain init kill its

@@ -26,6 +26,10 @@ pub fn join(container: &Container, request: &Request<'_>, call: Option<Call<'_>>
     if linux != container.is_linux() {
         return Err(Error::at(Step::Join, "another isolation", libc::EINVAL));
     }
+    if request.uid == 0 && request.user_namespace.is_none() && !container.admits_host_root() {
+        let why = "the node's root can enter only a container that was started as that user";
+        return Err(Error::at(Step::Join, why, libc::EPERM));
+    }
     reap_dropped();
     let (own, childs) = status_socket()?;
     let sandbox = match request.sandbox {
@@ -37,9 +41,9 @@ pub fn join(container: &Container, request: &Request<'_>, call: Option<Call<'_>>
     // Only needed without a pid namespace, with which the program ends by itself.
     let own_pidfd = if linux { None } else { Some(own_pidfd()?) };
     let parent = own_pidfd.as_ref().map(AsRawFd::as_raw_fd);
-    // Never more than the container was made with.
+    // Never more than a launch as this user would get.
     let is_root = request.user_namespace.is_some() && request.uid == 0;
-    let capabilities = if is_root { container.capabilities() } else { capabilities::NONE };
+    let capabilities = if is_root { container.root_capabilities() } else { capabilities::NONE };
     let extra = Extra { status, parent, sandbox, join, call, capabilities, ..Extra::default() };
     let prepared = prepare(request, &extra)?;
     let (pid, pidfd) = if linux {

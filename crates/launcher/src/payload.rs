@@ -60,10 +60,10 @@ pub(crate) fn exec(plan: &Plan) -> Result<(), Failed> {
         // SAFETY: integers only.
         step(Step::Chdir, check_int(unsafe { libc::fchdir(plan.sandbox) }))?;
     }
-    // Before the chdir, so that a working directory of /proc/self/fd/N leads nowhere (CVE-2024-21626). A program that joins a
-    // running container keeps its status socket, which is closed by the execve.
+    // Before the chdir, so that a working directory of /proc/self/fd/N leads nowhere (CVE-2024-21626). A program that is not a child
+    // of init keeps its status socket, which is closed by the execve.
     let status = plan.status as u32;
-    if plan.join >= 0 {
+    if plan.join >= 0 || plan.no_init {
         step(Step::CloseRange, sys::close_range(3, status - 1))?;
         step(Step::CloseRange, sys::close_range(status + 1, u32::MAX))?;
     } else {

@@ -161,6 +161,9 @@ pub struct Request<'a> {
     /// signal of its own choice tells its children itself (PostgreSQL takes SIGINT, nginx SIGQUIT). Without one every
     /// process gets SIGTERM. Docker does the former, Mesos the latter.
     pub stop_signal: Option<i32>,
+    /// The program is PID 1 itself, and alone gets the stop signal; [`Isolation::Linux`] only. If it changes its user, the
+    /// kernel no longer kills it when this process dies: the caller's caller must then kill its cgroup.
+    pub no_init: bool,
 }
 
 impl<'a> Request<'a> {
@@ -192,6 +195,7 @@ impl<'a> Request<'a> {
             terminal: None,
             hold: false,
             stop_signal: None,
+            no_init: false,
         }
     }
 }
@@ -231,6 +235,8 @@ pub(crate) struct Plan {
     pub(crate) hold: bool,
     /// What ends the payload alone; 0 for SIGTERM to all.
     pub(crate) stop_signal: i32,
+    /// Whether the cloned process executes the program itself.
+    pub(crate) no_init: bool,
     /// The signals that this process ignores, 1 << (number - 1) each.
     pub(crate) ignored: u64,
     /// Whether this process is spared when the host is out of memory, as its containers must not be.
@@ -401,6 +407,7 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
         privileged,
         hold: request.hold,
         stop_signal: request.stop_signal.unwrap_or(0),
+        no_init: request.no_init,
         ignored: sys::ignored_signals(),
         spared: spared(),
         uid: request.uid,
@@ -486,6 +493,7 @@ fn check(request: &Request<'_>, extra: &Extra<'_>) -> Result<(), Error> {
         request.share.is_some(),
         request.root.is_some(),
         request.network.is_some(),
+        request.no_init,
     ];
     if plain && of_linux.contains(&true) {
         return Err(invalid("a plain process has no namespaces"));

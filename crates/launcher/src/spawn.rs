@@ -45,7 +45,7 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
         parent: Some(parent.as_raw_fd()),
         sandbox,
         mounts,
-        capabilities: capabilities_of(request),
+        capabilities: if request.uid == 0 { root_capabilities(request) } else { capabilities::NONE },
         ..Extra::default()
     };
     let prepared = prepare(request, &extra)?;
@@ -58,7 +58,7 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
     }
     let (pid, pidfd) = clone(request, flags, child::run, &prepared)?;
     drop((prepared, childs, made));
-    let container = Container::new(pid, pidfd, own, request, extra.capabilities);
+    let container = Container::new(pid, pidfd, own, request);
     if let Err(error) = open_gate(container.status_fd()) {
         container.abandon();
         return Err(error);
@@ -67,9 +67,12 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
 }
 
 /// Those of root in a container that has files and users of its own. On the host's files no process has any.
-fn capabilities_of(request: &Request<'_>) -> capabilities::Set {
-    let is_root_of_image = request.root.is_some() && request.user_namespace.is_some() && request.uid == 0;
-    if is_root_of_image { capabilities::OF_ROOT } else { capabilities::NONE }
+pub(crate) fn root_capabilities(request: &Request<'_>) -> capabilities::Set {
+    if request.root.is_some() && request.user_namespace.is_some() {
+        capabilities::OF_ROOT
+    } else {
+        capabilities::NONE
+    }
 }
 
 /// Makes a detached mount of a directory for a container. With a user namespace it is an idmapped mount, so that files

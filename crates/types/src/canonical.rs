@@ -281,6 +281,7 @@ in_order! {
     crate::container::Download { url, sha256, path, unpack, executable }
     crate::container::Volume { path, source, writable }
     crate::container::SecretFile { role, name, file }
+    crate::container::SecretVariable { role, name, variable }
     crate::container::ContainerPort { port, udp }
     crate::container::Seccomp { profile, also }
     crate::container::RlimitValue { soft, hard }
@@ -313,6 +314,10 @@ impl Canonical for Container {
         if self.has_volume_settings() {
             let Self { downloads, volumes, .. } = self;
             (2u8, (downloads, volumes)).encode(out);
+        }
+        // The tags of the spec's fields follow directly, so this one is not among them.
+        if self.has_v0_3_settings() {
+            (50u8, (&self.no_init, &self.secret_env)).encode(out);
         }
     }
 }

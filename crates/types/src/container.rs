@@ -47,6 +47,10 @@ pub struct Container {
     pub downloads: Vec<Download>,
     /// Files that are not the image's.
     pub volumes: Vec<Volume>,
+    /// The program is PID 1, as with Docker, instead of a child of proffer's init.
+    pub no_init: bool,
+    /// Secrets that it gets as environment variables.
+    pub secret_env: Vec<SecretVariable>,
 }
 
 impl Container {
@@ -65,6 +69,17 @@ impl Container {
     /// Whether it uses what came after images.
     pub fn has_volume_settings(&self) -> bool {
         !self.downloads.is_empty() || !self.volumes.is_empty()
+    }
+
+    /// Whether it uses a field that needs cluster version [`V0_3`](crate::level::V0_3).
+    pub fn has_v0_3_settings(&self) -> bool {
+        self.no_init || !self.secret_env.is_empty()
+    }
+
+    /// Role and name of each of its secrets: first the files, then the variables. Agents get the values in this order.
+    pub fn all_secrets(&self) -> impl Iterator<Item = (&Role, &str)> {
+        let files = self.secrets.iter().map(|secret| (&secret.role, secret.name.as_str()));
+        files.chain(self.secret_env.iter().map(|secret| (&secret.role, secret.name.as_str())))
     }
 
     /// What its files hold (bytes), which does not count as part of the spec.
@@ -102,6 +117,15 @@ pub struct SecretFile {
     pub name: String,
     /// The file's name in `/run/secrets`.
     pub file: String,
+}
+
+/// A secret of the cluster that a task gets as an environment variable.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SecretVariable {
+    pub role: Role,
+    pub name: String,
+    /// The variable's name.
+    pub variable: String,
 }
 
 /// A small file that is delivered with a task.

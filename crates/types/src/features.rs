@@ -21,3 +21,11 @@ pub const MAX_COMPLETION: &str = "max_completion";
 pub const TASK_GROUP: &str = "task_group";
 /// Executors of frameworks.
 pub const EXECUTOR: &str = "executor";
+/// A program as PID 1.
+pub const NO_INIT: &str = "no_init";
+/// Secrets in environment variables.
+pub const SECRET_ENV: &str = "secret_env";
+/// A user with a group, as in `1000:2000`.
+pub const USER_GROUP: &str = "user_group";
+/// Running a command in a task as another user. No spec implies it.
+pub const EXEC_USER: &str = "exec_user";

@@ -76,6 +76,7 @@ impl TaskSpec {
     pub fn level(&self) -> u32 {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
+            container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
             _ if self.has_large_files() => level::LARGE_FILES,
             _ if self.has_new_checks() => level::VOLUMES,
             container if container.has_volume_settings() => level::VOLUMES,
@@ -83,6 +84,11 @@ impl TaskSpec {
             _ => level::FIRST,
         };
         own.max(executor)
+    }
+
+    /// Whether its user names a group too.
+    fn has_group(&self) -> bool {
+        self.user.contains(':')
     }
 
     /// Whether masters below [`level::LARGE_FILES`] would find it too large for its files or data.
@@ -109,6 +115,9 @@ impl TaskSpec {
             (self.container.has_image_settings(), features::IMAGES),
             (!self.container.downloads.is_empty(), features::DOWNLOADS),
             (!self.container.volumes.is_empty(), features::VOLUMES),
+            (self.container.no_init, features::NO_INIT),
+            (!self.container.secret_env.is_empty(), features::SECRET_ENV),
+            (self.has_group(), features::USER_GROUP),
             (checked, features::CHECKS),
             (self.has_new_checks(), features::MORE_CHECKS),
             (self.max_completion_ms > 0, features::MAX_COMPLETION),

@@ -256,6 +256,8 @@ pub struct ExecCommand {
     pub working_directory: String,
     /// The size of its terminal; `None` to run it with pipes and without a terminal.
     pub terminal: Option<WindowSize>,
+    /// `USER` or `USER:GROUP` to run as; empty for the task's user.
+    pub user: String,
 }
 
 /// A terminal's size in characters; 0 for the default.

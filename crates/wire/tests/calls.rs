@@ -84,6 +84,12 @@ fn whole_spec() -> TaskSpec {
                 },
                 Volume { path: "/cache".into(), source: VolumeSource::Memory(1 << 20), writable: true },
             ],
+            no_init: true,
+            secret_env: vec![proffer_types::container::SecretVariable {
+                role: Role::new("eng").unwrap(),
+                name: "db".into(),
+                variable: "PASSWORD".into(),
+            }],
         },
         burst: Burst { cpus_milli: Some(0), memory_bytes: Some(64 << 20) },
         health: Some(HealthCheck { check: check(http), grace_ms: 5, failures: 1 }),
@@ -94,9 +100,19 @@ fn whole_spec() -> TaskSpec {
             failures: 2,
         }],
         max_completion_ms: 60_000,
-        needs: ["checks", "containment", "downloads", "images", "max_completion", "more_checks", "volumes"]
-            .map(str::to_owned)
-            .into(),
+        needs: [
+            "checks",
+            "containment",
+            "downloads",
+            "images",
+            "max_completion",
+            "more_checks",
+            "no_init",
+            "secret_env",
+            "volumes",
+        ]
+        .map(str::to_owned)
+        .into(),
         ..spec()
     }
 }
@@ -263,7 +279,10 @@ fn what_a_container_and_its_checks_may_not_be() {
         (&|spec| spec.burst.memory_bytes = Some(1), "burst.mem: is less than the task holds"),
         (&health(Probe::Command(Vec::new())), "command.argv: must begin with a program"),
         (&health(Probe::Tcp { port: ProbePort::Number(0) }), "number: must be 1 to 65535"),
-        (&health(Probe::Tcp { port: ProbePort::Index(2) }), "port 2 is asked about, the task holds 2"),
+        (
+            &health(Probe::Tcp { port: ProbePort::Index(2) }),
+            "the port index is 2, but the task holds 2 ports",
+        ),
         (
             &health(Probe::Http { port: ProbePort::Number(80), path: "/a b".into() }),
             "has a space, a control character",
@@ -283,12 +302,12 @@ fn what_a_container_and_its_checks_may_not_be() {
             "more_health_checks: are more than 16 in all",
         ),
         (&|spec| spec.container.downloads[0].url = "file:///etc/passwd".into(), "url: must begin with"),
-        (&|spec| spec.container.downloads[0].path = "../a".into(), "path: must lie in the sandbox"),
-        (&|spec| spec.container.downloads[0].path = "/a".into(), "path: must lie in the sandbox"),
+        (&|spec| spec.container.downloads[0].path = "../a".into(), "path: must be in the sandbox"),
+        (&|spec| spec.container.downloads[0].path = "/a".into(), "path: must be in the sandbox"),
         (&|spec| spec.container.downloads[0].executable = true, "executable: an archive's files"),
         (&|spec| spec.container.volumes[0].writable = true, "writable: the files of an image cannot"),
         (&|spec| spec.container.volumes[0].path = "/".into(), "path: must be an absolute path"),
-        (&|spec| spec.container.volumes[1].path = "/opt/spark".into(), "path: is there twice"),
+        (&|spec| spec.container.volumes[1].path = "/opt/spark".into(), "path: is given twice"),
         (
             &|spec| spec.container.volumes[1].source = VolumeSource::Host("/srv/../etc".into()),
             "host_path: must be an absolute path",

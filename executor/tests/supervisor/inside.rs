@@ -128,7 +128,7 @@ fn a_check_that_hangs_is_ended_and_delays_nobody() {
             }
         };
         assert!(begun.elapsed() < DEADLINE);
-        assert_eq!(told, ["no answer within 1000 ms"; 2]);
+        assert_eq!(told, ["no response within 1000 ms"; 2]);
         assert_eq!(exited.kill_cause(), KillCause::Health);
         wait_for("nothing to be left", || (node.children() == [node.pump()]).then_some(()));
     }

@@ -27,6 +27,16 @@ pub struct DataOrder {
     pub first: pb::DataRequest,
 }
 
+impl DataOrder {
+    /// The user that an exec asks for, if it is not the task's.
+    pub(crate) fn exec_user(&self) -> Option<&str> {
+        use proffer_wire::admin::v1::exec_request::Message;
+        let Some(pb::data_request::Ask::Exec(request)) = &self.first.ask else { return None };
+        let Some(Message::Start(start)) = &request.message else { return None };
+        Some(start.user.as_str()).filter(|user| !user.is_empty())
+    }
+}
+
 /// Whom an order is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -68,12 +78,9 @@ pub(crate) fn needed(action: DataAction) -> Action {
 }
 
 /// Finds the launch and the agent for a data request of somebody who may make it.
-pub(crate) fn find_target(
-    seen: &Seen,
-    target: &Target,
-    action: DataAction,
-) -> Result<(LaunchId, AgentId), Refused> {
-    let (framework, name) = match target {
+pub(crate) fn find_target(seen: &Seen, order: &DataOrder) -> Result<(LaunchId, AgentId), Refused> {
+    let action = order.action;
+    let (framework, name) = match &order.target {
         Target::Agent(agent) => {
             let object = if action == DataAction::ChangeImages { Object::Cluster } else { Object::Any };
             seen.sight().check(needed(action), object)?;
@@ -96,6 +103,14 @@ pub(crate) fn find_target(
     let finished = || seen.history_of_framework(framework).filter(|t| t.task_id == *name).last();
     let task = live.or_else(finished).ok_or_else(|| Refused::NotFound { what: format!("task `{name}`") })?;
     seen.check_task(needed(action), task)?;
+    if let Some(user) = order.exec_user() {
+        seen.sight().check_exec_user(task, seen.framework(framework), user)?;
+        // An older agent would run the command as the task's user.
+        if seen.agent(task.agent).is_some_and(|agent| !agent.info.features.contains(features::EXEC_USER)) {
+            let reason = "the task's agent is too old to run a command as another user; upgrade it".into();
+            return Err(Refused::NotNow { reason });
+        }
+    }
     let needs_it_running = matches!(action, DataAction::Exec | DataAction::Attach);
     let state = task.status.state;
     if needs_it_running && (state.is_terminal() || matches!(state, TaskState::Staging | TaskState::Starting))

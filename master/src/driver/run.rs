@@ -588,7 +588,7 @@ impl Driver {
     fn open_data(&mut self, sight: Sight, order: DataOrder) -> Result<DataLink, Refused> {
         let Some(broker) = self.replica.broker() else { return Err(self.not_leader()) };
         let registry = Seen::new(self.replica.registry().clone(), sight);
-        let (launch, agent) = find_target(&registry, &order.target, order.action)?;
+        let (launch, agent) = find_target(&registry, &order)?;
         match registry.agent(agent) {
             None => {
                 let what = "the task's agent was removed, so its data is".into();

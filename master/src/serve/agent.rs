@@ -76,11 +76,9 @@ impl AgentService for Agents {
         let task = task.filter(is_own).filter(|task| !task.status.state.is_terminal());
         let task = task.ok_or_else(|| status::refused(&Refused::NotFound { what: "this launch".into() }))?;
         let mut values = Vec::with_capacity(task.spec.container.secrets.len());
-        for wanted in &task.spec.container.secrets {
-            let secret = registry.access().secret(&wanted.role, &wanted.name).ok_or_else(|| {
-                status::refused(&Refused::NotFound {
-                    what: format!("the secret {}/{}", wanted.role, wanted.name),
-                })
+        for (role, name) in task.spec.container.all_secrets() {
+            let secret = registry.access().secret(role, name).ok_or_else(|| {
+                status::refused(&Refused::NotFound { what: format!("the secret {role}/{name}") })
             })?;
             let value = self
                 .keeper

@@ -110,13 +110,14 @@ impl Relay {
             return Ok(());
         }
         let seen = self.handle.seen(sight.clone()).await?;
-        find_target(&seen, &order.target, order.action)?;
+        find_target(&seen, order)?;
         let cell = seen.cluster().unwrap_or_default().tag();
         let target = match &order.target {
             Target::Task { framework, task } => format!("{}/{task}", framework.text(cell)),
             Target::Agent(agent) => agent.text(cell),
         };
-        let object = format!("{} {target}", order.action.name());
+        let user = order.exec_user().map(|user| format!(" as {user}")).unwrap_or_default();
+        let object = format!("{} {target}{user}", order.action.name());
         if matches!(action, Action::EnterTask | Action::ChangeAgents) {
             let order = AccessOrder::Audited { action, object };
             return self.handle.change_access(sight.clone(), order).await;

@@ -46,7 +46,7 @@ async fn a_port_that_cannot_be_had_is_named_and_the_node_goes_on() {
     let cluster = cluster("cpus:4;mem:4GiB;ports:[31733-31734]").await;
     let _stranger = std::net::TcpListener::bind("127.0.0.1:31734").expect("a port of this test");
     for (ports, why) in
-        [("80,81", "host port 31734/tcp is in use by another process"), ("80,80", "port 80 is there twice")]
+        [("80,81", "host port 31734/tcp is in use by another process"), ("80,80", "port 80 is given twice")]
     {
         let ran = cluster.run(LIMIT, &["run", "--image", &image, "--publish", ports, "--", "true"]).await;
         assert!(ran.code != Some(0) && ran.stderr.contains(why), "{ports}: {ran:?}");

@@ -39,9 +39,9 @@ pub(super) fn set(dir: &Path, above: &Path, cpus: &Ranges, v2: bool) -> Result<(
     let refused = |why: String| Error::Refused { field: "container.cpuset".into(), why };
     let effective = read(above.join(if v2 { "cpuset.cpus.effective" } else { "cpuset.effective_cpus" }))?;
     let allowed = parse(&effective)
-        .ok_or_else(|| refused(format!("the kernel's list of processors is {:?}", effective.trim())))?;
+        .ok_or_else(|| refused(format!("the kernel's list of CPUs is {:?}", effective.trim())))?;
     if !allowed.contains(cpus) {
-        return Err(refused(format!("processors {cpus}, and this agent has {allowed}")));
+        return Err(refused(format!("CPUs {cpus}, and this agent has {allowed}")));
     }
     let list: Vec<String> =
         cpus.iter().map(|(a, b)| if a == b { a.to_string() } else { format!("{a}-{b}") }).collect();

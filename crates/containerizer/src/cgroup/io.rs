@@ -64,7 +64,7 @@ fn no_weights(schedulers: &[(String, String)], v2: bool) -> Error {
     let disk = disk.unwrap_or("DISK");
     let iocost = if v2 { ", or iocost (io.cost.qos)" } else { "" };
     let why = format!(
-        "no disk of this agent has a scheduler that heeds weights; bfq does (echo bfq \
+        "no disk of this agent has an I/O scheduler that supports weights; bfq does (echo bfq \
          >/sys/block/{disk}/queue/scheduler){iocost}"
     );
     Error::Refused { field: "container.io.weight".into(), why }
@@ -126,8 +126,8 @@ fn refused(device: &str, error: Error) -> Error {
     let Error::Path { path, source, operation } = error else { return error };
     let why = match source.raw_os_error() {
         Some(libc::ENODEV | libc::ENXIO) => "this agent has no such block device".to_owned(),
-        Some(libc::EINVAL | libc::ERANGE) => "the kernel does not take the device or the limit".to_owned(),
-        Some(libc::ENOENT) => "this agent's kernel limits no disk access".to_owned(),
+        Some(libc::EINVAL | libc::ERANGE) => "the kernel rejects the device or the limit".to_owned(),
+        Some(libc::ENOENT) => "this agent's kernel cannot limit disk I/O".to_owned(),
         _ => return Error::Path { path, source, operation },
     };
     Error::Refused { field: format!("container.io.limits[{device}]"), why }

@@ -90,7 +90,7 @@ impl Slots {
             match Holding::read(&text.to_string_lossy()) {
                 Some(holding) => drop(held.insert(launch, holding)),
                 None => {
-                    tracing::error!(launch.id = launch.0, ?text, "what a container holds is not readable")
+                    tracing::error!(launch.id = launch.0, ?text, "a container's cgroup record is unreadable")
                 }
             }
         }

@@ -367,6 +367,11 @@ impl Tree {
         [launch].iter().chain(kin).find_map(had).or_else(|| slots.free_ids(framework, users))
     }
 
+    /// Whether a container has a user namespace.
+    pub(crate) fn has_ids(&self, launch: LaunchId) -> bool {
+        self.slots().get(launch).is_some_and(|holding| holding.ids.is_some())
+    }
+
     /// Takes a container's group back, to be reused or removed; `false` while the kernel says that it is busy.
     pub(crate) fn release(&self, launch: LaunchId) -> Result<bool, Error> {
         let Some(holding) = self.slots().get(launch).cloned() else {

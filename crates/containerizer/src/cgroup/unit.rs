@@ -26,7 +26,7 @@ pub(crate) fn enter(layout: Layout, unit: &str) -> Result<Layout, Error> {
     enable_hugetlb(mount, Path::new(group));
     let entered = below(&layout, &mount.join(group), Some(unit));
     entered
-        .ok_or_else(|| failed("it has not all of the controllers cpu, memory, pids: set Delegate=yes".into()))
+        .ok_or_else(|| failed("it lacks one of the controllers cpu, memory, pids: set Delegate=yes".into()))
 }
 
 /// The layout of v2 with another root, if that has the controllers that limits need.

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
+use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use proffer_launcher::{IdRange, RootDir, RootFile, RootSpec, RootUpper, Roots, S
 use proffer_network::{Maker, Port, Protocol, Watch};
 use proffer_types::container::{ContainerPort, File, Network};
 use proffer_types::{LaunchId, Role};
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::disk::DiskLimits;
@@ -158,18 +160,21 @@ impl Attachments {
         Ok((roots, root))
     }
 
-    /// The network of a container that does not have the host's.
-    pub(super) fn network(&mut self, spec: &ContainerSpec) -> Result<Option<OwnedFd>, Error> {
+    /// The network of a container that does not have the host's, and its address in a bridge network.
+    pub(super) fn network(
+        &mut self,
+        spec: &ContainerSpec,
+    ) -> Result<Option<(OwnedFd, Option<Ipv4Addr>)>, Error> {
         match spec.container.network {
             Network::Host => Ok(None),
-            Network::None => loopback_network().map(Some).map_err(root_error),
+            Network::None => loopback_network().map(|network| Some((network, None))).map_err(root_error),
             Network::Bridge => {
                 let maker = self.maker()?;
                 // Releasing that of an earlier attempt may have failed.
                 maker.release(spec.launch.0).map_err(network_error)?;
                 maker
                     .make_for(spec.framework.0, spec.launch.0, &ports(&spec.ports, &spec.container.ports))
-                    .map(|made| Some(made.namespace))
+                    .map(|made| Some((made.namespace, Some(made.address))))
                     .map_err(network_error)
             }
         }
@@ -232,7 +237,7 @@ impl Attachments {
         self.disk.list().into_iter().for_each(|launch| self.disk.release(launch));
         self.list_networks().into_iter().for_each(|launch| self.release_network(launch));
         if let Some(Err(error)) = self.network.as_deref().map(Maker::close) {
-            tracing::warn!(error = chain(&error), "leave the node's network as it was");
+            tracing::warn!(error = chain(&error), "restore the node's network configuration");
         }
         // It stays if it still has records.
         let _ = fs::remove_dir(&self.networks.directory);
@@ -251,6 +256,19 @@ impl Attachments {
             tracing::warn!(error = chain(&error), "repair the rules of networks");
         }
     }
+}
+
+/// Appends a line to the /etc/hosts that was written for a container. No code of the task has run yet.
+pub(super) fn add_host(root: &OwnedFd, address: Ipv4Addr, names: &str) -> Result<(), Error> {
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
+    let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let written = match openat2(root, "etc/hosts", flags, Mode::empty(), resolve) {
+        Ok(file) => fs::File::from(file).write_all(format!("{address} {names}\n").as_bytes()),
+        // A volume covers it, whose files are not ours to change.
+        Err(Errno::XDEV) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    };
+    written.map_err(|source| Error::System { operation: "write the container's /etc/hosts", source })
 }
 
 /// Where the task's ports lead: each to the port that its spec names, or to the same number.
@@ -307,21 +325,27 @@ pub(super) fn root_error(error: proffer_launcher::Error) -> Error {
     };
     let why = match Errno::from_raw_os_error(error.errno) {
         Errno::BUSY => Some(
-            "/proc, /sys, /dev and /mnt/proffer are taken, and nothing can cover / or /mnt; choose another path",
+            "/proc, /sys, /dev and /mnt/proffer are reserved, and nothing can cover / or /mnt; choose another path",
         ),
         Errno::ISDIR => Some("the image has a directory there; name a file in it"),
         Errno::NOTDIR => Some("a file is where this path needs a directory; choose another path"),
-        Errno::LOOP => Some("a link on the way cannot be followed; name the path that it leads to"),
-        Errno::NOENT if error.step == Step::RootMount => {
-            Some("it lies in another volume, which has nothing there to mount it on; create that first")
+        Errno::LOOP => {
+            Some("a symbolic link in the path cannot be followed; give the path that it points to")
         }
+        Errno::NOENT if error.step == Step::RootMount => {
+            Some("it is in another volume, which has no mount point for it; create that first")
+        }
+        Errno::INVAL if error.step == Step::RootMount => Some(
+            "its file system, or one that is mounted below it, does not support idmapped mounts (NFS and most FUSE \
+             file systems do not); choose a directory without such mounts, or set `container.users` to HOST",
+        ),
         _ => None,
     };
     match (field, &error.object, why) {
         (Some(field), Some(path), Some(why)) => {
             Error::Refused { field: field.into(), why: format!("{path}: {why}") }
         }
-        _ => Error::System { operation: "make the container's files or network", source: error.into() },
+        _ => Error::System { operation: "create the container's files or network", source: error.into() },
     }
 }
 

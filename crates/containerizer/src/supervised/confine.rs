@@ -73,10 +73,12 @@ impl Confinement {
         match self {
             Self::Nothing(_) => Ok(None),
             Self::Cgroups(_) if !private => Ok(None),
-            Self::Cgroups(_) if users.ranges == 0 => Err(refused("this agent has no ranges of user ids")),
+            Self::Cgroups(_) if users.ranges == 0 => {
+                Err(refused("this agent has no id ranges for user namespaces"))
+            }
             Self::Cgroups(tree) => match tree.ids((spec.launch, spec.framework), kin, users) {
                 Some(ids) => Ok(Some(ids)),
-                None => Err(refused("all ranges of user ids of this agent are in use")),
+                None => Err(refused("all of this agent's id ranges for user namespaces are in use")),
             },
         }
     }

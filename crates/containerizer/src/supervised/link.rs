@@ -74,6 +74,8 @@ pub(super) struct Link {
     pub(super) is_full: bool,
     /// Names the program that it runs; empty of the first release, or before it has said so.
     pub(super) build: String,
+    /// Whether it runs a program as another user, and adds to its environment.
+    pub(super) knows_exec_user: bool,
     /// The places of sockets that its containers cannot reach; nothing if it is not known yet.
     pub(super) seen: Option<BTreeSet<PathBuf>>,
 }
@@ -91,6 +93,7 @@ impl Link {
             out: VecDeque::new(),
             is_full: false,
             build: String::new(),
+            knows_exec_user: false,
             seen: None,
         }
     }

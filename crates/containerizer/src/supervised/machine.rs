@@ -185,20 +185,20 @@ impl Host for Machine {
 fn log(warning: Warning) {
     match warning {
         Warning::Orphan(launch) => {
-            tracing::warn!(launch.id = launch.0, "something is left of a launch that nobody has on record");
+            tracing::warn!(launch.id = launch.0, "found leftovers of an unknown launch");
         }
         Warning::LateKill(launch) => {
-            tracing::warn!(launch.id = launch.0, "its supervisor did not end a container in time");
+            tracing::warn!(launch.id = launch.0, "a supervisor did not stop a container in time");
         }
         Warning::SupervisorGone { instance, launches } => {
             tracing::warn!(%instance, launches, "a supervisor is gone")
         }
         Warning::SupervisorSilent { instance, launches, spared } => {
-            tracing::error!(%instance, launches, spared, "a supervisor lives and does not answer");
+            tracing::error!(%instance, launches, spared, "a supervisor is unresponsive");
         }
-        Warning::SupervisorAnswers(instance) => tracing::info!(%instance, "a supervisor answers again"),
+        Warning::SupervisorAnswers(instance) => tracing::info!(%instance, "a supervisor is responding again"),
         Warning::RecoveredWithout(instance) => {
-            tracing::error!(%instance, "a supervisor lives and does not answer: going on without it");
+            tracing::error!(%instance, "a supervisor is unresponsive: continuing without it");
         }
     }
 }

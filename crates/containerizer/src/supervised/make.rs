@@ -1,5 +1,6 @@
 //! Makes, lists and releases what launches need. The node's core says when.
 
+use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use proffer_types::container::Network;
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::Descriptor;
 
-use super::attach::root_error;
+use super::attach::{add_host, root_error};
 use super::engine::chain;
 use super::features::{self, Features};
 use super::machine::Machine;
@@ -25,6 +26,8 @@ pub(super) struct Parts {
     granted: Option<Granted>,
     pub(super) descriptors: Vec<(Descriptor, Arc<OwnedFd>)>,
     moving: Option<Moving>,
+    /// Its address in a bridge network, until that is in its /etc/hosts.
+    address: Option<Ipv4Addr>,
 }
 
 /// What is settled when the cgroup is made.
@@ -38,6 +41,14 @@ pub(super) struct Granted {
 impl Parts {
     pub(super) fn granted(&self) -> &Granted {
         self.granted.as_ref().expect("the cgroup is made first")
+    }
+
+    /// Puts its address into its /etc/hosts once it has both a root and a network, which are made in either order.
+    fn name_address(&mut self) -> Result<(), Error> {
+        let root = self.descriptors.iter().find(|(what, _)| *what == Descriptor::Root);
+        let names = self.spec.image.as_ref().and_then(|image| image.bridge_names.as_deref());
+        let (Some((_, root)), Some(names)) = (root, names) else { return Ok(()) };
+        self.address.take().map_or(Ok(()), |address| add_host(root, address, names))
     }
 }
 
@@ -58,8 +69,14 @@ impl Machine {
             let memory_bytes = spec.memory_limit().unwrap_or(0);
             self.shared.writes(launch);
             self.single.extend(group.is_none().then_some(launch));
-            let parts =
-                Parts { spec, group: group.clone(), granted: None, descriptors: Vec::new(), moving: None };
+            let parts = Parts {
+                spec,
+                group: group.clone(),
+                granted: None,
+                descriptors: Vec::new(),
+                moving: None,
+                address: None,
+            };
             self.parts.insert(launch, Box::new(parts));
             Request { launch, needs, memory_bytes }
         };
@@ -149,17 +166,20 @@ impl Machine {
         // Here ENOSPC means too many namespaces.
         let made =
             self.attachments.network(&parts.spec).map_err(|error| Unfit { no_room: false, ..error.into() });
-        parts.descriptors.extend(made?.map(|network| (Descriptor::Network, network.into())));
-        Ok(())
+        let Some((network, address)) = made? else { return Ok(()) };
+        parts.descriptors.push((Descriptor::Network, network.into()));
+        parts.address = address;
+        Ok(parts.name_address()?)
     }
 
     pub(super) fn hear_makers(&mut self) {
         while let Some((launch, need, made)) = self.replies.next() {
-            let result = made.map_err(Unfit::from).map(|root| {
-                if let (Some(root), Some(parts)) = (root, self.parts.get_mut(&launch)) {
-                    parts.descriptors.push((Descriptor::Root, root.into()));
-                }
+            let result = made.and_then(|root| {
+                let (Some(root), Some(parts)) = (root, self.parts.get_mut(&launch)) else { return Ok(()) };
+                parts.descriptors.push((Descriptor::Root, root.into()));
+                parts.name_address()
             });
+            let result = result.map_err(Unfit::from);
             self.heard.push_back(Input::Made { launch, need, result });
         }
     }
@@ -167,7 +187,7 @@ impl Machine {
     /// Closes a launch's descriptors, and stops the moving of its downloads.
     pub(super) fn close(&mut self, launch: LaunchId) {
         if let Some(parts) = self.parts.get_mut(&launch) {
-            (parts.descriptors, parts.moving) = (Vec::new(), None);
+            (parts.descriptors, parts.moving, parts.address) = (Vec::new(), None, None);
         }
     }
 

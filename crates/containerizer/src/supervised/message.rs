@@ -52,16 +52,20 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         rows: size.rows.into(),
         cols: size.cols.into(),
         stop_signal: spec.container.stop_signal.into(),
+        no_init: spec.container.no_init,
     }
 }
 
-/// What the task is given, and the name of its user unless it was given another.
+/// What the task is given, and the names of its user and its own host unless it was given others.
 fn environment(spec: &ContainerSpec) -> Vec<String> {
     let mut env: Vec<_> = spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let given = |name: &str| spec.env.iter().any(|(given, _)| given == name);
     // An image has users of its own, whose names are not known here.
     let missing = ["USER", "LOGNAME"].into_iter().filter(|name| spec.image.is_none() && !given(name));
     env.extend(missing.map(|name| format!("{name}={}", user::login(&spec.user))));
+    if !spec.container.hostname.is_empty() && !given("HOSTNAME") {
+        env.push(format!("HOSTNAME={}", spec.container.hostname));
+    }
     env
 }
 

@@ -8,6 +8,7 @@ mod confine;
 mod dirs;
 mod disk;
 mod engine;
+mod exec_user;
 mod features;
 mod from_proto;
 mod health;
@@ -26,6 +27,7 @@ mod requests;
 mod role_dirs;
 mod sockets;
 mod start;
+mod submounts;
 mod supervisors;
 mod user;
 mod volumes;
@@ -124,6 +126,7 @@ pub struct Supervised {
 /// Opens the containerizer: makes its directories and cgroups and starts its thread. Events go to `sink`, on that
 /// thread: it must not wait for anything.
 pub fn open(options: Options, sink: impl FnMut(Event) + Send + 'static) -> Result<Supervised, Error> {
+    check_kernel(options.isolation)?;
     let dirs = dirs(&options)?;
     dirs.create(options.isolation)?;
     let lock = RuntimeLock::take(&dirs)?;
@@ -151,6 +154,19 @@ pub fn open(options: Options, sink: impl FnMut(Event) + Send + 'static) -> Resul
     let thread = std::thread::Builder::new().name("containers".into()).spawn(move || engine.run());
     let thread = thread.map_err(|source| Error::System { operation: "start a thread", source })?;
     Ok(Supervised { isolation, dirs, confinement, shared, commands, thread: Some(thread), execs_made: 0 })
+}
+
+fn check_kernel(isolation: Isolation) -> Result<(), Error> {
+    use proffer_launcher::kernel::{IMAGES, Version, check};
+    check(isolation == Isolation::Linux).map_err(Error::Kernel)?;
+    if isolation == Isolation::Linux
+        && let Some(running) = Version::running().filter(|running| *running < IMAGES)
+    {
+        tracing::warn!(
+            "tasks with images need Linux {IMAGES} or a backport of it, and this is Linux {running}"
+        );
+    }
+    Ok(())
 }
 
 /// Why containers of `linux` and `cgroup` cannot be made here; `None` if they can.

@@ -144,6 +144,7 @@ impl Machine {
             return Some(self.hang_up(instance));
         }
         link.build = welcome.build;
+        link.knows_exec_user = welcome.knows_exec_user;
         link.list().is_err().then(|| self.hang_up(instance))
     }
 

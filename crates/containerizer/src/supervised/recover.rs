@@ -46,7 +46,7 @@ impl Machine {
                 continue;
             };
             if !descends_from(raw, known) && group.processes().is_ok_and(|all| all.contains(&raw)) {
-                tracing::warn!(pid = raw, "a supervisor that belongs to no instance is ended");
+                tracing::warn!(pid = raw, "stopping a supervisor that belongs to no instance");
                 let _ = pidfd_send_signal(&process, Signal::KILL);
             }
         }

@@ -58,7 +58,7 @@ impl Drop for Reply {
     fn drop(&mut self) {
         let made = self.made.take().unwrap_or_else(|| {
             let source = std::io::Error::other("the thread for it did not start, or has ended");
-            Err(Error::System { operation: "make the container's files", source })
+            Err(Error::System { operation: "create the container's files", source })
         });
         if self.sender.send((self.launch, self.need, made)).is_ok() {
             self.shared.wake();

@@ -43,9 +43,9 @@ impl Machine {
         }
         let instance = node.runs_under(launch).ok_or_else(|| NotThere("it does not run".to_owned()))?;
         match self.links.get(&instance).filter(|link| link.is_up()) {
-            Some(link) if link.build.is_empty() => {
-                Err(NotThere("its supervisor is of an older release, which cannot do that".to_owned()))
-            }
+            Some(link) if link.build.is_empty() => Err(NotThere(
+                "its supervisor is from an older release, which does not support this".to_owned(),
+            )),
             Some(_) => Ok(instance),
             None => Err(NotThere("its supervisor cannot be reached at the moment".to_owned())),
         }
@@ -70,12 +70,34 @@ impl Machine {
                 return sink(ExecEvent::Failed { message, exit_code: None });
             }
         };
+        let is_recent = self.links.get(&instance).is_some_and(|link| link.knows_exec_user);
+        let user = match spec.user.as_str() {
+            "" => Ok(None),
+            _ if is_recent => self.exec_user(launch, &spec).map(Some),
+            _ => {
+                Err("the task was started by an older release, which cannot change the user; restart it"
+                    .into())
+            }
+        };
+        let (user, mut added_env) = match user {
+            Ok(user) => user.map_or((None, Vec::new()), |(user, env)| (Some(user), env)),
+            Err(message) => return sink(ExecEvent::Failed { message, exit_code: None }),
+        };
+        let pair = |(name, value): (String, String)| format!("{name}={value}");
+        let mut env = spec.env;
+        if is_recent && !spec.added_env.is_empty() {
+            // Only the supervisor has all of the environment, with the image's variables and the secrets.
+            env.clear();
+            added_env.extend(spec.added_env.into_iter().map(pair));
+        }
         let size = spec.terminal.unwrap_or_default();
         let order = Order::Exec(pb::Exec {
             launch_id: launch.0,
             exec_id: exec.0,
             argv: spec.argv,
-            env: spec.env.into_iter().map(|(name, value)| format!("{name}={value}")).collect(),
+            env: env.into_iter().map(pair).collect(),
+            added_env,
+            user,
             working_directory: spec.working_directory,
             tty: spec.terminal.is_some(),
             rows: size.rows.into(),

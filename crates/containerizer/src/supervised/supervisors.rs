@@ -40,7 +40,7 @@ impl Machine {
                     self.links.insert(instance, Link::living(instance, process));
                     self.supervisor_started(None);
                 }
-                None => self.did_not_start(instance, "it ended as soon as it had started".to_owned()),
+                None => self.did_not_start(instance, "it exited right after it started".to_owned()),
             },
             Err(complaint) => self.did_not_start(instance, complaint),
         }

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use nix::unistd::{Uid, User};
+use nix::unistd::{Group, Uid, User};
 
 use crate::Users;
 
@@ -20,14 +20,20 @@ pub(crate) struct Account {
 /// Why a task may not run as its user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refused {
-    #[error("user {0:?} is not known on this agent")]
+    #[error("user {0:?} does not exist on this agent")]
     Unknown(String),
-    #[error("user {0:?} is not among those that this agent lets tasks run as (its --task-users)")]
+    #[error("user {0:?} is not allowed by this agent's --task-users")]
     NotAllowed(String),
     #[error("user {0:?} is not the agent's own, and it does not run as root")]
     NotOwn(String),
     #[error("user {0:?} cannot be looked up: {1}")]
     Lookup(String, String),
+    #[error("group {0:?} does not exist on this agent, or its id is above 65535")]
+    UnknownGroup(String),
+    #[error(
+        "user {0:?}: a group can be given only in a user namespace, and this task has the node's user ids"
+    )]
+    WithGroup(String),
 }
 
 /// Stands for every user but root among those that are allowed.
@@ -42,6 +48,10 @@ const KNOWN_MAX: usize = 256;
 /// Finds the account of `name`; an empty name is `nobody`, or the agent's own user if that is not root. `nobody` is
 /// always allowed, others if they are among `allowed`; root only by its name.
 fn account(name: &str, allowed: &BTreeSet<String>) -> Result<Account, Refused> {
+    // The node's groups, such as `docker`, are privileges that --task-users does not grant.
+    if name.contains(':') {
+        return Err(Refused::WithGroup(name.to_owned()));
+    }
     let own = Uid::effective();
     let found = match name {
         "" if !own.is_root() => User::from_uid(own),
@@ -81,12 +91,22 @@ pub(crate) fn login(name: &str) -> String {
             None => own.to_string(),
         }
     };
-    if name.is_empty() { DEFAULT.get_or_init(default).clone() } else { name.to_owned() }
+    if name.is_empty() {
+        DEFAULT.get_or_init(default).clone()
+    } else {
+        name.split(':').next().unwrap_or(name).to_owned()
+    }
 }
 
 /// Finds the account of `name` inside a range of ids that nobody else has: any name of this node, or any number, for
 /// what it is outside is nobody.
 fn private_account(name: &str) -> Result<Account, Refused> {
+    if let Some((user, group)) = name.split_once(':') {
+        let named = || Some(Group::from_name(group).ok()??.gid.as_raw());
+        let gid = group.parse().ok().or_else(named).filter(|gid| *gid < Users::RANGE);
+        let gid = gid.ok_or_else(|| Refused::UnknownGroup(group.to_owned()))?;
+        return Ok(Account { gid, ..private_account(user)? });
+    }
     if let Ok(uid) = name.parse::<u32>() {
         let inside = uid < Users::RANGE;
         return if inside { Ok(Account { uid, gid: uid }) } else { Err(Refused::Unknown(name.to_owned())) };
@@ -164,6 +184,8 @@ mod tests {
             assert_eq!(accounts.find("root", true, &none), Ok(Account { uid: 0, gid: 0 }));
             assert_eq!(accounts.find("root", false, &none), Err(Refused::NotAllowed("root".into())));
             assert_eq!(accounts.find("1234", true, &none), Ok(Account { uid: 1234, gid: 1234 }));
+            assert_eq!(accounts.find("1234:root", true, &none), Ok(Account { uid: 1234, gid: 0 }));
+            assert_eq!(accounts.find("nobody:0", false, &any), Err(Refused::WithGroup("nobody:0".into())));
             assert_eq!(accounts.find("1234", false, &any), Err(Refused::Unknown("1234".into())));
             assert_eq!(accounts.find("65536", true, &none), Err(Refused::Unknown("65536".into())));
         }

@@ -80,7 +80,7 @@ pub(super) fn open(dirs: &[PathBuf], path: &Path, writable: bool) -> Result<Owne
     };
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let failed = |errno: Errno| match errno {
-        Errno::XDEV => format!("leads out of {}", dir.display()),
+        Errno::XDEV => format!("points outside {}", dir.display()),
         _ => std::io::Error::from(errno).to_string(),
     };
     let allowed = openat(CWD, dir, flags | OFlags::DIRECTORY, Mode::empty()).map_err(failed)?;
@@ -91,19 +91,33 @@ pub(super) fn open(dirs: &[PathBuf], path: &Path, writable: bool) -> Result<Owne
             dir.display()
         ));
     }
-    if below.as_os_str().is_empty() {
-        return Ok(allowed);
+    let below = if below.as_os_str().is_empty() { Path::new(".") } else { below };
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let volume = openat2(&allowed, below, flags, Mode::empty(), resolve).map_err(failed)?;
+    // If `nosuid` is all that protects the allowed directory, every file system that the task can write to needs it.
+    let needs_nosuid = writable && admits_others(&allowed).map_err(failed)?;
+    if needs_nosuid && !is_nosuid(&volume).map_err(failed)? {
+        return Err(
+            "cannot be writable: other users of the node can reach it; mount its file system with nosuid"
+                .into(),
+        );
     }
-    openat2(&allowed, below, flags, Mode::empty(), ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS)
-        .map_err(failed)
+    super::submounts::check(&volume, needs_nosuid)?;
+    Ok(volume)
 }
 
 /// Whether set-user-id programs in a directory work for other users of the node than root. If an access control list lets one
 /// of them enter, the group's bit says so.
 fn is_open_to_others(dir: impl AsFd) -> Result<bool, Errno> {
-    let found = fstat(&dir)?;
-    let enters = found.st_uid != 0 || found.st_mode & 0o011 != 0;
-    Ok(enters && !fstatvfs(&dir)?.f_flag.contains(StatVfsMountFlags::NOSUID))
+    Ok(admits_others(&dir)? && !is_nosuid(&dir)?)
+}
+
+fn admits_others(dir: impl AsFd) -> Result<bool, Errno> {
+    fstat(dir).map(|found| found.st_uid != 0 || found.st_mode & 0o011 != 0)
+}
+
+fn is_nosuid(file: impl AsFd) -> Result<bool, Errno> {
+    fstatvfs(file).map(|found| found.f_flag.contains(StatVfsMountFlags::NOSUID))
 }
 
 #[cfg(test)]
@@ -128,7 +142,7 @@ mod tests {
         mode(0o755);
         assert!(open(&dirs, &allowed.join("a/b"), false).is_ok() && open(&dirs, &allowed, false).is_ok());
         assert!(open(&dirs, &allowed.join("in"), false).is_ok());
-        assert!(why(&allowed.join("out"), false).contains("leads out of"));
+        assert!(why(&allowed.join("out"), false).contains("points outside"));
         assert!(why(&allowed.join("missing"), false).contains("No such file"));
         assert!(why(&other, false).contains("is in none of the directories"));
         assert!(why(&place.path().join("allowed-too"), false).contains("is in none of the directories"));

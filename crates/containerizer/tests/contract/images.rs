@@ -50,6 +50,7 @@ fn image(bench: &Bench, usual: &str) -> ImageFiles {
         dirs: Vec::new(),
         secrets: Vec::new(),
         volumes: Vec::new(),
+        bridge_names: None,
     }
 }
 

@@ -112,8 +112,8 @@ pub struct RootMount {
 /// What is mounted.
 #[derive(Debug)]
 pub enum RootSource {
-    /// A directory or file of the host, without what is mounted below it. With a range of ids its disk must support
-    /// idmapped mounts.
+    /// A directory or file of the host, with all that is mounted below it now. With a range of ids each of these file
+    /// systems must support idmapped mounts.
     Path(OwnedFd),
     /// A detached mount with all below it, such as another root of [`Roots::make`].
     Mount(OwnedFd),
@@ -228,7 +228,7 @@ impl Roots {
         let upper = upper.map(|upper| self.open_upper(upper)).transpose()?;
         for mount in &mut mounts {
             if let RootSource::Path(path) = &mut mount.source {
-                *path = clone_mount(&*path, c"").map_err(at(Step::RootMount, &mount.target))?;
+                *path = clone_tree(path).map_err(at(Step::RootMount, &mount.target))?;
             }
         }
         Ok(Job { layers, upper, ids, usual, files, mounts, dirs })
@@ -284,6 +284,15 @@ fn clone_mount(dir: impl AsFd, path: impl rustix::path::Arg) -> Result<OwnedFd, 
     let flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_EMPTY_PATH;
     open_tree(dir, path, flags)
+}
+
+/// Clones a directory or file together with the mounts below it.
+fn clone_tree(source: &OwnedFd) -> Result<OwnedFd, Errno> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE
+        | OpenTreeFlags::OPEN_TREE_CLOEXEC
+        | OpenTreeFlags::AT_EMPTY_PATH
+        | OpenTreeFlags::AT_RECURSIVE;
+    open_tree(source, c"", flags)
 }
 
 fn mount_of(dir: &OwnedFd) -> Result<u64, Errno> {

@@ -86,7 +86,7 @@ fn detached(source: RootSource, read_only: bool, users: Option<&UserNamespace>) 
         }
     };
     match source {
-        RootSource::Path(mount) => set(mount, false, users),
+        RootSource::Path(mount) => set(mount, true, users),
         RootSource::Mount(mount) => set(mount, true, None),
         RootSource::Memory { bytes, mode, files } => set(memory(bytes, mode, &files, users)?, false, None),
     }

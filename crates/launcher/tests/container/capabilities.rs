@@ -81,7 +81,7 @@ fn only_root_of_an_image_has_any() {
     assert_eq!(look(&LOOK, 0, None), none);
     assert_eq!(run(&LOOK, &options).output, none);
 
-    // What joins a container has what its program had.
+    // A process that joins a container has what a launch as its user would have.
     let container = idle(&images, images.spec(&[], Some(&namespace)), &options);
     assert_eq!(joined(&container, &LOOK, &options), of_root);
     assert_eq!(joined(&container, &changed, &options), of_other);
@@ -91,7 +91,7 @@ fn only_root_of_an_image_has_any() {
     assert!(init.contains("CapPrm:\t0000000000000020\nCapEff:\t0000000000000020\n"), "{init}");
     let user = Options { uid: 1000, ..options };
     let container = idle(&images, images.spec(&[], Some(&namespace)), &user);
-    assert_eq!(joined(&container, &LOOK, &options), none);
+    assert_eq!(joined(&container, &LOOK, &options), of_root);
 
     // A member of a group, which is held before its first instruction.
     let held = Options { hold: true, ..options };

@@ -94,6 +94,21 @@ impl Sight {
         self.check(action, Object::Role { role: &task.role, own, user })
     }
 
+    /// Checks that a command may be run in a task as `user`. As with a launch, any user of a user namespace is allowed.
+    ///
+    /// # Errors
+    /// The caller has no grant for that user of the node.
+    pub fn check_exec_user(
+        &self,
+        task: &Task,
+        framework: Option<&Framework>,
+        user: &str,
+    ) -> Result<(), Denied> {
+        let own = framework.is_some_and(|framework| framework.owner.is(&self.caller));
+        let user = user_of(&task.spec, "").and(Some(user));
+        self.check(Action::EnterTask, Object::Role { role: &task.role, own, user })
+    }
+
     /// Whether something may be done to all roles of a framework.
     ///
     /// # Errors
@@ -112,7 +127,7 @@ impl Sight {
 
     /// Whether a task of this spec may be launched in a role. `default` is its framework's user.
     pub fn may_launch(&self, role: &Role, spec: &TaskSpec, default: &str) -> bool {
-        let secrets = spec.container.secrets.iter().map(|secret| &secret.role);
+        let secrets = spec.container.all_secrets().map(|(role, _)| role);
         let may_use = |role| self.may(Action::UseSecret, Object::Role { role, own: true, user: None });
         self.may(Action::Launch, Object::Role { role, own: true, user: user_of(spec, default) })
             && secrets.into_iter().all(may_use)

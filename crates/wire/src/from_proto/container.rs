@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use proffer_types::container::{
     Burst, Check, Container, ContainerPort, Download, File, HealthCheck, Io, IoLimit, Network, Probe,
-    ProbePort, Rlimit, RlimitValue, SECRETS_DIR, Seccomp, SecretFile, UserNamespace, Volume, VolumeSource,
+    ProbePort, Rlimit, RlimitValue, SECRETS_DIR, Seccomp, SecretFile, SecretVariable, UserNamespace, Volume,
+    VolumeSource,
 };
 use proffer_types::limits::{
     CHECK_DELAY_MS, CHECK_FAILURES, CHECK_GRACE_MS, CHECK_INTERVAL_MS, CHECK_PERIOD_MIN_MS, CHECK_TIMEOUT_MS,
@@ -37,7 +38,7 @@ pub(crate) fn container(
     for (i, rlimit) in given.rlimits.into_iter().enumerate() {
         let (kind, value) = self::rlimit(&rlimit, &at.item("rlimits", i), problems)?;
         if rlimits.insert(kind, value).is_some() {
-            return problems.invalid(at.item("rlimits", i), format_args!("{kind} is there twice"));
+            return problems.invalid(at.item("rlimits", i), format_args!("{kind} is given twice"));
         }
     }
     let bounds = given.cpuset.into_iter().flat_map(|set| set.ranges).map(|range| (range.first, range.last));
@@ -73,6 +74,11 @@ pub(crate) fn container(
         let file = if secret.file.is_empty() { secret.name.clone() } else { secret.file };
         secrets.push(SecretFile { role, name: secret.name, file });
     }
+    let mut secret_env = Vec::with_capacity(given.secret_env.len());
+    for (i, secret) in given.secret_env.into_iter().enumerate() {
+        let role = super::role(&secret.role, at.item("secret_env", i).field("role"), problems)?;
+        secret_env.push(SecretVariable { role, name: secret.name, variable: secret.variable });
+    }
     let mut downloads = Vec::with_capacity(given.downloads.len());
     for (i, given) in given.downloads.into_iter().enumerate() {
         downloads.push(download(given, &at.item("downloads", i), problems)?);
@@ -100,6 +106,8 @@ pub(crate) fn container(
         secrets,
         downloads,
         volumes,
+        no_init: given.no_init,
+        secret_env,
     })
 }
 
@@ -107,7 +115,7 @@ fn download(given: pb::Download, at: &Path<'_>, problems: &mut Problems) -> Opti
     let sha256 = match (given.sha256.as_str(), given.unverified) {
         ("", true) => None,
         ("", false) => {
-            let why = "must be given, or `unverified` if whatever the server sends is to be taken";
+            let why = "must be given, or `unverified` to accept any content";
             return problems.invalid(at.field("sha256"), why);
         }
         (_, true) => {
@@ -125,7 +133,7 @@ fn download(given: pb::Download, at: &Path<'_>, problems: &mut Problems) -> Opti
 fn volume(given: pb::Volume, at: &Path<'_>, problems: &mut Problems) -> Option<Volume> {
     use pb::volume::Source;
     let source = match given.source {
-        None => return problems.invalid(*at, "must say whose files: image, host_path or memory_bytes"),
+        None => return problems.invalid(*at, "must have a source: image, host_path or memory_bytes"),
         Some(Source::Image(name)) => VolumeSource::Image(name),
         Some(Source::HostPath(path)) => VolumeSource::Host(path),
         Some(Source::MemoryBytes(bytes)) => VolumeSource::Memory(bytes),
@@ -151,7 +159,7 @@ fn io(given: pb::Io, at: &Path<'_>, problems: &mut Problems) -> Option<Io> {
             write_ops: limit.write_ops,
         };
         if limits.insert(limit.device, of).is_some() {
-            return problems.invalid(at.item("limits", i), "the device is there twice");
+            return problems.invalid(at.item("limits", i), "the device is given twice");
         }
     }
     Some(Io { weight: given.weight, limits })
@@ -166,7 +174,7 @@ pub(crate) fn burst(given: Option<pb::Burst>) -> Burst {
 pub(crate) fn check(given: pb::Check, at: &Path<'_>, problems: &mut Problems) -> Option<Check> {
     use pb::check::Probe as Wire;
     let probe = match given.probe {
-        None => return problems.invalid(*at, "must say what is tried: command, http, tcp or grpc"),
+        None => return problems.invalid(*at, "must have a probe: command, http, tcp or grpc"),
         Some(Wire::Command(command)) => Probe::Command(command.argv),
         Some(Wire::Http(http)) => {
             let path = if http.path.is_empty() { "/".to_owned() } else { http.path };
@@ -184,7 +192,10 @@ pub(crate) fn check(given: pb::Check, at: &Path<'_>, problems: &mut Problems) ->
     for (i, code) in given.good_codes.into_iter().enumerate() {
         match u16::try_from(code) {
             Ok(code) => good.push(code),
-            Err(_) => return problems.invalid(at.item("good_codes", i), format_args!("{code} is no code")),
+            Err(_) => {
+                return problems
+                    .invalid(at.item("good_codes", i), format_args!("{code} is not a valid code"));
+            }
         }
     }
     let probe = if good.is_empty() { probe } else { Probe::Codes { of: Box::new(probe), good } };
@@ -199,7 +210,7 @@ pub(crate) fn check(given: pb::Check, at: &Path<'_>, problems: &mut Problems) ->
 fn probe_port(given: Option<pb::ProbePort>, at: Path<'_>, problems: &mut Problems) -> Option<ProbePort> {
     use pb::probe_port::Port;
     match given.and_then(|given| given.port) {
-        None => problems.invalid(at, "must say where: number or index"),
+        None => problems.invalid(at, "must have a number or an index"),
         Some(Port::Index(index)) => Some(ProbePort::Index(index)),
         Some(Port::Number(number)) => match u16::try_from(number) {
             Ok(number) if number > 0 => Some(ProbePort::Number(number)),
@@ -228,7 +239,8 @@ pub(crate) fn permitted(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems)
     let image = permitted_image(spec, &at.field("container"), problems);
     let burst = permitted_burst(spec, &at.field("burst"), problems);
     let volumes = permitted_volumes(&spec.container, &at.field("container"), problems);
-    let mut checks = volumes;
+    let secret_env = permitted_secret_env(spec, &at.field("container"), problems);
+    let mut checks = volumes.and(secret_env);
     if let Some(health) = &spec.health {
         let good = permitted_health(health, spec, &at.field("health_check"), problems);
         checks = checks.and(good);
@@ -317,13 +329,12 @@ fn permitted_image(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> O
         good = problems.invalid(at.field("image"), "is too long for a name, or has a control character");
     }
     if given.stop_signal > 64 {
-        good = problems.invalid(at.field("stop_signal"), "must be 1 to 64, or 0 for the usual one");
+        good = problems.invalid(at.field("stop_signal"), "must be 1 to 64, or 0 for the default");
     }
     let entries = spec.resources.entries();
     let held: u64 = entries.iter().map(|entry| entry.quantities.ports().count()).sum();
     if !given.ports.is_empty() && given.network != Network::Bridge {
-        good = problems
-            .invalid(at.field("ports"), "only a container with the network `bridge` has ports of its own");
+        good = problems.invalid(at.field("ports"), "requires the network `bridge`");
     } else if given.ports.len() as u64 > held {
         let count = given.ports.len();
         good = problems
@@ -331,18 +342,18 @@ fn permitted_image(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> O
     }
     for (i, port) in given.ports.iter().enumerate() {
         if given.ports[..i].contains(port) {
-            good = problems.invalid(at.item("ports", i), format_args!("port {} is there twice", port.port));
+            good = problems.invalid(at.item("ports", i), format_args!("port {} is given twice", port.port));
         }
     }
     if !given.files.is_empty() && given.image.is_empty() {
-        good = problems.invalid(at.field("files"), "only a container with an image has files of its own");
+        good = problems.invalid(at.field("files"), "requires an image");
     }
     if given.file_bytes() > TASK_FILES_BYTES_MAX as u64 {
         good = problems
             .invalid(at.field("files"), format_args!("hold more than {TASK_FILES_BYTES_MAX} bytes in all"));
     }
     if !given.secrets.is_empty() && given.image.is_empty() {
-        good = problems.invalid(at.field("secrets"), "only a container with an image has secrets");
+        good = problems.invalid(at.field("secrets"), "requires an image");
     }
     if given.secrets.len() > SECRETS_PER_TASK_MAX {
         good = problems.invalid(at.field("secrets"), format_args!("are more than {SECRETS_PER_TASK_MAX}"));
@@ -355,7 +366,7 @@ fn permitted_image(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> O
             }
         }
         if given.secrets[..i].iter().any(|other| other.file == secret.file) {
-            good = problems.invalid(at.field("file"), "is there twice");
+            good = problems.invalid(at.field("file"), "is given twice");
         }
     }
     for (i, file) in given.files.iter().enumerate() {
@@ -367,8 +378,53 @@ fn permitted_image(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> O
             good = problems.invalid(at.field("mode"), "must be at most 0777");
         }
         if given.files[..i].iter().any(|other| other.path == file.path) {
-            good = problems.invalid(at.field("path"), "is there twice");
+            good = problems.invalid(at.field("path"), "is given twice");
         }
+    }
+    good
+}
+
+/// Variables that the agent sets and that nothing overrides, besides `PORT0`, `PORT1` and so on.
+const RESERVED_VARIABLES: [&str; 12] = [
+    "PROFFER_TASK_ID",
+    "PROFFER_FRAMEWORK_ID",
+    "PROFFER_AGENT_ID",
+    "PROFFER_ROLE",
+    "PROFFER_SANDBOX",
+    "PROFFER_CPUS",
+    "PROFFER_MEMORY_BYTES",
+    "PROFFER_ARRAY_INDEX",
+    "PROFFER_ARRAY_COUNT",
+    "PROFFER_GROUP",
+    "PROFFER_EXECUTOR_ID",
+    "PROFFER_EXECUTOR_SOCKET",
+];
+
+fn permitted_secret_env(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
+    let given = &spec.container.secret_env;
+    let mut good = Some(());
+    if !given.is_empty() && spec.container.all_secrets().count() > SECRETS_PER_TASK_MAX {
+        let why = format_args!("a task can have at most {SECRETS_PER_TASK_MAX} secrets, files included");
+        return problems.invalid(at.field("secret_env"), why);
+    }
+    for (i, SecretVariable { name, variable, .. }) in given.iter().enumerate() {
+        let at = at.item("secret_env", i);
+        if let Err(error) = names::check_name(name) {
+            good = problems.invalid(at.field("name"), error);
+        }
+        let is_port = variable.strip_prefix("PORT").is_some_and(|number| number.parse::<u16>().is_ok());
+        let why = if variable.is_empty() || variable.contains(['=', '\0']) {
+            "must not be empty or contain `=` or a NUL byte"
+        } else if is_port || RESERVED_VARIABLES.contains(&variable.as_str()) {
+            "is set by proffer; choose another name"
+        } else if spec.env.contains_key(variable) {
+            "is also set in `env`; remove one of them"
+        } else if given[..i].iter().any(|other| other.variable == *variable) {
+            "is given twice"
+        } else {
+            continue;
+        };
+        good = problems.invalid(at.field("variable"), format_args!("{variable:?} {why}"));
     }
     good
 }
@@ -409,14 +465,14 @@ fn permitted_volumes(given: &Container, at: &Path<'_>, problems: &mut Problems) 
                 problems.invalid(at.field("url"), "must begin with `https://` or `http://`, without spaces");
         }
         if path.starts_with('/') || path.split('/').any(|name| name == "..") || path.contains('\0') {
-            good = problems.invalid(at.field("path"), "must lie in the sandbox: relative, without `..`");
+            good = problems.invalid(at.field("path"), "must be in the sandbox: relative, without `..`");
         }
         if download.unpack && download.executable {
             good = problems.invalid(at.field("executable"), "an archive's files have their own permissions");
         }
     }
     if !given.volumes.is_empty() && given.image.is_empty() {
-        good = problems.invalid(at.field("volumes"), "only a container with an image has volumes");
+        good = problems.invalid(at.field("volumes"), "requires an image");
     }
     if given.volumes.len() > VOLUMES_MAX {
         good = problems.invalid(at.field("volumes"), format_args!("are more than {VOLUMES_MAX}"));
@@ -427,14 +483,14 @@ fn permitted_volumes(given: &Container, at: &Path<'_>, problems: &mut Problems) 
             good = problems.invalid(at.field("path"), "must be an absolute path, without `..`, and not `/`");
         }
         if given.volumes[..i].iter().any(|other| other.path == volume.path) {
-            good = problems.invalid(at.field("path"), "is there twice");
+            good = problems.invalid(at.field("path"), "is given twice");
         }
         match &volume.source {
             VolumeSource::Image(_) if volume.writable => {
                 good = problems.invalid(at.field("writable"), "the files of an image cannot be changed");
             }
             VolumeSource::Image(name) if !is_image(name) || name.is_empty() => {
-                good = problems.invalid(at.field("image"), "is no name of an image");
+                good = problems.invalid(at.field("image"), "is not an image name");
             }
             VolumeSource::Host(path) if !is_inside(path) => {
                 good = problems.invalid(at.field("host_path"), "must be an absolute path, without `..`");
@@ -493,7 +549,7 @@ fn permitted_check(given: &Check, spec: &TaskSpec, at: &Path<'_>, problems: &mut
         usual => usual,
     };
     let (port, text) = match probe {
-        Probe::Codes { .. } => return problems.invalid(at.field("good_codes"), "are there twice"),
+        Probe::Codes { .. } => return problems.invalid(at.field("good_codes"), "are given twice"),
         Probe::Command(argv) => {
             let at = at.field("command");
             super::tasks::argv(argv.clone(), &at, problems)?;
@@ -514,7 +570,8 @@ fn permitted_check(given: &Check, spec: &TaskSpec, at: &Path<'_>, problems: &mut
         let entries = spec.resources.entries();
         let ports: u64 = entries.iter().map(|entry| entry.quantities.ports().count()).sum();
         if u64::from(index) >= ports {
-            good = problems.invalid(*at, format_args!("port {index} is asked about, the task holds {ports}"));
+            good = problems
+                .invalid(*at, format_args!("the port index is {index}, but the task holds {ports} ports"));
         }
     }
     good

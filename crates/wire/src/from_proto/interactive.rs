@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use proffer_types::limits::{ARGV_BYTES_MAX, USAGE_INTERVAL_MIN_MS};
 use proffer_types::{AgentId, FrameworkId, LaunchId};
 
-use super::tasks::env;
+use super::tasks::{env, user_and_group};
 use crate::admin::v1 as pb;
 use crate::malformed::{Malformed, Path, Problems, parse};
 use crate::messages::{ExecCommand, WindowSize};
@@ -47,6 +47,7 @@ pub fn exec_start(start: &pb::ExecStart) -> Result<ExecCommand, Malformed> {
             env: env(start.env.clone(), &at, problems)?,
             working_directory: start.working_directory.clone(),
             terminal: start.terminal.as_ref().map(window_size),
+            user: user_and_group(start.user.clone(), at.field("user"), problems)?,
         })
     })
 }

@@ -15,6 +15,7 @@ mod interactive;
 pub(crate) mod offers;
 mod records;
 pub(crate) mod resources;
+mod runnable;
 pub(crate) mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};

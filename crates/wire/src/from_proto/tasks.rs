@@ -12,7 +12,7 @@ use proffer_types::{ExecutorId, Reason, Source, Status, TaskId, TaskLaunch, Task
 use prost::Message;
 
 use super::resources::{Attributions, resources};
-use super::{container, display_name, features, labels, user};
+use super::{container, display_name, features, labels, runnable, user};
 use crate::common::v1 as pb;
 use crate::malformed::{Path, Problems};
 
@@ -42,7 +42,7 @@ pub(crate) fn task_spec(
         false => argv(spec.argv, at, problems),
     };
     let env = env(spec.env, at, problems);
-    let user = user(spec.user, at.field("user"), problems);
+    let user = user_and_group(spec.user, at.field("user"), problems);
     let nothing = spec.resources.is_empty();
     let resources = resources(spec.resources, at, "resources", allowed, problems);
     if nothing {
@@ -92,12 +92,24 @@ pub(crate) fn task_spec(
     container::permitted(&parsed, at, problems)?;
     if allowed == Attributions::Refused {
         container::nothing_hidden(&parsed.container, &at.field("container"), problems)?;
+        runnable::check(&parsed, at, problems)?;
     }
     only_for_an_executor(&parsed, at, problems)?;
     let mut needs = needs?;
     needs.extend(parsed.implied_needs().map(str::to_owned));
     parsed.needs = needs.into_iter().collect();
     Some(Arc::new(parsed))
+}
+
+/// Parses `USER` or `USER:GROUP`; empty for the default user.
+pub(crate) fn user_and_group(text: String, at: Path<'_>, problems: &mut Problems) -> Option<String> {
+    let Some((name, group)) = text.split_once(':') else { return user(text, at, problems) };
+    if name.is_empty() || group.is_empty() || group.contains(':') {
+        return problems.invalid(at, "must be USER or USER:GROUP, each a name or a number");
+    }
+    user(name.to_owned(), at, problems)?;
+    user(group.to_owned(), at, problems)?;
+    Some(text)
 }
 
 /// Nothing where there was nothing; nothing at all where there was something wrong.
@@ -204,7 +216,7 @@ pub(crate) fn task_launch(
         return problems.invalid(
             at.field("env"),
             format_args!(
-                "has {bytes} bytes, the limit of a task's own is {TASK_ENV_BYTES_MAX}: put it into the spec"
+                "has {bytes} bytes, the limit per task is {TASK_ENV_BYTES_MAX}: put it into the spec"
             ),
         );
     }

@@ -70,7 +70,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
 /// The last version of each kind; `None` for a kind that does not exist.
 pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
-        ACCEPT => Some(4),
+        ACCEPT => Some(5),
         ATTACH_AGENT | STATUSES => Some(3),
         16..=39 | 45..=46 | 50 => Some(1),
         _ => None,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proffer_types::Ranges;
 use proffer_types::container::{
     Burst, Check, Container, Download, File, HealthCheck, Io, Network, Probe, ProbePort, SecretFile,
-    UserNamespace, Volume, VolumeSource,
+    SecretVariable, UserNamespace, Volume, VolumeSource,
 };
 use proffer_types::text::hex;
 
@@ -58,6 +58,8 @@ pub(crate) fn container(given: &Container) -> Option<pb::Container> {
         secrets: given.secrets.iter().map(secret).collect(),
         downloads: given.downloads.iter().map(download).collect(),
         volumes: given.volumes.iter().map(volume).collect(),
+        no_init: given.no_init,
+        secret_env: given.secret_env.iter().map(secret_variable).collect(),
     })
 }
 
@@ -84,6 +86,11 @@ fn volume(given: &Volume) -> pb::Volume {
 
 fn secret(given: &SecretFile) -> pb::SecretFile {
     pb::SecretFile { role: given.role.as_str().into(), name: given.name.clone(), file: given.file.clone() }
+}
+
+fn secret_variable(given: &SecretVariable) -> pb::SecretVariable {
+    let SecretVariable { role, name, variable } = given;
+    pb::SecretVariable { role: role.as_str().into(), name: name.clone(), variable: variable.clone() }
 }
 
 fn file(given: &File) -> pb::File {

@@ -54,7 +54,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
 /// The last version of each kind; `None` for a kind that does not exist.
 pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
-        SPECS => Some(4),
+        SPECS => Some(5),
         TASKS | FINISHED => Some(3),
         META | AGENTS | FRAMEWORKS => Some(2),
         16..=24 | 45 | 50..=55 => Some(1),

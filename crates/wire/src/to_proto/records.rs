@@ -119,7 +119,8 @@ pub(crate) fn status_version(status: &Status) -> u32 {
 /// The first version of the log that had all the fields that it uses.
 pub(crate) fn spec_version(spec: &TaskSpec) -> u32 {
     match spec.level() {
-        level::VOLUMES.. => return 4,
+        level::V0_3.. => return 5,
+        level::VOLUMES..=level::LARGE_FILES => return 4,
         level::IMAGES => return 3,
         _ => {}
     }

@@ -54,15 +54,20 @@ pub(crate) async fn attach(cluster: &Cluster, args: AttachArgs, out: &Out) -> Re
     let has_terminal = match first {
         Some(AttachEvent::Attached { terminal }) => terminal,
         Some(AttachEvent::End) => return code(cluster, framework, &task).await,
-        _ => return Err(Failure::new(Code::Unavailable, "the connection ended before the task was joined")),
+        _ => {
+            return Err(Failure::new(
+                Code::Unavailable,
+                "the connection closed before attaching to the task",
+            ));
+        }
     };
     if !out.is_quiet() {
         let how = match (has_terminal, keyboard) {
-            (true, true) => "Ctrl-P Ctrl-Q leaves it",
-            (true, false) => "Ctrl-C leaves it",
-            (false, _) => "it has no terminal: output only, Ctrl-C leaves it",
+            (true, true) => "Ctrl-P Ctrl-Q detaches",
+            (true, false) => "Ctrl-C detaches",
+            (false, _) => "it has no terminal: output only, Ctrl-C detaches",
         };
-        tell!("proffer: joined task {name}; {how}");
+        tell!("proffer: attached to task {name}; {how}");
     }
     if has_terminal {
         // It may have changed since it was asked for.
@@ -86,7 +91,7 @@ pub(crate) async fn attach(cluster: &Cluster, args: AttachArgs, out: &Out) -> Re
         Left::Ended => code(cluster, framework, &task).await,
         Left::Detached => {
             if !out.is_quiet() {
-                tell!("\nproffer: left task {name}; it goes on");
+                tell!("\nproffer: detached from task {name}; it keeps running");
             }
             Ok(0)
         }
@@ -147,8 +152,8 @@ async fn show(mut output: AttachOutput) -> Result<(), Failure> {
             AttachEvent::End => return Ok(()),
         }
     }
-    let what = "the connection ended before the task did";
-    Err(Failure::new(Code::Unavailable, what).next("join it again"))
+    let what = "the connection closed while the task was running";
+    Err(Failure::new(Code::Unavailable, what).next("attach again"))
 }
 
 /// Types on the task's terminal.

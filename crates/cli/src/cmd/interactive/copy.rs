@@ -99,7 +99,7 @@ pub(crate) async fn copy(cluster: &Cluster, args: CpArgs, out: &Out) -> Result<u
             }
         }
         (Place::Local(from), Place::Task(to)) => upload(cluster, &from, &to, out).await,
-        _ => Err(Failure::new(Code::Usage, "one side of a copy is a task, the other is not")
+        _ => Err(Failure::new(Code::Usage, "exactly one side of a copy must be a task")
             .next("proffer cp TASK:PATH LOCAL, or proffer cp LOCAL TASK:PATH; a local path with a colon begins with ./")),
     }
 }
@@ -136,8 +136,8 @@ async fn download(cluster: &Cluster, given: &str, to: &Path, out: &Out) -> Resul
             }
         }
     }
-    Err(Failure::new(Code::Unavailable, "the connection ended before everything was copied")
-        .next("copy again: files that are there are replaced"))
+    Err(Failure::new(Code::Unavailable, "the connection closed before everything was copied")
+        .next("retry the copy: existing files are replaced"))
 }
 
 async fn upload(cluster: &Cluster, from: &Path, given: &str, out: &Out) -> Result<u8, Failure> {

@@ -38,6 +38,7 @@ pub(crate) async fn exec(cluster: &Cluster, args: ExecArgs) -> Result<u8, Failur
     {
         env.entry("TERM".into()).or_insert(term);
     }
+    let user = args.user.unwrap_or_default();
     let command = Command {
         argv: args.command,
         env,
@@ -48,7 +49,7 @@ pub(crate) async fn exec(cluster: &Cluster, args: ExecArgs) -> Result<u8, Failur
     let mut signals = Signals::new()?;
     let (hand, output) = tokio::select! {
         begun = once_running(cluster, framework, &task, async || {
-            cluster.admin.exec(framework, &task, command.clone()).await
+            cluster.admin.exec_as(framework, &task, command.clone(), &user).await
         }) => begun?,
         heard = interrupted(&mut signals) => return Ok(heard),
     };
@@ -131,7 +132,7 @@ async fn show(mut output: ExecOutput) -> Result<(ExecEnd, bool), Failure> {
             ExecEvent::End(end) => return Ok((end, started)),
         }
     }
-    Err(Failure::new(Code::Unavailable, "the connection ended before the program did"))
+    Err(Failure::new(Code::Unavailable, "the connection closed while the command was running"))
 }
 
 /// Writes to our own output, off the thread that listens.
@@ -161,7 +162,7 @@ async fn verdict(
 ) -> Result<u8, Failure> {
     if !end.message.is_empty() {
         let code = unstarted(end.exit_code, started);
-        let what = format!("run a program in task {name}: {}", text::clean(&end.message));
+        let what = format!("run a command in task {name}: {}", text::clean(&end.message));
         return Err(Failure::new(code, what));
     }
     if let Some(code) = end.exit_code {

@@ -14,8 +14,7 @@ pub(crate) fn check(instead: &str) -> Result<(), Failure> {
     if terminal::has_keyboard() {
         return Ok(());
     }
-    Err(Failure::new(Code::Usage, "-it needs a terminal to type on, and standard input is none")
-        .next(instead))
+    Err(Failure::new(Code::Usage, "-it needs a terminal, and standard input is not one").next(instead))
 }
 
 /// Joins the task and types on its terminal until it ends. Its output is not read here: what it said before it was

@@ -53,7 +53,10 @@ impl Writer {
         self.finish_file()?;
         let path = beneath(&head.path).ok_or_else(|| {
             let name = text::clean(&shown(&head.path));
-            Failure::new(Code::Failed, format!("the agent names a file `{name}`, which is no path beneath"))
+            Failure::new(
+                Code::Failed,
+                format!("the agent names a file `{name}`, which is outside the target directory"),
+            )
         })?;
         let shown_path = self.target.join(&path);
         match head.kind() {
@@ -122,7 +125,8 @@ impl Writer {
             let fd = rustix::fs::open(parent, flags, Mode::empty());
             return Ok((fd.map_err(|errno| failed("open", parent, errno))?, name.to_owned()));
         }
-        let root = self.root.as_ref().ok_or_else(|| failed("write", shown, "its directory did not come"))?;
+        let root =
+            self.root.as_ref().ok_or_else(|| failed("write", shown, "its directory was not received"))?;
         let name = path.file_name().ok_or_else(|| failed("write", shown, "names no file"))?;
         let parent = match path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,

@@ -144,7 +144,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         handle,
         plan: Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries),
         spec,
-        ports: args.ports.unwrap_or(args.publish.len() as u16),
+        ports: spec::free_ports(&args),
         detach: args.detach,
         interactive,
         out,

@@ -325,7 +325,8 @@ fn is_retried(status: &Status) -> bool {
 pub(crate) fn share(offered: &Resources, each: &Resources, ports: u16) -> Option<Resources> {
     let mut held = each.clone();
     if ports > 0 {
-        let lowest = offered.unreserved_part()?.ports().take_first(ports.into())?;
+        let rest = offered.checked_sub(each).ok()?;
+        let lowest = rest.unreserved_part()?.ports().take_first(ports.into())?;
         held.add(&Quantities::default().with_ports(lowest).into()).ok()?;
     }
     offered.contains(&held).then_some(held)

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use proffer_types::container::{Container, File, Network};
-use proffer_types::{Quantities, TaskSpec, limits};
+use proffer_types::{Quantities, Ranges, TaskSpec, limits};
 
 use crate::args::RunArgs;
 use crate::fail::{Code, Failure};
@@ -41,8 +41,15 @@ pub(super) fn spec(args: &RunArgs) -> Result<Arc<TaskSpec>, Failure> {
     if args.command.first().is_some_and(String::is_empty) {
         return Err(Failure::new(Code::Usage, "the command is empty").next("proffer run -- CMD…"));
     }
-    let resources = Quantities::scalars(args.cpus, args.mem, args.disk.unwrap_or(0), 0);
-    let mut env: BTreeMap<String, String> = args.env.iter().cloned().collect();
+    let resources =
+        Quantities::scalars(args.cpus, args.mem, args.disk.unwrap_or(0), 0).with_ports(host_ports(args)?);
+    let of_files = args.env_file.iter().flat_map(|file| &file.0);
+    let of_files = of_files.filter(|(name, _)| args.secret_env.iter().all(|secret| secret.variable != *name));
+    let mut env: BTreeMap<String, String> = of_files.chain(&args.env).cloned().collect();
+    for (place, published) in args.publish.iter().enumerate() {
+        // These variables tell the agent which of the task's ports maps to which port of the container.
+        env.extend(published.host.map(|port| (format!("PORT{place}"), port.to_string())));
+    }
     if args.interactive
         && let Ok(term) = std::env::var("TERM")
     {
@@ -58,13 +65,29 @@ pub(super) fn spec(args: &RunArgs) -> Result<Arc<TaskSpec>, Failure> {
     }))
 }
 
+/// How many ports each task takes from its offer, besides those that the spec names.
+pub(super) fn free_ports(args: &RunArgs) -> u16 {
+    let free = args.publish.iter().filter(|published| published.host.is_none()).count();
+    args.ports.unwrap_or_else(|| u16::try_from(free).unwrap_or(u16::MAX))
+}
+
+/// The ports of the node that `--publish` names.
+fn host_ports(args: &RunArgs) -> Result<Ranges, Failure> {
+    let ports: Vec<u64> = args.publish.iter().filter_map(|published| published.host).map(u64::from).collect();
+    if let Some((_, port)) = ports.iter().enumerate().find(|(at, port)| ports[..*at].contains(port)) {
+        let what = format!("--publish names the node's port {port} twice; it maps to one port and protocol");
+        return Err(Failure::new(Code::Usage, what).next("use another port of the node for the second"));
+    }
+    Ranges::new("ports", ports.into_iter().map(|port| (port, port)))
+        .map_err(|error| Failure::new(Code::Usage, format!("--publish: {error}")))
+}
+
 fn container(args: &RunArgs) -> Result<Container, Failure> {
     let network = match args.network {
         Some(network) if network != Network::Bridge && !args.publish.is_empty() => {
-            let what =
-                format!("--publish leads into a network of the task's own, and --network says {network}");
+            let what = format!("--publish requires a bridge network, but --network is {network}");
             return Err(Failure::new(Code::Usage, what)
-                .next("say --network bridge, or --ports N for the node's network"));
+                .next("use --network bridge, or --ports N for the node's network"));
         }
         given => given.unwrap_or(if args.publish.is_empty() { Network::Host } else { Network::Bridge }),
     };
@@ -80,7 +103,11 @@ fn container(args: &RunArgs) -> Result<Container, Failure> {
         image: args.image.clone().unwrap_or_default(),
         no_entrypoint: args.no_entrypoint,
         network,
-        ports: args.publish.clone(),
+        no_init: args.no_init,
+        working_directory: args.workdir.clone().unwrap_or_default(),
+        hostname: args.hostname.clone().unwrap_or_default(),
+        secret_env: args.secret_env.clone(),
+        ports: args.publish.iter().map(|published| published.inside).collect(),
         stop_signal: args.stop_signal.unwrap_or(0),
         secrets: args.secret.clone(),
         volumes: args.volume.clone(),
@@ -113,6 +140,16 @@ mod tests {
         assert_eq!((spec.argv.len(), spec.container.stop_signal), (0, 2));
         let wrong = self::args(&["--network", "none", "-p", "80", "--", "x"]);
         assert!(self::spec(&wrong).is_err());
+    }
+
+    #[test]
+    fn host_ports_are_held_and_keep_their_places() {
+        let args = args(&["-p", "9090:90", "-p", "70", "-p", "8080:80", "--", "x"]);
+        let spec = spec(&args).unwrap();
+        let held = proffer_types::Resources::parse("cpus:0.1;mem:64MiB;ports:[8080-8080,9090-9090]").unwrap();
+        assert_eq!((&spec.resources, free_ports(&args)), (&held, 1));
+        assert_eq!((&*spec.env["PORT0"], &*spec.env["PORT2"], spec.env.len()), ("9090", "8080", 2));
+        assert!(self::spec(&self::args(&["-p", "53:53,53:53/udp", "--", "x"])).is_err());
     }
 
     #[test]

@@ -52,6 +52,8 @@ pub(super) fn explain(want: &Resources, ports: u16, agents: &[AgentRow]) -> Stri
 enum Missing {
     /// More of one kind than any has.
     Kind { want: String, most: String },
+    /// A port that `--publish` names.
+    Port(u64),
     /// Each kind is there, but not on one agent.
     Together,
 }
@@ -60,6 +62,11 @@ impl Missing {
     fn text(&self, free: &str, nearest: &str) -> String {
         match self {
             Self::Kind { want, most } => format!("{want}{free}: {nearest} {most}"),
+            Self::Port(port) if free.is_empty() => format!(
+                "port {port} among its resources: publish a port that agents offer (by default 31000-32000), give \
+                 only the container's port, or add it to an agent's --resources"
+            ),
+            Self::Port(port) => format!("port {port} free"),
             Self::Together => format!("all of that{free}, only parts of it"),
         }
     }
@@ -83,6 +90,13 @@ fn missing(want: &Resources, ports: u16, agents: &[Resources]) -> Option<Missing
             let short = |amount| text(amount).split(' ').next().unwrap_or_default().to_owned();
             return Some(Missing::Kind { want: text(wanted), most: short(most) });
         }
+    }
+    let ports_of =
+        |has: &Resources| has.unreserved_part().map(|part| part.ports().clone()).unwrap_or_default();
+    let is_offered =
+        |port| agents.iter().any(|has| ports_of(has).iter().any(|(a, b)| (a..=b).contains(&port)));
+    if let Some(port) = ports_of(want).values().find(|port| !is_offered(*port)) {
+        return Some(Missing::Port(port));
     }
     let count = |has: &Resources| has.unreserved_part().map_or(0, |part| part.ports().count());
     let most = agents.iter().map(count).max().unwrap_or_default();
