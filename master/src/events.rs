@@ -5,7 +5,7 @@ mod access;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use proffer_pages::format::amounts;
+use proffer_pages::format::readable;
 use proffer_registry::{Change, MastersChange, Registry};
 use proffer_types::access::{Protection, Subtree};
 use proffer_types::command::Entry;
@@ -442,7 +442,7 @@ impl Event {
                 format!("framework {framework} completed: {}", reason.name().replace('_', " "))
             }
             Change::TaskLaunched { resources, .. } => {
-                let resources = amounts(resources).replace('\u{a0}', " ");
+                let resources = readable(resources);
                 format!("{what} {framework_id}/{name} was launched on {agent} with {resources}")
             }
             Change::KillOrdered { .. } => format!("{what} {name} is being killed on {agent}"),

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_broker::{Standing, Verdict};
+use proffer_pages::format::{clock, readable};
 use proffer_types::agent::{TASKS_HOLD_MORE, firewall};
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::service::{AfterDrain, Drain};
@@ -232,7 +233,7 @@ fn judge(
 ) -> (Kind, String) {
     let host = text::clean(&agent.info.hostname);
     if let Some(wants) = wants.filter(|wants| !agent.info.resources.contains(wants)) {
-        return (Kind::TooLarge, format!("It needs {wants} on one agent."));
+        return (Kind::TooLarge, format!("It needs {} on one agent.", readable(wants)));
     }
     let offers = || view.all_offers().iter().filter(|live| live.offer.agent == agent.id);
     let is_own = offers().any(|live| live.offer.framework == framework);
@@ -243,12 +244,15 @@ fn judge(
         }
         _ if is_own => (Kind::Own, format!("It holds an offer of {host}; it gets more after it responds.")),
         Verdict::Next(free) if wants.is_some_and(|wants| !free.contains(wants)) => {
-            (Kind::InUse, format!("Only {free} is free on {host}."))
+            (Kind::InUse, format!("Only {} is free on {host}.", readable(free)))
         }
-        Verdict::Next(free) => (Kind::Next, format!("It is next for {free} on {host}.")),
+        Verdict::Next(free) => (Kind::Next, format!("It is next for {} on {host}.", readable(free))),
         Verdict::Filtered { refused, until_ms } => {
             let seconds = until_ms.saturating_sub(view.time.0).div_ceil(1_000);
-            (Kind::Filter, format!("It declined {refused} on {host}. The filter expires in {seconds} s."))
+            (
+                Kind::Filter,
+                format!("It declined {} on {host}. The filter expires in {seconds} s.", readable(refused)),
+            )
         }
         Verdict::Behind { framework, .. } => {
             let first = other(view, *framework);
@@ -269,12 +273,15 @@ fn judge(
             }
             (
                 Kind::Held,
-                format!("{holder} holds an offer of {} on {host} for {seconds} s.", live.offer.resources),
+                format!(
+                    "{holder} holds an offer of {} on {host} for {seconds} s.",
+                    readable(&live.offer.resources)
+                ),
             )
         }
         Verdict::BelowMinimum(free) => (
             Kind::BelowMinimum,
-            format!("Only {free} is free on {host}, which is less than the smallest offer."),
+            format!("Only {} is free on {host}, which is less than the smallest offer.", readable(free)),
         ),
         Verdict::NothingFree => (Kind::InUse, format!("Tasks use everything that it may have on {host}.")),
         Verdict::MustAnswer => (
@@ -340,7 +347,8 @@ fn advice(kind: Kind, wants: Option<&Resources>, view: &View) -> Option<String> 
                 ScalarKind::ALL.into_iter().find(|kind| wants.scalar(*kind) > most(*kind).unwrap_or(0));
             match lacking.map(|kind| (kind, most(kind).unwrap_or(0))) {
                 Some((kind @ (ScalarKind::Cpus | ScalarKind::Gpus), most)) => {
-                    format!("request {} {} or fewer: no agent has more", milli(most), kind.name())
+                    let unit = if kind == ScalarKind::Cpus { "CPUs" } else { "GPUs" };
+                    format!("request {} {unit} or fewer: no agent has more", milli(most))
                 }
                 Some((kind, most)) => {
                     format!("request {} of {} or less: no agent has more", size(most), kind.name())
@@ -405,7 +413,12 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         if tasks > 0 {
             let title =
                 if tasks == 1 { "1 task is left".to_owned() } else { format!("{tasks} tasks are left") };
-            explanation.causes.push(cause("in_use", None, &title, &format!("They hold {}.", agent.used)));
+            explanation.causes.push(cause(
+                "in_use",
+                None,
+                &title,
+                &format!("They hold {}.", readable(&agent.used)),
+            ));
         }
         return explanation;
     }
@@ -416,7 +429,7 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
     let mut causes = Vec::new();
     for live in view.all_offers().iter().filter(|live| live.offer.agent == agent.id) {
         let seconds = view.time.0.saturating_sub(live.made_at) / 1_000;
-        let text = format!("{} for {seconds} s.", live.offer.resources);
+        let text = format!("{} for {seconds} s.", readable(&live.offer.resources));
         causes.push(cause(
             "offered",
             None,
@@ -435,7 +448,7 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
             1 => "1 task uses a part".to_owned(),
             tasks => format!("{tasks} tasks use a part"),
         };
-        causes.push(cause("in_use", None, &title, &format!("They hold {}.", agent.used)));
+        causes.push(cause("in_use", None, &title, &format!("They hold {}.", readable(&agent.used))));
     }
     if let Some(AttributeValue::Text(kinds)) = agent.info.attributes.get(TASKS_HOLD_MORE) {
         let text = format!(
@@ -462,16 +475,16 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         causes.push(cause("not_wanted", None, &title, "They have suppressed offers, or are not connected."));
     }
     let is_offered = causes.iter().any(|cause| cause.kind == "offered");
-    let summary = match agent.free().filter(|free| !free.is_empty()) {
+    let summary = match agent.free().filter(|free| !free.is_empty()).as_ref() {
         _ if agent.info.resources.is_empty() => {
             format!("{host} offers nothing at the moment: its agent's log says why.")
         }
         None => format!("Tasks use everything that {host} has."),
         Some(_) if is_offered => format!("What is free on {host} is offered."),
         Some(free) if verdicts.iter().any(|(_, verdict)| matches!(verdict, Verdict::BelowMinimum(_))) => {
-            format!("{free} is free on {host}, which is less than the smallest offer.")
+            format!("{} is free on {host}, which is less than the smallest offer.", readable(free))
         }
-        Some(free) => format!("{free} is free on {host}, and no framework wants it."),
+        Some(free) => format!("{} is free on {host}, and no framework wants it.", readable(free)),
     };
     Explanation { summary, causes, advice: None }
 }
@@ -479,14 +492,16 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
 /// What an agent's operators have decided, as the end of a sentence.
 fn out_of_service(agent: &Agent) -> String {
     let returns = |drain: &Drain| match drain.then {
-        AfterDrain::Return(end) => format!(", and takes tasks again at {}", text::time(end.wall_ms)),
+        AfterDrain::Return(end) => {
+            format!(", and takes tasks again at {}", clock(end.wall_ms, text::now_ms()))
+        }
         AfterDrain::Stay | AfterDrain::Remove => String::new(),
     };
     match &agent.service {
         AgentService::Active => "takes tasks".into(),
         AgentService::Deactivated => "is deactivated: it gets no more tasks".into(),
         AgentService::Draining(drain) => {
-            let deadline = text::time(drain.deadline.wall_ms);
+            let deadline = clock(drain.deadline.wall_ms, text::now_ms());
             format!("is being drained: its tasks must have left by {deadline}{}", returns(drain))
         }
         AgentService::Drained(drain) => format!("is drained{}", returns(drain)),

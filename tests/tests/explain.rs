@@ -40,7 +40,7 @@ async fn whatever_keeps_a_framework_from_offers_is_named_first() {
     };
     let greedy = Framework::connect(&masters, wants("cpus:500;mem:1GiB")).await;
     let why = first_cause(&cluster, &id(&greedy), "too_large").await;
-    assert_eq!(why["advice"], "request 4 cpus or fewer: no agent has more");
+    assert_eq!(why["advice"], "request 4 CPUs or fewer: no agent has more");
     assert_eq!(why["causes"][0]["agents"], 1);
     greedy.handle.teardown().await.expect("torn down");
 
@@ -49,7 +49,7 @@ async fn whatever_keeps_a_framework_from_offers_is_named_first() {
         picky.until("an offer", LIMIT, |framework| framework.offers.first().map(|offer| offer.id)).await;
     picky.handle.decline(vec![offer], Some(Duration::from_secs(600))).await.expect("declined");
     let why = first_cause(&cluster, &id(&picky), "declined").await;
-    assert!(why["causes"][0]["text"].as_str().expect("a text").contains("cpus:4"), "{why}");
+    assert!(why["causes"][0]["text"].as_str().expect("a text").contains("4 CPUs"), "{why}");
 
     picky.handle.suppress(Vec::new()).await.expect("suppressed");
     let why = first_cause(&cluster, &id(&picky), "suppressed").await;

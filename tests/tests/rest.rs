@@ -124,9 +124,13 @@ async fn bad_requests_are_refused_with_the_cause() {
         (get("/ui/tasks?page=99999"), 200, "<h1>"),
         (get("/ui/tasks/fw_0000_1/%F0%9F%98%80"), 404, "<h1>"),
         (post("/api/v1/tasks", &deep), 400, "NOT_JSON"),
-        (post("/api/v1/tasks", &large), 413, "64 KiB"),
+        (post("/api/v1/tasks/a/b/kill", &large), 413, "64 KiB"),
         (post("/api/v1/tasks", "{\"command\": 7}"), 400, "the body"),
         (post("/api/v1/tasks", "{}"), 400, "command: it is empty"),
+        (post("/api/v1/tasks", r#"{"command": ["true"], "memory_bytes": 0}"#), 400, "memory_bytes: "),
+        (post("/api/v1/tasks", r#"{"command": ["true"], "cpus": 0}"#), 400, "cpus: "),
+        (post("/api/v1/tasks", r#"{"image": "redis"}"#), 400, "FEATURE_UNKNOWN"),
+        (get("/ui/tasks?sort=colour"), 400, "cpus"),
         (post("/api/v1/status", "{}"), 405, "GET"),
     ] {
         let answer = raw(&own, &request).await;
@@ -184,6 +188,36 @@ async fn pages_show_what_tasks_did() {
         while stream.read_line(&mut head).await.expect("a header") > 2 {}
         assert!(head.contains("x-accel-buffering: no"), "{path}: {head}");
     }
+    assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn arrays_are_launched_and_ports_are_reported() {
+    let _machine = beside_others().await;
+    let resources = "cpus:2;mem:1GiB;ports:[31700-31709]";
+    let cluster = Cluster::start(Options { resources, ..Options::default() }).await;
+    let own = cluster.masters[0].address.clone();
+    let host = cluster.agent_rows().await.remove(0).hostname;
+
+    let ran = cluster.run(LIMIT, &["run", "-d", "--name", "one", "--ports", "1", "--", "sleep", "300"]).await;
+    assert!(ran.stderr.contains(&format!("ports of one: {host}:31700")), "{ran:?}");
+    assert!(ran.stdout.ends_with("/one\n") && ran.stdout.lines().count() == 1, "{ran:?}");
+    assert!(good(cluster.run(LIMIT, &["ps"]).await).contains(&format!("{host}:31700")));
+
+    // Only two fit at once. The third is launched after the response, when there is room.
+    let body = r#"{"name": "many", "command": ["sleep", "300"], "array": 3, "cpus": 0.9, "ports": 1}"#;
+    let head = format!("POST /api/v1/tasks HTTP/1.0\r\nhost: {own}\r\ncontent-type: application/json\r\n");
+    let answer = raw(&own, &format!("{head}content-length: {}\r\n\r\n{body}", body.len())).await;
+    let launched: serde_json::Value =
+        serde_json::from_str(answer.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+    assert_eq!((&launched["task_id"], &launched["pending"]), (&"many.1".into(), &1.into()), "{launched}");
+    assert_eq!(launched["tasks"][1]["ports"], serde_json::json!([[31_702, 31_702]]), "{launched}");
+    good(cluster.run(LIMIT, &["kill", "many.1"]).await);
+    until("the third task runs", LIMIT, async || {
+        let running = cluster.run(LIMIT, &["ps", "--quiet"]).await.stdout;
+        running.contains("many.3").then_some(())
+    })
+    .await;
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
 

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use proffer_types::Resources;
 use proffer_types::resources::{Ranges, ScalarKind};
+use proffer_view::Amounts;
 use proffer_view::text::time;
 
 /// Does not apply.
@@ -84,7 +85,7 @@ pub(crate) fn share(milli: u64, holds: bool) -> String {
 }
 
 /// `8 CPUs, 48 GiB, 2 GPUs`.
-pub fn amounts(resources: &Resources) -> String {
+pub(crate) fn amounts(resources: &Resources) -> String {
     let mut parts = Vec::new();
     let amount = |kind| Some(resources.scalar(kind)).filter(|amount| *amount > 0);
     parts.extend(amount(ScalarKind::Cpus).map(|milli| with_unit(milli, "CPU")));
@@ -95,7 +96,13 @@ pub fn amounts(resources: &Resources) -> String {
     if ports > 0 {
         parts.push(things(ports, "port"));
     }
+    parts.extend(Amounts::from(resources).other.iter().map(|(kind, amount)| format!("{amount} {kind}")));
     if parts.is_empty() { NONE.into() } else { parts.join(", ") }
+}
+
+/// [`amounts`] with plain spaces, for text that terminals and scripts get too.
+pub fn readable(resources: &Resources) -> String {
+    amounts(resources).replace('\u{a0}', " ")
 }
 
 /// `31500–32000`.

@@ -6,7 +6,7 @@ use crate::format::minute;
 /// Units that a bar is wide.
 const WIDTH: u64 = 1_000;
 /// What is there can be seen.
-const WIDTH_MIN: u64 = 3;
+const WIDTH_MIN: u64 = 15;
 /// The least height of an amount in a chart, of 1,000.
 const HEIGHT_MIN: u64 = 15;
 const MINUTE_MS: u64 = 60_000;
@@ -128,8 +128,8 @@ mod tests {
             parts(whole, amounts).iter().map(|part| (part.class, part.x, part.width)).collect::<Vec<_>>()
         };
         assert_eq!(place(1_000, &[("u", 480), ("o", 90)]), [("u", 0, 480), ("o", 480, 90)]);
-        assert_eq!(place(1_000_000, &[("u", 1), ("o", 0)]), [("u", 0, 3)]);
-        assert_eq!(place(10, &[("u", 20), ("o", u64::MAX)]), [("u", 0, 1_000), ("o", 997, 3)]);
+        assert_eq!(place(1_000_000, &[("u", 1), ("o", 0)]), [("u", 0, 15)]);
+        assert_eq!(place(10, &[("u", 20), ("o", u64::MAX)]), [("u", 0, 1_000), ("o", 985, 15)]);
         assert_eq!(place(0, &[("u", 1)]), []);
     }
 

@@ -56,7 +56,7 @@ impl TaskTable {
             ("CPUs", "num p2 w-n", "-cpus"),
             ("Memory", "num p3 w-n", "-memory"),
             ("Duration", "num w-n", "-duration"),
-            ("Created", "num p4 w-m", "-created"),
+            ("Created", "num p3 w-m", "-created"),
         ];
         let headers = headers.into_iter().filter(|(title, ..)| with_agent || *title != "Agent");
         let columns = columns(&frame.sort, "-created", headers);

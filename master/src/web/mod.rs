@@ -62,6 +62,8 @@ const NO_LEADER: &str = "NO_LEADER";
 const TLS_REQUIRED: &str = "TLS_REQUIRED";
 /// The largest body that a request may have: a form, or the fields of an action.
 const BODY_BYTES_MAX: usize = 64 << 10;
+/// The same for a new task: 64 KiB each of spec and files, which grow when encoded as JSON.
+const TASK_BYTES_MAX: usize = 512 << 10;
 /// How long it may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many leaders are tried in turn.
@@ -216,9 +218,10 @@ impl Web {
             Err(Fault::Problem(problem)) => return Err(problem),
             caller => caller,
         };
-        let body = timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+        let most = if parts.uri.path() == "/api/v1/tasks" { TASK_BYTES_MAX } else { BODY_BYTES_MAX };
+        let body = timeout(BODY_TIMEOUT, Limited::new(body, most).collect()).await;
         let body = body.ok().and_then(Result::ok).ok_or_else(|| {
-            let (most, time) = (BODY_BYTES_MAX >> 10, BODY_TIMEOUT.as_secs());
+            let (most, time) = (most >> 10, BODY_TIMEOUT.as_secs());
             let detail = format!("the body is larger than {most} KiB, or was not sent within {time} s");
             Problem::new(413, "TOO_LARGE", detail)
         })?;

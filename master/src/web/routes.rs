@@ -134,7 +134,14 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         changes: true,
         record: Some("NewTask"),
-        ..get("/api/v1/tasks", Op::Run, Rpc::Subscribe, "runTask", "Run a task", Answer::One("Launched"))
+        ..get(
+            "/api/v1/tasks",
+            Op::Run,
+            Rpc::Subscribe,
+            "runTask",
+            "Run a task or an array of tasks",
+            Answer::One("Launched"),
+        )
     },
     get(
         "/api/v1/tasks/{framework}/{task}",

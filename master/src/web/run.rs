@@ -1,85 +1,177 @@
-//! Runs a task for a client that is no framework: registers one for it, which ends with the task.
+//! `POST /api/v1/tasks`: registers a framework on the caller's behalf and launches the tasks, as `proffer run --detach` does.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::request::Parts;
 use proffer_client::credentials::Credentials;
-use proffer_client::{Event, Handle, Launch, Offer, Options, Scheduler};
-use proffer_types::resources::Quantities;
-use proffer_types::{Action, FrameworkInfo, Object, Resources, Role, TaskId, TaskLaunch, TaskSpec, names};
-use proffer_view::{Launched, NewTask};
+use proffer_client::{
+    CallError, Event, EventStream, Handle, Launch, Offer, Operation, Options, Part, RefusedKind, Scheduler,
+};
+use proffer_types::{
+    Action, FrameworkId, FrameworkInfo, Object, Quantities, Ranges, Status, TaskId, TaskSpec,
+};
+use proffer_view::run::plan::{IMAGE_TRIES, Plan, Step, has_tag, share};
+use proffer_view::run::{Invalid, Request};
+use proffer_view::{Launched, LaunchedTask, NewTask, Task};
 use proffer_wire::admin::v1::explain_request::Subject;
-use tokio::time::timeout;
+use proffer_wire::from_proto;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout, timeout_at};
+use tracing::warn;
 
 use super::problem::Problem;
 use super::query::invalid;
-use super::{Fault, Web};
+use super::{Fault, Web, gather};
+use crate::rows;
 use crate::security::Proof;
+use crate::seen::Seen;
 use crate::serve::{Connection, shown_token};
 
-/// How long the task waits for an offer.
+/// How long the request waits for offers.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long it lives on while the masters have no leader to say that it has ended.
-const FAILOVER_TIMEOUT_MS: u64 = 60_000;
-/// What `proffer run` takes too.
-const CPUS: f64 = 0.1;
-const MEMORY_BYTES: u64 = 64 << 20;
+/// How long it may take in total, if calls hang. A master that forwards the request gives up after 30 s.
+const LIMIT: Duration = Duration::from_secs(20);
+/// How long an agent that failed to start a task is passed over.
+const BROKEN_PAUSE: Duration = Duration::from_millis(300);
+/// Arrays that are being launched at once. Each may outlive its request.
+static ARRAYS: Semaphore = Semaphore::const_new(64);
 
-/// Launches the task, or says why nobody offers room for it.
+/// Launches the tasks, or says why there is no room for any. The rest of an array is launched after the response.
 pub(super) async fn run(
     web: &Web,
     connection: &Connection,
     parts: &Parts,
     task: NewTask,
 ) -> Result<Launched, Fault> {
-    let (info, spec, task) = checked(task)?;
-    let user = if spec.user.is_empty() { "nobody" } else { spec.user.as_str() };
-    for role in &info.roles {
-        connection.may(Action::RunFramework, Object::Role { role, own: true, user: None })?;
-        connection.may(Action::Launch, Object::Role { role, own: true, user: Some(user) })?;
-    }
+    let (request, info, spec) = checked(&task)?;
+    authorize(connection, &request, &spec)?;
+    check_features(&web.seen(connection).await?, &spec)?;
+    let place = task.array.map(|_| ARRAYS.try_acquire()).transpose().map_err(|_| {
+        let problem = Problem::new(429, "BUSY", "too many arrays are waiting for resources");
+        problem.advice("retry later, or use `proffer run --array`")
+    })?;
+    let plan = Plan::new(&info.name, task.array, has_tag(&spec));
     let masters: Vec<String> = web.masters.iter().map(|(_, address)| address.clone()).collect();
-    let credentials = credentials(web, connection, parts);
     let options = Options { connect_timeout: PATIENCE, ..Options::default() };
-    let failed = |error: &dyn std::fmt::Display| Problem::new(503, "UNAVAILABLE", error.to_string());
-    let (handle, mut events) =
-        Scheduler::connect_as(credentials, &masters, info, options).await.map_err(|error| failed(&error))?;
-    let launched = async {
-        loop {
-            let Event::Offers(offers) = events.next().await.map_err(|error| failed(&error))? else {
-                continue;
+    let connected = Scheduler::connect_as(credentials(web, connection, parts), &masters, info, options).await;
+    let (handle, events) = connected.map_err(|error| unavailable(&error))?;
+    let framework = handle.identity().framework;
+    let cell = handle.identity().cluster.tag();
+    let ports = request.free_ports();
+    let mut launcher =
+        Launcher { handle, events, plan, spec: Arc::new(spec), ports, demand: true, refusal: None };
+    let Ok(driven) = timeout(LIMIT, launcher.drive(Some(Instant::now() + PATIENCE))).await else {
+        let problem = Problem::new(503, "OUTCOME_UNKNOWN", "the leader did not confirm the launch in time");
+        return Err(problem
+            .advice(format!("check the tasks of {} before you retry", framework.text(cell)))
+            .into());
+    };
+    let tasks = launcher.plan.tasks();
+    let first = match (driven, tasks.first()) {
+        (Ok(()), Some(first)) => first.to_string(),
+        (driven, _) => {
+            let problem = match driven.err().or(launcher.refusal) {
+                Some(problem) => problem,
+                None => no_offer(web, connection, framework).await,
             };
-            for offer in offers {
-                if launch(&handle, &offer, &spec, &task).await? {
-                    return Ok::<(), Problem>(());
-                }
+            let _ = timeout(PATIENCE, launcher.handle.teardown()).await;
+            return Err(problem.into());
+        }
+    };
+    let pending = launcher.plan.total().saturating_sub(tasks.len() as u32);
+    if pending > 0 {
+        tokio::spawn(async move {
+            if let Err(problem) = launcher.drive(None).await {
+                warn!(
+                    framework = framework.text(cell),
+                    error = problem.detail,
+                    "cannot launch the rest of an array"
+                );
+                let _ = timeout(PATIENCE, launcher.handle.teardown()).await;
             }
-        }
-    };
-    let (framework, cell) = {
-        let identity = handle.identity();
-        (identity.framework, identity.cluster.tag())
-    };
-    match timeout(PATIENCE, launched).await {
-        Ok(Ok(())) => Ok(Launched { framework_id: framework.text(cell), task_id: task.task_id.to_string() }),
-        Ok(Err(problem)) => {
-            let _ = handle.teardown().await;
-            Err(problem.into())
-        }
-        Err(_) => {
-            let why = web.explanation(connection, Subject::FrameworkId(framework.0)).await;
-            let _ = handle.teardown().await;
-            let why = why.ok().and_then(|why| Some((why.causes.into_iter().next()?, why.advice)));
-            let (cause, advice) = why.unwrap_or_default();
-            let detail =
-                format!("no agent had room for the task within 10 s. {}. {}", cause.title, cause.text);
-            Err(Problem::new(503, "NO_OFFER", detail).advice(advice.unwrap_or_default()).into())
-        }
+            drop(place);
+        });
     }
+    // The tasks exist, so nothing may fail from here on.
+    let view = web.handle.view(connection.sight(), false, 0).await.ok();
+    let framework_id = framework.text(cell);
+    let launched = |task: &TaskId| {
+        let record = view.as_ref().and_then(|view| {
+            let (task, retired) = rows::find_task(view, framework, task).ok()?;
+            Some(Task::new(rows::task_row(view, task, retired), gather::cell(view)))
+        });
+        LaunchedTask::new(&framework_id, task.as_str(), record.as_ref())
+    };
+    let tasks = tasks.iter().map(launched).collect();
+    Ok(Launched { framework_id, task_id: first, tasks, pending })
 }
 
-/// The framework belongs to whoever has asked for the task: this master passes on his token, and his address.
+/// Validates everything that does not depend on the cluster.
+fn checked(task: &NewTask) -> Result<(Request, FrameworkInfo, TaskSpec), Problem> {
+    let bad = |detail: String| Problem::new(400, "INVALID_FIELD", detail);
+    let option = |wrong: Invalid| invalid(wrong.option, &wrong.why).advice(wrong.advice);
+    let request = task.request().map_err(bad)?;
+    let (name, spec) = (request.name().map_err(option)?, request.spec().map_err(option)?);
+    // Checked as it will be launched: with ports, as if from an agent that offers all of them.
+    let every_port = Ranges::new("ports", [(1, u64::from(u16::MAX))]).expect("a valid range");
+    let offer = Quantities::scalars(request.cpus_milli, request.memory_bytes, request.disk_bytes, 0)
+        .with_ports(every_port);
+    let resources = share(&offer.into(), &spec.resources, request.free_ports());
+    let resources = resources.ok_or_else(|| invalid("ports", "a node has at most 65535"))?;
+    from_proto::check_spec(&TaskSpec { resources, ..spec.clone() }).map_err(|error| {
+        // The fields by their names in this request.
+        let names = [
+            ("spec.container.working_directory", "workdir"),
+            ("spec.container.ports", "publish"),
+            ("spec.container.", ""),
+            ("spec.argv", "command"),
+            ("spec.", ""),
+        ];
+        bad(names.into_iter().fold(error.to_string(), |text, (path, field)| text.replace(path, field)))
+    })?;
+    let info = request.framework(&name, &spec, true);
+    Ok((request, info, spec))
+}
+
+/// The launch is authorized again when the offer is accepted. This reports a missing grant without waiting for an offer.
+fn authorize(connection: &Connection, request: &Request, spec: &TaskSpec) -> Result<(), Fault> {
+    let role = &request.role;
+    connection.may(Action::RunFramework, Object::Role { role, own: true, user: None })?;
+    for (role, _) in spec.container.all_secrets() {
+        connection.may(Action::UseSecret, Object::Role { role, own: true, user: None })?;
+    }
+    if !connection.sight().may_launch(role, spec, "") {
+        let user = if spec.user.is_empty() { "nobody" } else { spec.user.as_str() };
+        connection.may(Action::Launch, Object::Role { role, own: true, user: Some(user) })?;
+    }
+    Ok(())
+}
+
+/// Refuses a task that no agent can run. Without any agent yet, one that registers later may.
+fn check_features(registry: &Seen, spec: &TaskSpec) -> Result<(), Problem> {
+    let lacking = |need: &&str| !registry.agents().any(|agent| agent.info.features.contains(*need));
+    let lacking: Vec<&str> = spec.implied_needs().filter(lacking).collect();
+    if lacking.is_empty() || registry.agents_len() == 0 {
+        return Ok(());
+    }
+    let detail = format!("no agent has the features that the task needs ({})", lacking.join(", "));
+    Err(Problem::new(400, "FEATURE_UNKNOWN", detail).advice("`proffer agent show` lists an agent's features"))
+}
+
+async fn no_offer(web: &Web, connection: &Connection, framework: FrameworkId) -> Problem {
+    let why = web.explanation(connection, Subject::FrameworkId(framework.0)).await;
+    let why = why.ok().and_then(|why| Some((why.causes.into_iter().next()?, why.advice)));
+    let (cause, advice) = why.unwrap_or_default();
+    let detail = format!("no agent had room for the task within 10 s. {}. {}", cause.title, cause.text);
+    Problem::new(503, "NO_OFFER", detail).advice(advice.unwrap_or_default())
+}
+
+fn unavailable(error: &dyn std::fmt::Display) -> Problem {
+    Problem::new(503, "UNAVAILABLE", error.to_string())
+}
+
+/// The framework belongs to the caller: this master passes on their token and address.
 fn credentials(web: &Web, connection: &Connection, parts: &Parts) -> Option<Credentials> {
     let security = web.security.current();
     let tls = security.tls.as_ref().filter(|_| !matches!(connection.proof(), Proof::Plain))?;
@@ -87,91 +179,195 @@ fn credentials(web: &Web, connection: &Connection, parts: &Parts) -> Option<Cred
     Credentials::relaying(tls.trust.clone(), &tls.credentials, &token, connection.from()).ok()
 }
 
-/// Launches the task on this offer; `false` if it is too small or gone.
-async fn launch(
-    handle: &Handle,
-    offer: &Offer,
-    spec: &Arc<TaskSpec>,
-    task: &TaskLaunch,
-) -> Result<bool, Problem> {
-    if offer.resources.checked_sub(&spec.resources).is_err() {
-        let _ = handle.decline(vec![offer.id], None).await;
-        return Ok(false);
-    }
-    let launch = Launch { spec: spec.clone(), tasks: vec![task.clone()] };
-    // An offer that is gone is followed by another.
-    let Ok(accepted) = handle.launch(offer, launch, None).await else { return Ok(false) };
-    match accepted.tasks().next() {
-        Some(Err(refused)) => Err(Problem::new(400, refused.reason.as_str(), refused.to_string())),
-        _ => Ok(true),
-    }
+/// The scheduler of one request.
+struct Launcher {
+    handle: Handle,
+    events: EventStream,
+    plan: Plan,
+    /// Without the ports that are chosen for each task.
+    spec: Arc<TaskSpec>,
+    ports: u16,
+    /// Whether offers are requested or suppressed.
+    demand: bool,
+    /// The last refusal that another offer might not have met.
+    refusal: Option<Problem>,
 }
 
-fn checked(task: NewTask) -> Result<(FrameworkInfo, Arc<TaskSpec>, TaskLaunch), Problem> {
-    let program = task.command.first().filter(|program| !program.is_empty());
-    let program = program.ok_or_else(|| invalid("command", "it is empty"))?;
-    let short = program.rsplit('/').next().unwrap_or_default();
-    let name = match &task.name {
-        Some(name) => {
-            names::check_name(name).map_err(|why| invalid("name", &why.to_string()))?;
-            name.clone()
+impl Launcher {
+    /// Returns when all tasks are launched, or at the deadline.
+    async fn drive(&mut self, deadline: Option<Instant>) -> Result<(), Problem> {
+        while !self.plan.all_launched() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            let wanted = self.plan.wants_offers(self.demand);
+            if wanted != self.demand {
+                self.demand = wanted;
+                let asked = if wanted {
+                    self.handle.revive(Vec::new()).await
+                } else {
+                    self.handle.suppress(Vec::new()).await
+                };
+                asked.map_err(|error| unavailable(&error))?;
+            }
+            let event = match deadline {
+                Some(deadline) => timeout_at(deadline, self.events.next()).await.ok(),
+                None => Some(self.events.next().await),
+            };
+            match event.transpose().map_err(|error| unavailable(&error))? {
+                Some(Event::Offers(offers)) => {
+                    for offer in offers {
+                        self.on_offer(offer).await?;
+                    }
+                }
+                Some(Event::Update(view)) => self.on_status(&view.task, &view.status)?,
+                Some(Event::Synced { changed, gone }) => {
+                    changed.iter().try_for_each(|view| self.on_status(&view.task, &view.status))?;
+                    gone.iter().for_each(|view| self.plan.on_gone(&view.task));
+                }
+                _ => {}
+            }
         }
-        None if names::check_name(short).is_ok() => short.to_owned(),
-        None => "task".to_owned(),
-    };
-    let cpus = task.cpus.unwrap_or(CPUS);
-    if !(0.0..=1e6).contains(&cpus) {
-        return Err(invalid("cpus", "it must be a number from 0 to 1000000"));
+        Ok(())
     }
-    let role = task.role.as_deref().unwrap_or("*");
-    let role = Role::new(role).map_err(|why| invalid("role", &why.to_string()))?;
-    let task_id = TaskId::new(&name).map_err(|why| invalid("name", &why.to_string()))?;
-    let memory = task.memory_bytes.unwrap_or(MEMORY_BYTES);
-    let quantities =
-        Quantities::scalars((cpus * 1_000.0).round() as u64, memory, task.disk_bytes.unwrap_or(0), 0);
-    let resources = Resources::from(quantities);
-    let info = FrameworkInfo {
-        name: name.clone(),
-        roles: vec![role],
-        failover_timeout_ms: FAILOVER_TIMEOUT_MS,
-        ends_with_tasks: true,
-        labels: [(crate::explain::WANTS.to_owned(), resources.to_string())].into(),
-        ..FrameworkInfo::default()
-    };
-    let spec = TaskSpec {
-        argv: task.command,
-        env: task.env,
-        user: task.user.unwrap_or_default(),
-        resources,
-        ..TaskSpec::default()
-    };
-    let launch = TaskLaunch { task_id, name: String::new(), env: Default::default(), array: None };
-    Ok((info, Arc::new(spec), launch))
+
+    fn on_status(&mut self, task: &TaskId, status: &Status) -> Result<(), Problem> {
+        if let Some(pinned) = self.plan.learn_image(&self.spec, status) {
+            self.spec = Arc::new(pinned);
+        }
+        match self.plan.on_status(task, status) {
+            // No output is read here.
+            Step::Gather => self.plan.gathered(),
+            Step::NoImage => {
+                let detail =
+                    format!("{IMAGE_TRIES} tasks failed before their image was known: {}", status.message);
+                return Err(Problem::new(400, "IMAGE_FAILED", detail));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn on_offer(&mut self, offer: Offer) -> Result<(), Problem> {
+        let taken = self.plan.take(offer.agent, &offer.resources, &self.spec.resources, self.ports);
+        let filter = self.plan.is_broken(offer.agent).then_some(BROKEN_PAUSE);
+        if taken.is_empty() {
+            let _ = self.handle.decline(vec![offer.id], filter).await;
+            return Ok(());
+        }
+        // Tasks with the same resources share a spec.
+        let launches = taken.chunk_by(|(_, one), (_, next)| one == next).map(|alike| {
+            let spec = Arc::new(TaskSpec { resources: alike[0].1.clone(), ..(*self.spec).clone() });
+            Operation::Launch(Launch {
+                spec,
+                tasks: alike.iter().map(|(copy, _)| self.plan.launch(*copy)).collect(),
+            })
+        });
+        let parts = vec![Part { offers: vec![offer.id], operations: launches.collect() }];
+        let accepted = match self.handle.accept(parts, false, filter).await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                for (copy, _) in taken {
+                    self.plan.refused(copy, false);
+                }
+                return match error {
+                    // The offer was rescinded: another one follows.
+                    CallError::Refused(refused)
+                        if matches!(refused.kind, RefusedKind::Precondition | RefusedKind::NotFound) =>
+                    {
+                        Ok(())
+                    }
+                    CallError::Refused(refused) => Err(Problem::new(400, refused.reason, refused.message)),
+                    other => Err(unavailable(&other)),
+                };
+            }
+        };
+        for ((copy, _), outcome) in taken.into_iter().zip(accepted.tasks()) {
+            let Err(refused) = outcome else {
+                self.plan.launched(copy);
+                continue;
+            };
+            self.plan.refused(copy, refused.reason == "TASK_ID_IN_USE");
+            let problem = |status| Problem::new(status, refused.reason.as_str(), refused.to_string());
+            match refused.reason.as_str() {
+                "DENIED" => return Err(problem(403)),
+                "INVALID_SPEC" | "INVALID_TASK_ID" => return Err(problem(400)),
+                "FEATURE_UNKNOWN" => {
+                    self.refusal = Some(problem(400));
+                    self.plan.pass_over(offer.agent);
+                }
+                _ => self.refusal = Some(problem(409)),
+            }
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use proffer_types::Resources;
+    use proffer_types::container::{Network, VolumeSource};
+    use serde_json::{Value, json};
+
     use super::*;
 
-    fn task(command: &[&str]) -> NewTask {
-        NewTask { command: command.iter().map(|word| (*word).to_owned()).collect(), ..NewTask::default() }
+    fn read(body: Value) -> Result<(Request, FrameworkInfo, TaskSpec), Problem> {
+        checked(&serde_json::from_value(body).unwrap())
     }
 
     #[test]
-    fn a_command_is_enough_and_what_is_wrong_is_named() {
-        let (info, spec, launch) = checked(task(&["/bin/echo", "hi"])).unwrap();
-        assert_eq!((info.name.as_str(), launch.task_id.as_str()), ("echo", "echo"));
+    fn a_command_is_enough() {
+        let (_, info, spec) = read(json!({ "command": ["/bin/echo", "hi"] })).unwrap();
+        assert_eq!((info.name.as_str(), info.ends_with_tasks), ("echo", true));
         assert_eq!(spec.resources, Resources::parse("cpus:0.1;mem:64MiB").unwrap());
-        assert!(info.ends_with_tasks);
-        for (task, part) in [
-            (task(&[]), "command: "),
-            (NewTask { name: Some("a\nb".into()), ..task(&["x"]) }, "name: "),
-            (NewTask { cpus: Some(f64::NAN), ..task(&["x"]) }, "cpus: "),
-            (NewTask { cpus: Some(-1.0), ..task(&["x"]) }, "cpus: "),
-            (NewTask { role: Some("/".into()), ..task(&["x"]) }, "role: "),
+    }
+
+    #[test]
+    fn the_options_of_run_reach_the_spec() {
+        let (request, info, spec) = read(json!({
+            "image": "redis:7.2", "user": "1:2", "no_init": true, "workdir": "/srv", "hostname": "db", "tty": true,
+            "publish": ["31080:80", "53/udp"], "stop_signal": "INT", "volumes": ["/srv/a:/a:ro"],
+            "secrets": ["eng/db"], "secret_env": ["KEY=eng/key"], "downloads": ["https://h/a.tgz#unverified,unpack"],
+            "files": [{ "path": "/a.sh", "content_base64": "/w==\n", "executable": true }, { "path": "/b", "content": "b" }],
+        }))
+        .unwrap();
+        let given = &spec.container;
+        assert_eq!(
+            (&*info.name, &*spec.user, &*spec.env["PORT0"], request.free_ports()),
+            ("redis", "1:2", "31080", 1)
+        );
+        assert_eq!((given.network, given.ports.len(), given.stop_signal), (Network::Bridge, 2, 2));
+        assert_eq!((&*given.working_directory, &*given.hostname), ("/srv", "db"));
+        assert!(given.no_init && given.terminal && given.downloads[0].unpack && !given.volumes[0].writable);
+        assert_eq!(given.volumes[0].source, VolumeSource::Host("/srv/a".into()));
+        assert_eq!(given.all_secrets().map(|(_, name)| name).collect::<Vec<_>>(), ["db", "key"]);
+        let files: Vec<_> = given.files.iter().map(|file| (file.content[0], file.mode)).collect();
+        assert_eq!(files, [(0xff, 0o755), (b'b', 0o644)]);
+    }
+
+    #[test]
+    fn the_invalid_field_is_named() {
+        for (fields, part) in [
+            (json!({ "command": [] }), "command: "),
+            (json!({ "command": ["a\0b"] }), "command"),
+            (json!({ "name": "a\nb" }), "name: "),
+            (json!({ "cpus": 0 }), "cpus: "),
+            (json!({ "cpus": 0.0001 }), "cpus: "),
+            (json!({ "cpus": -1 }), "cpus: "),
+            (json!({ "memory_bytes": 0 }), "memory_bytes: "),
+            (json!({ "memory_bytes": u64::MAX }), "resources"),
+            (json!({ "role": "/" }), "role: "),
+            (json!({ "env": { "A=B": "c" } }), "env"),
+            (json!({ "array": 0 }), "array: "),
+            (json!({ "image": "Redis" }), "image: "),
+            (json!({ "volumes": ["/a=/b"] }), "volumes: "),
+            (json!({ "publish": ["80", "0"] }), "publish[1]: "),
+            (json!({ "publish": ["80"], "network": "none" }), "publish: "),
+            (json!({ "downloads": ["https://h/a"] }), "downloads[0]: "),
+            (json!({ "image": "a", "files": [{ "path": "/a" }] }), "files[0]: "),
+            (json!({ "image": "a", "files": [{ "path": "a", "content": "" }] }), "files[0].path: "),
         ] {
-            let problem = checked(task).unwrap_err();
-            assert!(problem.detail.starts_with(part) && problem.status == 400, "{problem:?}");
+            let mut body = json!({ "command": ["x"] });
+            body.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+            let problem = read(body).map(drop).unwrap_err();
+            assert!(problem.detail.starts_with(part) && problem.status == 400, "{fields}: {problem:?}");
         }
     }
 }

@@ -158,6 +158,11 @@ fn group(given: pb::LaunchGroup, at: &Path<'_>, problems: &mut Problems) -> Opti
     (members.len() == size).then_some(members)
 }
 
+/// Checks a spec as an Accept would, without needing an offer.
+pub fn check_spec(spec: &TaskSpec) -> Result<(), Malformed> {
+    parse(|problems| kept_spec(Some(crate::to_proto::task_spec(spec)), &Path::Root, problems).map(drop))
+}
+
 /// Converts a spec and checks its size in the replicated state.
 fn kept_spec(
     given: Option<crate::common::v1::TaskSpec>,

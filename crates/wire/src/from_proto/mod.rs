@@ -34,8 +34,8 @@ pub use admin::{
 };
 pub use agents::{agent_message, data_chunk, data_request, master_message};
 pub use calls::{
-    accept, acknowledge, decline, kill, reconcile, revive, send_message, shutdown_executor, subscribe,
-    suppress, teardown, update_framework,
+    accept, acknowledge, check_spec, decline, kill, reconcile, revive, send_message, shutdown_executor,
+    subscribe, suppress, teardown, update_framework,
 };
 pub use commands::entry;
 pub use events::{accept_response, events};

@@ -1,12 +1,12 @@
 //! `proffer run`: registers a framework that launches one task, or an array of them, and returns the exit code.
 
 pub(crate) mod exit;
+mod launched;
 pub(crate) mod output;
-mod plan;
 mod spec;
 mod wait;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,9 +16,8 @@ use proffer_client::{
     Accepted, AdminClient, CallError, Ended, Event, EventStream, Handle, Launch, LogReader, LogRequest,
     LogStream, Offer, Operation, Options, Part, RefusedKind, Scheduler, Unavailability,
 };
-use proffer_types::text::hex;
-use proffer_types::{AgentId, FrameworkInfo, Status, TaskId, TaskSpec, TaskState};
-use serde::Serialize;
+use proffer_types::{AgentId, FrameworkInfo, Status, TaskId, TaskSpec};
+use proffer_view::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -26,14 +25,11 @@ use tokio::time::Instant;
 
 use super::Cluster;
 use super::interactive::keyboard;
-use crate::args::{Format, RunArgs};
+use crate::args::RunArgs;
 use crate::fail::{Code, Failure};
 use crate::render::{Out, tell, text};
 use output::{Cut, Done, Printer, Sink};
-use plan::{Copy, IMAGE_TRIES, Plan, Step};
 
-/// How long the tasks live on if this process dies.
-const FAILOVER_TIMEOUT_MS: u64 = 60_000;
 /// Output streams that are read at once.
 const STREAMS_MAX: u32 = 32;
 /// How long to try to read a task's output while its agent is away.
@@ -110,23 +106,15 @@ struct Run<'a> {
 }
 
 pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u8, Failure> {
-    let name = spec::name(&args)?;
+    let request = spec::request(&args)?;
+    let name = request.name()?;
     // With `--detach` somebody else types, later.
     let interactive = args.interactive && !args.detach;
     if interactive {
         keyboard::check("omit -i: a task of `run` only receives input that is typed on its terminal")?;
     }
-    let spec = spec::spec(&args)?;
-    let info = FrameworkInfo {
-        // What `proffer framework explain` compares agents with.
-        labels: [("wants".to_owned(), spec.resources.to_string())].into(),
-        name: name.clone(),
-        roles: vec![args.role.clone()],
-        failover_timeout_ms: FAILOVER_TIMEOUT_MS,
-        ends_with_tasks: args.detach,
-        hostname: hostname(),
-        ..FrameworkInfo::default()
-    };
+    let spec = Arc::new(request.spec()?);
+    let info = FrameworkInfo { hostname: hostname(), ..request.framework(&name, &spec, args.detach) };
     // Before anything is launched, so that no Ctrl-C is missed.
     let mut signals = Signals::new()?;
     let (handle, events) = tokio::select! {
@@ -144,7 +132,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         handle,
         plan: Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries),
         spec,
-        ports: spec::free_ports(&args),
+        ports: request.free_ports(),
         detach: args.detach,
         interactive,
         out,
@@ -200,7 +188,8 @@ impl Run<'_> {
             drop(tokio::time::timeout(TEARDOWN_TIMEOUT, self.handle.teardown()).await);
         }
         self.pending.shutdown().await;
-        let Run { printer, plan, stop, stopping_since, fatal, out, handle, .. } = self;
+        let has_ports = self.ports > 0 || !self.spec.container.ports.is_empty();
+        let Run { cluster, printer, plan, stop, stopping_since, fatal, out, handle, .. } = self;
         drop(printer);
         let enough = async {
             match stop {
@@ -217,7 +206,9 @@ impl Run<'_> {
         let framework = identity.framework.text(identity.cluster.tag());
         match stop {
             Stop::With(code) | Stop::Now(code) => Ok(code),
-            Stop::No if detached => print_tasks(&framework, &plan.tasks(), out).map(|()| 0),
+            Stop::No if detached => {
+                launched::print(cluster, &identity, &plan.tasks(), has_ports, out).await.map(|()| 0)
+            }
             Stop::No => Ok(verdict(&plan, &framework, out.is_quiet())),
         }
     }
@@ -288,7 +279,9 @@ impl Run<'_> {
     }
 
     fn on_status(&mut self, task: &TaskId, status: &Status) {
-        self.learn_image(status);
+        if let Some(pinned) = self.plan.learn_image(&self.spec, status) {
+            self.spec = Arc::new(pinned);
+        }
         match self.plan.on_status(task, status) {
             Step::Nothing => {}
             Step::Again => {
@@ -320,24 +313,6 @@ impl Run<'_> {
                 self.fail(Failure::new(Code::NotStarted, what));
             }
         }
-    }
-
-    /// All tasks get the image that the first one got, also if the tag is moved meanwhile.
-    fn learn_image(&mut self, status: &Status) {
-        if !self.plan.waits_for_image() {
-            return;
-        }
-        match status.image {
-            Some(digest) => {
-                let mut spec = (*self.spec).clone();
-                spec.container.image += &format!("@sha256:{}", hex(&digest));
-                self.spec = Arc::new(spec);
-            }
-            None if status.state == TaskState::Staging || status.state.is_terminal() => return,
-            // A cluster that is not wholly upgraded tells no digests.
-            None => {}
-        }
-        self.plan.image_is_known();
     }
 
     fn on_offer(&mut self, offer: Offer) {
@@ -634,24 +609,6 @@ async fn copy(admin: AdminClient, request: LogRequest, printer: Printer, cut: Cu
     Sink::new(printer, stream, cut).copy(LogReader::new(admin, request)).await
 }
 
-/// Prints the names under which other verbs find the tasks: all that stdout holds, so that a script can keep it.
-fn print_tasks(framework: &str, tasks: &[TaskId], out: &Out) -> Result<(), Failure> {
-    #[derive(Serialize)]
-    struct Launched<'a> {
-        framework_id: &'a str,
-        task_id: &'a str,
-    }
-    let launched: Vec<Launched<'_>> =
-        tasks.iter().map(|task| Launched { framework_id: framework, task_id: task.as_str() }).collect();
-    if out.format() == Format::Json {
-        return out.document(&BTreeMap::from([("tasks", launched)]));
-    }
-    for one in &launched {
-        out.line(one, |one| format!("{}/{}", one.framework_id, one.task_id))?;
-    }
-    Ok(())
-}
-
 /// Prints which tasks failed, and returns the exit code.
 fn verdict(plan: &Plan, framework: &str, quiet: bool) -> u8 {
     let code_of = |end: &plan::End| end.status.as_ref().map_or(1, exit::code);
@@ -695,12 +652,6 @@ fn progress_bar(total: u32) -> Option<ProgressBar> {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} ended, {msg}, {elapsed}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     Some(bar)
-}
-
-/// Whether an image's name could mean another one a little later.
-fn has_tag(spec: &TaskSpec) -> bool {
-    let image = &spec.container.image;
-    !image.is_empty() && !image.contains('@') && !image.contains(":/")
 }
 
 fn hostname() -> String {

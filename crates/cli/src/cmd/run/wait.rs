@@ -4,8 +4,7 @@ use proffer_client::rows::AgentRow;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
 use proffer_types::{AgentService, Resources};
-
-use super::plan;
+use proffer_view::run::plan;
 
 /// Why `want` and so many ports wait for an offer: what is missing, how much of it, and the nearest that there is.
 pub(super) fn explain(want: &Resources, ports: u16, agents: &[AgentRow]) -> String {

@@ -21,7 +21,7 @@ const PROPAGATING: [&str; 4] = ["shared", "rshared", "slave", "rslave"];
 
 /// `PATH=SOURCE[:OPTIONS]`, or Docker's `DIR:PATH[:OPTIONS]`. A source is a directory of the node, `image:NAME` or
 /// `memory:SIZE`.
-pub(crate) fn volume(text: &str) -> Result<Volume, String> {
+pub fn volume(text: &str) -> Result<Volume, String> {
     let is_source = |source: &str| ["/", "image:", "memory:"].iter().any(|start| source.starts_with(start));
     let (path, source, options) = match text.split_once('=') {
         Some((path, source)) if !path.contains(':') && is_source(source) => {
@@ -53,7 +53,7 @@ fn with_options(text: &str) -> Result<(VolumeSource, Option<&str>), String> {
     if let Some(rest) = text.strip_prefix("memory:") {
         let (bytes, options) =
             rest.split_once(':').map_or((rest, None), |(bytes, options)| (bytes, Some(options)));
-        return Ok((VolumeSource::Memory(super::size(bytes)?), options));
+        return Ok((VolumeSource::Memory(super::parse::size(bytes)?), options));
     }
     let Some((dir, options)) = text.rsplit_once(':') else {
         return Ok((VolumeSource::Host(text.into()), None));

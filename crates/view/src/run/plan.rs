@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use proffer_types::{AgentId, Quantities, Reason, Resources, Status, TaskId, TaskLaunch, TaskState};
+use proffer_types::text::hex;
+use proffer_types::{
+    AgentId, Quantities, Reason, Resources, Status, TaskId, TaskLaunch, TaskSpec, TaskState,
+};
 
 /// Most tasks whose output is not completely read. The cluster keeps 1,000 finished tasks of a framework, and the
 /// output of one that it dropped cannot be read.
@@ -12,7 +15,7 @@ const UNGATHERED_FEW: usize = UNGATHERED_MAX / 2;
 /// A task that is never started (DROPPED) is given up after this many launches. Retries do not count.
 const ATTEMPTS_MAX: u32 = 10;
 /// Tasks that try to find out what a tag means, one after the other. With a silent registry each takes half a minute.
-pub(crate) const IMAGE_TRIES: u32 = 3;
+pub const IMAGE_TRIES: u32 = 3;
 /// Tasks in one call: the cluster's limit is 10,000, and offers seldom hold more.
 const LAUNCH_MAX: usize = 1_000;
 /// The same where each has a spec of its own, which may have 64 KiB: a call has at most 16 MiB.
@@ -20,9 +23,9 @@ const SPECS_MAX: usize = 200;
 
 /// One of the N tasks, in one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Copy {
+pub struct Copy {
     /// From 1.
-    pub(crate) index: u32,
+    pub index: u32,
     /// From 1. It is part of the name, which must be new.
     attempt: u32,
     drops: u32,
@@ -42,16 +45,16 @@ struct Given {
 
 /// How one of the N ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct End {
+pub struct End {
     /// Its name in the last attempt.
-    pub(crate) task: TaskId,
+    pub task: TaskId,
     /// Its last status; none if the cluster has forgotten it.
-    pub(crate) status: Option<Status>,
+    pub status: Option<Status>,
 }
 
 /// What a status means for the loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     /// Nothing to do.
     Nothing,
     /// Its output is there to be read.
@@ -68,7 +71,7 @@ pub(crate) enum Step {
 
 /// The state of one `run`.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub struct Plan {
     name: String,
     /// Whether the tasks are numbered.
     array: bool,
@@ -89,7 +92,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn new(name: &str, array: Option<u32>, has_tag: bool) -> Self {
+    /// One task, or an array. With `has_tag`, the first task resolves the image for the others.
+    pub fn new(name: &str, array: Option<u32>, has_tag: bool) -> Self {
         let total = array.unwrap_or(1);
         Self {
             name: name.to_owned(),
@@ -108,34 +112,56 @@ impl Plan {
     }
 
     /// Launches each task again up to `retries` times if it fails or is lost.
-    pub(crate) fn with_retries(self, retries: u32) -> Self {
+    pub fn with_retries(self, retries: u32) -> Self {
         Self { retries, ..self }
     }
 
-    pub(crate) fn retries(&self) -> u32 {
+    /// How often a failed task is launched again.
+    pub fn retries(&self) -> u32 {
         self.retries
     }
 
+    /// Declines the agent's next offer, and prefers other agents from now on.
+    pub fn pass_over(&mut self, agent: AgentId) {
+        self.broken.insert(agent, true);
+    }
+
     /// Whether the agent has failed to start a task. Its offers are declined only briefly: it may be the only one.
-    pub(crate) fn is_broken(&self, agent: AgentId) -> bool {
+    pub fn is_broken(&self, agent: AgentId) -> bool {
         self.broken.contains_key(&agent)
     }
 
-    pub(crate) fn waits_for_image(&self) -> bool {
+    /// Whether the digest of the image is still unknown.
+    pub fn waits_for_image(&self) -> bool {
         self.waits_for_image
     }
 
     /// All others may follow.
-    pub(crate) fn image_is_known(&mut self) {
+    pub fn image_is_known(&mut self) {
         self.waits_for_image = false;
     }
 
-    pub(crate) fn total(&self) -> u32 {
+    /// Once a status has the image's digest, returns `spec` pinned to it: all tasks get the image that the first one got, even if
+    /// the tag is moved meanwhile.
+    pub fn learn_image(&mut self, spec: &TaskSpec, status: &Status) -> Option<TaskSpec> {
+        // A cluster that is not fully upgraded reports no digests, so any status of a started task ends the wait.
+        let is_early = status.state == TaskState::Staging || status.state.is_terminal();
+        if !self.waits_for_image || (status.image.is_none() && is_early) {
+            return None;
+        }
+        self.image_is_known();
+        let mut spec = spec.clone();
+        spec.container.image += &format!("@sha256:{}", hex(&status.image?));
+        Some(spec)
+    }
+
+    /// The number of tasks.
+    pub fn total(&self) -> u32 {
         self.total
     }
 
     /// Takes as many copies as `offered` holds, with what each gets of it: `each` and so many ports.
-    pub(crate) fn take(
+    pub fn take(
         &mut self,
         agent: AgentId,
         offered: &Resources,
@@ -174,7 +200,7 @@ impl Plan {
     }
 
     /// The launch of a copy.
-    pub(crate) fn launch(&self, copy: Copy) -> TaskLaunch {
+    pub fn launch(&self, copy: Copy) -> TaskLaunch {
         TaskLaunch {
             task_id: self.task_id(copy),
             name: self.name.clone(),
@@ -184,21 +210,21 @@ impl Plan {
     }
 
     /// The launch is committed.
-    pub(crate) fn launched(&mut self, copy: Copy) {
+    pub fn launched(&mut self, copy: Copy) {
         if let Some(given) = self.given.get_mut(&self.task_id(copy)) {
             given.launched = true;
         }
     }
 
     /// The launch was refused. The copy is launched again, with another name if the name was the reason.
-    pub(crate) fn refused(&mut self, copy: Copy, name_in_use: bool) {
+    pub fn refused(&mut self, copy: Copy, name_in_use: bool) {
         if self.given.remove(&self.task_id(copy)).is_some() && !self.stopping {
             self.waiting.push_front(Copy { attempt: copy.attempt + u32::from(name_in_use), ..copy });
         }
     }
 
     /// A task has a new status.
-    pub(crate) fn on_status(&mut self, task: &TaskId, status: &Status) -> Step {
+    pub fn on_status(&mut self, task: &TaskId, status: &Status) -> Step {
         let Some(given) = self.given.get_mut(task) else { return Step::Nothing };
         given.launched = true;
         let ran = matches!(status.state, TaskState::Running | TaskState::Killing)
@@ -239,30 +265,30 @@ impl Plan {
     }
 
     /// The cluster no longer keeps the task, so its end is unknown.
-    pub(crate) fn on_gone(&mut self, task: &TaskId) {
+    pub fn on_gone(&mut self, task: &TaskId) {
         if let Some(given) = self.given.remove(task) {
             self.ended.insert(given.copy.index, End { task: task.clone(), status: None });
         }
     }
 
     /// One output is complete.
-    pub(crate) fn gathered(&mut self) {
+    pub fn gathered(&mut self) {
         self.gathering -= 1;
     }
 
     /// Launches nothing more.
-    pub(crate) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         self.stopping = true;
         self.waiting.clear();
     }
 
     /// Tasks whose launch was sent and whose end is not known.
-    pub(crate) fn live(&self) -> impl Iterator<Item = &TaskId> {
+    pub fn live(&self) -> impl Iterator<Item = &TaskId> {
         self.given.keys()
     }
 
     /// Whether offers can be used now; `wanted` is the previous answer.
-    pub(crate) fn wants_offers(&self, wanted: bool) -> bool {
+    pub fn wants_offers(&self, wanted: bool) -> bool {
         let is_held = self.waits_for_image && !self.given.is_empty();
         !self.waiting.is_empty()
             && !is_held
@@ -270,27 +296,27 @@ impl Plan {
     }
 
     /// Whether tasks are waiting and none is running.
-    pub(crate) fn starves(&self) -> bool {
+    pub fn starves(&self) -> bool {
         !self.waiting.is_empty() && self.given.is_empty()
     }
 
     /// Whether every launch is committed.
-    pub(crate) fn all_launched(&self) -> bool {
+    pub fn all_launched(&self) -> bool {
         self.waiting.is_empty() && self.given.values().all(|given| given.launched)
     }
 
     /// Whether all tasks have ended and their output is printed.
-    pub(crate) fn is_over(&self) -> bool {
+    pub fn is_over(&self) -> bool {
         self.waiting.is_empty() && self.given.is_empty() && self.gathering == 0
     }
 
     /// How the tasks ended, by index.
-    pub(crate) fn ends(&self) -> &BTreeMap<u32, End> {
+    pub fn ends(&self) -> &BTreeMap<u32, End> {
         &self.ended
     }
 
     /// The tasks that were launched, by index.
-    pub(crate) fn tasks(&self) -> Vec<TaskId> {
+    pub fn tasks(&self) -> Vec<TaskId> {
         let live = self.given.iter().map(|(id, given)| (given.copy.index, id.clone()));
         let ended = self.ended.iter().map(|(index, end)| (*index, end.task.clone()));
         live.chain(ended).collect::<BTreeMap<_, _>>().into_values().collect()
@@ -321,8 +347,14 @@ fn is_retried(status: &Status) -> bool {
     }
 }
 
+/// Whether an image's name could mean another image a little later.
+pub fn has_tag(spec: &TaskSpec) -> bool {
+    let image = &spec.container.image;
+    !image.is_empty() && !image.contains('@') && !image.contains(":/")
+}
+
 /// `each` with the lowest free ports; `None` if `offered` has less.
-pub(crate) fn share(offered: &Resources, each: &Resources, ports: u16) -> Option<Resources> {
+pub fn share(offered: &Resources, each: &Resources, ports: u16) -> Option<Resources> {
     let mut held = each.clone();
     if ports > 0 {
         let rest = offered.checked_sub(each).ok()?;
