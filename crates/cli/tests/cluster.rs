@@ -19,7 +19,7 @@ mod typed;
 
 const PROFFER: &str = env!("CARGO_BIN_EXE_proffer");
 const PATIENCE: Duration = Duration::from_secs(120);
-const NO_LEADER_YET: &str = "no leader answers yet";
+const NO_LEADER_YET: &str = "no leader has responded yet";
 
 /// Whether all programs are there.
 fn is_built() -> bool {

@@ -177,7 +177,7 @@ fn a_run_without_a_master_says_so_while_it_waits() {
     let mut run = run.spawn().unwrap();
     let mut lines = BufReader::new(run.stderr.take().unwrap()).lines().map_while(Result::ok);
     let first = lines.next().unwrap();
-    assert!(first.contains("no leader answers yet") && first.contains(&address), "{first}");
+    assert!(first.contains("no leader has responded yet") && first.contains(&address), "{first}");
     assert!(lines.any(|line| line.contains("no leader found")), "and why, in the end");
     assert_eq!(run.wait().unwrap().code(), Some(5));
 }

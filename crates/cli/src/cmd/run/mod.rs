@@ -165,7 +165,7 @@ async fn connect(cluster: &Cluster, info: FrameworkInfo) -> Result<(Handle, Even
         Ok(connected) => Ok(connected?),
         Err(_) => {
             if !cluster.quiet {
-                tell!("proffer: no leader answers yet at {}; still trying", cluster.masters.join(", "));
+                tell!("proffer: no leader has responded yet at {}; still trying", cluster.masters.join(", "));
             }
             Ok(connecting.await?)
         }
@@ -551,7 +551,7 @@ impl Run<'_> {
             let report = self.handle.seek_report().await;
             let masters: Vec<String> =
                 report.into_iter().map(|(master, why)| format!("{master}: {why}")).collect();
-            self.notice(&format!("no leader answers; still trying ({})", masters.join("; ")));
+            self.notice(&format!("no leader is responding; still trying ({})", masters.join("; ")));
         }
         if self.explain_at.is_some_and(|at| at <= Instant::now()) {
             self.explain_at = Some(Instant::now() + EXPLAIN_EVERY);
