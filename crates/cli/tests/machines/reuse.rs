@@ -96,9 +96,12 @@ fn a_master_that_the_others_cannot_reach_is_not_added() {
 fn a_revoked_agent_joins_again_after_a_reset() {
     let Some(site) = site("a_revoked_agent_joins_again_after_a_reset", ["m1", "a1"]) else { return };
     let [m1, a1] = &site.machines[..] else { panic!("two machines") };
-    let [_, join, _] = lines(&m1.good("proffer init"));
-    a1.good(&join);
-    a1.good("echo 'attributes = \"rack:r7\"' >> /etc/proffer/agent.toml; echo mine > /var/lib/proffer/agent/notes");
+    m1.good("proffer init");
+    // An agent's cgroups are named after its work directory, and all machines share the host's.
+    let work_dir = format!("/var/lib/proffer/reused-{}", std::process::id());
+    a1.good(&format!("{} --work-dir {work_dir}", join_line(m1, "agent")));
+    a1.good("echo 'attributes = \"rack:r7\"' >> /etc/proffer/agent.toml");
+    a1.good(&format!("echo mine > {work_dir}/notes"));
     m1.good("proffer run -d -- sleep 98765");
     let task_runs = "grep -qas \"^sleep.9876[5]\" /proc/[0-9]*/cmdline";
     until(a1, task_runs);
@@ -113,10 +116,11 @@ fn a_revoked_agent_joins_again_after_a_reset() {
         serde_json::from_str(&a1.good("proffer reset --yes -o json")).expect("JSON");
     assert_eq!(report["reset"], serde_json::json!(["agent"]));
     a1.bad(task_runs);
-    assert_eq!(a1.good("ls /var/lib/proffer/agent | grep -vx 'images\\|downloads\\|quotas'"), "notes\n");
+    assert_eq!(a1.good(&format!("ls {work_dir} | grep -vx 'images\\|downloads\\|quotas'")), "notes\n");
     assert!(a1.good("proffer reset").contains("nothing to reset"));
 
     a1.good(&join);
+    a1.good(&format!("test -f {work_dir}/identity"));
     assert_eq!(m1.good("proffer run -- echo again"), "again\n");
     let agents = list(m1, "agent");
     assert!(agents.len() == 1 && agents[0].to_string().contains("r7"), "{agents:?}");
