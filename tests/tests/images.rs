@@ -562,6 +562,7 @@ async fn a_secret_is_a_file_that_only_the_task_reads() {
     let denied = as_shop(&["run", "--role", "shop", "--secret-env", "A=eng/db", "--", "true"]).await;
     assert!(denied.code == Some(125) && denied.stderr.contains("with these secrets"), "{denied:?}");
     // It may enter its task, but only as a user that it could launch a task as.
+    good(run(&["auth", "grant", "shop", "viewer:shop"]).await);
     good(as_shop(&["run", "-d", "--role", "shop", "--name", "idle", "--", "sleep", "1000"]).await);
     good(as_shop(&["exec", "--user", "nobody", "idle", "--", "true"]).await);
     let denied = as_shop(&["exec", "--user", "daemon", "idle", "--", "true"]).await;

@@ -48,6 +48,13 @@ async fn without_init_the_command_is_pid_1_and_alone_gets_the_stop_signal() {
     let script = "echo $$ $(id -u) $(ls /proc/1/fd) > /tmp/x; cat /tmp/x > /proc/1/fd/1; exit 7";
     let ran = run(&cluster, &image, "--no-init", script).await;
     assert!(ran.code == Some(7) && ran.stdout.starts_with("1 1000 0 1 2"), "{ran:?}");
+    // It is confined as a child of init is, and inherits no descriptor.
+    let script = "grep -E '^(Cap|NoNewPrivs|Seccomp|Sig(Blk|Ign))' /proc/self/status; exec ls /proc/self/fd";
+    for user in ["web", "root"] {
+        let with_init = good(run(&cluster, &image, &format!("-u {user}"), script).await);
+        assert!(with_init.contains("Seccomp:\t2"), "{with_init}");
+        assert_eq!(good(run(&cluster, &image, &format!("-u {user} --no-init"), script).await), with_init);
+    }
     let missing = run(&cluster, &image, "--no-init --no-entrypoint", "/nothing").await;
     assert_eq!(missing.code, Some(127), "{missing:?}");
     let hungry =
