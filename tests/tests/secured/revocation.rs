@@ -19,8 +19,18 @@ async fn with_a_task() -> (Secured, Token, Token) {
     let ops = secured.token("ops", &["admin:/"], 0).await;
     let ann = secured.token("ann", &["framework:eng"], 0).await;
     an_agent_has_a_key(&secured.root()).await;
-    let args =
-        ["run", "-d", "--role", "eng/web", "--name", "job", "--", "sh", "-c", "echo hello; exec sleep 600"];
+    let args = [
+        "run",
+        "-d",
+        "--role",
+        "eng/web",
+        "--name",
+        "job",
+        "--",
+        "sh",
+        "-c",
+        "echo >result; echo hello; exec sleep 600",
+    ];
     good(run_as(&secured, &ann, &args).await);
     until("its output", LIMIT, async || {
         run_as(&secured, &ann, &["logs", "job"]).await.stdout.contains("hello").then_some(())
@@ -88,7 +98,7 @@ async fn a_denial_advises_the_smallest_grant_that_helps() {
         good(run_as(&secured, &ops, &["auth", "token", "create", "log", "--grant", "logs:eng"]).await);
     let reader = Token::parse(reader.trim()).expect("a token");
     assert!(good(run_as(&secured, &reader, &["logs", "job"]).await).contains("hello"));
-    assert!(good(run_as(&secured, &reader, &["task", "files", "job"]).await).contains("stdout"));
+    assert!(good(run_as(&secured, &reader, &["task", "files", "job"]).await).contains("result"));
     fails(&run_as(&secured, &reader, &["kill", "job"]).await, "task.kill");
     fails(&run_as(&secured, &reader, &["exec", "job", "--", "true"]).await, "task.enter");
 }
