@@ -47,7 +47,7 @@ const COVERS: &[&str] = &["/etc/proffer", "/var/lib/proffer"];
 ///
 /// # Errors
 /// Whatever keeps it from starting or going on, for people.
-pub async fn run(flags: Flags, config: Config) -> Result<()> {
+pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let level = proffer_telemetry::init(config.log_format, &config.log)?;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), ?config, "proffer-agent starts");
     check_role_dirs(&config)?;
@@ -56,6 +56,9 @@ pub async fn run(flags: Flags, config: Config) -> Result<()> {
     let boot_id = detect::boot_id()?;
     make_room(&config.work_dir);
     let (store, found) = open_store(&config.work_dir, boot_id).await?;
+    // The containerizer resolves symbolic links, and accepts only image layers under the real path.
+    config.work_dir = std::fs::canonicalize(&config.work_dir)
+        .with_context(|| format!("resolve {}", config.work_dir.display()))?;
     let hostname = config.hostname.clone().map_or_else(detect::hostname, Ok)?;
     let keys = Keys::open(&config.work_dir, &hostname, !config.no_enrol)?;
     let (to_driver, container) = mpsc::unbounded_channel();
