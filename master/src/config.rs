@@ -105,7 +105,7 @@ pub enum Verb {
     },
     /// Verify a backup and describe it, without restoring it.
     Inspect {
-        /// A file written by `proffer admin snapshot save`.
+        /// A file written by `proffer admin snapshot save`, or the data directory of a stopped master.
         file: PathBuf,
         /// Also verify that the recovery key in this file decrypts it; `-` for standard input; may be repeated
         #[arg(long, value_name = "PATH")]

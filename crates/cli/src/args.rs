@@ -735,7 +735,7 @@ pub(crate) enum SnapshotVerb {
     ///
     /// Runs `proffer-master inspect`; needs no cluster.
     Inspect {
-        /// A file written by `snapshot save`.
+        /// A file written by `snapshot save`, or the data directory of a stopped master.
         file: PathBuf,
         /// Also verify that the recovery key in this file decrypts the backup; `-` for standard input; may be repeated.
         #[arg(long, value_name = "PATH")]

@@ -68,6 +68,12 @@ pub(super) fn hand_over(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Gives files that root has created in a data directory to the directory's owner.
+pub(super) fn keep_owner(dir: &Path) -> io::Result<()> {
+    let owner = fs::metadata(dir)?;
+    if geteuid().is_root() && owner.uid() != 0 { give_dir(dir, (owner.uid(), owner.gid())) } else { Ok(()) }
+}
+
 /// A mistyped --data-dir may name a shared directory: then only the master's own files change hands.
 fn give_dir(dir: &Path, (uid, gid): (u32, u32)) -> io::Result<()> {
     let mut is_shared = false;

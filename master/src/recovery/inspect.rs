@@ -1,13 +1,16 @@
-//! Describes a backup without restoring it.
+//! Describes a backup or a data directory without restoring it.
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context, ensure};
+use proffer_raft::found::{self, DirLock};
 use proffer_registry::Registry;
 use proffer_types::TaskState;
 use proffer_view::text::time;
 use serde::Serialize;
 
 use super::keys::{self, Unlocked};
+use crate::backup::Backup;
 
 /// What `snapshot inspect` prints.
 #[derive(Serialize)]
@@ -42,7 +45,7 @@ struct Report {
 /// # Errors
 /// The file is not an intact backup, or the keys do not fit.
 pub fn inspect(file: &Path, key_files: &[PathBuf], json: bool) -> anyhow::Result<String> {
-    let backup = super::open(file)?;
+    let backup = if file.is_dir() { read_data_dir(file)? } else { super::open(file)? };
     let (registry, access) = (&backup.registry, backup.registry.access());
     let secured = !access.authorities().is_empty();
     let verifies = secured && !key_files.is_empty();
@@ -71,6 +74,18 @@ pub fn inspect(file: &Path, key_files: &[PathBuf], json: bool) -> anyhow::Result
         secrets: access.secrets().count(),
     };
     Ok(if json { serde_json::to_string(&report)? } else { report.text() })
+}
+
+/// The state that `recover` would continue from. Without a quorum, a secured master serves no metrics that tell it.
+fn read_data_dir(dir: &Path) -> anyhow::Result<Backup> {
+    ensure!(dir.join("identity").is_file(), "{} is not a backup or a master's data directory", dir.display());
+    let _lock = DirLock::take(dir).context("stop the master before you inspect its data directory")?;
+    let content = found::read(dir);
+    // Also after a failure: opening the log may have created files.
+    super::dirs::keep_owner(dir).with_context(|| format!("cannot restore the owner of {}", dir.display()))?;
+    let content = content?.with_context(|| format!("{} never belonged to a cluster", dir.display()))?;
+    let (registry, last) = super::replay(&content)?;
+    Ok(Backup { registry, term: last.term, saved_ms: (last.wall_ms > 0).then_some(last.wall_ms) })
 }
 
 fn last_activity(registry: &Registry) -> Option<u64> {
