@@ -15,6 +15,12 @@ const PROGRAMS: [&str; 4] = ["proffer", "proffer-master", "proffer-agent", "prof
 /// What is a machine's own. The last lines keep its first process, which inherits the orphans, alive.
 const BEGIN: &str = r#"set -e
 mount -t overlay overlay -o "lowerdir=/etc,upperdir=$DIR/etc,workdir=$DIR/work" /etc
+# An agent names its cgroups after the real path of its work directory, and all machines share the host's cgroups.
+own=$(basename "$(dirname "$DIR")")-$NAME
+mount -t tmpfs -o mode=755 tmpfs /var
+mkdir -m 1777 /var/tmp
+mkdir /var/log "/var/$own"
+ln -s "$own" /var/lib
 mount --bind "$DIR/lib" /var/lib
 mount --bind "$DIR/log" /var/log
 mount -t tmpfs tmpfs /run
