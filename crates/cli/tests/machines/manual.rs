@@ -57,7 +57,7 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
 
     you.on("master-1", LOSE);
     you.on("master-6", LOSE);
-    assert!(you.follow("When most masters are lost", 1).contains("proffer_raft_commit_index"));
+    assert!(you.follow("When most masters are lost", 1).contains("(term "));
     you.follow("When most masters are lost", 2);
     voters_are(you, &["master-3"]);
     works(you);

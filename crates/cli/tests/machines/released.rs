@@ -12,6 +12,8 @@ use crate::site::site;
 const ARCHIVE: &[u8] = include_bytes!("../../../../tests/data/0bb04bf/secured.tar.gz");
 const MACHINE: &str = "released";
 const UNPACK: &str = "tar -C / --numeric-owner --xattrs --xattrs-include='*' -xzf secured.tar.gz
+# An agent removes images that were not used for a week.
+touch /var/lib/proffer/agent/images/images/* /var/lib/proffer/agent/images/layers/*
 chown -R proffer: /var/lib/proffer/master /var/lib/proffer/master-keys
 install -d -m 700 /var/lib/tools /var/lib/images
 cp \"$(command -v busybox)\" /var/lib/tools/";
