@@ -69,7 +69,7 @@ fn no_class_has_two_plain_rules() {
     let (.., sheet) = proffer_pages::ASSETS.iter().find(|(name, ..)| *name == "style.css").unwrap();
     let selectors = str::from_utf8(sheet).unwrap().lines().filter_map(|line| Some(line.split_once(" {")?.0));
     let mut seen = std::collections::BTreeSet::new();
-    for selector in selectors.filter(|selector| selector.starts_with('.')) {
+    for selector in selectors.filter(|selector| selector.starts_with('.') && !selector.contains(' ')) {
         assert!(seen.insert(selector), "{selector}");
     }
 }

@@ -154,7 +154,8 @@ fn no_markup_comes_of_text() {
     let hidden = |c: char| {
         (c.is_control() && c != '\n' && c != '\t') || "\u{202e}\u{200f}\u{2066}\u{200b}\u{feff}".contains(c)
     };
-    for ((name, plain), (_, page)) in pages(&filled("x")).into_iter().zip(pages(&filled(&hostile()))) {
+    // A digit, because a letter would be capitalized at the start of a sentence and no longer match the ID that is linked.
+    for ((name, plain), (_, page)) in pages(&filled("1")).into_iter().zip(pages(&filled(&hostile()))) {
         assert!(page.html.contains("&#60;img src=x onerror=alert(1)&#62;"), "{name} shows no text");
         assert_eq!(shapes(&page.html), shapes(&plain.html), "{name}");
         assert!(!page.html.contains(hidden), "{name}");
