@@ -102,6 +102,14 @@ pub struct Flags {
     /// Host directories from which tasks may load images by path, as in oci:/srv/images/redis [default: none]
     #[arg(long, env = "PROFFER_IMAGE_DIRS", value_name = "DIR,…")]
     image_dirs: Option<String>,
+    /// Registry credentials that only tasks of one role and its subroles may use, also for cached images, as in
+    /// eng=/etc/proffer/eng.json [default: none]
+    #[arg(long, env = "PROFFER_ROLE_IMAGE_CREDENTIALS", value_name = "ROLE=FILE,…")]
+    role_image_credentials: Vec<String>,
+    /// Host directories from which only tasks of one role and its subroles may load images, even inside --image-dirs
+    /// [default: none]
+    #[arg(long, env = "PROFFER_ROLE_IMAGE_DIRS", value_name = "ROLE=DIR,…")]
+    role_image_dirs: Vec<String>,
     /// Disk limit for a task that has an image and requests no disk [default: 10GiB]
     #[arg(long, env = "PROFFER_TASK_DISK", value_name = "SIZE")]
     task_disk: Option<String>,
@@ -222,10 +230,14 @@ impl Config {
     /// # Errors
     /// Everything that is wrong with the settings.
     pub fn load(flags: &Flags) -> Result<Self, Problems> {
-        // This flag may be repeated.
-        let role_dirs = (!flags.role_volume_dirs.is_empty()).then(|| flags.role_volume_dirs.join(","));
+        let repeatable = [
+            ("role-volume-dirs", &flags.role_volume_dirs),
+            ("role-image-credentials", &flags.role_image_credentials),
+            ("role-image-dirs", &flags.role_image_dirs),
+        ];
+        let joined = repeatable.map(|(key, items)| (key, (!items.is_empty()).then(|| items.join(","))));
         let mut list = flags.list();
-        list.insert("role-volume-dirs", role_dirs.as_deref());
+        list.extend(joined.iter().map(|(key, text)| (*key, text.as_deref())));
         Self::resolve(Reader::open(list, flags.config.as_deref().map(Path::new), Path::new(CONFIG_FILE))?)
     }
 
@@ -269,7 +281,11 @@ impl Config {
             images: make::Settings {
                 mirrors: reader.get("image-mirrors", parse_mirrors).unwrap_or_default(),
                 credentials: reader.get("image-credentials", |text| Ok(PathBuf::from(text))),
+                role_credentials: reader.get("role-image-credentials", parse_role_files).unwrap_or_default(),
                 dirs: reader.get("image-dirs", parse_dirs).unwrap_or_default(),
+                role_dirs: (reader.get("role-image-dirs", parse_role_dirs).unwrap_or_default().into_iter())
+                    .map(|scope| (scope.role, scope.dir))
+                    .collect(),
             },
             task_disk: reader.get("task-disk", parse_room).unwrap_or(defaults.task_disk),
             enforce_disk: reader.get("enforce-disk", parse_bool).unwrap_or(false),
@@ -467,13 +483,28 @@ fn parse_dirs(text: &str) -> Result<Vec<PathBuf>, String> {
 }
 
 fn parse_role_dirs(text: &str) -> Result<Vec<RoleDir>, String> {
+    let scopes =
+        parse_role_paths(text, "ROLE=DIR, as in eng=/srv/eng; each directory needs its role", parse_dir)?;
+    Ok(scopes.into_iter().map(|(role, dir)| RoleDir { role, dir }).collect())
+}
+
+fn parse_role_files(text: &str) -> Result<Vec<(Role, PathBuf)>, String> {
+    let file =
+        |path: &str| parse_dir(path).map_err(|_| format!("`{path}` is not an absolute path of a file"));
+    parse_role_paths(text, "ROLE=FILE, as in eng=/etc/proffer/eng.json; each file needs its role", file)
+}
+
+/// Reads a list of `ROLE=PATH`. `form` describes an item, for errors.
+fn parse_role_paths(
+    text: &str,
+    form: &str,
+    parse_path: impl Fn(&str) -> Result<PathBuf, String>,
+) -> Result<Vec<(Role, PathBuf)>, String> {
     let scope = |item: &str| {
         let pair = item.split_once('=').filter(|_| !item.starts_with('/'));
-        let (role, dir) = pair.ok_or_else(|| {
-            format!("`{item}` is not ROLE=DIR, as in eng=/srv/eng; each directory needs its role")
-        })?;
+        let (role, path) = pair.ok_or_else(|| format!("`{item}` is not {form}"))?;
         let role = Role::new(role.trim()).map_err(|why| format!("the role in `{item}` {why}"))?;
-        Ok(RoleDir { role, dir: parse_dir(dir.trim())? })
+        Ok((role, parse_path(path.trim())?))
     };
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(scope).collect()
 }
@@ -559,6 +590,19 @@ mod tests {
         assert_eq!(rate("1MiB").unwrap(), 1 << 20);
         assert!(rate("0").is_err() && rate("fast").is_err());
         assert_eq!(resolve(&[], "").unwrap(), Config::default());
+    }
+
+    #[test]
+    fn image_sources_are_scoped_to_roles() {
+        let file =
+            "role-image-credentials = ['eng/ml=/a.json', 'ops = /b.json']\nrole-image-dirs = 'ops=/srv'";
+        let images = resolve(&[], file).unwrap().images;
+        let ops = |path: &str| (Role::new("ops").unwrap(), PathBuf::from(path));
+        assert_eq!(images.role_credentials[1], ops("/b.json"));
+        assert_eq!(images.role_dirs, [ops("/srv")]);
+        for wrong in ["/a.json", "=/a.json", "eng=a.json", "eng=/a.json,/b.json"] {
+            assert!(resolve(&[], &format!("role-image-credentials = '{wrong}'")).is_err(), "{wrong}");
+        }
     }
 
     #[test]

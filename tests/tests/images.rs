@@ -3,6 +3,7 @@
 mod docker;
 mod networks;
 pub(super) mod registry;
+mod roles;
 
 use std::path::Path;
 use std::process::Stdio;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use proffer_images::{Prune, Reference, Store};
+use proffer_images::{Pinned, Prune, Store};
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use tokio::sync::watch;
@@ -46,9 +46,8 @@ pub(super) async fn pull(
 ) -> Result<(), Gone> {
     let (say, mut said) = watch::channel(String::new());
     let pulled = async {
-        let name = images.allowed(&request.image).map_err(refusal)?;
-        let store = images.store().await.map_err(refusal)?;
-        get(&store, &name, &say).await.map_err(refusal)
+        let (store, pinned) = images.pin_for_operator(&request.image).await.map_err(refusal)?;
+        get(&store, &pinned, &say).await.map_err(refusal)
     };
     tokio::pin!(pulled);
     loop {
@@ -73,10 +72,9 @@ pub(super) async fn pull(
 /// Gets an image. It is held meanwhile, each time under a name of its own.
 async fn get(
     store: &Store,
-    name: &Reference,
+    pinned: &Pinned,
     say: &watch::Sender<String>,
 ) -> Result<String, proffer_images::Error> {
-    let pinned = store.pin(name).await?;
     let _hold = Held::new(store, pinned.image)?;
     store
         .pull(&pinned.name, pinned.image, |progress| {

@@ -1,14 +1,16 @@
 //! Gets images, and holds them for launches.
 
+mod roles;
+
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proffer_images::{Digest, Error, Image, Mirror, Options, Phase, Progress, Prune, Reference, Store};
-use proffer_types::LaunchId;
+use proffer_images::{Digest, Error, Image, Options, Phase, Pinned, Progress, Prune, Reference, Store};
 use proffer_types::container::VolumeSource;
 use proffer_types::event::LaunchOrder;
+use proffer_types::{LaunchId, Role};
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::time::Instant;
 
@@ -16,20 +18,12 @@ use super::compose::OfImage;
 use super::{Made, News, Unmade};
 use crate::session::chain;
 
+pub use roles::Settings;
+
 /// How often a task's status says how far its pull is. Each status is an entry of the masters' log.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 /// How long an image stays that no task has, as sandboxes do.
 pub(super) const KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
-
-/// Where images come from.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settings {
-    pub mirrors: Vec<Mirror>,
-    /// Passwords for registries, in a file like Docker's `config.json`.
-    pub credentials: Option<PathBuf>,
-    /// Directories of this node from which tasks may name images by path.
-    pub dirs: Vec<PathBuf>,
-}
 
 /// The images of this node. Most nodes never see one, so the store is opened with the first.
 pub(crate) struct Images {
@@ -55,7 +49,13 @@ impl Images {
         let open = async || {
             let Settings { mirrors, credentials, .. } = self.settings.clone();
             let (dir, holds) = (self.dir.clone(), Some(self.holds.clone()));
-            let options = Options { mirrors, credentials, holds, ..Options::default() };
+            let options = Options {
+                mirrors,
+                credentials,
+                scoped: self.settings.is_scoped(),
+                holds,
+                ..Options::default()
+            };
             let opened = tokio::task::spawn_blocking(move || Store::open(&dir, options)).await;
             let store = opened.expect("opening a store does not panic")?;
             // These requests have ended with the agent's last life.
@@ -71,7 +71,7 @@ impl Images {
         order: &LaunchOrder,
         news: &mpsc::UnboundedSender<News>,
     ) -> Result<Made, Unmade> {
-        let image = self.get(&order.spec.container.image, order.launch, None, news).await?;
+        let image = self.get(&order.spec.container.image, order, None, news).await?;
         let order = order.clone();
         let read = tokio::task::spawn_blocking(move || OfImage::read(&order, &image)).await;
         Ok(Made::Image(Box::new(read.expect("reading an image does not panic")?)))
@@ -79,8 +79,8 @@ impl Images {
 
     /// The same at once, if the image is there and others of its containers have been made.
     pub(super) fn at_hand(&self, order: &LaunchOrder, news: &mpsc::UnboundedSender<News>) -> Option<Made> {
-        let store = self.store.get()?;
-        let name = self.allowed(&order.spec.container.image).ok()?;
+        let store = self.store.get()?.with_credentials(self.settings.credentials_of(&order.role));
+        let name = self.allowed(Some(&order.role), &order.spec.container.image).ok()?;
         let digest = store.at_hand(&name)?;
         let key = key(order.launch, None);
         if store.held(&key).is_none() {
@@ -103,18 +103,18 @@ impl Images {
         let VolumeSource::Image(name) = &order.spec.container.volumes[at].source else {
             return Ok(Vec::new());
         };
-        Ok(self.get(name, order.launch, Some(at), news).await?.layers)
+        Ok(self.get(name, order, Some(at), news).await?.layers)
     }
 
     async fn get(
         &self,
         name: &str,
-        launch: LaunchId,
+        order: &LaunchOrder,
         volume: Option<usize>,
         news: &mpsc::UnboundedSender<News>,
     ) -> Result<Image, Unmade> {
-        let name = self.allowed(name)?;
-        let store = self.store().await?;
+        let (launch, name) = (order.launch, self.allowed(Some(&order.role), name)?);
+        let store = self.store().await?.with_credentials(self.settings.credentials_of(&order.role));
         let key = key(launch, volume);
         if volume.is_none() {
             release_unrecorded(&store, &key, &name)?;
@@ -131,24 +131,40 @@ impl Images {
         if volume.is_none() {
             resolved(launch, &name, digest, news);
         }
-        match store.image(digest) {
+        match store.image(digest).filter(|_| store.permits(&name, digest)) {
             Some(image) => Ok(image),
             None => Ok(pull(&store, &name, digest, launch, news).await?),
         }
     }
 
-    /// Reads a name. Of images on this node's disk, tasks may only have some.
-    pub(crate) fn allowed(&self, name: &str) -> Result<Reference, Unmade> {
-        let name: Reference = name.parse()?;
-        if let Some(path) = name.path() {
-            let real = |path: &Path| std::fs::canonicalize(path).ok();
-            let is_in =
-                |dir: &PathBuf| real(path).zip(real(dir)).is_some_and(|(path, dir)| path.starts_with(dir));
-            if !self.settings.dirs.iter().any(is_in) {
-                return Err(Unmade::Path(path.to_owned()));
+    /// Resolves a name for an operator who pulls an image ahead of its tasks: with the node's credentials, or else with those of
+    /// each role. Returns the store to pull it with. The image stays as private as if a task of that role had pulled it.
+    pub(crate) async fn pin_for_operator(&self, name: &str) -> Result<(Store, Pinned), Unmade> {
+        let (name, store) = (self.allowed(None, name)?, self.store().await?);
+        let is_refusal = |error: &Error| {
+            matches!(error, Error::Denied { .. } | Error::NotFound { .. } | Error::Credentials { .. })
+        };
+        let refusal = match store.pin(&name).await {
+            Err(error) if is_refusal(&error) => error,
+            pinned => return Ok((store, pinned?)),
+        };
+        for (role, _) in &self.settings.role_credentials {
+            let store = store.with_credentials(self.settings.credentials_of(role));
+            match store.pin(&name).await {
+                Err(error) if is_refusal(&error) => {}
+                pinned => return Ok((store, pinned?)),
             }
         }
-        Ok(name)
+        Err(refusal.into())
+    }
+
+    /// Reads a name. Of images on this node's disk, a role may only have some.
+    fn allowed(&self, role: Option<&Role>, name: &str) -> Result<Reference, Unmade> {
+        let name: Reference = name.parse()?;
+        match name.path() {
+            Some(path) if !self.settings.allows(role, path) => Err(Unmade::Path(path.to_owned())),
+            _ => Ok(name),
+        }
     }
 
     /// A launch needs its images no more.

@@ -70,7 +70,7 @@ pub enum Made {
 pub(crate) enum Unmade {
     #[error("{0}")]
     Name(#[from] proffer_images::ReferenceError),
-    #[error("{path} is on the agent's disk, and not in a directory from which tasks may take images (its --image-dirs)", path = .0.display())]
+    #[error("{path} is not in a host directory from which this role may load images (the agent's --image-dirs and --role-image-dirs)", path = .0.display())]
     Path(PathBuf),
     #[error("{}", with_remedy(.0))]
     Image(#[from] proffer_images::Error),

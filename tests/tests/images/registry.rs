@@ -48,6 +48,8 @@ pub(crate) struct Registry {
 #[derive(Default)]
 struct State {
     served: Served,
+    /// Whether requests need the user `a` with the password `b`.
+    private: AtomicBool,
     /// The answer to whoever asks for a layer.
     held: AtomicBool,
     asked: AtomicBool,
@@ -83,6 +85,12 @@ impl Registry {
 
     pub(crate) fn image(&self, name: &str) -> String {
         format!("{}/{name}", self.address)
+    }
+
+    /// Requires the user `a` with the password `b` from now on. Returns the contents of a credentials file with them.
+    pub(crate) fn make_private(&self) -> String {
+        self.state.private.store(true, Ordering::SeqCst);
+        json!({ "auths": { &self.address: { "auth": "YTpi" } } }).to_string()
     }
 
     /// Lets whoever asks for a layer wait.
@@ -122,6 +130,12 @@ async fn answer(mut stream: TcpStream, state: Arc<State>) {
     let request = String::from_utf8_lossy(&request).into_owned();
     let mut words = request.split(' ');
     let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    if state.private.load(Ordering::SeqCst) && !request.contains(": Basic YTpi\r\n") {
+        let head =
+            "HTTP/1.1 401 Unauthorized\r\nwww-authenticate: Basic realm=\"r\"\r\ncontent-length: 0\r\n\r\n";
+        let _ = stream.write_all(head.as_bytes()).await;
+        return;
+    }
     let found = state.served.get(path);
     if path.contains("/blobs/") && found.is_some_and(|(kind, _)| *kind == "layer") {
         loop {
