@@ -262,7 +262,7 @@ fn a_master_with_the_keys_of_another_is_refused_by_both_ids() {
             cluster.node(n).seen().refused.iter().any(|reason| reason.contains(what)).then_some(())
         });
     };
-    let what = format!("it says that it is master {id}, but its keys are those of master {other}");
+    let what = format!("it claims to be master {id}, but its keys are those of master {other}");
     says(wrong, &what);
     says(leader, &what);
     says(leader, &format!("the keys there are those of master {other}"));
