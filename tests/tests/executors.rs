@@ -148,7 +148,7 @@ async fn a_hundred_tasks_run_in_one_executor() {
     assert_eq!(kinds("task_id", "left")[0], "TASK_LAUNCHED");
     let updated = events.last().expect("events");
     assert_eq!(updated["kind"], "FRAMEWORK_UPDATED", "{updated}");
-    assert!(updated["text"].as_str().expect("text").contains("`another name`"), "{updated}");
+    assert!(updated["text"].as_str().expect("text").contains("(another name)"), "{updated}");
     ran_on();
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
