@@ -14,7 +14,7 @@ const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
 const PYTHON: &[&str] = &["containerizer", "executor", "launcher", "quota", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
-const TOOLS: [(Needed, &[&str]); 20] = [
+const TOOLS: [(Needed, &[&str]); 22] = [
     (("cc", "gcc libc6-dev", "to link the binaries"), ALL),
     (("sh", "dash", "as the command of tasks"), ALL),
     (("git", "git", "to list the repository's files"), &["xtask"]),
@@ -23,6 +23,8 @@ const TOOLS: [(Needed, &[&str]); 20] = [
     (("curl", "curl", "to run the manual's commands"), &["cli", "tests"]),
     (("ip", "iproute2", "to create network namespaces"), NETWORKS),
     (("nft", "nftables", "to inspect and change firewall rules"), NETWORKS),
+    (("iptables-nft", "iptables", "to add rules as Docker does"), &["network"]),
+    (("pgrep", "procps", "to find the processes of tasks"), &["cli"]),
     (("mkfs.btrfs", "btrfs-progs", "to create disks with quotas"), DISKS),
     (("mkfs.xfs", "xfsprogs", "to create disks with quotas"), DISKS),
     (("repquota", "quota", "to inspect quotas"), DISKS),
@@ -95,7 +97,7 @@ mod tests {
     fn only_the_tools_of_the_selected_packages_are_needed() {
         let tools = |packages: &[&str]| needed_by(packages).iter().map(|needed| needed.0).collect::<Vec<_>>();
         assert_eq!(tools(&["proffer-wal"]), ["cc", "sh"]);
-        assert_eq!(tools(&["proffer-wal", "proffer-network"]), ["cc", "sh", "ip", "nft"]);
+        assert_eq!(tools(&["proffer-wal", "proffer-network"]), ["cc", "sh", "ip", "nft", "iptables-nft"]);
         assert_eq!(tools(&[]).len(), TOOLS.len());
     }
 }
