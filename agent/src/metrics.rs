@@ -189,18 +189,18 @@ fn catalogue(Figures { told, in_session }: &Figures) -> Catalogue {
         ("memory_bytes", "Memory used by the agent process", node.agent_memory_bytes as f64),
         ("node_cpus", "CPUs of the node", f64::from(node.cpus)),
         ("node_memory_bytes", "Memory of the node", node.memory_bytes as f64),
-        ("node_memory_available_bytes", "Available memory of the node", node.memory_available_bytes as f64),
+        ("node_memory_available_bytes", "Available memory on the node", node.memory_available_bytes as f64),
     ] {
         list.gauges(&format!("proffer_agent_{name}"), &[], help).set(&[], value);
     }
     for (name, help, usec) in [
         (
             "tasks_cpu_seconds",
-            "CPU time that all tasks have used since the agent started",
+            "CPU time used by all tasks since the agent started",
             told.tasks_cpu_usec,
         ),
-        ("cpu_seconds", "CPU time that the agent itself has used", told.agent_cpu_usec),
-        ("node_cpu_seconds", "CPU time that was used on the node", node.cpu_usec),
+        ("cpu_seconds", "CPU time used by the agent process", told.agent_cpu_usec),
+        ("node_cpu_seconds", "CPU time used on the node", node.cpu_usec),
     ] {
         list.counters(&format!("proffer_agent_{name}"), &[], help).add(&[], seconds(usec));
     }
