@@ -291,7 +291,7 @@ async fn who_does_not_shut_down_is_killed() {
 
 #[tokio::test]
 async fn who_floods_is_told_to_wait() {
-    let _machine = beside_others().await;
+    let _machine = crate::alone().await;
     let program = Visible::program("proffer-test-program");
     let (cluster, mut framework) = cluster(Options::default()).await;
     let agent = cluster.agents[0].pid();

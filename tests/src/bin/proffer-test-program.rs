@@ -105,8 +105,9 @@ async fn on_task(client: &mut Client, mode: &str, launch: u64) -> Result<Option<
 /// Says what was never asked for, for as long as it is let, and tells once how often it was refused.
 async fn flood(client: &mut Client, launch: u64) -> Result<(), Problem> {
     let (mut seq, mut refused) = (1, 0u64);
-    let until = tokio::time::Instant::now() + Duration::from_secs(3);
-    while tokio::time::Instant::now() < until {
+    let start = tokio::time::Instant::now();
+    // On a busy machine it takes longer to exceed the agent's limits.
+    while start.elapsed() < Duration::from_secs(if refused == 0 { 60 } else { 3 }) {
         let statuses = (1..=500)
             .map(|n| pb::Status { data: vec![7; 256].into(), ..status(launch, seq + n, TaskState::Running) });
         match client.update(pb::UpdateRequest { statuses: statuses.collect() }).await {
