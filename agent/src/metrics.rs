@@ -194,11 +194,7 @@ fn catalogue(Figures { told, in_session }: &Figures) -> Catalogue {
         list.gauges(&format!("proffer_agent_{name}"), &[], help).set(&[], value);
     }
     for (name, help, usec) in [
-        (
-            "tasks_cpu_seconds",
-            "CPU time used by all tasks since the agent started",
-            told.tasks_cpu_usec,
-        ),
+        ("tasks_cpu_seconds", "CPU time used by all tasks since the agent started", told.tasks_cpu_usec),
         ("cpu_seconds", "CPU time used by the agent process", told.agent_cpu_usec),
         ("node_cpu_seconds", "CPU time used on the node", node.cpu_usec),
     ] {
