@@ -40,7 +40,7 @@ async fn what_a_node_cannot_give_is_refused_before_it_starts() {
         ("also", Container { seccomp: also, ..plain() }, "seccomp"),
         ("cpuset", Container { cpuset: range(4_000, 4_001), ..plain() }, "cpuset"),
         ("io", Container { io, ..plain() }, "io"),
-        ("rlimit", nofile(10, Some(1 << 40)), "rlimits"),
+        ("rlimit", nofile(10, Some((1 << 31) - 1)), "rlimits"),
         ("hugetlb", Container { hugetlb: [(1 << 40, 1 << 40)].into(), ..plain() }, "hugetlb"),
     ];
     for (task, container, field) in cases {
