@@ -112,6 +112,6 @@ groups:
         labels:
           severity: info
         annotations:
-          summary: {{ $value | humanizePercentage }} of the cluster's resources are allocated
+          summary: "{{ $value | humanizePercentage }} of the cluster's resources are allocated"
           description: >-
             New tasks will soon have to wait. Add nodes, or check on the dashboard which role uses the most.
