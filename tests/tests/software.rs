@@ -34,6 +34,12 @@ fn file(cluster: &Cluster, path: &str, text: &str) -> String {
 async fn start(cluster: &Cluster, name: &str, args: &str) {
     let args: Vec<&str> = args.split_whitespace().collect();
     good(cluster.run(LIMIT, &[&["run", "--detach", "--name", name][..], &args].concat()).await);
+    // `exec` needs a running task, and a pull takes long on a busy machine.
+    until("its start", LIMIT, async || {
+        let task = json(cluster.run(LIMIT, &["task", "show", name, "-o", "json"]).await);
+        (task["state"] != "STAGING" && task["state"] != "STARTING").then_some(())
+    })
+    .await;
 }
 
 /// What a program in a task's container says.
