@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::workspace;
 
 /// Each package with the workspace's packages that it may depend on. Tests may depend on everything.
-const ARROWS: [(&str, &[&str]); 26] = [
+const ARROWS: [(&str, &[&str]); 31] = [
     ("proffer-types", &[]),
     ("proffer-wal", &[]),
     ("proffer-telemetry", &[]),
@@ -16,6 +16,9 @@ const ARROWS: [(&str, &[&str]); 26] = [
     ("proffer-quota", &[]),
     ("proffer-probes", &[]),
     ("proffer-xtask", &[]),
+    ("proffer-marathon", &[]),
+    ("proffer-dns", &["types"]),
+    ("proffer-planner", &["marathon"]),
     ("proffer-images", &["launcher"]),
     ("proffer-raft", &["wal"]),
     ("proffer-wire", &["types"]),
@@ -28,11 +31,16 @@ const ARROWS: [(&str, &[&str]); 26] = [
     ("proffer-client", &["types", "wire", "identity"]),
     ("proffer-view", &["types", "wire"]),
     ("proffer-pages", &["types", "view"]),
-    ("proffer-cli", &["types", "identity", "client", "view"]),
+    ("proffer-edge", &["types", "wire", "client", "marathon"]),
+    (
+        "proffer-services",
+        &["types", "wire", "client", "view", "marathon", "planner", "edge", "settings", "telemetry"],
+    ),
+    ("proffer-cli", &["types", "identity", "client", "view", "marathon"]),
     ("proffer-executor", &["wire", "launcher"]),
     (
         "proffer-agent",
-        &["types", "wire", "wal", "containerizer", "images", "client", "settings", "telemetry"],
+        &["types", "wire", "wal", "containerizer", "images", "client", "dns", "settings", "telemetry"],
     ),
     (
         "proffer-master",
@@ -51,7 +59,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
             "pages",
         ],
     ),
-    ("proffer-manual", &["cli", "master", "agent", "executor"]),
+    ("proffer-manual", &["cli", "master", "agent", "executor", "services"]),
 ];
 /// Packages that may depend on everything.
 const FREE: &str = "proffer-tests";

@@ -1,0 +1,1 @@
+//! The name server that an agent runs for its tasks.

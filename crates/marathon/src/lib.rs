@@ -1,0 +1,1 @@
+//! Marathon's JSON: apps, groups and pods, parsed, normalized and validated. No I/O.

@@ -1,0 +1,1 @@
+//! Decides what to start and stop so that services reach their targets. No I/O.

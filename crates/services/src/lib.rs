@@ -1,0 +1,1 @@
+//! The service framework: keeps Marathon apps and pods running.
