@@ -509,10 +509,11 @@ fn killing_leaves_nothing() {
     let events = tree.layout.root_of("pids").expect("pids").join("proffer").join(&tree.instance);
     let events = events.join(tree.slot(2)).join("pids.events");
     until("the bomb meets its limit", || {
-        assert!(tree.usage(LaunchId(2)).expect("usage").pids <= 61);
         let text = fs::read_to_string(&events).expect("pids.events");
         text.lines().any(|line| line.strip_prefix("max ").is_some_and(|count| count != "0"))
     });
+    // Not `pids.current`: the kernel charges each fork before it compares, so forks that are about to fail exceed the limit.
+    assert_eq!(fs::read_to_string(events.with_file_name("pids.max")).expect("pids.max").trim(), "61");
     tree.spoil(LaunchId(2));
     let mut rounds = 0;
     until("empty", || {
