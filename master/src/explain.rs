@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_broker::{Standing, Verdict};
 use proffer_pages::format::{clock, readable};
 use proffer_types::agent::{TASKS_HOLD_MORE, firewall};
+use proffer_types::maintenance::{AfterDrain, Drain};
 use proffer_types::resources::{ScalarKind, milli};
-use proffer_types::service::{AfterDrain, Drain};
 use proffer_types::text::size;
 use proffer_types::{
     Agent, AgentService, AgentState, AttributeValue, Framework, FrameworkId, FrameworkState, Resources, Task,

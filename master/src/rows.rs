@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use proffer_broker::LiveOffer;
 use proffer_types::command::Rejection;
 use proffer_types::event::LaunchKind;
+use proffer_types::maintenance::{AfterDrain, Window};
 use proffer_types::resources::{AMOUNT_MAX, Custom, Quantities, Resources, ScalarKind};
-use proffer_types::service::{AfterDrain, Window};
 use proffer_types::{
     Agent, AgentId, AgentService, AgentState, ClusterTime, Framework, FrameworkId, FrameworkState, MasterId,
     Task, TaskId, ports,

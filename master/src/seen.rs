@@ -5,7 +5,7 @@
 
 use proffer_broker::LiveOffer;
 use proffer_registry::{Access, Registry};
-use proffer_types::service::GoneAgent;
+use proffer_types::maintenance::GoneAgent;
 use proffer_types::{
     Action, Agent, AgentId, ClusterId, Denied, Framework, FrameworkId, LaunchId, Master, Resources, Role,
     Sight, Task, TaskId,

@@ -12,7 +12,7 @@ use proffer_raft::found;
 use proffer_registry::Registry;
 use proffer_tests::cluster::{Cluster, Framework, Options, info, is_root, shell, until};
 use proffer_types::TaskState;
-use proffer_types::image::{Meta, Segment};
+use proffer_types::snapshot::{Meta, Segment};
 
 use super::{LIMIT, beside_others, good, json};
 

@@ -12,11 +12,11 @@ mod calls;
 mod effect;
 mod executors;
 mod frameworks;
+mod maintenance;
 mod masters;
 mod offers;
 mod rights;
 mod roles;
-mod service;
 mod timers;
 
 pub use agents::reattach_spread_ms;

@@ -3,7 +3,7 @@
 use proffer_registry::Registry;
 use proffer_types::command::{Command, CompletionReason};
 use proffer_types::event::{AgentOrder, FrameworkEvent, StreamEnd};
-use proffer_types::service::{AfterDrain, Drain};
+use proffer_types::maintenance::{AfterDrain, Drain};
 use proffer_types::{
     AgentId, AgentService, AgentState, Caller, ClusterTime, FrameworkId, FrameworkState, LaunchId, OfferId,
     limits,

@@ -6,7 +6,7 @@ use proffer_types::access::{
     Account, AccountToken, Authority, JoinToken, KeyId, Node, NodeRole, Protection, Secret, TokenId,
 };
 use proffer_types::command::Rejection;
-use proffer_types::image::AccessMeta;
+use proffer_types::snapshot::AccessMeta;
 use proffer_types::{AgentId, Caller, CallerKind, MasterId, Role};
 
 use crate::table::{Lookup, Table};

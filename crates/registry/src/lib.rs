@@ -11,8 +11,8 @@ mod access;
 mod apply;
 mod change;
 mod check;
-mod image;
 mod recovery;
+mod snapshot;
 mod state;
 mod table;
 #[cfg(test)]
@@ -21,5 +21,5 @@ mod tests;
 pub use access::Access;
 pub use change::{AccessChange, Change, MastersChange};
 pub use check::Violation;
-pub use image::Error;
+pub use snapshot::Error;
 pub use state::{Order, Registry};

@@ -7,9 +7,9 @@ use proffer_types::access::NodeRole;
 use proffer_types::agent::holdings_digest;
 use proffer_types::command::Answer;
 use proffer_types::event::Group;
-use proffer_types::image::Meta;
 use proffer_types::level;
-use proffer_types::service::{AfterDrain, GoneAgent, Window};
+use proffer_types::maintenance::{AfterDrain, GoneAgent, Window};
+use proffer_types::snapshot::Meta;
 use proffer_types::{
     Agent, AgentId, AgentService, Caller, ClusterId, ClusterTime, ExecutorId, Framework, FrameworkId,
     LaunchId, Master, MasterId, RequestId, SessionId, SpecDigest, Task, TaskId, TaskSpec,

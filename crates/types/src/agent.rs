@@ -4,8 +4,8 @@ pub mod firewall;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::maintenance::Window;
 use crate::resources::milli;
-use crate::service::Window;
 use crate::text::parse_milli;
 use crate::{AgentId, AgentService, BootId, ClusterTime, LaunchId, RequestId, Resources};
 

@@ -3,7 +3,7 @@
 use crate::access::AccessOrder;
 use crate::command::{Ack, AdminId, CallId, Held, Operation};
 use crate::event::Hello;
-use crate::service::ServiceOrder;
+use crate::maintenance::ServiceOrder;
 use crate::{
     AgentId, ExecutorId, FrameworkId, FrameworkInfo, LaunchId, MasterId, OfferId, RequestId, Role, SessionId,
     Status, TaskId,

@@ -13,8 +13,8 @@ use sha2::{Digest, Sha256};
 
 use crate::command::{Answer, Refusal, Rejection};
 use crate::container::{Burst, Container, VolumeSource};
+use crate::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
 use crate::resources::{AttributionParts, Custom, DiskKind};
-use crate::service::{AfterDrain, Drain, GoneAgent, Moment, Window};
 use crate::{
     Agent, AgentId, AgentInfo, AgentService, AgentState, AttributeValue, BootId, Caller, ClusterId,
     ClusterTime, ExecutorId, Framework, FrameworkId, FrameworkInfo, FrameworkState, LaunchId, MasterId,

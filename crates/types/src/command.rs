@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::access::AccessOrder;
 use crate::caller::Caller;
-use crate::service::ServiceOrder;
+use crate::maintenance::ServiceOrder;
 use crate::{
     AgentId, AgentInfo, BootId, ClusterId, ClusterTime, ExecutorId, FrameworkId, FrameworkInfo, LaunchId,
     MasterId, Reason, RequestId, Resources, Role, SessionId, Status, TaskId, TaskLaunch, TaskSpec,

@@ -16,19 +16,28 @@ pub mod executor;
 pub mod features;
 pub mod framework;
 pub mod ids;
-pub mod image;
 pub mod level;
 pub mod limits;
+pub mod maintenance;
 pub mod master;
 pub mod names;
 pub mod offer;
 pub mod ports;
 pub mod recent;
 pub mod resources;
-pub mod service;
+pub mod snapshot;
 pub mod task;
 pub mod text;
 pub mod time;
+
+/// The former name of [`snapshot`].
+pub mod image {
+    pub use crate::snapshot::*;
+}
+/// The former name of [`maintenance`].
+pub mod service {
+    pub use crate::maintenance::*;
+}
 
 pub use access::{Action, Denied, Object, Rights, Sight, authorise};
 pub use agent::{Agent, AgentInfo, AgentState, AttributeValue};
@@ -38,10 +47,10 @@ pub use ids::{
     AgentId, BootId, CellTag, ClusterId, Epoch, FrameworkId, IdError, LaunchId, MasterId, OfferId, RequestId,
     SessionId, SpecDigest,
 };
+pub use maintenance::{AgentService, Unavailability};
 pub use master::Master;
 pub use names::{ExecutorId, NameError, Role, TaskId};
 pub use offer::Offer;
 pub use resources::{Attribution, Quantities, Ranges, ResourceError, Resources};
-pub use service::{AgentService, Unavailability};
 pub use task::{Reason, Source, Status, Task, TaskLaunch, TaskSpec, TaskState};
 pub use time::ClusterTime;

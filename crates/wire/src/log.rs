@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proffer_types::command::Entry;
-use proffer_types::image::Segment;
+use proffer_types::snapshot::Segment;
 
 use crate::record::RecordError;
 use crate::{from_proto, to_proto};

@@ -2,7 +2,7 @@
 
 use proffer_registry::Registry;
 use proffer_types::access::{Account, AccountToken, Node, NodeRole};
-use proffer_types::service::Moment;
+use proffer_types::maintenance::Moment;
 use proffer_view::text::{clean, time};
 
 /// The valid credentials, for the operator to review. Empty if the cluster is not secured.

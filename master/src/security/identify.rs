@@ -6,7 +6,7 @@ use proffer_identity::Why;
 use proffer_identity::token::{Kind, Token, TokenError};
 use proffer_registry::Access;
 use proffer_types::access::{KeyId, Node, NodeRole, Protection, TokenId};
-use proffer_types::service::Moment;
+use proffer_types::maintenance::Moment;
 use proffer_types::{Caller, CallerKind, MasterId, Rights};
 
 /// What a connection has proved before anything was asked on it.

@@ -22,7 +22,7 @@ use proffer_identity::site::{Site, Unusable};
 use proffer_identity::{Credentials, Trust};
 use proffer_registry::Access;
 use proffer_types::access::{KeyId, Protection};
-use proffer_types::service::Moment;
+use proffer_types::maintenance::Moment;
 use proffer_types::{CallerKind, ClusterId, ClusterTime, MasterId};
 use proffer_wire::status;
 use rustls::pki_types::CertificateDer;

@@ -31,7 +31,7 @@ use super::gather::AgentQuery;
 use super::problem::Problem;
 use super::query::{Query, invalid};
 use super::routes::{Kind, Param};
-use super::{Fault, Web, api, background, events, gather, ids, live, service, session, sort};
+use super::{Fault, Web, api, background, events, gather, ids, live, maintenance, session, sort};
 use crate::driver::View;
 use crate::events::Cursor;
 use crate::explain;
@@ -645,7 +645,7 @@ async fn act(web: &Web, connection: &Connection, path: &str, body: &Bytes) -> Re
                 "drain" => {
                     let drain = pb::DrainAgentRequest {
                         agent_id,
-                        deadline_ms: time("deadline")?.unwrap_or(service::DEADLINE_MS),
+                        deadline_ms: time("deadline")?.unwrap_or(maintenance::DEADLINE_MS),
                         grace_max_ms: time("grace")?,
                         remove: !field("gone").is_empty(),
                         ..Default::default()

@@ -14,7 +14,7 @@ use proffer_identity::token::{Kind, Pin, Token};
 use proffer_pages as html;
 use proffer_pages::data::SignIn;
 use proffer_types::access::{AccessOrder, AccountToken, Network};
-use proffer_types::service::Moment;
+use proffer_types::maintenance::Moment;
 use proffer_types::{CallerKind, Sight};
 use tokio::time::timeout;
 

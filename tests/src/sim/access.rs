@@ -4,8 +4,8 @@ use proffer_raft::Entry as LogEntry;
 use proffer_registry::Registry;
 use proffer_types::access::{AccessOrder, AccountToken, Grant, JoinToken, KeyId, NodeKind, TokenId};
 use proffer_types::call::Call;
-use proffer_types::image::Segment;
-use proffer_types::service::Moment;
+use proffer_types::maintenance::Moment;
+use proffer_types::snapshot::Segment;
 use proffer_types::{Caller, CallerKind, ClusterTime, FrameworkId};
 
 use super::world::World;

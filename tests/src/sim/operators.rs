@@ -3,7 +3,7 @@
 use proffer_registry::Registry;
 use proffer_types::call::{Call, MasterChange};
 use proffer_types::command::AdminId;
-use proffer_types::service::ServiceOrder;
+use proffer_types::maintenance::ServiceOrder;
 use proffer_types::{AgentId, AgentService, ClusterTime, Reason, RequestId, level};
 
 use super::world::{Happening, World};

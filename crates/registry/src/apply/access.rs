@@ -8,12 +8,12 @@ use proffer_types::access::{
     Protection, Secret, TokenId,
 };
 use proffer_types::command::Rejection;
-use proffer_types::image::AccessMeta;
 use proffer_types::limits::{
     ACCOUNTS_MAX, ENDED_JOIN_TOKENS_MAX, GRANTS_PER_ACCOUNT, JOIN_TOKENS_MAX, NODES_MAX, SEAL_BYTES_MAX,
     SECRET_BYTES_MAX, SECRETS_BYTES_MAX, SECRETS_MAX, TOKENS_PER_ACCOUNT,
 };
-use proffer_types::service::Moment;
+use proffer_types::maintenance::Moment;
+use proffer_types::snapshot::AccessMeta;
 use proffer_types::{AgentId, Caller, CallerKind, FrameworkId, MasterId, Role, level};
 
 use super::Step;

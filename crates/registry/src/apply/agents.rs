@@ -1,7 +1,7 @@
 //! Agents: registration, loss of contact, removal, and the statuses they report.
 
 use proffer_types::command::Rejection;
-use proffer_types::service::AfterDrain;
+use proffer_types::maintenance::AfterDrain;
 use proffer_types::{
     Agent, AgentId, AgentInfo, AgentService, AgentState, BootId, LaunchId, Reason, RequestId, Resources,
     Status, TaskState,

@@ -6,9 +6,9 @@ mod agents;
 mod attach;
 mod calls;
 mod frameworks;
+mod maintenance;
 mod masters;
 mod plan;
-mod service;
 mod tasks;
 
 use proffer_types::Master;

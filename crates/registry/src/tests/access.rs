@@ -8,7 +8,7 @@ use proffer_types::limits::{
     ENDED_JOIN_TOKENS_MAX, GRANTS_PER_ACCOUNT, JOIN_TOKENS_MAX, SEAL_BYTES_MAX, SECRET_BYTES_MAX,
     SECRETS_BYTES_MAX, TOKENS_PER_ACCOUNT,
 };
-use proffer_types::service::Moment;
+use proffer_types::maintenance::Moment;
 use proffer_types::{Action, CallerKind, Master};
 
 use super::*;

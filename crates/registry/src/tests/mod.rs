@@ -8,10 +8,10 @@ mod calls;
 mod executors;
 mod frameworks;
 mod groups;
-mod image;
+mod maintenance;
 mod nodes;
 mod random;
-mod service;
+mod snapshot;
 mod stories;
 mod tasks;
 
@@ -22,7 +22,7 @@ use proffer_types::command::{
     Operation, Refusal, Rejection,
 };
 use proffer_types::container::ExecutorSpec;
-use proffer_types::image::Segment;
+use proffer_types::snapshot::Segment;
 use proffer_types::{
     Agent, AgentId, AgentInfo, BootId, Caller, ClusterId, ClusterTime, ExecutorId, Framework, FrameworkId,
     FrameworkInfo, FrameworkState, LaunchId, MasterId, Reason, RequestId, Resources, Role, SessionId, Source,

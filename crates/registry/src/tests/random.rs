@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_types::access::{
     AccessOrder, AccountToken, Authority, Grant, JoinToken, KeyId, NodeKind, Protection, Secret, TokenId,
 };
-use proffer_types::service::{Moment, ServiceOrder};
+use proffer_types::maintenance::{Moment, ServiceOrder};
 use proffer_types::{Action, CallerKind};
 
 use super::*;

@@ -5,7 +5,7 @@ use super::{
     Protection, Secret, Subtree, TokenId,
 };
 use crate::canonical::{Canonical, Sink};
-use crate::image::AccessMeta;
+use crate::snapshot::AccessMeta;
 
 macro_rules! in_order {
     ($($name:ty { $($field:ident),* $(,)? })*) => {

@@ -15,7 +15,7 @@ pub use policy::{Action, Denied, Object, Reach, Rights, Verdict, authorise};
 pub use sight::Sight;
 
 use crate::command::Rejection;
-use crate::service::Moment;
+use crate::maintenance::Moment;
 use crate::{AgentId, FrameworkId, MasterId, NameError, Role};
 
 /// Whether connections are encrypted.

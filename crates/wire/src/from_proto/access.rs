@@ -4,12 +4,12 @@ use proffer_types::access::{
     AccessOrder, Account, AccountToken, Action, Authority, Grant, JoinToken, KeyId, Network, Node, NodeKind,
     NodeRole, Policy, Protection, Secret, Subtree, TokenId,
 };
-use proffer_types::image::AccessMeta;
+use proffer_types::snapshot::AccessMeta;
 use proffer_types::{AgentId, FrameworkId, MasterId};
 
-use super::image::moment;
 use super::records::{each, there};
 use super::role;
+use super::snapshot::moment;
 use crate::log::v1 as pb;
 use crate::malformed::{Path, Problems};
 

@@ -6,9 +6,9 @@ use proffer_types::call::Call;
 use proffer_types::command::AdminId;
 use proffer_types::event::Group;
 use proffer_types::limits::{DURATION_MAX_MS, PAGE_ROWS_MAX};
+use proffer_types::maintenance::ServiceOrder;
 use proffer_types::ports::PortMapping;
 use proffer_types::resources::Resources;
-use proffer_types::service::ServiceOrder;
 use proffer_types::{AgentId, AgentService, ClusterTime, FrameworkId, LaunchId, MasterId, TaskId};
 
 use super::agents::attributes;

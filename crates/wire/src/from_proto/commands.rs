@@ -6,7 +6,7 @@ use proffer_types::command::{
     AcceptPart, Ack, Attach, Command, CompletionReason, Entry, Held, Launch, Member, Operation, Refusal,
 };
 use proffer_types::limits::GROUP_TASKS_MAX;
-use proffer_types::service::ServiceOrder;
+use proffer_types::maintenance::ServiceOrder;
 use proffer_types::{
     AgentId, ClusterTime, FrameworkId, LaunchId, MasterId, SessionId, TaskLaunch, TaskSpec, level,
 };

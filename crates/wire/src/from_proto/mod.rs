@@ -10,12 +10,12 @@ pub(crate) mod container;
 pub(crate) mod events;
 mod executors;
 pub(crate) mod frameworks;
-pub(crate) mod image;
 mod interactive;
 pub(crate) mod offers;
 mod records;
 pub(crate) mod resources;
 mod runnable;
+pub(crate) mod snapshot;
 pub(crate) mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +40,8 @@ pub use calls::{
 pub use commands::entry;
 pub use events::{accept_response, events};
 pub use executors::{executor_events, executor_message, executor_subscribe, executor_updates};
-pub use image::segment;
 pub use interactive::{event_row, exec_start, file_name, sandbox_path, usage_interval, window_size};
+pub use snapshot::segment;
 
 pub(crate) fn role(path: &str, at: Path<'_>, problems: &mut Problems) -> Option<Role> {
     match Role::new(path) {

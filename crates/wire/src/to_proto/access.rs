@@ -5,9 +5,9 @@ use proffer_types::access::{
     AccessOrder, Account, AccountToken, Authority, Grant, JoinToken, KeyId, Node, NodeKind, NodeRole, Policy,
     Secret, Subtree,
 };
-use proffer_types::image::AccessMeta;
+use proffer_types::snapshot::AccessMeta;
 
-use super::image::moment;
+use super::snapshot::moment;
 use crate::log::v1 as pb;
 
 pub(super) fn order(order: &AccessOrder) -> pb::change_access::Order {

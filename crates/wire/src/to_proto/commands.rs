@@ -3,7 +3,7 @@
 use proffer_types::command::{
     AcceptPart, AdminId, Attach, Command, CompletionReason, Entry, Held, Operation, Refusal,
 };
-use proffer_types::service::ServiceOrder;
+use proffer_types::maintenance::ServiceOrder;
 use proffer_types::{TaskLaunch, TaskSpec};
 use prost::Message;
 

@@ -9,10 +9,10 @@ pub(crate) mod container;
 mod events;
 mod executors;
 mod frameworks;
-pub(crate) mod image;
 mod offers;
 pub(crate) mod records;
 mod resources;
+pub(crate) mod snapshot;
 mod tasks;
 
 use bytes::Bytes;
@@ -37,9 +37,9 @@ pub use events::{
 };
 pub use executors::{executor_event, executor_subscribe, executor_updates};
 pub use frameworks::framework_info;
-pub use image::segment;
 pub use offers::offer_id;
 pub use resources::resources;
+pub use snapshot::segment;
 pub use tasks::{status, task_launch, task_spec, task_state, unknown_status};
 
 /// A leadership.

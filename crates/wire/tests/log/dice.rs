@@ -15,12 +15,12 @@ use proffer_types::container::{
     Probe, ProbePort, Rlimit, RlimitValue, Seccomp, SecretFile, UserNamespace, VolumeSource,
 };
 use proffer_types::event::{Group, LaunchKind};
-use proffer_types::image::{
+use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, ServiceOrder, Window};
+use proffer_types::resources::{AttributionParts, Disk, DiskKind, Quantities, Volume};
+use proffer_types::snapshot::{
     AccessMeta, AdminAnswerImage, AnswerImage, FinishedImage, Meta, Segment, SessionImage, SpecImage,
     TaskImage,
 };
-use proffer_types::resources::{AttributionParts, Disk, DiskKind, Quantities, Volume};
-use proffer_types::service::{AfterDrain, Drain, GoneAgent, Moment, ServiceOrder, Window};
 use proffer_types::task::KillOrder;
 use proffer_types::{
     Agent, AgentId, AgentInfo, AgentService, AgentState, AttributeValue, BootId, Caller, CallerKind,

@@ -13,7 +13,7 @@ use proffer_types::access::{AccessOrder, Grant, KeyId, NodeKind, NodeRole, Prote
 use proffer_types::call::Call;
 use proffer_types::command::{AdminId, Rejection};
 use proffer_types::event::Refused;
-use proffer_types::service::Moment;
+use proffer_types::maintenance::Moment;
 use proffer_types::{Action, Caller, MasterId, Object, Rights, Role, Sight, authorise};
 use proffer_wire::access::v1 as pb;
 use proffer_wire::access::v1::access_service_server::AccessService;

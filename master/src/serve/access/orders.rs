@@ -9,8 +9,8 @@ use proffer_types::access::{
 };
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
+use proffer_types::maintenance::Moment;
 use proffer_types::names::check_name;
-use proffer_types::service::Moment;
 use proffer_types::{Action, AgentId, CallerKind, Framework, FrameworkId, Object, Role};
 use proffer_wire::access::v1 as pb;
 use proffer_wire::access::v1::change_access_request::Order;

@@ -11,7 +11,7 @@ use crate::access::{Account, Authority, JoinToken, KeyId, Node, Protection, Secr
 use crate::canonical::{Canonical, Sink};
 use crate::command::Answer;
 use crate::event::{Group, LaunchKind};
-use crate::service::GoneAgent;
+use crate::maintenance::GoneAgent;
 use crate::task::KillOrder;
 use crate::{
     Agent, AgentId, ClusterId, ClusterTime, Framework, FrameworkId, LaunchId, Master, MasterId, RequestId,

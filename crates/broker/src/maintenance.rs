@@ -7,7 +7,7 @@ use proffer_registry::Registry;
 use proffer_types::call::{ConnectionId, ReplyId};
 use proffer_types::command::{AdminId, Command, Rejection};
 use proffer_types::event::{FrameworkEvent, Refused};
-use proffer_types::service::ServiceOrder;
+use proffer_types::maintenance::ServiceOrder;
 use proffer_types::{AgentId, AgentState, Caller, ClusterTime, FrameworkId};
 
 use crate::timers::Timer;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proffer_types::access::{Account, Secret};
 use proffer_types::canonical::{Canonical, Sink};
 use proffer_types::event::LaunchKind;
-use proffer_types::image::{
+use proffer_types::snapshot::{
     AccessMeta, AdminAnswerImage, AnswerImage, FinishedImage, Segment, SessionImage, SpecImage, TaskImage,
 };
 use proffer_types::{FrameworkId, LaunchId, RequestId, SessionId, SpecDigest, Task, TaskSpec, level};

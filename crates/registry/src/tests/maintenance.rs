@@ -1,7 +1,7 @@
 //! Agents that take no tasks.
 
 use proffer_types::AgentService;
-use proffer_types::service::{AfterDrain, ServiceOrder};
+use proffer_types::maintenance::{AfterDrain, ServiceOrder};
 
 use super::*;
 

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use proffer_types::command::Answer;
 use proffer_types::event::LaunchKind;
-use proffer_types::image::{Segment, TaskImage};
-use proffer_types::service::{AfterDrain, Drain, GoneAgent, Moment, Window};
+use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
+use proffer_types::snapshot::{Segment, TaskImage};
 use proffer_types::task::KillOrder;
 use proffer_types::{Agent, AgentService, AgentState, Framework, FrameworkState, Master};
 use prost::Message;

@@ -2,10 +2,10 @@
 
 use proffer_types::command::{Answer, Rejection};
 use proffer_types::event::{Group, LaunchKind};
-use proffer_types::image::{
+use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
+use proffer_types::snapshot::{
     AdminAnswerImage, AnswerImage, FinishedImage, Meta, Segment, SessionImage, SpecImage, TaskImage,
 };
-use proffer_types::service::{AfterDrain, Drain, GoneAgent, Moment, Window};
 use proffer_types::task::KillOrder;
 use proffer_types::{
     Agent, AgentId, AgentService, AgentState, ClusterTime, Framework, FrameworkId, FrameworkState, LaunchId,
@@ -24,7 +24,7 @@ use super::{role, sixteen};
 use crate::log::v1 as pb;
 use crate::malformed::{Path, Problems, parse};
 use crate::record::{RecordError, check};
-use crate::to_proto::image::{kind, known_version, version};
+use crate::to_proto::snapshot::{kind, known_version, version};
 use pb::segment::Body;
 
 const WHAT: &str = "snapshot segment";

@@ -2,7 +2,7 @@
 
 use proffer_types::command::Rejection;
 use proffer_types::limits::{GONE_AGENTS_MAX, WINDOWS_MAX};
-use proffer_types::service::{AfterDrain, Drain, GoneAgent, Moment, ServiceOrder, Window};
+use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, ServiceOrder, Window};
 use proffer_types::{AgentId, AgentService, Reason, TaskState};
 
 use super::Step;
