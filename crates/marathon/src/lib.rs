@@ -1,1 +1,3 @@
 //! Marathon's JSON: apps, groups and pods, parsed, normalized and validated. No I/O.
+
+pub mod status;
