@@ -542,6 +542,11 @@ impl Feed {
         self.changed.send_modify(|count| *count += 1);
     }
 
+    /// Changes whenever entries were applied.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changed.subscribe()
+    }
+
     /// The state was replaced by one that includes `index`: what happened up to there is not known.
     pub(crate) fn restored(&self, index: u64, cluster: Option<proffer_types::ClusterId>) {
         let mut ring = self.lock();

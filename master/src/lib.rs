@@ -7,6 +7,7 @@ pub mod config;
 mod crowd;
 pub mod daemon;
 pub mod driver;
+mod endpoints;
 pub mod events;
 mod explain;
 pub mod listen;

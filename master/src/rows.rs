@@ -89,6 +89,8 @@ pub(crate) fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
         argv: task.spec.argv.clone(),
         image: task.spec.container.image.clone(),
         unverified_downloads: unverified.count() as u32,
+        endpoints: view.registry.endpoints(task),
+        kill_ordered: task.kill.is_some(),
         user: task.spec.user.clone(),
         hostname: hostname(view, task.agent),
         retired,

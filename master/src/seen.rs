@@ -5,6 +5,7 @@
 
 use proffer_broker::LiveOffer;
 use proffer_registry::{Access, Registry};
+use proffer_types::discovery::Endpoint;
 use proffer_types::maintenance::GoneAgent;
 use proffer_types::{
     Action, Agent, AgentId, ClusterId, Denied, Framework, FrameworkId, LaunchId, Master, Resources, Role,
@@ -84,6 +85,16 @@ impl Seen {
 
     pub(crate) fn gone_agent(&self, id: AgentId) -> Option<&GoneAgent> {
         self.registry.gone_agent(id)
+    }
+
+    /// Where the ports of a task are reached.
+    pub(crate) fn endpoints(&self, task: &Task) -> Vec<Endpoint> {
+        crate::endpoints::of_task(&self.registry, task)
+    }
+
+    /// The name of a task's framework, if the task's DNS names are under it.
+    pub(crate) fn domain(&self, task: &Task) -> Option<&str> {
+        crate::endpoints::domain(&self.registry, task.framework)
     }
 
     // Frameworks.

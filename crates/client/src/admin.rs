@@ -178,6 +178,24 @@ impl AdminClient {
         .collect()
     }
 
+    /// Lists the endpoints of tasks that are not terminal: only of `framework` if it is given, and only with the DNS name `dns`
+    /// unless that is empty.
+    pub async fn endpoints(
+        &self,
+        framework: Option<FrameworkId>,
+        dns: &str,
+    ) -> Result<Vec<proffer_wire::rows::EndpointRow>, Error> {
+        let what = "list endpoints";
+        let tasks = self.pages(what, async |token| {
+            let page = Some(pb::Page { size: 0, token });
+            let framework_id = framework.unwrap_or_default().0;
+            let request = pb::ListEndpointsRequest { read: fresh(), page, framework_id, dns: dns.into() };
+            let answer = self.ask(what, async |mut c| c.list_endpoints(request.clone()).await).await?;
+            Ok((answer.view, answer.tasks, answer.next))
+        });
+        Ok(tasks.await?.into_iter().flat_map(from_proto::endpoint_rows).collect())
+    }
+
     /// Returns a task.
     pub async fn task(&self, framework: FrameworkId, task: &TaskId) -> Result<TaskRow, Error> {
         let what = "read a task";

@@ -61,6 +61,7 @@ pub use core::{
 };
 pub use events::EventReader;
 pub use logs::{LogReader, LogRequest};
+pub use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Vip};
 pub use proffer_wire::messages::{LogChunk, LogStream};
 pub use proffer_wire::rows;
 pub use scheduler::{ConnectError, EventStream, Handle, Identity, Options, Scheduler};

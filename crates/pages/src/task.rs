@@ -233,6 +233,8 @@ fn facts(task: &Task, role: &Role) -> Vec<Fact> {
         Fact::id("Launch", task.launch_id.clone()),
         Fact::role("Role", role),
         Fact::id("Ports", task.endpoints().join(", ").replace("->", "\u{a0}→\u{a0}")),
+        Fact::id("DNS name", task.dns().unwrap_or_default().to_owned()),
+        Fact::id("Endpoints", task.named_endpoints().join("; ")),
         Fact::id("Command", words.join(" ")),
         Fact::id("Image", some(task.image.clone())),
         Fact::id("Digest", some(task.image_digest.clone())),

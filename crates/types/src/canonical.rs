@@ -364,6 +364,9 @@ impl Canonical for TaskSpec {
         if !self.more_health.is_empty() {
             (8u8, &self.more_health).encode(out);
         }
+        if !self.discovery.is_empty() {
+            (150u8, &self.discovery).encode(out);
+        }
     }
 }
 

@@ -11,6 +11,7 @@ pub mod caller;
 pub mod canonical;
 pub mod command;
 pub mod container;
+pub mod discovery;
 pub mod event;
 pub mod executor;
 pub mod features;

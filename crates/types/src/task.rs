@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::container::{Burst, Check, Container, ExecutorSpec, HealthCheck, Probe};
+use crate::discovery::Discovery;
 use crate::event::{Group, LaunchKind};
 use crate::limits::{KILL_GRACE_MS, SPEC_BYTES_MAX};
 use crate::{
@@ -29,6 +30,8 @@ pub struct TaskSpec {
     pub needs: Vec<String>,
     /// Free text, for display and search.
     pub labels: BTreeMap<String, String>,
+    /// Its DNS names and the names of its ports.
+    pub discovery: Discovery,
     /// Settings of the container.
     pub container: Container,
     /// Resources that it may use beyond its own while they are idle.
@@ -59,6 +62,7 @@ impl Default for TaskSpec {
             pids_max: 0,
             needs: Vec::new(),
             labels: BTreeMap::new(),
+            discovery: Discovery::default(),
             container: Container::default(),
             burst: Burst::default(),
             health: None,
@@ -77,6 +81,7 @@ impl TaskSpec {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
             container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
+            _ if !self.discovery.is_empty() => level::V0_3,
             _ if self.has_large_files() => level::LARGE_FILES,
             _ if self.has_new_checks() => level::VOLUMES,
             container if container.has_volume_settings() => level::VOLUMES,

@@ -6,7 +6,7 @@ use proffer_wire::rows::{ExecutorRow, TaskRow};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::{Amounts, optional, text};
+use crate::{Amounts, Endpoint, optional, text};
 
 /// A task.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -30,6 +30,8 @@ pub struct Task {
     pub ports: Vec<[u64; 2]>,
     /// How those map to ports of its container. Empty unless it uses the bridge network.
     pub published_ports: Vec<PublishedPort>,
+    /// Where its ports are reached, in the order of `PORT0`, `PORT1` and so on.
+    pub endpoints: Vec<Endpoint>,
     pub memory_peak_bytes: Option<u64>,
     pub output_dropped_bytes: Option<u64>,
     pub healthy: Option<bool>,
@@ -96,6 +98,7 @@ impl Task {
             disk_bytes: amounts.disk_bytes,
             ports: amounts.ports,
             published_ports: row.published.iter().map(published).collect(),
+            endpoints: row.endpoints.iter().map(Endpoint::from).collect(),
             memory_peak_bytes: status.memory_peak_bytes,
             output_dropped_bytes: status.output_dropped_bytes,
             healthy: status.healthy,
@@ -132,6 +135,18 @@ impl Task {
             format!("{host}:{}->{}/{}", port.host_port, port.container_port, port.protocol)
         };
         self.published_ports.iter().map(mapping).collect()
+    }
+
+    /// Its main DNS name.
+    pub fn dns(&self) -> Option<&str> {
+        self.endpoints.first()?.dns.as_deref()
+    }
+
+    /// One line for each endpoint; none unless a port has a name or a VIP, because they would only repeat its ports.
+    pub fn named_endpoints(&self) -> Vec<String> {
+        let is_named =
+            self.endpoints.iter().any(|endpoint| endpoint.name.is_some() || !endpoint.vips.is_empty());
+        self.endpoints.iter().filter(|_| is_named).map(Endpoint::line).collect()
     }
 
     /// What is to be known of its downloads, if some were taken as they came.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_types::discovery::Endpoint;
 use proffer_types::event::Group;
 use proffer_types::ports::PortMapping;
 use proffer_types::{
@@ -105,6 +106,10 @@ pub struct TaskRow {
     pub image: String,
     /// How many of its downloads have no SHA-256.
     pub unverified_downloads: u32,
+    /// Where its ports are reached, in the order of `PORT0`, `PORT1` and so on.
+    pub endpoints: Vec<Endpoint>,
+    /// Whether it has a kill order. A command stays RUNNING until it has exited.
+    pub kill_ordered: bool,
     /// The Unix user it was asked to run as; empty for `nobody`.
     pub user: String,
     /// The agent's host.
@@ -119,6 +124,16 @@ pub struct TaskRow {
     pub terminal: bool,
     /// How its ports on `hostname` map to ports of its container; empty unless it uses the bridge network.
     pub published: Vec<PortMapping>,
+}
+
+/// An endpoint with its task.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EndpointRow {
+    pub task_id: String,
+    pub framework: FrameworkId,
+    pub agent: AgentId,
+    pub role: String,
+    pub endpoint: Endpoint,
 }
 
 /// An executor of a framework on an agent.

@@ -39,6 +39,10 @@ fn whole_spec() -> TaskSpec {
     let http = Probe::Http { port: ProbePort::Index(1), path: "/ok".into() };
     let rlimit = RlimitValue { soft: 10, hard: Some(20) };
     TaskSpec {
+        discovery: proffer_types::discovery::Discovery {
+            names: vec!["web".into()],
+            ports: vec![Default::default()],
+        },
         container: Container {
             working_directory: "/tmp".into(),
             hostname: "box-1".into(),

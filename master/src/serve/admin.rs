@@ -159,6 +159,25 @@ impl AdminService for Admin {
         Ok(Response::new(pb::GetTaskResponse { view: Some(stamp(&view)), task: Some(task) }))
     }
 
+    async fn list_endpoints(
+        &self,
+        request: Request<pb::ListEndpointsRequest>,
+    ) -> Result<Response<pb::ListEndpointsResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let pb::ListEndpointsRequest { read: options, page, framework_id, dns } = request.into_inner();
+        let page = parsed(from_proto::page(page))?;
+        let view = self.page_view(sight, from_proto::read_options(options), &page).await?;
+        let response = read(move || {
+            let after = page.after.map_or(0, |token| token.last);
+            let framework = (framework_id > 0).then_some(FrameworkId(framework_id));
+            let found = crate::endpoints::tasks_after(&view.registry, framework, &dns, after);
+            let row = |task: &Task| crate::endpoints::task_endpoints(&view.registry, task);
+            let (tasks, next) = cut(&view, &page, found, |task| task.launch_id.0, row);
+            pb::ListEndpointsResponse { view: Some(stamp(&view)), tasks, next }
+        });
+        Ok(Response::new(response.await?))
+    }
+
     async fn list_agents(
         &self,
         request: Request<pb::ListAgentsRequest>,

@@ -10,7 +10,7 @@ use proffer_types::{AgentId, CallerKind, Epoch, LaunchId, Sight, Status as TaskS
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_service_server::AgentService;
 use proffer_wire::{from_proto, status, to_proto};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -23,6 +23,7 @@ use super::relay::carry;
 use super::{connection, leader};
 use crate::audit::Audit;
 use crate::driver::{AgentStream, Handle};
+use crate::endpoints::{Publisher, Subscription};
 use crate::security::Keeper;
 
 /// How long a new session or data connection may take to say who it is.
@@ -40,6 +41,7 @@ pub(crate) struct Agents {
     handle: Handle,
     keeper: Keeper,
     keys: KeyNews,
+    endpoints: Publisher,
     openings: Arc<AtomicUsize>,
     /// What is held of listings that are not complete.
     listings: Budget,
@@ -48,7 +50,8 @@ pub(crate) struct Agents {
 
 impl Agents {
     pub(super) fn new(handle: Handle, keeper: Keeper, keys: KeyNews, audit: Option<Audit>) -> Self {
-        Self { handle, keeper, keys, openings: Arc::default(), listings: Budget::new(), audit }
+        let endpoints = Publisher::start(handle.clone());
+        Self { handle, keeper, keys, endpoints, openings: Arc::default(), listings: Budget::new(), audit }
     }
 }
 
@@ -103,6 +106,7 @@ impl AgentService for Agents {
         let (id, stream) = self.handle.open_agent();
         let (outlet, messages) = Outlet::new(client.hang_up());
         let (failed, failure) = watch::channel(None);
+        let (subscribe, endpoints) = self.endpoints.subscribe(epoch);
         let listener = Listener {
             handle: self.handle.clone(),
             sight: client.sight(),
@@ -110,12 +114,13 @@ impl AgentService for Agents {
             epoch,
             agent: None,
             greeted: false,
+            subscribe: Some(subscribe),
             listing: Listing::new(self.listings.for_connection()),
             inbound: request.into_inner(),
         };
         tokio::spawn(listener.run(failed));
         let keys = self.keys.listen(client.proof());
-        let teller = Teller { handle: self.handle.clone(), epoch, stream, outlet, failure, keys };
+        let teller = Teller { handle: self.handle.clone(), epoch, stream, outlet, failure, keys, endpoints };
         tokio::spawn(teller.run(opening));
         Ok(Response::new(ReceiverStream::new(messages)))
     }
@@ -170,6 +175,8 @@ struct Listener {
     /// Who it said it is, once it has an id.
     agent: Option<AgentId>,
     greeted: bool,
+    /// Starts the feed of endpoints, until the first message has come.
+    subscribe: Option<oneshot::Sender<u64>>,
     /// What it has begun to list.
     listing: Listing,
     inbound: Streaming<pb::AgentMessage>,
@@ -209,6 +216,13 @@ impl Listener {
             Some(pb::agent_item::Item::Pong(pong)) => pong.figures.take(),
             _ => None,
         });
+        if let Some(subscribe) = self.subscribe.take()
+            && let Some(pb::AgentItem { item: Some(pb::agent_item::Item::Hello(hello)) }) =
+                message.items.first()
+            && let Some(digest) = hello.endpoints_digest
+        {
+            let _ = subscribe.send(digest);
+        }
         let message = from_proto::agent_message(message).map_err(|error| status::malformed(&error))?;
         let opens = matches!(message.reports.first(), Some(AgentReport::Hello(_)));
         if !self.greeted && !opens {
@@ -283,17 +297,20 @@ struct Teller {
     failure: watch::Receiver<Option<Status>>,
     /// What it is to be told of keys.
     keys: mpsc::Receiver<pb::MasterItem>,
+    endpoints: Subscription,
 }
 
 /// What there is to tell.
 enum Turn {
     Orders(Result<Vec<AgentOrder>, StreamEnd>),
-    Keys(Box<pb::MasterItem>),
+    /// About keys or endpoints, which are not orders.
+    Item(Box<pb::MasterItem>),
 }
 
 impl Teller {
     async fn run(mut self, opening: Opening) {
         let mut opening = Some(opening);
+        let mut welcomed = false;
         let late = tokio::time::sleep(OPENING_TIMEOUT);
         tokio::pin!(late);
         let status = loop {
@@ -304,7 +321,8 @@ impl Teller {
                     break status::deadline(text);
                 }
                 // Only what has been welcomed belongs to this cluster.
-                Some(item) = self.keys.recv(), if opening.is_none() => Turn::Keys(Box::new(item)),
+                Some(item) = self.keys.recv(), if opening.is_none() => Turn::Item(Box::new(item)),
+                Some(item) = self.endpoints.next(), if welcomed => Turn::Item(Box::new(item)),
                 () = self.outlet.closed() => return,
                 failure = self.failure.wait_for(Option::is_some) => {
                     // The agent has ended its half, or the listener has reason to end the session.
@@ -315,12 +333,13 @@ impl Teller {
                 }
             };
             match turn {
-                Turn::Keys(item) => {
+                Turn::Item(item) => {
                     if self.send(vec![*item]).await.is_err() {
                         return;
                     }
                 }
                 Turn::Orders(Ok(orders)) => {
+                    welcomed |= orders.iter().any(|order| matches!(order, AgentOrder::Welcome { .. }));
                     if orders
                         .iter()
                         .any(|order| matches!(order, AgentOrder::Welcome { .. } | AgentOrder::Refused(_)))

@@ -9,7 +9,7 @@ mod agent_keys;
 mod body;
 mod gate;
 mod listing;
-mod pack;
+pub(crate) mod pack;
 mod relay;
 mod rpc;
 mod scheduler;

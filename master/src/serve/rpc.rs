@@ -90,6 +90,8 @@ rpcs! {
     GetFramework = "/proffer.admin.v1.AdminService/GetFramework",
     /// Offers.
     ListOffers = "/proffer.admin.v1.AdminService/ListOffers",
+    /// Endpoints of tasks.
+    ListEndpoints = "/proffer.admin.v1.AdminService/ListEndpoints",
     /// Executors.
     ListExecutors = "/proffer.admin.v1.AdminService/ListExecutors",
     /// Masters.
@@ -180,9 +182,12 @@ impl Rpc {
             Self::ChangeAccess | Self::GetAccess => Action::ChangeAccess,
             Self::GetStatus | Self::ListMasters => Action::ViewCluster,
             Self::ListAgents | Self::GetAgent | Self::WatchUsage | Self::ListImages => Action::ViewAgents,
-            Self::ListTasks | Self::GetTask | Self::ListExecutors | Self::WatchEvents | Self::Explain => {
-                Action::ViewTasks
-            }
+            Self::ListTasks
+            | Self::GetTask
+            | Self::ListEndpoints
+            | Self::ListExecutors
+            | Self::WatchEvents
+            | Self::Explain => Action::ViewTasks,
             Self::ListFrameworks | Self::GetFramework | Self::ListOffers => Action::ViewFrameworks,
             Self::KillTask => Action::KillTask,
             Self::TeardownFramework => Action::EndFramework,
@@ -242,6 +247,7 @@ impl Rpc {
             | Self::ListFrameworks
             | Self::GetFramework
             | Self::ListOffers
+            | Self::ListEndpoints
             | Self::ListExecutors
             | Self::ListMasters
             | Self::GetAccess

@@ -160,6 +160,18 @@ impl Asked<'_> {
                 Ok(json_response(&json!({})))
             }
             Op::ExplainFramework => self.explain(Subject::FrameworkId(self.framework()?)).await,
+            Op::ListEndpoints => {
+                let request = pb::ListEndpointsRequest {
+                    read: None,
+                    page: self.page()?,
+                    framework_id: self.filter("framework", ids::framework)?.map_or(0, |id| id.0),
+                    dns: self.query.text("dns").unwrap_or_default().to_owned(),
+                };
+                let answer = self.web.admin.list_endpoints(self.request(request)).await?.into_inner();
+                let rows = answer.tasks.into_iter().flat_map(from_proto::endpoint_rows);
+                let endpoints = rows.map(|row| view::TaskEndpoint::new(row, self.cell()));
+                Ok(list("endpoints", endpoints, &answer.next, answer.view))
+            }
             Op::ListExecutors => {
                 let request = pb::ListExecutorsRequest {
                     read: None,

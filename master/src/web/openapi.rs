@@ -114,6 +114,7 @@ fn schemas() -> Map<String, Value> {
     }
     add::<view::Status>(&mut found);
     add::<view::Task>(&mut found);
+    add::<view::TaskEndpoint>(&mut found);
     add::<view::Agent>(&mut found);
     add::<view::Framework>(&mut found);
     add::<view::Executor>(&mut found);

@@ -28,6 +28,7 @@ pub(super) enum Op {
     GetFramework,
     Teardown,
     ExplainFramework,
+    ListEndpoints,
     ListExecutors,
     ListOffers,
     ListMasters,
@@ -364,6 +365,22 @@ pub(super) static ROUTES: &[Route] = &[
         "Why a framework gets no offers, or which",
         Answer::One("Explanation"),
     ),
+    Route {
+        query: &[
+            FRAMEWORK,
+            param("dns", Kind::Text, "Only of tasks with this DNS name, such as web.marathon.mesos"),
+            PAGE_SIZE,
+            PAGE_TOKEN,
+        ],
+        ..get(
+            "/api/v1/endpoints",
+            Op::ListEndpoints,
+            Rpc::ListEndpoints,
+            "listEndpoints",
+            "The ports of tasks that are not terminal, by task and then in the order of PORT0, PORT1 and so on",
+            Answer::List("endpoints", "TaskEndpoint"),
+        )
+    },
     Route {
         query: &[
             FRAMEWORK,

@@ -73,6 +73,8 @@ impl Record for Task {
             ("resources", text::amounts(&self.row.resources)),
         ]);
         lines.extend((!self.ports.is_empty()).then(|| ("ports", text::clean(&self.endpoints().join(", ")))));
+        lines.extend(self.dns().map(|name| ("DNS name", text::clean(name))));
+        lines.extend(self.named_endpoints().iter().map(|line| ("endpoint", text::clean(line))));
         lines.extend(self.memory_peak_bytes.map(|peak| ("memory peak", text::size(peak))));
         let yes = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
         lines.extend(self.healthy.map(|healthy| ("healthy", yes(healthy))));

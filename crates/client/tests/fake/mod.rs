@@ -570,6 +570,13 @@ impl AdminService for Fake {
         state.answer(admin::TeardownFrameworkResponse { view })
     }
 
+    async fn list_endpoints(
+        &self,
+        _: Request<admin::ListEndpointsRequest>,
+    ) -> Answer<admin::ListEndpointsResponse> {
+        Err(status::unsupported("ListEndpoints"))
+    }
+
     async fn list_executors(
         &self,
         _: Request<admin::ListExecutorsRequest>,

@@ -75,6 +75,8 @@ fn task_row(n: u64, framework: u64, name: &str, role: &str) -> TaskRow {
         launch: LaunchId(0x9e21 + n),
         image: String::new(),
         unverified_downloads: 0,
+        endpoints: Vec::new(),
+        kill_ordered: false,
         argv: ["/srv/search", "--shards", "12", "--listen", "0.0.0.0:$PORT0"].map(str::to_owned).to_vec(),
         user: "svc".into(),
         hostname: host(0),

@@ -267,6 +267,8 @@ pub fn task_row(task: pb::Task) -> Result<TaskRow, Malformed> {
             argv: task.argv,
             image: task.image,
             unverified_downloads: task.unverified_downloads,
+            endpoints: task.endpoints.into_iter().map(super::discovery::endpoint).collect(),
+            kill_ordered: task.kill_ordered,
             user: task.user,
             hostname: task.hostname,
             retired: task.retired,

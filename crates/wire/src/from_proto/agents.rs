@@ -234,7 +234,7 @@ fn order(item: pb::MasterItem, at: &Path<'_>, problems: &mut Problems) -> Option
                 expires_ms: open.expires_ms,
             }
         }
-        Some(Item::Enrol(_) | Item::Authorities(_)) => {
+        Some(Item::Enrol(_) | Item::Authorities(_) | Item::Endpoints(_)) => {
             return problems.invalid(*at, "concerns the agent's connection and is not an order");
         }
         Some(Item::Refused(refused)) => AgentOrder::Refused(refusal(refused, at.field("code"), problems)?),

@@ -7,6 +7,7 @@ pub(crate) mod agents;
 pub(crate) mod calls;
 pub(crate) mod commands;
 pub(crate) mod container;
+mod discovery;
 pub(crate) mod events;
 mod executors;
 pub(crate) mod frameworks;
@@ -38,6 +39,7 @@ pub use calls::{
     subscribe, suppress, teardown, update_framework,
 };
 pub use commands::entry;
+pub use discovery::{endpoint_record, endpoint_rows};
 pub use events::{accept_response, events};
 pub use executors::{executor_events, executor_message, executor_subscribe, executor_updates};
 pub use interactive::{event_row, exec_start, file_name, sandbox_path, usage_interval, window_size};

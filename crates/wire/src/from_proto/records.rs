@@ -231,6 +231,7 @@ pub(crate) fn task_spec(
         pids_max: given.pids_max,
         needs: given.needs,
         labels: given.labels,
+        discovery: super::discovery::discovery(given.discovery, &at.field("discovery"), problems)?,
         container: container::container(given.container, &at.field("container"), problems)?,
         burst: container::burst(given.burst),
         health: match given.health_check {

@@ -60,6 +60,7 @@ pub(crate) fn task_spec(
     };
     let needs = features(spec.needs, at, "needs", problems);
     let labels = labels(spec.labels, at, problems);
+    let discovery = super::discovery::discovery(spec.discovery, &at.field("discovery"), problems);
     let container = container::container(spec.container, &at.field("container"), problems);
     let health = spec.health_check.map(|h| container::health_check(h, &at.field("health_check"), problems));
     let more_health = spec.more_health_checks.into_iter().enumerate();
@@ -80,6 +81,7 @@ pub(crate) fn task_spec(
         pids_max: pids_max?,
         needs: Vec::new(),
         labels: labels?,
+        discovery: discovery?,
         container: container?,
         burst: container::burst(spec.burst),
         health: all(health)?,

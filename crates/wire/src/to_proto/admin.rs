@@ -124,6 +124,8 @@ pub fn task_row(task: &TaskRow) -> pb::Task {
         argv: task.argv.clone(),
         image: task.image.clone(),
         unverified_downloads: task.unverified_downloads,
+        endpoints: task.endpoints.iter().map(super::endpoint).collect(),
+        kill_ordered: task.kill_ordered,
         user: task.user.clone(),
         hostname: task.hostname.clone(),
         retired: task.retired,

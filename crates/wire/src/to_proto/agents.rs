@@ -59,6 +59,7 @@ fn hello(hello: &Hello) -> pb::Hello {
         boot_id: sixteen(hello.boot_id.0),
         last_seq: hello.last_seq,
         digest: hello.digest,
+        endpoints_digest: None,
         epoch_seen: Some(epoch(hello.epoch_seen)),
         cluster_id: hello.cluster.map(|cluster| cluster.to_string()).unwrap_or_default(),
     }

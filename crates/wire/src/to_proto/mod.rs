@@ -6,6 +6,7 @@ mod agents;
 mod calls;
 pub(crate) mod commands;
 pub(crate) mod container;
+pub(crate) mod discovery;
 mod events;
 mod executors;
 mod frameworks;
@@ -31,6 +32,7 @@ pub use calls::{
     subscribe, suppress, teardown, update_framework,
 };
 pub use commands::entry;
+pub use discovery::{endpoint, endpoint_record};
 pub use events::{
     SnapshotTask, accept_response, agent_unavailability, error, executor_ended, failure, heartbeat, message,
     offers, rescind, shape, snapshot, snapshot_end, snapshot_task, subscribed, update,

@@ -148,6 +148,7 @@ pub(crate) fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         pids_max: spec.pids_max,
         needs: spec.needs.clone(),
         labels: spec.labels.clone(),
+        discovery: super::discovery::discovery(&spec.discovery),
         container: container::container(&spec.container),
         burst: container::burst(spec.burst),
         health_check: spec.health.as_ref().map(container::health_check),

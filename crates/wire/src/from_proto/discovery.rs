@@ -1,0 +1,162 @@
+//! DNS names, named ports and endpoints.
+
+use proffer_types::discovery::{
+    Discovery, Endpoint, NAME_RULE, NAMES_MAX, NamedPort, PORTS_MAX, Protocol, Record, TaskRecord, VIPS_MAX,
+    Vip, is_label, is_name,
+};
+use proffer_types::{AgentId, FrameworkId};
+
+use super::role;
+use crate::admin::v1 as admin;
+use crate::agent::v1 as agent;
+use crate::common::v1 as pb;
+use crate::malformed::{Malformed, Path, Problems, parse};
+use crate::rows::EndpointRow;
+
+pub(crate) fn discovery(
+    given: Option<pb::Discovery>,
+    at: &Path<'_>,
+    problems: &mut Problems,
+) -> Option<Discovery> {
+    let pb::Discovery { names, ports } = given.unwrap_or_default();
+    for (field, count, most) in [("names", names.len(), NAMES_MAX), ("ports", ports.len(), PORTS_MAX)] {
+        if count > most {
+            return problems
+                .invalid(at.field(field), format_args!("has {count} entries, the limit is {most}"));
+        }
+    }
+    if let Some(i) = names.iter().position(|name| !is_name(name)) {
+        return problems.invalid(at.item("names", i), NAME_RULE);
+    }
+    let ports =
+        ports.into_iter().enumerate().map(|(i, port)| named_port(port, &at.item("ports", i), problems));
+    Some(Discovery { names, ports: ports.collect::<Option<_>>()? })
+}
+
+fn named_port(given: pb::NamedPort, at: &Path<'_>, problems: &mut Problems) -> Option<NamedPort> {
+    if !given.name.is_empty() && !is_label(&given.name) {
+        let why = "must be empty or a DNS label: 1 to 63 characters from a-z, 0-9, `-` and `_`";
+        return problems.invalid(at.field("name"), why);
+    }
+    let Some(protocol) = Protocol::from_number(given.protocol) else {
+        return problems.invalid(at.field("protocol"), format_args!("{} is not a protocol", given.protocol));
+    };
+    if given.vips.len() > VIPS_MAX {
+        return problems.invalid(at.field("vips"), format_args!("has more than {VIPS_MAX} entries"));
+    }
+    if !given.vips.is_empty() && !protocol.has_tcp() {
+        return problems.invalid(at.field("vips"), "VIPs carry only TCP; find a UDP port by its SRV record");
+    }
+    let mut vips = Vec::with_capacity(given.vips.len());
+    for (i, vip) in given.vips.into_iter().enumerate() {
+        let at = at.item("vips", i);
+        if !is_name(&vip.name) {
+            return problems.invalid(at.field("name"), NAME_RULE);
+        }
+        match u16::try_from(vip.port) {
+            Ok(port @ 1..) => vips.push(Vip { name: vip.name, port }),
+            _ => return problems.invalid(at.field("port"), "must be 1 to 65535"),
+        }
+    }
+    Some(NamedPort { name: given.name, protocol, vips })
+}
+
+pub(crate) fn endpoint(given: admin::Endpoint) -> Endpoint {
+    Endpoint {
+        name: given.name,
+        address: given.address,
+        port: given.port.try_into().unwrap_or_default(),
+        protocol: Protocol::from_number(given.protocol).unwrap_or_default(),
+        dns: given.dns,
+        healthy: given.healthy,
+        vips: given.vips,
+    }
+}
+
+/// The endpoints of one task.
+pub fn endpoint_rows(task: admin::TaskEndpoints) -> Vec<EndpointRow> {
+    let row = |given| EndpointRow {
+        task_id: task.task_id.clone(),
+        framework: FrameworkId(task.framework_id),
+        agent: AgentId(task.agent_id),
+        role: task.role.clone(),
+        endpoint: endpoint(given),
+    };
+    task.endpoints.iter().cloned().map(row).collect()
+}
+
+/// An entry of the endpoint table.
+pub fn endpoint_record(given: agent::EndpointRecord) -> Result<Record, Malformed> {
+    parse(|problems| {
+        let at = Path::Root;
+        let Ok(address) = given.address.parse() else {
+            return problems.invalid(at.field("address"), "must be an IP address");
+        };
+        if given.framework.is_empty() {
+            return Some(Record::Agent { hostname: given.hostname, address });
+        }
+        let Discovery { names, ports } = discovery(given.discovery, &at.field("discovery"), problems)?;
+        let numbers = given.ports.into_iter().map(|port| port.try_into().unwrap_or_default());
+        Some(Record::Task(TaskRecord {
+            framework: given.framework,
+            role: role(&given.role, at.field("role"), problems)?,
+            agent: AgentId(given.agent_id),
+            address,
+            good: given.good,
+            names,
+            ports: numbers.zip(ports).collect(),
+        }))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::to_proto;
+
+    fn valid() -> Discovery {
+        let vips = vec![Vip { name: "web".into(), port: 80 }];
+        let port = NamedPort { name: "http".into(), protocol: Protocol::Both, vips };
+        Discovery { names: vec!["web.shop".into()], ports: vec![port, NamedPort::default()] }
+    }
+
+    #[test]
+    fn invalid_names_are_refused_with_their_field() {
+        let read = |given: &Discovery| {
+            parse(|problems| discovery(to_proto::discovery::discovery(given), &Path::Root, problems))
+        };
+        assert_eq!(read(&valid()).unwrap(), valid());
+        type Change = fn(&mut Discovery);
+        let cases: [(Change, &str); 6] = [
+            (|d| d.names[0] = "Web".into(), "names[0]"),
+            (|d| d.names[0] = "_web._tcp".into(), "names[0]"),
+            (|d| d.names = vec!["a".into(); 9], "limit is 8"),
+            (|d| d.ports[1].name = "a.b".into(), "ports[1].name"),
+            (|d| d.ports[0].protocol = Protocol::Udp, "only TCP"),
+            (|d| d.ports[0].vips[0].port = 0, "vips[0].port"),
+        ];
+        for (change, wanted) in cases {
+            let mut given = valid();
+            change(&mut given);
+            let why = read(&given).unwrap_err().to_string();
+            assert!(why.contains(wanted), "{why}");
+        }
+    }
+
+    #[test]
+    fn records_survive_the_wire() {
+        let (address, Discovery { names, ports }) = ([192, 0, 2, 1].into(), valid());
+        let task = TaskRecord {
+            framework: "marathon".into(),
+            role: proffer_types::Role::star(),
+            agent: AgentId(1),
+            address,
+            good: true,
+            names,
+            ports: [31_001, 31_000].into_iter().zip(ports).collect(),
+        };
+        for record in [Record::Task(task), Record::Agent { hostname: "n1".into(), address }] {
+            assert_eq!(endpoint_record(to_proto::endpoint_record(7, &record)).unwrap(), record);
+        }
+    }
+}

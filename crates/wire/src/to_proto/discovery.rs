@@ -1,0 +1,60 @@
+//! DNS names, named ports and endpoints.
+
+use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Record, Vip};
+
+use crate::admin::v1 as admin;
+use crate::agent::v1 as agent;
+use crate::common::v1 as pb;
+
+pub(crate) fn discovery(given: &Discovery) -> Option<pb::Discovery> {
+    let ports = given.ports.iter().map(named_port).collect();
+    (!given.is_empty()).then(|| pb::Discovery { names: given.names.clone(), ports })
+}
+
+fn named_port(port: &NamedPort) -> pb::NamedPort {
+    let vip = |vip: &Vip| pb::Vip { name: vip.name.clone(), port: vip.port.into() };
+    pb::NamedPort {
+        name: port.name.clone(),
+        protocol: port.protocol.number().into(),
+        vips: port.vips.iter().map(vip).collect(),
+    }
+}
+
+/// Where a port of a task is reached.
+pub fn endpoint(endpoint: &Endpoint) -> admin::Endpoint {
+    admin::Endpoint {
+        name: endpoint.name.clone(),
+        address: endpoint.address.clone(),
+        port: endpoint.port.into(),
+        protocol: endpoint.protocol.number().into(),
+        dns: endpoint.dns.clone(),
+        healthy: endpoint.healthy,
+        vips: endpoint.vips.clone(),
+    }
+}
+
+/// An entry of the endpoint table.
+pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
+    match record {
+        Record::Agent { hostname, address } => agent::EndpointRecord {
+            id,
+            address: address.to_string(),
+            hostname: hostname.clone(),
+            ..agent::EndpointRecord::default()
+        },
+        Record::Task(task) => agent::EndpointRecord {
+            id,
+            address: task.address.to_string(),
+            hostname: String::new(),
+            framework: task.framework.clone(),
+            role: task.role.as_str().into(),
+            agent_id: task.agent.0,
+            good: task.good,
+            discovery: Some(pb::Discovery {
+                names: task.names.clone(),
+                ports: task.ports.iter().map(|(_, port)| named_port(port)).collect(),
+            }),
+            ports: task.ports.iter().map(|(port, _)| u32::from(*port)).collect(),
+        },
+    }
+}

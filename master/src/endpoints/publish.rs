@@ -1,0 +1,109 @@
+//! Keeps the leader's endpoint table current, and feeds it to agents' sessions.
+//!
+//! The table is derived from a clone of the registry, off the driver's thread. Changes that are committed meanwhile become one
+//! change of the table.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use proffer_types::Epoch;
+use proffer_wire::agent::v1 as pb;
+use tokio::sync::{oneshot, watch};
+
+use super::table::{self, Table};
+use crate::driver::{Handle, State};
+
+/// The shortest pause between two updates of the table.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The pause is at least this multiple of the time that an update took, which bounds its share of a CPU.
+const PAUSE_FACTOR: u32 = 20;
+
+/// The endpoint table of this master. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Publisher {
+    table: Arc<Mutex<Table>>,
+    /// The leadership in which the table was last updated. Also marked as changed when the table changes.
+    epoch: watch::Receiver<Epoch>,
+}
+
+impl Publisher {
+    /// Keeps the table current while this master leads, until it stops.
+    pub(crate) fn start(handle: Handle) -> Self {
+        let (updated, epoch) = watch::channel(Epoch::default());
+        let publisher = Self { table: Arc::default(), epoch };
+        tokio::spawn(publisher.clone().run(handle, updated));
+        publisher
+    }
+
+    async fn run(self, handle: Handle, updated: watch::Sender<Epoch>) {
+        let (mut applied, mut leader) = (handle.feed().changes(), handle.leader());
+        loop {
+            let mut pause = PAUSE_MIN;
+            if let Ok(State { registry, epoch }) = handle.state().await {
+                let publisher = self.clone();
+                let update = tokio::task::spawn_blocking(move || {
+                    let (started, before) = (Instant::now(), publisher.table().entries());
+                    let entries = table::entries(&registry, &before);
+                    (publisher.table().replace(entries), started.elapsed())
+                });
+                let Ok((changed, took)) = update.await else { return };
+                updated.send_if_modified(|last| std::mem::replace(last, epoch) != epoch || changed);
+                pause = pause.max(took * PAUSE_FACTOR);
+            }
+            tokio::time::sleep(pause).await;
+            let woken = tokio::select! {
+                woken = applied.changed() => woken,
+                woken = leader.changed() => woken,
+            };
+            if woken.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// The feed of a session under the leadership `epoch`. It starts when the digest of the agent's table is sent.
+    pub(crate) fn subscribe(&self, epoch: Epoch) -> (oneshot::Sender<u64>, Subscription) {
+        let (start, hello) = oneshot::channel();
+        let queue = VecDeque::new();
+        (start, Subscription { publisher: self.clone(), epoch, hello: Some(hello), digest: None, queue })
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The changes of the table for one agent.
+pub(crate) struct Subscription {
+    publisher: Publisher,
+    epoch: Epoch,
+    hello: Option<oneshot::Receiver<u64>>,
+    /// Of the agent's table after `queue`. `None` if the agent wants no table.
+    digest: Option<u64>,
+    queue: VecDeque<Arc<pb::EndpointTable>>,
+}
+
+impl Subscription {
+    /// The next message; `None` if there will be no more. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<pb::MasterItem> {
+        if let Some(hello) = &mut self.hello {
+            self.digest = hello.await.ok();
+            self.hello = None;
+        }
+        let digest = self.digest.as_mut()?;
+        loop {
+            // A table from an earlier leadership of this master may be older than the agent's.
+            if self.queue.is_empty() && *self.publisher.epoch.borrow_and_update() == self.epoch {
+                let mut table = self.publisher.table();
+                self.queue = table.since(*digest).into();
+                *digest = table.digest();
+            }
+            if let Some(part) = self.queue.pop_front() {
+                let item = pb::master_item::Item::Endpoints(Arc::unwrap_or_clone(part));
+                return Some(pb::MasterItem { item: Some(item) });
+            }
+            self.publisher.epoch.changed().await.ok()?;
+        }
+    }
+}
