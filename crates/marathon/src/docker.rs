@@ -1,0 +1,144 @@
+//! The flags of `docker run` that have an equivalent here.
+
+use crate::invalid::quote;
+use crate::{Docker, Parameter};
+
+const SUPPORTED: &str =
+    "env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs and shm-size";
+const ULIMITS: [&str; 8] = ["core", "cpu", "data", "fsize", "memlock", "nofile", "nproc", "stack"];
+const SIGNALS: [(&str, u32); 9] = [
+    ("HUP", 1),
+    ("INT", 2),
+    ("QUIT", 3),
+    ("ABRT", 6),
+    ("KILL", 9),
+    ("USR1", 10),
+    ("USR2", 12),
+    ("TERM", 15),
+    ("WINCH", 28),
+];
+
+/// The parsed `parameters` of an app. Of a repeated single flag, the last one applies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DockerOptions {
+    /// `env`: names and values.
+    pub env: Vec<(String, String)>,
+    /// `label`: keys and values.
+    pub labels: Vec<(String, String)>,
+    /// `hostname`.
+    pub hostname: Option<String>,
+    /// `user`, which overrides the app's.
+    pub user: Option<String>,
+    /// `workdir`.
+    pub workdir: Option<String>,
+    /// `ulimit`.
+    pub ulimits: Vec<Ulimit>,
+    /// `stop-signal`, as a Linux signal number.
+    pub stop_signal: Option<u32>,
+    /// `pids-limit`.
+    pub pids_limit: Option<u32>,
+    /// `cpuset-cpus`, as in `0-3,6`.
+    pub cpuset: Option<String>,
+    /// `tmpfs`: the path, and the size in bytes if one is given.
+    pub tmpfs: Vec<(String, Option<u64>)>,
+    /// `shm-size`, in bytes.
+    pub shm_bytes: Option<u64>,
+}
+
+/// A resource limit of the container's processes. `u64::MAX` is unlimited.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ulimit {
+    /// The kind, such as `nofile`.
+    pub name: String,
+    /// The soft limit.
+    pub soft: u64,
+    /// The hard limit.
+    pub hard: u64,
+}
+
+impl Docker {
+    /// The parsed parameters. Those that validation refuses are skipped.
+    pub fn options(&self) -> DockerOptions {
+        let mut options = DockerOptions::default();
+        for parameter in &self.parameters {
+            let _ = options.add(parameter);
+        }
+        options
+    }
+}
+
+impl DockerOptions {
+    pub(crate) fn add(&mut self, Parameter { key, value }: &Parameter) -> Result<(), String> {
+        let expected = |form: &str| format!("got {} for {key}, expected {form}", quote(value));
+        let pair = value.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+        match key.as_str() {
+            "env" => self
+                .env
+                .push(pair.filter(|(name, _)| !name.is_empty()).ok_or_else(|| expected("NAME=VALUE"))?),
+            "label" => self.labels.push(pair.unwrap_or_else(|| (value.clone(), String::new()))),
+            "hostname" | "user" | "workdir" | "cpuset-cpus" if value.is_empty() => {
+                return Err(expected("a value"));
+            }
+            "hostname" => self.hostname = Some(value.clone()),
+            "user" => self.user = Some(value.clone()),
+            "workdir" => self.workdir = Some(value.clone()),
+            "cpuset-cpus" => self.cpuset = Some(value.clone()),
+            "ulimit" => self.ulimits.push(ulimit(value).ok_or_else(|| {
+                expected(&format!("KIND=SOFT[:HARD], with one of the kinds {}", ULIMITS.join(", ")))
+            })?),
+            "stop-signal" => {
+                self.stop_signal =
+                    Some(signal(value).ok_or_else(|| expected("a signal such as SIGINT or 2"))?);
+            }
+            "pids-limit" => {
+                let limit = value.parse().ok().filter(|limit| *limit > 0);
+                self.pids_limit = Some(limit.ok_or_else(|| expected("a positive number"))?);
+            }
+            "tmpfs" => self.tmpfs.push(tmpfs(value).ok_or_else(|| expected("/PATH or /PATH:size=64m"))?),
+            "shm-size" => self.shm_bytes = Some(bytes(value).ok_or_else(|| expected("a size such as 64m"))?),
+            _ => {
+                return Err(format!("the Docker parameter {} is not supported; {SUPPORTED} are", quote(key)));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn ulimit(text: &str) -> Option<Ulimit> {
+    let (name, values) = text.split_once('=')?;
+    let (soft, hard) = values.split_once(':').unwrap_or((values, values));
+    let number =
+        |text: &str| if matches!(text, "-1" | "unlimited") { Some(u64::MAX) } else { text.parse().ok() };
+    let (soft, hard) = (number(soft)?, number(hard)?);
+    (ULIMITS.contains(&name) && soft <= hard).then(|| Ulimit { name: name.into(), soft, hard })
+}
+
+fn signal(text: &str) -> Option<u32> {
+    let upper = text.to_ascii_uppercase();
+    let named = SIGNALS.iter().find(|(name, _)| *name == upper.trim_start_matches("SIG"));
+    named.map(|(_, number)| *number).or_else(|| text.parse().ok()).filter(|number| (1..=64).contains(number))
+}
+
+fn tmpfs(text: &str) -> Option<(String, Option<u64>)> {
+    let (path, options) = text.split_once(':').unwrap_or((text, ""));
+    let mut size = None;
+    for option in options.split(',') {
+        match option.strip_prefix("size=") {
+            Some(text) => size = Some(bytes(text)?),
+            // Every memory volume is mounted like this.
+            None if matches!(option, "" | "rw" | "nosuid" | "nodev") => {}
+            None => return None,
+        }
+    }
+    path.starts_with('/').then(|| (path.into(), size))
+}
+
+/// Docker's sizes are binary, whether written `64m`, `64MB` or `64MiB`.
+fn bytes(text: &str) -> Option<u64> {
+    let lower = text.to_ascii_lowercase();
+    let (number, unit) = lower.split_at(lower.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(lower.len()));
+    let power = ["", "k", "m", "g", "t"]
+        .iter()
+        .position(|u| *u == unit.trim_end_matches('b').trim_end_matches('i'))?;
+    Some(number.parse::<crate::Decimal>().ok()?.mul_ceil(1 << (10 * power))).filter(|bytes| *bytes > 0)
+}

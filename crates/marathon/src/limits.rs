@@ -1,0 +1,32 @@
+//! Limits on service definitions. Input past a limit is refused.
+
+/// Instances of one service.
+pub const INSTANCES: u32 = 10_000;
+/// Instances of all services together.
+pub const TOTAL_INSTANCES: u64 = 100_000;
+/// Apps and pods. The same limit applies to groups.
+pub const SERVICES: usize = 10_000;
+/// Segments of an id.
+pub const DEPTH: usize = 16;
+/// Length of an id. A task id adds at most 63 bytes for an app.
+pub const ID_BYTES: usize = 192;
+/// Length of a task id. It also limits the names of a pod's containers.
+pub const TASK_ID_BYTES: usize = 255;
+/// A JSON document.
+pub const DOCUMENT_BYTES: usize = 16 << 20;
+/// The canonical JSON of one app or pod.
+pub const SPEC_BYTES: usize = 256 << 10;
+/// Ports of one instance.
+pub const PORTS: usize = 128;
+/// Health checks of an app.
+pub const HEALTH_CHECKS: usize = 16;
+/// Containers of a pod.
+pub const CONTAINERS: usize = 32;
+/// Constraints of a service.
+pub const CONSTRAINTS: usize = 32;
+/// Dependencies of a service or group.
+pub const DEPENDENCIES: usize = 256;
+/// Length of a constraint's value.
+pub const PATTERN_BYTES: usize = 4096;
+/// The range from which service ports are assigned.
+pub const SERVICE_PORTS: std::ops::RangeInclusive<u16> = 10_000..=20_000;

@@ -1,0 +1,368 @@
+//! One view of apps and pods.
+
+use serde::{Deserialize, Serialize};
+
+use crate::invalid::quote;
+use crate::{
+    App, Backoff, Constraint, Decimal, KillSelection, Labels, NetworkMode, PathId, Pod, Problem, Protocol,
+    Secrets, UnreachableStrategy, UpgradeStrategy,
+};
+
+/// The definition of a service. Stored as `{"app": …}` or `{"pod": …}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[allow(clippy::large_enum_variant, reason = "most services are apps, and a tree shares them behind an Arc")]
+pub enum Spec {
+    /// One container per instance.
+    App(App),
+    /// A group of containers per instance.
+    Pod(Pod),
+}
+
+/// What one instance needs, rounded up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Resources {
+    /// Thousandths of a CPU.
+    pub milli_cpus: u64,
+    /// Memory.
+    pub mem_bytes: u64,
+    /// Disk space.
+    pub disk_bytes: u64,
+}
+
+impl Resources {
+    /// From CPUs and MiB.
+    pub fn new(cpus: Decimal, mem: Decimal, disk: Decimal) -> Self {
+        Self { milli_cpus: cpus.to_milli(), mem_bytes: mem.mib_to_bytes(), disk_bytes: disk.mib_to_bytes() }
+    }
+}
+
+/// A port of an instance. Each one takes one host port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Port<'a> {
+    /// The host port that it requires; 0 for any.
+    pub host_port: u16,
+    /// On a bridge, the port in the container. 0 means the number of the host port.
+    pub container_port: u16,
+    /// The port on the edge proxy; 0 for none, as in pods.
+    pub service_port: u16,
+    /// Its name.
+    pub name: Option<&'a str>,
+    /// TCP, UDP or both.
+    pub protocol: Protocol,
+    /// Its labels.
+    pub labels: &'a Labels,
+    /// The index of its container in a pod; 0 in an app.
+    pub container: usize,
+}
+
+/// The deployment settings in a service's `PROFFER_*` labels. All are off by default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeployPolicy {
+    /// `PROFFER_PROGRESS_DEADLINE`: a deployment fails after this long without progress.
+    pub progress_deadline_ms: Option<u64>,
+    /// `PROFFER_AUTO_REVERT`: a failed deployment is rolled back.
+    pub auto_revert: bool,
+    /// `PROFFER_CANARY`: how many new instances start before a deployment waits for promotion.
+    pub canary: u32,
+    /// `PROFFER_MIN_HEALTHY`: how long a new instance must be healthy before it counts.
+    pub min_healthy_ms: u64,
+}
+
+impl DeployPolicy {
+    pub(crate) const LABELS: [&str; 4] =
+        ["PROFFER_PROGRESS_DEADLINE", "PROFFER_AUTO_REVERT", "PROFFER_CANARY", "PROFFER_MIN_HEALTHY"];
+
+    /// The policy, and a problem for each label that was skipped because it is malformed.
+    pub(crate) fn parse(labels: &Labels) -> (Self, Vec<Problem>) {
+        let mut problems = Vec::new();
+        let mut read = |index: usize, expected: &str, parse: fn(&str) -> Option<u64>| {
+            let key = Self::LABELS[index];
+            let text = labels.get(key)?;
+            let value = parse(text.trim());
+            if value.is_none() {
+                problems.push(Problem::new(
+                    format!("/labels/{key}"),
+                    format!("got {}, expected {expected}", quote(text)),
+                ));
+            }
+            value
+        };
+        let policy = Self {
+            progress_deadline_ms: read(0, "a duration such as 10m", |text| {
+                duration_ms(text).filter(|ms| *ms > 0)
+            }),
+            auto_revert: read(1, "true or false", |text| {
+                text.to_lowercase().parse::<bool>().ok().map(u64::from)
+            }) == Some(1),
+            canary: read(2, "a number of instances", |text| text.parse::<u16>().ok().map(u64::from))
+                .unwrap_or(0) as u32,
+            min_healthy_ms: read(3, "a duration such as 10s", duration_ms).unwrap_or(0),
+        };
+        (policy, problems)
+    }
+}
+
+/// A duration such as `1m30s`, or a number of seconds. At most a year.
+fn duration_ms(text: &str) -> Option<u64> {
+    let ms = match text.parse::<Decimal>() {
+        Ok(seconds) => seconds.to_milli(),
+        Err(_) => u64::try_from(text.parse::<jiff::SignedDuration>().ok()?.as_millis()).ok()?,
+    };
+    (ms <= 365 * 86_400_000).then_some(ms)
+}
+
+/// Evaluates the first expression for an app and the second for a pod.
+macro_rules! either {
+    ($spec:expr, $it:ident => $both:expr) => {
+        either!($spec, $it => $both, $both)
+    };
+    ($spec:expr, $it:ident => $app:expr, $pod:expr) => {
+        match $spec {
+            Spec::App($it) => $app,
+            Spec::Pod($it) => $pod,
+        }
+    };
+}
+
+impl Spec {
+    /// The app, if this is one.
+    pub fn as_app(&self) -> Option<&App> {
+        if let Self::App(app) = self { Some(app) } else { None }
+    }
+
+    /// The pod, if this is one.
+    pub fn as_pod(&self) -> Option<&Pod> {
+        if let Self::Pod(pod) = self { Some(pod) } else { None }
+    }
+
+    /// The canonical JSON, without a version.
+    pub fn to_json(&self) -> serde_json::Value {
+        either!(self, it => serde_json::to_value(it)).expect("all keys are strings")
+    }
+
+    /// The service's path.
+    pub fn id(&self) -> &PathId {
+        either!(self, it => &it.id)
+    }
+
+    /// How many instances to keep running.
+    pub fn instances(&self) -> u32 {
+        either!(self, it => it.instances, it.scaling.instances)
+    }
+
+    /// Changes the number of instances.
+    pub fn set_instances(&mut self, instances: u32) {
+        either!(self, it => it.instances = instances, it.scaling.instances = instances);
+    }
+
+    /// What one instance needs. For a pod, the sum of its containers, each rounded up.
+    pub fn resources(&self) -> Resources {
+        match self {
+            Self::App(app) => Resources::new(app.cpus, app.mem, app.disk),
+            Self::Pod(pod) => pod.containers.iter().fold(Resources::default(), |sum, container| {
+                let one = Resources::new(
+                    container.resources.cpus,
+                    container.resources.mem,
+                    container.resources.disk,
+                );
+                Resources {
+                    milli_cpus: sum.milli_cpus.saturating_add(one.milli_cpus),
+                    mem_bytes: sum.mem_bytes.saturating_add(one.mem_bytes),
+                    disk_bytes: sum.disk_bytes.saturating_add(one.disk_bytes),
+                }
+            }),
+        }
+    }
+
+    /// Whether instances run in a bridge network.
+    pub fn is_bridge(&self) -> bool {
+        either!(self, it => &it.networks).iter().any(|network| network.mode == NetworkMode::Bridge)
+    }
+
+    /// The ports in the order of `PORT0`, `PORT1` and `portIndex`. For a pod, container by container.
+    pub fn ports(&self) -> Vec<Port<'_>> {
+        either!(self, it => it.ports())
+    }
+
+    /// Where it may run.
+    pub fn constraints(&self) -> &[Constraint] {
+        either!(self, it => &it.constraints, &it.scheduling.placement.constraints)
+    }
+
+    /// The role whose resources it uses. Never empty in a tree.
+    pub fn role(&self) -> &str {
+        either!(self, it => &it.role)
+    }
+
+    pub(crate) fn set_role(&mut self, role: String) {
+        either!(self, it => it.role = role);
+    }
+
+    /// The `acceptedResourceRoles` as written. Empty means unreserved resources and those of its own role.
+    pub fn accepted_roles(&self) -> &[String] {
+        either!(self, it => it.accepted_resource_roles.as_deref().unwrap_or_default(), &it.scheduling.placement.accepted_resource_roles)
+    }
+
+    /// Whether it may use resources reserved for `role`, or unreserved ones if `role` is `*`.
+    pub fn accepts(&self, role: &str) -> bool {
+        match self.accepted_roles() {
+            [] => role == "*" || role == self.role(),
+            roles => roles.iter().any(|accepted| accepted == role),
+        }
+    }
+
+    /// The bounds of a rolling deployment.
+    pub fn upgrade_strategy(&self) -> UpgradeStrategy {
+        either!(self, it => it.upgrade_strategy, it.scheduling.upgrade)
+    }
+
+    /// The launch delay after failures.
+    pub fn backoff(&self) -> Backoff {
+        either!(self, it => Backoff { backoff: it.backoff_seconds, backoff_factor: it.backoff_factor, max_launch_delay: it.max_launch_delay_seconds }, it.scheduling.backoff)
+    }
+
+    /// When instances on unreachable agents are replaced.
+    pub fn unreachable_strategy(&self) -> UnreachableStrategy {
+        either!(self, it => it.unreachable_strategy, it.scheduling.unreachable_strategy)
+    }
+
+    /// Which instances stop first.
+    pub fn kill_selection(&self) -> KillSelection {
+        either!(self, it => it.kill_selection, it.scheduling.kill_selection)
+    }
+
+    /// Whether any container has a health check.
+    pub fn has_health_checks(&self) -> bool {
+        either!(self, it => !it.health_checks.is_empty(), it.containers.iter().any(|c| c.health_check.is_some()))
+    }
+
+    /// Whether deployments wait for a readiness check. Pods have none.
+    pub fn has_readiness_checks(&self) -> bool {
+        self.as_app().is_some_and(|app| !app.readiness_checks.is_empty())
+    }
+
+    /// Its own dependencies, without those of its groups. Pods have none.
+    pub fn dependencies(&self) -> &[PathId] {
+        self.as_app().map_or(&[], |app| &app.dependencies)
+    }
+
+    /// The service's labels.
+    pub fn labels(&self) -> &Labels {
+        either!(self, it => &it.labels)
+    }
+
+    /// The secrets that it declares.
+    pub fn secrets(&self) -> &Secrets {
+        either!(self, it => &it.secrets)
+    }
+
+    /// The deployment settings in its labels.
+    pub fn policy(&self) -> DeployPolicy {
+        DeployPolicy::parse(self.labels()).0
+    }
+
+    /// Whether instances of `old` must be replaced to become instances of `new`.
+    ///
+    /// No task can notice the number of instances, the upgrade strategy, the kill selection, the backoff, the
+    /// dependencies or the unreachable strategy.
+    pub fn needs_restart(old: &Spec, new: &Spec) -> bool {
+        match (old, new) {
+            (Self::App(old), Self::App(new)) => {
+                *old != App {
+                    instances: old.instances,
+                    upgrade_strategy: old.upgrade_strategy,
+                    kill_selection: old.kill_selection,
+                    backoff_seconds: old.backoff_seconds,
+                    backoff_factor: old.backoff_factor,
+                    max_launch_delay_seconds: old.max_launch_delay_seconds,
+                    dependencies: old.dependencies.clone(),
+                    unreachable_strategy: old.unreachable_strategy,
+                    ..new.clone()
+                }
+            }
+            (Self::Pod(old), Self::Pod(new)) => {
+                let placement = new.scheduling.placement.clone();
+                let scheduling = crate::Scheduling { placement, ..old.scheduling };
+                *old != Pod { scaling: old.scaling, scheduling, ..new.clone() }
+            }
+            _ => true,
+        }
+    }
+}
+
+impl Backoff {
+    /// The delay after `failures` failures in a row, in milliseconds.
+    pub fn delay_ms(&self, failures: u32) -> u64 {
+        // Nanoseconds keep the rounding of each step far below a millisecond.
+        let most = self.max_launch_delay.mul_floor(1_000_000_000);
+        let mut delay = if failures == 0 { 0 } else { self.backoff.mul_floor(1_000_000_000) };
+        for _ in 1..failures.min(10_000) {
+            if delay >= most {
+                break;
+            }
+            delay = self.backoff_factor.mul_floor(delay);
+        }
+        delay.min(most) / 1_000_000
+    }
+}
+
+impl App {
+    /// See [`Spec::ports`].
+    pub fn ports(&self) -> Vec<Port<'_>> {
+        let defined = self.port_definitions.iter().flatten().map(|port| Port {
+            host_port: if self.require_ports { port.port } else { 0 },
+            container_port: 0,
+            service_port: port.port,
+            name: port.name.as_deref(),
+            protocol: port.protocol,
+            labels: &port.labels,
+            container: 0,
+        });
+        let mapped = self.port_mappings().iter().map(|port| Port {
+            host_port: port.host_port.unwrap_or(0),
+            container_port: port.container_port,
+            service_port: port.service_port,
+            name: port.name.as_deref(),
+            protocol: port.protocol,
+            labels: &port.labels,
+            container: 0,
+        });
+        defined.chain(mapped).collect()
+    }
+}
+
+impl Pod {
+    /// See [`Spec::ports`].
+    pub fn ports(&self) -> Vec<Port<'_>> {
+        let mut ports = Vec::new();
+        for (container, definition) in self.containers.iter().enumerate() {
+            ports.extend(definition.endpoints.iter().map(|endpoint| {
+                Port {
+                    host_port: endpoint.host_port.unwrap_or(0),
+                    container_port: endpoint.container_port.unwrap_or(0),
+                    service_port: 0,
+                    name: Some(&endpoint.name),
+                    protocol: (endpoint.protocol.iter().copied())
+                        .reduce(|a, b| if a == b { a } else { Protocol::Both })
+                        .unwrap_or_default(),
+                    labels: &endpoint.labels,
+                    container,
+                }
+            }));
+        }
+        ports
+    }
+}
+
+impl From<App> for Spec {
+    fn from(app: App) -> Self {
+        Self::App(app)
+    }
+}
+
+impl From<Pod> for Spec {
+    fn from(pod: Pod) -> Self {
+        Self::Pod(pod)
+    }
+}
