@@ -269,7 +269,8 @@ impl Config {
         let own = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let masters = self.masters().into_iter().map(|(_, address)| address);
         let peers = self.peers.iter().map(|(_, address)| address.clone());
-        masters.chain(peers).chain([own.trim().to_owned()]).chain(self.web_hosts.iter().cloned()).collect()
+        let names = self.web_hosts.iter().cloned().chain(CLUSTER_NAMES.map(str::to_owned));
+        masters.chain(peers).chain([own.trim().to_owned()]).chain(names).collect()
     }
 
     /// The hosts by which others reach this master, for its certificate.
@@ -280,7 +281,7 @@ impl Config {
         };
         let own = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let mut names = vec![host(&self.advertise), host(&self.listen.to_string()), own.trim().to_owned()];
-        names.extend(self.web_hosts.iter().cloned());
+        names.extend(self.web_hosts.iter().cloned().chain(CLUSTER_NAMES.map(str::to_owned)));
         let is_name = |name: &String| {
             let name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
             name.parse::<IpAddr>().is_ok_and(|address| !address.is_unspecified())
@@ -325,6 +326,9 @@ impl Flags {
         .into()
     }
 }
+
+/// The names under which tasks find the masters in the cluster's DNS.
+const CLUSTER_NAMES: [&str; 3] = ["leader.mesos", "master.mesos", "marathon.mesos"];
 
 fn parse_names(text: &str) -> Result<Vec<String>, String> {
     let names = bare(text).split(',').map(str::trim).filter(|name| !name.is_empty());

@@ -29,6 +29,7 @@ mod messages;
 mod metrics;
 mod nodes;
 mod offers;
+mod proxy;
 mod python;
 mod recovery;
 mod refusals;

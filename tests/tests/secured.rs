@@ -61,7 +61,7 @@ async fn run_as(secured: &Secured, token: &Token, args: &[&str]) -> Ran {
 }
 
 /// Gives keys to a cluster of three masters. Returns the administrator's token.
-async fn secure(cluster: &Cluster) -> String {
+pub(super) async fn secure(cluster: &Cluster) -> String {
     let begun = good(on_master(cluster, 0, &["init"]).await);
     let join = tokens(&begun, "pfj_").remove(0);
     for other in [1, 2] {

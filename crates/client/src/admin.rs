@@ -490,6 +490,15 @@ impl AdminClient {
         self.known(|known| known.leader.clone())
     }
 
+    /// Makes the next call try this master first.
+    pub(crate) fn try_first(&self, master: &str) {
+        self.known(|known| known.leader = Some(master.to_owned()));
+    }
+
+    pub(crate) fn deadline(&self) -> Duration {
+        self.deadline
+    }
+
     /// The cluster that a stream told of.
     pub(crate) fn seen_cluster(&self, cluster: &str) {
         if let Ok(cluster) = cluster.parse::<ClusterId>() {

@@ -4,6 +4,7 @@
 //!   was lost, and acknowledges task statuses once the framework has processed them.
 //! - [`executor`] is for programs that run a framework's tasks on the nodes.
 //! - [`AdminClient`] lists tasks, agents and frameworks, kills tasks, and reads output.
+//! - [`api`] lets a framework serve an HTTP API through the masters, and clients call it.
 //! - [`credentials`] tell masters who this is. With the variable `PROFFER_TOKEN` a program needs to do nothing.
 //! - [`leader`] tells which master leads.
 //! - [`core`] is the state machine behind [`Scheduler`], without clocks and sockets. Most programs do not need it.
@@ -26,6 +27,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod api;
 mod change;
 pub mod channel;
 mod convert;

@@ -17,7 +17,7 @@ use crate::core::{
 };
 use crate::credentials::{self, Credentials};
 use crate::driver::{Command, Delivered, Driver};
-use crate::leader::watch_leader_as;
+use crate::leader::{Leader, watch_leader_as};
 
 /// Length of the queue between the driver and [`EventStream`].
 const EVENTS_WAITING: usize = 64;
@@ -120,9 +120,9 @@ impl Scheduler {
         };
         let source = given.clone();
         let leader = watch_leader_as(masters, move || credentials::or_own(source.as_ref()).map_err(drop));
-        tokio::spawn(Driver::new(core, commands_in, events_out, identity_out, leader, given).run());
+        tokio::spawn(Driver::new(core, commands_in, events_out, identity_out, leader.clone(), given).run());
 
-        let handle = Handle { commands: commands.clone(), identity: identity.clone(), admin };
+        let handle = Handle { commands: commands.clone(), identity: identity.clone(), leader, admin };
         let stream = EventStream { events, commands, waiting: None, tasks: BTreeMap::new(), ended: None };
         let known = async { identity.wait_for(Option::is_some).await.is_ok() };
         match tokio::time::timeout(options.connect_timeout, known).await {
@@ -144,7 +144,8 @@ impl Scheduler {
 #[derive(Clone, Debug)]
 pub struct Handle {
     commands: mpsc::Sender<Command>,
-    identity: watch::Receiver<Option<Identity>>,
+    pub(crate) identity: watch::Receiver<Option<Identity>>,
+    pub(crate) leader: watch::Receiver<Option<Leader>>,
     /// For what is done in running tasks.
     pub(crate) admin: AdminClient,
 }

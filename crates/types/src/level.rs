@@ -5,7 +5,7 @@
 //! level in force. It rises when an operator finishes an upgrade, and never falls: from then on, programs of earlier
 //! versions refuse the log.
 
-use crate::access::{AccessOrder, Policy};
+use crate::access::{AccessOrder, Action, Policy};
 use crate::command::{Command, Operation};
 
 /// The level of every log that was written before there were levels.
@@ -45,6 +45,7 @@ impl Command {
                 {
                     V0_3
                 }
+                AccessOrder::Audited { action: Action::CallFramework, .. } => V0_3,
                 _ => ACCESS,
             },
             // Proposed only when every master has said that it knows the new level.

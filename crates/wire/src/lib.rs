@@ -18,6 +18,7 @@ pub mod journal;
 pub mod log;
 pub mod malformed;
 pub mod messages;
+mod principal;
 pub mod record;
 pub mod rows;
 #[cfg(feature = "rpc")]

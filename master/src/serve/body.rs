@@ -63,6 +63,33 @@ impl Budget {
     }
 }
 
+/// Bytes that count towards a budget until this is dropped.
+pub(crate) struct Held {
+    budget: Budget,
+    bytes: usize,
+}
+
+impl Held {
+    pub(super) fn new(budget: Budget) -> Self {
+        Self { budget, bytes: 0 }
+    }
+
+    /// Counts more bytes, if there is room for them.
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Status> {
+        if !self.budget.take(bytes) {
+            return Err(status::busy("BUSY", "too many large requests are in flight".into(), RETRY_MS));
+        }
+        self.bytes += bytes;
+        Ok(())
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.budget.give(self.bytes);
+    }
+}
+
 /// A request's body that ends with a status where a limit is passed.
 pub(crate) struct Limited {
     inner: Incoming,

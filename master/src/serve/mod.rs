@@ -10,6 +10,7 @@ mod body;
 mod gate;
 mod listing;
 pub(crate) mod pack;
+pub(crate) mod proxy;
 mod relay;
 mod rpc;
 mod scheduler;
@@ -35,6 +36,7 @@ use proffer_types::{Action, Caller, Denied, Object, Rights, Sight};
 use proffer_wire::access::v1::access_service_server::AccessServiceServer;
 use proffer_wire::admin::v1::admin_service_server::AdminServiceServer;
 use proffer_wire::agent::v1::agent_service_server::AgentServiceServer;
+use proffer_wire::proxy::v1::proxy_service_server::ProxyServiceServer;
 use proffer_wire::scheduler::v1::scheduler_service_server::SchedulerServiceServer;
 use proffer_wire::status;
 use tokio::sync::Notify;
@@ -49,8 +51,9 @@ use tower::ServiceExt;
 use crate::audit::Audit;
 use crate::driver::{Handle, Leader};
 use crate::security::{self, Keeper, Party, Proof, Security, Stranger, Used};
-use crate::web::{FORWARDED, Web};
+use crate::web::{FORWARDED, Web, service};
 pub(crate) use admin::Admin;
+pub(crate) use body::Held;
 use body::{Budget, Limited};
 pub(crate) use gate::Gate;
 pub use rpc::{Class, Rpc};
@@ -111,6 +114,16 @@ impl Connection {
     /// Where the call comes from: the browser, if another master passes on what that asks.
     pub(crate) fn from(&self) -> IpAddr {
         self.from
+    }
+
+    /// The same call from another address.
+    pub(crate) fn at(&self, from: IpAddr) -> Self {
+        Self { from, ..self.clone() }
+    }
+
+    /// Counts a request's body towards the memory limits of this connection and of the server.
+    pub(crate) fn held(&self) -> Held {
+        Held::new(self.budget.clone())
     }
 
     /// The token by which an account has proved itself.
@@ -188,13 +201,16 @@ impl Server {
         let agent = agent::Agents::new(handle.clone(), keeper.clone(), keys, audit.clone());
         let admin = Admin::new(handle.clone(), audit.clone());
         let gate = Gate::new();
-        let web = Web::new(handle, security.clone(), admin.clone(), gate.clone(), hosts, masters);
+        let proxy = proxy::Proxy::new(handle.clone(), audit.clone());
+        let web =
+            Web::new(handle, security.clone(), admin.clone(), proxy.clone(), gate.clone(), hosts, masters);
         let most = Rpc::ALL.iter().map(|rpc| rpc.bytes_max()).max().unwrap_or_default();
         let routes = Routes::new(health().await)
             .add_service(SchedulerServiceServer::new(scheduler).max_decoding_message_size(most))
             .add_service(AgentServiceServer::new(agent).max_decoding_message_size(most))
             .add_service(AdminServiceServer::new(admin).max_decoding_message_size(most))
             .add_service(AccessServiceServer::new(access).max_decoding_message_size(most))
+            .add_service(ProxyServiceServer::new(proxy).max_decoding_message_size(most))
             .add_service(reflection().build_v1().expect("our descriptors are valid"))
             .add_service(reflection().build_v1alpha().expect("our descriptors are valid"))
             .into_axum_router();
@@ -240,7 +256,8 @@ impl Server {
         headers: &HeaderMap,
         connection: &Connection,
     ) -> Result<Connection, Status> {
-        let token = shown_token(headers);
+        let token = service::Route::of(path).and_then(|_| service::marathon_token(headers));
+        let token = token.or_else(|| shown_token(headers));
         let party = self.security.identify(&connection.proof, token.as_deref(), connection.from);
         if party.as_ref().is_ok_and(|party| party.rights == Rights::Tolerated) {
             self.security.note_plain(connection.from, path);
@@ -423,6 +440,7 @@ async fn health() -> HealthServer<impl Health> {
     reporter.set_serving::<AgentServiceServer<agent::Agents>>().await;
     reporter.set_serving::<AdminServiceServer<admin::Admin>>().await;
     reporter.set_serving::<AccessServiceServer<access::Access>>().await;
+    reporter.set_serving::<ProxyServiceServer<proxy::Proxy>>().await;
     server
 }
 
@@ -435,6 +453,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         AgentServiceServer::<agent::Agents>::NAME,
         AdminServiceServer::<admin::Admin>::NAME,
         AccessServiceServer::<access::Access>::NAME,
+        ProxyServiceServer::<proxy::Proxy>::NAME,
     ];
     let builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proffer_wire::DESCRIPTORS)

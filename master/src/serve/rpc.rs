@@ -138,6 +138,12 @@ rpcs! {
     PruneImages = "/proffer.admin.v1.AdminService/PruneImages",
     /// Which master leads.
     WatchLeader = "/proffer.admin.v1.AdminService/WatchLeader",
+    /// The requests to a framework's API, and its responses.
+    ServeApi = "/proffer.proxy.v1.ProxyService/Serve",
+    /// A request to a framework's API.
+    CallApi = "/proffer.proxy.v1.ProxyService/Call",
+    /// Whether a framework serves its API.
+    GetService = "/proffer.proxy.v1.ProxyService/GetService",
     /// Whether the master serves.
     HealthCheck = "/grpc.health.v1.Health/Check",
     /// The same, as a stream.
@@ -156,7 +162,7 @@ pub enum Class {
     /// Launches and operators' changes.
     Write,
     Read,
-    /// What lasts as long as its caller wants: bounded by the connections to agents that a master carries.
+    /// What lasts as long as its caller wants: bounded by the connections to agents and frameworks that a master carries.
     Carried,
 }
 
@@ -177,6 +183,8 @@ impl Rpc {
             | Self::UpdateFramework
             | Self::Teardown => Action::RunFramework,
             Self::Session | Self::Data | Self::GetSecrets => Action::ActAsAgent,
+            Self::ServeApi => Action::RunFramework,
+            Self::CallApi | Self::GetService => Action::CallFramework,
             Self::Join => Action::Join,
             Self::PrepareKeys => Action::ActAsMaster,
             Self::ChangeAccess | Self::GetAccess => Action::ChangeAccess,
@@ -253,6 +261,7 @@ impl Rpc {
             | Self::GetAccess
             | Self::CheckAccess
             | Self::Explain
+            | Self::GetService
             | Self::ReadLogs
             | Self::WatchEvents
             | Self::SaveSnapshot
@@ -264,7 +273,7 @@ impl Rpc {
             | Self::PullImage
             | Self::PruneImages
             | Self::WatchUsage => Class::Read,
-            Self::WriteFiles => Class::Carried,
+            Self::WriteFiles | Self::ServeApi | Self::CallApi => Class::Carried,
             Self::Subscribe
             | Self::Decline
             | Self::Suppress
@@ -291,6 +300,7 @@ impl Rpc {
         match self {
             Self::Accept => ACCEPT_BYTES_MAX,
             Self::Session => SESSION_BYTES_MAX,
+            Self::CallApi => proffer_client::api::BODY_BYTES_MAX + BYTES_MAX,
             _ => BYTES_MAX,
         }
     }
@@ -303,6 +313,7 @@ impl Rpc {
                 | Self::Data
                 | Self::Exec
                 | Self::Attach
+                | Self::ServeApi
                 | Self::WriteFiles
                 | Self::Reflection
                 | Self::ReflectionAlpha
@@ -321,6 +332,7 @@ impl Rpc {
                 | Self::ReadFiles
                 | Self::WatchUsage
                 | Self::PullImage
+                | Self::CallApi
                 | Self::WatchLeader
                 | Self::HealthWatch
         );
@@ -344,6 +356,8 @@ impl Rpc {
                     | Self::WriteFiles
                     | Self::PullImage
                     | Self::PruneImages
+                    | Self::ServeApi
+                    | Self::CallApi
                     | Self::ChangeMasters
             )
     }

@@ -26,22 +26,24 @@ use tokio_stream::wrappers::ReceiverStream;
 use tracing::debug;
 
 use super::Web;
+use super::service::Route;
 use crate::driver::Handle;
 use crate::security::{Proof, Tls};
 use crate::serve::Connection;
+use crate::serve::proxy::STALL;
 
 /// Marks a request that another master has sent on, and has the address from which it came. It is never sent on again: two
 /// masters may each take the other for the leader.
 pub(crate) const FORWARDED: HeaderName = HeaderName::from_static(RELAYED_FROM);
-/// How long the leader may take to accept a connection, and then to answer.
+/// How long the leader may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often it is looked whether the leader has changed.
 const LOOK: Duration = Duration::from_millis(500);
 /// A header of every answer that a master gives.
 pub(super) const MARK: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 /// Of the caller's connection, or checked already.
-const DROPPED: [&str; 9] = [
+const DROPPED: [&str; 10] = [
+    "expect",
     "connection",
     "keep-alive",
     "te",
@@ -69,6 +71,7 @@ pub(super) async fn to_leader(
     caller: &Connection,
     request: &Parts,
     body: Bytes,
+    patience: Duration,
 ) -> Forwarded {
     let handle = &web.handle;
     let security = web.security.current();
@@ -94,7 +97,7 @@ pub(super) async fn to_leader(
     let forwarded = forwarded.header(header::HOST, leader).header(FORWARDED, caller.from().to_string());
     let Ok(forwarded) = forwarded.body(Full::new(body)) else { return Forwarded::NotSent };
     let answer = tokio::select! {
-        answer = timeout(ANSWER_TIMEOUT, sender.send_request(forwarded)) => answer,
+        answer = timeout(patience, sender.send_request(forwarded)) => answer,
         () = has_changed(handle, leader) => return Forwarded::Unanswered,
     };
     let Ok(Ok(response)) = answer else { return Forwarded::Unanswered };
@@ -109,19 +112,25 @@ pub(super) async fn to_leader(
         }
     }
     let (pieces, stream) = mpsc::channel(4);
-    let (handle, leader) = (handle.clone(), leader.to_owned());
+    let (handle, leader, hang_up) = (handle.clone(), leader.to_owned(), caller.hang_up());
+    // As on the leader, a client of a framework's API is cut off if it stops reading.
+    let stall = if Route::of(request.uri.path()).is_some() { STALL } else { Duration::MAX };
     tokio::spawn(async move {
         let copy = async {
-            while let Some(Ok(frame)) = body.frame().await {
-                if let Ok(data) = frame.into_data()
-                    && pieces.send(Ok(data)).await.is_err()
-                {
+            while let Some(frame) = body.frame().await {
+                // An error is passed on, so that the client does not take a truncated body for a complete one.
+                let piece =
+                    frame.map(|frame| frame.into_data().unwrap_or_default()).map_err(io::Error::other);
+                let is_last = piece.is_err();
+                let Ok(sent) = timeout(stall, pieces.send(piece)).await else { return hang_up.notify_one() };
+                if sent.is_err() || is_last {
                     return;
                 }
             }
         };
         tokio::select! {
             () = copy => {}
+            () = pieces.closed() => {}
             // Whoever follows a stream connects again, and gets to the new leader.
             () = has_changed(&handle, &leader) => drop(pieces.send(Err(io::ErrorKind::ConnectionAborted.into())).await),
         }

@@ -20,6 +20,7 @@ mod problem;
 mod query;
 mod routes;
 mod run;
+pub(crate) mod service;
 mod session;
 mod sort;
 mod token;
@@ -48,6 +49,7 @@ use crate::driver::Handle;
 use crate::meter::Meter;
 use crate::security::{Proof, Security};
 use crate::seen::Seen;
+use crate::serve::proxy::Proxy;
 use crate::serve::{Admin, Connection, Gate};
 pub(crate) use forward::FORWARDED;
 use forward::Forwarded;
@@ -66,6 +68,8 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const TASK_BYTES_MAX: usize = 512 << 10;
 /// How long it may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the leader may take to respond to a forwarded request.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many leaders are tried in turn.
 const FORWARDS_MAX: usize = 3;
 /// Time between the two measurements of a usage (milliseconds), the shortest that agents take.
@@ -77,6 +81,7 @@ pub(crate) struct Web {
     handle: Handle,
     security: Security,
     admin: Admin,
+    proxy: Proxy,
     gate: Gate,
     hosts: Arc<Hosts>,
     /// As configured.
@@ -121,6 +126,7 @@ impl Web {
         handle: Handle,
         security: Security,
         admin: Admin,
+        proxy: Proxy,
         gate: Gate,
         hosts: &[String],
         masters: &[(u64, String)],
@@ -131,6 +137,7 @@ impl Web {
             handle,
             security,
             admin,
+            proxy,
             gate,
             hosts,
             masters: masters.into(),
@@ -171,6 +178,9 @@ impl Web {
                 let frame = self.frame(identified.as_ref().ok()).await;
                 pages::problem_page(&problem, frame.as_ref())
             }
+            Err(problem) if service::Route::of(parts.uri.path()).is_some() => {
+                service::problem_response(&problem)
+            }
             Err(problem) => problem.response(),
         };
         let headers = response.headers_mut();
@@ -206,6 +216,9 @@ impl Web {
         if let Some(name) = parts.uri.path().strip_prefix("/ui/assets/") {
             return pages::asset(name);
         }
+        if let Some(route) = service::Route::of(parts.uri.path()) {
+            return Box::pin(service::serve(self, &route, parts, body, connection, identified)).await;
+        }
         let signs_in = parts.method == Method::POST && parts.uri.path() == session::SIGN_IN;
         let caller = match identified {
             // The form has the token.
@@ -239,7 +252,7 @@ impl Web {
         let is_forwarded = parts.headers.contains_key(forward::FORWARDED);
         for _ in 0..FORWARDS_MAX {
             let Some(address) = leader.filter(|_| !is_forwarded) else { break };
-            match forward::to_leader(self, &address, connection, parts, body.clone()).await {
+            match forward::to_leader(self, &address, connection, parts, body.clone(), ANSWER_TIMEOUT).await {
                 Forwarded::Answered(response) => return Ok(response),
                 Forwarded::Unanswered if parts.method == Method::POST => {
                     let problem =

@@ -66,6 +66,8 @@ actions! {
     Maintain = 20 "maintain",
     /// Be a master of the cluster.
     ActAsMaster = 21 "master.run",
+    /// Send a request to a framework's API. The framework decides what the caller may do there.
+    CallFramework = 22 "framework.call",
 }
 
 /// How far a policy goes with an action.
@@ -97,7 +99,7 @@ impl Policy {
             (A::ReadOutput | A::EnterTask | A::KillTask | A::EndFramework, Operator | Admin) => Reach::All,
             (A::ChangeSecret | A::ChangeAgents, Operator | Admin) => Reach::All,
             (A::ChangeMasters | A::ChangeAccess, Admin) => Reach::All,
-            (A::Ask | A::Reflect | A::Join, _) => Reach::All,
+            (A::Ask | A::Reflect | A::Join | A::CallFramework, _) => Reach::All,
             (
                 A::RunFramework
                 | A::Launch

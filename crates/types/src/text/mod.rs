@@ -27,7 +27,7 @@ pub fn bare(text: &str) -> &str {
 }
 
 /// `text` in backquotes for a message: shortened, with control characters written out.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     const SHOWN_MAX: usize = 80;
     let shown: String = text.chars().take(SHOWN_MAX).flat_map(char::escape_debug).collect();
     let shown = shown.replace("\\\"", "\"").replace("\\'", "'");

@@ -112,7 +112,7 @@ impl Dice {
             12 => AccessOrder::PutSecret(self.secret()),
             13 => AccessOrder::DeleteSecret { role: self.role(), name: account },
             _ => AccessOrder::Audited {
-                action: self.of(&Action::ALL[..self.known([0, 0, 0, 20, 21, Action::ALL.len()])]),
+                action: self.of(&Action::ALL[..self.known([0, 0, 0, 20, 21, 21])]),
                 object: self.text(),
             },
         }
