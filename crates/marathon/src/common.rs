@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::Error as _;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error as _, Expected, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::Decimal;
+use crate::invalid::quote;
 
 /// Labels of a service, container, port or network.
 pub type Labels = BTreeMap<String, String>;
@@ -32,7 +34,10 @@ impl<'de> Deserialize<'de> for EnvValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Value::deserialize(deserializer)? {
             Value::String(text) => Ok(Self::Text(text)),
-            value @ (Value::Number(_) | Value::Bool(_)) => Ok(Self::Text(value.to_string())),
+            // A fraction is refused: 1.10 would become 1.1.
+            value @ (Value::Number(_) | Value::Bool(_)) if !value.is_f64() => {
+                Ok(Self::Text(value.to_string()))
+            }
             value => match value["secret"].as_str() {
                 Some(secret) => Ok(Self::Secret { secret: secret.into() }),
                 None => Err(D::Error::custom(r#"expected a string or {"secret": NAME}"#)),
@@ -226,15 +231,29 @@ impl Serialize for UnreachableStrategy {
 
 impl<'de> Deserialize<'de> for UnreachableStrategy {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match Value::deserialize(deserializer)? {
-            Value::String(text) if text.eq_ignore_ascii_case("disabled") => Ok(Self::Disabled),
-            value @ Value::Object(_) => {
-                UnreachableTimes::deserialize(value).map(Self::Enabled).map_err(D::Error::custom)
+        struct Either;
+
+        impl<'de> Visitor<'de> for Either {
+            type Value = UnreachableStrategy;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(r#""disabled" or {"inactiveAfterSeconds": N, "expungeAfterSeconds": N}"#)
             }
-            _ => Err(D::Error::custom(
-                r#"expected "disabled" or {"inactiveAfterSeconds": N, "expungeAfterSeconds": N}"#,
-            )),
+
+            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Self::Value, E> {
+                if text.eq_ignore_ascii_case("disabled") {
+                    return Ok(UnreachableStrategy::Disabled);
+                }
+                Err(E::custom(format!("got {}, expected {}", quote(text), &self as &dyn Expected)))
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
+                UnreachableTimes::deserialize(MapAccessDeserializer::new(map))
+                    .map(UnreachableStrategy::Enabled)
+            }
         }
+
+        deserializer.deserialize_any(Either)
     }
 }
 

@@ -4,6 +4,16 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+/// Marathon's codes for type errors, by the end of the message. Clients match on them.
+const CODES: [(&str, &str); 6] = [
+    ("expected a string", "error.expected.jsstring"),
+    ("expected a number", "error.expected.jsnumber"),
+    ("expected true or false", "error.expected.jsboolean"),
+    ("expected an array", "error.expected.jsarray"),
+    ("expected an object", "error.expected.jsobject"),
+    ("is required", "error.path.missing"),
+];
+
 /// The stage at which input was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidKind {
@@ -71,9 +81,17 @@ impl Invalid {
         if self.kind == InvalidKind::Json { 400 } else { 422 }
     }
 
-    /// Marathon's error body.
+    /// Marathon's error body. In `errors`, a code such as `error.expected.jsstring` may precede the message.
     pub fn body(&self) -> Value {
-        let details = || self.problems.iter().map(|p| json!({"path": p.path, "errors": [p.message]}));
+        let details = || {
+            self.problems.iter().map(|problem| {
+                let code = CODES
+                    .iter()
+                    .find(|(end, _)| self.kind == InvalidKind::Type && problem.message.ends_with(end));
+                let errors = code.map(|(_, code)| *code).into_iter().chain([&*problem.message]);
+                json!({"path": problem.path, "errors": Value::from_iter(errors)})
+            })
+        };
         match self.kind {
             InvalidKind::Json => {
                 json!({"message": "Invalid JSON", "details": self.problems.first().map(|p| &p.message)})

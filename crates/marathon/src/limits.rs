@@ -8,7 +8,7 @@ pub const TOTAL_INSTANCES: u64 = 100_000;
 pub const SERVICES: usize = 10_000;
 /// Segments of an id.
 pub const DEPTH: usize = 16;
-/// Length of an id. A task id adds at most 63 bytes for an app.
+/// Length of an id. A task id adds at most 62 bytes for an app.
 pub const ID_BYTES: usize = 192;
 /// Length of a task id. It also limits the names of a pod's containers.
 pub const TASK_ID_BYTES: usize = 255;
@@ -20,6 +20,12 @@ pub const SPEC_BYTES: usize = 256 << 10;
 pub const PORTS: usize = 128;
 /// Health checks of an app.
 pub const HEALTH_CHECKS: usize = 16;
+/// Volumes of a container or pod.
+pub const VOLUMES: usize = 32;
+/// Downloads of a container.
+pub const DOWNLOADS: usize = 64;
+/// Problems, and warnings, that are reported for one document.
+pub const PROBLEMS: usize = 100;
 /// Containers of a pod.
 pub const CONTAINERS: usize = 32;
 /// Constraints of a service.
