@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
@@ -17,7 +17,7 @@ use proffer_types::text;
 use proffer_types::{AgentInfo, AttributeValue, BootId, Epoch, RequestId, Resources, Role};
 use proffer_wire::{from_proto, to_proto};
 
-use crate::make;
+use crate::{advertise, make};
 
 /// Read if `--config` does not name another file and this one is there.
 const CONFIG_FILE: &str = "/etc/proffer/agent.toml";
@@ -46,10 +46,19 @@ pub struct Flags {
     /// agent [default: /run/proffer]
     #[arg(long, env = "PROFFER_RUNTIME_DIR", value_name = "DIR")]
     runtime_dir: Option<String>,
-    /// The complete set of resources to offer, as in cpus:4;mem:8GiB;disk:100GiB;ports:[31000-32000] [default: what the node has, less a
+    /// The complete set of resources to offer, as in cpus:4;mem:8GiB;disk:100GiB;ports:[31000-32000];
+    /// cpus(ROLE):2 reserves an amount for a role and its subroles [default: what the node has, less a
     /// reserve of 0.1 CPU and the greater of 512MiB and 10 % of memory]
     #[arg(long, env = "PROFFER_RESOURCES", value_name = "KIND:AMOUNT;…")]
     resources: Option<String>,
+    /// Make this a public agent: reserve all resources for the role slave_public, and also offer the edge proxy's ports
+    /// 80, 443 and 10000-20000, unless --resources lists ports(slave_public)
+    #[arg(long, env = "PROFFER_PUBLIC", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
+    public: Option<String>,
+    /// IP address at which this node's tasks are reached, used in offers, DNS and the edge proxy [default: the local
+    /// address of the route to the masters]
+    #[arg(long, env = "PROFFER_ADVERTISE", value_name = "ADDRESS")]
+    advertise: Option<String>,
     /// Node attributes for placement constraints, as in rack:a1;generation:3
     #[arg(long, env = "PROFFER_ATTRIBUTES", value_name = "NAME:VALUE;…")]
     attributes: Option<String>,
@@ -179,6 +188,10 @@ pub struct Config {
     pub runtime_dir: PathBuf,
     /// What to offer; `None` for what the node has.
     pub resources: Option<Resources>,
+    /// Whether everything is reserved for `slave_public`.
+    pub public: bool,
+    /// The address at which tasks are reached; `None` to detect it.
+    pub advertise: Option<IpAddr>,
     /// Facts about the node.
     pub attributes: BTreeMap<String, AttributeValue>,
     /// The host name to report, if not the node's.
@@ -260,6 +273,8 @@ impl Config {
             runtime_dir: reader.get("runtime-dir", parse_dir).unwrap_or(defaults.runtime_dir),
             resources: reader
                 .get_list("resources", ";", |text| Resources::parse(text).map_err(|e| e.to_string())),
+            public: reader.get("public", parse_bool).unwrap_or(false),
+            advertise: reader.get("advertise", advertise::parse),
             attributes: reader.get_list("attributes", ";", parse_attributes).unwrap_or_default(),
             hostname: reader.get("hostname", parse_hostname),
             containerizer: reader.get("containerizer", parse_containerizer).unwrap_or_default(),
@@ -334,6 +349,12 @@ impl Config {
         if self.resources.as_ref().is_some_and(|r| r.cpus_milli() == 0 && r.memory_bytes() == 0) {
             reader.problem("resources: cpus or mem must be greater than 0");
         }
+        let reservations = self.resources.iter().flat_map(Resources::reservations);
+        if let Some((role, _)) = reservations.filter(|_| self.public).find(|(role, _)| !role.is_public()) {
+            reader.problem(format!(
+                "public: reserves everything for slave_public, but resources has a reservation for {role}: omit one of them"
+            ));
+        }
         if let Err(problem) = self.check_offer() {
             reader.problem(problem);
         }
@@ -344,7 +365,7 @@ impl Config {
     /// Reads what this agent will say of its node as a master does, which would refuse an agent with such settings.
     fn check_offer(&self) -> Result<(), String> {
         let resources = self.resources.clone().unwrap_or_default();
-        let ports = resources.unreserved_part().and_then(|part| part.ports().iter().last());
+        let ports = resources.ports().iter().last();
         if let Some((_, last)) = ports.filter(|(_, last)| *last > PORT_MAX) {
             return Err(format!("resources: ports: {last} is not a valid port, the highest is {PORT_MAX}"));
         }
@@ -375,6 +396,8 @@ impl Default for Config {
             work_dir: "/var/lib/proffer/agent".into(),
             runtime_dir: "/run/proffer".into(),
             resources: None,
+            public: false,
+            advertise: None,
             attributes: BTreeMap::new(),
             hostname: None,
             containerizer: Containerizer::Auto,
@@ -410,6 +433,8 @@ impl Flags {
             ("work-dir", &self.work_dir),
             ("runtime-dir", &self.runtime_dir),
             ("resources", &self.resources),
+            ("public", &self.public),
+            ("advertise", &self.advertise),
             ("attributes", &self.attributes),
             ("hostname", &self.hostname),
             ("containerizer", &self.containerizer),

@@ -283,13 +283,14 @@ impl Driver {
 
     fn on_session(&mut self, event: session::Event) -> Result<(), Error> {
         match event {
-            session::Event::Connected { stream: number, address, outbound, guard } => {
+            session::Event::Connected { stream: number, address, local, outbound, guard } => {
                 self.end_batch()?;
                 if !self.core.wants_session() {
                     // Dropping the guard closes the stream.
                     return Ok(());
                 }
                 self.effects.open_stream(Stream { number, address, outbound, _guard: guard });
+                self.core.on_local_address(local);
                 self.core.on_connected(fresh_instance());
             }
             session::Event::Orders { stream, epoch, orders } => {

@@ -59,7 +59,9 @@ impl Rig {
     fn connect(&self, stream: u64) -> mpsc::Receiver<pb::AgentMessage> {
         let (outbound, sent) = mpsc::channel(16);
         let (address, guard) = (format!("master-{stream}"), oneshot::channel().0);
-        self.session.try_send(session::Event::Connected { stream, address, outbound, guard }).unwrap();
+        self.session
+            .try_send(session::Event::Connected { stream, address, local: None, outbound, guard })
+            .unwrap();
         sent
     }
 

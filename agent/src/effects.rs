@@ -263,6 +263,7 @@ impl Effects {
         let group = grouped.map(|group| self.containerizer.group_path(group.first));
         of(Place {
             agent: identity.agent.unwrap_or_default(),
+            address: core.info().address,
             cell: identity.cluster.map_or_else(CellTag::default, |cluster| cluster.tag()),
             sandbox: &sandbox,
             group: group.as_deref(),

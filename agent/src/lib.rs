@@ -3,6 +3,7 @@
 //! It refuses to decide what runs (masters and frameworks do) and to clone (supervisors do). What it must remember is
 //! in [`core`], which has no clock, no files and no sockets; everything else is the shell around that.
 
+mod advertise;
 mod batching;
 pub mod config;
 pub mod core;
@@ -15,6 +16,7 @@ mod firewall;
 pub mod keys;
 pub mod make;
 mod metrics;
+mod public;
 pub mod recover;
 pub mod serve;
 mod session;

@@ -55,6 +55,8 @@ pub(crate) enum Event {
     Connected {
         stream: u64,
         address: String,
+        /// The local address of the route to the masters.
+        local: Option<std::net::IpAddr>,
         outbound: mpsc::Sender<pb::AgentMessage>,
         guard: oneshot::Sender<()>,
     },
@@ -266,7 +268,8 @@ impl Worker {
         let stream = self.streams;
         let (outbound, from_driver) = mpsc::channel(OUTBOUND_MESSAGES);
         let (guard, mut closed) = oneshot::channel();
-        let connected = Event::Connected { stream, address: address.to_owned(), outbound, guard };
+        let local = crate::advertise::detect(&[&[address.to_owned()], &self.masters[..]].concat()).await;
+        let connected = Event::Connected { stream, address: address.to_owned(), local, outbound, guard };
         if self.events.send(connected).await.is_err() {
             return Outcome::DriverGone;
         }

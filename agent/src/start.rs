@@ -69,17 +69,25 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         Some(given) => given.clone(),
         None => Totals::detect(&config.work_dir)?.offered()?,
     };
-    let info = AgentInfo {
+    let mut info = AgentInfo {
         hostname,
         resources,
         attributes: config.attributes.clone(),
         features: features(containerizer.isolation(), disk.is_some()),
         isolation: containerizer.isolation().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        address: config.advertise,
     };
+    if config.public {
+        crate::public::make_public(&mut info);
+    }
     tracing::info!(resources = %info.resources, isolation = info.isolation, "offering");
     let core_config = core::Config { info, boot_id, registration_ms: config.executor_registration_ms };
-    let core = Core::recover(core_config, found.identity, found.records, fresh_instance());
+    let mut core = Core::recover(core_config, found.identity, found.records, fresh_instance());
+    if config.advertise.is_none() {
+        // Recovered launches may start before there is a session.
+        core.detect_address(crate::advertise::detect(&config.masters).await);
+    }
     let masters = config.masters.clone();
     let (work_dir, runtime_dir) = (&config.work_dir, &config.runtime_dir);
     let makers =

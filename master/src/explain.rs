@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_broker::{Standing, Verdict};
 use proffer_pages::format::{clock, readable};
-use proffer_types::agent::{TASKS_HOLD_MORE, firewall};
+use proffer_types::agent::{RESERVATIONS_WITHHELD, TASKS_HOLD_MORE, firewall};
 use proffer_types::maintenance::{AfterDrain, Drain};
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
 use proffer_types::{
-    Agent, AgentService, AgentState, AttributeValue, Framework, FrameworkId, FrameworkState, Resources, Task,
-    TaskState,
+    Agent, AgentService, AgentState, AttributeValue, Framework, FrameworkId, FrameworkState, Resources, Role,
+    Task, TaskState,
 };
 use proffer_view::{Cause, Explanation, meaning, text};
 
@@ -29,6 +29,7 @@ pub(crate) const WANTS: &str = "wants";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     TooLarge,
+    Reserved,
     Held,
     Behind,
     Filter,
@@ -46,6 +47,7 @@ impl Kind {
     fn name(self) -> &'static str {
         match self {
             Self::TooLarge => "too_large",
+            Self::Reserved => "reserved",
             Self::Held => "held_by_others",
             Self::Behind => "behind_others",
             Self::Filter => "declined",
@@ -94,8 +96,10 @@ pub(crate) fn framework(
         let wanted = of_agent
             .iter()
             .filter(|(_, _, verdict)| !matches!(verdict, Verdict::Suppressed { .. } | Verdict::NotInRole));
-        let judged = wanted
-            .map(|(_, _, verdict)| judge(view, framework.id, agent, verdict, wants.as_ref(), &comes_first));
+        let judged = wanted.map(|(_, role, verdict)| {
+            reserved_for_others(agent, role, wants.as_ref())
+                .unwrap_or_else(|| judge(view, framework.id, agent, verdict, wants.as_ref(), &comes_first))
+        });
         // What its best role gets there.
         if let Some((kind, text)) = judged.max_by_key(|(kind, _)| *kind) {
             let tally = tallies.entry(kind).or_default();
@@ -155,7 +159,9 @@ pub(crate) fn starves(view: &View, framework: &Framework, standings: &[Standing]
         return false;
     }
     if let Some(wants) = framework.info.labels.get(WANTS).and_then(|text| Resources::parse(text).ok()) {
-        return !view.registry.agents().any(|agent| agent.free().is_some_and(|free| free.contains(&wants)));
+        let roles = &framework.info.roles;
+        let fits = |free: Resources| roles.iter().any(|role| free.available_to(role).draw(&wants).is_some());
+        return !view.registry.agents().any(|agent| agent.free().is_some_and(fits));
     }
     let last = wanting.filter_map(|standing| standing.last_grant_ms).max();
     last.is_none_or(|last| view.time.0.saturating_sub(last) > STARVES_MS)
@@ -222,6 +228,22 @@ fn cause(kind: &str, agents: Option<u64>, title: &str, text: &str) -> Cause {
     Cause { kind: kind.into(), agents, title: title.into(), text: text.into(), since: None }
 }
 
+/// The cause, if the agent would be large enough but too much of it is reserved for other roles than `role`.
+fn reserved_for_others(agent: &Agent, role: &Role, wants: Option<&Resources>) -> Option<(Kind, String)> {
+    let is_enough = |has: &Resources| match wants {
+        Some(wants) => has.draw(wants).is_some(),
+        None => has.cpus_milli() > 0 && has.memory_bytes() > 0,
+    };
+    let total = &agent.info.resources;
+    if !is_enough(total) || is_enough(&total.available_to(role)) {
+        return None;
+    }
+    let others = total.reservations().into_iter().filter(|(owner, _)| !role.is_within(owner));
+    let others: Vec<String> =
+        others.map(|(owner, part)| format!("{} for {owner}", readable(&part))).collect();
+    Some((Kind::Reserved, format!("{} reserves {}.", text::clean(&agent.info.hostname), others.join("; "))))
+}
+
 /// What holds on one agent, with a sentence about it.
 fn judge(
     view: &View,
@@ -232,7 +254,7 @@ fn judge(
     comes_first: &dyn Fn(FrameworkId) -> bool,
 ) -> (Kind, String) {
     let host = text::clean(&agent.info.hostname);
-    if let Some(wants) = wants.filter(|wants| !agent.info.resources.contains(wants)) {
+    if let Some(wants) = wants.filter(|wants| agent.info.resources.draw(wants).is_none()) {
         return (Kind::TooLarge, format!("It needs {} on one agent.", readable(wants)));
     }
     let offers = || view.all_offers().iter().filter(|live| live.offer.agent == agent.id);
@@ -243,7 +265,7 @@ fn judge(
             (Kind::OutOfService, format!("{host} {}.", out_of_service(agent)))
         }
         _ if is_own => (Kind::Own, format!("It holds an offer of {host}; it gets more after it responds.")),
-        Verdict::Next(free) if wants.is_some_and(|wants| !free.contains(wants)) => {
+        Verdict::Next(free) if wants.is_some_and(|wants| free.draw(wants).is_none()) => {
             (Kind::InUse, format!("Only {} is free on {host}.", readable(free)))
         }
         Verdict::Next(free) => (Kind::Next, format!("It is next for {} on {host}.", readable(free))),
@@ -323,6 +345,7 @@ fn title(kind: Kind, agents: u64) -> String {
     };
     match kind {
         Kind::TooLarge => format!("{count} {is} too small"),
+        Kind::Reserved => format!("{count} {is} reserved for other roles"),
         Kind::Held => format!("{count} {is} offered to others"),
         Kind::Behind => format!("{count} {is} offered to others first"),
         Kind::Filter => format!("It declined {count}"),
@@ -355,6 +378,9 @@ fn advice(kind: Kind, wants: Option<&Resources>, view: &View) -> Option<String> 
                 }
                 None => "request less of one resource: no single agent has all of it".into(),
             }
+        }
+        Kind::Reserved => {
+            "use a role for which they are reserved, or add agents with unreserved resources".into()
         }
         Kind::Held => {
             "wait: an unanswered offer is rescinded, after a second if other frameworks need it".into()
@@ -457,6 +483,15 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         );
         causes.push(cause("tasks_hold_more", None, "Its tasks hold more than it has", &text));
     }
+    for (role, part) in agent.info.resources.reservations() {
+        let text = format!("Only frameworks in this role and its subroles are offered {}.", readable(&part));
+        causes.push(cause("reserved", None, &format!("Reserved for {role}"), &text));
+    }
+    let withholds = agent.info.attributes.contains_key(RESERVATIONS_WITHHELD);
+    if withholds {
+        let text = "They need cluster version 7: run `proffer master finish-upgrade`.";
+        causes.push(cause("reserved", None, "Its reserved resources are not offered", text));
+    }
     // A framework counts once, however many roles it has.
     let count = |wanted: &dyn Fn(&Verdict) -> bool| {
         let found = verdicts.iter().filter(|(_, verdict)| wanted(verdict)).map(|(framework, _)| framework);
@@ -476,6 +511,9 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
     }
     let is_offered = causes.iter().any(|cause| cause.kind == "offered");
     let summary = match agent.free().filter(|free| !free.is_empty()).as_ref() {
+        _ if agent.info.resources.is_empty() && withholds => {
+            format!("{host} offers nothing until the upgrade of the masters is finished.")
+        }
         _ if agent.info.resources.is_empty() => {
             format!("{host} offers nothing at the moment: its agent's log says why.")
         }
@@ -483,6 +521,12 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         Some(_) if is_offered => format!("What is free on {host} is offered."),
         Some(free) if verdicts.iter().any(|(_, verdict)| matches!(verdict, Verdict::BelowMinimum(_))) => {
             format!("{} is free on {host}, which is less than the smallest offer.", readable(free))
+        }
+        Some(free) if free.unreserved_part().is_none() => {
+            format!(
+                "{} is free on {host}, and no framework in a role that it is reserved for wants it.",
+                readable(free)
+            )
         }
         Some(free) => format!("{} is free on {host}, and no framework wants it.", readable(free)),
     };

@@ -93,6 +93,7 @@ pub(crate) fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
         kill_ordered: task.kill.is_some(),
         user: task.spec.user.clone(),
         hostname: hostname(view, task.agent),
+        agent_address: view.registry.agent(task.agent).and_then(|agent| agent.info.address),
         retired,
         group: task.group,
         executor: task.spec.executor.as_ref().map(|executor| executor.id.to_string()).unwrap_or_default(),
@@ -140,6 +141,7 @@ pub(crate) fn agent_row(view: &View, agent: &Agent, offered: &BTreeMap<AgentId, 
     AgentRow {
         id: agent.id,
         hostname: agent.info.hostname.clone(),
+        address: agent.info.address,
         state: match agent.state {
             AgentState::Reachable => "REACHABLE",
             AgentState::Unreachable { .. } => "UNREACHABLE",

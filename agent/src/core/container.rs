@@ -40,6 +40,8 @@ pub(super) fn memory_limit(order: &LaunchOrder) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub struct Place<'a> {
     pub agent: AgentId,
+    /// The agent's advertised address.
+    pub address: Option<core::net::IpAddr>,
     /// The cluster's tag, part of every printed id.
     pub cell: CellTag,
     /// The sandbox as the task sees it.
@@ -168,6 +170,9 @@ fn environment(order: &LaunchOrder, place: Place<'_>) -> BTreeMap<String, String
     }
     fact("PROFFER_FRAMEWORK_ID", order.framework.text(place.cell));
     fact("PROFFER_AGENT_ID", place.agent.text(place.cell));
+    if let Some(address) = place.address {
+        fact("PROFFER_AGENT_ADDRESS", address.to_string());
+    }
     fact("PROFFER_ROLE", order.role.to_string());
     fact("PROFFER_SANDBOX", sandbox);
     fact("PROFFER_CPUS", milli(order.resources.cpus_milli()));
@@ -214,6 +219,7 @@ mod tests {
         };
         let place = Place {
             agent: AgentId(2),
+            address: Some([10, 0, 0, 4].into()),
             cell: CellTag(0x7f3a),
             sandbox: Path::new("/mnt/proffer/sandbox"),
             group: None,
@@ -223,6 +229,7 @@ mod tests {
         let env: Vec<String> = spec.env.iter().map(|(k, v)| format!("{k}={v}")).collect();
         let expected = "\
             A=spec B=task HOME=/mnt/proffer/sandbox LANG=C.UTF-8 PATH=/bin PORT0=31007 PORT1=31010 PORT2=31011 \
+            PROFFER_AGENT_ADDRESS=10.0.0.4 \
             PROFFER_AGENT_ID=agt_7f3a_2 PROFFER_ARRAY_COUNT=9 PROFFER_ARRAY_INDEX=3 PROFFER_CPUS=0.5 \
             PROFFER_FRAMEWORK_ID=fw_7f3a_1c PROFFER_MEMORY_BYTES=67108864 PROFFER_ROLE=eng \
             PROFFER_SANDBOX=/mnt/proffer/sandbox TMPDIR=/tmp";

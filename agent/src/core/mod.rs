@@ -160,6 +160,8 @@ pub struct Core {
     wall_ms: u64,
     /// Why no task can be started here now.
     problem: Option<String>,
+    /// Whether the advertised address follows the route to the masters.
+    detects_address: bool,
     /// The firewall chains that drop container traffic, as an attribute's value.
     firewall: Option<AttributeValue>,
     /// What the last Hello said of the node.
@@ -202,6 +204,7 @@ impl Core {
             now_ms: 0,
             wall_ms: 0,
             problem: None,
+            detects_address: false,
             firewall: None,
             offered: AgentInfo::default(),
             renewed_ms: None,

@@ -4,9 +4,12 @@
 //! hold something that it does not say it has. So the agent always says at least what its tasks hold: after a restart
 //! with fewer or other resources the rest is offered, and while no task can be started nothing is.
 
+use core::net::IpAddr;
+use std::collections::BTreeMap;
+
 use proffer_types::agent::{TASKS_HOLD_MORE, firewall};
 use proffer_types::limits::NAME_BYTES_MAX;
-use proffer_types::resources::{Custom, Quantities, Ranges, ScalarKind};
+use proffer_types::resources::{Attribution, Quantities, ScalarKind};
 use proffer_types::{AgentInfo, AttributeValue, Resources};
 
 use super::session::{Disconnect, Session};
@@ -26,16 +29,27 @@ impl Core {
             info.attributes.insert(PROBLEM.to_owned(), AttributeValue::Text(one_line(problem)));
         }
         info.attributes.extend(self.firewall.clone().map(|chains| (firewall::ATTRIBUTE.to_owned(), chains)));
-        let own = info.resources.unreserved_part().cloned().unwrap_or_default();
         let held = self.held.values().filter(|task| task.phase != Phase::Ended && !task.forget);
-        let orders = held.filter_map(|task| task.order.as_ref()?.resources.unreserved_part());
-        let held = orders.fold(Quantities::default(), |sum, held| merge(&sum, held, u64::saturating_add));
-        let over = over(&own, &held);
+        let (total, over) =
+            cover(&info.resources, held.filter_map(|task| Some(&task.order.as_ref()?.resources)));
         if self.problem.is_none() && !over.is_empty() {
             info.attributes.insert(TASKS_HOLD_MORE.to_owned(), AttributeValue::Text(over.join(", ")));
         }
-        info.resources = merge(&own, &held, u64::max).into();
+        info.resources = total;
         info
+    }
+
+    /// Makes the advertised address follow the route to the masters, beginning with `local`.
+    pub fn detect_address(&mut self, local: Option<IpAddr>) {
+        self.detects_address = true;
+        self.on_local_address(local);
+    }
+
+    /// The route to the masters has this local address. To be called before [`Core::on_connected`].
+    pub fn on_local_address(&mut self, local: Option<IpAddr>) {
+        if self.detects_address {
+            self.info.address = local.or(self.info.address);
+        }
     }
 
     /// Opens another session if the masters know another offer than the present one. To be called before the final
@@ -67,45 +81,33 @@ impl Core {
     }
 }
 
-/// The kinds of which more is held than there is.
-fn over(own: &Quantities, held: &Quantities) -> Vec<&'static str> {
-    let kinds = ScalarKind::ALL.into_iter().filter(|kind| held.scalar(*kind) > own.scalar(*kind));
-    let ports = union(own.ports(), held.ports()) != *own.ports();
-    kinds.map(ScalarKind::name).chain(ports.then_some("ports")).collect()
-}
-
-/// Adds up amounts by `amount`; of ranges and sets, what is in either.
-fn merge(a: &Quantities, b: &Quantities, amount: impl Fn(u64, u64) -> u64 + Copy) -> Quantities {
-    let (mine, theirs) = (a.scalar_array(), b.scalar_array());
-    let [cpus, memory, disk, gpus] = std::array::from_fn(|kind| amount(mine[kind], theirs[kind]));
-    let mut custom = a.custom().cloned().unwrap_or_default();
-    if let Some(Custom { scalars, ranges, sets }) = b.custom().cloned() {
-        for (kind, theirs) in scalars {
-            let mine = custom.scalars.entry(kind).or_default();
-            *mine = amount(*mine, theirs);
-        }
-        for (kind, theirs) in ranges {
-            let mine = custom.ranges.entry(kind).or_default();
-            *mine = union(mine, &theirs);
-        }
-        for (kind, theirs) in sets {
-            custom.sets.entry(kind).or_default().extend(theirs);
-        }
+/// The least total that has `own` and covers what tasks hold, and the kinds of which they hold more than there is.
+///
+/// Tasks keep their reservations when the agent's change. What they hold is then taken from other reservations, or the
+/// same port or CPU would be offered a second time.
+fn cover<'a>(own: &Resources, tasks: impl Iterator<Item = &'a Resources>) -> (Resources, Vec<&'static str>) {
+    let mut held: BTreeMap<&Attribution, Quantities> = BTreeMap::new();
+    for entry in tasks.flat_map(Resources::entries) {
+        let sum = held.entry(&entry.attribution).or_default();
+        *sum = sum.saturating_add(&entry.quantities);
     }
-    Quantities::scalars(cpus, memory, disk, gpus).with_ports(union(a.ports(), b.ports())).with_custom(custom)
-}
-
-fn union(a: &Ranges, b: &Ranges) -> Ranges {
-    let mut all: Vec<(u64, u64)> = a.iter().chain(b.iter()).collect();
-    all.sort_unstable();
-    let mut joined: Vec<(u64, u64)> = Vec::with_capacity(all.len());
-    for (first, last) in all {
-        match joined.last_mut() {
-            Some(before) if first <= before.1 => before.1 = before.1.max(last),
-            _ => joined.push((first, last)),
-        }
+    let mut free: BTreeMap<&Attribution, Quantities> =
+        own.entries().iter().map(|entry| (&entry.attribution, entry.quantities.clone())).collect();
+    let mut excess = Quantities::default();
+    for (attribution, held) in &held {
+        let free = free.entry(*attribution).or_default();
+        excess = excess.saturating_add(&held.without(free));
+        *free = free.without(held);
     }
-    Ranges::new("ranges", joined).expect("none of them overlap")
+    let mut total = Resources::new();
+    for (attribution, free) in free {
+        let left = free.without(&excess);
+        excess = excess.without(&free);
+        let part = held.get(attribution).map_or_else(|| left.clone(), |held| held.saturating_add(&left));
+        total.add(&Resources::of(attribution.clone(), part)).expect("each attribution comes once");
+    }
+    let kinds = ScalarKind::ALL.into_iter().filter(|kind| excess.scalar(*kind) > 0).map(ScalarKind::name);
+    (total, kinds.chain((!excess.ports().is_empty()).then_some("ports")).collect())
 }
 
 /// A text that masters take for an attribute's value.
@@ -123,8 +125,7 @@ mod tests {
     fn an_offer_covers_what_is_held() {
         let cover = |own: &str, held: &str| {
             let [own, held] = [own, held].map(|text| Resources::parse(text).expect(text));
-            let part = |resources: &Resources| resources.unreserved_part().cloned().unwrap_or_default();
-            Resources::from(merge(&part(&own), &part(&held), u64::max)).to_string()
+            super::cover(&own, [&held].into_iter()).0.to_string()
         };
         assert_eq!(
             cover("cpus:2;ports:[5-20]", "cpus:1;mem:1GiB;ports:[0,19-21]"),
@@ -135,6 +136,16 @@ mod tests {
             cover("fpga:2;net:[1-2];key:{a}", "fpga:3;net:[2-3];key:{b}"),
             "fpga:3;net:[1-3];key:{a,b}"
         );
+    }
+
+    #[test]
+    fn a_changed_reservation_offers_nothing_twice() {
+        let r = |text: &str| Resources::parse(text).expect(text);
+        let (own, held) = (r("cpus(eng):2;ports(eng):[1-3]"), r("cpus:0.5;ports:[2]"));
+        let expected = r("cpus:0.5;ports:[2];cpus(eng):1.5;ports(eng):[1,3]");
+        assert_eq!(cover(&own, [&held].into_iter()), (expected, Vec::new()));
+        let held = r("cpus:2.5");
+        assert_eq!(cover(&own, [&held].into_iter()), (r("cpus:2.5;ports(eng):[1-3]"), vec!["cpus"]));
     }
 
     #[test]

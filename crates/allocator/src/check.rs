@@ -99,7 +99,7 @@ impl Allocator {
             next.add_all(&self.last);
         }
         for client in next.iter().filter(|client| !self.must_answer(*client)) {
-            let all = crate::round::allocatable(&agent.free, &self.client(client).role);
+            let all = agent.free.available_to(&self.client(client).role);
             let offer = if self.is_limited(client) {
                 match self.turn_of(client, agent, &all) {
                     Turn::Useless => continue,

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use proffer_types::{AgentId, FrameworkId, Resources, Role};
 
 use crate::bits::Bits;
-use crate::round::{Decision, allocatable};
+use crate::round::Decision;
 use crate::{Agent, Allocator, Reach};
 
 /// Counts since the allocator was made, and gauges.
@@ -148,7 +148,7 @@ impl Allocator {
         if self.must_answer(number) {
             return Verdict::MustAnswer;
         }
-        let offer = allocatable(&agent.free, role);
+        let offer = agent.free.available_to(role);
         if offer.is_empty() {
             return Verdict::NothingFree;
         }

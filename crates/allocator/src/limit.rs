@@ -7,7 +7,6 @@ use proffer_types::resources::{Custom, Quantities, Ranges};
 use proffer_types::{AgentId, FrameworkId, Resources};
 
 use crate::bits::Bits;
-use crate::round::allocatable;
 use crate::{Agent, Allocator, Policy, Saving, Service};
 
 impl Allocator {
@@ -23,7 +22,7 @@ impl Allocator {
         clients.remove_all(&self.pending);
         agent.layers.take_from(&mut clients, &all, self.now_ms);
         clients.iter().map(|at| self.client(at)).any(|client| {
-            Some(client.framework) != except && self.policy.is_enough(&allocatable(&all, &client.role))
+            Some(client.framework) != except && self.policy.is_enough(&all.available_to(&client.role))
         })
     }
 

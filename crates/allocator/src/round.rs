@@ -178,7 +178,7 @@ impl Allocator {
         while self.policy.is_enough(&left) {
             let Some(next) = row.iter().min_by(|a, b| turn(a).cmp(&turn(b))) else { break };
             row.remove(next);
-            let all = allocatable(&left, &self.client(next).role);
+            let all = left.available_to(&self.client(next).role);
             let offer = self.part_for(next, agent, &all).unwrap_or(all);
             if self.policy.is_enough(&offer) && agent.layers.longest(next, &offer, now_ms).is_none() {
                 left.sub(&offer).expect("an offer is part of what is left");
@@ -202,7 +202,7 @@ impl Allocator {
             };
             let role = &self.client(client).role;
             if candidate.as_ref().is_none_or(|(of, _)| of != role) {
-                candidate = Some((role.clone(), allocatable(&left, role)));
+                candidate = Some((role.clone(), left.available_to(role)));
             }
             let (_, all) = candidate.as_ref().expect("just computed");
             if !self.policy.is_enough(all) || self.must_answer(client) {
@@ -240,12 +240,6 @@ impl Allocator {
         let related = |owner: &Role| role.is_within(owner) || owner.is_within(role);
         self.policy.is_enough(&left.filter(|attribution| attribution.role().is_none_or(related)))
     }
-}
-
-/// The resources that frameworks in `role` may be offered: unreserved ones, and those reserved for the role or one
-/// above it.
-pub(crate) fn allocatable(free: &Resources, role: &Role) -> Resources {
-    free.filter(|attribution| attribution.role().is_none_or(|owner| role.is_within(owner)))
 }
 
 /// The agent's position in a pseudo-random order. The finisher of splitmix64 is a bijection, so positions are unique.

@@ -117,6 +117,9 @@ impl Broker {
             // The agent has followed a later leader than this one.
             return self.effects.push(Effect::Close { connection, end: StreamEnd::NotLeader });
         }
+        if crate::rights::hold_back_agent(registry.level(), &mut hello.info) {
+            self.held_back.insert(connection);
+        }
         let Some(agent) = hello.agent else {
             let waiting = Waiting { replies: Vec::new(), then: Then::Agent { connection } };
             let command = Command::RegisterAgent {
@@ -322,6 +325,7 @@ impl Broker {
     /// Forgets an agent's connection. Returns the agent if it was that of its session.
     fn detach(&mut self, registry: &Registry, connection: ConnectionId) -> Option<AgentId> {
         self.greeting.remove(&connection);
+        self.held_back.remove(&connection);
         let Some(Peer::Agent(agent)) = self.peers.get(&connection).copied() else { return None };
         self.peers.remove(&connection);
         let session = self.agents.get_mut(&agent).filter(|s| s.connection == Some(connection))?;
@@ -465,6 +469,13 @@ impl Broker {
     pub(crate) fn send_away(&mut self, registry: &Registry, connection: ConnectionId) {
         self.drop_agent_connection(registry, connection);
         self.effects.push(Effect::Close { connection, end: StreamEnd::Resync });
+    }
+
+    /// An upgrade is finished. Agents whose description was recorded only in part reconnect, and so send it again.
+    pub(crate) fn reattach_held_back(&mut self, registry: &Registry) {
+        for connection in std::mem::take(&mut self.held_back) {
+            self.send_away(registry, connection);
+        }
     }
 
     /// A key was revoked: whoever has it gets no more orders.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_allocator::Event;
-use proffer_registry::{AccessChange, Change, Registry};
+use proffer_registry::{AccessChange, Change, MastersChange, Registry};
 use proffer_types::command::Rejection;
 use proffer_types::event::{AgentRefusal, Refused, Reply};
 use proffer_types::{AgentId, ClusterTime, FrameworkState, Reason, Resources, Role, limits};
@@ -115,6 +115,7 @@ impl Broker {
             Change::AgentRemoved { agent } => self.agent_removed(*agent, all),
             Change::ServiceChanged { agent, .. } => self.service_changed(registry, *agent),
             Change::Access(AccessChange::NodeRevoked { key }) => self.part_with(registry, *key),
+            Change::Masters(MastersChange::Upgraded { .. }) => self.reattach_held_back(registry),
             Change::AgentDueDone { agent } => self.arm_service(registry, *agent),
             Change::FrameworkAdded { framework } => {
                 let roles = registry.framework(*framework).map(|f| f.info.roles.clone()).unwrap_or_default();

@@ -147,6 +147,8 @@ pub struct Broker {
     peers: BTreeMap<ConnectionId, Peer>,
     /// Agents whose Hello is not applied yet.
     greeting: BTreeMap<ConnectionId, Box<proffer_types::event::Hello>>,
+    /// Connections of agents whose description is recorded only in part, because an upgrade is not finished.
+    held_back: BTreeSet<ConnectionId>,
     offers: BTreeMap<OfferId, LiveOffer>,
     /// An index of `offers` by agent.
     offers_of_agents: BTreeSet<(AgentId, OfferId)>,
@@ -184,6 +186,7 @@ impl Broker {
             agents: BTreeMap::new(),
             peers: BTreeMap::new(),
             greeting: BTreeMap::new(),
+            held_back: BTreeSet::new(),
             offers: BTreeMap::new(),
             offers_of_agents: BTreeSet::new(),
             offers_made: 0,

@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use proffer_registry::Registry;
+use proffer_types::agent::RESERVATIONS_WITHHELD;
 use proffer_types::call::Call;
 use proffer_types::command::{Operation, Refusal, Rejection};
 use proffer_types::event::Refused;
-use proffer_types::{Action, FrameworkId, Role, Sight, Status, TaskId, TaskLaunch, TaskSpec, level};
+use proffer_types::{
+    Action, AgentInfo, AttributeValue, FrameworkId, Role, Sight, Status, TaskId, TaskLaunch, TaskSpec, level,
+};
 
 /// Checks a call of a framework. Only its owner speaks for it, and only while it has rights in all of its roles.
 pub(crate) fn check_framework_call(registry: &Registry, sight: &Sight, call: &Call) -> Result<(), Refused> {
@@ -75,6 +78,20 @@ pub(crate) fn hold_back(level: u32, operations: &mut [Operation]) {
             }
         }
     }
+}
+
+/// Leaves out of an agent's description what not all masters know yet. Returns whether there was any.
+pub(crate) fn hold_back_agent(level: u32, info: &mut AgentInfo) -> bool {
+    if info.level() <= level {
+        return false;
+    }
+    info.address = None;
+    if info.resources.has_reservations() {
+        info.resources = info.resources.filter(|attribution| attribution.role().is_none());
+        let why = "reserved resources are not offered until `proffer master finish-upgrade`";
+        info.attributes.insert(RESERVATIONS_WITHHELD.to_owned(), AttributeValue::Text(why.to_owned()));
+    }
+    true
 }
 
 /// Leaves out of statuses what not all masters know yet.

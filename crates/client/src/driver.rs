@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use crate::addresses::Addresses;
 use crate::channel::{self, Channel, RECEIVE_BYTES_MAX};
 use crate::convert;
 use crate::core::{
@@ -70,6 +71,7 @@ pub(crate) struct Driver {
     leader: watch::Receiver<Option<Leader>>,
     /// Instead of this process's.
     credentials: Option<Credentials>,
+    pub(crate) addresses: Addresses,
     streams: mpsc::Receiver<StreamItem>,
     streams_in: mpsc::Sender<StreamItem>,
     replies: mpsc::UnboundedReceiver<CallEnd>,
@@ -101,6 +103,7 @@ impl Driver {
             identity: Some(identity),
             leader,
             credentials,
+            addresses: Addresses::default(),
             streams,
             streams_in,
             replies,
@@ -205,7 +208,9 @@ impl Driver {
                 Output::Dial { dial, master, subscribe } => {
                     tracing::debug!(%master, "subscribing");
                     let (credentials, out) = (self.credentials.clone(), self.streams_in.clone());
-                    let reader = tokio::spawn(read_stream(dial, master, credentials, subscribe, out));
+                    let addresses = self.addresses.clone();
+                    let reader =
+                        tokio::spawn(read_stream(dial, master, credentials, subscribe, addresses, out));
                     self.dials.insert(dial, reader.abort_handle());
                 }
                 Output::Hang { dial } => {
@@ -278,9 +283,10 @@ async fn read_stream(
     master: String,
     credentials: Option<Credentials>,
     subscribe: Box<Subscribe>,
+    addresses: Addresses,
     out: mpsc::Sender<StreamItem>,
 ) {
-    let end = match read(dial, &master, credentials.as_ref(), &subscribe, &out).await {
+    let end = match read(dial, &master, credentials.as_ref(), &subscribe, &addresses, &out).await {
         Ok(()) => Failure::Transport("the stream ended".into()),
         Err(failure) => failure,
     };
@@ -292,6 +298,7 @@ async fn read(
     master: &str,
     credentials: Option<&Credentials>,
     subscribe: &Subscribe,
+    addresses: &Addresses,
     out: &mpsc::Sender<StreamItem>,
 ) -> Result<(), Failure> {
     let channel = channel::for_events(master, credentials).await?;
@@ -303,6 +310,7 @@ async fn read(
         let told = from_proto::events(message);
         let told =
             told.map_err(|error| Failure::Transport(format!("{master} sent a malformed event: {error}")))?;
+        told.iter().for_each(|event| addresses.learn(event));
         let heard = told.into_iter().filter_map(convert::heard).collect();
         if out.send((dial, Ok(heard))).await.is_err() {
             return Ok(());

@@ -26,6 +26,7 @@
 //! ```
 
 pub mod access;
+mod addresses;
 pub mod admin;
 pub mod api;
 mod change;

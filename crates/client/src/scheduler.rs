@@ -120,9 +120,12 @@ impl Scheduler {
         };
         let source = given.clone();
         let leader = watch_leader_as(masters, move || credentials::or_own(source.as_ref()).map_err(drop));
-        tokio::spawn(Driver::new(core, commands_in, events_out, identity_out, leader.clone(), given).run());
+        let driver = Driver::new(core, commands_in, events_out, identity_out, leader.clone(), given);
+        let addresses = driver.addresses.clone();
+        tokio::spawn(driver.run());
 
-        let handle = Handle { commands: commands.clone(), identity: identity.clone(), leader, admin };
+        let handle =
+            Handle { commands: commands.clone(), identity: identity.clone(), leader, admin, addresses };
         let stream = EventStream { events, commands, waiting: None, tasks: BTreeMap::new(), ended: None };
         let known = async { identity.wait_for(Option::is_some).await.is_ok() };
         match tokio::time::timeout(options.connect_timeout, known).await {
@@ -148,6 +151,7 @@ pub struct Handle {
     pub(crate) leader: watch::Receiver<Option<Leader>>,
     /// For what is done in running tasks.
     pub(crate) admin: AdminClient,
+    pub(crate) addresses: crate::addresses::Addresses,
 }
 
 impl Handle {

@@ -193,8 +193,7 @@ fn facts(agent: &Agent, now_ms: u64) -> Vec<Fact> {
         0 => String::new(),
         amount => text(amount),
     };
-    let open: Vec<String> =
-        total.entries().iter().flat_map(|entry| ports(entry.quantities.ports())).collect();
+    let open: Vec<String> = ports(&total.ports()).into_iter().collect();
     let taken: u64 = agent.row.used.entries().iter().map(|entry| entry.quantities.ports().count()).sum();
     let mut range = open.join(", ");
     if !range.is_empty() {
@@ -202,6 +201,7 @@ fn facts(agent: &Agent, now_ms: u64) -> Vec<Fact> {
     }
     let mut facts = vec![
         Fact::id("ID", agent.agent_id.clone()),
+        Fact::id("Address", agent.address.clone().unwrap_or_default()),
         Fact::text("Isolation", agent.isolation.clone()),
         Fact::text("Version", agent.version.clone()),
         Fact::text("CPUs", cpus(total.cpus_milli())),
@@ -213,6 +213,9 @@ fn facts(agent: &Agent, now_ms: u64) -> Vec<Fact> {
     facts.extend(
         agent.total.other.iter().map(|(name, value)| Fact::new(name.clone(), Word::text(value.clone()))),
     );
+    for (role, part) in total.reservations() {
+        facts.push(Fact::text("Reserved", format!("{} for {role}", crate::format::amounts(&part))));
+    }
     facts.push(Fact::new("Registered", Word::past(&agent.registered_at, now_ms)));
     Fact::said(facts)
 }

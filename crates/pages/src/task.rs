@@ -222,6 +222,17 @@ fn without_links(mut markdown: &str) -> String {
     plain + markdown
 }
 
+/// A link to the first TCP port of a running task. It needs the agent's address: a host name may not resolve for the reader.
+fn first_port(task: &Task) -> Option<Word> {
+    task.agent_address.as_ref().filter(|_| task.state == "RUNNING")?;
+    let port = match task.published_ports.as_slice() {
+        [] => task.ports.first()?[0],
+        published => published.iter().find(|port| port.protocol == "tcp")?.host_port.into(),
+    };
+    let url = format!("http://{}:{port}/", task.host());
+    Some(Word::link(url.clone(), url))
+}
+
 fn facts(task: &Task, role: &Role) -> Vec<Fact> {
     let some = |text: Option<String>| text.unwrap_or_default();
     let words: Vec<String> = task.command.iter().map(|word| shell(word)).collect();
@@ -235,6 +246,7 @@ fn facts(task: &Task, role: &Role) -> Vec<Fact> {
         Fact::id("Ports", task.endpoints().join(", ").replace("->", "\u{a0}→\u{a0}")),
         Fact::id("DNS name", task.dns().unwrap_or_default().to_owned()),
         Fact::id("Endpoints", task.named_endpoints().join("; ")),
+        Fact { class: "id", ..Fact::new("Open", first_port(task).unwrap_or_default()) },
         Fact::id("Command", words.join(" ")),
         Fact::id("Image", some(task.image.clone())),
         Fact::id("Digest", some(task.image_digest.clone())),

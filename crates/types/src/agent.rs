@@ -2,16 +2,20 @@
 
 pub mod firewall;
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::maintenance::Window;
 use crate::resources::milli;
 use crate::text::parse_milli;
-use crate::{AgentId, AgentService, BootId, ClusterTime, LaunchId, RequestId, Resources};
+use crate::{AgentId, AgentService, BootId, ClusterTime, LaunchId, RequestId, Resources, level};
 
 /// The attribute of an agent whose tasks hold more of some kinds than its node has: those kinds. It returned with less;
 /// the tasks go on, and nothing more of these kinds is offered until enough of them have ended.
 pub const TASKS_HOLD_MORE: &str = "tasks_hold_more";
+
+/// The attribute of an agent whose reserved resources are not offered, because not all masters support reservations.
+pub const RESERVATIONS_WITHHELD: &str = "reservations_withheld";
 
 /// The value of an agent's attribute.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,6 +63,15 @@ pub struct AgentInfo {
     pub isolation: String,
     /// The program version, for display.
     pub version: String,
+    /// The address at which its tasks are reached. `None` before version 0.3 of the agent or the cluster.
+    pub address: Option<IpAddr>,
+}
+
+impl AgentInfo {
+    /// The lowest level of a log that may have it.
+    pub fn level(&self) -> u32 {
+        if self.address.is_some() || self.resources.has_reservations() { level::V0_3 } else { level::FIRST }
+    }
 }
 
 /// The state of an agent.

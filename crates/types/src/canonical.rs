@@ -468,6 +468,10 @@ impl Canonical for Agent {
         if !windows.is_empty() {
             (2u8, windows).encode(out);
         }
+        // Here and not with the rest of `info`, because later fields can only be appended.
+        if let Some(address) = info.address {
+            (140u8, address.to_string()).encode(out);
+        }
     }
 }
 

@@ -36,6 +36,8 @@ impl Command {
                 let specs = parts.iter().flat_map(|part| &part.operations).flat_map(Operation::specs);
                 specs.map(|spec| spec.level()).max().unwrap_or(FIRST)
             }
+            Self::RegisterAgent { info, .. } => info.level(),
+            Self::AttachAgent(attach) => attach.info.level(),
             Self::ChangeAccess { order, .. } => match order {
                 AccessOrder::ReplaceKey { .. }
                 | AccessOrder::Reseal(_)
@@ -58,8 +60,6 @@ impl Command {
             | Self::AgentDue { .. } => 2,
             Self::Form { .. }
             | Self::Tick
-            | Self::RegisterAgent { .. }
-            | Self::AttachAgent(_)
             | Self::MarkUnreachable { .. }
             | Self::RemoveAgent { .. }
             | Self::OpenSession { .. }

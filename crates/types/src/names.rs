@@ -138,6 +138,19 @@ impl Role {
         Self("*".into())
     }
 
+    /// The role for which public agents reserve their resources, `slave_public`.
+    pub fn public() -> Self {
+        Self(Self::PUBLIC.into())
+    }
+
+    /// Whether this is [`Role::public`].
+    pub fn is_public(&self) -> bool {
+        &*self.0 == Self::PUBLIC
+    }
+
+    /// DC/OS has this name, and existing Marathon definitions use it.
+    const PUBLIC: &str = "slave_public";
+
     /// The path.
     pub fn as_str(&self) -> &str {
         &self.0

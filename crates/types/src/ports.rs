@@ -17,7 +17,8 @@ pub struct PortMapping {
 /// The ports that a launch holds, as `PORT0`, `PORT1` and so on. A variable `PORTn` of the launch (`env`) or its spec that names
 /// one of them puts it in place n; the others fill the remaining places in ascending order.
 pub fn in_order(held: &Resources, env: &BTreeMap<String, String>, spec: &TaskSpec) -> Vec<u64> {
-    let held = || held.entries().iter().flat_map(|entry| entry.quantities.ports().values());
+    let ports = held.ports();
+    let held = || ports.values();
     let mut unplaced: BTreeSet<u64> = held().collect();
     let asked = |(place, _)| {
         let name = format!("PORT{place}");

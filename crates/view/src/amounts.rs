@@ -25,7 +25,8 @@ impl From<&Resources> for Amounts {
         let milli = |kind| resources.scalar(kind) as f64 / 1_000.0;
         let mut ports: Vec<[u64; 2]> = Vec::new();
         let mut other = BTreeMap::new();
-        for entry in resources.entries() {
+        // A custom kind may be reserved for several roles.
+        for entry in resources.flattened().entries() {
             ports.extend(entry.quantities.ports().iter().map(|(first, last)| [first, last]));
             if let Some(custom) = entry.quantities.custom() {
                 other.extend(custom.scalars.iter().map(|(kind, amount)| (kind.clone(), decimal(*amount))));
@@ -36,7 +37,6 @@ impl From<&Resources> for Amounts {
                 other.extend(custom.sets.iter().map(|(kind, items)| (kind.clone(), set(items))));
             }
         }
-        ports.sort_unstable();
         Self {
             cpus: milli(ScalarKind::Cpus),
             memory_bytes: resources.memory_bytes(),

@@ -15,12 +15,16 @@ use crate::{Amounts, text};
 pub struct Agent {
     pub agent_id: String,
     pub hostname: String,
+    /// The IP address at which its tasks are reached. Absent before version 0.3 of the agent or the cluster.
+    pub address: Option<String>,
     pub state: String,
     pub connected: bool,
     pub isolation: String,
     pub version: String,
     pub live_tasks: u64,
     pub total: Amounts,
+    /// The parts of `total` that are reserved, by role.
+    pub reserved: BTreeMap<String, Amounts>,
     pub used: Amounts,
     pub offered: Amounts,
     pub attributes: BTreeMap<String, Value>,
@@ -96,12 +100,19 @@ impl Agent {
         Self {
             agent_id: row.id.text(cell),
             hostname: row.hostname.clone(),
+            address: row.address.map(|address| address.to_string()),
             state: row.state.clone(),
             connected: row.connected,
             isolation: row.isolation.clone(),
             version: row.version.clone(),
             live_tasks: row.live_tasks,
             total: (&row.total).into(),
+            reserved: row
+                .total
+                .reservations()
+                .iter()
+                .map(|(role, part)| (role.to_string(), part.into()))
+                .collect(),
             used: (&row.used).into(),
             offered: (&row.offered).into(),
             attributes: row.attributes.iter().map(|(name, v)| (name.clone(), value(v))).collect(),

@@ -45,6 +45,8 @@ pub struct Task {
     pub started_at: Option<String>,
     pub finished_at: Option<String>,
     pub hostname: String,
+    /// The agent's advertised IP address, if it is known.
+    pub agent_address: Option<String>,
     /// `None` if its image says who.
     pub user: Option<String>,
     pub image: Option<String>,
@@ -62,7 +64,7 @@ pub struct Task {
 /// A port of a node that maps to a port of a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct PublishedPort {
-    /// The node's host name.
+    /// The agent's advertised address, or its host name if it has none.
     pub host: String,
     pub host_port: u16,
     pub container_port: u16,
@@ -74,8 +76,9 @@ impl Task {
     pub fn new(row: TaskRow, cell: CellTag) -> Self {
         let amounts = Amounts::from(&row.resources);
         let status = &row.status;
+        let agent_address = row.agent_address.map(|address| address.to_string());
         let published = |port: &PortMapping| PublishedPort {
-            host: row.hostname.clone(),
+            host: agent_address.clone().unwrap_or_else(|| row.hostname.clone()),
             host_port: port.host,
             container_port: port.container,
             protocol: if port.udp { "udp" } else { "tcp" },
@@ -112,6 +115,7 @@ impl Task {
             started_at: row.started_ms.map(text::time),
             finished_at: row.finished_ms.map(text::time),
             hostname: row.hostname.clone(),
+            agent_address,
             user: optional(&row.user).or_else(|| row.image.is_empty().then(|| "nobody".to_owned())),
             image: optional(&row.image),
             image_digest: status.image.map(|digest| format!("sha256:{}", proffer_types::text::hex(&digest))),
@@ -121,10 +125,16 @@ impl Task {
         }
     }
 
-    /// Where the task is reached: `node1:31000->80/tcp` for each published port, or `node1:31000-31002` on the node's network.
+    /// The host part of its endpoints: the agent's address, or its host name if it has none.
+    pub fn host(&self) -> String {
+        let host = self.agent_address.as_ref().unwrap_or(&self.hostname);
+        if host.contains(':') { format!("[{host}]") } else { host.clone() }
+    }
+
+    /// Where the task is reached: `10.0.0.4:31000->80/tcp` for each published port, or `10.0.0.4:31000-31002` on the
+    /// node's network.
     pub fn endpoints(&self) -> Vec<String> {
-        let host =
-            if self.hostname.contains(':') { format!("[{}]", self.hostname) } else { self.hostname.clone() };
+        let host = self.host();
         if self.published_ports.is_empty() {
             let range = |[first, last]: &[u64; 2]| {
                 if first == last { format!("{host}:{first}") } else { format!("{host}:{first}-{last}") }

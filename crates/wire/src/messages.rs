@@ -141,6 +141,8 @@ pub struct HostOffer {
     pub resources: Resources,
     /// The agent's host name.
     pub hostname: String,
+    /// The agent's advertised address, if it has one.
+    pub address: Option<std::net::IpAddr>,
     /// The agent's attributes.
     pub attributes: BTreeMap<String, AttributeValue>,
     /// When the agent will be without tasks, if that is planned.

@@ -114,6 +114,8 @@ pub struct TaskRow {
     pub user: String,
     /// The agent's host.
     pub hostname: String,
+    /// The agent's advertised address, if it has one.
+    pub agent_address: Option<std::net::IpAddr>,
     /// Whether it is terminal and acknowledged.
     pub retired: bool,
     /// The group it starts and ends with.
@@ -172,6 +174,8 @@ pub struct AgentRow {
     pub id: AgentId,
     /// Its host.
     pub hostname: String,
+    /// The address at which its tasks are reached. `None` before version 0.3 of the agent or the cluster.
+    pub address: Option<std::net::IpAddr>,
     /// `REACHABLE` or `UNREACHABLE`.
     pub state: String,
     /// Whether it has a session with the leader.

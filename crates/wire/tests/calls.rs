@@ -503,8 +503,7 @@ fn what_is_not_supported_is_named() {
     assert_eq!(path, "parts[1].operations[0]");
 
     type Spoil = fn(&mut common::Attribution);
-    let rows: [(&str, Spoil); 3] = [
-        ("reservation", |a| a.reservation = vec!["eng".into()]),
+    let rows: [(&str, Spoil); 2] = [
         ("revocable", |a| a.revocable = true),
         ("disk", |a| {
             let kind = common::attribution::DiskKind::Mount.into();
@@ -615,7 +614,8 @@ fn order(spec: Arc<TaskSpec>) -> LaunchOrder {
 fn agents_and_masters_understand_each_other() {
     let info = AgentInfo {
         hostname: "h".into(),
-        resources: Resources::parse("cpus:4;mem:8GiB;ports:[31000-32000]").unwrap(),
+        resources: Resources::parse("cpus:4;cpus(eng):2;mem:8GiB;ports:[31000-32000]").unwrap(),
+        address: Some([10, 0, 0, 4].into()),
         attributes: [
             ("rack".to_owned(), AttributeValue::Text("r1".into())),
             ("n".to_owned(), AttributeValue::Milli(-5)),

@@ -177,9 +177,12 @@ pub(crate) const RESOURCES: &[Row] = &[
         (Code::Ok, "NOT_OFFERED", ""),
     ),
     (
-        "a reservation",
-        |b| b.accept(with_resources(vec![attributed(|a| a.reservation = vec!["eng".into()])])),
-        (Code::Unimplemented, "UNSUPPORTED", "reservation"),
+        "a reservation that was not offered",
+        |b| {
+            let reserved = attributed(|a| a.reservation = vec!["eng".into()]);
+            b.accept(with_resources(vec![reserved, amount("mem", 32 << 20)]))
+        },
+        (Code::Ok, "NOT_OFFERED", ""),
     ),
     (
         "revocable cpus",

@@ -294,6 +294,7 @@ mod tests {
         let row = AgentRow {
             id: AgentId(1),
             hostname: String::new(),
+            address: None,
             state: String::new(),
             connected: true,
             total: Default::default(),

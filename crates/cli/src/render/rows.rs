@@ -152,8 +152,14 @@ impl Record for Executor {
 impl Record for Agent {
     const PLURAL: &'static str = "agents";
     const COLUMNS: &'static [&'static str] =
-        &["AGENT", "HOST", "STATE", "CONNECTED", "TASKS", "CPUS", "MEM", "ISOLATION", "AGE"];
-    const OPTIONAL: &'static [&'static str] = &["ISOLATION", "AGE", "CONNECTED", "TASKS", "MEM", "CPUS"];
+        &["AGENT", "HOST", "STATE", "CONNECTED", "TASKS", "CPUS", "MEM", "ISOLATION", "AGE", "ADDRESS"];
+    const OPTIONAL: &'static [&'static str] =
+        &["ISOLATION", "AGE", "CONNECTED", "ADDRESS", "TASKS", "MEM", "CPUS"];
+    const EXTRA: &'static str = "RESERVED FOR";
+
+    fn extra(&self) -> String {
+        text::clean(&self.reserved.keys().map(String::as_str).collect::<Vec<_>>().join(","))
+    }
 
     fn id(&self) -> String {
         self.agent_id.clone()
@@ -179,6 +185,7 @@ impl Record for Agent {
             )),
             Cell::new(text::clean(&self.isolation)),
             Cell::new(text::age(self.row.registered_ms, now_ms)),
+            Cell::new(self.address.as_deref().unwrap_or("-")),
         ]
     }
 
@@ -188,6 +195,7 @@ impl Record for Agent {
         let mut lines = vec![
             ("agent", self.agent_id.clone()),
             ("host", text::clean(&self.hostname)),
+            ("address", text::or_dash(self.address.clone().unwrap_or_default())),
             ("state", text::clean(&self.state)),
             ("connected", if self.connected { "yes" } else { "no" }.into()),
             ("service", text::clean(&self.service)),
@@ -201,9 +209,12 @@ impl Record for Agent {
         let window =
             |window: &proffer_view::Window| ("window", format!("{} to {}", window.begins_at, window.ends_at));
         lines.extend(self.windows.iter().map(window));
+        lines
+            .extend([("live tasks", self.live_tasks.to_string()), ("total", text::amounts(&self.row.total))]);
+        for (role, part) in self.row.total.reservations() {
+            lines.push(("reserved", text::clean(&format!("for {role}: {}", text::amounts(&part)))));
+        }
         lines.extend([
-            ("live tasks", self.live_tasks.to_string()),
-            ("total", text::amounts(&self.row.total)),
             ("used", text::amounts(&self.row.used)),
             ("offered", text::amounts(&self.row.offered)),
             ("attributes", {

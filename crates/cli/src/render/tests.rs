@@ -45,6 +45,7 @@ fn task(name: &str, state: TaskState, reason: Reason) -> Task {
         kill_ordered: false,
         user: String::new(),
         hostname: "node1".into(),
+        agent_address: None,
         retired: false,
         group: None,
         executor: String::new(),
@@ -148,6 +149,7 @@ fn a_task_in_json() {
         "started_at": "2025-11-23T03:14:21.123Z",
         "finished_at": "2025-11-23T03:15:49.123Z",
         "hostname": "node1",
+        "agent_address": null,
         "user": "nobody",
         "image": null,
         "image_digest": null,
@@ -256,6 +258,7 @@ fn agents_in_a_table_and_in_json() {
     let row = AgentRow {
         id: AgentId(3),
         hostname: "node1".into(),
+        address: Some([10, 0, 0, 4].into()),
         state: "REACHABLE".into(),
         connected: true,
         total: Resources::parse("cpus:1.9;mem:6GiB;disk:10GiB;ports:[31000-31499]").unwrap(),
@@ -278,8 +281,8 @@ fn agents_in_a_table_and_in_json() {
     assert_eq!(
         out(Format::Table).list_text(std::slice::from_ref(&one), NOW),
         "\
-AGENT       HOST   STATE      CONNECTED  TASKS  CPUS     MEM         ISOLATION  AGE
-agt_7f3a_3  node1  REACHABLE  yes        1      0.1/1.9  64MiB/6GiB  linux      5s
+AGENT       HOST   STATE      CONNECTED  TASKS  CPUS     MEM         ISOLATION  AGE  ADDRESS
+agt_7f3a_3  node1  REACHABLE  yes        1      0.1/1.9  64MiB/6GiB  linux      5s   10.0.0.4
 "
     );
     let shown: Value = serde_json::from_str(&out(Format::Json).show_text(&one, "", &[])).unwrap();

@@ -316,6 +316,7 @@ impl SchedulerService for Fake {
             role: "*".into(),
             resources,
             hostname: "here".into(),
+            address: "10.0.0.5".into(),
             attributes: Vec::new(),
             unavailability: None,
         };

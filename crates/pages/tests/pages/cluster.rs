@@ -80,6 +80,7 @@ fn task_row(n: u64, framework: u64, name: &str, role: &str) -> TaskRow {
         argv: ["/srv/search", "--shards", "12", "--listen", "0.0.0.0:$PORT0"].map(str::to_owned).to_vec(),
         user: "svc".into(),
         hostname: host(0),
+        agent_address: None,
         retired: false,
         group: None,
         executor: String::new(),
@@ -131,6 +132,7 @@ pub(crate) fn agents(number: u64, tasks: &[Task]) -> Vec<Agent> {
         let row = AgentRow {
             id: AgentId(n + 1),
             hostname: if many { format!("n{n:04}") } else { host(n) },
+            address: Some([10, 0, (n / 250) as u8, (n % 250 + 1) as u8].into()),
             state: if n % 40 == 11 { "UNREACHABLE" } else { "REACHABLE" }.into(),
             connected: n % 40 != 11,
             total: resources(if gpus {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use proffer_types::command::{AcceptPart, CallId, Operation, Refusal, Rejection};
 use proffer_types::event::{Group, LaunchKind};
 use proffer_types::{
-    AgentId, ClusterTime, FrameworkId, FrameworkState, LaunchId, Reason, Role, Source, SpecDigest, Status,
-    Task, TaskId, TaskLaunch, TaskSpec, TaskState,
+    AgentId, ClusterTime, FrameworkId, FrameworkState, LaunchId, Reason, Resources, Role, Source, SpecDigest,
+    Status, Task, TaskId, TaskLaunch, TaskSpec, TaskState,
 };
 
 use super::Step;
 use super::calls::Reply;
-use super::plan::{Batch, Made, Measured, Plan, Runner};
+use super::plan::{Batch, Made, Measured, Placed, Plan, Runner};
 use crate::Change;
 use crate::state::SpecUse;
 
@@ -43,7 +43,8 @@ impl Step<'_> {
             }
         }
         let made = plan.made;
-        let outcomes: Vec<Option<Refusal>> = placed.iter().map(|placed| placed.err()).collect();
+        let outcomes: Vec<Option<Refusal>> =
+            placed.iter().map(|placed| placed.as_ref().err().copied()).collect();
         if atomic && outcomes.iter().any(Option::is_some) {
             let outcomes = outcomes.into_iter().map(|outcome| outcome.or(Some(Refusal::Atomic))).collect();
             return Reply { first_launch: LaunchId(0), outcomes, rejected: Some(Rejection::Atomic) };
@@ -62,13 +63,15 @@ impl Step<'_> {
             for batch in batches {
                 let common = Common { framework, agent: part.agent, role: &part.role, spec: &batch.spec };
                 for task in batch.tasks {
-                    let (Some(Ok(runner)), Ok(task)) = (placed.next(), task) else { continue };
+                    let (Some(Ok(Placed { runner, resources })), Ok(task)) = (placed.next(), task) else {
+                        continue;
+                    };
                     let kind = match runner {
                         Runner::Agent => LaunchKind::Task,
                         Runner::Executor(launch) => LaunchKind::TaskOf(launch),
                         Runner::Made(number) => LaunchKind::TaskOf(made[number].unwrap_or_default()),
                     };
-                    let launch = self.launch(&common, task, group, kind);
+                    let launch = self.launch(&common, task, resources, group, kind);
                     if first_launch == LaunchId(0) {
                         first_launch = launch.unwrap_or_default();
                     }
@@ -83,7 +86,7 @@ impl Step<'_> {
             TaskId::new(made.id.as_str()).expect("names of tasks and executors have the same rules");
         let task = TaskLaunch { task_id, name: String::new(), env: Default::default(), array: None };
         let common = Common { framework, agent: made.agent, role: made.role, spec: &made.spec };
-        self.launch(&common, &task, None, LaunchKind::Executor(made.id.clone()))
+        self.launch(&common, &task, made.resources.clone(), None, LaunchKind::Executor(made.id.clone()))
     }
 
     /// Creates the record of a task or executor for which the plan has found room.
@@ -91,11 +94,11 @@ impl Step<'_> {
         &mut self,
         common: &Common<'_>,
         task: &TaskLaunch,
+        resources: Resources,
         group: Option<Group>,
         kind: LaunchKind,
     ) -> Option<LaunchId> {
         let Common { framework, agent, role, spec } = *common;
-        let resources = spec.spec.resources.clone();
         let agent_seq = self.next_agent_seq(agent)?;
         let record = self.state.agents.get_mut(&agent)?;
         record.used.add(&resources).expect("the plan has done this sum");

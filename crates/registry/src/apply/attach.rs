@@ -51,6 +51,7 @@ impl Step<'_> {
         let (before, after) = (&record.info, &attach.info);
         // What offers say of it.
         let info_changed = before.hostname != after.hostname
+            || before.address != after.address
             || before.resources != after.resources
             || before.attributes != after.attributes;
         let resolution = resolve(self.state, attach, rebooted, returned);

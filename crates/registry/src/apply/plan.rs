@@ -69,12 +69,21 @@ pub(super) enum Runner {
     Made(usize),
 }
 
+/// A task for which there is room.
+pub(super) struct Placed {
+    pub(super) runner: Runner,
+    /// What it gets of the offer: the amounts of its spec, with the reservations that they come from.
+    pub(super) resources: Resources,
+}
+
 /// An executor that the call creates.
 pub(super) struct Made<'a> {
     pub(super) agent: AgentId,
     pub(super) role: &'a Role,
     pub(super) id: &'a ExecutorId,
     pub(super) spec: Measured<'a>,
+    /// What it gets of the offer.
+    pub(super) resources: Resources,
 }
 
 /// The state as it would be after the tasks that were placed so far.
@@ -116,7 +125,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         part: &'a AcceptPart,
         remaining: &mut Resources,
         batches: &[Batch<'a>],
-        outcomes: &mut Vec<Result<Runner, Refusal>>,
+        outcomes: &mut Vec<Result<Placed, Refusal>>,
     ) {
         for batch in batches {
             for task in batch.tasks {
@@ -134,13 +143,13 @@ impl<'s, 'a> Plan<'s, 'a> {
         part: &'a AcceptPart,
         remaining: &mut Resources,
         batches: &[Batch<'a>],
-        outcomes: &mut Vec<Result<Runner, Refusal>>,
+        outcomes: &mut Vec<Result<Placed, Refusal>>,
     ) {
         let before = (remaining.clone(), self.agents.get(&part.agent).cloned(), self.tasks, self.spec_bytes);
         let made = self.made.len();
         let knows_groups =
             self.state.agent(part.agent).is_none_or(|agent| knows(agent, features::TASK_GROUP));
-        let mut group: Vec<Result<Runner, Refusal>> = Vec::with_capacity(batches.len());
+        let mut group: Vec<Result<Placed, Refusal>> = Vec::with_capacity(batches.len());
         let mut new_specs = Vec::new();
         for batch in batches {
             let new_spec = !self.specs.contains(&batch.spec.digest);
@@ -187,7 +196,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         remaining: &mut Resources,
         batch: &Batch<'a>,
         task: &'a TaskLaunch,
-    ) -> Result<Runner, Refusal> {
+    ) -> Result<Placed, Refusal> {
         let spec = &batch.spec;
         if spec.spec.resources.is_empty() || spec.is_too_large {
             return Err(Refusal::InvalidSpec);
@@ -204,11 +213,15 @@ impl<'s, 'a> Plan<'s, 'a> {
         }
         let (free, used) = self.agents.get(&part.agent).ok_or(Refusal::AgentUnavailable)?;
         let (mut left, mut free, mut used) = (remaining.clone(), free.clone(), used.clone());
-        for wanted in specs().map(|measured| &measured.spec.resources) {
-            left.sub(wanted).map_err(|_| Refusal::NotOffered)?;
-            free.sub(wanted).map_err(|_| Refusal::AgentUnavailable)?;
-            used.add(wanted).map_err(|_| Refusal::AgentUnavailable)?;
-        }
+        let mut take = |spec: &Measured<'_>| {
+            let drawn = left.draw(&spec.spec.resources).ok_or(Refusal::NotOffered)?;
+            left.sub(&drawn).map_err(|_| Refusal::NotOffered)?;
+            free.sub(&drawn).map_err(|_| Refusal::AgentUnavailable)?;
+            used.add(&drawn).map_err(|_| Refusal::AgentUnavailable)?;
+            Ok::<_, Refusal>(drawn)
+        };
+        let resources = take(spec)?;
+        let of_executor = new.as_ref().map(|made| take(&made.spec)).transpose()?;
         let spec_bytes = self.spec_bytes + specs().map(|measured| self.new_bytes(measured)).sum::<u64>();
         let tasks = self.tasks + specs().count() as u64;
         if tasks > LIVE_TASKS_PER_FRAMEWORK as u64 || spec_bytes > SPEC_BYTES_PER_FRAMEWORK as u64 {
@@ -219,11 +232,11 @@ impl<'s, 'a> Plan<'s, 'a> {
         self.agents.insert(part.agent, (free, used));
         self.names.insert(&task.task_id);
         (self.tasks, self.spec_bytes) = (tasks, spec_bytes);
-        if let Some(made) = new {
+        if let Some((made, resources)) = new.zip(of_executor) {
             self.executors.insert((made.agent, made.id), self.made.len());
-            self.made.push(made);
+            self.made.push(Made { resources, ..made });
         }
-        Ok(runner)
+        Ok(Placed { runner, resources })
     }
 
     /// Who will run the task, and what is to be made for it.
@@ -244,7 +257,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         if spec.spec.resources.is_empty() || spec.spec.executor.is_some() {
             return Err(Refusal::InvalidSpec);
         }
-        let made = Made { agent: part.agent, role: &part.role, id, spec };
+        let made = Made { agent: part.agent, role: &part.role, id, spec, resources: Resources::new() };
         Ok((Runner::Made(self.made.len()), Some(made)))
     }
 

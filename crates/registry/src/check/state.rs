@@ -69,7 +69,8 @@ impl Registry {
         ensure("a task has a framework", self.frameworks.contains(&task.framework), || {
             format!("{id:?} of {:?}", task.framework)
         })?;
-        ensure("a task holds what its spec says", task.resources == task.spec.resources, || {
+        let drawn = task.resources.draw(&task.spec.resources);
+        ensure("a task holds what its spec says", drawn.as_ref() == Some(&task.resources), || {
             format!("{id:?}")
         })?;
         ensure(

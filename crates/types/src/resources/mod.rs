@@ -8,6 +8,7 @@ mod attribution;
 mod parse;
 mod quantities;
 mod ranges;
+mod reserved;
 
 pub use attribution::{Attribution, AttributionParts, Disk, DiskKind, Volume};
 pub use quantities::{AMOUNT_MAX, Custom, Quantities, ScalarKind, bytes, milli};
@@ -205,9 +206,10 @@ impl Resources {
     /// Reads `cpus:4;mem:8GiB;ports:[31000-32000]`: kinds separated by `;`, each `name:value`, where a value is a
     /// decimal (cpus, gpus), a size with a unit (mem, disk), inclusive ranges in brackets or a set in braces. The form
     /// in which tables print amounts (`cpus 4, mem 8GiB`) means the same. An unknown name becomes a custom kind, unless
-    /// it is nearly one of the known (`cpu`, `memory`): that is an error. All amounts are unreserved.
+    /// it is nearly one of the known (`cpu`, `memory`): that is an error. Amounts are unreserved unless
+    /// a role follows the name, as in `cpus(eng):2`.
     pub fn parse(text: &str) -> Result<Self, ResourceError> {
-        Quantities::parse(text).map(Self::unreserved)
+        parse::resources(text)
     }
 
     fn find(&self, attribution: &Attribution) -> Result<usize, usize> {

@@ -1,8 +1,9 @@
 //! Resources as text.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Custom, Quantities, Ranges, ResourceError, ScalarKind};
+use super::{Attribution, Custom, Quantities, Ranges, ResourceError, Resources, ScalarKind};
+use crate::Role;
 use crate::text::{bare, parse_bytes, parse_cpus, parse_milli};
 
 /// Highest number of a port.
@@ -22,6 +23,31 @@ const NEARLY: [(&str, &str); 8] = [
 ];
 /// How many of [`NEARLY`] are refused in any case.
 const NEVER: usize = 5;
+
+/// Reads amounts, each with an optional role after its name: `cpus:2;cpus(eng):4`. The role `*` means unreserved.
+pub(super) fn resources(text: &str) -> Result<Resources, ResourceError> {
+    let mut by_role: BTreeMap<Role, Vec<String>> = BTreeMap::new();
+    for part in split(bare(text)) {
+        let wrong = |why: String| ResourceError::Syntax { text: part.into(), why };
+        let (role, plain) = match part.split_once('(').filter(|(name, _)| !name.contains([':', '=', '{'])) {
+            None => (Role::star(), part.to_owned()),
+            Some((name, rest)) => {
+                let form = || wrong("expected `name(role):value`, as in cpus(eng):4".into());
+                let (role, value) = rest.split_once(')').ok_or_else(form)?;
+                let role = Role::new(role.trim()).map_err(|why| wrong(format!("the role {why}")))?;
+                (role, format!("{}{value}", name.trim_end()))
+            }
+        };
+        by_role.entry(role).or_default().push(plain);
+    }
+    let mut all = Resources::new();
+    for (role, parts) in by_role {
+        let stack = if role == Role::star() { Vec::new() } else { vec![role] };
+        all.add(&Resources::of(Attribution::reserved(stack), Quantities::parse(&parts.join(";"))?))?;
+    }
+    all.check_disjoint()?;
+    Ok(all)
+}
 
 impl Quantities {
     pub(super) fn parse(text: &str) -> Result<Self, ResourceError> {
@@ -87,8 +113,8 @@ fn split(text: &str) -> Vec<&str> {
     let mut depth = 0u32;
     let between = |c: char| {
         match c {
-            '[' | '{' => depth += 1,
-            ']' | '}' => depth = depth.saturating_sub(1),
+            '[' | '{' | '(' => depth += 1,
+            ']' | '}' | ')' => depth = depth.saturating_sub(1),
             _ => {}
         }
         depth == 0 && matches!(c, ';' | ',' | '\n')
@@ -184,6 +210,12 @@ mod tests {
             ("cpus:-0", "minus"),
             ("cpus", "cpus:4"),
             ("fpga:2MiB", "decimal number"),
+            ("cpus(eng:2", "name(role):value"),
+            ("cpus():2", "the role"),
+            ("cpus(a b):2", "the role"),
+            ("cpus(eng):1;cpus(eng):2", "given twice"),
+            ("cpus:1;cpus(*):2", "given twice"),
+            ("ports:[80-90];ports(eng):[90-99]", "90 is listed twice"),
         ];
         for (text, part) in cases {
             let why = Resources::parse(text).expect_err(text).to_string();

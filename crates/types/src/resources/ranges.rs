@@ -108,6 +108,39 @@ impl Ranges {
     }
 }
 
+impl Ranges {
+    /// The values that are in either.
+    pub fn union(&self, other: &Self) -> Self {
+        let mut all: Vec<(u64, u64)> = self.iter().chain(other.iter()).collect();
+        all.sort_unstable();
+        let mut joined: Vec<(u64, u64)> = Vec::with_capacity(all.len());
+        for (first, last) in all {
+            match joined.last_mut() {
+                Some(before) if first <= before.1.saturating_add(1) => before.1 = before.1.max(last),
+                _ => joined.push((first, last)),
+            }
+        }
+        Self(joined)
+    }
+
+    /// The values that are in both.
+    pub fn intersection(&self, other: &Self) -> Self {
+        let overlaps = self.iter().flat_map(|(first, last)| {
+            let near = other.0[other.0.partition_point(|range| range.1 < first)..].iter();
+            near.take_while(move |range| range.0 <= last)
+                .map(move |range| (range.0.max(first), range.1.min(last)))
+        });
+        Self(overlaps.collect())
+    }
+
+    /// The values that are not in `other`.
+    pub fn without(&self, other: &Self) -> Self {
+        let mut left = self.clone();
+        left.sub("", &self.intersection(other)).expect("the intersection is part of both");
+        left
+    }
+}
+
 impl fmt::Display for Ranges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("[")?;
@@ -132,6 +165,10 @@ mod tests {
             for b in 0..256 {
                 let (ra, rb) = (ranges(a), ranges(b));
                 assert_eq!(ra.contains(&rb), a & b == b);
+                assert_eq!(
+                    [ra.union(&rb), ra.intersection(&rb), ra.without(&rb)],
+                    [a | b, a & b, a & !b].map(ranges)
+                );
                 let mut sum = ra.clone();
                 assert_eq!(sum.add("ports", &rb).is_ok(), a & b == 0);
                 if a & b == 0 {

@@ -353,15 +353,15 @@ pub fn has_tag(spec: &TaskSpec) -> bool {
     !image.is_empty() && !image.contains('@') && !image.contains(":/")
 }
 
-/// `each` with the lowest free ports; `None` if `offered` has less.
+/// The part of `offered` that holds `each` and any so many ports; `None` if it has less. Reservations are used first.
 pub fn share(offered: &Resources, each: &Resources, ports: u16) -> Option<Resources> {
-    let mut held = each.clone();
+    let mut held = offered.draw_reserved_first(each)?;
     if ports > 0 {
-        let rest = offered.checked_sub(each).ok()?;
-        let lowest = rest.unreserved_part()?.ports().take_first(ports.into())?;
-        held.add(&Quantities::default().with_ports(lowest).into()).ok()?;
+        let rest = offered.checked_sub(&held).ok()?;
+        let chosen = Quantities::default().with_ports(rest.any_ports(ports.into())?);
+        held.add(&rest.draw(&chosen.into())?).ok()?;
     }
-    offered.contains(&held).then_some(held)
+    Some(held)
 }
 
 #[cfg(test)]

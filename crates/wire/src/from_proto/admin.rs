@@ -271,6 +271,7 @@ pub fn task_row(task: pb::Task) -> Result<TaskRow, Malformed> {
             kill_ordered: task.kill_ordered,
             user: task.user,
             hostname: task.hostname,
+            agent_address: task.agent_address.parse().ok(),
             retired: task.retired,
             group: (task.group_first > 0)
                 .then_some(Group { first: LaunchId(task.group_first), size: task.group_size }),
@@ -322,6 +323,7 @@ pub fn agent_row(agent: pb::Agent) -> Result<AgentRow, Malformed> {
         Some(AgentRow {
             id: AgentId(agent.agent_id),
             hostname: agent.hostname,
+            address: agent.address.parse().ok(),
             state: agent.state,
             connected: agent.connected,
             total: amounts(agent.total, "total", problems)?,

@@ -116,6 +116,7 @@ fn agent_info(info: Option<pb::AgentInfo>, at: &Path<'_>, problems: &mut Problem
     let features = features(info.features, at, "features", problems);
     let isolation = display_name(info.isolation, at.field("isolation"), problems);
     let version = display_name(info.version, at.field("version"), problems);
+    let address = address(&info.address, at.field("address"), problems);
     Some(AgentInfo {
         hostname: hostname?,
         resources: resources?,
@@ -123,7 +124,17 @@ fn agent_info(info: Option<pb::AgentInfo>, at: &Path<'_>, problems: &mut Problem
         features: features?,
         isolation: isolation?,
         version: version?,
+        address: address?,
     })
+}
+
+/// An agent's advertised address; `Some(None)` if it has none.
+pub(super) fn address(text: &str, at: Path<'_>, problems: &mut Problems) -> Option<Option<std::net::IpAddr>> {
+    match text.parse() {
+        Ok(address) => Some(Some(address)),
+        Err(_) if text.is_empty() => Some(None),
+        Err(_) => problems.invalid(at, "must be an IP address"),
+    }
 }
 
 pub(crate) fn attributes(

@@ -47,6 +47,7 @@ pub(crate) fn host_offer(offer: pb::Offer, at: &Path<'_>, problems: &mut Problem
         role: role(&offer.role, at.field("role"), problems)?,
         resources: resources(offer.resources, at, "resources", Attributions::Allowed, problems)?,
         hostname: offer.hostname,
+        address: offer.address.parse().ok(),
         attributes: attributes(offer.attributes, at, problems)?,
         unavailability: offer.unavailability.map(unavailability),
     })

@@ -272,6 +272,7 @@ pub(crate) fn agent_info(
         features: given.features.into_iter().collect(),
         isolation: given.isolation,
         version: given.version,
+        address: super::agents::address(&given.address, at.field("address"), problems)?,
     })
 }
 

@@ -18,7 +18,7 @@ const PORT_MAX: u64 = 65_535;
 /// What may be said of whose resources are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Attributions {
-    /// Nothing: reservations, volumes, disks, revocable and shared resources are refused by name.
+    /// Only reservations: volumes, disks, revocable and shared resources are refused by name.
     Refused,
     /// Anything.
     Allowed,
@@ -48,7 +48,10 @@ pub(crate) fn resources(
             return problems.invalid(at.field(name), error);
         }
     }
-    Some(total)
+    match total.check_disjoint() {
+        Err(error) if allowed == Attributions::Refused => problems.invalid(at.field(name), error),
+        _ => Some(total),
+    }
 }
 
 /// The amounts of one attribution while they are gathered.
@@ -173,6 +176,9 @@ fn attribution(
     for (i, path) in given.reservation.iter().enumerate() {
         let at = at.item("reservation", i);
         let role = role(path, at, problems)?;
+        if role == Role::star() {
+            return problems.invalid(at, "nothing can be reserved for `*`: omit the reservation");
+        }
         if reservation.last().is_some_and(|above| &role == above || !role.is_within(above)) {
             return problems.invalid(at, "must be a sub-role of the previous one");
         }
@@ -193,7 +199,6 @@ fn attribution(
         AttributionParts { reservation, volume, disk, revocable: given.revocable, shared: given.shared };
     if allowed == Attributions::Refused {
         let what = [
-            (!parts.reservation.is_empty(), "reservation", "reservations are not supported by this version"),
             (parts.volume.is_some(), "volume", "volumes are not supported by this version"),
             (parts.disk.is_some(), "disk", "dedicated disks are not supported by this version"),
             (parts.revocable, "revocable", "revocable resources are not supported by this version"),

@@ -128,6 +128,7 @@ pub fn task_row(task: &TaskRow) -> pb::Task {
         kill_ordered: task.kill_ordered,
         user: task.user.clone(),
         hostname: task.hostname.clone(),
+        agent_address: super::ip_address(task.agent_address),
         retired: task.retired,
         group_first: task.group.map(|group| group.first.0).unwrap_or_default(),
         group_size: task.group.map(|group| group.size).unwrap_or_default(),
@@ -166,6 +167,7 @@ pub fn agent_row(agent: &AgentRow) -> pb::Agent {
     pb::Agent {
         agent_id: agent.id.0,
         hostname: agent.hostname.clone(),
+        address: super::ip_address(agent.address),
         state: agent.state.clone(),
         connected: agent.connected,
         total: resources(&agent.total),

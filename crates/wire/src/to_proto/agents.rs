@@ -73,6 +73,7 @@ fn agent_info(info: &AgentInfo) -> pb::AgentInfo {
         features: info.features.iter().cloned().collect(),
         isolation: info.isolation.clone(),
         version: info.version.clone(),
+        address: super::ip_address(info.address),
     }
 }
 

@@ -15,6 +15,7 @@ use super::records::{
 use crate::log::v1 as pb;
 use pb::entry::Body;
 
+const REGISTER_AGENT: u32 = 18;
 const ATTACH_AGENT: u32 = 19;
 const ACCEPT: u32 = 25;
 const STATUSES: u32 = 32;
@@ -39,7 +40,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
     match body {
         Body::Form(_) => 16,
         Body::Tick(_) => 17,
-        Body::RegisterAgent(_) => 18,
+        Body::RegisterAgent(_) => REGISTER_AGENT,
         Body::AttachAgent(_) => ATTACH_AGENT,
         Body::MarkUnreachable(_) => 20,
         Body::RemoveAgent(_) => 21,
@@ -71,7 +72,9 @@ pub(crate) fn kind(body: &Body) -> u32 {
 pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
         ACCEPT => Some(5),
-        ATTACH_AGENT | STATUSES => Some(3),
+        ATTACH_AGENT => Some(4),
+        STATUSES => Some(3),
+        REGISTER_AGENT => Some(2),
         16..=39 | 45..=46 | 50 => Some(1),
         _ => None,
     }
@@ -93,6 +96,8 @@ pub(crate) fn version(command: &Command) -> u32 {
         Command::Statuses { statuses, .. } => {
             statuses.iter().map(|(_, status)| status_version(status)).max().unwrap_or(1)
         }
+        Command::RegisterAgent { info, .. } => newer(info.address.is_some()),
+        Command::AttachAgent(attach) if attach.info.address.is_some() => 4,
         Command::AttachAgent(attach) => {
             attach.held.iter().flatten().map(|held| status_version(&held.status)).max().unwrap_or(1)
         }

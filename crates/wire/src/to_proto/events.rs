@@ -62,6 +62,7 @@ pub fn offers<'a>(offers: impl IntoIterator<Item = (&'a Offer, &'a AgentInfo)>) 
         role: offer.role.as_str().into(),
         resources: resources(&offer.resources),
         hostname: info.hostname.clone(),
+        address: super::ip_address(info.address),
         attributes: attributes(&info.attributes),
         unavailability: offer.unavailability.map(unavailability),
     };

@@ -56,3 +56,8 @@ pub(crate) fn sixteen(number: u128) -> Bytes {
 pub(crate) fn cluster_id(cluster: ClusterId) -> Bytes {
     Bytes::copy_from_slice(&cluster.0)
 }
+
+/// An IP address as text; empty for none.
+fn ip_address(address: Option<std::net::IpAddr>) -> String {
+    address.map(|address| address.to_string()).unwrap_or_default()
+}

@@ -176,6 +176,7 @@ pub(crate) fn agent_info(info: &AgentInfo) -> pb::AgentInfo {
         features: info.features.iter().cloned().collect(),
         isolation: info.isolation.clone(),
         version: info.version.clone(),
+        address: super::ip_address(info.address),
     }
 }
 

@@ -56,7 +56,8 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
         SPECS => Some(5),
         TASKS | FINISHED => Some(3),
-        META | AGENTS | FRAMEWORKS => Some(2),
+        AGENTS => Some(3),
+        META | FRAMEWORKS => Some(2),
         16..=24 | 45 | 50..=55 => Some(1),
         _ => None,
     }
@@ -66,6 +67,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
 pub(crate) fn version(segment: &Segment) -> u32 {
     let newer = match segment {
         Segment::Meta(meta) => meta.masters.iter().any(|master| master.nonce.is_some() || master.leaves),
+        Segment::Agents(agents) if agents.iter().any(|agent| agent.info.address.is_some()) => return 3,
         Segment::Agents(agents) => {
             agents.iter().any(|agent| agent.service != AgentService::Active || !agent.windows.is_empty())
         }

@@ -305,6 +305,7 @@ impl Dice {
             features: self.some(3, Self::word).into_iter().collect::<BTreeSet<_>>(),
             isolation: self.word(),
             version: self.text(),
+            address: None,
         }
     }
 

@@ -75,6 +75,7 @@ struct Run<'a> {
     /// Without ports, which are chosen for each task.
     spec: Arc<TaskSpec>,
     ports: u16,
+    role: proffer_types::Role,
     detach: bool,
     /// Whether what is typed goes to the task.
     interactive: bool,
@@ -115,6 +116,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     }
     let spec = Arc::new(request.spec()?);
     let info = FrameworkInfo { hostname: hostname(), ..request.framework(&name, &spec, args.detach) };
+    let role = info.roles.first().cloned().unwrap_or_default();
     // Before anything is launched, so that no Ctrl-C is missed.
     let mut signals = Signals::new()?;
     let (handle, events) = tokio::select! {
@@ -133,6 +135,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         plan: Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries),
         spec,
         ports: request.free_ports(),
+        role,
         detach: args.detach,
         interactive,
         out,
@@ -562,7 +565,7 @@ impl Run<'_> {
             if agents.iter().any(|agent| self.can_run_on(agent)) {
                 agents.retain(|agent| self.can_run_on(agent));
             }
-            self.explain(wait::explain(&self.spec.resources, self.ports, &agents));
+            self.explain(wait::explain(&self.spec.resources, self.ports, &self.role, &agents));
         }
     }
 

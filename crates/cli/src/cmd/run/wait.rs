@@ -3,11 +3,11 @@
 use proffer_client::rows::AgentRow;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
-use proffer_types::{AgentService, Resources};
+use proffer_types::{AgentService, Resources, Role};
 use proffer_view::run::plan;
 
 /// Why `want` and so many ports wait for an offer: what is missing, how much of it, and the nearest that there is.
-pub(super) fn explain(want: &Resources, ports: u16, agents: &[AgentRow]) -> String {
+pub(super) fn explain(want: &Resources, ports: u16, role: &Role, agents: &[AgentRow]) -> String {
     let and_ports = match ports {
         0 => String::new(),
         1 => " and a port".to_owned(),
@@ -29,13 +29,23 @@ pub(super) fn explain(want: &Resources, ports: u16, agents: &[AgentRow]) -> Stri
             "{wait}; no agent takes tasks: all are drained or deactivated (see `proffer agent list`)"
         );
     }
-    let totals: Vec<Resources> = reachable.iter().map(|agent| agent.total.clone()).collect();
+    let totals: Vec<Resources> = reachable.iter().map(|agent| agent.total.available_to(role)).collect();
     if let Some(missing) = missing(want, ports, &totals) {
+        let mut owners =
+            reachable.iter().flat_map(|agent| agent.total.reservations()).map(|(owner, _)| owner);
+        let fits = |owner: &Role| {
+            reachable.iter().any(|agent| plan::share(&agent.total.available_to(owner), want, ports).is_some())
+        };
+        if let Some(owner) = owners.find(fits) {
+            return format!(
+                "{wait}; it fits only in resources that are reserved: pass --role {owner} to use them"
+            );
+        }
         let missing = missing.text("", "the largest agent has");
         return format!("{wait}; no agent has {missing} (Ctrl-C to give up)");
     }
     let free = reachable.iter().map(|agent| agent.total.checked_sub(&agent.used).unwrap_or_default());
-    let free: Vec<Resources> = free.collect();
+    let free: Vec<Resources> = free.map(|free| free.available_to(role)).collect();
     match missing(want, ports, &free) {
         Some(missing) => {
             let missing = missing.text(" free at once", "the most is");
@@ -90,14 +100,11 @@ fn missing(want: &Resources, ports: u16, agents: &[Resources]) -> Option<Missing
             return Some(Missing::Kind { want: text(wanted), most: short(most) });
         }
     }
-    let ports_of =
-        |has: &Resources| has.unreserved_part().map(|part| part.ports().clone()).unwrap_or_default();
-    let is_offered =
-        |port| agents.iter().any(|has| ports_of(has).iter().any(|(a, b)| (a..=b).contains(&port)));
-    if let Some(port) = ports_of(want).values().find(|port| !is_offered(*port)) {
+    let is_offered = |port| agents.iter().any(|has| has.ports().iter().any(|(a, b)| (a..=b).contains(&port)));
+    if let Some(port) = want.ports().values().find(|port| !is_offered(*port)) {
         return Some(Missing::Port(port));
     }
-    let count = |has: &Resources| has.unreserved_part().map_or(0, |part| part.ports().count());
+    let count = |has: &Resources| has.ports().count();
     let most = agents.iter().map(count).max().unwrap_or_default();
     if u64::from(ports) > most {
         return Some(Missing::Kind { want: format!("{ports} ports"), most: most.to_string() });
@@ -121,6 +128,7 @@ mod tests {
         AgentRow {
             id: AgentId(1),
             hostname: "node".into(),
+            address: None,
             state: "REACHABLE".into(),
             connected: true,
             total: r(total),
@@ -155,7 +163,7 @@ mod tests {
             ("cpus:1", 0, &[], "no agent is registered"),
         ];
         for (want, ports, agents, part) in cases {
-            let text = explain(&r(want), ports, agents);
+            let text = explain(&r(want), ports, &Role::star(), agents);
             assert!(
                 text.starts_with("waiting for an offer of cpus:") && text.contains(part),
                 "{want}: {text}"
