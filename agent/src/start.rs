@@ -271,6 +271,7 @@ fn options(config: &Config) -> Result<Options> {
         volume_dirs: config.volume_dirs.clone(),
         role_volume_dirs: config.role_volume_dirs.clone(),
         bridge_subnet: config.bridge_subnet,
+        advertised: None,
         users: users(config, isolation)?,
         seccomp: seccomp_profiles(config)?,
     })

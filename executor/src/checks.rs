@@ -51,6 +51,7 @@ impl Watch {
         let what = match kind {
             CheckKind::Health => "the health check",
             CheckKind::Readiness => "the readiness check",
+            CheckKind::Report => "a reporting check",
             CheckKind::Unspecified => return Err("a check of a kind not known here".into()),
         };
         if check.interval_ms == 0 || check.timeout_ms == 0 {
@@ -162,7 +163,14 @@ impl Watch {
 
     fn result(&self, ok: bool, message: String) -> CheckResult {
         let consecutive_failures = self.failed;
-        CheckResult { launch_id: self.launch_id, kind: self.kind.into(), ok, consecutive_failures, message }
+        CheckResult {
+            launch_id: self.launch_id,
+            kind: self.kind.into(),
+            ok,
+            consecutive_failures,
+            message,
+            details: Vec::new(),
+        }
     }
 
     fn told(&mut self, tell: Option<CheckResult>, kill: bool) -> Outcome {
@@ -202,7 +210,7 @@ mod tests {
             timeout_ms: 50,
             grace_ms: 200,
             failures: 2,
-            good_codes: vec![],
+            ..Check::default()
         }
     }
 

@@ -311,7 +311,9 @@ impl Sorted {
             }
             let Err(fd) = self.cgroups.take(role, fd) else { continue };
             match role {
-                Descriptor::Unspecified => return Err("a descriptor of a kind not known here".into()),
+                Descriptor::Unspecified | Descriptor::Graft | Descriptor::Inherited => {
+                    return Err("a descriptor of a kind not known here".into());
+                }
                 Descriptor::LogDir => self.log_dir = Some(fd),
                 Descriptor::SandboxDir | Descriptor::SandboxMount if self.sandbox.is_some() => {
                     return Err("two sandboxes".into());

@@ -71,6 +71,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         disk_bytes: order.resources.scalar(ScalarKind::Disk),
         // What was made for the launch is put in place later.
         image: None,
+        node_files: Vec::new(),
         files: None,
         ports: ports(order).filter_map(|port| u16::try_from(port).ok()).collect(),
         logs: LogLimits::default(),
@@ -84,6 +85,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
                 })
                 .collect(),
             readiness: spec.readiness.as_ref().map(|readiness| check(readiness, order)),
+            reports: spec.report_checks.iter().map(|report| check(report, order)).collect(),
             max_completion_ms: spec.max_completion_ms,
             kill_grace_ms: spec.kill_grace_ms,
             executor: matches!(order.kind, LaunchKind::Executor(_)),
@@ -125,6 +127,7 @@ fn check(asked: &CheckAsked, order: &LaunchOrder) -> Check {
     let probe = match probe {
         ProbeAsked::Command(argv) => Probe::Command(argv.clone()),
         ProbeAsked::Http { port: at, path } => Probe::Http { port: port(at), path: path.clone() },
+        ProbeAsked::Https { port: at, path } => Probe::Https { port: port(at), path: path.clone() },
         ProbeAsked::Tcp { port: at } => Probe::Tcp { port: port(at) },
         ProbeAsked::Grpc { port: at, service } => Probe::Grpc { port: port(at), service: service.clone() },
         // Refused where the spec came in.

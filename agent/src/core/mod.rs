@@ -40,6 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_containerizer::{CheckKind, Event, InstanceId, Known};
 use proffer_types::agent::holdings_digest;
+use proffer_types::checks::CheckResult;
 use proffer_types::command::Held;
 use proffer_types::event::{AgentOrder, AgentReport, DataAction, LaunchOrder};
 use proffer_types::executor::ExecutorEvent;
@@ -445,7 +446,9 @@ impl Core {
             Event::NotStarted { .. } => self.on_not_started(launch),
             Event::StuckKill { processes, .. } => self.on_stuck(launch, processes),
             Event::Unanswered { .. } => self.on_unanswered(launch),
-            Event::Checked { kind, ok, message, .. } => self.on_checked(launch, kind, ok, message),
+            Event::Checked { kind, ok, message, details, .. } => {
+                self.on_checked(launch, kind, ok, message, &details)
+            }
             Event::Gone { .. } | Event::OrphanRemoved { .. } | Event::Health { .. } | Event::Recovered => {}
         }
     }
@@ -489,19 +492,29 @@ impl Core {
         self.enforce_kill(launch);
     }
 
-    /// A health or readiness check has a new result.
-    fn on_checked(&mut self, launch: LaunchId, kind: CheckKind, ok: bool, message: String) {
+    /// A check has a new result.
+    fn on_checked(
+        &mut self,
+        launch: LaunchId,
+        kind: CheckKind,
+        ok: bool,
+        message: String,
+        details: &[CheckResult],
+    ) {
         let Some(task) = self.held.get(&launch).filter(|task| task.phase == Phase::Running) else { return };
         let Some(newest) = task.updates.newest().filter(|_| !task.forget) else { return };
         let mut status = Status::new(newest.state, Reason::CheckChanged, Source::Agent);
-        let (said, says) = match kind {
-            CheckKind::Health => (newest.healthy, &mut status.healthy),
-            CheckKind::Readiness => (newest.ready, &mut status.ready),
+        let has_flipped = match kind {
+            CheckKind::Health => *status.healthy.insert(ok) != newest.healthy.unwrap_or(!ok),
+            CheckKind::Readiness => *status.ready.insert(ok) != newest.ready.unwrap_or(!ok),
+            CheckKind::Report => false,
         };
-        if said == Some(ok) {
+        // Times alone are no news: supervisors repeat their results to each new agent process.
+        let gist = |of: &CheckResult| (of.kind, of.index, of.passing, of.code, of.consecutive_failures);
+        if !has_flipped && details.iter().map(gist).eq(newest.checks().iter().map(gist)) {
             return;
         }
-        *says = Some(ok);
+        status.set_checks(details);
         status.message = message;
         self.say(launch, status);
     }

@@ -56,6 +56,9 @@ impl Updates {
             status.image = status.image.or(newest.image);
             status.healthy = status.healthy.or(newest.healthy);
             status.ready = status.ready.or(newest.ready);
+            if status.data.is_empty() {
+                status.set_checks(&newest.checks());
+            }
         }
         truncate(&mut status.message);
         // Only the last of many results of a check is worth telling.

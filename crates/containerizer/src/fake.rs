@@ -229,8 +229,15 @@ impl Node {
         let health = container.spec.supervision.health.first();
         let most = health.filter(|_| kind == CheckKind::Health).map(|health| health.failures);
         let message = if ok { String::new() } else { "the check failed".to_owned() };
-        state.events.push_back(Event::Checked { launch, kind, ok, consecutive_failures, message });
-        if !ok && most.is_some_and(|most| consecutive_failures >= most) {
+        state.events.push_back(Event::Checked {
+            launch,
+            kind,
+            ok,
+            consecutive_failures,
+            message,
+            details: Vec::new(),
+        });
+        if !ok && most.is_some_and(|most| most > 0 && consecutive_failures >= most) {
             state.kill_for(launch, KillCause::Health);
         }
     }

@@ -76,6 +76,8 @@ pub struct Options {
     pub role_volume_dirs: Vec<crate::RoleDir>,
     /// The addresses of containers in bridge networks; without it, a private range that the node does not use.
     pub bridge_subnet: Option<crate::Ipv4Net>,
+    /// The address under which the node is reached. Checks on the host's network try it after the loopback address.
+    pub advertised: Option<std::net::IpAddr>,
     /// The user ids of containers.
     pub users: Users,
     /// The profiles of system calls that tasks may name.
@@ -163,6 +165,9 @@ pub struct ContainerSpec {
     pub container: Container,
     /// The image whose files it has instead of the host's; with isolation `linux` only.
     pub image: Option<ImageFiles>,
+    /// Files that replace the node's, by absolute paths, unless the task has its own there. Only without an image, and with
+    /// isolation `linux`.
+    pub node_files: Vec<File>,
     /// What it holds of the disk (bytes); 0 for nothing.
     pub disk_bytes: u64,
     /// A directory on the disk of the work directory, which nobody else uses. What is in it is moved into the sandbox.

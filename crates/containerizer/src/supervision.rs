@@ -10,6 +10,8 @@ pub struct Supervision {
     pub health: Vec<HealthCheck>,
     /// Tells whether it is ready.
     pub readiness: Option<Check>,
+    /// Are only reported.
+    pub reports: Vec<Check>,
     /// It is killed, without grace, when it has run for this long (milliseconds); 0 for never.
     pub max_completion_ms: u64,
     /// The grace of kills that the supervisor decides itself (milliseconds).
@@ -48,6 +50,8 @@ pub enum Probe {
         /// With its leading `/`.
         path: String,
     },
+    /// The same over TLS, whatever the server's certificate.
+    Https { port: u16, path: String },
     /// The loopback address can be connected to.
     Tcp { port: u16 },
     /// `grpc.health.v1.Health/Check` over plaintext to the loopback address answers SERVING.
@@ -64,7 +68,7 @@ pub struct HealthCheck {
     pub check: Check,
     /// Failures this soon after the start do not count, until the first success (milliseconds).
     pub grace_ms: u64,
-    /// Failures in a row that end the container; not 0.
+    /// Failures in a row that end the container; 0 for never.
     pub failures: u32,
 }
 

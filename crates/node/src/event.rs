@@ -1,5 +1,6 @@
 //! What the node tells its caller.
 
+use proffer_types::checks::{self, CheckKind};
 use proffer_types::{LaunchId, Reason};
 
 /// Something became true. Events of one launch come in the order in which it did.
@@ -38,6 +39,8 @@ pub enum Event {
         consecutive_failures: u32,
         /// Why it failed, for people.
         message: String,
+        /// The state of each of the container's checks. Empty from supervisors of earlier versions.
+        details: Vec<checks::CheckResult>,
     },
     /// The payload ended and no process of the container is left. Terminal.
     Ended { launch: LaunchId, end: End },
@@ -156,13 +159,4 @@ pub enum KillSent {
     Term,
     /// SIGKILL.
     Kill,
-}
-
-/// What a check is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum CheckKind {
-    /// Ends the container.
-    Health,
-    /// Tells.
-    Readiness,
 }

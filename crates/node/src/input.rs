@@ -146,6 +146,7 @@ pub struct CheckResult {
     pub ok: bool,
     pub consecutive_failures: u32,
     pub message: String,
+    pub details: Vec<proffer_types::checks::CheckResult>,
 }
 
 /// What earlier lives of the agent have left on the node.

@@ -106,8 +106,8 @@ impl Node {
 
     pub(crate) fn on_checked(&mut self, launch: LaunchId, result: CheckResult) {
         if self.launches.get(&launch).is_some_and(|it| it.phase == Phase::Running && !it.orphan) {
-            let CheckResult { kind, ok, consecutive_failures, message } = result;
-            self.tell(Event::Checked { launch, kind, ok, consecutive_failures, message });
+            let CheckResult { kind, ok, consecutive_failures, message, details } = result;
+            self.tell(Event::Checked { launch, kind, ok, consecutive_failures, message, details });
         }
     }
 }

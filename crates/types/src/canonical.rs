@@ -282,6 +282,8 @@ in_order! {
     crate::container::Volume { path, source, writable }
     crate::container::SecretFile { role, name, file }
     crate::container::SecretVariable { role, name, variable }
+    crate::container::PullSecret { role, name }
+    crate::container::GroupVolume { name, path, writable }
     crate::container::ContainerPort { port, udp }
     crate::container::Seccomp { profile, also }
     crate::container::RlimitValue { soft, hard }
@@ -316,8 +318,12 @@ impl Canonical for Container {
             (2u8, (downloads, volumes)).encode(out);
         }
         // The tags of the spec's fields follow directly, so this one is not among them.
-        if self.has_v0_3_settings() {
+        if self.no_init || !self.secret_env.is_empty() {
             (50u8, (&self.no_init, &self.secret_env)).encode(out);
+        }
+        if self.has_service_settings() {
+            (120u8, (&self.shm_bytes, &self.dual_ports)).encode(out);
+            (&self.pull_secret, (&self.group_network, &self.group_volumes)).encode(out);
         }
     }
 }
@@ -367,6 +373,9 @@ impl Canonical for TaskSpec {
         if !self.discovery.is_empty() {
             (150u8, &self.discovery).encode(out);
         }
+        if !self.report_checks.is_empty() {
+            (121u8, &self.report_checks).encode(out);
+        }
     }
 }
 
@@ -406,6 +415,7 @@ impl Canonical for crate::container::Probe {
             Probe::Http { port, path } => (1u8, (port, path)).encode(out),
             Probe::Tcp { port } => (2u8, port).encode(out),
             Probe::Grpc { port, service } => (3u8, (port, service)).encode(out),
+            Probe::Https { port, path } => (5u8, (port, path)).encode(out),
             Probe::Codes { of, good } => (4u8, (&**of, good)).encode(out),
         }
     }

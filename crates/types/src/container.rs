@@ -1,6 +1,7 @@
 //! What a task may ask of its container, and what watches it there, beyond command and resources.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::names::ExecutorId;
@@ -8,6 +9,14 @@ use crate::{Ranges, Role, TaskSpec};
 
 /// Where a container finds its secrets.
 pub const SECRETS_DIR: &str = "/run/secrets";
+
+/// Where a container finds its sandbox.
+pub const SANDBOX_DIR: &str = "/mnt/proffer/sandbox";
+
+/// The absolute form of a path in a container, which may be relative to the sandbox.
+pub fn absolute(path: impl AsRef<Path>) -> PathBuf {
+    Path::new(SANDBOX_DIR).join(path).components().collect()
+}
 
 /// How a container differs from the default one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -41,7 +50,7 @@ pub struct Container {
     pub stop_signal: u8,
     /// Small files that it finds.
     pub files: Vec<File>,
-    /// Secrets that it finds as files in `/run/secrets`, in memory.
+    /// Secrets that it finds as files, in memory.
     pub secrets: Vec<SecretFile>,
     /// Files that the agent downloads into the sandbox.
     pub downloads: Vec<Download>,
@@ -51,6 +60,16 @@ pub struct Container {
     pub no_init: bool,
     /// Secrets that it gets as environment variables.
     pub secret_env: Vec<SecretVariable>,
+    /// The size of `/dev/shm` (bytes); 0 for the default. In a task group, that of the first member applies.
+    pub shm_bytes: u64,
+    /// The indexes of those `ports` that are published for both TCP and UDP.
+    pub dual_ports: BTreeSet<u32>,
+    /// Registry credentials for its image and its image volumes.
+    pub pull_secret: Option<PullSecret>,
+    /// It shares its bridge network with the members of its task group that set this too.
+    pub group_network: bool,
+    /// Directories that it shares with members of its task group.
+    pub group_volumes: Vec<GroupVolume>,
 }
 
 impl Container {
@@ -73,13 +92,35 @@ impl Container {
 
     /// Whether it uses a field that needs cluster version [`V0_3`](crate::level::V0_3).
     pub fn has_v0_3_settings(&self) -> bool {
-        self.no_init || !self.secret_env.is_empty()
+        self.no_init || !self.secret_env.is_empty() || self.has_service_settings()
     }
 
-    /// Role and name of each of its secrets: first the files, then the variables. Agents get the values in this order.
+    /// Whether it uses a field that was added for services.
+    pub(crate) fn has_service_settings(&self) -> bool {
+        self.shm_bytes > 0
+            || !self.dual_ports.is_empty()
+            || self.pull_secret.is_some()
+            || self.group_network
+            || !self.group_volumes.is_empty()
+    }
+
+    /// Whether its files, secrets or volumes need the feature [`MOUNTS`](crate::features::MOUNTS).
+    pub fn has_free_mounts(&self) -> bool {
+        let is_relative = |path: &String| !path.starts_with('/');
+        let has_any = !(self.files.is_empty() && self.secrets.is_empty() && self.volumes.is_empty());
+        (has_any && self.image.is_empty())
+            || self.files.iter().any(|file| is_relative(&file.path))
+            || self.secrets.iter().any(|secret| !secret.is_named())
+            || self.volumes.iter().any(|volume| is_relative(&volume.path) || volume.is_from_sandbox())
+    }
+
+    /// Role and name of each of its secrets: the files, the variables, then the pull secret. Agents get the values in this order.
     pub fn all_secrets(&self) -> impl Iterator<Item = (&Role, &str)> {
         let files = self.secrets.iter().map(|secret| (&secret.role, secret.name.as_str()));
-        files.chain(self.secret_env.iter().map(|secret| (&secret.role, secret.name.as_str())))
+        let variables = self.secret_env.iter().map(|secret| (&secret.role, secret.name.as_str()));
+        files
+            .chain(variables)
+            .chain(self.pull_secret.iter().map(|secret| (&secret.role, secret.name.as_str())))
     }
 
     /// What its files hold (bytes), which does not count as part of the spec.
@@ -115,8 +156,31 @@ pub struct ContainerPort {
 pub struct SecretFile {
     pub role: Role,
     pub name: String,
-    /// The file's name in `/run/secrets`.
+    /// The file's name in `/run/secrets`. With a `/` it is a path: absolute, or relative to the sandbox, as in `./key`.
     pub file: String,
+}
+
+impl SecretFile {
+    /// Whether it is a file in `/run/secrets`, given by its name.
+    pub fn is_named(&self) -> bool {
+        !self.file.contains('/')
+    }
+}
+
+/// A secret of the cluster that holds a Docker `config.json`. The task itself does not get it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PullSecret {
+    pub role: Role,
+    pub name: String,
+}
+
+/// A directory that starts empty and is shared by the members of a task group that give the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct GroupVolume {
+    pub name: String,
+    /// Where this member has it: an absolute path, or one relative to the sandbox.
+    pub path: String,
+    pub writable: bool,
 }
 
 /// A secret of the cluster that a task gets as an environment variable.
@@ -131,7 +195,7 @@ pub struct SecretVariable {
 /// A small file that is delivered with a task.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct File {
-    /// Where it appears: an absolute path.
+    /// Where it appears: an absolute path, or one relative to the sandbox.
     pub path: String,
     pub content: Vec<u8>,
     /// Its permissions.
@@ -156,10 +220,17 @@ pub struct Download {
 /// Files at a path of a container that are not the image's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Volume {
-    /// An absolute path in the container.
+    /// An absolute path in the container, or one relative to the sandbox.
     pub path: String,
     pub source: VolumeSource,
     pub writable: bool,
+}
+
+impl Volume {
+    /// Whether its source is a file or directory of the task's sandbox.
+    pub fn is_from_sandbox(&self) -> bool {
+        matches!(&self.source, VolumeSource::Host(path) if !path.starts_with('/'))
+    }
 }
 
 /// Whose files a volume has.
@@ -167,7 +238,7 @@ pub struct Volume {
 pub enum VolumeSource {
     /// Another image's, by its name.
     Image(String),
-    /// The node's.
+    /// The node's, or with a relative path the sandbox's.
     Host(String),
     /// None at first. They are in memory, at most so many bytes, which count as the task's.
     Memory(u64),
@@ -271,7 +342,8 @@ pub struct Check {
     pub timeout_ms: u64,
 }
 
-/// What a check tries, inside the task's container and as its user.
+/// What a check tries, inside the task's container and as its user. If the loopback address refuses the connection, the
+/// task's own address is tried: the node's advertised one, or the container's in a bridge network.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Probe {
     /// A program: 0 is success.
@@ -292,6 +364,12 @@ pub enum Probe {
     },
     /// A program or an HTTP request, of which only these exit codes or statuses are a success.
     Codes { of: Box<Self>, good: Vec<u16> },
+    /// As `Http`, over TLS. The server's certificate is not verified.
+    Https {
+        port: ProbePort,
+        /// With a leading `/`.
+        path: String,
+    },
 }
 
 /// Which port a check goes to.
@@ -309,7 +387,7 @@ pub struct HealthCheck {
     pub check: Check,
     /// Failures this soon after the start do not count, until the first success (milliseconds).
     pub grace_ms: u64,
-    /// Consecutive failures after which the task is killed.
+    /// Consecutive failures after which the task is killed; 0 for never.
     pub failures: u32,
 }
 

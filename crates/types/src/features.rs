@@ -25,6 +25,25 @@ pub const EXECUTOR: &str = "executor";
 pub const NO_INIT: &str = "no_init";
 /// Secrets in environment variables.
 pub const SECRET_ENV: &str = "secret_env";
+/// Files, secrets and volumes without an image or relative to the sandbox, and secrets at any path.
+pub const MOUNTS: &str = "mounts";
+/// A result for each check, checks that never kill or only report, and probes of the task's own address.
+pub const CHECK_RESULTS: &str = "check_results";
+/// HTTPS probes.
+pub const HTTPS_CHECKS: &str = "https_checks";
+/// A size for `/dev/shm`.
+pub const SHM_SIZE: &str = "shm_size";
+/// TCP and UDP on one published port.
+pub const DUAL_PORTS: &str = "dual_ports";
+/// Registry credentials from a secret.
+pub const PULL_SECRET: &str = "pull_secret";
+/// One bridge network for a task group.
+pub const GROUP_NETWORK: &str = "group_network";
+/// Volumes that the members of a task group share.
+pub const GROUP_VOLUMES: &str = "group_volumes";
+/// A task on the host's network inherits a listening TCP socket for each port below 1024 that it holds. No spec implies it:
+/// a task that wants it names it in `needs`.
+pub const LOW_PORTS: &str = "low_ports";
 /// A user with a group, as in `1000:2000`.
 pub const USER_GROUP: &str = "user_group";
 /// Running a command in a task as another user. No spec implies it.

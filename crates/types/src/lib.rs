@@ -9,6 +9,7 @@ pub mod agent;
 pub mod call;
 pub mod caller;
 pub mod canonical;
+pub mod checks;
 pub mod command;
 pub mod container;
 pub mod discovery;

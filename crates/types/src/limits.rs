@@ -97,6 +97,10 @@ pub const CHECK_TIMEOUT_MS: u64 = 20_000;
 pub const CHECK_GRACE_MS: u64 = 10_000;
 /// Most health checks of a task.
 pub const CHECKS_MAX: usize = 16;
+/// Most checks of a task that only report.
+pub const REPORT_CHECKS_MAX: usize = 4;
+/// Most files of a task without an image: each is a mount.
+pub const MOUNTED_FILES_MAX: usize = 32;
 /// Most codes of a check that are a success.
 pub const CODES_MAX: usize = 64;
 /// Most files that are downloaded for a task.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::container::Network;
+use crate::container::{Container, Network};
 use crate::{Resources, TaskSpec};
 
 /// A port of the node that maps to a port of a container.
@@ -30,17 +30,25 @@ pub fn in_order(held: &Resources, env: &BTreeMap<String, String>, spec: &TaskSpe
     places.into_iter().filter_map(|asked| asked.or_else(|| others.next())).collect()
 }
 
-/// The published ports of a launch; none unless it uses the bridge network.
+/// The published ports of a launch; none unless it uses the bridge network. The first entries follow [`in_order`]. A port for
+/// both protocols is listed there as TCP, and again at the end as UDP.
 pub fn published(held: &Resources, env: &BTreeMap<String, String>, spec: &TaskSpec) -> Vec<PortMapping> {
     if spec.container.network != Network::Bridge {
         return Vec::new();
     }
-    let mapping = |(place, host): (usize, u16)| match spec.container.ports.get(place) {
+    let ports = in_order(held, env, spec).into_iter().filter_map(|port| u16::try_from(port).ok());
+    mappings(&ports.collect::<Vec<_>>(), &spec.container)
+}
+
+/// Where the node's ports `held`, in the order of `PORTn`, lead in a bridge network.
+pub fn mappings(held: &[u16], container: &Container) -> Vec<PortMapping> {
+    let mapping = |(place, &host): (usize, &u16)| match container.ports.get(place) {
         Some(inside) => PortMapping { host, container: inside.port, udp: inside.udp },
         None => PortMapping { host, container: host, udp: false },
     };
-    let ports = in_order(held, env, spec).into_iter().filter_map(|port| u16::try_from(port).ok());
-    ports.enumerate().map(mapping).collect()
+    let first: Vec<PortMapping> = held.iter().enumerate().map(mapping).collect();
+    let dual = container.dual_ports.iter().filter_map(|place| first.get(*place as usize));
+    first.iter().copied().chain(dual.map(|port| PortMapping { udp: true, ..*port })).collect()
 }
 
 #[cfg(test)]
@@ -60,5 +68,10 @@ mod tests {
         let found: Vec<_> =
             published(&held, &env, &spec).iter().map(|p| (p.host, p.container, p.udp)).collect();
         assert_eq!(found, [(31_002, 80, false), (31_000, 53, true), (31_001, 31_001, false)]);
+        spec.container.dual_ports.insert(0);
+        assert_eq!(
+            published(&held, &env, &spec)[3..],
+            [PortMapping { host: 31_002, container: 80, udp: true }]
+        );
     }
 }

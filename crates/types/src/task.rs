@@ -48,6 +48,8 @@ pub struct TaskSpec {
     pub data: Vec<u8>,
     /// More checks that end the task when they fail, besides `health`. It is healthy if all succeed.
     pub more_health: Vec<HealthCheck>,
+    /// Checks whose results are only reported, in [`Status::checks`].
+    pub report_checks: Vec<Check>,
 }
 
 /// An empty command with the default settings.
@@ -71,6 +73,7 @@ impl Default for TaskSpec {
             executor: None,
             data: Vec::new(),
             more_health: Vec::new(),
+            report_checks: Vec::new(),
         }
     }
 }
@@ -82,6 +85,9 @@ impl TaskSpec {
         let own = match &self.container {
             container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
             _ if !self.discovery.is_empty() => level::V0_3,
+            _ if self.has_passive_checks() || self.has_https_checks() => level::V0_3,
+            // By its needs, because the log has always been able to store such paths.
+            _ if self.needs.iter().any(|need| need == features::MOUNTS) => level::V0_3,
             _ if self.has_large_files() => level::LARGE_FILES,
             _ if self.has_new_checks() => level::VOLUMES,
             container if container.has_volume_settings() => level::VOLUMES,
@@ -108,13 +114,29 @@ impl TaskSpec {
 
     /// Whether it has several health checks, or codes that are a success.
     fn has_new_checks(&self) -> bool {
-        let mut checks = self.health_checks().map(|health| &health.check).chain(&self.readiness);
-        !self.more_health.is_empty() || checks.any(|check| matches!(check.probe, Probe::Codes { .. }))
+        !self.more_health.is_empty() || self.probes().any(|probe| matches!(probe, Probe::Codes { .. }))
+    }
+
+    fn probes(&self) -> impl Iterator<Item = &Probe> {
+        let health = self.health_checks().map(|health| &health.check);
+        health.chain(&self.readiness).chain(&self.report_checks).map(|check| &check.probe)
+    }
+
+    /// Whether it has a health check that never kills, or a check that only reports.
+    fn has_passive_checks(&self) -> bool {
+        !self.report_checks.is_empty() || self.health_checks().any(|health| health.failures == 0)
+    }
+
+    fn has_https_checks(&self) -> bool {
+        self.probes().any(|probe| match probe {
+            Probe::Codes { of, .. } => matches!(**of, Probe::Https { .. }),
+            other => matches!(other, Probe::Https { .. }),
+        })
     }
 
     /// The features that an agent needs for the fields that this spec uses.
     pub fn implied_needs(&self) -> impl Iterator<Item = &'static str> {
-        let checked = self.health_checks().next().is_some() || self.readiness.is_some();
+        let checked = self.probes().next().is_some();
         [
             (self.container != Container::default() || self.burst != Burst::default(), features::CONTAINMENT),
             (self.container.has_image_settings(), features::IMAGES),
@@ -122,6 +144,14 @@ impl TaskSpec {
             (!self.container.volumes.is_empty(), features::VOLUMES),
             (self.container.no_init, features::NO_INIT),
             (!self.container.secret_env.is_empty(), features::SECRET_ENV),
+            (self.container.has_free_mounts(), features::MOUNTS),
+            (self.container.shm_bytes > 0, features::SHM_SIZE),
+            (!self.container.dual_ports.is_empty(), features::DUAL_PORTS),
+            (self.container.pull_secret.is_some(), features::PULL_SECRET),
+            (self.container.group_network, features::GROUP_NETWORK),
+            (!self.container.group_volumes.is_empty(), features::GROUP_VOLUMES),
+            (self.has_passive_checks(), features::CHECK_RESULTS),
+            (self.has_https_checks(), features::HTTPS_CHECKS),
             (self.has_group(), features::USER_GROUP),
             (checked, features::CHECKS),
             (self.has_new_checks(), features::MORE_CHECKS),
@@ -324,7 +354,8 @@ pub struct Status {
     pub ready: Option<bool>,
     /// Bytes of output that were discarded, because the disk was full or the task wrote too fast. Set when it ends.
     pub output_dropped_bytes: Option<u64>,
-    /// Data from its executor, at most [`crate::limits::STATUS_DATA_BYTES_MAX`].
+    /// Data from its executor, at most [`crate::limits::STATUS_DATA_BYTES_MAX`]. Without an executor it encodes
+    /// [`Status::checks`].
     pub data: Vec<u8>,
     /// The SHA-256 of its image's manifest, once it is known.
     pub image: Option<[u8; 32]>,

@@ -28,7 +28,7 @@ fn check(kind: CheckKind, probe: check::Probe) -> Check {
         timeout_ms: 10_000,
         grace_ms: 0,
         failures: 3,
-        good_codes: vec![],
+        ..Check::default()
     }
 }
 

@@ -90,7 +90,13 @@ impl World {
         }
         let kind = if self.rng.percent(20) { CheckKind::Readiness } else { CheckKind::Health };
         let (ok, delay) = (self.rng.percent(50), 20 + self.rng.below(200));
-        let result = CheckResult { kind, ok, consecutive_failures: u32::from(!ok), message: String::new() };
+        let result = CheckResult {
+            kind,
+            ok,
+            consecutive_failures: u32::from(!ok),
+            message: String::new(),
+            details: Vec::new(),
+        };
         self.checker.counts.checks += 1;
         self.on_host(n, |machine| machine.check_says(launch, result));
         self.at(delay, Happening::CheckSays { agent: n, launch });

@@ -33,10 +33,12 @@ pub(super) fn check_result(result: pb::CheckResult) -> Option<CheckResult> {
     let kind = match result.kind() {
         pb::CheckKind::Health => CheckKind::Health,
         pb::CheckKind::Readiness => CheckKind::Readiness,
+        pb::CheckKind::Report => CheckKind::Report,
         pb::CheckKind::Unspecified => return None,
     };
-    let pb::CheckResult { ok, consecutive_failures, message, .. } = result;
-    Some(CheckResult { kind, ok, consecutive_failures, message })
+    let pb::CheckResult { ok, consecutive_failures, message, details, .. } = result;
+    let details = proffer_wire::from_proto::check_results(details);
+    Some(CheckResult { kind, ok, consecutive_failures, message, details })
 }
 
 pub(super) fn exited(exited: pb::Exited) -> End {

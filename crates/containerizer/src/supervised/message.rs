@@ -53,6 +53,8 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         cols: size.cols.into(),
         stop_signal: spec.container.stop_signal.into(),
         no_init: spec.container.no_init,
+        shm_bytes: spec.container.shm_bytes,
+        grafts: Vec::new(),
     }
 }
 
@@ -83,6 +85,7 @@ fn checks(supervision: &Supervision) -> Vec<pb::Check> {
         interval_ms: check.interval_ms,
         timeout_ms: check.timeout_ms,
         good_codes: check.good_codes.iter().copied().map(u32::from).collect(),
+        tls: matches!(check.probe, Probe::Https { .. }),
         ..pb::Check::default()
     };
     let health = supervision.health.iter().map(|health| pb::Check {
@@ -91,13 +94,16 @@ fn checks(supervision: &Supervision) -> Vec<pb::Check> {
         ..check(pb::CheckKind::Health, &health.check)
     });
     let readiness = supervision.readiness.as_ref().map(|look| check(pb::CheckKind::Readiness, look));
-    health.chain(readiness).collect()
+    let reports = supervision.reports.iter().map(|look| check(pb::CheckKind::Report, look));
+    health.chain(readiness).chain(reports).collect()
 }
 
 fn probe(probe: &Probe) -> pb::check::Probe {
     match probe.clone() {
         Probe::Command(argv) => pb::check::Probe::Command(pb::check::Command { argv }),
-        Probe::Http { port, path } => pb::check::Probe::Http(pb::check::Http { port: port.into(), path }),
+        Probe::Http { port, path } | Probe::Https { port, path } => {
+            pb::check::Probe::Http(pb::check::Http { port: port.into(), path })
+        }
         Probe::Tcp { port } => pb::check::Probe::Tcp(pb::check::Tcp { port: port.into() }),
         Probe::Grpc { port, service } => {
             pb::check::Probe::Grpc(pb::check::Grpc { port: port.into(), service })

@@ -113,6 +113,7 @@ impl Bench {
             enforce_disk: false,
             volume_dirs: Vec::new(),
             role_volume_dirs: Vec::new(),
+            advertised: None,
             bridge_subnet: None,
             seccomp: Default::default(),
         };
@@ -191,6 +192,7 @@ impl Bench {
             container: Default::default(),
             logs: LogLimits::default(),
             image: None,
+            node_files: Vec::new(),
             disk_bytes: 0,
             files: None,
             ports: Vec::new(),

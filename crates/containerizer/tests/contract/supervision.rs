@@ -51,14 +51,11 @@ fn what_ends_a_container_is_told() {
         started(&mut bench, spec.launch);
         for failures in 1..=2 {
             let launch = spec.launch;
-            let told = Event::Checked {
-                launch,
-                kind: CheckKind::Health,
-                ok: false,
-                consecutive_failures: failures,
-                message: "exit code 3".into(),
+            let Event::Checked { kind, ok, consecutive_failures, message, .. } = bench.of(launch) else {
+                panic!("not a check's result");
             };
-            assert_eq!(bench.of(launch), told);
+            assert_eq!((kind, ok, consecutive_failures), (CheckKind::Health, false, failures));
+            assert_eq!(message, "exit code 3");
         }
         let end = bench.end(spec.launch);
         assert_eq!(

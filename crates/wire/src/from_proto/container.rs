@@ -2,17 +2,18 @@
 //! one refuses only what has no meaning, so that what was once written is readable for ever. What a request may ask
 //! for is checked apart, by [`permitted`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path as FilePath, PathBuf};
 
 use proffer_types::container::{
-    Burst, Check, Container, ContainerPort, Download, File, HealthCheck, Io, IoLimit, Network, Probe,
-    ProbePort, Rlimit, RlimitValue, SECRETS_DIR, Seccomp, SecretFile, SecretVariable, UserNamespace, Volume,
-    VolumeSource,
+    Burst, Check, Container, ContainerPort, Download, File, GroupVolume, HealthCheck, Io, IoLimit, Network,
+    Probe, ProbePort, PullSecret, Rlimit, RlimitValue, SECRETS_DIR, Seccomp, SecretFile, SecretVariable,
+    UserNamespace, Volume, VolumeSource, absolute,
 };
 use proffer_types::limits::{
     CHECK_DELAY_MS, CHECK_FAILURES, CHECK_GRACE_MS, CHECK_INTERVAL_MS, CHECK_PERIOD_MIN_MS, CHECK_TIMEOUT_MS,
-    CHECKS_MAX, CODES_MAX, DOWNLOADS_MAX, DURATION_MAX_MS, SECCOMP_BYTES_MAX, SECRETS_PER_TASK_MAX,
-    TASK_FILES_BYTES_MAX, URL_BYTES_MAX, VOLUMES_MAX,
+    CHECKS_MAX, CODES_MAX, DOWNLOADS_MAX, DURATION_MAX_MS, MOUNTED_FILES_MAX, REPORT_CHECKS_MAX,
+    SECCOMP_BYTES_MAX, SECRETS_PER_TASK_MAX, TASK_FILES_BYTES_MAX, URL_BYTES_MAX, VOLUMES_MAX,
 };
 use proffer_types::text::unhex;
 use proffer_types::{Ranges, TaskSpec, names};
@@ -52,7 +53,9 @@ pub(crate) fn container(
         None => return problems.invalid(at.field("network"), format_args!("{} is not known", given.network)),
     };
     let mut ports = Vec::with_capacity(given.ports.len());
+    let mut dual_ports = BTreeSet::new();
     for (i, of) in given.ports.into_iter().enumerate() {
+        dual_ports.extend(of.tcp_and_udp.then_some(i as u32));
         match u16::try_from(of.port) {
             Ok(port) if port > 0 => ports.push(ContainerPort { port, udp: of.udp }),
             _ => return problems.invalid(at.item("ports", i).field("port"), "must be 1 to 65535"),
@@ -71,7 +74,13 @@ pub(crate) fn container(
     let mut secrets = Vec::with_capacity(given.secrets.len());
     for (i, secret) in given.secrets.into_iter().enumerate() {
         let role = super::role(&secret.role, at.item("secrets", i).field("role"), problems)?;
-        let file = if secret.file.is_empty() { secret.name.clone() } else { secret.file };
+        let in_dir = secret.file.strip_prefix(SECRETS_DIR).and_then(|rest| rest.strip_prefix('/'));
+        let file = match in_dir {
+            // One spelling, so that it can be combined with secrets that are given by name.
+            Some(name) if names::check_name(name).is_ok() => name.to_owned(),
+            _ if secret.file.is_empty() => secret.name.clone(),
+            _ => secret.file.clone(),
+        };
         secrets.push(SecretFile { role, name: secret.name, file });
     }
     let mut secret_env = Vec::with_capacity(given.secret_env.len());
@@ -87,6 +96,17 @@ pub(crate) fn container(
     for (i, given) in given.volumes.into_iter().enumerate() {
         volumes.push(volume(given, &at.item("volumes", i), problems)?);
     }
+    let pull_secret = match given.pull_secret {
+        None => None,
+        Some(secret) => {
+            let role = super::role(&secret.role, at.field("pull_secret").field("role"), problems)?;
+            Some(PullSecret { role, name: secret.name })
+        }
+    };
+    let group_volumes = given
+        .group_volumes
+        .into_iter()
+        .map(|pb::GroupVolume { name, path, writable }| GroupVolume { name, path, writable });
     Some(Container {
         working_directory: given.working_directory,
         hostname: given.hostname,
@@ -108,6 +128,11 @@ pub(crate) fn container(
         volumes,
         no_init: given.no_init,
         secret_env,
+        shm_bytes: given.shm_bytes,
+        dual_ports,
+        pull_secret,
+        group_network: given.group_network,
+        group_volumes: group_volumes.collect(),
     })
 }
 
@@ -178,7 +203,8 @@ pub(crate) fn check(given: pb::Check, at: &Path<'_>, problems: &mut Problems) ->
         Some(Wire::Command(command)) => Probe::Command(command.argv),
         Some(Wire::Http(http)) => {
             let path = if http.path.is_empty() { "/".to_owned() } else { http.path };
-            Probe::Http { port: probe_port(http.port, at.field("http").field("port"), problems)?, path }
+            let port = probe_port(http.port, at.field("http").field("port"), problems)?;
+            if http.tls { Probe::Https { port, path } } else { Probe::Http { port, path } }
         }
         Some(Wire::Tcp(tcp)) => {
             Probe::Tcp { port: probe_port(tcp.port, at.field("tcp").field("port"), problems)? }
@@ -219,6 +245,15 @@ fn probe_port(given: Option<pb::ProbePort>, at: Path<'_>, problems: &mut Problem
     }
 }
 
+/// Reads the checks of the spec `at` that only report.
+pub(crate) fn report_checks(
+    given: Vec<pb::Check>,
+    at: &Path<'_>,
+    problems: &mut Problems,
+) -> Option<Vec<Check>> {
+    given.into_iter().enumerate().map(|(i, of)| check(of, &at.item("report_checks", i), problems)).collect()
+}
+
 /// Reads a health check.
 pub(crate) fn health_check(
     given: pb::HealthCheck,
@@ -240,7 +275,16 @@ pub(crate) fn permitted(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems)
     let burst = permitted_burst(spec, &at.field("burst"), problems);
     let volumes = permitted_volumes(&spec.container, &at.field("container"), problems);
     let secret_env = permitted_secret_env(spec, &at.field("container"), problems);
-    let mut checks = volumes.and(secret_env);
+    let sharing = permitted_sharing(&spec.container, &at.field("container"), problems);
+    let mut checks = volumes.and(secret_env).and(sharing);
+    for (i, check) in spec.report_checks.iter().enumerate() {
+        let good = permitted_check(check, spec, &at.item("report_checks", i), problems);
+        checks = checks.and(good);
+    }
+    if spec.report_checks.len() > REPORT_CHECKS_MAX {
+        checks =
+            problems.invalid(at.field("report_checks"), format_args!("are more than {REPORT_CHECKS_MAX}"));
+    }
     if let Some(health) = &spec.health {
         let good = permitted_health(health, spec, &at.field("health_check"), problems);
         checks = checks.and(good);
@@ -269,9 +313,6 @@ fn permitted_health(
 ) -> Option<()> {
     let check = permitted_check(&health.check, spec, &at.field("check"), problems);
     let grace = duration(health.grace_ms, 0, at.field("grace_ms"), problems);
-    if health.failures == 0 {
-        return problems.invalid(at.field("failures"), "must be at least 1");
-    }
     check.and(grace)
 }
 
@@ -345,25 +386,27 @@ fn permitted_image(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> O
             good = problems.invalid(at.item("ports", i), format_args!("port {} is given twice", port.port));
         }
     }
-    if !given.files.is_empty() && given.image.is_empty() {
-        good = problems.invalid(at.field("files"), "requires an image");
+    if given.files.len() > MOUNTED_FILES_MAX && given.image.is_empty() {
+        let why = format_args!("are more than {MOUNTED_FILES_MAX}, the limit without an image");
+        good = problems.invalid(at.field("files"), why);
     }
     if given.file_bytes() > TASK_FILES_BYTES_MAX as u64 {
         good = problems
             .invalid(at.field("files"), format_args!("hold more than {TASK_FILES_BYTES_MAX} bytes in all"));
-    }
-    if !given.secrets.is_empty() && given.image.is_empty() {
-        good = problems.invalid(at.field("secrets"), "requires an image");
     }
     if given.secrets.len() > SECRETS_PER_TASK_MAX {
         good = problems.invalid(at.field("secrets"), format_args!("are more than {SECRETS_PER_TASK_MAX}"));
     }
     for (i, secret) in given.secrets.iter().enumerate() {
         let at = at.item("secrets", i);
-        for (field, name) in [("name", &secret.name), ("file", &secret.file)] {
+        let file = secret.is_named().then_some(("file", &secret.file));
+        for (field, name) in [("name", &secret.name)].into_iter().chain(file) {
             if let Err(error) = names::check_name(name) {
                 good = problems.invalid(at.field(field), error);
             }
+        }
+        if !secret.is_named() && !is_file(&secret.file) {
+            good = problems.invalid(at.field("file"), NOT_A_FILE);
         }
         if given.secrets[..i].iter().any(|other| other.file == secret.file) {
             good = problems.invalid(at.field("file"), "is given twice");
@@ -371,8 +414,8 @@ fn permitted_image(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> O
     }
     for (i, file) in given.files.iter().enumerate() {
         let at = at.item("files", i);
-        if !is_inside(&file.path) || file.path.ends_with('/') {
-            good = problems.invalid(at.field("path"), "must be the absolute path of a file, without `..`");
+        if !is_file(&file.path) {
+            good = problems.invalid(at.field("path"), NOT_A_FILE);
         }
         if file.mode > 0o777 {
             good = problems.invalid(at.field("mode"), "must be at most 0777");
@@ -431,20 +474,27 @@ fn permitted_secret_env(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems)
 
 /// Refuses what a mount would hide. Only for requests: earlier versions took such specs, and agents still have them on record.
 pub(crate) fn nothing_hidden(given: &Container, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
-    let lies_in = |path: &str, dir: &str| std::path::Path::new(path).starts_with(dir);
-    let secrets = (!given.secrets.is_empty()).then_some(SECRETS_DIR);
-    let mounts = || given.volumes.iter().map(|volume| volume.path.as_str()).chain(secrets);
+    let has_dir = given.secrets.iter().any(SecretFile::is_named);
+    let volumes = given.volumes.iter().enumerate().map(|(i, volume)| ("volumes", i, "path", &*volume.path));
+    let shared =
+        given.group_volumes.iter().enumerate().map(|(i, volume)| ("group_volumes", i, "path", &*volume.path));
+    let secrets = given.secrets.iter().enumerate().filter(|(_, secret)| !secret.is_named());
+    let secrets = secrets.map(|(i, secret)| ("secrets", i, "file", &*secret.file));
+    let fields: Vec<_> = volumes.chain(shared).chain(secrets).collect();
+    let paths = fields.iter().map(|(.., path)| *path).chain(has_dir.then_some(SECRETS_DIR));
+    let mounts: Vec<(&str, PathBuf)> = paths.map(|path| (path, absolute(path))).collect();
     let mut good = Some(());
     for (i, file) in given.files.iter().enumerate() {
-        if let Some(mount) = mounts().find(|mount| lies_in(&file.path, mount)) {
+        let path = absolute(&file.path);
+        if let Some((mount, _)) = mounts.iter().find(|(_, mount)| path.starts_with(mount)) {
             let why = format_args!("would be hidden by what is mounted at {mount:?}; put the file elsewhere");
             good = problems.invalid(at.item("files", i).field("path"), why);
         }
     }
-    for (i, Volume { path, .. }) in given.volumes.iter().enumerate() {
-        if let Some(other) = mounts().skip(i + 1).find(|other| lies_in(path, other) && lies_in(other, path)) {
+    for (place, &(list, i, field, _)) in fields.iter().enumerate() {
+        if let Some((other, _)) = mounts[place + 1..].iter().find(|(_, other)| *other == mounts[place].1) {
             let why = format_args!("is where something else is mounted, {other:?}");
-            good = problems.invalid(at.item("volumes", i).field("path"), why);
+            good = problems.invalid(at.item(list, i).field(field), why);
         }
     }
     good
@@ -471,16 +521,13 @@ fn permitted_volumes(given: &Container, at: &Path<'_>, problems: &mut Problems) 
             good = problems.invalid(at.field("executable"), "an archive's files have their own permissions");
         }
     }
-    if !given.volumes.is_empty() && given.image.is_empty() {
-        good = problems.invalid(at.field("volumes"), "requires an image");
-    }
-    if given.volumes.len() > VOLUMES_MAX {
+    if given.volumes.len() + given.group_volumes.len() > VOLUMES_MAX {
         good = problems.invalid(at.field("volumes"), format_args!("are more than {VOLUMES_MAX}"));
     }
     for (i, volume) in given.volumes.iter().enumerate() {
         let at = at.item("volumes", i);
-        if !is_inside(&volume.path) || volume.path == "/" {
-            good = problems.invalid(at.field("path"), "must be an absolute path, without `..`, and not `/`");
+        if !is_mount_point(&volume.path) {
+            good = problems.invalid(at.field("path"), NOT_A_MOUNT_POINT);
         }
         if given.volumes[..i].iter().any(|other| other.path == volume.path) {
             good = problems.invalid(at.field("path"), "is given twice");
@@ -493,7 +540,10 @@ fn permitted_volumes(given: &Container, at: &Path<'_>, problems: &mut Problems) 
                 good = problems.invalid(at.field("image"), "is not an image name");
             }
             VolumeSource::Host(path) if !is_inside(path) => {
-                good = problems.invalid(at.field("host_path"), "must be an absolute path, without `..`");
+                good = problems.invalid(
+                    at.field("host_path"),
+                    "must be an absolute path or one in the sandbox, without `..`",
+                );
             }
             VolumeSource::Memory(0) => {
                 good = problems.invalid(at.field("memory_bytes"), "must be at least 1");
@@ -504,10 +554,62 @@ fn permitted_volumes(given: &Container, at: &Path<'_>, problems: &mut Problems) 
     good
 }
 
-/// Whether it is an absolute path that leads nowhere else.
+/// Credentials for the pull, ports for both protocols, and what is shared with a task group.
+fn permitted_sharing(given: &Container, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
+    let mut good = Some(());
+    if let Some(secret) = &given.pull_secret {
+        let at = at.field("pull_secret");
+        let is_pulled = |volume: &Volume| matches!(volume.source, VolumeSource::Image(_));
+        if let Err(error) = names::check_name(&secret.name) {
+            good = problems.invalid(at.field("name"), error);
+        } else if given.image.is_empty() && !given.volumes.iter().any(is_pulled) {
+            good = problems.invalid(at, "requires an image or an image volume");
+        } else if given.all_secrets().count() > SECRETS_PER_TASK_MAX {
+            good =
+                problems.invalid(at, format_args!("a task can have at most {SECRETS_PER_TASK_MAX} secrets"));
+        }
+    }
+    for (i, port) in given.ports.iter().enumerate().filter(|(i, _)| given.dual_ports.contains(&(*i as u32))) {
+        if given.ports.contains(&ContainerPort { udp: true, ..*port }) {
+            let why = format_args!("port {} is given both as `udp` and as `tcp_and_udp`", port.port);
+            good = problems.invalid(at.item("ports", i), why);
+        }
+    }
+    if given.shm_bytes > i64::MAX as u64 {
+        good = problems.invalid(at.field("shm_bytes"), "must be less than 2^63");
+    }
+    if given.group_network && given.network != Network::Bridge {
+        good = problems.invalid(at.field("group_network"), "requires the network `bridge`");
+    }
+    for (i, volume) in given.group_volumes.iter().enumerate() {
+        let at = at.item("group_volumes", i);
+        if let Err(error) = names::check_name(&volume.name) {
+            good = problems.invalid(at.field("name"), error);
+        }
+        if !is_mount_point(&volume.path) {
+            good = problems.invalid(at.field("path"), NOT_A_MOUNT_POINT);
+        }
+    }
+    good
+}
+
+const NOT_A_FILE: &str = "must be the path of a file, absolute or relative to the sandbox, without `..`";
+const NOT_A_MOUNT_POINT: &str =
+    "must be an absolute path or one in the sandbox, without `..`, and not `/` or `.`";
+
+/// Whether it is a path, absolute or relative to the sandbox, that leads nowhere else.
 fn is_inside(path: &str) -> bool {
-    let is_name = |name: &str| name != "..";
-    path.starts_with('/') && path.len() <= 4095 && !path.contains('\0') && path.split('/').all(is_name)
+    (1..=4095).contains(&path.len()) && !path.contains('\0') && path.split('/').all(|name| name != "..")
+}
+
+fn is_mount_point(path: &str) -> bool {
+    let has_name = FilePath::new(path).components().any(|part| matches!(part, Component::Normal(_)));
+    // Earlier versions accepted such paths as `//`, and agents still have them on record.
+    is_inside(path) && path != "/" && (has_name || path.starts_with('/'))
+}
+
+fn is_file(path: &str) -> bool {
+    is_mount_point(path) && !path.ends_with('/')
 }
 
 /// Whether it may be an image's name; what it means is the agent's to find out.
@@ -537,7 +639,7 @@ fn permitted_check(given: &Check, spec: &TaskSpec, at: &Path<'_>, problems: &mut
         Probe::Codes { of, good: codes } => {
             let most = match **of {
                 Probe::Command(_) => 255,
-                Probe::Http { .. } => 999,
+                Probe::Http { .. } | Probe::Https { .. } => 999,
                 _ => return problems.invalid(at.field("good_codes"), "only `command` and `http` have codes"),
             };
             if codes.len() > CODES_MAX || codes.iter().any(|code| *code > most) {
@@ -555,7 +657,7 @@ fn permitted_check(given: &Check, spec: &TaskSpec, at: &Path<'_>, problems: &mut
             super::tasks::argv(argv.clone(), &at, problems)?;
             return good;
         }
-        Probe::Http { port, path } => (*port, path.as_str()),
+        Probe::Http { port, path } | Probe::Https { port, path } => (*port, path.as_str()),
         Probe::Tcp { port } => (*port, ""),
         Probe::Grpc { port, service } => (*port, service.as_str()),
     };
@@ -563,7 +665,7 @@ fn permitted_check(given: &Check, spec: &TaskSpec, at: &Path<'_>, problems: &mut
     if text.chars().any(|c| c.is_control() || c == ' ') || text.len() > 2048 {
         good = problems.invalid(*at, "path or service has a space, a control character or over 2048 bytes");
     }
-    if matches!(probe, Probe::Http { path, .. } if !path.starts_with('/')) {
+    if matches!(probe, Probe::Http { path, .. } | Probe::Https { path, .. } if !path.starts_with('/')) {
         good = problems.invalid(at.field("http").field("path"), "must begin with `/`");
     }
     if let ProbePort::Index(index) = port {

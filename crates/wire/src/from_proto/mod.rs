@@ -44,6 +44,7 @@ pub use events::{accept_response, events};
 pub use executors::{executor_events, executor_message, executor_subscribe, executor_updates};
 pub use interactive::{event_row, exec_start, file_name, sandbox_path, usage_interval, window_size};
 pub use snapshot::segment;
+pub use tasks::check_results;
 
 pub(crate) fn role(path: &str, at: Path<'_>, problems: &mut Problems) -> Option<Role> {
     match Role::new(path) {

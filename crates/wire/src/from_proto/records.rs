@@ -245,6 +245,7 @@ pub(crate) fn task_spec(
         max_completion_ms: given.max_completion_ms,
         executor,
         more_health: more_health?,
+        report_checks: container::report_checks(given.report_checks, &at, problems)?,
         data: given.data.into(),
     }))
 }

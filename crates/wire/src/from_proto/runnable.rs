@@ -6,7 +6,9 @@
 use std::path::{Component, Path as FilePath};
 
 use proffer_types::TaskSpec;
-use proffer_types::container::{Container, Rlimit, SECRETS_DIR, UserNamespace, VolumeSource};
+use proffer_types::container::{
+    Container, Rlimit, SECRETS_DIR, SecretFile, UserNamespace, VolumeSource, absolute,
+};
 
 use crate::malformed::{Path, Problems};
 
@@ -37,7 +39,7 @@ pub(super) fn check(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> 
     refuse(inside.field("rlimits"), (files_max > NOFILE_MAX).then(why));
     for (i, file) in given.files.iter().enumerate() {
         let at = inside.item("files", i);
-        let is_tmp = names(&file.path) == ["tmp"];
+        let is_tmp = FilePath::new(&file.path) == FilePath::new("/tmp");
         refuse(at.field("path"), is_tmp.then(|| "/tmp is a directory; name a file in it".into()));
         refuse(at.field("path"), place(given, &file.path));
         let highest = file.owner.map_or(0, |(uid, gid)| uid.max(gid));
@@ -49,6 +51,12 @@ pub(super) fn check(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> 
         if let VolumeSource::Image(name) = &volume.source {
             refuse(at.field("image"), image(name));
         }
+    }
+    for (i, volume) in given.group_volumes.iter().enumerate() {
+        refuse(inside.item("group_volumes", i).field("path"), place(given, &volume.path));
+    }
+    for (i, secret) in given.secrets.iter().enumerate().filter(|(_, secret)| !secret.is_named()) {
+        refuse(inside.item("secrets", i).field("file"), place(given, &secret.file));
     }
     for (i, download) in given.downloads.iter().enumerate() {
         let at = inside.item("downloads", i);
@@ -100,19 +108,23 @@ fn long_name(path: &str) -> Option<String> {
 /// Why no file or volume can be at `path`.
 fn place(given: &Container, path: &str) -> Option<String> {
     let own = names(path);
-    if matches!(own[..], [] | ["mnt"] | ["proc" | "sys" | "dev", ..] | ["mnt", "proffer", ..]) {
+    if path.starts_with('/')
+        && matches!(own[..], [] | ["mnt"] | ["proc" | "sys" | "dev", ..] | ["mnt", "proffer", ..])
+    {
         return Some(format!(
             "{path:?}: /proc, /sys, /dev and /mnt/proffer are reserved, and nothing can cover / or /mnt; choose another \
              path"
         ));
     }
-    let is_under = |other: &&str| names(other).len() < own.len() && own.starts_with(&names(other));
-    if let Some(file) = given.files.iter().map(|file| file.path.as_str()).find(is_under) {
+    let whole = absolute(path);
+    let is_under = |other: &&str| whole.parent().is_some_and(|parent| parent.starts_with(absolute(other)));
+    let placed = given.secrets.iter().filter(|secret| !secret.is_named()).map(|secret| secret.file.as_str());
+    if let Some(file) = given.files.iter().map(|file| file.path.as_str()).chain(placed).find(is_under) {
         return Some(format!("{path:?} is under the file {file:?}; choose another path"));
     }
     // A file can be mounted over a secret, which is there from the start.
     let is_secret = given.secrets.iter().any(|secret| own == ["run", "secrets", secret.file.as_str()]);
-    let secrets = (!given.secrets.is_empty() && !is_secret).then_some(SECRETS_DIR);
+    let secrets = (given.secrets.iter().any(SecretFile::is_named) && !is_secret).then_some(SECRETS_DIR);
     let in_memory = given.volumes.iter().filter(|volume| matches!(volume.source, VolumeSource::Memory(_)));
     if let Some(empty) = in_memory.map(|volume| volume.path.as_str()).chain(secrets).find(is_under) {
         return Some(format!("{path:?} is in the volume {empty:?}, which has no mount point for it"));

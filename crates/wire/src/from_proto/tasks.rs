@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proffer_types::checks::{CheckKind, CheckResult};
 use proffer_types::container::{Burst, Container, ExecutorSpec};
 use proffer_types::limits::{
-    KILL_GRACE_MAX_MS, KILL_GRACE_MS, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, SPEC_BYTES_MAX,
-    STATUS_DATA_BYTES_MAX, TASK_DATA_BYTES_MAX, TASK_ENV_BYTES_MAX, TASK_PIDS_LIMIT,
+    CHECKS_MAX, KILL_GRACE_MAX_MS, KILL_GRACE_MS, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, REPORT_CHECKS_MAX,
+    SPEC_BYTES_MAX, STATUS_DATA_BYTES_MAX, TASK_DATA_BYTES_MAX, TASK_ENV_BYTES_MAX, TASK_PIDS_LIMIT,
 };
 use proffer_types::{ExecutorId, Reason, Source, Status, TaskId, TaskLaunch, TaskSpec, TaskState};
 use prost::Message;
@@ -90,6 +91,7 @@ pub(crate) fn task_spec(
         executor: executor?,
         data: spec.data.into(),
         more_health: more_health?,
+        report_checks: container::report_checks(spec.report_checks, at, problems)?,
     };
     container::permitted(&parsed, at, problems)?;
     if allowed == Attributions::Refused {
@@ -155,6 +157,7 @@ fn only_for_an_executor(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems)
         (spec.health.is_some(), "health_check"),
         (!spec.more_health.is_empty(), "more_health_checks"),
         (spec.readiness.is_some(), "readiness_check"),
+        (!spec.report_checks.is_empty(), "report_checks"),
         (spec.max_completion_ms > 0, "max_completion_ms"),
         (spec.pids_max > 0, "pids_max"),
     ];
@@ -300,7 +303,8 @@ pub(crate) fn status_or_unknown(
             None => return problems.invalid(at.field("image_digest"), "must be `sha256:` and 64 digits"),
         },
     };
-    Some(Some(Status {
+    let checks = check_results(status.checks);
+    let mut parsed = Status {
         master_seq: status.master_seq,
         task_seq: status.task_seq,
         state,
@@ -317,7 +321,29 @@ pub(crate) fn status_or_unknown(
         output_dropped_bytes: status.output_dropped_bytes,
         data: status.data.slice(..status.data.len().min(STATUS_DATA_BYTES_MAX)).into(),
         image,
-    }))
+    };
+    if !checks.is_empty() {
+        parsed.set_checks(&checks);
+    }
+    Some(Some(parsed))
+}
+
+/// Reads the results of a task's checks, without those of a kind that this version does not know.
+pub fn check_results(given: Vec<pb::CheckResult>) -> Vec<CheckResult> {
+    let result = |given: pb::CheckResult| {
+        Some(CheckResult {
+            kind: CheckKind::from_number(given.kind)?,
+            index: given.index,
+            passing: given.passing,
+            consecutive_failures: given.consecutive_failures,
+            code: given.code,
+            last_failure: given.last_failure,
+            first_success_ms: given.first_success_ms,
+            last_success_ms: given.last_success_ms,
+            last_failure_ms: given.last_failure_ms,
+        })
+    };
+    given.into_iter().filter_map(result).take(CHECKS_MAX + 1 + REPORT_CHECKS_MAX).collect()
 }
 
 pub(crate) fn status(status: Option<pb::Status>, at: &Path<'_>, problems: &mut Problems) -> Option<Status> {

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use proffer_types::Ranges;
 use proffer_types::container::{
-    Burst, Check, Container, Download, File, HealthCheck, Io, Network, Probe, ProbePort, SecretFile,
-    SecretVariable, UserNamespace, Volume, VolumeSource,
+    Burst, Check, Container, Download, File, GroupVolume, HealthCheck, Io, Network, Probe, ProbePort,
+    SecretFile, SecretVariable, UserNamespace, Volume, VolumeSource,
 };
 use proffer_types::text::hex;
 
@@ -51,7 +51,12 @@ pub(crate) fn container(given: &Container) -> Option<pb::Container> {
         ports: given
             .ports
             .iter()
-            .map(|port| pb::ContainerPort { port: port.port.into(), udp: port.udp })
+            .zip(0..)
+            .map(|(port, place)| pb::ContainerPort {
+                port: port.port.into(),
+                udp: port.udp,
+                tcp_and_udp: given.dual_ports.contains(&place),
+            })
             .collect(),
         stop_signal: given.stop_signal.into(),
         files: given.files.iter().map(file).collect(),
@@ -60,7 +65,18 @@ pub(crate) fn container(given: &Container) -> Option<pb::Container> {
         volumes: given.volumes.iter().map(volume).collect(),
         no_init: given.no_init,
         secret_env: given.secret_env.iter().map(secret_variable).collect(),
+        shm_bytes: given.shm_bytes,
+        pull_secret: given
+            .pull_secret
+            .as_ref()
+            .map(|secret| pb::PullSecret { role: secret.role.as_str().into(), name: secret.name.clone() }),
+        group_network: given.group_network,
+        group_volumes: given.group_volumes.iter().map(group_volume).collect(),
     })
+}
+
+fn group_volume(given: &GroupVolume) -> pb::GroupVolume {
+    pb::GroupVolume { name: given.name.clone(), path: given.path.clone(), writable: given.writable }
 }
 
 fn download(given: &Download) -> pb::Download {
@@ -141,8 +157,9 @@ fn probe(given: &Probe) -> pb::check::Probe {
     use pb::check::Probe as Wire;
     match given {
         Probe::Command(argv) => Wire::Command(pb::CommandProbe { argv: argv.clone() }),
-        Probe::Http { port, path } => {
-            Wire::Http(pb::HttpProbe { port: probe_port(*port), path: path.clone() })
+        Probe::Http { port, path } | Probe::Https { port, path } => {
+            let tls = matches!(given, Probe::Https { .. });
+            Wire::Http(pb::HttpProbe { port: probe_port(*port), path: path.clone(), tls })
         }
         Probe::Tcp { port } => Wire::Tcp(pb::TcpProbe { port: probe_port(*port) }),
         Probe::Grpc { port, service } => {

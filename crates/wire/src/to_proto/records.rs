@@ -158,6 +158,7 @@ pub(crate) fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         executor: spec.executor.as_ref().map(|executor| Box::new(task_spec(&executor.spec))),
         data: Bytes::copy_from_slice(&spec.data),
         more_health_checks: spec.more_health.iter().map(container::health_check).collect(),
+        report_checks: spec.report_checks.iter().map(container::check).collect(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! What tasks run, and what became of them.
 
 use bytes::Bytes;
+use proffer_types::checks::CheckResult;
 use proffer_types::{Status, TaskLaunch, TaskSpec, TaskState};
 
 use super::{container, resources};
@@ -31,6 +32,7 @@ pub fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         }),
         data: Bytes::copy_from_slice(&spec.data),
         more_health_checks: spec.more_health.iter().map(container::health_check).collect(),
+        report_checks: spec.report_checks.iter().map(container::check).collect(),
     }
 }
 
@@ -53,6 +55,7 @@ pub fn task_state(state: TaskState) -> i32 {
 
 /// A status.
 pub fn status(status: &Status) -> pb::Status {
+    let checks = status.checks();
     pb::Status {
         master_seq: status.master_seq,
         task_seq: status.task_seq,
@@ -68,11 +71,26 @@ pub fn status(status: &Status) -> pb::Status {
         healthy: status.healthy,
         ready: status.ready,
         output_dropped_bytes: status.output_dropped_bytes,
-        data: Bytes::copy_from_slice(&status.data),
+        data: if checks.is_empty() { Bytes::copy_from_slice(&status.data) } else { Bytes::new() },
+        checks: checks.into_iter().map(check_result).collect(),
         image_digest: status
             .image
             .map(|digest| format!("sha256:{}", proffer_types::text::hex(&digest)))
             .unwrap_or_default(),
+    }
+}
+
+fn check_result(result: CheckResult) -> pb::CheckResult {
+    pb::CheckResult {
+        kind: result.kind.number().into(),
+        index: result.index,
+        passing: result.passing,
+        consecutive_failures: result.consecutive_failures,
+        code: result.code,
+        last_failure: result.last_failure,
+        first_success_ms: result.first_success_ms,
+        last_success_ms: result.last_success_ms,
+        last_failure_ms: result.last_failure_ms,
     }
 }
 
