@@ -14,7 +14,7 @@ use crate::invalid::{printable, quote};
 use crate::{Invalid, InvalidKind, Warning, limits};
 
 /// Keys from other tools, or at the wrong level: the key, a key of the same object, and what was probably meant.
-const MEANT: [(&str, &str, &str); 17] = [
+const MEANT: [(&str, &str, &str); 18] = [
     ("memory", "mem", "mem"),
     ("replicas", "instances", "instances"),
     ("count", "instances", "instances"),
@@ -28,6 +28,7 @@ const MEANT: [(&str, &str, &str); 17] = [
     ("portMappings", "container", "container.portMappings"),
     ("forcePullImage", "container", "container.docker.forcePullImage"),
     ("forcePullImage", "docker", "docker.forcePullImage"),
+    ("forcePull", "forcePullImage", "forcePullImage"),
     ("network", "docker", "docker.network"),
     ("parameters", "docker", "docker.parameters"),
     ("minimumHealthCapacity", "upgradeStrategy", "upgradeStrategy.minimumHealthCapacity"),

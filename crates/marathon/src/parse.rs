@@ -460,7 +460,7 @@ pub(crate) fn pod(value: &Value, path: &str, base: &PathId, warnings: &Warnings)
         container.artifacts.iter_mut().for_each(|artifact| unset_if_empty(&mut artifact.dest_path));
         for (number, endpoint) in container.endpoints.iter_mut().enumerate() {
             if endpoint.protocol.is_empty() {
-                endpoint.protocol.push(Protocol::Tcp);
+                endpoint.protocol.push("tcp".into());
             }
             let host_port = *endpoint.host_port.get_or_insert(0);
             if on_host && endpoint.container_port.take().is_some_and(|port| port != host_port) {

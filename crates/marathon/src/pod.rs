@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Artifact, Command, CommandCheck, Constraint, Decimal, Env, ExecutorResources, KillSelection, Labels,
-    LinuxInfo, Network, NetworkMode, PathId, Protocol, PullConfig, ResourceLimits, Scheme, Secrets,
+    LinuxInfo, Network, NetworkMode, PathId, PullConfig, ResourceLimits, Scheme, Secrets,
     UnreachableStrategy, UpgradeStrategy,
 };
 
@@ -259,9 +259,9 @@ pub struct Endpoint {
     /// Missing or 0 means any port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_port: Option<u16>,
-    /// `tcp`, `udp` or both.
+    /// `tcp`, `udp` or both. Any other name, such as `http`, is a protocol on top of TCP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub protocol: Vec<Protocol>,
+    pub protocol: Vec<String>,
     /// Metadata, such as `VIP_0`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,

@@ -343,7 +343,12 @@ impl Pod {
                     container_port: endpoint.container_port.unwrap_or(0),
                     service_port: 0,
                     name: Some(&endpoint.name),
-                    protocol: (endpoint.protocol.iter().copied())
+                    protocol: (endpoint.protocol.iter().flat_map(|names| names.split(',')))
+                        .map(
+                            |name| {
+                                if name.eq_ignore_ascii_case("udp") { Protocol::Udp } else { Protocol::Tcp }
+                            },
+                        )
                         .reduce(|a, b| if a == b { a } else { Protocol::Both })
                         .unwrap_or_default(),
                     labels: &endpoint.labels,

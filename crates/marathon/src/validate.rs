@@ -737,6 +737,10 @@ impl<'a> Rules<'a> {
                 );
             }
         }
+        for (index, endpoint) in container.endpoints.iter().enumerate() {
+            let sctp = endpoint.protocol.iter().any(|name| name.eq_ignore_ascii_case("sctp"));
+            self.require(!sctp, &format!("{at}/endpoints({index})/protocol"), "SCTP is not supported");
+        }
         let mut targets = BTreeSet::new();
         self.count(&format!("{at}/volumeMounts"), container.volume_mounts.len(), limits::VOLUMES);
         for (index, mount) in container.volume_mounts.iter().enumerate().take(limits::VOLUMES) {
