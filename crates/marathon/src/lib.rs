@@ -38,3 +38,6 @@ pub use selector::Selector;
 pub use spec::{DeployPolicy, Port, Resources, Spec};
 pub use tree::{Group, Service, Tree};
 pub use version::Version;
+
+#[cfg(test)]
+mod tests;
