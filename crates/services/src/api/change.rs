@@ -1,0 +1,245 @@
+//! The path of every write: edit the tree, check the caller's permissions, start a deployment, and commit.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use proffer_client::api::Response;
+use proffer_marathon::status::Changed;
+use proffer_marathon::{Edit, Options, PathId, Service, Spec, Tree, Warning};
+use proffer_planner::{Deployment, Desired, Request, can_ever_fit};
+use serde_json::json;
+
+use super::access::Access;
+use super::call::{Call, Kind};
+use super::fault::{Fault, reply};
+use super::{events, names};
+use crate::View;
+
+/// Proxies and clients limit the size of headers.
+const WARNING_HEADERS_MAX: usize = 16;
+
+/// A change while it is being made.
+pub(super) struct Draft<'a> {
+    /// The state before the change.
+    pub tree: &'a Tree,
+    pub edit: Edit,
+    pub access: &'a Access,
+    pub options: &'a Options,
+    named: Vec<PathId>,
+    warnings: Vec<String>,
+}
+
+impl<'a> Draft<'a> {
+    /// A service that exists and that the caller may change.
+    pub(super) fn existing(&mut self, kind: Kind, id: &PathId) -> Result<&'a Arc<Service>, Fault> {
+        let service = self.access.find(self.tree, kind, id)?;
+        self.access.require(service.spec.role())?;
+        self.named.push(id.clone());
+        Ok(service)
+    }
+
+    /// Checks that the caller may write this id, before any other error could reveal what it holds.
+    pub(super) fn claim(&mut self, id: &PathId) -> Result<Option<&'a Arc<Service>>, Fault> {
+        self.access.require_in(self.tree, self.options, &id.parent())?;
+        let found = self.tree.get(id);
+        found.map_or(Ok(()), |service| self.access.require(service.spec.role()))?;
+        self.named.push(id.clone());
+        Ok(found)
+    }
+
+    /// Creates a service, or replaces one of the same kind.
+    pub(super) fn put(&mut self, spec: Spec) -> Result<(), Fault> {
+        if self.claim(spec.id())?.is_some_and(|old| old.spec.as_app().is_some() != spec.as_app().is_some()) {
+            let message = format!("'{}' exists, and an app and a pod cannot share an id", spec.id());
+            return Err(Fault::rule("/id", message));
+        }
+        self.edit.put(spec);
+        Ok(())
+    }
+
+    pub(super) fn create(&mut self, spec: Spec) -> Result<(), Fault> {
+        if let Some(old) = self.claim(spec.id())? {
+            let kind = if old.spec.as_app().is_some() { "An app" } else { "A pod" };
+            return Err(Fault::new(409, format!("{kind} with id [{}] already exists.", spec.id())));
+        }
+        self.edit.put(spec);
+        Ok(())
+    }
+
+    pub(super) fn warn(&mut self, warnings: impl IntoIterator<Item = Warning>) {
+        self.warnings.extend(warnings.into_iter().map(|warning| warning.to_string()));
+    }
+}
+
+/// A committed change.
+pub(super) struct Outcome {
+    pub deployment: Arc<Deployment>,
+    pub old: Tree,
+    pub new: Tree,
+    named: BTreeSet<PathId>,
+    warnings: Vec<String>,
+}
+
+impl Outcome {
+    /// Adds the deployment's id and the warnings to a response.
+    pub(super) fn headers(&self, response: Response) -> Response {
+        let more = self.warnings.len().saturating_sub(WARNING_HEADERS_MAX);
+        let more = (more > 0).then(|| format!("{more} more warnings; `proffer service add` prints all"));
+        let warnings = self.warnings.iter().take(WARNING_HEADERS_MAX).chain(&more);
+        warnings.fold(
+            response.with_header("marathon-deployment-id", &self.deployment.id),
+            |response, text| {
+                let ascii = text.chars().take(500).map(|c| if (' '..='~').contains(&c) { c } else { '?' });
+                response.with_header("proffer-warning", &String::from_iter(ascii))
+            },
+        )
+    }
+
+    /// Marathon's response to a write.
+    pub(super) fn response(&self, status: u16) -> Response {
+        self.headers(reply(
+            status,
+            &json!({"version": self.deployment.version, "deploymentId": self.deployment.id}),
+        ))
+    }
+
+    pub(super) fn record(self) -> Changed {
+        let created = self.named.iter().filter(|id| self.old.get(id).is_none());
+        Changed {
+            deployment: (!self.deployment.changes.is_empty()).then(|| self.deployment.id.clone()),
+            version: self.deployment.version.to_string(),
+            services: self.named.iter().map(PathId::to_string).collect(),
+            created: created.map(PathId::to_string).collect(),
+            warnings: self.warnings,
+        }
+    }
+}
+
+/// A tree that the caller may deploy.
+pub(super) struct Target {
+    pub tree: Tree,
+    named: Vec<PathId>,
+    warnings: Vec<String>,
+}
+
+/// Applies `edit` to a copy of the tree, and checks the result.
+pub(super) fn target(
+    view: &View,
+    now: u64,
+    access: &Access,
+    edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault>,
+) -> Result<Target, Fault> {
+    let (old, options) = (view.desired.tree(), view.desired.options());
+    let mut draft = Draft {
+        tree: old,
+        edit: view.desired.edit(now),
+        access,
+        options,
+        named: Vec::new(),
+        warnings: Vec::new(),
+    };
+    edit(&mut draft)?;
+    let Draft { edit, named, mut warnings, .. } = draft;
+    let tree = edit.finish()?;
+    access.check_change(old, &tree, options)?;
+    names::check(old, &tree)?;
+    for service in tree.changed_since(old).iter().filter_map(|id| tree.get(id)) {
+        warnings.extend(problems(view, &service.spec).iter().map(|text| format!("{}: {text}", service.id())));
+    }
+    Ok(Target { tree, named, warnings })
+}
+
+/// What will not work as a valid definition says.
+pub(super) fn problems(view: &View, spec: &Spec) -> Vec<String> {
+    let unfit = (spec.instances() > 0).then(|| can_ever_fit(spec, &view.actual).err());
+    unfit.flatten().into_iter().collect()
+}
+
+impl Call {
+    /// Edits the tree and deploys the result.
+    pub(super) async fn deploy(
+        &self,
+        force: bool,
+        edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault> + Send + 'static,
+    ) -> Result<Outcome, Fault> {
+        let access = self.access.clone();
+        self.commit(move |view, now| {
+            let Target { tree, named, warnings } = target(view, now, &access, edit)?;
+            let request = Request { now, author: access.author(), force, named };
+            let (desired, deployment) = view.desired.submit(tree, &request)?;
+            Ok((desired, deployment, request.named, warnings))
+        })
+        .await
+    }
+
+    /// Starts a deployment whose target the planner derives.
+    pub(super) async fn derive(
+        &self,
+        force: bool,
+        derive: impl FnOnce(&Desired, &Request) -> Result<(Desired, Arc<Deployment>), Fault> + Send + 'static,
+    ) -> Result<Outcome, Fault> {
+        let access = self.access.clone();
+        self.commit(move |view, now| {
+            let request = Request { now, author: access.author(), force, named: Vec::new() };
+            let (desired, deployment) = derive(&view.desired, &request)?;
+            access.check_change(view.desired.tree(), desired.tree(), desired.options())?;
+            Ok((desired, deployment, Vec::new(), Vec::new()))
+        })
+        .await
+    }
+
+    async fn commit(
+        &self,
+        submit: impl FnOnce(&View, u64) -> Result<Submitted, Fault> + Send + 'static,
+    ) -> Result<Outcome, Fault> {
+        let change = self.services.change(move |view, now| {
+            let (desired, deployment, named, warnings) = submit(view, now)?;
+            let named = named.into_iter().chain(deployment.changes.keys().cloned()).collect();
+            let (old, new) = (view.desired.tree().clone(), desired.tree().clone());
+            Ok::<_, Fault>((desired, Outcome { deployment, old, new, named, warnings }))
+        });
+        let outcome = change.await??;
+        events::announce(self, &outcome);
+        Ok(outcome)
+    }
+
+    /// Changes the desired state without a deployment.
+    pub(super) async fn adjust(
+        &self,
+        adjust: impl FnOnce(&View, u64) -> Result<Desired, Fault> + Send + 'static,
+    ) -> Result<(), Fault> {
+        self.services.change(move |view, now| adjust(view, now).map(|desired| (desired, ()))).await?
+    }
+
+    /// Deploys a stored version of a service again.
+    pub(super) async fn restore(&self, force: bool, earlier: Arc<Service>) -> Result<Outcome, Fault> {
+        self.deploy(force, move |draft| {
+            draft.existing(Kind::Any, earlier.id())?;
+            draft.edit.restore(&earlier);
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn restart(&self, kind: Kind, id: PathId) -> Result<Outcome, Fault> {
+        self.deploy(self.flag("force", false)?, move |draft| {
+            draft.existing(kind, &id)?;
+            draft.edit.restart(&id);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Removing a service is always possible, so `force` is the default.
+    pub(super) async fn remove(&self, kind: Kind, id: PathId) -> Result<Outcome, Fault> {
+        self.deploy(self.flag("force", true)?, move |draft| {
+            draft.existing(kind, &id)?;
+            draft.edit.remove(&id);
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// The new state, its deployment, the services that the request named, and warnings.
+type Submitted = (Desired, Arc<Deployment>, Vec<PathId>, Vec<String>);

@@ -1,0 +1,67 @@
+//! Marathon's REST API at `/v2`, and proffer's additions at `/proffer/v1`. Requests arrive through the masters, which
+//! authenticate the caller; [`access`] decides what the caller may do.
+
+mod access;
+mod apps;
+mod call;
+mod change;
+mod deployments;
+mod events;
+mod fault;
+mod groups;
+mod info;
+mod names;
+mod pods;
+mod queue;
+mod records;
+mod services;
+mod tasks;
+
+use proffer_client::api::{ApiServer, Incoming, Responder, Response};
+use tokio::runtime::Handle;
+use tokio::task::{JoinSet, spawn_blocking};
+
+use crate::Services;
+use call::Call;
+use fault::{Fault, Reply};
+
+/// Answers requests until the session ends.
+pub(crate) async fn serve(services: Services, mut requests: ApiServer) {
+    let mut open = JoinSet::new();
+    while let Some((incoming, responder)) = requests.next().await {
+        while open.try_join_next().is_some() {}
+        open.spawn(respond(services.clone(), incoming, responder));
+    }
+}
+
+async fn respond(services: Services, incoming: Incoming, responder: Responder) {
+    let call = Call::new(services, incoming);
+    if call.method() == "GET" && call.segments() == ["v2", "events"] {
+        return events::stream(call, responder).await;
+    }
+    // Parsing or rendering thousands of services must not delay the renewal of the session's lease.
+    let runtime = Handle::current();
+    if let Ok(reply) = spawn_blocking(move || call.finish(runtime.block_on(Box::pin(route(&call))))).await {
+        responder.send(reply).await;
+    }
+}
+
+async fn route(call: &Call) -> Reply {
+    match call.segments().as_slice() {
+        ["v2", "apps", rest @ ..] => apps::route(call, rest).await,
+        ["v2", "groups", rest @ ..] => groups::route(call, rest).await,
+        ["v2", "pods", rest @ ..] => pods::route(call, rest).await,
+        ["v2", "tasks", rest @ ..] => tasks::route(call, rest).await,
+        ["v2", "deployments", rest @ ..] => deployments::route(call, rest).await,
+        ["v2", "queue", rest @ ..] => queue::route(call, rest).await,
+        ["proffer", "v1", "services", rest @ ..] => services::route(call, rest).await,
+        ["proffer", "v1", "deployments", rest @ ..] => deployments::route_progress(call, rest).await,
+        ["v2", "events"] => Err(Fault::method("GET")),
+        ["v2", "info"] => call.only("GET").map(|()| info::info(call)),
+        ["v2", "leader"] => info::leader(call),
+        ["v2", "plugins"] => call.only("GET").map(|()| info::plugins()),
+        ["ping"] => call.only("GET").map(|()| Response::text(200, "pong")),
+        ["metrics"] | ["proffer", "v1", "metrics"] => info::metrics(call),
+        _ => Err(call.no_route()),
+    }
+}

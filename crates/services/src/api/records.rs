@@ -1,0 +1,90 @@
+//! Builds the records of `/proffer/v1`.
+
+use proffer_marathon::status::{Endpoint, Explanation, Failure, ServiceDetail, Task};
+use proffer_marathon::{PathId, Service};
+use proffer_planner::{Instance, explain, progress, summary};
+use proffer_types::discovery::names_of_path;
+
+use super::call::Call;
+use super::change::problems;
+use super::tasks::host;
+use crate::View;
+
+pub(super) fn explanation(call: &Call, id: &PathId) -> Explanation {
+    explain(&call.view.desired, &call.view.actual, id, call.now)
+}
+
+pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {
+    let (view, id) = (&call.view, service.id());
+    let (desired, actual) = (&view.desired, &view.actual);
+    let deployment = desired.deployment_of(id).filter(|deployment| call.access.sees_deployment(deployment));
+    ServiceDetail {
+        service: summary(desired, actual, id, call.now).unwrap_or_default(),
+        tasks: actual.instances(id).flat_map(|instance| tasks(view, service, instance)).collect(),
+        endpoints: endpoints(view, service),
+        progress: deployment.map(|deployment| progress(desired, actual, deployment, call.now)),
+        explanation: explanation(call, id),
+        last_failure: desired.last_failure(id).map(|failure| Failure {
+            task: failure.task.to_string(),
+            state: failure.state.name().to_owned(),
+            message: failure.message.clone(),
+            host: failure.host.clone(),
+            at_ms: failure.at_ms,
+        }),
+        warnings: problems(view, &service.spec),
+        labels: service.spec.labels().clone(),
+        definition: call.access.definition(service),
+        framework: view.framework.clone(),
+    }
+}
+
+/// The advertised address of an instance's agent, or its host name if it has none.
+fn address(view: &View, instance: &Instance) -> String {
+    let address = view.actual.agent(instance.agent).map(|agent| agent.address.as_str());
+    address.filter(|address| !address.is_empty()).unwrap_or_else(|| host(view, instance)).to_owned()
+}
+
+fn tasks(view: &View, service: &Service, instance: &Instance) -> Vec<Task> {
+    let one = |task: &proffer_planner::Task| Task {
+        id: task.id.to_string(),
+        container: task.id.container.clone(),
+        state: task.state.name().to_owned(),
+        agent: view.agent_text(instance.agent),
+        host: host(view, instance).to_owned(),
+        address: address(view, instance),
+        ports: task.ports.clone(),
+        healthy: task.healthy,
+        ready: task.ready,
+        version: instance.id.config().to_string(),
+        current: instance.id.config() == service.last_config_change_at,
+        started_ms: task.started_ms,
+    };
+    instance.tasks.iter().map(one).collect()
+}
+
+pub(super) fn endpoints(view: &View, current: &Service) -> Vec<Endpoint> {
+    let id = current.id();
+    let dns =
+        names_of_path(id.as_str()).first().map(|name| format!("{name}.marathon.mesos")).unwrap_or_default();
+    let mut endpoints = Vec::new();
+    for instance in view.actual.instances(id) {
+        let spec = &view.desired.configuration(id, instance.id.config()).map_or(current, |it| it).spec;
+        let ports = spec.ports();
+        for task in &instance.tasks {
+            let mut containers = spec.as_pod().into_iter().flat_map(|pod| &pod.containers);
+            let container =
+                containers.position(|it| Some(&it.name) == task.id.container.as_ref()).unwrap_or(0);
+            let own = ports.iter().filter(|port| port.container == container);
+            endpoints.extend(own.zip(&task.ports).enumerate().map(|(index, (port, number))| Endpoint {
+                name: port.name.map_or_else(|| format!("port{index}"), str::to_owned),
+                address: address(view, instance),
+                port: *number,
+                dns: dns.clone(),
+                healthy: instance.serves(spec),
+                protocol: serde_json::json!(port.protocol).as_str().unwrap_or_default().to_owned(),
+                task: Some(task.id.to_string()),
+            }));
+        }
+    }
+    endpoints
+}

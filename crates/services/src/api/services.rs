@@ -1,0 +1,130 @@
+//! `/proffer/v1/services`: what the CLI and the dashboard use.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use proffer_marathon::status::VersionInfo;
+use proffer_marathon::{PathId, Service, limits, parse_document};
+use proffer_planner::summary;
+use serde_json::{Value, json};
+
+use super::call::{Call, Kind, parse_version, split_verb};
+use super::change::Outcome;
+use super::fault::{Fault, Reply, ok};
+use super::{deployments, groups, records};
+
+pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
+    let (mut id, mut verb) = split_verb(path)?;
+    if verb.is_empty() && path.len() > 1 && id.name() == "explain" && shown(call, &id).is_err() {
+        (id, verb) = (id.parent(), vec!["explain"]);
+    }
+    let outcome = match (call.method(), id.is_root(), verb.as_slice()) {
+        ("GET", true, []) => return list(call),
+        ("GET", _, []) => return ok(&records::detail(call, shown(call, &id)?)),
+        ("GET", _, ["explain"]) => return ok(&records::explanation(call, shown(call, &id)?.id())),
+        ("GET", _, ["endpoints"]) => {
+            return ok(&json!({"endpoints": records::endpoints(&call.view, shown(call, &id)?)}));
+        }
+        ("GET", _, ["versions"]) => return versions(call, &id).await,
+        ("POST", true, []) => add(call).await?,
+        ("POST", _, ["scale"]) => scale(call, id).await?,
+        ("POST", _, ["restart"]) => call.restart(Kind::Any, id).await?,
+        ("POST", _, ["rollback"]) => roll_back(call, &id).await?,
+        ("DELETE", false, []) if groups::find(call, &id).is_err() => call.remove(Kind::Any, id).await?,
+        ("DELETE", false, []) if call.flag("recursive", false)? => groups::remove(call, id).await?,
+        ("DELETE", false, []) => {
+            return Err(Fault::new(
+                409,
+                format!("'{id}' is a group: remove it recursively to stop all its services"),
+            ));
+        }
+        _ => return Err(call.no_route()),
+    };
+    ok(&outcome.record())
+}
+
+/// A visible service, also while it is being removed.
+fn shown<'a>(call: &'a Call, id: &PathId) -> Result<&'a Arc<Service>, Fault> {
+    let desired = &call.view.desired;
+    let exists = desired.tree().get(id).is_some() || desired.deployment_of(id).is_some();
+    let found = desired.last_known(id).filter(|service| exists && call.access.sees(service.spec.role()));
+    found.ok_or_else(|| Kind::Any.missing(id))
+}
+
+fn list(call: &Call) -> Reply {
+    let (desired, actual) = (&call.view.desired, &call.view.actual);
+    let changing = desired.deployments().flat_map(|deployment| deployment.changes.keys());
+    let ids: BTreeSet<&PathId> = desired.tree().services().keys().chain(changing).collect();
+    let rows = ids.into_iter().filter(|id| shown(call, id).is_ok());
+    ok(&json!({"services": Vec::from_iter(rows.filter_map(|id| summary(desired, actual, id, call.now)))}))
+}
+
+async fn add(call: &Call) -> Result<Outcome, Fault> {
+    let (mut document, warnings) = parse_document(&call.body()?)?;
+    call.deploy(call.flag("force", false)?, move |draft| {
+        draft.warn(warnings);
+        for group in document.groups.iter().filter(|group| !group.id.is_root()) {
+            draft.access.require_in(draft.tree, draft.options, &group.id)?;
+        }
+        let services = std::mem::take(&mut document.services);
+        draft.edit.add(document);
+        services.into_iter().try_for_each(|spec| draft.put(spec))
+    })
+    .await
+}
+
+async fn scale(call: &Call, id: PathId) -> Result<Outcome, Fault> {
+    let instances = call.body()?["instances"].as_u64().and_then(|count| u32::try_from(count).ok());
+    let instances = instances.filter(|count| *count <= limits::INSTANCES).ok_or_else(|| {
+        Fault::rule("/instances", format!("expected a whole number from 0 to {}", limits::INSTANCES))
+    })?;
+    call.deploy(call.flag("force", false)?, move |draft| {
+        draft.existing(Kind::Any, &id)?;
+        draft.edit.scale(&id, instances);
+        Ok(())
+    })
+    .await
+}
+
+async fn roll_back(call: &Call, id: &PathId) -> Result<Outcome, Fault> {
+    let current = call.service(Kind::Any, id)?;
+    let body = if call.incoming.request.body.is_empty() { Value::Null } else { call.body()? };
+    if let Some(version) = body["version"].as_str() {
+        let earlier = call.version(Kind::Any, id, parse_version(version)?).await?;
+        return call.restore(call.flag("force", false)?, earlier).await;
+    }
+    // Reverting a deployment would remove a service that it creates, and touch the others that it changes.
+    let running = call.view.desired.deployment_of(id);
+    let only_this =
+        running.filter(|it| it.changes.len() == 1 && it.changes.values().all(|it| it.from.is_some()));
+    if let Some(deployment) = only_this {
+        return deployments::revert(call, deployment).await;
+    }
+    let versions = call.versions(Kind::Any, id).await?;
+    let earlier = versions.iter().find(|it| proffer_marathon::Spec::needs_restart(&it.spec, &current.spec));
+    let mut earlier = Service::clone(earlier.ok_or_else(|| {
+        Fault::new(409, format!("'{id}' has no earlier configuration: change its definition or remove it"))
+    })?);
+    earlier.spec.set_instances(current.spec.instances());
+    call.restore(running.is_some() || call.flag("force", false)?, Arc::new(earlier)).await
+}
+
+async fn versions(call: &Call, id: &PathId) -> Reply {
+    let stored = call.versions(Kind::Any, id).await?;
+    let definitions: Vec<Value> = stored.iter().map(|service| service.spec.to_json()).collect();
+    let records = stored.iter().enumerate().map(|(at, service)| {
+        let changed = definitions.get(at + 1).map(|before| {
+            let now = &definitions[at];
+            let keys =
+                [now, before].into_iter().filter_map(Value::as_object).flat_map(|object| object.keys());
+            keys.filter(|key| now[key] != before[key]).cloned().collect::<BTreeSet<_>>()
+        });
+        VersionInfo {
+            version: service.version.to_string(),
+            current: at == 0,
+            instances: service.spec.instances(),
+            changed: changed.into_iter().flatten().collect(),
+        }
+    });
+    ok(&json!({"versions": Vec::from_iter(records)}))
+}
