@@ -44,6 +44,7 @@ pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change])
             let id = framework.map(|id| id.text(cell) + " ").unwrap_or_default();
             (Action::RunFramework, format!("{id}{}", info.name))
         }
+        Command::ClaimName { info, .. } => (Action::RunFramework, format!("{} by name", info.name)),
         Command::OrderService { agent, order, .. } => {
             (Action::ChangeAgents, format!("{} {order:?}", agent.text(cell)))
         }

@@ -430,6 +430,7 @@ fn connection_of(call: &Call) -> Option<ConnectionId> {
         | Call::AgentAlive { connection, .. }
         | Call::AgentCleaned { connection, .. }
         | Call::AgentMessage { connection, .. }
+        | Call::SubscribeByName { connection, .. }
         | Call::Subscribe { connection, .. } => Some(*connection),
         _ => None,
     }

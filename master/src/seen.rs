@@ -4,8 +4,10 @@
 //! their agents. Whoever sees everything reads the state itself.
 
 use proffer_broker::LiveOffer;
-use proffer_registry::{Access, Registry};
+use proffer_registry::{Access, Registry, Store};
+use proffer_types::command::Rejection;
 use proffer_types::discovery::Endpoint;
+use proffer_types::event::Refused;
 use proffer_types::maintenance::GoneAgent;
 use proffer_types::{
     Action, Agent, AgentId, ClusterId, Denied, Framework, FrameworkId, LaunchId, Master, Resources, Role,
@@ -106,6 +108,17 @@ impl Seen {
     pub(crate) fn frameworks(&self) -> impl Iterator<Item = &Framework> + '_ {
         let all = self.sees_all();
         self.registry.frameworks().filter(move |framework| all || self.sight.sees_framework(framework))
+    }
+
+    /// A framework's stored state, which only its owner may read.
+    pub(crate) fn store(&self, id: FrameworkId) -> Result<Store, Refused> {
+        let framework = self.registry.framework(id).ok_or(Refused::Rejected(Rejection::UnknownFramework))?;
+        let completed = framework.is_completed().then_some(Rejection::FrameworkCompleted);
+        if let Some(rejection) = framework.refusal(self.sight.caller()).or(completed) {
+            return Err(Refused::Rejected(rejection));
+        }
+        self.sight.check_framework(Action::RunFramework, framework)?;
+        Ok(self.registry.store(id))
     }
 
     /// The roles of a framework that may be known.

@@ -40,6 +40,7 @@ mod secured;
 mod signin;
 mod software;
 mod start;
+mod state_store;
 mod systemd;
 mod traps;
 mod walk;

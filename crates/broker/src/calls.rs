@@ -5,7 +5,8 @@ use proffer_registry::Registry;
 use proffer_types::call::{AcceptCallPart, Call, ReplyId};
 use proffer_types::command::{AcceptPart, AdminId, Answer, CallId, Command, Refusal, Rejection};
 use proffer_types::event::{Refused, Reply};
-use proffer_types::{Caller, ClusterTime, FrameworkId, OfferId, Resources, Sight, TaskId};
+use proffer_types::store::StateWrite;
+use proffer_types::{Caller, ClusterTime, FrameworkId, OfferId, Resources, Sight, TaskId, level};
 
 use crate::frameworks::Subscribe;
 use crate::offers::{OfferEnd, granted};
@@ -32,6 +33,25 @@ impl Broker {
                 let suppressed = Suppressed { roles: suppressed, last_seq };
                 let ask = Subscribe { connection, framework, session, origin, info, suppressed };
                 self.subscribe(registry, caller, reply, ask);
+            }
+            Call::SubscribeByName { connection, origin, info, suppressed, last_seq } => {
+                let suppressed = Suppressed { roles: suppressed, last_seq };
+                let ask = Subscribe { connection, framework: None, session: None, origin, info, suppressed };
+                let result = self.subscribe_by_name(registry, caller, reply, ask);
+                self.answer_refusal(reply, result);
+            }
+            Call::KeepAlive { framework, session } => {
+                let result = self.check_session(registry, framework, session);
+                if result.is_ok() {
+                    self.renew_lease(framework);
+                }
+                self.answer_done(registry, reply, result);
+            }
+            Call::PutState { call, writes } => {
+                if !self.answered(registry, reply, &call) {
+                    let result = self.put_state(registry, caller, reply, call, writes);
+                    self.answer_refusal(reply, result);
+                }
             }
             Call::SubscriberGone { connection } => self.subscriber_gone(registry, connection),
             Call::Accept { call, atomic, parts, filter_ms } => {
@@ -349,6 +369,23 @@ impl Broker {
                 self.tell(Event::Declined { grant: granted(&live.offer), filter_ms });
             }
         }
+    }
+
+    fn put_state(
+        &mut self,
+        registry: &Registry,
+        caller: Caller,
+        reply: Option<ReplyId>,
+        call: CallId,
+        writes: Vec<StateWrite>,
+    ) -> Result<(), Refused> {
+        self.check_session(registry, call.framework, call.session)?;
+        if registry.level() < level::V0_3 {
+            return Err(Refused::Rejected(Rejection::UpgradeUnfinished));
+        }
+        self.check_room()?;
+        self.propose_call(caller, reply, call, Command::PutState { call, writes });
+        Ok(())
     }
 
     fn kill(

@@ -99,6 +99,9 @@ impl Broker {
     ) {
         let Some(record) = registry.framework(framework) else { return };
         self.spared_until.remove(&framework);
+        if record.by_name {
+            self.renew_lease(framework);
+        }
         if let Some(old) = self.subscribers.remove(&framework) {
             if old.session == session {
                 self.spared_until.insert(framework, self.now + REPLACEMENT_MS);
@@ -215,6 +218,7 @@ impl Broker {
             self.rescind_of_framework(framework);
         }
         self.spared_until.remove(&framework);
+        self.leases.remove(&framework);
         self.role_calls.remove(&framework);
         self.forget_answers(framework);
         self.tell(Event::FrameworkRemoved { framework });

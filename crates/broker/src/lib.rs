@@ -17,6 +17,7 @@ mod masters;
 mod offers;
 mod rights;
 mod roles;
+mod standby;
 mod timers;
 
 pub use agents::reattach_spread_ms;
@@ -142,6 +143,8 @@ pub struct Broker {
     subscribers: BTreeMap<FrameworkId, Subscriber>,
     /// Of frameworks whose last stream replaced another of its session: they are not disconnected before this time.
     spared_until: BTreeMap<FrameworkId, u64>,
+    /// Of frameworks that subscribed by name.
+    leases: BTreeMap<FrameworkId, standby::Lease>,
     role_calls: BTreeMap<FrameworkId, RoleCalls>,
     agents: BTreeMap<AgentId, AgentSession>,
     peers: BTreeMap<ConnectionId, Peer>,
@@ -182,6 +185,7 @@ impl Broker {
             rounds: 0,
             subscribers: BTreeMap::new(),
             spared_until: BTreeMap::new(),
+            leases: BTreeMap::new(),
             role_calls: BTreeMap::new(),
             agents: BTreeMap::new(),
             peers: BTreeMap::new(),
@@ -212,6 +216,9 @@ impl Broker {
         for framework in registry.frameworks().filter(|f| !f.is_completed()) {
             let roles = framework.info.roles.clone();
             self.tell(Event::FrameworkAdded { framework: framework.id, roles, suppressed: Vec::new() });
+            if framework.by_name {
+                self.renew_lease(framework.id);
+            }
             match framework.state {
                 FrameworkState::Connected => {
                     self.at(self.now + self.settings.reconnect_grace_ms, Timer::Reconnect(framework.id));

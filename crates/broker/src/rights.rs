@@ -7,6 +7,7 @@ use proffer_types::agent::RESERVATIONS_WITHHELD;
 use proffer_types::call::Call;
 use proffer_types::command::{Operation, Refusal, Rejection};
 use proffer_types::event::Refused;
+use proffer_types::framework::SERVICES_NAME;
 use proffer_types::{
     Action, AgentInfo, AttributeValue, FrameworkId, Role, Sight, Status, TaskId, TaskLaunch, TaskSpec, level,
 };
@@ -20,8 +21,17 @@ pub(crate) fn check_framework_call(registry: &Registry, sight: &Sight, call: &Ca
             return Err(Refused::Rejected(rejection));
         }
         sight.check_roles(Action::RunFramework, &framework.info.roles, true)?;
+        if framework.by_name && framework.info.name == SERVICES_NAME {
+            sight.check_every_role(SERVICES_NAME)?;
+        }
     }
-    if let Call::Subscribe { info, .. } | Call::UpdateFramework { info, .. } = call {
+    if matches!(call, Call::SubscribeByName { info, .. } if info.name == SERVICES_NAME) {
+        sight.check_every_role(SERVICES_NAME)?;
+    }
+    if let Call::Subscribe { info, .. }
+    | Call::SubscribeByName { info, .. }
+    | Call::UpdateFramework { info, .. } = call
+    {
         sight.check_roles(Action::RunFramework, &info.roles, true)?;
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_types::command::Ack;
+use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::scheduler::v1::scheduler_service_client::SchedulerServiceClient;
 use proffer_wire::{from_proto, to_proto};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -36,6 +37,8 @@ pub(crate) enum Command {
     Call(Request, oneshot::Sender<Result<Reply, CallError>>),
     /// A status was dealt with.
     Handed(Ack),
+    /// Close the session without a teardown.
+    Close,
     /// Why there is no leader.
     Report(oneshot::Sender<Vec<(String, String)>>),
 }
@@ -190,6 +193,7 @@ impl Driver {
                 self.waiting.insert(ticket, answer);
             }
             Command::Handed(ack) => self.core.handed(now, ack),
+            Command::Close => self.core.close(),
             Command::Report(answer) => drop(answer.send(self.core.seek_report())),
         }
     }
@@ -303,9 +307,11 @@ async fn read(
 ) -> Result<(), Failure> {
     let channel = channel::for_events(master, credentials).await?;
     let mut client = SchedulerServiceClient::new(channel).max_decoding_message_size(RECEIVE_BYTES_MAX);
-    let Subscribe { info, framework, session, origin, suppressed, last_seq } = subscribe;
+    let Subscribe { info, framework, session, origin, suppressed, last_seq, by_name } = subscribe;
     let request = to_proto::subscribe(info, *framework, *session, *origin, suppressed, *last_seq);
-    let mut stream = client.subscribe(request).await.map_err(|status| failure(&status))?.into_inner();
+    let opened =
+        if *by_name { client.subscribe_by_name(request).await } else { client.subscribe(request).await };
+    let mut stream = opened.map_err(|status| failure(&status))?.into_inner();
     while let Some(message) = stream.message().await.map_err(|status| failure(&status))? {
         let told = from_proto::events(message);
         let told =
@@ -361,6 +367,20 @@ async fn call(channel: Channel, header: Header, request: &Request) -> Result<Rep
         }
         Request::Reconcile(tasks) => {
             client.reconcile(to_proto::reconcile(&id, tasks)).await.map(|_| unlogged)?
+        }
+        Request::PutState(writes) => {
+            let response = client.put_state(to_proto::put_state(&id, writes)).await?.into_inner();
+            Reply::Done { index: response.revision }
+        }
+        Request::GetState { prefix, after, limit } => {
+            let call = Some(to_proto::call_header(&id));
+            let request =
+                pb::GetStateRequest { call, prefix: prefix.clone(), after: after.clone(), limit: *limit };
+            Reply::State(from_proto::state_page(client.get_state(request).await?.into_inner()))
+        }
+        Request::KeepAlive => {
+            let request = pb::KeepAliveRequest { call: Some(to_proto::call_header(&id)) };
+            client.keep_alive(request).await.map(|_| unlogged)?
         }
         Request::Teardown => {
             let response = client.teardown(to_proto::teardown(&id)).await?.into_inner();

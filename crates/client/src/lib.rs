@@ -50,6 +50,7 @@ pub mod leader;
 pub mod logs;
 pub mod node;
 pub mod scheduler;
+mod store;
 
 /// The former name of [`interactive`].
 #[deprecated(note = "renamed to `interactive`")]
@@ -65,6 +66,8 @@ pub use core::{
 pub use events::EventReader;
 pub use logs::{LogReader, LogRequest};
 pub use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Vip};
+pub use proffer_types::store::{Expect, StateEntry, StatePage, StateWrite};
 pub use proffer_wire::messages::{LogChunk, LogStream};
 pub use proffer_wire::rows;
 pub use scheduler::{ConnectError, EventStream, Handle, Identity, Options, Scheduler};
+pub use store::{StateChanges, StateWatcher};

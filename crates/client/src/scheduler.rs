@@ -96,13 +96,49 @@ impl Scheduler {
         info: FrameworkInfo,
         options: Options,
     ) -> Result<(Handle, EventStream), ConnectError> {
+        let timeout = options.connect_timeout;
+        Self::start(Core::new, timeout, given, masters, info, options).await
+    }
+
+    /// Waits as a standby until this process is the active instance of the caller's framework named `info.name`. The
+    /// framework is created, or taken over with its tasks and state. There is no time limit, and `options.framework` is
+    /// not used. Cancel safe.
+    ///
+    /// The active instance renews a lease every second. If it exits, or does not renew the lease for 3 seconds, a
+    /// standby takes over, and its stream ends with [`Ended::Fenced`].
+    pub async fn standby(
+        masters: &[String],
+        info: FrameworkInfo,
+        options: Options,
+    ) -> Result<(Handle, EventStream), ConnectError> {
+        Self::standby_as(None, masters, info, options).await
+    }
+
+    /// Like [`Scheduler::standby`], with other [`credentials`] than this process's, if any are given.
+    pub async fn standby_as(
+        given: Option<Credentials>,
+        masters: &[String],
+        info: FrameworkInfo,
+        options: Options,
+    ) -> Result<(Handle, EventStream), ConnectError> {
+        Self::start(Core::standby, Duration::MAX, given, masters, info, options).await
+    }
+
+    async fn start(
+        new_core: fn(Config) -> Core,
+        timeout: Duration,
+        given: Option<Credentials>,
+        masters: &[String],
+        info: FrameworkInfo,
+        options: Options,
+    ) -> Result<(Handle, EventStream), ConnectError> {
         if masters.is_empty() {
             return Err(ConnectError::NoMasters);
         }
         let mut random = [0; 24];
         getrandom::fill(&mut random).map_err(|error| ConnectError::Random(error.to_string()))?;
         let number = |bytes: &[u8]| bytes.iter().fold(0u128, |n, byte| n << 8 | u128::from(*byte));
-        let core = Core::new(Config {
+        let core = new_core(Config {
             masters: masters.to_vec(),
             info,
             framework: options.framework,
@@ -128,12 +164,12 @@ impl Scheduler {
             Handle { commands: commands.clone(), identity: identity.clone(), leader, admin, addresses };
         let stream = EventStream { events, commands, waiting: None, tasks: BTreeMap::new(), ended: None };
         let known = async { identity.wait_for(Option::is_some).await.is_ok() };
-        match tokio::time::timeout(options.connect_timeout, known).await {
+        match tokio::time::timeout(timeout, known).await {
             Ok(true) => Ok((handle, stream)),
             Ok(false) => Err(stream.into_end().await.into()),
             Err(_) => {
                 let masters = handle.seek_report().await;
-                Err(ConnectError::NoLeader { waited: options.connect_timeout, masters })
+                Err(ConnectError::NoLeader { waited: timeout, masters })
             }
         }
     }
@@ -172,6 +208,7 @@ impl Handle {
         match self.call(Request::Accept { parts, atomic, filter_ms: filter.map(milliseconds) }).await? {
             Reply::Accepted(accepted) => Ok(accepted),
             Reply::Done { index } => Ok(Accepted { index, parts: Vec::new() }),
+            Reply::State(_) => Err(CallError::Lost),
         }
     }
 
@@ -252,6 +289,12 @@ impl Handle {
         self.call(Request::Teardown).await.map(drop)
     }
 
+    /// Closes the session and leaves the framework, its tasks and its state to a standby, which takes over at once. The
+    /// event stream then ends with [`Ended::Closed`].
+    pub async fn step_down(&self) {
+        drop(self.commands.send(Command::Close).await);
+    }
+
     /// While there is no leader: each master's address, and why it was not usable.
     pub async fn seek_report(&self) -> Vec<(String, String)> {
         let (answer, report) = oneshot::channel();
@@ -261,7 +304,7 @@ impl Handle {
         }
     }
 
-    async fn call(&self, request: Request) -> Result<Reply, CallError> {
+    pub(crate) async fn call(&self, request: Request) -> Result<Reply, CallError> {
         let (answer, reply) = oneshot::channel();
         let gone = || CallError::Ended(Ended::Closed);
         self.commands.send(Command::Call(request, answer)).await.map_err(|_| gone())?;

@@ -11,9 +11,11 @@ mod access;
 mod apply;
 mod change;
 mod check;
+mod names;
 mod recovery;
 mod snapshot;
 mod state;
+mod store;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -23,3 +25,4 @@ pub use change::{AccessChange, Change, MastersChange};
 pub use check::Violation;
 pub use snapshot::Error;
 pub use state::{Order, Registry};
+pub use store::Store;

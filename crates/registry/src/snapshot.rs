@@ -8,6 +8,7 @@ use proffer_types::event::LaunchKind;
 use proffer_types::snapshot::{
     AccessMeta, AdminAnswerImage, AnswerImage, FinishedImage, Segment, SessionImage, SpecImage, TaskImage,
 };
+use proffer_types::store::StateEntry;
 use proffer_types::{FrameworkId, LaunchId, RequestId, SessionId, SpecDigest, Task, TaskSpec, level};
 use sha2::{Digest, Sha256};
 
@@ -20,7 +21,7 @@ use crate::table::Table;
 const SEGMENT_RECORDS: usize = 1_000;
 /// Most task outcomes in a segment of answers. The answer to one Accept has up to 10,000.
 const SEGMENT_OUTCOMES: usize = 100_000;
-/// Most encoded bytes of the specs, or of the secrets, in one segment.
+/// Most encoded bytes of the specs, secrets or stored state in one segment.
 const SEGMENT_BYTES: usize = 512 << 10;
 
 /// Why a snapshot cannot be used.
@@ -84,6 +85,10 @@ impl Registry {
             self.finished.iter().map(|(number, task)| FinishedImage { number: *number, task: task.into() });
         let finished = chunks(finished, SEGMENT_RECORDS, one).map(Segment::Finished);
         let gone = chunks(self.gone.values().cloned(), SEGMENT_RECORDS, one).map(Segment::GoneAgents);
+        let stored =
+            self.stores.iter().flat_map(|(id, store)| store.entries().map(|entry| (*id, entry.clone())));
+        let bytes = |(_, entry): &(FrameworkId, StateEntry)| entry.key.len() + entry.value.len() + 32;
+        let stored = chunks(stored, SEGMENT_BYTES, bytes).map(Segment::StateEntries);
         std::iter::once(Segment::Meta(self.meta.clone()))
             .chain(agents)
             .chain(frameworks)
@@ -95,6 +100,7 @@ impl Registry {
             .chain(finished)
             .chain(gone)
             .chain(self.access.image())
+            .chain(stored)
     }
 
     /// Restores the state from its segments, with the same hash.
@@ -170,6 +176,13 @@ impl Registry {
                     once("task", id.0, self.tasks.insert(id, task))?;
                 }
             }
+            Segment::StateEntries(entries) => {
+                for (framework, entry) in entries {
+                    let mut store = self.stores.remove(&framework).unwrap_or_default();
+                    once("state key of framework", framework.0, store.insert(entry))?;
+                    self.stores.insert(framework, store);
+                }
+            }
             Segment::GoneAgents(agents) => {
                 for agent in agents {
                     once("gone agent", agent.id.0, self.gone.insert(agent.id, agent))?;
@@ -224,12 +237,22 @@ impl Registry {
             list(out, "gone agents", self.gone.len(), self.gone.values());
         }
         self.access.encode(out);
+        for (framework, store) in self.stores.iter() {
+            ("state", (framework, store.len() as u64)).encode(out);
+            for StateEntry { key, value, revision } in store.entries() {
+                (key, (revision, value.len() as u64)).encode(out);
+                out.put(value);
+            }
+        }
         out.clone().finalize().into()
     }
 
     pub(crate) fn index_framework(&mut self, framework: &proffer_types::Framework) {
         if framework.origin != RequestId::default() {
             self.index.origins.insert((framework.owner.clone(), framework.origin), framework.id);
+        }
+        if framework.by_name && !framework.is_completed() {
+            self.index.named.insert((framework.info.name.clone(), framework.id));
         }
         if let proffer_types::FrameworkState::Completed { at } = framework.state {
             self.index.completed.insert((at, framework.id));

@@ -16,6 +16,7 @@ use proffer_types::{
 };
 
 use crate::access::Access;
+use crate::store::Store;
 use crate::table::{Keys, Lookup, Table};
 
 /// All ids come from one counter. Above this bit is the recovery generation; the bits below it last for 890 years at
@@ -33,6 +34,8 @@ pub struct Registry {
     pub(crate) frameworks: Table<FrameworkId, Framework>,
     /// The current session of each framework.
     pub(crate) sessions: Table<SessionId, Session>,
+    /// The stored state of each framework that has any.
+    pub(crate) stores: Table<FrameworkId, Store>,
     pub(crate) admin_answers: Table<RequestId, AdminAnswer>,
     pub(crate) specs: Table<(FrameworkId, SpecDigest), SpecUse>,
     /// Tasks until they are terminal and acknowledged, and executors until they are terminal.
@@ -78,6 +81,8 @@ pub(crate) struct SpecUse {
 pub(crate) struct Index {
     pub(crate) instances: Lookup<RequestId, AgentId>,
     pub(crate) origins: Lookup<(Caller, RequestId), FrameworkId>,
+    /// Frameworks that subscribed by name and are not completed.
+    pub(crate) named: Keys<(String, FrameworkId)>,
     pub(crate) names: Lookup<(FrameworkId, TaskId), LaunchId>,
     pub(crate) of_framework: Keys<(FrameworkId, LaunchId)>,
     /// Live executors.
@@ -149,6 +154,7 @@ impl Default for Registry {
             agents: Table::default(),
             frameworks: Table::default(),
             sessions: Table::default(),
+            stores: Table::default(),
             admin_answers: Table::default(),
             specs: Table::default(),
             tasks: Table::default(),

@@ -39,6 +39,11 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
         self.map.get_mut(key).map(Arc::make_mut)
     }
 
+    /// Whether neither table has changed since one was cloned from the other. `false` proves nothing.
+    pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
+        self.map.ptr_eq(&other.map)
+    }
+
     pub(crate) fn contains(&self, key: &K) -> bool {
         self.map.contains_key(key)
     }

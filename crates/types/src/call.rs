@@ -4,6 +4,7 @@ use crate::access::AccessOrder;
 use crate::command::{Ack, AdminId, CallId, Held, Operation};
 use crate::event::Hello;
 use crate::maintenance::ServiceOrder;
+use crate::store::StateWrite;
 use crate::{
     AgentId, ExecutorId, FrameworkId, FrameworkInfo, LaunchId, MasterId, OfferId, RequestId, Role, SessionId,
     Status, TaskId,
@@ -37,6 +38,19 @@ pub enum Call {
         /// The highest `seq` whose Suppress and Revive calls `suppressed` includes; 0 if unknown.
         last_seq: u64,
     },
+    /// An instance of a framework subscribes by the name in `info`, unless another instance is active. The fields are
+    /// those of [`Call::Subscribe`].
+    SubscribeByName {
+        connection: ConnectionId,
+        origin: RequestId,
+        info: FrameworkInfo,
+        suppressed: Vec<Role>,
+        last_seq: u64,
+    },
+    /// Renew the lease of a session.
+    KeepAlive { framework: FrameworkId, session: SessionId },
+    /// Change keys of the framework's state, all or none.
+    PutState { call: CallId, writes: Vec<StateWrite> },
     /// A framework's stream is gone.
     SubscriberGone {
         /// The stream.
@@ -180,11 +194,14 @@ impl Call {
             | Self::Acknowledge { call, .. }
             | Self::ShutdownExecutor { call, .. }
             | Self::UpdateFramework { call, .. }
+            | Self::PutState { call, .. }
             | Self::Teardown { call } => Some(call.framework),
             Self::Decline { framework, .. }
             | Self::Reconcile { framework, .. }
+            | Self::KeepAlive { framework, .. }
             | Self::SendMessage { framework, .. } => Some(*framework),
             Self::SubscriberGone { .. }
+            | Self::SubscribeByName { .. }
             | Self::AdminKill { .. }
             | Self::AdminTeardown { .. }
             | Self::ChangeMasters { .. }

@@ -451,6 +451,9 @@ impl Canonical for Framework {
         if let Some(account) = given_to {
             (1u8, account).encode(out);
         }
+        if self.by_name {
+            2u8.encode(out);
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::access::AccessOrder;
 use crate::caller::Caller;
 use crate::maintenance::ServiceOrder;
+use crate::store::StateWrite;
 use crate::{
     AgentId, AgentInfo, BootId, ClusterId, ClusterTime, ExecutorId, FrameworkId, FrameworkInfo, LaunchId,
     MasterId, Reason, RequestId, Resources, Role, SessionId, Status, TaskId, TaskLaunch, TaskSpec,
@@ -294,6 +295,17 @@ pub enum Command {
         /// What it says of itself.
         info: FrameworkInfo,
     },
+    /// An instance subscribes by name. It creates the caller's framework of that name, or opens a new session if the
+    /// framework is not connected.
+    ClaimName {
+        /// The random number of this Subscribe; a retry gets the same session.
+        origin: RequestId,
+        info: FrameworkInfo,
+        /// A session whose lease the leader saw expire. It does not count as connected.
+        expired: Option<SessionId>,
+    },
+    /// A framework changes keys of its state, all or none.
+    PutState { call: CallId, writes: Vec<StateWrite> },
     /// A framework resumed its session while it counted as disconnected.
     Reconnect { framework: FrameworkId, session: SessionId },
     /// A framework's stream ended: its failover timeout begins.
@@ -513,11 +525,17 @@ pub enum Rejection {
     TooManySecrets = 83,
     /// Another master has got keys, or lost them, meanwhile.
     MastersChanged = 84,
+    /// Another instance of the framework is active.
+    FrameworkActive = 100,
+    /// A key does not have the expected revision.
+    StateConflict = 101,
+    /// The framework's state would exceed a limit.
+    StateFull = 102,
 }
 
 impl Rejection {
     /// Every rejection.
-    pub const ALL: [Self; 55] = [
+    pub const ALL: [Self; 58] = [
         Self::WrongTerm,
         Self::UnknownFramework,
         Self::FrameworkCompleted,
@@ -573,6 +591,9 @@ impl Rejection {
         Self::SecretTooLarge,
         Self::TooManySecrets,
         Self::MastersChanged,
+        Self::FrameworkActive,
+        Self::StateConflict,
+        Self::StateFull,
     ];
 
     /// The number in snapshots; never reused.
@@ -608,7 +629,7 @@ impl std::fmt::Display for Rejection {
             Self::TooOld => {
                 "the request is too old to be distinguished from a retry: check the current state before sending a new one"
             }
-            Self::Immutable => "the framework's user and owner cannot change",
+            Self::Immutable => "the framework's user and owner cannot change, nor can its name if it subscribed by name",
             Self::AlreadyFormed => "the cluster is already bootstrapped",
             Self::Atomic => "a part of the atomic call was refused, so nothing was changed",
             Self::UnknownExecutor => "no such executor",
@@ -673,6 +694,13 @@ impl std::fmt::Display for Rejection {
                 "the limit on the total size of secrets is reached: delete some"
             }
             Self::MastersChanged => "another master joined or was removed concurrently: try again",
+            Self::FrameworkActive => "another instance of this framework is active: retry to wait as a standby",
+            Self::StateConflict => {
+                "a key does not have the expected revision, so nothing was written: read the state again"
+            }
+            Self::StateFull => {
+                "the framework's state would exceed 200,000 keys or 256 MiB, so nothing was written: delete some keys"
+            }
         })
     }
 }

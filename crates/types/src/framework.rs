@@ -8,6 +8,9 @@ use crate::command::Rejection;
 use crate::limits::FAILOVER_TIMEOUT_MS;
 use crate::{ClusterTime, FrameworkId, RequestId, Role, SessionId};
 
+/// The name of the service framework. Its owner receives the service definitions of all users.
+pub const SERVICES_NAME: &str = "marathon";
+
 /// What a framework says of itself when it subscribes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FrameworkInfo {
@@ -74,6 +77,8 @@ pub struct Framework {
     pub owner: Caller,
     /// An account that takes it over as soon as it subscribes for it.
     pub given_to: Option<Arc<str>>,
+    /// Whether it was created by a subscription by name. Its name cannot change then.
+    pub by_name: bool,
     /// The random number of the Subscribe that made it: a repetition finds it instead of making another.
     pub origin: RequestId,
     /// The session whose calls are obeyed.
@@ -109,6 +114,11 @@ impl Framework {
             }
             _ => Some(Rejection::UnknownFramework),
         }
+    }
+
+    /// Whether `info` keeps everything that cannot change.
+    pub fn may_become(&self, info: &FrameworkInfo) -> bool {
+        self.info.user == info.user && (!self.by_name || self.info.name == info.name)
     }
 
     /// Whether it was given to this caller, which has not subscribed for it yet.

@@ -50,6 +50,7 @@ impl Command {
                 AccessOrder::Audited { action: Action::CallFramework, .. } => V0_3,
                 _ => ACCESS,
             },
+            Self::ClaimName { .. } | Self::PutState { .. } => V0_3,
             // Proposed only when every master has said that it knows the new level.
             Self::Upgrade { .. }
             | Self::AddMaster { .. }

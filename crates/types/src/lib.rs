@@ -28,6 +28,7 @@ pub mod ports;
 pub mod recent;
 pub mod resources;
 pub mod snapshot;
+pub mod store;
 pub mod task;
 pub mod text;
 pub mod time;

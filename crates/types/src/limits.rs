@@ -57,6 +57,22 @@ pub const COMPLETED_FRAMEWORKS_MAX: usize = 1_000;
 pub const LIVE_TASKS_PER_FRAMEWORK: usize = 1_000_000;
 /// Most bytes of distinct task specs that one framework may have in use.
 pub const SPEC_BYTES_PER_FRAMEWORK: usize = 64 << 20;
+/// Longest key of a framework's state, in bytes.
+pub const STATE_KEY_BYTES_MAX: usize = 512;
+/// Largest value of a framework's state, in bytes.
+pub const STATE_VALUE_BYTES_MAX: usize = 256 << 10;
+/// Most keys that one PutState changes.
+pub const STATE_WRITES_MAX: usize = 10_000;
+/// Most bytes of keys and values in one PutState.
+pub const STATE_PUT_BYTES_MAX: usize = 3 << 20;
+/// Most keys of one framework's state.
+pub const STATE_KEYS_MAX: usize = 200_000;
+/// Most bytes of keys and values in one framework's state.
+pub const STATE_BYTES_MAX: usize = 256 << 20;
+/// How often a framework that subscribed by name renews its lease (milliseconds).
+pub const KEEP_ALIVE_MS: u64 = 1_000;
+/// Time after the last renewal, or after an election, from which a standby can take over (milliseconds).
+pub const LEASE_MS: u64 = 3_000;
 /// Smallest offer: this much cpu (milli) …
 pub const MIN_ALLOCATABLE_CPUS_MILLI: u64 = 10;
 /// … or this much memory (bytes).

@@ -12,6 +12,7 @@ use crate::canonical::{Canonical, Sink};
 use crate::command::Answer;
 use crate::event::{Group, LaunchKind};
 use crate::maintenance::GoneAgent;
+use crate::store::StateEntry;
 use crate::task::KillOrder;
 use crate::{
     Agent, AgentId, ClusterId, ClusterTime, Framework, FrameworkId, LaunchId, Master, MasterId, RequestId,
@@ -53,6 +54,8 @@ pub enum Segment {
     Accounts(Vec<Account>),
     /// Secrets, by role and name.
     Secrets(Vec<Secret>),
+    /// Keys of frameworks' stored state, by framework and key.
+    StateEntries(Vec<(FrameworkId, StateEntry)>),
 }
 
 /// What there is once.

@@ -142,6 +142,9 @@ pub fn rejected(rejection: Rejection) -> Status {
         Rejection::SecretTooLarge => (Code::InvalidArgument, "SECRET_TOO_LARGE"),
         Rejection::TooManySecrets => (Code::FailedPrecondition, "TOO_MANY_SECRETS"),
         Rejection::MastersChanged => (Code::Aborted, "MASTERS_CHANGED"),
+        Rejection::FrameworkActive => (Code::FailedPrecondition, "FRAMEWORK_ACTIVE"),
+        Rejection::StateConflict => (Code::Aborted, "STATE_CONFLICT"),
+        Rejection::StateFull => (Code::FailedPrecondition, "STATE_FULL"),
     };
     status(code, reason, text, &[])
 }

@@ -460,7 +460,9 @@ impl Driver {
     /// Whether the stream of a call has ended. The call is dropped then, as nobody would get its results.
     fn is_late(&self, call: &Call) -> bool {
         match call {
-            Call::Subscribe { connection, .. } => !self.frameworks.contains_key(connection),
+            Call::Subscribe { connection, .. } | Call::SubscribeByName { connection, .. } => {
+                !self.frameworks.contains_key(connection)
+            }
             Call::AgentHello { connection, .. }
             | Call::AgentListing { connection, .. }
             | Call::AgentStatuses { connection, .. }

@@ -63,7 +63,7 @@ pub(crate) struct Gate {
 /// Whether a call that the gate has denied should reach its handler, only to learn the role for which to advise a grant. These
 /// handlers check the same action on that role before they do anything, and what is denied everywhere is denied there.
 pub(super) fn handler_advises(rpc: Rpc, connection: &Connection, denial: &Status) -> bool {
-    let names_role = rpc == Rpc::Subscribe
+    let names_role = matches!(rpc, Rpc::Subscribe | Rpc::SubscribeByName)
         || matches!(
             rpc.action(),
             Action::ReadOutput | Action::EnterTask | Action::KillTask | Action::EndFramework

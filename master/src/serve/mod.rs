@@ -14,6 +14,7 @@ pub(crate) mod proxy;
 mod relay;
 mod rpc;
 mod scheduler;
+mod store;
 #[cfg(test)]
 mod tests;
 mod until;

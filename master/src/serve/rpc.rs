@@ -5,6 +5,8 @@ use proffer_types::{Action, Object};
 
 /// Largest Accept.
 const ACCEPT_BYTES_MAX: usize = 16 << 20;
+/// Largest PutState, with room for the encoding of its keys and values.
+const PUT_STATE_BYTES_MAX: usize = 4 << 20;
 /// Largest message of an agent's session. What a node holds is listed in parts of 1 MiB.
 const SESSION_BYTES_MAX: usize = 4 << 20;
 /// Largest message of any other call.
@@ -36,6 +38,16 @@ macro_rules! rpcs {
 rpcs! {
     /// A framework's event stream.
     Subscribe = "/proffer.scheduler.v1.SchedulerService/Subscribe",
+    /// The same, unless another instance is active.
+    SubscribeByName = "/proffer.scheduler.v1.SchedulerService/SubscribeByName",
+    /// Renewal of the active instance's lease.
+    KeepAlive = "/proffer.scheduler.v1.SchedulerService/KeepAlive",
+    /// Changes of a framework's stored state.
+    PutState = "/proffer.scheduler.v1.SchedulerService/PutState",
+    /// A page of it.
+    GetState = "/proffer.scheduler.v1.SchedulerService/GetState",
+    /// A stream of its changes.
+    WatchState = "/proffer.scheduler.v1.SchedulerService/WatchState",
     /// Uses of offers.
     Accept = "/proffer.scheduler.v1.SchedulerService/Accept",
     /// Offers given back.
@@ -171,6 +183,11 @@ impl Rpc {
     pub fn action(self) -> Action {
         match self {
             Self::Subscribe
+            | Self::SubscribeByName
+            | Self::KeepAlive
+            | Self::PutState
+            | Self::GetState
+            | Self::WatchState
             | Self::Accept
             | Self::Decline
             | Self::Suppress
@@ -236,6 +253,7 @@ impl Rpc {
     pub fn class(self) -> Class {
         match self {
             Self::Accept
+            | Self::PutState
             | Self::SendMessage
             | Self::UpdateFramework
             | Self::TeardownFramework
@@ -248,6 +266,8 @@ impl Rpc {
             // An operator may need them most when the cluster is overloaded.
             Self::ChangeMasters | Self::PrepareKeys => Class::Vital,
             Self::GetStatus
+            | Self::GetState
+            | Self::WatchState
             | Self::ListTasks
             | Self::GetTask
             | Self::ListAgents
@@ -275,6 +295,8 @@ impl Rpc {
             | Self::WatchUsage => Class::Read,
             Self::WriteFiles | Self::ServeApi | Self::CallApi => Class::Carried,
             Self::Subscribe
+            | Self::SubscribeByName
+            | Self::KeepAlive
             | Self::Decline
             | Self::Suppress
             | Self::Revive
@@ -299,6 +321,7 @@ impl Rpc {
     pub fn bytes_max(self) -> usize {
         match self {
             Self::Accept => ACCEPT_BYTES_MAX,
+            Self::PutState => PUT_STATE_BYTES_MAX,
             Self::Session => SESSION_BYTES_MAX,
             Self::CallApi => proffer_client::api::BODY_BYTES_MAX + BYTES_MAX,
             _ => BYTES_MAX,
@@ -326,6 +349,8 @@ impl Rpc {
         let streams = matches!(
             self,
             Self::Subscribe
+                | Self::SubscribeByName
+                | Self::WatchState
                 | Self::ReadLogs
                 | Self::WatchEvents
                 | Self::SaveSnapshot
@@ -345,6 +370,7 @@ impl Rpc {
             || matches!(
                 self,
                 Self::Subscribe
+                    | Self::SubscribeByName
                     | Self::Decline
                     | Self::Suppress
                     | Self::Revive
@@ -401,10 +427,10 @@ mod tests {
 
     /// After its deadline, a call that changes something is reported as OUTCOME_UNKNOWN and not as failed.
     #[test]
-    fn every_call_of_a_framework_but_reconcile_may_have_taken_effect() {
+    fn every_call_of_a_framework_but_a_read_may_have_taken_effect() {
         let calls = Rpc::ALL.iter().filter(|rpc| rpc.action() == Action::RunFramework);
         let harmless: Vec<Rpc> = calls.filter(|rpc| !rpc.mutates()).copied().collect();
-        assert_eq!(harmless, [Rpc::Reconcile]);
+        assert_eq!(harmless, [Rpc::KeepAlive, Rpc::GetState, Rpc::WatchState, Rpc::Reconcile]);
     }
 
     /// A place is held until the answer begins: here that is when the caller has said everything.

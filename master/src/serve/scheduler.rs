@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use proffer_types::call::Call;
+use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{FrameworkEvent, Reply, StreamEnd, Update};
 use proffer_types::{AgentInfo, FrameworkId, LaunchId, Offer, SessionId};
 use proffer_wire::malformed::Malformed;
@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::pack::{Gone, ITEMS_MAX, MESSAGE_BYTES, Outlet, Packer};
-use super::{connection, leader};
+use super::{connection, leader, store};
 use crate::driver::{FrameworkItem, FrameworkStream, Handle, State};
 
 /// Largest age of the host names and attributes that are sent with offers.
@@ -31,6 +31,28 @@ pub(crate) struct Scheduler {
 impl Scheduler {
     pub(crate) fn new(handle: Handle, heartbeat_ms: u64) -> Self {
         Self { handle, heartbeat_ms }
+    }
+
+    /// Subscribes, and opens the event stream.
+    async fn open(
+        &self,
+        request: Request<pb::SubscribeRequest>,
+        parse: fn(pb::SubscribeRequest, ConnectionId) -> Result<Call, Malformed>,
+    ) -> Result<Response<ReceiverStream<Result<pb::Events, Status>>>, Status> {
+        let client = connection(&request)?;
+        let (id, stream) = self.handle.open_framework();
+        self.ask(request, |request| parse(request, id)).await?;
+        let (outlet, events) = Outlet::new(client.hang_up());
+        let teller = Teller {
+            handle: self.handle.clone(),
+            heartbeat_ms: self.heartbeat_ms,
+            stream,
+            outlet,
+            packer: Packer::new(),
+            hosts: None,
+        };
+        tokio::spawn(teller.run());
+        Ok(Response::new(ReceiverStream::new(events)))
     }
 
     /// Parses a request, makes the call and waits for its answer.
@@ -64,20 +86,56 @@ impl SchedulerService for Scheduler {
         &self,
         request: Request<pb::SubscribeRequest>,
     ) -> Result<Response<Self::SubscribeStream>, Status> {
+        self.open(request, from_proto::subscribe).await
+    }
+
+    type SubscribeByNameStream = Self::SubscribeStream;
+
+    async fn subscribe_by_name(
+        &self,
+        request: Request<pb::SubscribeRequest>,
+    ) -> Result<Response<Self::SubscribeStream>, Status> {
+        self.open(request, from_proto::subscribe_by_name).await
+    }
+
+    async fn keep_alive(
+        &self,
+        request: Request<pb::KeepAliveRequest>,
+    ) -> Result<Response<pb::KeepAliveResponse>, Status> {
+        self.ask(request, from_proto::keep_alive).await?;
+        Ok(Response::new(pb::KeepAliveResponse {}))
+    }
+
+    async fn put_state(
+        &self,
+        request: Request<pb::PutStateRequest>,
+    ) -> Result<Response<pb::PutStateResponse>, Status> {
+        let revision = self.ask(request, from_proto::put_state).await?.index();
+        Ok(Response::new(pb::PutStateResponse { revision }))
+    }
+
+    async fn get_state(
+        &self,
+        request: Request<pb::GetStateRequest>,
+    ) -> Result<Response<pb::GetStateResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        store::get(&self.handle, sight, request.into_inner()).await.map(Response::new)
+    }
+
+    type WatchStateStream = ReceiverStream<Result<pb::WatchStateResponse, Status>>;
+
+    async fn watch_state(
+        &self,
+        request: Request<pb::WatchStateRequest>,
+    ) -> Result<Response<Self::WatchStateStream>, Status> {
         let client = connection(&request)?;
-        let (id, stream) = self.handle.open_framework();
-        self.ask(request, |request| from_proto::subscribe(request, id)).await?;
-        let (outlet, events) = Outlet::new(client.hang_up());
-        let teller = Teller {
-            handle: self.handle.clone(),
-            heartbeat_ms: self.heartbeat_ms,
-            stream,
-            outlet,
-            packer: Packer::new(),
-            hosts: None,
-        };
-        tokio::spawn(teller.run());
-        Ok(Response::new(ReceiverStream::new(events)))
+        let pb::WatchStateRequest { framework_id, prefix } = request.into_inner();
+        let (handle, sight) = (self.handle.clone(), client.sight());
+        let watch = store::Watch { handle, sight, framework: FrameworkId(framework_id), prefix };
+        let first = watch.read().await?;
+        let (outlet, changes) = Outlet::new(client.hang_up());
+        tokio::spawn(watch.run(first, outlet));
+        Ok(Response::new(ReceiverStream::new(changes)))
     }
 
     async fn accept(

@@ -80,7 +80,7 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         }
     }
     let good: Vec<&Counts> = results.values().filter_map(|r| r.as_ref().ok()).collect();
-    let columns: [Column; 29] = [
+    let columns: [Column; 31] = [
         ("events", |c| c.events),
         ("leaderships", |c| c.leaderships),
         ("master crashes", |c| c.crashes),
@@ -110,6 +110,8 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         ("agents that enrolled", |c| c.enrolled),
         ("frameworks given", |c| c.taken),
         ("entries void", |c| c.void),
+        ("state writes", |c| c.state_writes),
+        ("takeovers by name", |c| c.takeovers),
     ];
     println!("{:<20}{:>12}{:>12}{:>12}{:>14}", "per seed", "min", "median", "max", "sum");
     for (name, column) in columns {

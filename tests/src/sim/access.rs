@@ -89,10 +89,14 @@ impl World {
         if matches!(call, Call::ChangeAccess { .. }) {
             return account(OPERATORS).unwrap_or_default();
         }
-        let Some(framework) = call.speaks_for().and_then(|id| registry.framework(id)) else {
+        let id = match call {
+            Call::SubscribeByName { info, .. } => registry.name_owner(&info.name),
+            _ => call.speaks_for(),
+        };
+        let Some(framework) = id.and_then(|id| registry.framework(id)) else {
             return Caller::anonymous();
         };
-        let begins = matches!(call, Call::Subscribe { session: None, .. });
+        let begins = matches!(call, Call::Subscribe { session: None, .. } | Call::SubscribeByName { .. });
         let principal = match &framework.given_to {
             Some(account) if begins => account,
             _ if framework.owner.kind == CallerKind::Account => &framework.owner.principal,

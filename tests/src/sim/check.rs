@@ -70,6 +70,10 @@ pub struct Counts {
     pub taken: u64,
     /// Entries of accounts that had changed meanwhile.
     pub void: u64,
+    /// Writes of frameworks' stored state.
+    pub state_writes: u64,
+    /// New sessions that were opened by name.
+    pub takeovers: u64,
     /// What checks said.
     pub checks: u64,
     /// Things that were made for launches before they started.
@@ -112,6 +116,7 @@ pub(crate) struct Checker {
     messages: BTreeMap<(usize, u64, LaunchId), u64>,
     /// How many nodes each join token may let in.
     pub(crate) join_tokens: BTreeMap<TokenId, u32>,
+    pub(crate) writes: super::store::Writes,
 }
 
 impl Checker {
@@ -144,7 +149,7 @@ impl Checker {
         let tasks: Vec<&TaskId> = tasks.collect();
         let mut outcomes = match result {
             Ok(SdkReply::Accepted(accepted)) => accepted.tasks().map(|task| task.as_ref().ok()).collect(),
-            Ok(SdkReply::Done { .. }) => Vec::new(),
+            Ok(SdkReply::Done { .. } | SdkReply::State(_)) => Vec::new(),
             Err(CallError::Refused(_)) => vec![None; tasks.len()],
             // Nobody knows.
             Err(CallError::Ended(_) | CallError::Lost) => return,
@@ -259,6 +264,7 @@ impl World {
             checker.mix(hash ^ self.now);
             self.on_first_applied(before, after);
             self.check_access(entry, before, after);
+            self.check_store(entry, before, after);
         }
     }
 
@@ -341,7 +347,8 @@ impl World {
             }
         }
         for (n, framework) in self.frameworks.iter().enumerate() {
-            let live = framework.live.as_ref().is_some_and(|live| live.core.is_live());
+            let mut instances = self.frameworks.iter().filter(|other| other.first == framework.first);
+            let live = instances.any(|other| other.live.as_ref().is_some_and(|live| live.core.is_live()));
             if !live && !framework.over {
                 return Err(format!("framework {n} has no stream"));
             }

@@ -42,6 +42,8 @@ pub(crate) enum Manner {
 pub(crate) struct FrameworkNode {
     pub(crate) live: Option<LiveFramework>,
     pub(crate) manner: Manner,
+    /// The first instance of its framework. Several instances subscribe by name.
+    pub(crate) first: usize,
     /// Counts the lives of the process.
     pub(crate) life: u64,
     /// What a later life of the process knows of the earlier ones.
@@ -118,8 +120,8 @@ impl SentReply {
 }
 
 impl FrameworkNode {
-    pub(crate) fn new(manner: Manner) -> Self {
-        Self { live: None, manner, life: 0, id: None, tasks: 0, messages: 0, over: false }
+    pub(crate) fn new(manner: Manner, first: usize) -> Self {
+        Self { live: None, manner, first, life: 0, id: None, tasks: 0, messages: 0, over: false }
     }
 }
 
@@ -132,11 +134,12 @@ impl World {
         let seed = self.rng.next();
         let failover_timeout_ms = self.rng.one_of(&[0, 2_000, 10_000, 600_000]);
         let now = self.now;
+        let by_name = self.subscribes_by_name(n);
         let node = &mut self.frameworks[n];
         node.life += 1;
         let life = node.life;
         let info = FrameworkInfo {
-            name: format!("framework{n}"),
+            name: format!("framework{}", node.first),
             roles: vec![own_role(n)],
             failover_timeout_ms,
             ..FrameworkInfo::default()
@@ -150,7 +153,7 @@ impl World {
             seed,
         };
         node.live = Some(LiveFramework {
-            core: Core::new(config),
+            core: if by_name { Core::standby(config) } else { Core::new(config) },
             dials: BTreeMap::new(),
             offers: VecDeque::new(),
             thinks: None,
@@ -162,6 +165,10 @@ impl World {
         });
         self.at(0, Happening::FrameworkTime { framework: n, life });
         self.at(50, Happening::FrameworkActs { framework: n, life });
+    }
+
+    fn subscribes_by_name(&self, n: usize) -> bool {
+        self.frameworks.iter().filter(|other| other.first == self.frameworks[n].first).count() > 1
     }
 
     pub(crate) fn crash_framework(&mut self, n: usize) {
@@ -277,8 +284,11 @@ impl World {
         let connection = self.open_link(Client::Framework { framework: n, life, dial }, master);
         let live = self.frameworks[n].live.as_mut().expect("it dials");
         live.dials.insert(dial, Some(connection.0));
-        let Subscribe { info, framework, session, origin, suppressed, last_seq } = *subscribe;
-        let call = Call::Subscribe { connection, framework, session, origin, info, suppressed, last_seq };
+        let Subscribe { info, framework, session, origin, suppressed, last_seq, by_name } = *subscribe;
+        let call = match by_name {
+            true => Call::SubscribeByName { connection, origin, info, suppressed, last_seq },
+            false => Call::Subscribe { connection, framework, session, origin, info, suppressed, last_seq },
+        };
         let asked = Asked { to: AskedFor::Subscribe(dial), shape: Vec::new() };
         self.master_call(master, Some((n, life, asked)), call, None);
     }
@@ -335,6 +345,9 @@ impl World {
                 Output::Answer { ticket, result } => {
                     live.suppressing.take_if(|waits| *waits == ticket);
                     let request = live.requests.remove(&ticket);
+                    if let Some(Request::PutState(writes)) = request.as_deref() {
+                        self.checker.writes.on_answered(writes, &result);
+                    }
                     if let Some(Request::Accept { parts, .. }) = request.as_deref()
                         && let Some(framework) = live.core.framework()
                     {
@@ -379,6 +392,8 @@ impl World {
             Ended::Completed(_) | Ended::TornDown => node.id = None,
             Ended::Refused(refused) if refused.kind == RefusedKind::NotFound => node.id = None,
             Ended::Fenced | Ended::Closed => {}
+            // A new cluster raises its version in an entry of its own, and operators give frameworks away.
+            Ended::Refused(refused) if refused.reason == "CANNOT_CLAIM" => {}
             Ended::Refused(refused) => panic!("framework {n} is refused: {refused}"),
         }
         let delay = 100 + self.rng.below(1_000);
@@ -390,7 +405,10 @@ impl World {
         let life = node.life;
         let Some(live) = &mut node.live else { return };
         match event {
-            Event::Subscribed { framework, .. } => node.id = Some(framework),
+            Event::Subscribed { framework, resumed, .. } => {
+                node.id = Some(framework);
+                live.waits_since = if resumed { live.waits_since } else { self.now };
+            }
             Event::Synced { changed, .. } => {
                 for view in changed {
                     self.checker.on_told(n, life, &view, false);
@@ -438,7 +456,8 @@ impl World {
         let dice = self.rng.below(100);
         let pick = self.rng.next();
         let now = self.now;
-        let calm = self.calm;
+        let (calm, by_name) = (self.calm, self.subscribes_by_name(n));
+        let write = self.frameworks[n].id.filter(|_| (22..34).contains(&dice)).map(|id| self.some_write(id));
         let node = &mut self.frameworks[n];
         let live = node.live.as_mut().expect("it acts");
         let mut running: Vec<TaskView> =
@@ -468,7 +487,11 @@ impl World {
             let roles =
                 std::iter::once(own_role(n)).chain(other.into_iter().filter(|_| pick.is_multiple_of(2)));
             let info = FrameworkInfo {
-                name: format!("framework{n} of {now}"),
+                name: if by_name {
+                    format!("framework{}", node.first)
+                } else {
+                    format!("framework{n} of {now}")
+                },
                 roles: roles.collect(),
                 failover_timeout_ms: [2_000, 10_000, 600_000][pick as usize % 3],
                 ..FrameworkInfo::default()
@@ -476,6 +499,8 @@ impl World {
             live.core.call(now, Request::UpdateFramework(info));
         } else if live.core.is_live() && dice == 13 && !calm && pick.is_multiple_of(10) {
             live.core.call(now, Request::Teardown);
+        } else if let Some(write) = write.filter(|_| live.core.is_live()) {
+            live.core.call(now, write);
         }
         self.use_offers(n, running.len());
         self.flush_framework(n);
@@ -526,7 +551,7 @@ impl World {
             let tasks = (0..count).map(|_| {
                 node.tasks += 1;
                 TaskLaunch {
-                    task_id: TaskId::new(&format!("t{}", node.tasks)).expect("a name"),
+                    task_id: TaskId::new(&format!("t{n}-{}", node.tasks)).expect("a name"),
                     name: String::new(),
                     env: BTreeMap::new(),
                     array: None,
@@ -615,6 +640,9 @@ fn call_of(header: &Header, request: &Request) -> Call {
         Request::UpdateFramework(info) => Call::UpdateFramework { call, info },
         Request::Acknowledge(acks) => Call::Acknowledge { call, acks },
         Request::Reconcile(tasks) => Call::Reconcile { framework, session, tasks },
+        Request::PutState(writes) => Call::PutState { call, writes },
+        // A master reads the state outside of the replica, and then makes this call.
+        Request::KeepAlive | Request::GetState { .. } => Call::KeepAlive { framework, session },
         Request::Teardown => Call::Teardown { call },
     }
 }
@@ -645,6 +673,11 @@ fn failure(refused: Refused) -> Failure {
             (RefusedKind::NotFound, "")
         }
         Refused::Rejected(Rejection::ContentDiffers) | Refused::Invalid { .. } => (RefusedKind::Invalid, ""),
+        Refused::Rejected(Rejection::FrameworkActive) => (RefusedKind::Precondition, "FRAMEWORK_ACTIVE"),
+        Refused::Rejected(Rejection::StateConflict) => (RefusedKind::Precondition, "STATE_CONFLICT"),
+        Refused::Rejected(Rejection::UpgradeUnfinished | Rejection::FrameworkNotGiven) => {
+            (RefusedKind::Precondition, "CANNOT_CLAIM")
+        }
         Refused::InvalidOffer { .. } => (RefusedKind::Precondition, "INVALID_OFFER"),
         Refused::Atomic { .. }
         | Refused::TaskNotRunning { .. }

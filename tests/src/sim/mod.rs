@@ -18,6 +18,7 @@ mod masters;
 mod operators;
 mod rng;
 mod specs;
+mod store;
 mod world;
 
 pub use check::Counts;

@@ -238,8 +238,13 @@ impl World {
             world.at(at, Happening::Replay { agent: n });
         }
         for (n, manner) in manners.into_iter().enumerate() {
-            world.frameworks.push(FrameworkNode::new(manner));
+            world.frameworks.push(FrameworkNode::new(manner, n));
             world.at(n as u64, Happening::StartFramework(n));
+        }
+        if world.rng.percent(50) {
+            // The first framework has a second instance. They race to be the active one.
+            world.at(0, Happening::StartFramework(world.frameworks.len()));
+            world.frameworks.push(FrameworkNode::new(world.frameworks[0].manner, 0));
         }
         world.at(1_500, Happening::Weather);
         world.at(3_000, Happening::ChangeMasters);

@@ -9,3 +9,4 @@ mod groups;
 mod harness;
 mod offers;
 mod rights;
+mod standby;

@@ -13,7 +13,7 @@ use proffer_types::{
 use crate::harness::{Harness, TestFramework, spec, task};
 
 /// An account with these grants, as it is after the last of them.
-fn account(h: &mut Harness, name: &str, grants: &[&str]) -> Sight {
+pub(crate) fn account(h: &mut Harness, name: &str, grants: &[&str]) -> Sight {
     if h.registry.level() < level::ACCESS {
         let call = admin(1 << 100);
         h.call(Call::ChangeMasters { call, change: MasterChange::FinishUpgrade { level: level::ACCESS } });

@@ -39,6 +39,8 @@ const RESYNC_PAUSE_MAX_MS: u64 = 5_000;
 const DIALS_REMEMBERED: u64 = 64;
 /// After a stream that lasted longer, the pauses start anew.
 const RESYNC_CALM_MS: u64 = 60_000;
+/// How often a standby asks whether it can take over (milliseconds).
+const STANDBY_MS: u64 = 250;
 /// Calls with a sequence number that may be open at once. Below the masters' limit, so that they never refuse one for
 /// it.
 const WINDOW: u64 = limits::OPEN_CALLS_MAX as u64 - 24;
@@ -91,12 +93,15 @@ struct Live {
     heard_at: u64,
     /// The stream is dead after this time without a message (milliseconds).
     silence_ms: u64,
+    /// When the lease is renewed next, if there is one.
+    renew_at: Option<u64>,
 }
 
 /// The state of one framework's session.
 #[derive(Clone, Debug)]
 pub struct Core {
     config: Config,
+    by_name: bool,
     framework: Option<FrameworkId>,
     session: Option<SessionId>,
     epoch: Epoch,
@@ -131,6 +136,7 @@ impl Core {
         seek.begin(0, None);
         Self {
             framework: config.framework,
+            by_name: false,
             session: None,
             epoch: Epoch::default(),
             seek,
@@ -154,6 +160,12 @@ impl Core {
         }
     }
 
+    /// Creates a core that subscribes by name, and waits as a standby while another instance is active.
+    /// `config.framework` is not used.
+    pub fn standby(config: Config) -> Self {
+        Self { by_name: true, framework: None, ..Self::new(config) }
+    }
+
     /// Takes the next action for the driver.
     pub fn poll(&mut self) -> Option<Output> {
         self.outputs.pop_front()
@@ -170,7 +182,7 @@ impl Core {
         });
         match &self.live {
             None => self.seek.next_at(),
-            Some(live) => resting.chain([live.heard_at + live.silence_ms]).min(),
+            Some(live) => resting.chain([live.heard_at + live.silence_ms]).chain(live.renew_at).min(),
         }
     }
 
@@ -228,6 +240,7 @@ impl Core {
                 let why = format!("no heartbeat for {} ms", now - live.heard_at);
                 self.lose(now, Failure::Transport(why));
             } else {
+                self.renew_lease(now);
                 self.send_ready(now);
                 return;
             }
@@ -263,7 +276,8 @@ impl Core {
                 self.outputs.push_back(Output::Hang { dial: other });
             }
             let silence_ms = heartbeat_ms.max(1) * 5 / 2;
-            self.live = Some(Live { dial, master, since: now, heard_at: now, silence_ms });
+            let renew_at = self.by_name.then_some(now + limits::KEEP_ALIVE_MS);
+            self.live = Some(Live { dial, master, since: now, heard_at: now, silence_ms, renew_at });
             self.tasks.begin_snapshot();
             self.deliver(Event::Subscribed { framework, session, cluster, resumed });
             return self.send_ready(now);
@@ -319,6 +333,9 @@ impl Core {
             {
                 self.infos_tried += 1;
                 self.seek.failed(now, dial, false, 0, text);
+            }
+            Failure::Refused(refused) if refused.reason == "FRAMEWORK_ACTIVE" => {
+                self.seek.stand_by(now, dial, STANDBY_MS, text);
             }
             Failure::Refused(refused) => return self.end(Ended::Refused(refused)),
             Failure::NotLeader { leader } => {
@@ -507,6 +524,7 @@ impl Core {
             origin: self.config.origin,
             suppressed,
             last_seq: self.next_seq - 1,
+            by_name: self.by_name && self.framework.is_none(),
         });
         self.outputs.push_back(Output::Dial { dial, master, subscribe });
     }
@@ -543,7 +561,7 @@ impl Core {
                 .collect(),
             _ => Vec::new(),
         };
-        self.acking |= own;
+        self.acking |= own && request != Request::KeepAlive;
         self.open
             .insert(ticket, OpenCall { seq, request: Arc::new(request), stage: Stage::Parked, own, places });
         self.send_ready(now);
@@ -607,7 +625,7 @@ impl Core {
             }
             _ => {}
         }
-        self.acking &= !call.own;
+        self.acking &= !call.own || *call.request == Request::KeepAlive;
         let torn_down = *call.request == Request::Teardown && result.is_ok();
         if !call.own {
             self.outputs.push_back(Output::Answer { ticket, result });
@@ -639,6 +657,16 @@ impl Core {
                     }
                 }
             }
+        }
+    }
+
+    /// Sends a KeepAlive if one is due and the last one has been answered.
+    fn renew_lease(&mut self, now: u64) {
+        let due = self.live.as_mut().and_then(|live| live.renew_at.as_mut()).filter(|at| **at <= now);
+        let Some(at) = due else { return };
+        *at = now + limits::KEEP_ALIVE_MS;
+        if !self.open.values().any(|call| *call.request == Request::KeepAlive) {
+            self.open_call(now, Request::KeepAlive, true);
         }
     }
 

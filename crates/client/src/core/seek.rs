@@ -123,6 +123,17 @@ impl Seek {
         seat.next_at = if std::mem::take(&mut seat.again) { now + pause_ms } else { now + pause };
     }
 
+    /// The leader has reported that another instance is active. It is dialled again after `pause_ms`; the other masters
+    /// only if it stops responding.
+    pub(super) fn stand_by(&mut self, now: u64, dial: DialId, pause_ms: u64, why: String) {
+        let Some(master) = self.master_of(dial).map(str::to_owned) else { return };
+        self.hops = 0;
+        self.pause_until(now + PAUSE_MAX_MS);
+        let seat = self.seat(&master);
+        (seat.dial, seat.why, seat.next_at) = (None, why, now + pause_ms);
+        (seat.failures, seat.silences) = (0, 0);
+    }
+
     /// Another master says that `master` leads: it is dialled at once, unless the hops are used up.
     pub(super) fn named(&mut self, now: u64, master: &str) {
         let hop = self.hops < HOPS_MAX;

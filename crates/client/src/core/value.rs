@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_types::command::Ack;
+use proffer_types::store::{StatePage, StateWrite};
 use proffer_types::{
     AgentId, AttributeValue, ClusterId, Epoch, ExecutorId, FrameworkId, FrameworkInfo, LaunchId, OfferId,
     RequestId, Resources, Role, SessionId, Status, TaskId, TaskLaunch, TaskSpec,
@@ -34,6 +35,8 @@ pub struct Subscribe {
     pub suppressed: Vec<Role>,
     /// The highest `seq` of a call that was made before.
     pub last_seq: u64,
+    /// Whether it is a SubscribeByName.
+    pub by_name: bool,
 }
 
 /// The header of a call.
@@ -144,6 +147,12 @@ pub enum Request {
     Acknowledge(Vec<Ack>),
     /// Request the newest status of these tasks (empty: all).
     Reconcile(Vec<TaskId>),
+    /// Change keys of the framework's state, all or none.
+    PutState(Vec<StateWrite>),
+    /// Read at most `limit` (0: any number of) keys that start with `prefix` and are greater than `after`.
+    GetState { prefix: String, after: String, limit: u32 },
+    /// Renew the lease. The core makes these calls by itself.
+    KeepAlive,
     /// End the framework and kill all its tasks.
     Teardown,
 }
@@ -156,12 +165,16 @@ impl Request {
             | Self::Kill { .. }
             | Self::ShutdownExecutor { .. }
             | Self::UpdateFramework(_)
+            | Self::PutState(_)
             | Self::Suppress(_)
             | Self::Revive(_)
             | Self::Teardown => true,
-            Self::SendMessage { .. } | Self::Decline { .. } | Self::Acknowledge(_) | Self::Reconcile(_) => {
-                false
-            }
+            Self::SendMessage { .. }
+            | Self::Decline { .. }
+            | Self::Acknowledge(_)
+            | Self::Reconcile(_)
+            | Self::GetState { .. }
+            | Self::KeepAlive => false,
         }
     }
 }
@@ -176,6 +189,8 @@ pub enum Reply {
     },
     /// The outcome of an Accept.
     Accepted(Accepted),
+    /// The response to a GetState.
+    State(StatePage),
 }
 
 /// The outcome of an Accept that was not refused as a whole.
@@ -214,6 +229,13 @@ pub struct Refused {
     pub reason: String,
     /// An explanation for people.
     pub message: String,
+}
+
+impl Refused {
+    /// Whether a key of [`Handle::put_state`](crate::Handle::put_state) did not have the expected revision.
+    pub fn is_state_conflict(&self) -> bool {
+        self.reason == "STATE_CONFLICT"
+    }
 }
 
 /// Kinds of refusals, named after gRPC status codes.

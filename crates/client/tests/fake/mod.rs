@@ -407,6 +407,30 @@ impl SchedulerService for Fake {
         Err(status::unsupported("SendMessage"))
     }
 
+    type SubscribeByNameStream = Stream<pb::Events>;
+
+    async fn subscribe_by_name(&self, _: Request<pb::SubscribeRequest>) -> Answer<Self::SubscribeStream> {
+        Err(status::unsupported("SubscribeByName"))
+    }
+
+    async fn keep_alive(&self, _: Request<pb::KeepAliveRequest>) -> Answer<pb::KeepAliveResponse> {
+        Err(status::unsupported("KeepAlive"))
+    }
+
+    async fn put_state(&self, _: Request<pb::PutStateRequest>) -> Answer<pb::PutStateResponse> {
+        Err(status::unsupported("PutState"))
+    }
+
+    async fn get_state(&self, _: Request<pb::GetStateRequest>) -> Answer<pb::GetStateResponse> {
+        Err(status::unsupported("GetState"))
+    }
+
+    type WatchStateStream = Stream<pb::WatchStateResponse>;
+
+    async fn watch_state(&self, _: Request<pb::WatchStateRequest>) -> Answer<Self::WatchStateStream> {
+        Err(status::unsupported("WatchState"))
+    }
+
     async fn update_framework(
         &self,
         _: Request<pb::UpdateFrameworkRequest>,

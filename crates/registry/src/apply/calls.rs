@@ -2,6 +2,7 @@
 
 use proffer_types::command::{Ack, AdminId, Answer, CallId, CompletionReason, Refusal, Rejection};
 use proffer_types::limits::{ADMIN_ANSWER_MS, OPEN_CALLS_MAX};
+use proffer_types::store::StateWrite;
 use proffer_types::{AgentId, ExecutorId, FrameworkId, LaunchId, Reason, RequestId, TaskId};
 
 use super::Step;
@@ -137,6 +138,20 @@ impl Step<'_> {
             if retire {
                 self.retire(launch);
             }
+        }
+        Ok(())
+    }
+
+    pub(super) fn put_state(
+        &mut self,
+        framework: FrameworkId,
+        writes: &[StateWrite],
+    ) -> Result<(), Rejection> {
+        let store = self.state.store(framework).with(writes, self.index)?;
+        if store.len() == 0 {
+            self.state.stores.remove(&framework);
+        } else {
+            self.state.stores.insert(framework, store);
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ impl Step<'_> {
             None => self.state.framework_by_origin(&caller.party(), origin),
         };
         let Some(known) = known else {
-            self.add_framework(origin, info);
+            self.add_framework(origin, info, false);
             return Ok(());
         };
         let is_given = known.is_given_to(caller);
@@ -34,7 +34,7 @@ impl Step<'_> {
         if known.is_completed() {
             return Err(Rejection::FrameworkCompleted);
         }
-        if known.info.user != info.user {
+        if !known.may_become(info) {
             return Err(Rejection::Immutable);
         }
         let (id, session) = (known.id, known.session);
@@ -52,6 +52,33 @@ impl Step<'_> {
         } else {
             // A late copy of the first Subscribe, after another session was opened.
             return Err(Rejection::SessionFenced);
+        }
+        Ok(())
+    }
+
+    /// Subscribes by name. The first of two racing claims changes the session, so `expired` is void for the second.
+    pub(super) fn claim_name(
+        &mut self,
+        origin: RequestId,
+        info: &FrameworkInfo,
+        expired: Option<SessionId>,
+    ) -> Result<(), Rejection> {
+        let caller = &self.entry.caller;
+        if let Some(known) = self.state.claimable(caller, &info.name)? {
+            if self
+                .state
+                .blocking_session(known, caller, origin)
+                .is_some_and(|active| Some(active) != expired)
+            {
+                return Err(Rejection::FrameworkActive);
+            }
+            return self.open_session(Some(known.id), origin, info);
+        }
+        // A late copy of the claim that created a framework must not create its successor.
+        match self.state.framework_by_origin(&caller.party(), origin) {
+            Some(earlier) if earlier.is_completed() => return Err(Rejection::FrameworkCompleted),
+            Some(_) => return Err(Rejection::Immutable),
+            None => self.add_framework(origin, info, true),
         }
         Ok(())
     }
@@ -82,7 +109,7 @@ impl Step<'_> {
         self.tell(Change::Access(AccessChange::FrameworkTaken { framework: id, account }));
     }
 
-    fn add_framework(&mut self, origin: RequestId, info: &FrameworkInfo) {
+    fn add_framework(&mut self, origin: RequestId, info: &FrameworkInfo, by_name: bool) {
         let id = FrameworkId(self.mint());
         let session = self.new_session(id, origin);
         let framework = Framework {
@@ -90,6 +117,7 @@ impl Step<'_> {
             info: info.clone(),
             owner: self.entry.caller.party(),
             given_to: None,
+            by_name,
             origin,
             session,
             state: FrameworkState::Connected,
@@ -177,7 +205,7 @@ impl Step<'_> {
     ) -> Result<(), Rejection> {
         let now = self.now();
         let framework = self.state.frameworks.get_mut(&id).ok_or(Rejection::UnknownFramework)?;
-        if framework.info.user != info.user {
+        if !framework.may_become(info) {
             return Err(Rejection::Immutable);
         }
         framework.info = info.clone();
@@ -220,6 +248,8 @@ impl Step<'_> {
         };
         framework.state = FrameworkState::Completed { at };
         framework.completion_reason = reason.name().to_owned();
+        self.state.index.named.remove(&(framework.info.name.clone(), id));
+        self.state.stores.remove(&id);
         let session = framework.session;
         if let Some(session) = self.state.sessions.get_mut(&session) {
             session.answers = Table::default();

@@ -76,6 +76,10 @@ impl Step<'_> {
             Command::OpenSession { framework, origin, info } => {
                 self.open_session(*framework, *origin, info)?
             }
+            Command::ClaimName { origin, info, expired } => self.claim_name(*origin, info, *expired)?,
+            Command::PutState { call, writes } => {
+                self.call(call, |step| step.put_state(call.framework, writes))
+            }
             Command::Reconnect { framework, session } => self.reconnect(*framework, *session)?,
             Command::Disconnect { framework, session } => self.disconnect(*framework, *session)?,
             Command::Complete { framework, session, reason } => {

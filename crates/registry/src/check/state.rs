@@ -35,6 +35,12 @@ impl Registry {
         }
         self.check_specs()?;
         self.check_sessions()?;
+        for (id, store) in self.stores.iter() {
+            let live = self.framework(*id).is_some_and(|framework| !framework.is_completed());
+            ensure("stored state belongs to a live framework", live, || format!("{id:?}"))?;
+            let consistent = store.len() > 0 && store.is_consistent(self.meta.applied);
+            ensure("stored state is consistent", consistent, || format!("{id:?}: {store:?}"))?;
+        }
         let gone = self.gone.len() <= GONE_AGENTS_MAX
             && self.gone.values().all(|gone| self.agent(gone.id).is_none());
         ensure("a removed agent has no record", gone, String::new)?;
@@ -248,6 +254,7 @@ impl Registry {
         let same = [
             ("instances", a.instances.iter().eq(b.instances.iter())),
             ("origins", a.origins.iter().eq(b.origins.iter())),
+            ("named", a.named.iter().eq(b.named.iter())),
             ("names", a.names.iter().eq(b.names.iter())),
             ("of_framework", a.of_framework.iter().eq(b.of_framework.iter())),
             ("executors", a.executors.iter().eq(b.executors.iter())),

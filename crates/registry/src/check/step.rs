@@ -133,7 +133,7 @@ fn agent_step(a: &Agent, b: &Agent) -> Result<(), Violation> {
 
 fn framework_step(a: &Framework, b: &Framework) -> Result<(), Violation> {
     let id = a.id;
-    let same = (&a.info.user, a.registered_at) == (&b.info.user, b.registered_at);
+    let same = a.may_become(&b.info) && (a.by_name, a.registered_at) == (b.by_name, b.registered_at);
     ensure("what a framework is does not change", same, || format!("{id:?}"))?;
     let taken =
         b.owner.kind == CallerKind::Account && b.origin == RequestId::default() && b.session > a.session;

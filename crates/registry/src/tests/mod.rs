@@ -12,6 +12,7 @@ mod maintenance;
 mod nodes;
 mod random;
 mod snapshot;
+mod store;
 mod stories;
 mod tasks;
 

@@ -1,6 +1,6 @@
 //! What somebody sees and may change, object by object.
 
-use super::{Action, Denied, Object, Rights, authorise};
+use super::{Action, Denied, Grant, Object, Policy, Rights, Subtree, authorise};
 use crate::container::UserNamespace;
 use crate::{Caller, Framework, Role, Task, TaskSpec};
 
@@ -125,6 +125,22 @@ impl Sight {
         roles.iter().try_for_each(|role| self.check(action, Object::Role { role, own, user: None }))
     }
 
+    /// Checks that the caller may run a framework in every role, as the owner of `name` must.
+    ///
+    /// # Errors
+    /// No grant covers all roles.
+    pub fn check_every_role(&self, name: &str) -> Result<(), Denied> {
+        let action = Action::RunFramework;
+        let Rights::Granted(grants) = &self.rights else { return self.check(action, Object::Any) };
+        let everywhere = grants.iter().filter(|grant| grant.roles == Subtree::All).cloned().collect();
+        if Rights::Granted(everywhere).allow(action, Object::Any) {
+            return Ok(());
+        }
+        let needed = Some(Grant { policy: Policy::Framework, roles: Subtree::All, users: Vec::new() });
+        let object = format!("in all roles, which the name `{name}` requires");
+        Err(Denied { caller: self.caller.clone(), action, object, needed })
+    }
+
     /// Whether a task of this spec may be launched in a role. `default` is its framework's user.
     pub fn may_launch(&self, role: &Role, spec: &TaskSpec, default: &str) -> bool {
         let secrets = spec.container.all_secrets().map(|(role, _)| role);
@@ -153,7 +169,6 @@ fn user_of<'a>(spec: &'a TaskSpec, default: &'a str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::Grant;
     use crate::container::{ExecutorSpec, SecretFile};
     use crate::{CallerKind, ExecutorId};
 

@@ -299,7 +299,11 @@ pub fn teardown(mut request: pb::TeardownRequest) -> Result<Call, Malformed> {
     })
 }
 
-fn call_id(header: Option<pb::CallHeader>, content: u64, problems: &mut Problems) -> Option<CallId> {
+pub(super) fn call_id(
+    header: Option<pb::CallHeader>,
+    content: u64,
+    problems: &mut Problems,
+) -> Option<CallId> {
     let seq = header.map(|h| (h.seq, h.done_below)).unwrap_or_default();
     let (framework, session) = sender(header, problems)?;
     let (seq, done_below) = seq;
@@ -310,7 +314,10 @@ fn call_id(header: Option<pb::CallHeader>, content: u64, problems: &mut Problems
     Some(CallId { framework, session, seq, done_below, content })
 }
 
-fn sender(header: Option<pb::CallHeader>, problems: &mut Problems) -> Option<(FrameworkId, SessionId)> {
+pub(super) fn sender(
+    header: Option<pb::CallHeader>,
+    problems: &mut Problems,
+) -> Option<(FrameworkId, SessionId)> {
     let at = ROOT.field("call");
     let Some(header) = header else { return problems.invalid(at, "must be given") };
     let framework = id(header.framework_id, at.field("framework_id"), problems);

@@ -7,6 +7,7 @@ use proffer_types::command::{
 };
 use proffer_types::limits::GROUP_TASKS_MAX;
 use proffer_types::maintenance::ServiceOrder;
+use proffer_types::store::{Expect, StateWrite};
 use proffer_types::{
     AgentId, ClusterTime, FrameworkId, LaunchId, MasterId, SessionId, TaskLaunch, TaskSpec, level,
 };
@@ -77,6 +78,20 @@ fn command(body: Body, problems: &mut Problems) -> Option<Command> {
             origin: request(&given.origin, ROOT.field("origin"), problems)?,
             info: framework_info(given.info, ROOT.field("info"), problems)?,
         },
+        Body::ClaimName(given) => Command::ClaimName {
+            origin: request(&given.origin, ROOT.field("origin"), problems)?,
+            info: framework_info(given.info, ROOT.field("info"), problems)?,
+            expired: given.expired_session.map(SessionId),
+        },
+        Body::PutState(given) => {
+            let write = |write: pb::put_state::Write| StateWrite {
+                key: write.key,
+                value: write.value.map(Into::into),
+                expect: Expect::from_revision(write.expected_revision),
+            };
+            let call = call_id(given.call, ROOT.field("call"), problems)?;
+            Command::PutState { call, writes: given.writes.into_iter().map(write).collect() }
+        }
         Body::Reconnect(given) => {
             Command::Reconnect { framework: FrameworkId(given.framework), session: SessionId(given.session) }
         }

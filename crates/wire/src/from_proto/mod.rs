@@ -17,6 +17,7 @@ mod records;
 pub(crate) mod resources;
 mod runnable;
 pub(crate) mod snapshot;
+mod store;
 pub(crate) mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +45,7 @@ pub use events::{accept_response, events};
 pub use executors::{executor_events, executor_message, executor_subscribe, executor_updates};
 pub use interactive::{event_row, exec_start, file_name, sandbox_path, usage_interval, window_size};
 pub use snapshot::segment;
+pub use store::{keep_alive, put_state, state_entry, state_page, subscribe_by_name};
 pub use tasks::check_results;
 
 pub(crate) fn role(path: &str, at: Path<'_>, problems: &mut Problems) -> Option<Role> {

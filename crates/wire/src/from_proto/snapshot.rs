@@ -6,6 +6,7 @@ use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
 use proffer_types::snapshot::{
     AdminAnswerImage, AnswerImage, FinishedImage, Meta, Segment, SessionImage, SpecImage, TaskImage,
 };
+use proffer_types::store::StateEntry;
 use proffer_types::task::KillOrder;
 use proffer_types::{
     Agent, AgentId, AgentService, AgentState, ClusterTime, Framework, FrameworkId, FrameworkState, LaunchId,
@@ -67,6 +68,12 @@ fn records(body: Body, problems: &mut Problems) -> Option<Segment> {
                 let spec = task_spec(given.spec, at.field("spec"), problems)?;
                 Some(SpecImage { framework: FrameworkId(given.framework), spec })
             })?)
+        }
+        Body::StateEntries(given) => {
+            let record = |pb::state_entries::Record { framework, key, value, revision }| {
+                (FrameworkId(framework), StateEntry { key, value: value.into(), revision })
+            };
+            Segment::StateEntries(given.records.into_iter().map(record).collect())
         }
         Body::GoneAgents(given) => {
             Segment::GoneAgents(each(given.records, &ROOT, NAME, problems, |given, at, problems| {
@@ -178,6 +185,7 @@ fn framework(given: pb::Framework, at: &Path<'_>, problems: &mut Problems) -> Op
         info: framework_info(given.info, at.field("info"), problems)?,
         owner: caller(given.owner, at.field("owner"), problems)?,
         given_to: given.given_to.map(Into::into),
+        by_name: given.by_name,
         origin: request(&given.origin, at.field("origin"), problems)?,
         session: SessionId(given.session),
         state: match given.state {

@@ -4,6 +4,7 @@ use proffer_types::command::{
     AcceptPart, AdminId, Attach, Command, CompletionReason, Entry, Held, Operation, Refusal,
 };
 use proffer_types::maintenance::ServiceOrder;
+use proffer_types::store::StateWrite;
 use proffer_types::{TaskLaunch, TaskSpec};
 use prost::Message;
 
@@ -65,6 +66,8 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::OrderService(_) => 45,
         Body::AgentDue(_) => 46,
         Body::ChangeAccess(_) => 50,
+        Body::ClaimName(_) => 100,
+        Body::PutState(_) => 101,
     }
 }
 
@@ -75,7 +78,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         ATTACH_AGENT => Some(4),
         STATUSES => Some(3),
         REGISTER_AGENT => Some(2),
-        16..=39 | 45..=46 | 50 => Some(1),
+        16..=39 | 45..=46 | 50 | 100..=101 => Some(1),
         _ => None,
     }
 }
@@ -134,6 +137,22 @@ fn body(command: &Command) -> Body {
             origin: sixteen(origin.0),
             info: Some(framework_info(info)),
         }),
+        Command::ClaimName { origin, info, expired } => Body::ClaimName(pb::ClaimName {
+            origin: sixteen(origin.0),
+            info: Some(framework_info(info)),
+            expired_session: expired.map(|session| session.0),
+        }),
+        Command::PutState { call, writes } => {
+            let write = |write: &StateWrite| pb::put_state::Write {
+                key: write.key.clone(),
+                value: write.value.clone().map(Into::into),
+                expected_revision: write.expect.revision(),
+            };
+            Body::PutState(pb::PutState {
+                call: Some(call_id(call)),
+                writes: writes.iter().map(write).collect(),
+            })
+        }
         Command::Reconnect { framework, session } => {
             Body::Reconnect(pb::Reconnect { framework: framework.0, session: session.0 })
         }

@@ -14,6 +14,7 @@ mod offers;
 pub(crate) mod records;
 mod resources;
 pub(crate) mod snapshot;
+mod store;
 mod tasks;
 
 use bytes::Bytes;
@@ -42,6 +43,7 @@ pub use frameworks::framework_info;
 pub use offers::offer_id;
 pub use resources::resources;
 pub use snapshot::segment;
+pub use store::{put_state, state_entry};
 pub use tasks::{status, task_launch, task_spec, task_state, unknown_status};
 
 /// A leadership.

@@ -5,8 +5,9 @@ use proffer_types::command::Answer;
 use proffer_types::event::LaunchKind;
 use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
 use proffer_types::snapshot::{Segment, TaskImage};
+use proffer_types::store::StateEntry;
 use proffer_types::task::KillOrder;
-use proffer_types::{Agent, AgentService, AgentState, Framework, FrameworkState, Master};
+use proffer_types::{Agent, AgentService, AgentState, Framework, FrameworkId, FrameworkState, Master};
 use prost::Message;
 
 use super::access;
@@ -48,6 +49,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::JoinTokens(_) => 53,
         Body::Accounts(_) => 54,
         Body::Secrets(_) => 55,
+        Body::StateEntries(_) => 100,
     }
 }
 
@@ -56,9 +58,9 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
         SPECS => Some(5),
         TASKS | FINISHED => Some(3),
-        AGENTS => Some(3),
-        META | FRAMEWORKS => Some(2),
-        16..=24 | 45 | 50..=55 => Some(1),
+        AGENTS | FRAMEWORKS => Some(3),
+        META => Some(2),
+        16..=24 | 45 | 50..=55 | 100 => Some(1),
         _ => None,
     }
 }
@@ -71,6 +73,7 @@ pub(crate) fn version(segment: &Segment) -> u32 {
         Segment::Agents(agents) => {
             agents.iter().any(|agent| agent.service != AgentService::Active || !agent.windows.is_empty())
         }
+        Segment::Frameworks(frameworks) if frameworks.iter().any(|framework| framework.by_name) => return 3,
         Segment::Frameworks(frameworks) => frameworks.iter().any(|framework| framework.given_to.is_some()),
         Segment::Specs(specs) => {
             return specs.iter().map(|image| spec_version(&image.spec)).max().unwrap_or(1);
@@ -151,6 +154,15 @@ fn body(segment: &Segment) -> Body {
                 .map(|s| pb::StoredSpec { framework: s.framework.0, spec: Some(task_spec(&s.spec)) })
                 .collect(),
         }),
+        Segment::StateEntries(entries) => {
+            let record = |(framework, entry): &(FrameworkId, StateEntry)| pb::state_entries::Record {
+                framework: framework.0,
+                key: entry.key.clone(),
+                value: Bytes::copy_from_slice(&entry.value),
+                revision: entry.revision,
+            };
+            Body::StateEntries(pb::StateEntries { records: entries.iter().map(record).collect() })
+        }
         Segment::GoneAgents(agents) => {
             let gone = |agent: &GoneAgent| pb::GoneAgent {
                 id: agent.id.0,
@@ -257,6 +269,7 @@ fn framework(framework: &Framework) -> pb::Framework {
         registered_at_ms: framework.registered_at.0,
         registered_wall_ms: framework.registered_wall_ms,
         given_to: framework.given_to.as_deref().map(str::to_owned),
+        by_name: framework.by_name,
     }
 }
 

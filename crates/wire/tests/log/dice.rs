@@ -21,6 +21,7 @@ use proffer_types::snapshot::{
     AccessMeta, AdminAnswerImage, AnswerImage, FinishedImage, Meta, Segment, SessionImage, SpecImage,
     TaskImage,
 };
+use proffer_types::store::{Expect, StateEntry, StateWrite};
 use proffer_types::task::KillOrder;
 use proffer_types::{
     Agent, AgentId, AgentInfo, AgentService, AgentState, AttributeValue, BootId, Caller, CallerKind,
@@ -37,12 +38,12 @@ pub(crate) struct Dice {
 }
 
 /// Whatever this program knows.
-const NEWEST: u32 = 6;
+const NEWEST: u32 = 7;
 
 impl Dice {
     /// How many there are of something in its version.
     fn known(&self, counts: [usize; 6]) -> usize {
-        counts[self.version as usize - 1]
+        counts[self.version.min(6) as usize - 1]
     }
 
     pub(crate) fn new(state: u64) -> Self {
@@ -364,7 +365,9 @@ impl Dice {
     }
 
     fn rejection(&mut self) -> Rejection {
-        self.of(&Rejection::ALL[..self.known([15, 16, 30, 54, 55, Rejection::ALL.len()])])
+        let known =
+            if self.version > 6 { Rejection::ALL.len() } else { self.known([15, 16, 30, 54, 55, 55]) };
+        self.of(&Rejection::ALL[..known])
     }
 
     fn task(&mut self) -> Result<TaskLaunch, Refusal> {
@@ -498,6 +501,19 @@ impl Dice {
             },
             25 => Command::AgentDue { agent: AgentId(self.number()) },
             26 => Command::ChangeAccess { call: self.admin_id(), order: self.access_order() },
+            27 => Command::ClaimName {
+                origin: RequestId(self.random()),
+                info: self.framework_info(),
+                expired: self.maybe(Self::number).map(SessionId),
+            },
+            28 => Command::PutState {
+                call: self.call_id(),
+                writes: self.some(3, |dice| StateWrite {
+                    key: dice.text(),
+                    value: dice.maybe(|dice| dice.text().into_bytes()),
+                    expect: Expect::from_revision(dice.maybe(Self::number)),
+                }),
+            },
             _ => unreachable!("there are {COMMANDS} kinds"),
         }
     }
@@ -648,6 +664,7 @@ impl Dice {
             owner: self.caller(),
             given_to: if self.version > 3 { self.maybe(|dice| dice.word().into()) } else { None },
             origin: RequestId(self.random()),
+            by_name: self.version > 6 && self.flag(),
             session: SessionId(self.number()),
             state: match self.below(3) {
                 0 => FrameworkState::Connected,
@@ -730,19 +747,27 @@ impl Dice {
                 tokens: dice.some(3, Self::account_token),
             })),
             15 => Segment::Secrets(self.some(3, Self::secret)),
+            16 => Segment::StateEntries(self.some(3, |dice| {
+                let entry =
+                    StateEntry { key: dice.text(), value: dice.text().into_bytes(), revision: dice.number() };
+                (FrameworkId(dice.number()), entry)
+            })),
             _ => unreachable!("there are {SEGMENTS} kinds"),
         }
     }
 }
 
-pub(crate) const COMMANDS: usize = 27;
+pub(crate) const COMMANDS: usize = 29;
 /// Those of the first release.
 pub(crate) const FIRST_COMMANDS: usize = 17;
 /// Those that came with groups and executors, too.
 pub(crate) const SECOND_COMMANDS: usize = 19;
 /// Those that came with changes of masters, too.
 pub(crate) const THIRD_COMMANDS: usize = 26;
-pub(crate) const SEGMENTS: usize = 16;
+/// Those of the fourth to sixth version.
+pub(crate) const FOURTH_COMMANDS: usize = 27;
+pub(crate) const SEGMENTS: usize = 17;
+pub(crate) const FOURTH_SEGMENTS: usize = 16;
 /// Those of the first two versions.
 pub(crate) const FIRST_SEGMENTS: usize = 9;
 pub(crate) const THIRD_SEGMENTS: usize = 10;

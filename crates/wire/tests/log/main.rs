@@ -9,7 +9,8 @@ use proffer_types::command::Entry;
 use proffer_wire::{RecordError, from_proto, to_proto};
 
 use dice::{
-    COMMANDS, Dice, FIRST_COMMANDS, FIRST_SEGMENTS, SECOND_COMMANDS, SEGMENTS, THIRD_COMMANDS, THIRD_SEGMENTS,
+    COMMANDS, Dice, FIRST_COMMANDS, FIRST_SEGMENTS, FOURTH_COMMANDS, FOURTH_SEGMENTS, SECOND_COMMANDS,
+    SEGMENTS, THIRD_COMMANDS, THIRD_SEGMENTS,
 };
 
 #[test]
@@ -126,9 +127,9 @@ fn what_was_written_once_stays_readable() {
     stays_readable("log-v1.bin", Dice { state: 20_261_122, version: 1 }, FIRST_COMMANDS, FIRST_SEGMENTS);
     stays_readable("log-v2.bin", Dice { state: 20_261_123, version: 2 }, SECOND_COMMANDS, FIRST_SEGMENTS);
     stays_readable("log-v3.bin", Dice { state: 20_261_222, version: 3 }, THIRD_COMMANDS, THIRD_SEGMENTS);
-    stays_readable("log-v4.bin", Dice { state: 20_261_223, version: 4 }, COMMANDS, SEGMENTS);
-    stays_readable("log-v5.bin", Dice { state: 20_261_224, version: 5 }, COMMANDS, SEGMENTS);
-    stays_readable("log-v6.bin", Dice { state: 20_261_225, version: 6 }, COMMANDS, SEGMENTS);
+    stays_readable("log-v4.bin", Dice { state: 20_261_223, version: 4 }, FOURTH_COMMANDS, FOURTH_SEGMENTS);
+    stays_readable("log-v5.bin", Dice { state: 20_261_224, version: 5 }, FOURTH_COMMANDS, FOURTH_SEGMENTS);
+    stays_readable("log-v6.bin", Dice { state: 20_261_225, version: 6 }, FOURTH_COMMANDS, FOURTH_SEGMENTS);
 }
 
 fn stays_readable(file: &str, mut dice: Dice, commands: usize, kinds: usize) {
