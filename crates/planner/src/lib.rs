@@ -1,1 +1,43 @@
-//! Decides what to start and stop so that services reach their targets. No I/O.
+//! Decides what to start and stop so that services reach their targets. No I/O, clock or randomness.
+//!
+//! [`Desired`] is what users asked for, and is stored. [`Actual`] is what the masters report, and is rebuilt after a
+//! failover. [`plan`] compares the two, and [`place`] matches the missing instances with offers. No action is
+//! remembered: what remains to be done is computed again at every event.
+
+mod actual;
+mod assess;
+mod changes;
+mod deployment;
+mod desired;
+mod display;
+mod explain;
+mod fit;
+mod ids;
+mod instance;
+mod place;
+mod plan;
+mod queue;
+mod resources;
+mod rolling;
+mod shortfall;
+mod stored;
+#[cfg(test)]
+mod tests;
+mod victims;
+
+pub use actual::{Actual, Agent, AgentId};
+pub use changes::{DEPLOYMENTS_MAX, Refusal, Request};
+pub use deployment::{Action, Change, Deployment, Ended, Notice, Step, StepAction};
+pub use desired::Desired;
+pub use display::{progress, status, summary};
+pub use explain::explain;
+pub use ids::{InstanceId, TaskId};
+pub use instance::{Failure, Instance, Report, Route, State, Stop, Task};
+pub use place::{Launch, Offer, TaskLaunch, place, ports_in_order};
+pub use plan::{Plan, Want, plan};
+pub use queue::{OfferStats, Queued, Rejection, Unused, queue};
+pub use resources::{Amounts, Pools};
+pub use shortfall::can_ever_fit;
+
+/// The role for which the resources of public agents are reserved.
+const PUBLIC_ROLE: &str = "slave_public";

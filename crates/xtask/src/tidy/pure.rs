@@ -7,8 +7,8 @@ use anyhow::Result;
 use crate::workspace;
 
 /// Crates with a `clippy.toml` that bans the same by name.
-const CRATES: [&str; 5] =
-    ["crates/types", "crates/registry", "crates/allocator", "crates/broker", "crates/node"];
+const CRATES: [&str; 6] =
+    ["crates/types", "crates/registry", "crates/allocator", "crates/broker", "crates/node", "crates/planner"];
 /// Parts of crates that do other things as well.
 const MODULES: [&str; 3] = ["agent/src/core", "crates/client/src/core", "crates/raft/src/core"];
 const BANNED: [&str; 11] = [

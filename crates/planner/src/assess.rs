@@ -1,0 +1,311 @@
+//! Compares one service with its target. Plans and explanations both derive from this, so they cannot disagree.
+
+use std::sync::Arc;
+
+use proffer_marathon::{PathId, Service, UnreachableStrategy, Version};
+
+use crate::desired::Delay;
+use crate::instance::Fitness;
+use crate::rolling::{Bounds, Counts, step};
+use crate::{Actual, Change, Deployment, Desired, Instance, Route, Stop, Want, victims};
+
+/// What may be done to a service now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// It is brought to its target.
+    Active,
+    /// This many new instances run beside the old ones.
+    Canary(u32),
+    /// Its deployment was stopped. In this and the following modes, only the dead are replaced.
+    Held,
+    Paused,
+    /// Other services are deployed first.
+    Blocked,
+}
+
+/// An instance, classified.
+pub(crate) struct Member<'a> {
+    pub instance: &'a Instance,
+    pub fitness: Fitness,
+    /// It has the target's configuration.
+    pub current: bool,
+    /// It has neither the target's configuration nor the stable one.
+    pub leftover: bool,
+    pub draining: bool,
+    /// It must be withdrawn and killed.
+    pub doomed: bool,
+    pub ending: bool,
+    /// It is unreachable, and is replaced as if it did not exist.
+    pub lost: bool,
+}
+
+impl Member<'_> {
+    pub(crate) fn is_active(&self) -> bool {
+        !self.ending && !self.lost
+    }
+
+    pub(crate) fn is_good(&self) -> bool {
+        self.fitness == Fitness::Good && !self.ending
+    }
+
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.instance.unreachable_ms().is_some()
+    }
+}
+
+/// A service, and what to do about it.
+pub(crate) struct Assessment<'a> {
+    pub id: &'a PathId,
+    /// `None` for a removed service.
+    pub target: Option<&'a Arc<Service>>,
+    /// Its change, unless that is finished.
+    pub change: Option<(&'a Arc<Deployment>, &'a Change)>,
+    pub mode: Mode,
+    pub members: Vec<Member<'a>>,
+    /// Good instances of the target's configuration.
+    pub good_new: u32,
+    pub wants: Vec<Want>,
+    /// What would be wanted without the backoff.
+    pub delayed: Vec<(Want, Delay)>,
+    /// The UUIDs of newly chosen victims.
+    pub victims: Vec<u128>,
+    pub wake_ms: Option<u64>,
+    desired: &'a Desired,
+    actual: &'a Actual,
+    now: u64,
+}
+
+/// Instances that are replaced as a unit.
+struct Pool<'a> {
+    /// What to launch.
+    service: &'a Arc<Service>,
+    wanted: u32,
+    /// More new instances than this are stopped.
+    most: u32,
+    ceiling: u32,
+}
+
+/// The part that an instance has in a pool.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    New,
+    Old,
+    /// It only counts towards the ceiling.
+    Room,
+    None,
+}
+
+pub(crate) fn assess<'a>(
+    desired: &'a Desired,
+    actual: &'a Actual,
+    id: &'a PathId,
+    now: u64,
+) -> Assessment<'a> {
+    let change = desired.unfinished(id);
+    let mode = match change {
+        Some((deployment, _)) if deployment.paused => Mode::Paused,
+        Some((deployment, change)) if change.stage > deployment.reached => Mode::Blocked,
+        Some((_, change)) if blockers(desired, change).next().is_some() => Mode::Blocked,
+        Some((_, change)) if change.canaries > 0 => Mode::Canary(change.canaries),
+        None if desired.is_held(id) => Mode::Held,
+        _ => Mode::Active,
+    };
+    let mut it = Assessment {
+        id,
+        target: desired.tree.get(id),
+        change,
+        mode,
+        members: Vec::new(),
+        good_new: 0,
+        wants: Vec::new(),
+        delayed: Vec::new(),
+        victims: Vec::new(),
+        wake_ms: None,
+        desired,
+        actual,
+        now,
+    };
+    it.classify();
+    if let Some(target) = it.target {
+        it.decide(target);
+    }
+    it
+}
+
+/// The dependencies in other deployments that a change still waits for. Depths only decrease, so waits have no cycle.
+pub(crate) fn blockers<'a>(desired: &'a Desired, change: &'a Change) -> impl Iterator<Item = &'a PathId> {
+    change.after.iter().filter(|id| desired.unfinished(id).is_some_and(|(_, it)| it.depth < change.depth))
+}
+
+impl<'a> Assessment<'a> {
+    /// The target's number of instances.
+    pub(crate) fn size(&self) -> u32 {
+        self.target.map_or(0, |target| target.spec.instances())
+    }
+
+    /// How many good new instances the running phase of the deployment needs.
+    pub(crate) fn needed(&self) -> u32 {
+        if let Mode::Canary(count) = self.mode { count } else { self.size() }
+    }
+
+    pub(crate) fn count(&self, which: impl Fn(&Member) -> bool) -> u32 {
+        self.members.iter().filter(|member| which(member)).count() as u32
+    }
+
+    /// Whether all instances are good and nothing else runs. A kill on an unreachable agent is not waited for.
+    pub(crate) fn is_at_target(&self) -> bool {
+        let settled = |it: &Member| if it.ending { it.is_unreachable() } else { it.current };
+        self.good_new >= self.size() && self.victims.is_empty() && self.members.iter().all(settled)
+    }
+
+    fn wake_at(&mut self, at_ms: u64) {
+        self.wake_ms = Some(self.wake_ms.map_or(at_ms, |known| known.min(at_ms)));
+    }
+
+    /// Whether `at_ms` has come. If not, asks to be woken then.
+    fn is_due(&mut self, at_ms: u64) -> bool {
+        if at_ms > self.now {
+            self.wake_at(at_ms);
+        }
+        at_ms <= self.now
+    }
+
+    fn classify(&mut self) {
+        let (desired, actual, target) = (self.desired, self.actual, self.target);
+        let victims = desired.facts.get(self.id).map(|facts| &facts.victims);
+        let config = target.map(|target| target.last_config_change_at);
+        let stable = desired.stable(self.id).map(|stable| stable.last_config_change_at);
+        let min_healthy_ms = self.change.and(target).map_or(0, |target| target.spec.policy().min_healthy_ms);
+        let removed = target.is_none() && !matches!(self.mode, Mode::Paused | Mode::Blocked);
+        // Instances are sorted by configuration.
+        let mut known: Option<(Version, Option<&Arc<Service>>)> = config.map(|config| (config, target));
+        let instances = actual.instances(self.id);
+        self.members.reserve(instances.size_hint().0);
+        for instance in instances {
+            let own = instance.id.config();
+            if known.is_none_or(|(config, _)| config != own) {
+                known = Some((own, desired.configuration(self.id, own)));
+            }
+            let current = config == Some(own);
+            let doomed = removed
+                || instance.stop == Some(Stop::Withdrawn)
+                || instance.is_broken()
+                || victims.is_some_and(|victims| victims.contains(&instance.id.uuid));
+            let ending = doomed || instance.is_ending();
+            let mut fitness = instance.fitness(known.and_then(|(_, service)| service).map(|it| &it.spec));
+            if fitness == Fitness::Good && !ending {
+                if current && min_healthy_ms > 0 && !self.is_due(instance.changed_ms() + min_healthy_ms) {
+                    fitness = Fitness::Recent;
+                } else if !matches!(instance.route, Route::NotRouted | Route::In) {
+                    fitness = Fitness::Joining;
+                }
+            }
+            let mut lost = false;
+            if fitness == Fitness::Unreachable
+                && let Some(since_ms) = instance.unreachable_ms()
+                && let Some(UnreachableStrategy::Enabled(times)) =
+                    target.map(|it| it.spec.unreachable_strategy())
+            {
+                lost = self.is_due(since_ms + u64::from(times.inactive_after_seconds) * 1000);
+                let unwanted = !current && self.mode == Mode::Active;
+                if lost
+                    && !ending
+                    && (unwanted || self.is_due(since_ms + u64::from(times.expunge_after_seconds) * 1000))
+                {
+                    self.victims.push(instance.id.uuid);
+                }
+            }
+            let leftover = !current && stable != Some(own);
+            let draining = !actual.draining.is_empty() && actual.draining.contains(&instance.agent);
+            let member = Member { instance, fitness, current, leftover, draining, doomed, ending, lost };
+            self.good_new += u32::from(current && member.is_good());
+            self.members.push(member);
+        }
+    }
+
+    fn decide(&mut self, target: &'a Arc<Service>) {
+        let size = self.size();
+        let bounds = |size| Bounds::new(size, target.spec.upgrade_strategy());
+        if self.mode == Mode::Active {
+            let calm = |it: &Member| it.current && it.is_active() && !it.draining;
+            if self.members.len() == size as usize && self.members.iter().all(calm) {
+                return;
+            }
+            let pool = Pool { service: target, wanted: size, most: size, ceiling: bounds(size).ceiling };
+            return self.converge(pool, |it| if it.current && !it.draining { Part::New } else { Part::Old });
+        }
+        let stable = self.desired.stable(self.id).filter(|stable| stable.spec.instances() > 0);
+        let from = self.change.and_then(|(_, change)| self.desired.version(self.id, change.from?));
+        let most = stable.into_iter().chain(from).map(|it| it.spec.instances()).fold(size, u32::max);
+        let keep =
+            if self.mode == Mode::Held { size } else { stable.map_or(0, |it| it.spec.instances().min(size)) };
+        let base =
+            stable.filter(|it| it.last_config_change_at != target.last_config_change_at).unwrap_or(target);
+        let part = |it: &Member| if it.draining { Part::Old } else { Part::New };
+        let ceiling = bounds(most).ceiling;
+        if let Mode::Canary(count) = self.mode {
+            let old = Pool { service: base, wanted: keep, most, ceiling };
+            self.converge(old, |it| if it.current { Part::None } else { part(it) });
+            let new = Pool { service: target, wanted: count, most: size, ceiling: bounds(count).ceiling };
+            return self.converge(new, |it| if it.current { part(it) } else { Part::None });
+        }
+        // Instances that were upgraded already stay. The base version makes up the number, and the floor.
+        let upgrading = !Arc::ptr_eq(base, target);
+        let ahead = |it: &Member| upgrading && it.current && !it.draining;
+        let for_number = keep.saturating_sub(self.count(|it| ahead(it) && it.is_active()));
+        let for_floor = bounds(keep).floor.saturating_sub(self.count(|it| ahead(it) && it.is_good()));
+        let most = most + self.count(|it| it.leftover && it.is_active());
+        let pool = Pool { service: base, wanted: for_number.max(for_floor), most, ceiling };
+        self.converge(pool, |it| if ahead(it) { Part::Room } else { part(it) });
+    }
+
+    fn converge(&mut self, pool: Pool<'a>, part: impl Fn(&Member) -> Part) {
+        let spec = &self.target.unwrap_or(pool.service).spec;
+        let (mut new, mut old, mut counts, mut room) = (Vec::new(), Vec::new(), Counts::default(), 0);
+        for member in self.members.iter().filter(|member| !member.lost) {
+            match part(member) {
+                Part::None => {}
+                Part::Room => room += 1,
+                _ if member.ending => counts.ending += 1,
+                Part::New => {
+                    counts.new_good += u32::from(member.is_good());
+                    new.push(member);
+                }
+                Part::Old => {
+                    counts.old_good += u32::from(member.is_good());
+                    counts.old_sick += u32::from(member.fitness < Fitness::Recent);
+                    old.push(member);
+                }
+            }
+        }
+        (counts.new, counts.old) = (new.len() as u32, old.len() as u32);
+        let ceiling = pool.ceiling.saturating_sub(room);
+        // A drain replaces first and then stops, unless the ceiling leaves no room for that.
+        let only_drains = self.mode != Mode::Active || old.iter().all(|member| member.current);
+        let floor = match Bounds::new(pool.wanted, spec.upgrade_strategy()).floor {
+            _ if only_drains && counts.old > 0 && ceiling > pool.wanted => pool.wanted,
+            floor => floor,
+        };
+        let (start, stop) = step(pool.wanted, Bounds { floor, ceiling }, counts);
+        let stop_good = stop.saturating_sub(counts.old - counts.old_good);
+        let mut chosen = victims::choose(spec, self.actual, old, stop, stop_good);
+        let spare = (counts.new_good + counts.old_good).saturating_sub(stop_good + floor);
+        chosen.extend(victims::choose(spec, self.actual, new, counts.new.saturating_sub(pool.most), spare));
+        self.victims.extend(chosen.iter().map(|member| member.instance.id.uuid));
+        if start > 0 {
+            self.want(pool.service, start);
+        }
+    }
+
+    fn want(&mut self, service: &Arc<Service>, count: u32) {
+        let mut want = Want { service: service.clone(), count, placed: Vec::new(), others: Vec::new() };
+        for member in self.members.iter().filter(|member| !member.lost && !member.draining) {
+            let same = member.instance.id.config() == service.last_config_change_at;
+            if same { &mut want.placed } else { &mut want.others }.push(member.instance.agent);
+        }
+        match self.desired.delay(service) {
+            Some(delay) if !self.is_due(delay.until_ms) => self.delayed.push((want, delay)),
+            _ => self.wants.push(want),
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! What users asked for, and the few facts about it that must survive a failover.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use proffer_marathon::{Edit, Options, PathId, Service, Tree, Version};
+use serde::{Deserialize, Serialize};
+
+use crate::{Change, Deployment, Ended, Failure, InstanceId};
+
+/// How many ended deployments are remembered.
+const ENDED_MAX: usize = 200;
+
+/// A map that is copied when it is changed.
+pub(crate) type Shared<K, V> = Arc<BTreeMap<K, Arc<V>>>;
+
+/// What is stored about a service besides its definition. A service at rest has none of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Facts {
+    /// Why its last deployment was stopped halfway.
+    pub held: Option<String>,
+    /// During a change: the last version that reached its target.
+    pub stable: Option<Version>,
+    /// The UUIDs of instances that must stop. The masters' snapshot does not show kill orders, so without this a
+    /// standby would count an instance that is about to die as good, and stop another one.
+    pub victims: BTreeSet<u128>,
+    /// For the progress deadline.
+    pub mark: Option<Mark>,
+}
+
+/// The most good new instances that a deployment has had, and since when.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Mark {
+    pub good: u32,
+    pub at_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Failures {
+    pub last: Failure,
+    /// By configuration.
+    pub delays: BTreeMap<Version, Delay>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Delay {
+    pub failures: u32,
+    pub until_ms: u64,
+}
+
+/// The tree of services and the deployments towards it. A clone shares everything.
+#[derive(Clone, Debug, Default)]
+pub struct Desired {
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) options: Arc<Options>,
+    pub(crate) deployments: Shared<String, Deployment>,
+    pub(crate) facts: Shared<PathId, Facts>,
+    pub(crate) failures: Shared<PathId, Failures>,
+    /// By version: those that instances still run, and those that a rollback may need.
+    pub(crate) earlier: Shared<(PathId, Version), Service>,
+    /// The deployment of each locked service. Derived from `deployments`.
+    locks: Arc<BTreeMap<PathId, Arc<str>>>,
+    pub(crate) ended: Arc<VecDeque<Ended>>,
+    pub(crate) ended_count: u64,
+}
+
+impl Desired {
+    /// No services.
+    pub fn new(options: Options) -> Self {
+        Self { options: Arc::new(options), ..Self::default() }
+    }
+
+    /// The target.
+    pub fn tree(&self) -> &Tree {
+        &self.tree
+    }
+
+    /// The rules for edits of the tree.
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
+    /// Begins an edit whose result can be [submitted](Self::submit).
+    pub fn edit(&self, now: u64) -> Edit {
+        self.tree.edit(Version(now), &self.options)
+    }
+
+    /// The running deployments.
+    pub fn deployments(&self) -> impl Iterator<Item = &Arc<Deployment>> {
+        self.deployments.values()
+    }
+
+    /// A running deployment by id.
+    pub fn deployment(&self, id: &str) -> Option<&Arc<Deployment>> {
+        self.deployments.get(id)
+    }
+
+    /// The deployment that locks a service.
+    pub fn deployment_of(&self, id: &PathId) -> Option<&Arc<Deployment>> {
+        self.deployment(self.locks.get(id)?)
+    }
+
+    /// The most recently ended deployments, oldest first. They are not stored.
+    pub fn ended(&self) -> impl DoubleEndedIterator<Item = &Ended> {
+        self.ended.iter()
+    }
+
+    /// Whether a service's deployment was stopped halfway. It is not upgraded until its next change.
+    pub fn is_held(&self, id: &PathId) -> bool {
+        self.facts.get(id).is_some_and(|facts| facts.held.is_some())
+    }
+
+    /// The newest definition with this configuration, if it is current or still in use.
+    pub fn configuration(&self, id: &PathId, config: Version) -> Option<&Arc<Service>> {
+        let matches = |service: &&Arc<Service>| service.last_config_change_at == config;
+        self.tree.get(id).filter(matches).or_else(|| self.earlier_of(id).rfind(matches))
+    }
+
+    /// The definition in the tree, or the last one of a service that is being removed.
+    pub fn last_known(&self, id: &PathId) -> Option<&Arc<Service>> {
+        self.tree.get(id).or_else(|| self.earlier_of(id).next_back())
+    }
+
+    /// The most recent failure of a service.
+    pub fn last_failure(&self, id: &PathId) -> Option<&Failure> {
+        self.failures.get(id).map(|failures| &failures.last)
+    }
+
+    /// When the backoff of a service ends or has ended.
+    pub fn delay_until(&self, id: &PathId) -> Option<u64> {
+        self.failures.get(id)?.delays.values().map(|delay| delay.until_ms).max()
+    }
+
+    /// Records a failure, and delays the next launch of its configuration.
+    pub fn record_failure(&mut self, failure: Failure) {
+        let (id, config) = (failure.task.instance.service.clone(), failure.task.instance.config());
+        let known = self.failures.get(&id);
+        // A status is delivered again if a failover prevented its acknowledgement.
+        if self.tree.get(&id).is_none() || known.is_some_and(|known| known.last.task == failure.task) {
+            return;
+        }
+        let mut delays = known.map(|known| known.delays.clone()).unwrap_or_default();
+        delays.retain(|config, _| self.configuration(&id, *config).is_some());
+        if let Some(service) = self.configuration(&id, config) {
+            let backoff = service.spec.backoff();
+            let delay = delays.entry(config).or_default();
+            let quiet = failure.at_ms > delay.until_ms.saturating_add(backoff.max_launch_delay.to_milli());
+            delay.failures = if quiet { 1 } else { delay.failures.saturating_add(1) };
+            delay.until_ms = failure.at_ms.saturating_add(backoff.delay_ms(delay.failures));
+        }
+        Arc::make_mut(&mut self.failures).insert(id, Arc::new(Failures { last: failure, delays }));
+    }
+
+    /// Ends the backoff of a service.
+    #[must_use]
+    pub fn reset_delay(&self, id: &PathId) -> Desired {
+        let mut next = self.clone();
+        next.clear_delays(id);
+        next
+    }
+
+    /// Stops instances. They are replaced unless the service is scaled down.
+    #[must_use]
+    pub fn kill(&self, instances: &[InstanceId]) -> Desired {
+        let mut by_service: BTreeMap<&PathId, Vec<u128>> = BTreeMap::new();
+        instances.iter().for_each(|id| by_service.entry(&id.service).or_default().push(id.uuid));
+        let mut next = self.clone();
+        for (id, uuids) in by_service {
+            next.change_facts(id, |facts| facts.victims.extend(uuids));
+        }
+        next
+    }
+
+    pub(crate) fn clear_delays(&mut self, id: &PathId) {
+        if self.delay_until(id).is_some()
+            && let Some(failures) = Arc::make_mut(&mut self.failures).get_mut(id)
+        {
+            Arc::make_mut(failures).delays.clear();
+        }
+    }
+
+    pub(crate) fn delay(&self, service: &Service) -> Option<Delay> {
+        self.failures.get(service.id())?.delays.get(&service.last_config_change_at).copied()
+    }
+
+    /// Oldest first.
+    pub(crate) fn earlier_of<'a>(
+        &'a self,
+        id: &PathId,
+    ) -> impl DoubleEndedIterator<Item = &'a Arc<Service>> + use<'a> {
+        self.earlier.range((id.clone(), Version(0))..=(id.clone(), Version(u64::MAX))).map(|(_, it)| it)
+    }
+
+    pub(crate) fn version(&self, id: &PathId, version: Version) -> Option<&Arc<Service>> {
+        let current = self.tree.get(id).filter(|service| service.version == version);
+        current.or_else(|| self.earlier.get(&(id.clone(), version)))
+    }
+
+    /// The last version of a service that reached its target, while it is being changed or is held.
+    pub(crate) fn stable(&self, id: &PathId) -> Option<&Arc<Service>> {
+        self.version(id, self.facts.get(id)?.stable?)
+    }
+
+    /// The change of a service, unless its stage is complete.
+    pub(crate) fn unfinished(&self, id: &PathId) -> Option<(&Arc<Deployment>, &Change)> {
+        let deployment = self.deployment_of(id)?;
+        let change = deployment.changes.get(id).filter(|change| change.stage >= deployment.reached)?;
+        Some((deployment, change))
+    }
+
+    pub(crate) fn change_facts(&mut self, id: &PathId, change: impl FnOnce(&mut Facts)) {
+        let old = self.facts.get(id).cloned().unwrap_or_default();
+        let mut new = Facts::clone(&old);
+        change(&mut new);
+        if new == *old {
+            return;
+        }
+        let facts = Arc::make_mut(&mut self.facts);
+        if new == Facts::default() {
+            facts.remove(id);
+        } else {
+            facts.insert(id.clone(), Arc::new(new));
+        }
+    }
+
+    /// Adds a deployment. One without changes has succeeded at once.
+    pub(crate) fn begin(&mut self, deployment: Deployment) -> Arc<Deployment> {
+        let deployment = Arc::new(deployment);
+        if deployment.changes.is_empty() {
+            self.remember(Ended { deployment: deployment.clone(), failure: None });
+            return deployment;
+        }
+        let id: Arc<str> = deployment.id.as_str().into();
+        Arc::make_mut(&mut self.locks).extend(deployment.changes.keys().map(|key| (key.clone(), id.clone())));
+        Arc::make_mut(&mut self.deployments).insert(deployment.id.clone(), deployment.clone());
+        deployment
+    }
+
+    /// Ends a deployment, and with it its locks. Services that have not reached their targets keep their stable version.
+    pub(crate) fn end(&mut self, id: &str, failure: Option<String>) {
+        let Some(deployment) = Arc::make_mut(&mut self.deployments).remove(id) else { return };
+        for (service, change) in &deployment.changes {
+            Arc::make_mut(&mut self.locks).remove(service);
+            let settled = change.stage < deployment.reached;
+            self.change_facts(service, |facts| {
+                facts.mark = None;
+                facts.stable = facts.stable.filter(|_| !settled);
+            });
+        }
+        self.remember(Ended { deployment, failure });
+    }
+
+    pub(crate) fn deployment_mut(&mut self, id: &str) -> Option<&mut Deployment> {
+        Arc::make_mut(&mut self.deployments).get_mut(id).map(Arc::make_mut)
+    }
+
+    fn remember(&mut self, ended: Ended) {
+        let list = Arc::make_mut(&mut self.ended);
+        if list.len() == ENDED_MAX {
+            list.pop_front();
+        }
+        list.push_back(ended);
+        self.ended_count += 1;
+    }
+}

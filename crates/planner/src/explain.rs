@@ -1,0 +1,239 @@
+//! Why a service is not at its target: one cause, the first that holds.
+
+use proffer_marathon::status::{Cause, Explanation};
+use proffer_marathon::{PathId, Spec, Version};
+
+use crate::assess::{Assessment, Member, Mode, assess, blockers};
+use crate::changes::some_of;
+use crate::instance::Fitness;
+use crate::shortfall::{ever_fits, survey};
+use crate::{Action, Actual, Desired, Route, Want};
+
+/// Explains why a service is waiting. The cause is `None` if it is at its target or does not exist.
+pub fn explain(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Explanation {
+    explain_assessed(desired, actual, &assess(desired, actual, id, now), now)
+}
+
+/// A duration in its largest units, such as `1m 30s`.
+pub(crate) fn duration(ms: u64) -> String {
+    match ms.div_ceil(1000) {
+        _ if ms < 1000 => format!("{ms}ms"),
+        seconds @ ..60 => format!("{seconds}s"),
+        seconds if seconds.is_multiple_of(60) => format!("{}m", seconds / 60),
+        seconds => format!("{}m {}s", seconds / 60, seconds % 60),
+    }
+}
+
+fn counted(count: u32, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn because(cause: Cause, message: String, since_ms: Option<u64>, would_help: Option<String>) -> Explanation {
+    let since = since_ms.map(|ms| Version(ms).to_string());
+    Explanation { cause, message, since, would_help, ever: true, ..Explanation::default() }
+}
+
+pub(crate) fn explain_assessed(
+    desired: &Desired,
+    actual: &Actual,
+    service: &Assessment,
+    now: u64,
+) -> Explanation {
+    let it = Explainer { desired, actual, service, now };
+    let found = (it.deployment())
+        .or_else(|| it.backoff())
+        .or_else(|| it.unfit())
+        .or_else(|| service.wants.first().map(|want| it.placement(want)))
+        .or_else(|| it.transition());
+    let explanation =
+        found.unwrap_or_else(|| because(Cause::None, "It is at its target.".into(), None, None));
+    let good = service.count(|member| member.current && member.is_good() && !member.draining);
+    Explanation {
+        service: service.id.to_string(),
+        missing: service.size().saturating_sub(good),
+        ..explanation
+    }
+}
+
+struct Explainer<'a> {
+    desired: &'a Desired,
+    actual: &'a Actual,
+    service: &'a Assessment<'a>,
+    now: u64,
+}
+
+impl<'a> Explainer<'a> {
+    fn deployment(&self) -> Option<Explanation> {
+        let service = self.service;
+        if service.mode == Mode::Held {
+            let reason = self.desired.facts.get(service.id)?.held.as_ref()?;
+            let message =
+                format!("Its deployment {reason}. Instances that die are replaced, but none is upgraded.");
+            let help = "a new deployment: add, scale, restart or roll back the service";
+            return Some(because(Cause::Held, message, None, Some(help.into())));
+        }
+        let (deployment, change) = service.change?;
+        let (id, since) = (&deployment.id, Some(deployment.since_ms));
+        match service.mode {
+            Mode::Paused => {
+                let help = format!("POST /service/marathon/proffer/v1/deployments/{id}/resume");
+                Some(because(Cause::Paused, format!("Deployment {id} is paused."), None, Some(help)))
+            }
+            Mode::Canary(count) if service.good_new >= count => {
+                let message =
+                    format!("Waiting for promotion, with {} running.", counted(count, "new instance"));
+                Some(because(
+                    Cause::Promotion,
+                    message,
+                    since,
+                    Some(format!("proffer deployment promote {id}")),
+                ))
+            }
+            Mode::Blocked => {
+                let mut first: Vec<&PathId> = blockers(self.desired, change).collect();
+                if change.stage > deployment.reached {
+                    // A few are enough, and a stage can have thousands.
+                    let stage = || deployment.running().map(|(id, _)| id);
+                    let late = |id: &&PathId| !assess(self.desired, self.actual, id, self.now).is_at_target();
+                    first = stage().take(16).filter(late).take(3).collect();
+                    if first.is_empty() {
+                        first.extend(stage().skip(16).find(late).or_else(|| stage().next()));
+                    }
+                }
+                let stopping =
+                    |id: &&PathId| deployment.changes.get(*id).is_some_and(|it| it.action == Action::Stop);
+                let verb = if first.iter().all(stopping) { "stopped" } else { "deployed" };
+                let message = format!("Waiting for {}, which must be {verb} first.", some_of(&first));
+                let help =
+                    first.first().map(|id| format!("whatever `proffer service explain {id}` suggests"));
+                Some(because(Cause::Dependency, message, since, help))
+            }
+            _ => None,
+        }
+    }
+
+    fn backoff(&self) -> Option<Explanation> {
+        let (_, delay) = self.service.delayed.first()?;
+        let last = self.desired.last_failure(self.service.id)?;
+        let message = format!(
+            "The next launch is at {}, after {}. The last one{}{}: {}",
+            Version(delay.until_ms),
+            counted(delay.failures, "failure"),
+            if last.host.is_empty() { "" } else { " on " },
+            last.host,
+            if last.message.is_empty() { last.state.name() } else { &last.message }
+        );
+        let help =
+            format!("a fix for that failure; `proffer service logs {}` shows the output", self.service.id);
+        Some(because(Cause::Backoff, message, Some(last.at_ms), Some(help)))
+    }
+
+    /// The instances that match, as a subject such as `2 instances are`, and the one that has waited longest.
+    fn members(&self, which: impl Fn(&Member) -> bool) -> Option<(String, &'a Member<'a>)> {
+        let matching = self.service.members.iter().filter(|member| which(member));
+        let first = matching.min_by_key(|member| member.instance.changed_ms())?;
+        let subject = match self.service.count(which) {
+            1 => format!("The instance on {} is", self.actual.host(first.instance.agent)),
+            count => {
+                format!("{count} instances, such as one on {}, are", self.actual.host(first.instance.agent))
+            }
+        };
+        Some((subject, first))
+    }
+
+    /// Instances that were launched and do not pass their checks yet.
+    fn unfit(&self) -> Option<Explanation> {
+        let spec = &self.service.target?.spec;
+        let stages = [
+            (Fitness::Staging, if downloads(spec) { Cause::Fetching } else { Cause::Starting }),
+            (Fitness::Starting, Cause::Starting),
+            (Fitness::Unhealthy, Cause::NotHealthy),
+            (Fitness::Unchecked, Cause::NotHealthy),
+            (Fitness::NotReady, Cause::NotReady),
+            (Fitness::Recent, Cause::NotHealthy),
+        ];
+        stages.into_iter().find_map(|(fitness, cause)| {
+            let (subject, member) = self.members(|it| it.current && !it.ending && it.fitness == fitness)?;
+            let state = match fitness {
+                _ if cause == Cause::Fetching => "downloading an image or files, or starting".into(),
+                Fitness::Unhealthy => "failing a health check".into(),
+                Fitness::Unchecked => "waiting for a health check to pass".into(),
+                Fitness::NotReady => "waiting for the readiness check to pass".into(),
+                Fitness::Recent => format!("not yet healthy for {}", duration(spec.policy().min_healthy_ms)),
+                _ => "starting".to_owned(),
+            };
+            let task = member.instance.tasks.iter().find(|task| task.fitness(Some(spec)) == fitness);
+            let message = match task.map(|task| &task.message).filter(|message| !message.is_empty()) {
+                Some(last) => format!("{subject} {state}: {last}"),
+                None => format!("{subject} {state}."),
+            };
+            let help = matches!(fitness, Fitness::Unhealthy | Fitness::Unchecked | Fitness::NotReady).then(|| {
+                let id = self.service.id;
+                format!("if this lasts, a correct port and path in the check; `proffer service logs {id}` shows the output")
+            });
+            Some(because(cause, message, Some(member.instance.changed_ms()), help))
+        })
+    }
+
+    fn placement(&self, want: &Want) -> Explanation {
+        let (actual, spec) = (self.actual, &want.service.spec);
+        let since = Some(actual.waiting.get(&want.key()).map_or(self.now, |waiting| waiting.since_ms));
+        let wanted = counted(want.count, "more instance");
+        let misses = match survey(want, actual) {
+            Err(misses) => misses,
+            Ok(agent) => {
+                let message = format!(
+                    "Waiting for offers for {wanted}. {} has room, but its resources have not been offered yet.",
+                    agent.host
+                );
+                let help = "if this lasts, what `proffer explain` reports for the framework marathon";
+                return because(Cause::NoOffers, message, since, Some(help.into()));
+            }
+        };
+        let mut message = format!("No agent fits {wanted}. {}.", misses.closest());
+        if let Some((subject, _)) = self.members(|it| it.draining && it.is_active()) {
+            message += &format!(
+                " {subject} kept running until there is a replacement or the drain's deadline passes."
+            );
+        }
+        let help = match misses.lower_floor(self.desired, self.service) {
+            Some(lower) => format!("{}, or {lower}", misses.would_help()),
+            None => misses.would_help(),
+        };
+        let (agents, more_agents) = misses.listed();
+        let ever =
+            ever_fits(spec, actual.needs(spec.id(), want.service.last_config_change_at), actual).is_ok();
+        Explanation { ever, agents, more_agents, ..because(Cause::NoAgentFits, message, since, Some(help)) }
+    }
+
+    /// Instances that wait for the edge proxy, for their kill or for their agent.
+    fn transition(&self) -> Option<Explanation> {
+        let service = self.service;
+        let about = |cause, state: &str, help: Option<&str>, which: &dyn Fn(&Member) -> bool| {
+            let (subject, member) = self.members(which)?;
+            let since = member.instance.unreachable_ms();
+            Some(because(cause, format!("{subject} {state}."), since, help.map(Into::into)))
+        };
+        let leaving = |it: &Member| it.instance.route == Route::Leaving && it.fitness != Fitness::Unreachable;
+        let short = service.good_new < service.needed();
+        let help = "the agent's return, or `proffer agent gone` if it will not return";
+        about(Cause::Routing, "being added to the edge proxy", None, &|it| it.fitness == Fitness::Joining)
+            .or_else(|| about(Cause::Routing, "finishing the edge proxy's requests", None, &leaving))
+            .or_else(|| about(Cause::Stopping, "stopping", None, &|it| it.ending && !it.is_unreachable()))
+            .or_else(|| {
+                about(Cause::AgentUnreachable, "unreachable", Some(help), &|it| short && it.is_unreachable())
+            })
+            .or_else(|| {
+                let message = format!("Stopping {}.", counted(service.victims.len() as u32, "instance"));
+                (!service.victims.is_empty()).then(|| because(Cause::Stopping, message, None, None))
+            })
+    }
+}
+
+/// Whether an agent may have to download something before an instance starts.
+fn downloads(spec: &Spec) -> bool {
+    match spec {
+        Spec::App(app) => app.docker().is_some() || !app.fetch.is_empty(),
+        Spec::Pod(pod) => pod.containers.iter().any(|it| it.image.is_some() || !it.artifacts.is_empty()),
+    }
+}

@@ -1,0 +1,170 @@
+//! Whether one more instance fits on an agent.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proffer_marathon::{Constraint, Operator, Spec};
+
+use crate::actual::Agents;
+use crate::resources::{Scalars, Usable, scalars};
+use crate::{Agent, AgentId, Pools};
+
+/// Something that keeps an instance off an agent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Short<'a> {
+    /// The service accepts none of the resources.
+    Role,
+    /// The agent's value does not pass.
+    Value(&'a Constraint),
+    /// The agent's value passes, but not with the instances that exist.
+    Spread(&'a Constraint),
+    Feature(&'a str),
+    Unreachable,
+    Maintenance,
+    /// An index into [`Scalars`].
+    Scalar(usize),
+    Port(u16),
+    DynamicPorts,
+}
+
+/// The instances per value of a constraint that counts them.
+struct Spread<'a> {
+    constraint: &'a Constraint,
+    counts: BTreeMap<&'a str, u32>,
+    /// For `GROUP_BY`: the instances that each group has, and how many more groups may have one above that.
+    share: u32,
+    remainder: u32,
+}
+
+impl<'a> Spread<'a> {
+    fn allows(&self, value: &str) -> bool {
+        let count = self.counts.get(value).copied().unwrap_or(0);
+        let limit = self.constraint.count();
+        match self.constraint.operator() {
+            Operator::Unique => count == 0,
+            Operator::MaxPer => count < limit.unwrap_or(1),
+            Operator::GroupBy
+                if count == 0 && limit.is_some_and(|n| self.counts.len() >= n.max(1) as usize) =>
+            {
+                false
+            }
+            Operator::GroupBy => count < self.share || (count == self.share && self.remainder > 0),
+            _ => count > 0 || self.counts.is_empty(),
+        }
+    }
+
+    fn add(&mut self, agent: &'a Agent) {
+        if let Some(value) = agent.value(self.constraint.field()) {
+            let count = self.counts.entry(value).or_default();
+            self.remainder = self.remainder.saturating_sub(u32::from(*count == self.share));
+            *count += 1;
+        }
+    }
+}
+
+/// Whether a constraint depends on where the other instances run.
+pub(crate) fn counts_instances(constraint: &Constraint) -> bool {
+    match constraint.operator() {
+        Operator::Unique | Operator::MaxPer | Operator::GroupBy => true,
+        Operator::Cluster => constraint.value().is_none(),
+        Operator::Like | Operator::Unlike | Operator::Is => false,
+    }
+}
+
+/// The needs of a configuration, and where its instances are.
+pub(crate) struct Fit<'a> {
+    pub spec: &'a Spec,
+    pub wanted: Scalars,
+    pub fixed_ports: Vec<u16>,
+    pub dynamic_ports: u64,
+    features: &'a [String],
+    spreads: Vec<Spread<'a>>,
+}
+
+impl<'a> Fit<'a> {
+    /// Without the constraints that count instances.
+    pub(crate) fn alone(spec: &'a Spec, features: &'a [String]) -> Self {
+        let mut fixed_ports: Vec<u16> = spec.ports().iter().map(|port| port.host_port).collect();
+        let ports = fixed_ports.len();
+        fixed_ports.retain(|port| *port != 0);
+        let dynamic_ports = (ports - fixed_ports.len()) as u64;
+        Self {
+            spec,
+            wanted: scalars(spec.resources()),
+            fixed_ports,
+            dynamic_ports,
+            features,
+            spreads: Vec::new(),
+        }
+    }
+
+    /// With an instance on each of `placed`.
+    pub(crate) fn new(
+        spec: &'a Spec,
+        features: &'a [String],
+        agents: &'a Agents,
+        placed: &[AgentId],
+    ) -> Self {
+        let mut fit = Self::alone(spec, features);
+        let spread = |constraint: &'a Constraint| {
+            let groups = match constraint.count() {
+                Some(groups) => groups,
+                None if constraint.operator() == Operator::GroupBy => {
+                    let usable = agents.values().filter(|agent| fit.lacks(agent, &agent.total).is_empty());
+                    usable.filter_map(|agent| agent.value(constraint.field())).collect::<BTreeSet<_>>().len()
+                        as u32
+                }
+                None => 1,
+            };
+            let (size, groups) = (spec.instances().max(1), groups.max(1));
+            Spread { constraint, counts: BTreeMap::new(), share: size / groups, remainder: size % groups }
+        };
+        fit.spreads = spec.constraints().iter().filter(|it| counts_instances(it)).map(spread).collect();
+        if !fit.spreads.is_empty() {
+            placed.iter().filter_map(|id| agents.get(id)).for_each(|agent| fit.add(agent));
+        }
+        fit
+    }
+
+    /// Counts an instance on `agent`.
+    pub(crate) fn add(&mut self, agent: &'a Agent) {
+        self.spreads.iter_mut().for_each(|spread| spread.add(agent));
+    }
+
+    /// Everything that keeps the next instance off `agent`, which has `pools` available.
+    pub(crate) fn lacks(&self, agent: &Agent, pools: &Pools) -> Vec<Short<'a>> {
+        let mut shorts = Vec::new();
+        let usable = Usable(self.spec, pools);
+        let foreign =
+            usable.parts().next().is_none() && Usable(self.spec, &agent.total).parts().next().is_none();
+        if foreign {
+            shorts.push(Short::Role);
+        }
+        let failing = self.spec.constraints().iter().filter(|it| !it.allows(agent.value(it.field())));
+        shorts.extend(failing.map(Short::Value));
+        for spread in &self.spreads {
+            if agent.value(spread.constraint.field()).is_some_and(|value| !spread.allows(value)) {
+                shorts.push(Short::Spread(spread.constraint));
+            }
+        }
+        if let Some(known) = &agent.features {
+            shorts
+                .extend(self.features.iter().filter(|it| !known.contains(*it)).map(|it| Short::Feature(it)));
+        }
+        if agent.unreachable {
+            shorts.push(Short::Unreachable);
+        } else if agent.draining || agent.closed {
+            shorts.push(Short::Maintenance);
+        }
+        if !foreign {
+            let free = usable.scalars();
+            shorts.extend((0..free.len()).filter(|&kind| free[kind] < self.wanted[kind]).map(Short::Scalar));
+            shorts.extend(
+                self.fixed_ports.iter().filter(|&&it| !usable.has_port(it)).map(|&it| Short::Port(it)),
+            );
+            if self.dynamic_ports > 0 && usable.dynamic_ports(&self.fixed_ports) < self.dynamic_ports {
+                shorts.push(Short::DynamicPorts);
+            }
+        }
+        shorts
+    }
+}

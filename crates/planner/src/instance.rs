@@ -1,0 +1,327 @@
+//! An instance and its tasks, as the masters report them.
+
+use proffer_marathon::Spec;
+use serde::{Deserialize, Serialize};
+
+use crate::{AgentId, InstanceId, TaskId};
+
+/// A task's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum State {
+    /// Launched, but not started.
+    Staging,
+    /// The agent is setting it up.
+    Starting,
+    /// Its process runs.
+    Running,
+    /// It is being killed.
+    Killing,
+    /// Its agent is out of contact.
+    Unreachable,
+    /// It exited with code 0.
+    Finished,
+    /// It exited in another way, or could not be started.
+    Failed,
+    /// It was killed.
+    Killed,
+    /// Its launch is invalid.
+    Error,
+    /// It never started, for a temporary reason.
+    Dropped,
+    /// Its agent was removed.
+    Gone,
+}
+
+impl State {
+    /// Marathon's name without `TASK_`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Staging => "STAGING",
+            Self::Starting => "STARTING",
+            Self::Running => "RUNNING",
+            Self::Killing => "KILLING",
+            Self::Unreachable => "UNREACHABLE",
+            Self::Finished => "FINISHED",
+            Self::Failed => "FAILED",
+            Self::Killed => "KILLED",
+            Self::Error => "ERROR",
+            Self::Dropped => "DROPPED",
+            Self::Gone => "GONE",
+        }
+    }
+
+    /// Whether the state is final.
+    pub fn is_terminal(self) -> bool {
+        !matches!(self, Self::Staging | Self::Starting | Self::Running | Self::Killing | Self::Unreachable)
+    }
+}
+
+/// A task's status, from an update or a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// The task.
+    pub task: TaskId,
+    /// Its agent.
+    pub agent: AgentId,
+    /// Its state.
+    pub state: State,
+    /// The name of the status's reason, such as `unhealthy`.
+    pub reason: String,
+    /// The status's message.
+    pub message: String,
+    /// The result of its health checks.
+    pub healthy: Option<bool>,
+    /// The result of its readiness check.
+    pub ready: Option<bool>,
+    /// The current time for an update; the status's time for a snapshot.
+    pub at_ms: u64,
+    /// Its host ports, in the order of the definition. `None` keeps what is known.
+    pub ports: Option<Vec<u16>>,
+    /// When it was launched. `None` keeps what is known.
+    pub staged_ms: Option<u64>,
+    /// When it started. `None` keeps what is known.
+    pub started_ms: Option<u64>,
+}
+
+impl Report {
+    /// A report of only a state.
+    pub fn new(task: TaskId, agent: AgentId, state: State, at_ms: u64) -> Self {
+        Self {
+            task,
+            agent,
+            state,
+            reason: String::new(),
+            message: String::new(),
+            healthy: None,
+            ready: None,
+            at_ms,
+            ports: None,
+            staged_ms: None,
+            started_ms: None,
+        }
+    }
+}
+
+/// A task of an instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Task {
+    /// Its id.
+    pub id: TaskId,
+    /// Its state.
+    pub state: State,
+    /// The message of its last status.
+    pub message: String,
+    /// The result of its health checks.
+    pub healthy: Option<bool>,
+    /// The last result of its readiness check.
+    pub ready: Option<bool>,
+    /// Whether its readiness check has ever passed, which is what deployments wait for.
+    pub was_ready: bool,
+    /// Its host ports, in the order of the definition.
+    pub ports: Vec<u16>,
+    /// When it was launched.
+    pub staged_ms: u64,
+    /// When it started.
+    pub started_ms: Option<u64>,
+    /// Since when it is in this state.
+    pub since_ms: u64,
+    /// When `healthy` last changed.
+    pub healthy_ms: Option<u64>,
+    /// When `state`, `healthy` or `was_ready` last changed.
+    pub(crate) changed_ms: u64,
+    /// Whether it ended because of another member of its pod.
+    pub(crate) bystander: bool,
+}
+
+impl Task {
+    pub(crate) fn staging(id: TaskId, ports: Vec<u16>, now: u64) -> Self {
+        Self {
+            id,
+            state: State::Staging,
+            message: String::new(),
+            healthy: None,
+            ready: None,
+            was_ready: false,
+            ports,
+            staged_ms: now,
+            started_ms: None,
+            since_ms: now,
+            healthy_ms: None,
+            changed_ms: now,
+            bystander: false,
+        }
+    }
+
+    pub(crate) fn update(&mut self, report: Report) {
+        let before = (self.state, self.healthy, self.was_ready);
+        if self.state != report.state {
+            self.since_ms = report.at_ms;
+        }
+        if self.healthy != report.healthy {
+            self.healthy_ms = Some(report.at_ms);
+        }
+        (self.state, self.healthy, self.ready) = (report.state, report.healthy, report.ready);
+        self.was_ready |= report.ready == Some(true);
+        if before != (self.state, self.healthy, self.was_ready) {
+            self.changed_ms = report.at_ms;
+        }
+        self.message = report.message;
+        if let Some(ports) = report.ports {
+            self.ports = ports;
+        }
+        self.staged_ms = report.staged_ms.unwrap_or(self.staged_ms);
+        let running = (self.state == State::Running).then_some(report.at_ms);
+        self.started_ms = report.started_ms.or(self.started_ms).or(running);
+    }
+
+    /// `spec` is `None` if the task's configuration is no longer known.
+    pub(crate) fn fitness(&self, spec: Option<&Spec>) -> Fitness {
+        let checked = || match spec {
+            Some(Spec::Pod(pod)) => {
+                let name = self.id.container.as_ref();
+                pod.containers.iter().any(|it| Some(&it.name) == name && it.health_check.is_some())
+            }
+            spec => spec.is_some_and(Spec::has_health_checks),
+        };
+        match self.state {
+            State::Staging => Fitness::Staging,
+            State::Starting => Fitness::Starting,
+            // The other members of a pod keep running after one has finished.
+            State::Finished => Fitness::Good,
+            State::Running if self.healthy == Some(false) => Fitness::Unhealthy,
+            State::Running if self.healthy.is_none() && checked() => Fitness::Unchecked,
+            State::Running if !self.was_ready && spec.is_some_and(Spec::has_readiness_checks) => {
+                Fitness::NotReady
+            }
+            State::Running => Fitness::Good,
+            _ => Fitness::Unreachable,
+        }
+    }
+}
+
+/// How far an instance is from serving. Instances are stopped in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fitness {
+    /// Or being killed.
+    Unreachable,
+    Staging,
+    Starting,
+    Unhealthy,
+    /// Its health checks have no result yet.
+    Unchecked,
+    NotReady,
+    /// Healthy for less than `PROFFER_MIN_HEALTHY`.
+    Recent,
+    /// The edge proxy has not confirmed it.
+    Joining,
+    Good,
+}
+
+/// Whether the edge proxy sends requests to an instance.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Route {
+    /// Its service is not routed.
+    #[default]
+    NotRouted,
+    /// Not every proxy has it yet, so it does not count as good.
+    Joining,
+    /// Every proxy has it.
+    In,
+    /// It was withdrawn, and may still have requests.
+    Leaving,
+    /// It was withdrawn, and can be killed.
+    Out,
+}
+
+/// How far the stop of an instance is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// It is being removed from the edge proxy.
+    Withdrawn,
+    /// Its kill was ordered.
+    Killed,
+}
+
+/// One task of an app, or the tasks of a pod on one agent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Instance {
+    /// Its id.
+    pub id: InstanceId,
+    /// Its agent.
+    pub agent: AgentId,
+    /// Its tasks. At least one is not terminal.
+    pub tasks: Vec<Task>,
+    /// Its state in the edge proxy.
+    pub route: Route,
+    /// What was done to stop it.
+    pub stop: Option<Stop>,
+}
+
+impl Instance {
+    /// The state of the task that is furthest from running.
+    pub fn state(&self) -> State {
+        let states = self.tasks.iter().map(|task| match task.state {
+            State::Unreachable => (0, State::Unreachable),
+            State::Staging => (2, State::Staging),
+            State::Starting => (3, State::Starting),
+            State::Running | State::Finished => (4, State::Running),
+            _ => (1, State::Killing),
+        });
+        states.min_by_key(|(rank, _)| *rank).map_or(State::Killing, |(_, state)| state)
+    }
+
+    /// Whether it is being withdrawn or killed, or a member of its pod has failed.
+    pub fn is_ending(&self) -> bool {
+        self.stop.is_some() || self.is_broken() || self.tasks.iter().any(|task| task.state == State::Killing)
+    }
+
+    pub(crate) fn is_broken(&self) -> bool {
+        self.tasks.iter().any(|task| task.state.is_terminal() && task.state != State::Finished)
+    }
+
+    /// False if any task is unhealthy; `None` if no task has a result.
+    pub fn healthy(&self) -> Option<bool> {
+        self.tasks.iter().filter(|task| !task.state.is_terminal()).filter_map(|task| task.healthy).min()
+    }
+
+    /// Whether it should get requests: it runs, passes the checks of `spec` and is not ending.
+    pub fn serves(&self, spec: &Spec) -> bool {
+        !self.is_ending() && self.fitness(Some(spec)) == Fitness::Good
+    }
+
+    pub(crate) fn fitness(&self, spec: Option<&Spec>) -> Fitness {
+        self.tasks.iter().map(|task| task.fitness(spec)).min().unwrap_or(Fitness::Unreachable)
+    }
+
+    /// Since when its fitness is what it is.
+    pub(crate) fn changed_ms(&self) -> u64 {
+        let live = self.tasks.iter().filter(|task| !task.state.is_terminal());
+        live.map(|task| task.changed_ms).max().unwrap_or(0)
+    }
+
+    pub(crate) fn unreachable_ms(&self) -> Option<u64> {
+        self.tasks.iter().filter(|task| task.state == State::Unreachable).map(|task| task.since_ms).min()
+    }
+
+    pub(crate) fn born_ms(&self) -> u64 {
+        self.tasks.iter().map(|task| task.started_ms.unwrap_or(task.staged_ms)).min().unwrap_or(0)
+    }
+}
+
+/// An instance that ended without being asked to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The task that ended it.
+    pub task: TaskId,
+    /// Its agent.
+    pub agent: AgentId,
+    /// The agent's host name.
+    pub host: String,
+    /// The task's terminal state.
+    pub state: State,
+    /// Why it ended.
+    pub message: String,
+    /// When it ended.
+    pub at_ms: u64,
+}

@@ -1,0 +1,206 @@
+//! Matches wanted instances with offers.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::sync::Arc;
+
+use proffer_marathon::{Resources, Service, Spec};
+
+use crate::actual::Agents;
+use crate::fit::Fit;
+use crate::resources::{Usable, scalars, take, take_port};
+use crate::{
+    Actual, Agent, AgentId, Instance, InstanceId, PUBLIC_ROLE, Pools, Rejection, Route, Task, TaskId, Want,
+};
+
+/// Free resources of one agent, offered in one role.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Offer {
+    /// Its id, for display.
+    pub id: String,
+    /// The agent.
+    pub agent: AgentId,
+    /// The role that tasks launched on it have.
+    pub role: String,
+    /// The resources.
+    pub resources: Pools,
+}
+
+/// An instance to launch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Launch {
+    /// The index of its offer.
+    pub offer: usize,
+    /// Its id.
+    pub instance: InstanceId,
+    /// Its definition.
+    pub service: Arc<Service>,
+    /// One task for an app; one for each container of a pod, in order.
+    pub tasks: Vec<TaskLaunch>,
+}
+
+/// A task to launch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskLaunch {
+    /// Its id.
+    pub id: TaskId,
+    /// Its host ports, in the order of the definition.
+    pub ports: Vec<u16>,
+    /// What it takes from the offer.
+    pub resources: Pools,
+}
+
+/// Places as many of `wants` as fit, and adds them to `actual` as staging. Offers of unknown agents are not used.
+///
+/// Agents without an instance of another configuration come first, then those with the fewest instances of the service.
+pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) -> Vec<Launch> {
+    let agents = actual.agents.clone();
+    let slot = |(index, offer): (usize, &Offer)| {
+        let agent = &**agents.get(&offer.agent)?;
+        Some(Slot { index, offer: Arc::new(offer.clone()), agent, free: offer.resources.clone() })
+    };
+    let mut placer =
+        Placer { slots: offers.iter().enumerate().filter_map(slot).collect(), next: 0, launches: Vec::new() };
+    if !placer.slots.is_empty() {
+        wants.iter().for_each(|want| placer.place(want, &agents, actual, now));
+    }
+    placer.launches
+}
+
+struct Slot<'a> {
+    index: usize,
+    offer: Arc<Offer>,
+    agent: &'a Agent,
+    free: Pools,
+}
+
+struct Placer<'a> {
+    slots: Vec<Slot<'a>>,
+    /// Where the next service begins, so that services spread over the agents too.
+    next: usize,
+    launches: Vec<Launch>,
+}
+
+impl<'a> Placer<'a> {
+    fn place(&mut self, want: &Want, agents: &'a Agents, actual: &mut Actual, now: u64) {
+        let spec = &want.service.spec;
+        let features = actual.needs(spec.id(), want.service.last_config_change_at).to_vec();
+        let mut fit = Fit::new(spec, &features, agents, &want.placed);
+        let others: BTreeSet<AgentId> = want.others.iter().copied().collect();
+        let mut loads: BTreeMap<AgentId, u32> = BTreeMap::new();
+        want.placed.iter().for_each(|agent| *loads.entry(*agent).or_default() += 1);
+        let mut waiting = actual.waiting.remove(&want.key());
+        let mut stats = waiting.as_mut().map(|waiting| &mut Arc::make_mut(waiting).offers);
+        // Offers are ranked only as far as needed: one on an agent without instances is as good as any.
+        let (first, count) = (self.next, self.slots.len());
+        let mut unranked = 0..count;
+        let mut ranked = BinaryHeap::new();
+        let mut used = BTreeSet::new();
+        let mut missing = want.count;
+        while missing > 0 {
+            let turn = unranked.next();
+            let Some((rank, turn)) =
+                turn.map(|turn| ((false, 0), turn)).or_else(|| Some(ranked.pop()?).map(|Reverse(it)| it))
+            else {
+                break;
+            };
+            let at = (first + turn) % count;
+            let slot = &mut self.slots[at];
+            let load = loads.get(&slot.agent.id).copied().unwrap_or(0);
+            let actual_rank = (others.contains(&slot.agent.id), load);
+            if actual_rank != rank {
+                ranked.push(Reverse((actual_rank, turn)));
+                continue;
+            }
+            let public = slot.offer.role == PUBLIC_ROLE && slot.offer.resources.contains_key(PUBLIC_ROLE);
+            let own = slot.offer.role == spec.role();
+            if !own && !public {
+                // The same resources are offered in the service's own role.
+                continue;
+            }
+            let reasons = match own || spec.accepts(PUBLIC_ROLE) {
+                true => Rejection::all_of(&fit.lacks(slot.agent, &slot.free)),
+                false => vec![Rejection::UnfulfilledRole],
+            };
+            if !reasons.is_empty() {
+                if let Some(stats) = stats.as_mut().filter(|_| !used.contains(&at)) {
+                    stats.refuse(&slot.offer, reasons, now);
+                }
+                continue;
+            }
+            if used.insert(at)
+                && let Some(stats) = &mut stats
+            {
+                stats.accept(slot.agent.id, now);
+            }
+            self.launches.push(launch(&want.service, slot, actual, now));
+            fit.add(slot.agent);
+            loads.insert(slot.agent.id, load + 1);
+            ranked.push(Reverse(((rank.0, load + 1), turn)));
+            self.next = at + 1;
+            missing -= 1;
+        }
+        actual.waiting.extend(waiting.map(|waiting| (want.key(), waiting)));
+    }
+}
+
+/// Takes the resources of one instance from `slot`, which has them.
+fn launch(service: &Arc<Service>, slot: &mut Slot, actual: &mut Actual, now: u64) -> Launch {
+    let spec = &service.spec;
+    let instance = InstanceId::new(spec.id().clone(), service.last_config_change_at, actual.next_entropy());
+    let containers: Vec<(Option<String>, Resources)> = match spec {
+        Spec::App(_) => vec![(None, spec.resources())],
+        Spec::Pod(pod) => (pod.containers.iter())
+            .map(|it| {
+                (
+                    Some(it.name.clone()),
+                    Resources::new(it.resources.cpus, it.resources.mem, it.resources.disk),
+                )
+            })
+            .collect(),
+    };
+    let mut tasks = Vec::new();
+    for (container, wanted) in containers {
+        let mut resources = Pools::new();
+        take(spec, &mut slot.free, scalars(wanted), &mut resources);
+        let id = TaskId { instance: instance.clone(), container, attempt: 1 };
+        tasks.push(TaskLaunch { id, ports: Vec::new(), resources });
+    }
+    let mut ports = spec.ports();
+    // Fixed ports first, so that none is given away as a dynamic one.
+    ports.sort_by_key(|port| port.host_port == 0);
+    for port in ports {
+        let number = match port.host_port {
+            0 => Usable(spec, &slot.free)
+                .pick_port(actual.next_entropy() as u64)
+                .expect("the ports were counted"),
+            fixed => fixed,
+        };
+        let task = &mut tasks[port.container];
+        take_port(spec, &mut slot.free, number, &mut task.resources);
+        task.ports.push(number);
+    }
+    for task in &mut tasks {
+        task.ports = ports_in_order(spec, task.id.container.as_deref(), &task.ports);
+    }
+    actual.insert(Instance {
+        id: instance.clone(),
+        agent: slot.agent.id,
+        tasks: tasks.iter().map(|task| Task::staging(task.id.clone(), task.ports.clone(), now)).collect(),
+        route: Route::default(),
+        stop: None,
+    });
+    Launch { offer: slot.index, instance, service: service.clone(), tasks }
+}
+
+/// The host ports that a task holds, in the order of its definition: fixed ones in their places, the others ascending.
+pub fn ports_in_order(spec: &Spec, container: Option<&str>, held: &[u16]) -> Vec<u16> {
+    let index = spec
+        .as_pod()
+        .and_then(|pod| pod.containers.iter().position(|it| Some(it.name.as_str()) == container));
+    let ports = spec.ports();
+    let own: Vec<u16> =
+        ports.iter().filter(|it| it.container == index.unwrap_or(0)).map(|it| it.host_port).collect();
+    let mut dynamic: BTreeSet<u16> = held.iter().copied().filter(|port| !own.contains(port)).collect();
+    own.iter().filter_map(|&port| if port == 0 { dynamic.pop_first() } else { Some(port) }).collect()
+}

@@ -1,0 +1,225 @@
+//! What to do now, for all services.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use proffer_marathon::{PathId, Service, Version};
+
+use crate::assess::{Assessment, Mode, assess};
+use crate::desired::Mark;
+use crate::explain::duration;
+use crate::{Actual, AgentId, Desired, InstanceId, PUBLIC_ROLE, Route, State, Stop, TaskId};
+
+/// The progress deadline of a service that has only `PROFFER_AUTO_REVERT`.
+const DEFAULT_DEADLINE_MS: u64 = 600_000;
+
+/// Instances that should be launched.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Want {
+    /// Their definition.
+    pub service: Arc<Service>,
+    /// How many.
+    pub count: u32,
+    /// The agent of each instance that counts for the constraints.
+    pub(crate) placed: Vec<AgentId>,
+    /// The agent of each instance with another configuration.
+    pub(crate) others: Vec<AgentId>,
+}
+
+impl Want {
+    pub(crate) fn key(&self) -> (PathId, Version) {
+        (self.service.id().clone(), self.service.last_config_change_at)
+    }
+
+    /// The roles whose offers it can use.
+    pub(crate) fn roles(&self) -> impl Iterator<Item = &str> {
+        let spec = &self.service.spec;
+        let own = (spec.accepts("*") || spec.accepts(spec.role())).then(|| spec.role());
+        own.into_iter().chain(spec.accepts(PUBLIC_ROLE).then_some(PUBLIC_ROLE))
+    }
+}
+
+/// The actions that are due. Perform them, call [`Actual::apply`], and plan again at the next event.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// A new state to commit.
+    pub desired: Option<Desired>,
+    /// What to [`place`](crate::place), longest waiting first.
+    pub wants: Vec<Want>,
+    /// Instances to remove from the edge proxy.
+    pub withdraw: Vec<InstanceId>,
+    /// Tasks to kill.
+    pub kill: Vec<TaskId>,
+    /// The roles in which offers are wanted.
+    pub roles: BTreeSet<String>,
+    /// The roles in which declined offers may have become useful.
+    pub revive: BTreeSet<String>,
+    /// When to plan again if nothing happens.
+    pub wake_ms: Option<u64>,
+}
+
+/// Decides what to do at the time `now`.
+pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
+    let mut planner = Planner {
+        desired,
+        actual,
+        now,
+        next: desired.clone(),
+        plan: Plan::default(),
+        busy: BTreeSet::new(),
+        overdue: BTreeMap::new(),
+    };
+    let removed: BTreeSet<&PathId> =
+        actual.services().chain(desired.facts.keys()).filter(|id| desired.tree.get(id).is_none()).collect();
+    for id in desired.tree.services().keys().chain(removed) {
+        planner.service(assess(desired, actual, id, now));
+    }
+    planner.deployments();
+    planner.forget_versions();
+    let Planner { next, mut plan, .. } = planner;
+    plan.wants.sort_by_cached_key(|want| actual.waiting.get(&want.key()).map_or(now, |it| it.since_ms));
+    let same = Arc::ptr_eq(&next.deployments, &desired.deployments)
+        && Arc::ptr_eq(&next.facts, &desired.facts)
+        && Arc::ptr_eq(&next.earlier, &desired.earlier);
+    if !same {
+        (plan.desired, plan.wake_ms) = (Some(next), Some(now));
+    }
+    plan
+}
+
+struct Planner<'a> {
+    desired: &'a Desired,
+    actual: &'a Actual,
+    now: u64,
+    next: Desired,
+    plan: Plan,
+    /// Deployments whose running stage is not complete.
+    busy: BTreeSet<&'a str>,
+    /// Deployments that have missed a deadline: the reason, and whether to revert them.
+    overdue: BTreeMap<&'a str, (String, bool)>,
+}
+
+impl<'a> Planner<'a> {
+    fn wake_at(&mut self, at_ms: u64) {
+        self.plan.wake_ms = Some(self.plan.wake_ms.map_or(at_ms, |known| known.min(at_ms)));
+    }
+
+    fn service(&mut self, service: Assessment<'a>) {
+        if let Some(at_ms) = service.wake_ms {
+            self.wake_at(at_ms);
+        }
+        self.stop(&service);
+        if let Some((deployment, change)) = service.change {
+            if change.stage == deployment.reached && !(service.mode == Mode::Active && service.is_at_target())
+            {
+                self.busy.insert(&deployment.id);
+            }
+            self.watch_progress(&service);
+        } else if service.mode == Mode::Held && service.is_at_target() {
+            self.next.change_facts(service.id, |facts| (facts.held, facts.stable) = (None, None));
+        }
+        for want in service.wants {
+            let known = self.actual.waiting.get(&want.key());
+            let grown =
+                known.is_none_or(|known| want.count > known.count || want.placed.len() < known.placed);
+            for role in want.roles() {
+                self.plan.roles.insert(role.to_owned());
+                if grown {
+                    self.plan.revive.insert(role.to_owned());
+                }
+            }
+            self.plan.wants.push(want);
+        }
+    }
+
+    /// Stores the new victims, and withdraws or kills those that are stored.
+    fn stop(&mut self, service: &Assessment) {
+        let doomed = || service.members.iter().filter(|member| member.doomed).map(|member| member.instance);
+        for instance in doomed().filter(|instance| instance.stop != Some(Stop::Killed)) {
+            let running = instance.state() == State::Running;
+            match instance.route {
+                Route::Joining | Route::In if running => self.plan.withdraw.push(instance.id.clone()),
+                Route::Leaving if running => {}
+                _ => {
+                    let tasks = instance.tasks.iter().filter(|task| !task.state.is_terminal());
+                    self.plan.kill.extend(tasks.map(|task| task.id.clone()));
+                }
+            }
+        }
+        // Victims that are gone are dropped together, and not with a write for each.
+        let stored = self.desired.facts.get(service.id).is_some_and(|facts| !facts.victims.is_empty());
+        if !service.victims.is_empty() || (stored && doomed().next().is_none()) {
+            let victims = doomed().map(|instance| instance.id.uuid).chain(service.victims.iter().copied());
+            self.next.change_facts(service.id, |facts| facts.victims = victims.collect());
+        }
+    }
+
+    /// Progress is a new highest number of good instances, so a crash loop makes none.
+    fn watch_progress(&mut self, service: &Assessment<'a>) {
+        let (Some((deployment, _)), Some(target)) = (service.change, service.target) else { return };
+        let policy = target.spec.policy();
+        let deadline =
+            policy.progress_deadline_ms.or_else(|| policy.auto_revert.then_some(DEFAULT_DEADLINE_MS));
+        let Some(deadline) = deadline.filter(|_| deployment.reverts.is_none()) else { return };
+        let needed = service.needed();
+        let good = service.good_new.min(needed);
+        let known = self.desired.facts.get(service.id).and_then(|facts| facts.mark);
+        let mark = match known {
+            _ if matches!(service.mode, Mode::Paused | Mode::Blocked) => None,
+            // The time starts again if a service that had all its instances loses one.
+            Some(mark) if good == mark.good || (good < mark.good && mark.good < needed) => Some(mark),
+            _ => Some(Mark { good, at_ms: self.now }),
+        };
+        if mark != known {
+            self.next.change_facts(service.id, |facts| facts.mark = mark);
+        }
+        let Some(due_ms) = mark.filter(|_| good < needed).map(|mark| mark.at_ms + deadline) else { return };
+        if due_ms > self.now {
+            return self.wake_at(due_ms);
+        }
+        let reason = format!(
+            "made no progress for {} ({good} of {needed} new instances of {} passed their checks)",
+            duration(deadline),
+            service.id
+        );
+        let revert = policy.auto_revert && self.desired.stable(service.id).is_some();
+        self.overdue.entry(&deployment.id).or_insert((reason, false)).1 |= revert;
+    }
+
+    fn deployments(&mut self) {
+        for deployment in self.desired.deployments() {
+            if let Some((reason, revert)) = self.overdue.get(deployment.id.as_str()) {
+                match revert.then(|| self.next.revert_automatically(deployment, reason, self.now)) {
+                    Some(Ok((next, _))) => self.next = next,
+                    Some(Err(why)) => {
+                        self.next.fail(deployment, &format!("{reason}, and cannot be reverted: {why}"))
+                    }
+                    None => self.next.fail(deployment, reason),
+                }
+            } else if !deployment.paused && !self.busy.contains(deployment.id.as_str()) {
+                let Some(advanced) = self.next.deployment_mut(&deployment.id) else { continue };
+                (advanced.reached, advanced.since_ms) = (advanced.reached + 1, self.now);
+                if advanced.reached >= advanced.stages() {
+                    self.next.end(&deployment.id, None);
+                }
+            }
+        }
+    }
+
+    /// Drops the earlier versions that no instance runs and no rollback needs.
+    fn forget_versions(&mut self) {
+        let next = &self.next;
+        let unused = next.earlier.iter().filter(|((id, version), service)| {
+            let config = service.last_config_change_at;
+            let from = next.deployment_of(id).and_then(|it| it.changes.get(id)?.from);
+            let needed = from == Some(*version)
+                || next.facts.get(id).is_some_and(|facts| facts.stable == Some(*version))
+                || (next.configuration(id, config).is_some_and(|it| Arc::ptr_eq(it, service))
+                    && self.actual.instances(id).any(|instance| instance.id.config() == config));
+            !needed
+        });
+        for key in unused.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            Arc::make_mut(&mut self.next.earlier).remove(&key);
+        }
+    }
+}
