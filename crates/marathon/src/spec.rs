@@ -67,11 +67,18 @@ pub struct DeployPolicy {
     pub canary: u32,
     /// `PROFFER_MIN_HEALTHY`: how long a new instance must be healthy before it counts.
     pub min_healthy_ms: u64,
+    /// `PROFFER_BLUE_GREEN`: all new instances start, and the deployment waits for promotion before any old one stops.
+    pub blue_green: bool,
 }
 
 impl DeployPolicy {
-    pub(crate) const LABELS: [&str; 4] =
-        ["PROFFER_PROGRESS_DEADLINE", "PROFFER_AUTO_REVERT", "PROFFER_CANARY", "PROFFER_MIN_HEALTHY"];
+    pub(crate) const LABELS: [&str; 5] = [
+        "PROFFER_PROGRESS_DEADLINE",
+        "PROFFER_AUTO_REVERT",
+        "PROFFER_CANARY",
+        "PROFFER_MIN_HEALTHY",
+        "PROFFER_BLUE_GREEN",
+    ];
 
     /// The policy, and a problem for each label that was skipped because it is malformed.
     pub(crate) fn parse(labels: &Labels) -> (Self, Vec<Problem>) {
@@ -88,17 +95,23 @@ impl DeployPolicy {
             }
             value
         };
+        let flag: fn(&str) -> Option<u64> = |text| text.to_lowercase().parse::<bool>().ok().map(u64::from);
         let policy = Self {
             progress_deadline_ms: read(0, "a duration such as 10m", |text| {
                 duration_ms(text).filter(|ms| *ms > 0)
             }),
-            auto_revert: read(1, "true or false", |text| {
-                text.to_lowercase().parse::<bool>().ok().map(u64::from)
-            }) == Some(1),
+            auto_revert: read(1, "true or false", flag) == Some(1),
             canary: read(2, "a number of instances", |text| text.parse::<u16>().ok().map(u64::from))
                 .unwrap_or(0) as u32,
             min_healthy_ms: read(3, "a duration such as 10s", duration_ms).unwrap_or(0),
+            blue_green: read(4, "true or false", flag) == Some(1),
         };
+        if (policy.canary > 0 || policy.blue_green) && crate::validate::is_single_instance(labels) {
+            problems.push(Problem::new(
+                format!("/labels/{}", Self::LABELS[if policy.blue_green { 4 } else { 2 }]),
+                "starts a second instance, which the label MARATHON_SINGLE_INSTANCE_APP forbids",
+            ));
+        }
         (policy, problems)
     }
 }

@@ -186,7 +186,8 @@ impl<'a> Explainer<'a> {
                     "Waiting for offers for {wanted}. {} has room, but its resources have not been offered yet.",
                     agent.host
                 );
-                let help = "if this lasts, what `proffer explain` reports for the framework marathon";
+                let help =
+                    "if this lasts, what `proffer framework explain` reports for the framework marathon";
                 return because(Cause::NoOffers, message, since, Some(help.into()));
             }
         };

@@ -236,6 +236,7 @@ fn docker_parameters_and_deployment_labels_are_parsed() {
 
     let labels = json!({"PROFFER_PROGRESS_DEADLINE": "1m30s", "PROFFER_AUTO_REVERT": true, "PROFFER_CANARY": 2, "PROFFER_MIN_HEALTHY": "10"});
     let expected = DeployPolicy {
+        blue_green: false,
         progress_deadline_ms: Some(90_000),
         auto_revert: true,
         canary: 2,
