@@ -162,6 +162,8 @@ steps! {
     RootFile = 68, "place file";
     /// A volume.
     RootMount = 69, "place mount";
+    /// A graft. Its error number needs [`graft_failure`](crate::graft_failure).
+    Graft = 70, "mount";
 }
 
 impl fmt::Display for Step {

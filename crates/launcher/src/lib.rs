@@ -21,7 +21,7 @@
 //! | CVE-2016-9962 | a process that enters a container is undumpable and has closed its descriptors before: `child.rs`, `join.rs` |
 //! | CVE-2019-5736, CVE-2019-0204 | the supervisor runs from a read-only mount: `reexec.rs` |
 //! | CVE-2019-16884, CVE-2019-19921, CVE-2023-27561, CVE-2023-28642 | a new /proc, mounted on a directory of ours and moved into an image by descriptor: `view.rs` |
-//! | CVE-2021-30465, CVE-2024-45310 | mounts are moved by descriptor, onto directories that no task can change: `view.rs`, `root/volumes.rs` |
+//! | CVE-2021-30465, CVE-2024-45310 | mounts are moved by descriptor, onto directories that no task can change: `view.rs`, `root/volumes.rs`, `graft.rs` |
 //! | CVE-2018-15664, CVE-2019-14271 | the links of an image are followed within it, one name at a time, before anything runs: `root/place.rs` |
 //! | CVE-2021-43784 | no message to parse: the child reads a copy of its parent's memory: `request.rs` |
 //! | CVE-2022-29162 | no capability is inheritable, and no_new_privs is set: `child.rs` |
@@ -45,6 +45,7 @@ mod child;
 mod confine;
 mod container;
 mod error;
+mod graft;
 pub mod heap;
 mod hold;
 mod image_user;
@@ -72,13 +73,14 @@ pub use build_id::build_id;
 pub use confine::{close_descriptors, give_up_rights};
 pub use container::{Container, Event, Signalled};
 pub use error::{Error, Step};
+pub use graft::{GRAFTS_MAX, Graft, Missing, SHADOW_ENTRIES_MAX, graft_failure, is_graft_target};
 pub use image_user::{User, UserError};
 pub use join::{Joined, join, reap_dropped};
 pub use network::loopback_network;
 pub use reexec::execute_read_only;
 pub use request::{
-    Call, EXECUTOR_PATH, GROUP_PATH, Isolation, Limit, MOUNTS_MAX, Mount, Request, SANDBOX_PATH, Sandbox,
-    WindowSize,
+    Call, EXECUTOR_PATH, GROUP_PATH, INHERITED_MAX, Isolation, Limit, MOUNTS_MAX, Mount, Request,
+    SANDBOX_PATH, Sandbox, WindowSize,
 };
 pub use root::{LAYERS_MAX, RootDir, RootFile, RootMount, RootSource, RootSpec, RootUpper, Roots};
 pub use spawn::{drop_bounding_set, spawn};

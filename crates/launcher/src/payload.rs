@@ -60,14 +60,21 @@ pub(crate) fn exec(plan: &Plan) -> Result<(), Failed> {
         // SAFETY: integers only.
         step(Step::Chdir, check_int(unsafe { libc::fchdir(plan.sandbox) }))?;
     }
+    // SAFETY: the array was copied with this length.
+    let inherited = unsafe { std::slice::from_raw_parts(plan.inherited, plan.inherited_count) };
+    for (target, &fd) in (3..).zip(inherited) {
+        // SAFETY: integers only. Every source is above every target.
+        step(Step::Stdio, check_int(unsafe { libc::dup2(fd, target) }))?;
+    }
+    let first = 3 + inherited.len() as u32;
     // Before the chdir, so that a working directory of /proc/self/fd/N leads nowhere (CVE-2024-21626). A program that is not a child
     // of init keeps its status socket, which is closed by the execve.
     let status = plan.status as u32;
     if plan.join >= 0 || plan.no_init {
-        step(Step::CloseRange, sys::close_range(3, status - 1))?;
+        step(Step::CloseRange, sys::close_range(first, status - 1))?;
         step(Step::CloseRange, sys::close_range(status + 1, u32::MAX))?;
     } else {
-        step(Step::CloseRange, sys::close_range(3, u32::MAX))?;
+        step(Step::CloseRange, sys::close_range(first, u32::MAX))?;
     }
     if !plan.working_directory.is_null() {
         // SAFETY: a C string of the arena.

@@ -10,6 +10,7 @@ use crate::capabilities;
 use crate::cgroups::CgroupMount;
 use crate::container::Container;
 use crate::error::{Error, Step};
+use crate::graft::{GRAFTS_MAX, Graft, Missing, is_graft_target};
 use crate::seccomp::{self, Profile, Program};
 use crate::sys;
 use crate::template::Template;
@@ -29,8 +30,11 @@ const MOUNT_TARGETS: [&str; 3] = [GROUP_PATH, EXECUTOR_PATH, SHM_PATH];
 /// The most mounts of one container.
 pub const MOUNTS_MAX: usize = MOUNT_TARGETS.len();
 
-/// The longest of [`Plan::open_to_all`], with its NUL and rounding.
-const OPEN_TO_ALL_MAX: usize = 64;
+/// The most descriptors that a program inherits besides its standard streams.
+pub const INHERITED_MAX: usize = 16;
+
+/// The longest of [`Plan::open_to_all`] and [`Plan::shm_options`], with its NUL and rounding.
+const OPEN_TO_ALL_MAX: usize = 96;
 
 /// The last real-time signal.
 const SIGNAL_MAX: i32 = 64;
@@ -164,6 +168,12 @@ pub struct Request<'a> {
     /// The program is PID 1 itself, and alone gets the stop signal; [`Isolation::Linux`] only. If it changes its user, the
     /// kernel no longer kills it when this process dies: the caller's caller must then kill its cgroup.
     pub no_init: bool,
+    /// Attached in this order when all other mounts are in place; [`Isolation::Linux`] only.
+    pub grafts: &'a [Graft<'a>],
+    /// The size of its own /dev/shm in bytes; 0 for the kernel's default.
+    pub shm_bytes: u64,
+    /// The program has these as descriptors 3, 4 and so on. Not for one that joins a container.
+    pub inherited: &'a [BorrowedFd<'a>],
 }
 
 impl<'a> Request<'a> {
@@ -196,6 +206,9 @@ impl<'a> Request<'a> {
             hold: false,
             stop_signal: None,
             no_init: false,
+            grafts: &[],
+            shm_bytes: 0,
+            inherited: &[],
         }
     }
 }
@@ -213,6 +226,14 @@ pub(crate) struct ExecFailure {
 pub(crate) struct Placed {
     pub(crate) fd: i32,
     pub(crate) target: *const c_char,
+}
+
+/// A [`Graft`] in the arena.
+#[derive(Clone, Copy)]
+pub(crate) struct GraftPlaced {
+    pub(crate) fd: i32,
+    pub(crate) target: *const c_char,
+    pub(crate) missing: Missing,
 }
 
 /// A cgroup file system and where it goes.
@@ -255,6 +276,13 @@ pub(crate) struct Plan {
     pub(crate) owner: u32,
     /// Options of a tmpfs that everyone may write to.
     pub(crate) open_to_all: *const c_char,
+    /// The same with the size of /dev/shm.
+    pub(crate) shm_options: *const c_char,
+    pub(crate) grafts: *const GraftPlaced,
+    pub(crate) graft_count: usize,
+    /// Descriptors for the program. They and `status` are above all the numbers that they will get.
+    pub(crate) inherited: *const i32,
+    pub(crate) inherited_count: usize,
     pub(crate) root: i32,
     pub(crate) network: i32,
     pub(crate) user_namespace: i32,
@@ -317,6 +345,8 @@ pub(crate) struct Extra<'a> {
     pub(crate) sandbox: Option<i32>,
     /// Detached mounts, in the request's order.
     pub(crate) mounts: Vec<i32>,
+    /// Copies of the request's, as [`Plan::inherited`] needs them.
+    pub(crate) inherited: Vec<i32>,
     pub(crate) join: Option<i32>,
     pub(crate) call: Option<Call<'a>>,
     pub(crate) capabilities: capabilities::Set,
@@ -346,7 +376,9 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
         |fd: Option<BorrowedFd<'_>>| fd.filter(|_| template >= 0).map_or(-1, |fd| fd.as_raw_fd());
     let [tmp, root, network] = [request.tmp, request.root, request.network].map(of_container);
     let own = [extra.status, parent, template, sandbox, tmp, root, network, user_namespace, share, join];
-    let keep = kept(own.into_iter().chain(extra.mounts.iter().copied()).chain(stdio));
+    let grafted = request.grafts.iter().map(|graft| graft.mount.as_raw_fd());
+    let given = extra.mounts.iter().chain(&extra.inherited).copied().chain(grafted);
+    let keep = kept(own.into_iter().chain(given).chain(stdio));
     if keep.iter().any(|&fd| fd < 3) {
         return Err(invalid("a descriptor below 3"));
     }
@@ -373,6 +405,12 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
     for (&fd, mount) in extra.mounts.iter().zip(request.mounts) {
         mounts.push(Placed { fd, target: arena.c_string(mount.target.as_bytes()) });
     }
+    let grafts = request.grafts.iter().map(|graft| GraftPlaced {
+        fd: graft.mount.as_raw_fd(),
+        target: arena.c_string(graft.target.as_bytes()),
+        missing: graft.missing,
+    });
+    let grafts = grafts.collect::<Vec<_>>();
     let cgroups = cgroup_mounts.iter().map(|mount| CgroupPlaced {
         kind: arena.c_string(mount.kind.as_bytes()),
         target: arena.c_string(mount.target.as_bytes()),
@@ -395,6 +433,10 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
     let own_users = request.user_namespace.filter(|_| root >= 0);
     let owner = own_users.map_or(0, |users| users.range().first);
     let open_to_all = format!("mode=1777,uid={owner},gid={owner}");
+    let shm_options = match request.shm_bytes {
+        0 => open_to_all.clone(),
+        bytes => format!("{open_to_all},size={bytes}"),
+    };
     let input = extra.call.map_or(&[][..], |call| call.input);
     let groups: Vec<i32> = request.cgroup_procs.iter().map(AsRawFd::as_raw_fd).collect();
     // SAFETY: geteuid cannot fail.
@@ -421,6 +463,11 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
         tmp,
         owner,
         open_to_all: arena.c_string(open_to_all.as_bytes()),
+        shm_options: arena.c_string(shm_options.as_bytes()),
+        grafts: arena.copy(&grafts),
+        graft_count: grafts.len(),
+        inherited: arena.copy(&extra.inherited),
+        inherited_count: extra.inherited.len(),
         root,
         network,
         user_namespace,
@@ -494,12 +541,19 @@ fn check(request: &Request<'_>, extra: &Extra<'_>) -> Result<(), Error> {
         request.root.is_some(),
         request.network.is_some(),
         request.no_init,
+        !request.grafts.is_empty(),
     ];
     if plain && of_linux.contains(&true) {
         return Err(invalid("a plain process has no namespaces"));
     }
     if extra.join.is_some() && (!request.mounts.is_empty() || request.share.is_some()) {
         return Err(invalid("what joins a container takes it as it is"));
+    }
+    if request.grafts.len() > GRAFTS_MAX || request.inherited.len() > INHERITED_MAX {
+        return Err(invalid("too many mounts or inherited descriptors"));
+    }
+    if let Some(graft) = request.grafts.iter().find(|graft| !is_graft_target(graft.target)) {
+        return Err(invalid(format!("nothing can be mounted at {:?}", graft.target)));
     }
     for (index, mount) in request.mounts.iter().enumerate() {
         if !MOUNT_TARGETS.contains(&mount.target)
@@ -637,6 +691,7 @@ fn arena_size(
     // Each piece is aligned to 16 and each text has a NUL: 32 over its length covers both.
     let texts = request.argv.iter().chain(request.env).chain(programs).map(String::as_str);
     let texts = texts.chain(request.mounts.iter().map(|mount| mount.target));
+    let texts = texts.chain(request.grafts.iter().map(|graft| graft.target));
     let text_bytes: usize = texts.map(|text| text.len() + 32).sum();
     let pointers =
         (request.argv.len() + request.env.len() + programs.len() + 3) * size_of::<usize>() + 3 * 16;
@@ -644,7 +699,9 @@ fn arena_size(
         .iter()
         .map(|filter| filter.len() * size_of::<libc::sock_filter>() + size_of::<libc::sock_fprog>() + 32)
         .sum();
-    let mounts = request.mounts.len() * (size_of::<Placed>() + size_of::<i32>());
+    let mounts = request.mounts.len() * (size_of::<Placed>() + size_of::<i32>())
+        + request.grafts.len() * (size_of::<GraftPlaced>() + size_of::<i32>())
+        + 2 * extra.inherited.len() * size_of::<i32>();
     let fixed = size_of::<Plan>()
         + PAYLOAD_STACK
         + limits * size_of::<(u32, libc::rlimit64)>()
@@ -652,8 +709,8 @@ fn arena_size(
         // Of `keep` without the mounts, and the rounding of every array.
         + 13 * size_of::<i32>()
         + (request.cgroup_procs.len() + request.groups.len()) * size_of::<i32>()
-        + 13 * 16
-        + OPEN_TO_ALL_MAX;
+        + 15 * 16
+        + 2 * OPEN_TO_ALL_MAX;
     let input = extra.call.map_or(0, |call| call.input.len());
     let paths = request.working_directory.len() + SANDBOX_PATH.len() + request.hostname.len() + 3 * 32;
     text_bytes + pointers + filter_bytes + mounts + fixed + input + paths

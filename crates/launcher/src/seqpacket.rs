@@ -18,7 +18,7 @@ use nix::sys::socket::{
 /// The largest datagram, in bytes.
 pub const DATAGRAM_MAX: usize = 256 * 1024;
 /// The most descriptors in one datagram.
-pub const DESCRIPTORS_MAX: usize = 16;
+pub const DESCRIPTORS_MAX: usize = 192;
 /// The longest path that fits a socket address, its NUL not counted.
 const ADDRESS_MAX: usize = 107;
 

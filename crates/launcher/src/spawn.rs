@@ -2,7 +2,7 @@
 
 use std::ffi::c_int;
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 
@@ -10,7 +10,7 @@ use crate::capabilities;
 use crate::child;
 use crate::container::Container;
 use crate::error::{Error, Step};
-use crate::request::{Extra, Isolation, Plan, Prepared, Request, Sandbox, prepare};
+use crate::request::{Extra, INHERITED_MAX, Isolation, Plan, Prepared, Request, Sandbox, prepare};
 use crate::sys::{self, CloneArgs, Errno};
 use crate::user_namespace::{UserNamespace, detached_mount};
 
@@ -26,6 +26,17 @@ pub fn drop_bounding_set() -> Result<(), Error> {
 /// The calling thread must live as long as the container: the kernel kills init when the thread ends.
 pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
     let (own, childs) = status_socket()?;
+    // Out of the way of the numbers that the inherited descriptors will get.
+    let raise = |fd: BorrowedFd<'_>| {
+        let raised = rustix::io::fcntl_dupfd_cloexec(fd, 4 + INHERITED_MAX as RawFd);
+        raised.map_err(|errno| Error::new(Step::Stdio, errno.raw_os_error()))
+    };
+    let childs = if request.inherited.is_empty() {
+        childs
+    } else {
+        raise(childs.as_fd()).inspect(|_| drop(childs))?
+    };
+    let inherited = request.inherited.iter().copied().map(raise).collect::<Result<Vec<_>, _>>()?;
     let parent = own_pidfd()?;
     let linux = matches!(request.isolation, Isolation::Linux(_));
     // Mounts that are made here. They are dropped after the clone, when the child has copies.
@@ -45,6 +56,7 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
         parent: Some(parent.as_raw_fd()),
         sandbox,
         mounts,
+        inherited: inherited.iter().map(AsRawFd::as_raw_fd).collect(),
         capabilities: if request.uid == 0 { root_capabilities(request) } else { capabilities::NONE },
         ..Extra::default()
     };

@@ -11,6 +11,7 @@ use std::os::fd::RawFd;
 use crate::bare;
 use crate::child::{Failed, step};
 use crate::error::Step;
+use crate::graft;
 use crate::request::{CgroupPlaced, Placed, Plan};
 use crate::sys::{self, Errno, check_int};
 
@@ -45,19 +46,20 @@ pub(crate) fn enter(plan: &Plan) -> Result<(), Failed> {
     step(Step::MountProc, proc)?;
     step(Step::MaskProc, mask_proc(plan))?;
     let open = libc::MS_NOSUID | libc::MS_NODEV;
-    // SAFETY: a C string of the arena.
-    let options = unsafe { CStr::from_ptr(plan.open_to_all) };
-    let tmpfs = |path, flags| sys::mount(Some(c"tmpfs"), path, Some(c"tmpfs"), flags, Some(options));
+    let tmpfs = |path, flags, options| {
+        // SAFETY: a C string of the arena.
+        sys::mount(Some(c"tmpfs"), path, Some(c"tmpfs"), flags, Some(unsafe { CStr::from_ptr(options) }))
+    };
     if tmp >= 0 {
         step(Step::MountTmp, sys::move_mount(tmp, c"/tmp"))?;
         step(Step::CloseRange, sys::close(tmp))?;
     } else if plan.root < 0 {
-        step(Step::MountTmp, tmpfs(c"/tmp", open))?;
+        step(Step::MountTmp, tmpfs(c"/tmp", open, plan.open_to_all))?;
     }
     if shared >= 0 {
         step(Step::MountShm, sys::move_mount(shared, c"/dev/shm"))?;
     } else {
-        step(Step::MountShm, tmpfs(c"/dev/shm", quiet))?;
+        step(Step::MountShm, tmpfs(c"/dev/shm", quiet, plan.shm_options))?;
     }
     // The kernel allows 3,072 terminals for all instances of devpts together, apart from the host's.
     let options = c"newinstance,ptmxmode=0666,mode=0620,max=64";
@@ -84,7 +86,11 @@ pub(crate) fn enter(plan: &Plan) -> Result<(), Failed> {
         let mounted = sys::mount(Some(kind), target, Some(kind), quiet | libc::MS_RDONLY, Some(options));
         step(Step::MountCgroup, mounted)?;
     }
-    if plan.root >= 0 { enter_root(plan.root, plan.tmp >= 0) } else { Ok(()) }
+    if plan.root >= 0 {
+        enter_root(plan.root, plan.tmp >= 0)?;
+    }
+    // SAFETY: the array was copied with this length.
+    graft::attach_all(unsafe { std::slice::from_raw_parts(plan.grafts, plan.graft_count) })
 }
 
 /// Makes a detached mount the root, with what was mounted before moved into it.

@@ -11,6 +11,7 @@ use super::stage::Stage;
 use super::usual::Usual;
 use super::{Job, RootDir, RootFile, RootMount, Upper, at, overlay, place, volumes};
 use crate::error::{Error, Step};
+use crate::user_namespace::IdRange;
 
 pub(super) struct Maker {
     stage: Stage,
@@ -22,6 +23,18 @@ impl Maker {
     /// With the place of all layers, as the host calls it.
     pub(super) fn new(stage: Stage, images: PathBuf) -> Self {
         Maker { stage, usual: Usual::new(&images), images: Images::new(images) }
+    }
+
+    pub(super) fn detach(
+        &mut self,
+        mounts: Vec<RootMount>,
+        ids: Option<IdRange>,
+    ) -> Result<Vec<OwnedFd>, Error> {
+        let users = self.stage.users(ids)?;
+        let one = |RootMount { target, source, read_only }| {
+            volumes::detached(source, read_only, users).map_err(at(Step::RootMount, &target))
+        };
+        mounts.into_iter().map(one).collect()
     }
 
     pub(super) fn make(&mut self, job: Job) -> Result<OwnedFd, Error> {

@@ -126,12 +126,14 @@ pub enum RootSource {
         /// What is in it from the start, by paths below it.
         files: Vec<RootFile>,
     },
+    /// One file in memory, likewise. Its path is not used.
+    File(RootFile),
 }
 
 /// The maker of roots. May be shared by threads, which then wait for each other.
 #[derive(Debug)]
 pub struct Roots {
-    jobs: Sender<(Job, Done)>,
+    jobs: Sender<Work>,
     launches: PathBuf,
     /// The mount on which they are.
     launches_mount: u64,
@@ -148,8 +150,8 @@ struct Job {
     dirs: Vec<RootDir>,
 }
 
-/// Takes a finished root.
-type Done = Box<dyn FnOnce(Result<OwnedFd, Error>) + Send>;
+/// What the thread is asked to do.
+type Work = Box<dyn FnOnce(&mut Maker) + Send>;
 
 /// Where the upper directory is made.
 struct Upper {
@@ -218,19 +220,23 @@ impl Roots {
     /// Makes a root and gives it to `done`, which must not wait for anything. It is dropped unheard if the thread has ended.
     pub fn make_then(&self, spec: RootSpec, done: impl FnOnce(Result<OwnedFd, Error>) + Send + 'static) {
         match self.job(spec) {
-            Ok(job) => drop(self.jobs.send((job, Box::new(done)))),
+            Ok(job) => drop(self.jobs.send(Box::new(move |maker| done(maker.make(job))))),
             Err(error) => done(Err(error)),
         }
+    }
+
+    /// Makes a detached mount of each source, for a [`Graft`](crate::Graft) of a container with the range `ids`.
+    pub fn detach(&self, mut mounts: Vec<RootMount>, ids: Option<IdRange>) -> Result<Vec<OwnedFd>, Error> {
+        clone_sources(&mut mounts)?;
+        let (answer, made) = sync_channel(1);
+        drop(self.jobs.send(Box::new(move |maker| drop(answer.send(maker.detach(mounts, ids))))));
+        made.recv().unwrap_or_else(|_| Err(ended()))
     }
 
     fn job(&self, spec: RootSpec) -> Result<Job, Error> {
         let RootSpec { layers, upper, ids, usual, files, mut mounts, dirs } = spec;
         let upper = upper.map(|upper| self.open_upper(upper)).transpose()?;
-        for mount in &mut mounts {
-            if let RootSource::Path(path) = &mut mount.source {
-                *path = clone_tree(path).map_err(at(Step::RootMount, &mount.target))?;
-            }
-        }
+        clone_sources(&mut mounts)?;
         Ok(Job { layers, upper, ids, usual, files, mounts, dirs })
     }
 
@@ -251,10 +257,20 @@ impl Roots {
     }
 }
 
-fn serve(mut maker: Maker, jobs: &Receiver<(Job, Done)>) {
-    for (job, done) in jobs {
-        done(maker.make(job));
+fn serve(mut maker: Maker, jobs: &Receiver<Work>) {
+    for work in jobs {
+        work(&mut maker);
     }
+}
+
+/// Must be done in the host's mount namespace, to which the paths belong.
+fn clone_sources(mounts: &mut [RootMount]) -> Result<(), Error> {
+    for mount in mounts {
+        if let RootSource::Path(path) = &mut mount.source {
+            *path = clone_tree(path).map_err(at(Step::RootMount, &mount.target))?;
+        }
+    }
+    Ok(())
 }
 
 /// Makes the layer that lies over all others. So every root has these as directories, whatever an image has there.

@@ -30,6 +30,7 @@ const STRANGERS_MAX: Duration = Duration::from_secs(2);
 pub(super) fn end(source: &RootSource) -> Result<End, Errno> {
     match source {
         RootSource::Memory { .. } => Ok(End::Directory),
+        RootSource::File(_) => Ok(End::File),
         RootSource::Path(mount) | RootSource::Mount(mount) => {
             let kind = FileType::from_raw_mode(fstat(mount)?.st_mode);
             Ok(if kind == FileType::Directory { End::Directory } else { End::File })
@@ -72,7 +73,11 @@ impl Drop for Attached {
     }
 }
 
-fn detached(source: RootSource, read_only: bool, users: Option<&UserNamespace>) -> Result<OwnedFd, Errno> {
+pub(super) fn detached(
+    source: RootSource,
+    read_only: bool,
+    users: Option<&UserNamespace>,
+) -> Result<OwnedFd, Errno> {
     let read_only = if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
     let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | read_only;
     let set = |mount: OwnedFd, recursive, users: Option<&UserNamespace>| {
@@ -89,7 +94,20 @@ fn detached(source: RootSource, read_only: bool, users: Option<&UserNamespace>) 
         RootSource::Path(mount) => set(mount, true, users),
         RootSource::Mount(mount) => set(mount, true, None),
         RootSource::Memory { bytes, mode, files } => set(memory(bytes, mode, &files, users)?, false, None),
+        RootSource::File(file) => set(memory_file(file, users)?, false, None),
     }
+}
+
+/// The only file of a tmpfs, as a mount of its own.
+fn memory_file(file: RootFile, users: Option<&UserNamespace>) -> Result<OwnedFd, Errno> {
+    const NAME: &str = "file";
+    // A size of 0 would mean no limit.
+    let bytes = file.bytes.len() as u64 + 1;
+    let tmpfs = memory(bytes, 0o700, &[RootFile { path: NAME.into(), ..file }], users)?;
+    // The kernel clones nothing from a detached mount (until Linux 6.15).
+    move_mount(&tmpfs, c"", CWD, PLACE, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+    let _attached = Attached;
+    super::clone_mount(&tmpfs, NAME)
 }
 
 /// A tmpfs. It belongs to the container's users by their numbers on the host, because not every kernel can show its files
