@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use proffer_wire::common::v1 as common;
 use proffer_wire::supervisor::v1::{Check, CheckKind, CheckResult, check};
 
 use crate::probe::Probe;
@@ -33,6 +34,8 @@ pub(crate) struct Watch {
     stopped: bool,
     /// What was told last.
     pub(crate) last: Option<CheckResult>,
+    /// Its own state, once it has had a result.
+    detail: Option<common::CheckResult>,
 }
 
 /// What a result means.
@@ -42,6 +45,8 @@ pub(crate) struct Outcome {
     pub(crate) tell: Option<CheckResult>,
     /// The launch is to be ended.
     pub(crate) kill: bool,
+    /// It is not ignored, as a failure within the grace period is.
+    pub(crate) counts: bool,
 }
 
 impl Watch {
@@ -57,9 +62,10 @@ impl Watch {
         if check.interval_ms == 0 || check.timeout_ms == 0 {
             return Err(format!("{what} has no interval or no timeout"));
         }
-        if kind == CheckKind::Health && check.failures == 0 {
-            return Err(format!("{what} ends the task after no failure at all"));
-        }
+        let other_address = match check.other_address.as_str() {
+            "" => None,
+            text => Some(text.parse().map_err(|_| format!("{what} goes to {text:?}, which is no address"))?),
+        };
         let port = |port: u32| match u16::try_from(port) {
             Ok(port) if port > 0 => Ok(port),
             _ => Err(format!("{what} goes to port {port}")),
@@ -78,7 +84,7 @@ impl Watch {
                 if !http.path.starts_with('/') || !plain || http.path.len() > PATH_MAX {
                     return Err(format!("{what} asks for {:?}, which is no path", http.path));
                 }
-                Probe::http(port(http.port)?, &http.path, &good)
+                Probe::http(port(http.port)?, &http.path, &good).over_tls(check.tls)
             }
             Some(check::Probe::Grpc(grpc)) if grpc.service.len() <= SERVICE_MAX => {
                 Probe::grpc(port(grpc.port)?, &grpc.service)
@@ -91,7 +97,7 @@ impl Watch {
         Ok(Watch {
             launch_id,
             kind,
-            probe,
+            probe: probe.or_at(other_address),
             good_exits,
             delay: Duration::from_millis(check.delay_ms),
             interval: Duration::from_millis(check.interval_ms),
@@ -105,6 +111,7 @@ impl Watch {
             failed: 0,
             stopped: false,
             last: None,
+            detail: None,
         })
     }
 
@@ -155,10 +162,27 @@ impl Watch {
                     return Outcome::default();
                 }
                 self.failed = self.failed.saturating_add(1);
-                let tell = (health || was_ok != Some(false)).then(|| self.result(false, message));
-                self.told(tell, health && self.failed >= self.failures)
+                let kill = health && self.failures > 0 && self.failed >= self.failures;
+                // Each report becomes an entry of the masters' log, and a check that never kills may fail for ever.
+                let is_news = health && (kill || self.failed < 4 || self.failed.is_power_of_two());
+                let tell = (is_news || was_ok != Some(false)).then(|| self.result(false, message));
+                self.told(tell, kill)
             }
         }
+    }
+
+    /// Notes a result that counts, after [`over`](Self::over). Returns whether its code differs from the one before.
+    pub(crate) fn note(&mut self, failure: Option<String>, code: Option<u32>, unix_ms: u64) -> bool {
+        let detail = self.detail.get_or_insert_default();
+        (detail.passing, detail.consecutive_failures) = (failure.is_none(), self.failed);
+        match failure {
+            Some(cause) => (detail.last_failure, detail.last_failure_ms) = (cause, Some(unix_ms)),
+            None => {
+                detail.first_success_ms.get_or_insert(unix_ms);
+                detail.last_success_ms = Some(unix_ms);
+            }
+        }
+        std::mem::replace(&mut detail.code, code) != code
     }
 
     fn result(&self, ok: bool, message: String) -> CheckResult {
@@ -177,7 +201,7 @@ impl Watch {
         if tell.is_some() {
             self.last.clone_from(&tell);
         }
-        Outcome { tell, kill }
+        Outcome { tell, kill, counts: true }
     }
 }
 
@@ -194,7 +218,32 @@ pub(crate) fn results(watches: &[Watch]) -> Vec<CheckResult> {
         let failed = last().flatten().find(|last| !last.ok);
         failed.or_else(|| last().collect::<Option<Vec<_>>>()?.first().copied()).cloned()
     };
-    [CheckKind::Health, CheckKind::Readiness].into_iter().filter_map(of).collect()
+    let mut results: Vec<_> = [CheckKind::Health, CheckKind::Readiness].into_iter().filter_map(of).collect();
+    let report = report(watches);
+    results.iter_mut().for_each(|result| result.details.clone_from(&report.details));
+    if results.is_empty() && !report.details.is_empty() {
+        results.push(report);
+    }
+    results
+}
+
+/// A message with the state of each check of a launch, and nothing else.
+pub(crate) fn report(watches: &[Watch]) -> CheckResult {
+    let detail = |(at, watch): (usize, &Watch)| {
+        let kind = match watch.kind {
+            CheckKind::Health => common::CheckKind::Health,
+            CheckKind::Readiness => common::CheckKind::Readiness,
+            CheckKind::Report | CheckKind::Unspecified => common::CheckKind::Report,
+        };
+        let index = watches[..at].iter().filter(|other| other.kind == watch.kind).count() as u32;
+        Some(common::CheckResult { kind: kind.into(), index, ..watch.detail.clone()? })
+    };
+    CheckResult {
+        launch_id: watches.first().map_or(0, |watch| watch.launch_id),
+        kind: CheckKind::Report.into(),
+        details: watches.iter().enumerate().filter_map(detail).collect(),
+        ..CheckResult::default()
+    }
 }
 
 #[cfg(test)]
@@ -269,6 +318,18 @@ mod tests {
     }
 
     #[test]
+    fn a_check_that_never_kills_reports_less_and_less_often() {
+        let zero = Instant::now();
+        let never = Check { failures: 0, grace_ms: 0, ..check(CheckKind::Health) };
+        let mut watch = Watch::parse(7, &never).expect("good");
+        watch.start(zero);
+        let outcomes: Vec<_> = (0..40).map(|_| failed(&mut watch, zero)).collect();
+        assert!(outcomes.iter().all(|(_, kill)| !kill));
+        let told: Vec<u32> = outcomes.iter().filter_map(|(told, _)| told.map(|(_, count)| count)).collect();
+        assert_eq!(told, [1, 2, 3, 4, 8, 16, 32]);
+    }
+
+    #[test]
     fn readiness_tells_changes_and_ends_nothing() {
         let zero = Instant::now();
         let mut watch = Watch::parse(7, &check(CheckKind::Readiness)).expect("good");
@@ -293,7 +354,7 @@ mod tests {
         refused(&|check| check.kind = 0, "kind");
         refused(&|check| check.interval_ms = 0, "interval");
         refused(&|check| check.timeout_ms = 0, "timeout");
-        refused(&|check| check.failures = 0, "no failure");
+        refused(&|check| check.other_address = "node".into(), "no address");
         refused(&|check| check.probe = None, "nothing");
         refused(
             &|check| check.probe = Some(check::Probe::Command(check::Command { argv: vec![] })),

@@ -11,7 +11,7 @@ use proffer_launcher::{self as launcher, Call, Event, Joined, Sandbox, WindowSiz
 use proffer_wire::supervisor::v1::to_agent::Message;
 use proffer_wire::supervisor::v1::{self as pb, ExecExited, ExecFailed, ExecSignal, ExecStarted, KillCause};
 
-use crate::checks::is_told;
+use crate::checks::{is_told, report};
 use crate::launch::{Launch, State};
 use crate::poller::Token;
 use crate::probe::{self, Probe};
@@ -155,7 +155,8 @@ impl Supervisor {
             What::Try(one) if one.late => {}
             What::Try(one) => {
                 let index = one.index;
-                self.on_tried(launch, index, one.result(status), Instant::now());
+                let (result, code) = one.result(status);
+                self.on_tried(launch, index, result, code, Instant::now());
             }
             What::Exec(exec) if exec.failed => {}
             What::Exec(Exec { id: exec_id, connection, .. }) => {
@@ -222,7 +223,7 @@ impl Supervisor {
                     }
                 }
                 let text = format!("no response within {} ms", timeout.as_millis());
-                self.on_tried(id, index, Err(text), now);
+                self.on_tried(id, index, Err(text), None, now);
             } else if watch.next.is_some_and(|next| next <= now) {
                 match self.begin_try(id, index) {
                     Ok(serial) => {
@@ -231,7 +232,7 @@ impl Supervisor {
                             watch.begun(serial, now);
                         }
                     }
-                    Err(why) => self.on_tried(id, index, Err(why), now),
+                    Err(why) => self.on_tried(id, index, Err(why), None, now),
                 }
             }
         }
@@ -278,17 +279,30 @@ impl Supervisor {
         self.watch_inside(id, joined, What::Try(Try { index, good, answer, failed: None, late: false }))
     }
 
-    fn on_tried(&mut self, id: u64, index: usize, result: Result<(), String>, now: Instant) {
+    fn on_tried(
+        &mut self,
+        id: u64,
+        index: usize,
+        result: Result<(), String>,
+        code: Option<u32>,
+        now: Instant,
+    ) {
         let Some(launch) = self.launches.get_mut(&id) else { return };
         let Some(watch) = launch.watches.get_mut(index) else { return };
-        let outcome = watch.over(result, now);
+        let outcome = watch.over(result.clone(), now);
+        let has_new_code = outcome.counts && watch.note(result.err(), code, crate::records::unix_ms());
         let grace_ms = launch.kept.as_ref().map_or(0, |kept| kept.kill_grace_ms);
         self.rearm(id);
         let why = outcome.tell.as_ref().map(|told| {
             format!("its health check failed {} times in a row: {}", told.consecutive_failures, told.message)
         });
         let watches = self.launches.get(&id).map_or(&[][..], |launch| &launch.watches);
-        if let Some(told) = outcome.tell.filter(|told| is_told(watches, told)) {
+        if outcome.tell.is_some() || has_new_code {
+            let report = report(watches);
+            let told = match outcome.tell.filter(|told| is_told(watches, told)) {
+                Some(told) => pb::CheckResult { details: report.details, ..told },
+                None => report,
+            };
             self.tell(Message::CheckResult(told));
         }
         if outcome.kill {
@@ -301,25 +315,29 @@ impl Supervisor {
 const ANSWER_MAX: usize = 256;
 
 impl Try {
-    fn result(self, status: i32) -> Result<(), String> {
+    /// Its result, and its exit code or HTTP status.
+    fn result(self, status: i32) -> (Result<(), String>, Option<u32>) {
         if let Some(why) = self.failed {
-            return Err(why);
+            return (Err(why), None);
         }
-        let is_good = match u16::try_from(libc::WEXITSTATUS(status)) {
-            Ok(code) if libc::WIFEXITED(status) && !self.good.is_empty() => self.good.contains(&code),
+        let exit_code = u16::try_from(libc::WEXITSTATUS(status)).ok().filter(|_| libc::WIFEXITED(status));
+        let is_good = match exit_code {
+            Some(code) if !self.good.is_empty() => self.good.contains(&code),
             _ => status == 0,
         };
-        if is_good {
-            return Ok(());
-        }
+        let is_command = self.answer.is_none();
         let mut answer = vec![0; ANSWER_MAX];
         // Its writer has ended, so one read returns everything.
         let length = self.answer.and_then(|mut pipe| pipe.read(&mut answer).ok()).unwrap_or(0);
-        Err(match String::from_utf8_lossy(&answer[..length]).into_owned() {
-            text if !text.is_empty() => text,
-            _ if libc::WIFSIGNALED(status) => format!("signal {}", libc::WTERMSIG(status)),
-            _ => format!("exit code {}", libc::WEXITSTATUS(status)),
-        })
+        let text = String::from_utf8_lossy(&answer[..length]).into_owned();
+        let code = if is_command { exit_code.map(u32::from) } else { probe::http_status(&text) };
+        let result = match text {
+            _ if is_good => Ok(()),
+            text if !text.is_empty() => Err(text),
+            _ if libc::WIFSIGNALED(status) => Err(format!("signal {}", libc::WTERMSIG(status))),
+            _ => Err(format!("exit code {}", libc::WEXITSTATUS(status))),
+        };
+        (result, code)
     }
 }
 

@@ -219,6 +219,11 @@ impl Launch {
         };
         match self.said {
             Some(Said::Exited(status)) => exited(status, false),
+            // The task has chosen the path, so the node is not at fault.
+            Some(Said::SetupFailed(step @ proffer_launcher::Step::Graft, errno)) => {
+                let (index, errno) = proffer_launcher::graft_failure(errno);
+                failed(FailureKind::Exec, step.name(), errno, self.not_mounted(index, errno))
+            }
             Some(Said::SetupFailed(step, errno)) => {
                 failed(FailureKind::Setup, step.name(), errno, "the container could not be created".into())
             }
@@ -234,6 +239,22 @@ impl Launch {
             }
             None => exited(init_status, self.container.as_ref().is_none_or(Container::has_init)),
         }
+    }
+
+    fn not_mounted(&self, index: usize, errno: i32) -> String {
+        let target = self.kept.as_ref().and_then(|kept| kept.graft_targets.get(index));
+        let why = match errno {
+            libc::ELOOP => " (it leads through a symbolic link; give the path that the link points to)",
+            libc::ENOENT => " (it is in another volume, which has no mount point for it; create that first)",
+            libc::EACCES => {
+                " (it is in a directory of the node that not all users can read; choose another path)"
+            }
+            libc::E2BIG => {
+                " (it does not exist, and its directory has too many entries; choose another directory)"
+            }
+            _ => "",
+        };
+        format!("nothing can be mounted at {:?}{why}", target.map_or("", String::as_str))
     }
 
     /// An image may have chosen both, so its user has not typed them.

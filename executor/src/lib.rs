@@ -28,7 +28,9 @@ pub mod pump;
 mod pump_protocol;
 mod records;
 mod request;
+pub mod scratch;
 mod supervisor;
+mod tls;
 mod users;
 
 pub use supervisor::Supervisor;

@@ -4,7 +4,10 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use proffer_executor::config::Config;
-use proffer_executor::{daemon, keeper, pump};
+use proffer_executor::{daemon, keeper, pump, scratch};
+
+#[global_allocator]
+static ALLOCATOR: scratch::Allocator = scratch::Allocator;
 
 fn main() -> ExitCode {
     let is_called = |subcommand: &str| std::env::args_os().nth(1).is_some_and(|word| word == subcommand);

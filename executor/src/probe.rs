@@ -1,14 +1,25 @@
-//! TCP, HTTP and gRPC health checks: one connection to 127.0.0.1, from inside the container and as its user.
+//! TCP, HTTP, HTTPS and gRPC health checks: one connection to 127.0.0.1 or the task's address, from inside the container and as its user.
 //!
 //! [`try_it`] runs in a child of the supervisor that has no heap (see `proffer_launcher::heap`), so it uses only its stack
-//! and system calls. It has no timeout of its own, because the supervisor kills it when the check's time is over. The
+//! and system calls; only TLS gets [scratch memory](crate::scratch). It has no timeout of its own, because the supervisor kills it when the check's time is over. The
 //! reason for a failure goes to standard output. The supervisor prepares everything that is sent ([`Probe::input`]).
 
 use std::ffi::c_int;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType};
 
 const TCP: u8 = 1;
 const HTTP: u8 = 2;
 const GRPC: u8 = 3;
+const HTTPS: u8 = 4;
+/// An input begins with its kind, the port, and another address to try: as IPv6, all zeros for none.
+const HEAD_BYTES: usize = 19;
+/// What precedes the status on standard output, after a success too.
+const HTTP_STATUS: &str = "HTTP status";
 
 /// What is tried.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,9 +53,29 @@ impl Probe {
         Self::input(GRPC, port, &grpc_request(port, service))
     }
 
+    /// Makes an HTTP probe use TLS.
+    pub(crate) fn over_tls(mut self, tls: bool) -> Self {
+        if let (Self::Network(input), true) = (&mut self, tls) {
+            input[0] = HTTPS;
+        }
+        self
+    }
+
+    /// Makes a network probe try `address` if the loopback address refuses.
+    pub(crate) fn or_at(mut self, address: Option<IpAddr>) -> Self {
+        if let (Self::Network(input), Some(address)) = (&mut self, address) {
+            let address = match address {
+                IpAddr::V4(address) => address.to_ipv6_mapped(),
+                IpAddr::V6(address) => address,
+            };
+            input[3..HEAD_BYTES].copy_from_slice(&address.octets());
+        }
+        self
+    }
+
     fn input(kind: u8, port: u16, request: &[u8]) -> Self {
         let [high, low] = port.to_be_bytes();
-        Self::Network([&[kind, high, low], request].concat())
+        Self::Network([&[kind, high, low][..], &[0; HEAD_BYTES - 3], request].concat())
     }
 }
 
@@ -110,8 +141,15 @@ enum Failed {
 
 /// Runs the check that [`Probe::input`] describes. Returns 0 on success, else 1 with the reason on standard output.
 pub(crate) fn try_it(input: &[u8]) -> i32 {
-    match attempt(input) {
-        Ok(()) => 0,
+    // A TLS library allocates.
+    let has_memory = input.first() != Some(&HTTPS) || crate::scratch::enter();
+    match if has_memory { probe(input) } else { Err(Failed::Call("mmap", errno())) } {
+        Ok(status) => {
+            if status.is_some() {
+                say(Failed::Said(HTTP_STATUS, status));
+            }
+            0
+        }
         Err(failed) => {
             say(failed);
             1
@@ -119,27 +157,43 @@ pub(crate) fn try_it(input: &[u8]) -> i32 {
     }
 }
 
-fn attempt(input: &[u8]) -> Result<(), Failed> {
-    let Some((&[kind, high, low], request)) = input.split_first_chunk::<3>() else {
+/// The HTTP status in what [`try_it`] has written.
+pub(crate) fn http_status(output: &str) -> Option<u32> {
+    output.strip_prefix(HTTP_STATUS)?.trim().parse().ok()
+}
+
+/// Returns the HTTP status, if there is one.
+fn probe(input: &[u8]) -> Result<Option<u32>, Failed> {
+    let Some((&[kind, high, low, other @ ..], request)) = input.split_first_chunk::<HEAD_BYTES>() else {
         return Err(Failed::Said("no probe", None));
     };
-    let connection = Connection::open(u16::from_be_bytes([high, low]))?;
-    match kind {
-        TCP => Ok(()),
-        HTTP => {
-            let (&count, rest) = request.split_first().ok_or(Failed::Said("no probe", None))?;
-            let good = rest.get(..2 * usize::from(count)).unwrap_or_default();
-            connection.send(rest.get(good.len()..).unwrap_or_default())?;
-            http_answer(&connection, good)
+    let (port, other) = (u16::from_be_bytes([high, low]), Ipv6Addr::from(other));
+    let connection = match Connection::open((Ipv4Addr::LOCALHOST, port).into()) {
+        Err(Failed::Call(_, libc::ECONNREFUSED)) if !other.is_unspecified() => {
+            Connection::open((other.to_canonical(), port).into())
         }
-        _ => connection.send(request).and_then(|()| grpc_answer(&connection)),
+        opened => opened,
+    }?;
+    match kind {
+        TCP => Ok(None),
+        HTTP | HTTPS => {
+            let (&count, rest) = request.split_first().ok_or(Failed::Said("no probe", None))?;
+            let (good, request) = rest.split_at_checked(2 * usize::from(count)).unwrap_or_default();
+            let mut line = [0; 12];
+            if kind == HTTPS {
+                let failed = |error: io::Error| Failed::Said(format!("TLS: {error}").leak(), None);
+                crate::tls::exchange(connection, request, &mut line).map_err(failed)?;
+            } else {
+                connection.send(request).and_then(|()| connection.fill(&mut line))?;
+            }
+            http_answer(line, good).map(Some)
+        }
+        _ => connection.send(request).and_then(|()| grpc_answer(&connection)).map(|()| None),
     }
 }
 
-/// Reads the status line of HTTP/1.x; the rest does not matter. `good` has two bytes for each status that is a success.
-fn http_answer(connection: &Connection, good: &[u8]) -> Result<(), Failed> {
-    let mut line = [0; 12];
-    connection.fill(&mut line)?;
+/// Judges the status line of HTTP/1.x; the rest does not matter. `good` has two bytes for each status that is a success.
+fn http_answer(line: [u8; 12], good: &[u8]) -> Result<u32, Failed> {
     let code = match line {
         [b'H', b'T', b'T', b'P', b'/', b'1', b'.', _, b' ', a, b, c]
             if [a, b, c].iter().all(u8::is_ascii_digit) =>
@@ -154,7 +208,7 @@ fn http_answer(connection: &Connection, good: &[u8]) -> Result<(), Failed> {
             .chunks_exact(2)
             .any(|pair| matches!(pair, [a, b] if u32::from(*a) << 8 | u32::from(*b) == code)),
     };
-    if is_good { Ok(()) } else { Err(Failed::Said("HTTP status", Some(code))) }
+    if is_good { Ok(code) } else { Err(Failed::Said(HTTP_STATUS, Some(code))) }
 }
 
 /// Reads frames until the response message on stream 1 is complete.
@@ -231,32 +285,18 @@ fn serving(message: &[u8; 16], known: usize) -> Result<(), Failed> {
     }
 }
 
-struct Connection(c_int);
+struct Connection(OwnedFd);
 
 impl Connection {
-    fn open(port: u16) -> Result<Self, Failed> {
-        // SAFETY: the address is owned here and as long as it says.
-        unsafe {
-            let socket = libc::socket(libc::AF_INET, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0);
-            if socket < 0 {
-                return Err(Failed::Call("socket", errno()));
-            }
-            let connection = Connection(socket);
-            let address = libc::sockaddr_in {
-                sin_family: libc::AF_INET as libc::sa_family_t,
-                sin_port: port.to_be(),
-                sin_addr: libc::in_addr { s_addr: u32::from_ne_bytes([127, 0, 0, 1]) },
-                sin_zero: [0; 8],
-            };
-            let length = size_of::<libc::sockaddr_in>() as libc::socklen_t;
-            loop {
-                if libc::connect(socket, (&raw const address).cast(), length) == 0 {
-                    return Ok(connection);
-                }
-                match errno() {
-                    libc::EINTR => {}
-                    errno => return Err(Failed::Call("connect", errno)),
-                }
+    fn open(address: SocketAddr) -> Result<Self, Failed> {
+        let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+        let socket = rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)
+            .map_err(|errno| Failed::Call("socket", errno.raw_os_error()))?;
+        loop {
+            match rustix::net::connect(&socket, &address) {
+                Ok(()) => return Ok(Connection(socket)),
+                Err(Errno::INTR) => {}
+                Err(errno) => return Err(Failed::Call("connect", errno.raw_os_error())),
             }
         }
     }
@@ -264,7 +304,9 @@ impl Connection {
     fn send(&self, mut bytes: &[u8]) -> Result<(), Failed> {
         while !bytes.is_empty() {
             // SAFETY: the bytes are the caller's.
-            let sent = unsafe { libc::send(self.0, bytes.as_ptr().cast(), bytes.len(), libc::MSG_NOSIGNAL) };
+            let sent = unsafe {
+                libc::send(self.0.as_raw_fd(), bytes.as_ptr().cast(), bytes.len(), libc::MSG_NOSIGNAL)
+            };
             match usize::try_from(sent) {
                 Ok(sent) => bytes = bytes.get(sent..).unwrap_or_default(),
                 Err(_) if errno() == libc::EINTR => {}
@@ -278,7 +320,7 @@ impl Connection {
     fn fill(&self, mut buffer: &mut [u8]) -> Result<(), Failed> {
         while !buffer.is_empty() {
             // SAFETY: the buffer is the caller's.
-            let read = unsafe { libc::recv(self.0, buffer.as_mut_ptr().cast(), buffer.len(), 0) };
+            let read = unsafe { libc::recv(self.0.as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0) };
             match usize::try_from(read) {
                 Ok(0) => return Err(Failed::Said("the connection was closed without a response", None)),
                 Ok(read) => buffer = buffer.get_mut(read..).unwrap_or_default(),
@@ -302,10 +344,19 @@ impl Connection {
     }
 }
 
-impl Drop for Connection {
-    fn drop(&mut self) {
-        // SAFETY: opened here and closed once.
-        unsafe { libc::close(self.0) };
+impl io::Read for Connection {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(rustix::io::read(&self.0, buffer)?)
+    }
+}
+
+impl io::Write for Connection {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(rustix::net::send(&self.0, bytes, SendFlags::NOSIGNAL)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -370,6 +421,10 @@ mod tests {
 
     use super::*;
 
+    fn attempt(input: &[u8]) -> Result<(), Failed> {
+        probe(input).map(drop)
+    }
+
     fn input(probe: &Probe) -> &[u8] {
         match probe {
             Probe::Network(input) => input,
@@ -402,6 +457,13 @@ mod tests {
         assert_eq!(attempt(input(&Probe::tcp(port))), Ok(()));
         drop(listener);
         assert_eq!(attempt(input(&Probe::tcp(port))), Err(Failed::Call("connect", libc::ECONNREFUSED)));
+    }
+
+    #[test]
+    fn the_tasks_own_address_is_tried_after_the_loopback() {
+        let listener = TcpListener::bind("127.0.0.77:0").expect("a port");
+        let own = listener.local_addr().expect("address");
+        assert_eq!(attempt(input(&Probe::tcp(own.port()).or_at(Some(own.ip())))), Ok(()));
     }
 
     #[test]

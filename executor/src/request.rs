@@ -7,8 +7,12 @@ use std::rc::Rc;
 use nix::sys::stat::{Mode, fchmod};
 use nix::unistd::fchown;
 use proffer_launcher::seccomp::Program;
-use proffer_launcher::{self as launcher, Limit as RawLimit, Mount, Sandbox, UserNamespace, WindowSize};
-use proffer_wire::supervisor::v1::{Descriptor, Group, Isolation, Launch as Request, LimitKind, LogSettings};
+use proffer_launcher::{
+    self as launcher, Graft, Limit as RawLimit, Missing, Mount, Sandbox, UserNamespace, WindowSize,
+};
+use proffer_wire::supervisor::v1::{
+    Descriptor, Group, Isolation, Launch as Request, LimitKind, LogSettings, graft,
+};
 
 use crate::checks::Watch;
 use crate::logs::LogTo;
@@ -43,6 +47,10 @@ pub(crate) struct Checked {
     network: Option<OwnedFd>,
     pub(crate) stop_signal: Option<i32>,
     pub(crate) no_init: bool,
+    pub(crate) shm_bytes: u64,
+    /// In the order of [`Kept::graft_targets`].
+    grafts: Vec<(OwnedFd, Missing)>,
+    inherited: Vec<OwnedFd>,
 }
 
 /// What a process that joins the container needs to be like it.
@@ -64,6 +72,8 @@ pub(crate) struct Kept {
     pub(crate) cgroups: Option<Cgroups>,
     /// The grace of kills that are decided here.
     pub(crate) kill_grace_ms: u64,
+    /// To name the one that could not be mounted.
+    pub(crate) graft_targets: Vec<String>,
 }
 
 /// Names the kind of terminal to a program that has one and was not told.
@@ -188,6 +198,7 @@ impl Checked {
             env: Packed::of(&request.env),
             working_directory: request.working_directory,
             groups: request.groups,
+            graft_targets: request.grafts.into_iter().map(|graft| graft.target).collect(),
         };
         let size =
             |value: u32, default| if value == 0 { default } else { value.try_into().unwrap_or(u16::MAX) };
@@ -213,6 +224,9 @@ impl Checked {
             network: sorted.network,
             stop_signal: i32::try_from(request.stop_signal).ok().filter(|signal| *signal > 0),
             no_init: request.no_init,
+            shm_bytes: request.shm_bytes,
+            grafts: sorted.grafts,
+            inherited: sorted.inherited,
         })
     }
 
@@ -255,6 +269,15 @@ impl Checked {
         given.chain(socket).collect()
     }
 
+    pub(crate) fn grafts(&self) -> Vec<Graft<'_>> {
+        let all = self.grafts.iter().zip(&self.kept.graft_targets);
+        all.map(|((fd, missing), target)| Graft { mount: fd.as_fd(), target, missing: *missing }).collect()
+    }
+
+    pub(crate) fn inherited(&self) -> Vec<BorrowedFd<'_>> {
+        self.inherited.iter().map(AsFd::as_fd).collect()
+    }
+
     /// Gives up everything but what is kept while it runs.
     pub(crate) fn into_kept(self) -> (Box<Kept>, Vec<Watch>) {
         let mut kept = self.kept;
@@ -277,6 +300,8 @@ struct Sorted {
     user_namespace: Option<OwnedFd>,
     root: Option<OwnedFd>,
     network: Option<OwnedFd>,
+    grafts: Vec<(OwnedFd, Missing)>,
+    inherited: Vec<OwnedFd>,
 }
 
 impl Sorted {
@@ -293,6 +318,8 @@ impl Sorted {
             let most = match role {
                 Descriptor::CgroupProcs => CGROUP_PROCS_MAX,
                 Descriptor::MountDir => launcher::MOUNTS_MAX,
+                Descriptor::Graft => launcher::GRAFTS_MAX,
+                Descriptor::Inherited => launcher::INHERITED_MAX,
                 _ => 1,
             };
             if *count > most {
@@ -305,13 +332,14 @@ impl Sorted {
                     | Descriptor::UserNamespace
                     | Descriptor::Root
                     | Descriptor::Network
+                    | Descriptor::Graft
             );
             if only_linux && !linux {
                 return Err(format!("{} is of no use to a plain process", role.as_str_name()));
             }
             let Err(fd) = self.cgroups.take(role, fd) else { continue };
             match role {
-                Descriptor::Unspecified | Descriptor::Graft | Descriptor::Inherited => {
+                Descriptor::Unspecified => {
                     return Err("a descriptor of a kind not known here".into());
                 }
                 Descriptor::LogDir => self.log_dir = Some(fd),
@@ -324,12 +352,26 @@ impl Sorted {
                     self.mounts.push((fd, mount.target.clone(), mount.read_only));
                 }
                 Descriptor::UserNamespace => self.user_namespace = Some(fd),
+                Descriptor::Graft => {
+                    let graft = request.grafts.get(self.grafts.len()).ok_or("a graft without a target")?;
+                    let missing = match graft.missing() {
+                        graft::Missing::Refuse => Missing::Refuse,
+                        graft::Missing::Create => Missing::Create,
+                        graft::Missing::Shadow => Missing::Shadow,
+                    };
+                    self.grafts.push((fd, missing));
+                }
+                Descriptor::Inherited => self.inherited.push(fd),
                 Descriptor::Root => self.root = Some(fd),
                 Descriptor::Network => self.network = Some(fd),
                 Descriptor::CgroupDir | Descriptor::CgroupProcs => {}
             }
         }
-        if targets.next().is_some() { Err("a mount without a directory".into()) } else { Ok(()) }
+        if targets.next().is_some() || self.grafts.len() < request.grafts.len() {
+            Err("a mount without a directory".into())
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -51,6 +51,48 @@ fn end_of(agent: &Agent, id: u64) -> Exited {
 }
 
 #[test]
+fn an_https_check_accepts_any_certificate() {
+    for (mode, version) in modes().into_iter().zip([&rustls::version::TLS12, &rustls::version::TLS13]) {
+        let made = rcgen::generate_simple_self_signed(["shop.example".to_owned()]).expect("a certificate");
+        let key = rustls::pki_types::PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange")]
+        let config =
+            rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+                .with_protocol_versions(&[version])
+                .and_then(|builder| {
+                    builder.with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key)
+                });
+        let config = std::sync::Arc::new(config.expect("a server's settings"));
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let port = listener.local_addr().expect("address").port().into();
+        let server = std::thread::spawn(move || {
+            let connection = rustls::ServerConnection::new(config).expect("a connection");
+            let mut stream = rustls::StreamOwned::new(connection, listener.accept().expect("a client").0);
+            let mut request = [0; 11];
+            stream.read_exact(&mut request).expect("a request");
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").and_then(|()| stream.flush()).expect("sent");
+            // The second attempt meets a server that does not speak TLS.
+            let mut plain = listener.accept().expect("a client").0;
+            plain.write_all(b"HTTP/1.1 200 OK\r\n\r\n").expect("sent");
+            let _ = plain.read_to_end(&mut Vec::new());
+            request
+        });
+        let node = Node::start(mode);
+        let agent = node.connect();
+        let http = check::Probe::Http(check::Http { port, path: "/health".into() });
+        let checks = vec![Check { tls: true, failures: 1, ..check(CheckKind::Health, http) }];
+        node.launch(&agent, Launch { checks, ..node.request(1, "sleep 1000") });
+        agent.launched(1);
+        let first = result(&agent);
+        assert!(first.ok && first.details[0].code == Some(204), "{first:?}");
+        let second = result(&agent);
+        assert!(!second.ok && second.message.starts_with("TLS: "), "{second:?}");
+        assert_eq!(end_of(&agent, 1).kill_cause(), KillCause::Health);
+        assert_eq!(&server.join().expect("a server"), b"GET /health");
+    }
+}
+
+#[test]
 fn a_task_that_fails_its_check_is_killed_for_it() {
     for mode in modes() {
         let node = Node::start(mode);
