@@ -104,6 +104,24 @@ impl Maker {
         self.make_of(Some(owner), key, ports)
     }
 
+    /// Adds a container to the network that has `address`, with ports of its own. The caller has the namespace from
+    /// [`make`](Self::make). The address stays in use until all its containers are released.
+    ///
+    /// # Errors
+    /// If a port cannot be mapped, or the kernel refuses. Nothing is left then.
+    pub fn join(&self, address: Ipv4Addr, key: u64, ports: &[Port]) -> Result<(), Error> {
+        ports::check(ports)?;
+        let container = self.claim(key, ports, Some(address))?;
+        self.map(&container).inspect_err(|_| self.release_failed(key))
+    }
+
+    /// The first error is the one that tells something.
+    fn release_failed(&self, key: u64) {
+        if let Err(error) = self.release(key) {
+            tracing::warn!(key, %error, "release what a failed network has left");
+        }
+    }
+
     fn make_of(&self, owner: Option<u64>, key: u64, ports: &[Port]) -> Result<Made, Error> {
         ports::check(ports)?;
         let spare = owner.and_then(|owner| self.lock().spares.take(owner));
@@ -117,14 +135,7 @@ impl Maker {
                 return Err(error);
             }
         };
-        let made = self.connect(owner, key, &container, spare);
-        if made.is_err() {
-            // The first error is the one that tells something.
-            if let Err(error) = self.release(key) {
-                tracing::warn!(key, %error, "release what a failed network has left");
-            }
-        }
-        made
+        self.connect(owner, key, &container, spare).inspect_err(|_| self.release_failed(key))
     }
 
     /// Removes everything that belongs to a key. Nothing happens if there is nothing.
@@ -349,8 +360,14 @@ impl Maker {
                 self.lock().spares.note(key, Connected { owner, namespace, place });
             }
         }
+        self.map(container)?;
+        Ok(Made { namespace, address: container.address })
+    }
+
+    fn map(&self, container: &Container) -> Result<(), Error> {
         if !container.ports.is_empty() {
             let state = &mut *self.lock();
+            let shared = state.ready.as_ref().expect("it stays as long as there are containers").shared;
             match nftables::map(&mut state.sockets.netfilter, self.gateway.table(), container) {
                 // Flushed a moment ago. The restored table has this container's ports too.
                 Err(error) if error.raw_os_error() == Some(libc::ENOENT) => self.restore(state, &shared)?,
@@ -358,7 +375,7 @@ impl Maker {
             }
             forget_conversations(&mut state.sockets, &container.ports)?;
         }
-        Ok(Made { namespace, address: container.address })
+        Ok(())
     }
 
     /// Removes a container that is no longer in `state`.
@@ -373,7 +390,7 @@ impl Maker {
             }
             forget_conversations(&mut state.sockets, &container.ports)?;
         }
-        if let Some(ready) = &state.ready {
+        if let Some(ready) = state.ready.as_ref().filter(|_| !state.addresses.contains(&container.address)) {
             route::disconnect(&mut state.sockets.route, ready.pair.gateway, container.address)
                 .map_err(Error::kernel("remove a container's neighbour entry"))?;
         }
@@ -401,11 +418,14 @@ impl State {
     }
 
     fn remove(&mut self, key: u64, container: &Container) {
-        self.addresses.remove(&container.address);
         for port in &container.ports {
             self.mapped.remove(&(port.protocol, port.host));
         }
         self.containers.remove(&key);
+        // The members of a group share one.
+        if self.containers.values().all(|other| other.address != container.address) {
+            self.addresses.remove(&container.address);
+        }
     }
 
     fn next_address(&self, subnet: Ipv4Net) -> Result<Ipv4Addr, Error> {
