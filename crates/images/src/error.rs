@@ -84,7 +84,7 @@ pub enum Error {
     /// A registry gives something only to those it knows.
     #[error(
         "the registry denies access to {what}{}: the image does not exist, or it needs a password that the agent \
-         does not have for this role (--image-credentials, --role-image-credentials)",
+         does not have for this role (--image-credentials, --role-image-credentials, or the task's pull secret)",
         said(message)
     )]
     Denied {

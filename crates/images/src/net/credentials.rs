@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -26,6 +27,16 @@ pub(crate) enum Grant {
     Node,
     /// Those of a role.
     Role(String),
+}
+
+/// A `config.json`.
+#[derive(Clone)]
+pub(crate) struct CredentialsFile {
+    pub(crate) grant: Grant,
+    /// With `content`, only its name in messages.
+    pub(crate) path: PathBuf,
+    /// Of one that is not on the disk.
+    pub(crate) content: Option<Arc<[u8]>>,
 }
 
 /// What the credentials files have for one repository.
@@ -88,10 +99,11 @@ struct Entry {
 ///
 /// # Errors
 /// If a file cannot be read.
-pub(super) fn read(files: &[(Grant, PathBuf)], registry: &str, repository: &str) -> Result<Found, Error> {
+pub(super) fn read(files: &[CredentialsFile], registry: &str, repository: &str) -> Result<Found, Error> {
     let mut found = Found::default();
-    for (grant, path) in files {
-        match find(&contents(path)?, registry, repository).map_err(|why| Error::credentials(path, why))? {
+    for CredentialsFile { grant, path, content } in files {
+        let text = content.as_ref().map_or_else(|| contents(path), |content| Ok(content.to_vec()))?;
+        match find(&text, registry, repository).map_err(|why| Error::credentials(path, why))? {
             Stored::Nothing => {}
             Stored::Credentials(credentials) => found.credentials.push((grant.clone(), credentials)),
             Stored::Helper(helper) => {

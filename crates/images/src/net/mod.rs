@@ -12,7 +12,7 @@ mod retry;
 mod tls;
 
 pub(crate) use connect::{Connector, HostNetwork};
-pub(crate) use credentials::Grant;
+pub(crate) use credentials::{CredentialsFile, Grant};
 pub(crate) use download::download;
 pub(crate) use http::{Answer, Ask, Client, PACE_BYTES, PACE_SILENCES, origin};
 pub(crate) use proxy::Proxies;

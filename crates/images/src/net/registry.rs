@@ -3,7 +3,6 @@
 //! Credentials go to the registry itself, and to the token server that the registry names in its own response. A server
 //! that is reached by a redirect to another scheme, host or port only ever gets an anonymous token of its own.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use http_auth::ChallengeRef;
 use serde::Deserialize;
 use tokio::sync::OnceCell;
 
-use super::credentials::{self, Credentials, Found, Grant};
+use super::credentials::{self, Credentials, CredentialsFile, Found, Grant};
 use super::http::{Answer, Ask, Client, origin};
 use super::reach::Reach;
 use super::retry::Backoff;
@@ -34,7 +33,7 @@ pub(crate) struct Registry {
     client: Client,
     location: Location,
     /// Credentials files, in the order in which they are tried.
-    credentials: Vec<(Grant, PathBuf)>,
+    credentials: Vec<CredentialsFile>,
     /// The first pause before a request is repeated; each further one is twice as long.
     pause: Duration,
     reach: OnceCell<Reach>,
@@ -81,7 +80,7 @@ impl Registry {
     pub(crate) fn new(
         client: Client,
         location: Location,
-        credentials: Vec<(Grant, PathBuf)>,
+        credentials: Vec<CredentialsFile>,
         pause: Duration,
     ) -> Self {
         Self { client, location, credentials, pause, reach: OnceCell::new(), authorization: Mutex::new(None) }

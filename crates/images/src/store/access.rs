@@ -9,19 +9,24 @@
 //! - A **layer** is reused within its repository, or from a public image. Otherwise it is downloaded again, and stored once.
 //! - **Manifests, running downloads and partial downloads** are shared within a repository only.
 //!
-//! None of this applies unless the store is [scoped](super::Options::scoped).
+//! None of this applies unless the store is [scoped](super::Options::scoped). It becomes so for good when a caller first brings
+//! [credentials of its own](Store::with_secret).
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::disk::Record;
 use super::{Inner, State, Store};
+use crate::Error;
 use crate::digest::Digest;
-use crate::net::Grant;
+use crate::net::{CredentialsFile, Grant};
 use crate::reference::{Place, Reference};
 use crate::source::Source;
 
+/// The file whose existence keeps a store scoped.
+pub(super) const SCOPE_MARK: &str = "scoped";
 /// Entries of each kind in [`Proofs`]. Losing them only costs requests.
 const PROOFS_MAX: usize = 16_384;
 
@@ -34,14 +39,26 @@ pub struct RoleCredentials {
 }
 
 /// The credentials that a caller has in addition to the node's.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Access(Arc<[RoleCredentials]>);
+#[derive(Clone, Default)]
+pub(super) struct Access {
+    roles: Arc<[RoleCredentials]>,
+    /// The content of the first, if that is a secret and not a file.
+    secret: Option<Arc<[u8]>>,
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.roles.fmt(f)
+    }
+}
 
 impl Access {
     /// The files to try, in order.
-    pub(super) fn files(&self, node: Option<&Path>) -> Vec<(Grant, PathBuf)> {
-        let roles = self.0.iter().map(|own| (Grant::Role(own.role.clone()), own.file.clone()));
-        roles.chain(node.map(|file| (Grant::Node, file.to_owned()))).collect()
+    pub(super) fn files(&self, node: Option<&Path>) -> Vec<CredentialsFile> {
+        let roles = self.roles.iter().map(|own| (Grant::Role(own.role.clone()), own.file.clone()));
+        let mut secret = self.secret.clone();
+        let all = roles.chain(node.map(|file| (Grant::Node, file.to_owned())));
+        all.map(|(grant, path)| CredentialsFile { grant, path, content: secret.take() }).collect()
     }
 }
 
@@ -49,14 +66,14 @@ impl Access {
 #[derive(Default)]
 pub(super) struct Proofs {
     /// The repositories that served a manifest to a caller.
-    repositories: HashMap<(Access, String), Grant>,
+    repositories: HashMap<(Arc<[RoleCredentials]>, String), Grant>,
     /// Layers that were downloaded, by [`Inner::key`]. Their images may not be recorded yet.
     layers: HashSet<Digest>,
 }
 
 impl Proofs {
     fn get(&self, access: &Access, reference: &Reference) -> Option<&Grant> {
-        self.repositories.get(&(access.clone(), repository(reference)))
+        self.repositories.get(&(access.roles.clone(), repository(reference)))
     }
 
     /// Writes into a record what the caller has proven for it. Returns whether that is new.
@@ -91,7 +108,29 @@ impl Store {
     /// The same store, for a caller that has these credentials. They are tried in order, before those of the options.
     #[must_use]
     pub fn with_credentials(&self, credentials: Vec<RoleCredentials>) -> Self {
-        Self { inner: Arc::clone(&self.inner), access: Access(credentials.into()) }
+        Self { inner: Arc::clone(&self.inner), access: Access { roles: credentials.into(), secret: None } }
+    }
+
+    /// The same store for a caller that also has the secret `name`, a Docker `config.json`, which is tried first. What it
+    /// unlocks is cached for callers with this secret only. Blocks the first time.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn with_secret(&self, name: &str, content: &[u8]) -> Result<Self, Error> {
+        // On the disk before any private layer is, because a crash may leave layers that no image's record names.
+        let mark = &self.inner.scope_mark;
+        if !mark.exists() {
+            let synced = |file: std::fs::File| file.sync_all();
+            let made = std::fs::File::create(mark).and_then(synced);
+            made.and_then(|()| std::fs::File::open(mark.with_file_name(".")).and_then(synced))
+                .map_err(|source| Error::path("create", mark, source))?;
+        }
+        self.inner.scoped.store(true, Ordering::SeqCst);
+        // No role's name begins with a slash.
+        let own =
+            RoleCredentials { role: format!("/secret/{name}"), file: format!("the secret {name}").into() };
+        let roles = [own].into_iter().chain(self.access.roles.iter().cloned()).collect();
+        Ok(Self { inner: Arc::clone(&self.inner), access: Access { roles, secret: Some(content.into()) } })
     }
 
     /// Whether an image is there and the caller may use it without a [`pull`](Self::pull). For an image on the node's disk,
@@ -99,38 +138,38 @@ impl Store {
     pub fn permits(&self, reference: &Reference, image: Digest) -> bool {
         let state = self.inner.state();
         let Some(record) = state.images.get(&image) else { return false };
-        !self.inner.options.scoped
+        !self.inner.is_scoped()
             || record.public
-            || self.access.0.iter().any(|own| record.roles.contains(&own.role))
+            || self.access.roles.iter().any(|own| record.roles.contains(&own.role))
             || (reference.path().is_some() && is_from(record, reference))
             || names(record).any(|name| state.proofs.get(&self.access, &name).is_some())
     }
 }
 
 impl Inner {
+    pub(super) fn is_scoped(&self) -> bool {
+        self.scoped.load(Ordering::SeqCst)
+    }
+
     /// The key under which a document or blob from a source is shared with other callers.
     pub(super) fn key(&self, source: &Source, digest: Digest) -> Digest {
-        if self.options.scoped {
-            Digest::of(format!("{}@{digest}", source.name()).as_bytes())
-        } else {
-            digest
-        }
+        if self.is_scoped() { Digest::of(format!("{}@{digest}", source.name()).as_bytes()) } else { digest }
     }
 
     /// Whether the caller may use what is cached for the repository of a reference.
     pub(super) fn has_proof(&self, access: &Access, reference: &Reference) -> bool {
-        !self.options.scoped
+        !self.is_scoped()
             || reference.path().is_some()
             || self.state().proofs.get(access, reference).is_some()
     }
 
     /// Notes with whose credentials a repository served a manifest to the caller, or that it refused.
     pub(super) fn note_proof(&self, access: &Access, reference: &Reference, grant: Option<Grant>) {
-        if !self.options.scoped {
+        if !self.is_scoped() {
             return;
         }
         let mut state = self.state();
-        let (proofs, key) = (&mut state.proofs.repositories, (access.clone(), repository(reference)));
+        let (proofs, key) = (&mut state.proofs.repositories, (access.roles.clone(), repository(reference)));
         if proofs.len() >= PROOFS_MAX {
             proofs.clear();
         }
@@ -142,7 +181,7 @@ impl Inner {
 
     /// Notes that a source has served a layer.
     pub(super) fn note_layer(&self, source: &Source, layer: Digest) {
-        if !self.options.scoped {
+        if !self.is_scoped() {
             return;
         }
         let mut state = self.state();
@@ -162,7 +201,7 @@ impl Inner {
     ) -> bool {
         let shares =
             |record: &Record| record.layers.contains(&layer) && (record.public || is_from(record, reference));
-        !self.options.scoped
+        !self.is_scoped()
             || state.proofs.layers.contains(&self.key(source, layer))
             || state.images.values().any(shares)
     }

@@ -129,6 +129,9 @@ pub struct Store {
 struct Inner {
     disk: Disk,
     options: Options,
+    /// See [`access`].
+    scoped: std::sync::atomic::AtomicBool,
+    scope_mark: PathBuf,
     client: Client,
     machine: Machine,
     limits: Limits,
@@ -186,6 +189,8 @@ impl Store {
             Disk::open(&dir, options.holds.as_deref(), options.reserve_bytes, setup.boot, setup.patience)?;
         // Images of a role stay private after the operator has removed the last role's credentials.
         options.scoped |= found.images.iter().any(|(_, record)| !record.roles.is_empty());
+        let scope_mark = dir.join(access::SCOPE_MARK);
+        let scoped = std::sync::atomic::AtomicBool::new(options.scoped || scope_mark.exists());
         let state = State {
             images: found.images.into_iter().collect(),
             layers: found.layers.into_iter().collect(),
@@ -196,6 +201,8 @@ impl Store {
             disk,
             client: Client::new(setup.connector, options.silence),
             options,
+            scoped,
+            scope_mark,
             machine: setup.machine,
             limits: setup.limits,
             pause: setup.pause,

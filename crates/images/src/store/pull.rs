@@ -91,7 +91,7 @@ impl Store {
         let Some(record) = state.images.get_mut(&image) else { return Ok(()) };
         let mut changed = add_index(record, reference, image);
         // In a scoped store, a name says that its repository has the image. Only a download from there shows that.
-        if as_name && (!inner.options.scoped || access::is_from(record, reference)) {
+        if as_name && (!inner.is_scoped() || access::is_from(record, reference)) {
             changed |= record.names.insert(reference.to_string());
         }
         changed |= state.proofs.grant(&self.access, reference, record);
