@@ -223,6 +223,8 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
     let always = [
         features::CHECKS,
         features::MORE_CHECKS,
+        features::CHECK_RESULTS,
+        features::HTTPS_CHECKS,
         features::MAX_COMPLETION,
         features::TASK_GROUP,
         features::EXECUTOR,
@@ -231,6 +233,8 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
     let contained = [features::CONTAINMENT, features::IMAGES, features::VOLUMES, features::DOWNLOADS]
         .into_iter()
         .chain([features::NO_INIT, features::SECRET_ENV, features::USER_GROUP])
+        .chain([features::MOUNTS, features::SHM_SIZE, features::DUAL_PORTS, features::PULL_SECRET])
+        .chain([features::GROUP_NETWORK, features::GROUP_VOLUMES, features::LOW_PORTS])
         .chain(limits_disk.then_some(features::DISK_LIMITS))
         .filter(|_| contained);
     always.into_iter().chain(contained).map(str::to_owned).collect()
@@ -271,7 +275,6 @@ fn options(config: &Config) -> Result<Options> {
         volume_dirs: config.volume_dirs.clone(),
         role_volume_dirs: config.role_volume_dirs.clone(),
         bridge_subnet: config.bridge_subnet,
-        advertised: None,
         users: users(config, isolation)?,
         seccomp: seccomp_profiles(config)?,
     })

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use proffer_containerizer::{
-    Check, ContainerSpec, HealthCheck, InstanceId, LogLimits, Probe, Supervision, TerminalSize,
+    Check, ContainerSpec, HealthCheck, InstanceId, LogLimits, Mounted, Probe, Supervision, TerminalSize,
 };
-use proffer_types::container::{Check as CheckAsked, Probe as ProbeAsked, ProbePort};
+use proffer_types::container::{Check as CheckAsked, Network, Probe as ProbeAsked, ProbePort};
 use proffer_types::event::{LaunchKind, LaunchOrder};
 use proffer_types::executor::ExecutorTask;
 use proffer_types::limits::TASK_PIDS_MAX;
 use proffer_types::resources::{ScalarKind, milli};
-use proffer_types::{AgentId, CellTag};
+use proffer_types::{AgentId, CellTag, features};
 
 /// What a program is looked up in unless the task says otherwise.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -72,6 +72,8 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         // What was made for the launch is put in place later.
         image: None,
         node_files: Vec::new(),
+        mounted: Mounted::default(),
+        listeners: listeners(order),
         files: None,
         ports: ports(order).filter_map(|port| u16::try_from(port).ok()).collect(),
         logs: LogLimits::default(),
@@ -86,6 +88,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
                 .collect(),
             readiness: spec.readiness.as_ref().map(|readiness| check(readiness, order)),
             reports: spec.report_checks.iter().map(|report| check(report, order)).collect(),
+            node_address: place.address,
             max_completion_ms: spec.max_completion_ms,
             kill_grace_ms: spec.kill_grace_ms,
             executor: matches!(order.kind, LaunchKind::Executor(_)),
@@ -142,6 +145,15 @@ fn ports(order: &LaunchOrder) -> impl Iterator<Item = u64> {
     proffer_types::ports::in_order(&order.resources, &order.env, &order.spec).into_iter()
 }
 
+/// The privileged ports for which its program inherits listening sockets.
+fn listeners(order: &LaunchOrder) -> Vec<u16> {
+    let spec = &order.spec;
+    if spec.container.network != Network::Host || !spec.needs.iter().any(|need| need == features::LOW_PORTS) {
+        return Vec::new();
+    }
+    ports(order).filter_map(|port| u16::try_from(port).ok()).filter(|port| (1..1024).contains(port)).collect()
+}
+
 /// The whole environment: what every task gets, then what the spec asks for, then what the task asks for, each over
 /// the one before; last the facts that a task must be able to rely on, which nothing overrides.
 fn environment(order: &LaunchOrder, place: Place<'_>) -> BTreeMap<String, String> {
@@ -186,6 +198,9 @@ fn environment(order: &LaunchOrder, place: Place<'_>) -> BTreeMap<String, String
     }
     for (n, port) in ports(order).enumerate() {
         fact(&format!("PORT{n}"), port.to_string());
+    }
+    for (fd, port) in (3..).zip(listeners(order)) {
+        fact(&format!("PROFFER_LISTEN_FD_{port}"), format!("{fd}"));
     }
     env
 }

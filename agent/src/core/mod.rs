@@ -515,7 +515,9 @@ impl Core {
             return;
         }
         status.set_checks(details);
-        status.message = message;
+        // Another check's news must not hide why the task is unhealthy or not ready.
+        status.message =
+            if kind == CheckKind::Report && newest.is_check() { newest.message.clone() } else { message };
         self.say(launch, status);
     }
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-use proffer_containerizer::{ContainerSpec, ImageFiles, Secret, Volume, VolumeFiles};
+use proffer_containerizer::{ContainerSpec, ImageFiles, Mounted, Secret, Volume, VolumeFiles};
 use proffer_images::{Image, Overrides};
 use proffer_types::container::{Container, File, Network, UserNamespace, VolumeSource};
 use proffer_types::event::LaunchOrder;
@@ -40,7 +40,7 @@ impl OfImage {
             ..Overrides::default()
         })?;
         let user = image.user(&process.user)?;
-        let own = asked.files.iter().cloned();
+        let own = asked.files.iter().filter(|file| file.path.starts_with('/')).cloned();
         let is_own = |path: &str| asked.files.iter().any(|file| file.path == path);
         let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let host = if asked.hostname.is_empty() { &node } else { &asked.hostname };
@@ -76,13 +76,12 @@ impl OfImage {
         })
     }
 
-    /// Puts it into the launch's spec, with secrets, and the layers of volumes by their places.
+    /// Puts it into the launch's spec, with the secrets and volumes of its root.
     pub(super) fn complete(
         &self,
         order: &LaunchOrder,
         mut spec: ContainerSpec,
-        secrets: &[Secret],
-        volumes: &BTreeMap<usize, Vec<PathBuf>>,
+        in_root: Mounted,
     ) -> ContainerSpec {
         let said = |name: &str| order.spec.env.contains_key(name) || order.env.contains_key(name);
         spec.env = environment(spec.env, &said, self.env.iter().cloned());
@@ -98,22 +97,43 @@ impl OfImage {
             // Root of an image must be nobody on the node.
             spec.container.users = UserNamespace::Private;
         }
-        let volume = |(at, volume): (usize, &proffer_types::container::Volume)| Volume {
-            path: volume.path.clone(),
-            files: match &volume.source {
-                VolumeSource::Image(_) => VolumeFiles::Layers(volumes.get(&at).cloned().unwrap_or_default()),
-                VolumeSource::Host(path) => VolumeFiles::Host(path.into()),
-                VolumeSource::Memory(bytes) => VolumeFiles::Memory(*bytes),
-            },
-            writable: volume.writable,
-        };
-        spec.image = Some(ImageFiles {
-            secrets: secrets.to_vec(),
-            volumes: order.spec.container.volumes.iter().enumerate().map(volume).collect(),
-            ..self.files.clone()
-        });
+        spec.image =
+            Some(ImageFiles { secrets: in_root.secrets, volumes: in_root.volumes, ..self.files.clone() });
         spec
     }
+}
+
+/// Divides a launch's files, secrets and volumes into those of its image's root and all others. `layers` has the layers of image
+/// volumes by their indexes.
+pub(super) fn divide(
+    asked: &Container,
+    secrets: &[Secret],
+    layers: &BTreeMap<usize, Vec<PathBuf>>,
+) -> (Mounted, Mounted) {
+    let volumes = asked.volumes.iter().enumerate().map(|(at, volume)| Volume {
+        path: volume.path.clone(),
+        files: match &volume.source {
+            VolumeSource::Image(_) => VolumeFiles::Layers(layers.get(&at).cloned().unwrap_or_default()),
+            VolumeSource::Host(path) if volume.is_from_sandbox() => VolumeFiles::Sandbox(path.into()),
+            VolumeSource::Host(path) => VolumeFiles::Host(path.into()),
+            VolumeSource::Memory(bytes) => VolumeFiles::Memory(*bytes),
+        },
+        writable: volume.writable,
+    });
+    let shared = asked.group_volumes.iter().map(|volume| Volume {
+        path: volume.path.clone(),
+        files: VolumeFiles::Group(volume.name.clone()),
+        writable: volume.writable,
+    });
+    let has_image = !asked.image.is_empty();
+    let is_in_root = |path: &str| has_image && path.starts_with('/');
+    let (mut in_root, mut others) = (Mounted::default(), Mounted::default());
+    (in_root.files, others.files) = asked.files.iter().cloned().partition(|file| is_in_root(&file.path));
+    (in_root.volumes, others.volumes) = volumes.chain(shared).partition(|volume| is_in_root(&volume.path));
+    let is_secret_in_root =
+        |secret: &Secret| is_in_root(&secret.file) || (has_image && !secret.file.contains('/'));
+    (in_root.secrets, others.secrets) = secrets.iter().cloned().partition(is_secret_in_root);
+    (in_root, others)
 }
 
 /// Whether a command starts an init system, which must be PID 1: directly, or as the only command of a shell.
@@ -173,6 +193,7 @@ fn dirs(
     }
     let mut dirs: BTreeSet<PathBuf> = named().map(|path| Path::new("/").join(path)).collect();
     let files = files.iter().map(|file| file.path.as_str());
+    let files = files.chain(asked.secrets.iter().map(|secret| secret.file.as_str()));
     for taken in files.chain(asked.volumes.iter().map(|volume| volume.path.as_str())).chain(["/"]) {
         dirs.remove(Path::new(taken));
     }

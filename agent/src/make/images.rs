@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proffer_containerizer::Secret;
 use proffer_images::{Digest, Error, Image, Options, Phase, Pinned, Progress, Prune, Reference, Store};
 use proffer_types::container::VolumeSource;
 use proffer_types::event::LaunchOrder;
@@ -69,9 +70,10 @@ impl Images {
     pub(super) async fn of_launch(
         &self,
         order: &LaunchOrder,
+        login: Option<Secret>,
         news: &mpsc::UnboundedSender<News>,
     ) -> Result<Made, Unmade> {
-        let image = self.get(&order.spec.container.image, order, None, news).await?;
+        let image = self.get(&order.spec.container.image, order, None, login, news).await?;
         let order = order.clone();
         let read = tokio::task::spawn_blocking(move || OfImage::read(&order, &image)).await;
         Ok(Made::Image(Box::new(read.expect("reading an image does not panic")?)))
@@ -98,12 +100,13 @@ impl Images {
         &self,
         order: &LaunchOrder,
         at: usize,
+        login: Option<Secret>,
         news: &mpsc::UnboundedSender<News>,
     ) -> Result<Vec<PathBuf>, Unmade> {
         let VolumeSource::Image(name) = &order.spec.container.volumes[at].source else {
             return Ok(Vec::new());
         };
-        Ok(self.get(name, order, Some(at), news).await?.layers)
+        Ok(self.get(name, order, Some(at), login, news).await?.layers)
     }
 
     async fn get(
@@ -111,10 +114,14 @@ impl Images {
         name: &str,
         order: &LaunchOrder,
         volume: Option<usize>,
+        login: Option<Secret>,
         news: &mpsc::UnboundedSender<News>,
     ) -> Result<Image, Unmade> {
         let (launch, name) = (order.launch, self.allowed(Some(&order.role), name)?);
-        let store = self.store().await?.with_credentials(self.settings.credentials_of(&order.role));
+        let mut store = self.store().await?.with_credentials(self.settings.credentials_of(&order.role));
+        if let Some(Secret { file: name, value }) = login {
+            store = store.with_secret(&name, &value)?;
+        }
         let key = key(launch, volume);
         if volume.is_none() {
             release_unrecorded(&store, &key, &name)?;

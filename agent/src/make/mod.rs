@@ -171,6 +171,7 @@ impl Makers {
     pub(crate) fn make(&mut self, order: &LaunchOrder, need: Need) {
         let launch = order.launch;
         if need == Need::Image
+            && order.spec.container.pull_secret.is_none()
             && let Some(made) = self.images.at_hand(order, &self.news)
         {
             self.launches.entry(launch).or_default();
@@ -182,19 +183,26 @@ impl Makers {
         let (masters, keys) = (self.masters.clone(), self.keys.clone());
         let work_dir = self.work_dir.clone();
         let making = tokio::spawn(async move {
-            let made = match need {
-                Need::Image => images.of_launch(&order, &news).await,
-                Need::Volume(at) => images.of_volume(&order, at, &news).await.map(Made::Volume),
-                Need::Secrets => secrets(&masters, &keys, &order).await.map(Made::Secrets),
-                Need::Downloads => files.of_launch(&order, &news).await.map(Made::Downloads),
+            let make = async {
+                let login = || pull_secret(&masters, &keys, &order);
+                match need {
+                    Need::Image => images.of_launch(&order, login().await?, &news).await,
+                    Need::Volume(at) => {
+                        images.of_volume(&order, at, login().await?, &news).await.map(Made::Volume)
+                    }
+                    Need::Secrets => secrets(&masters, &keys, &order).await.map(Made::Secrets),
+                    Need::Downloads => files.of_launch(&order, &news).await.map(Made::Downloads),
+                }
             };
-            let _ = news.send(match made {
+            let _ = news.send(match make.await {
                 Ok(made) => News::Made { launch, need, made },
                 Err(error) => {
                     let reason = match need {
                         _ if need != Need::Secrets && error.is_fault_of_node(&work_dir) => {
                             Reason::LaunchFailed
                         }
+                        // The same reason whichever of its makers finds the secret missing.
+                        _ if matches!(error, Unmade::NoKeys | Unmade::Secrets(_)) => Reason::ContainerRefused,
                         Need::Downloads => Reason::DownloadFailed,
                         Need::Secrets => Reason::ContainerRefused,
                         Need::Image | Need::Volume(_) => Reason::ImageFailed,
@@ -245,12 +253,15 @@ impl Makers {
 
     /// Puts what was made into a launch's spec.
     pub(crate) fn complete(&self, order: &LaunchOrder, mut spec: ContainerSpec) -> ContainerSpec {
-        let Some(things) = self.launches.get(&order.launch) else { return spec };
+        let nothing = Things::default();
+        let things = self.launches.get(&order.launch).unwrap_or(&nothing);
         spec.files.clone_from(&things.files);
         let (files, variables) =
             things.secrets.split_at(order.spec.container.secrets.len().min(things.secrets.len()));
+        let (in_root, others) = compose::divide(&order.spec.container, files, &things.volumes);
+        spec.mounted = others;
         if let Some(image) = &things.image {
-            spec = image.complete(order, spec, files, &things.volumes);
+            spec = image.complete(order, spec, in_root);
         }
         for Secret { file: variable, value } in variables {
             spec.env.retain(|(name, _)| name != variable);
@@ -260,17 +271,28 @@ impl Makers {
     }
 }
 
-/// The secrets of a launch: its files, then its variables, each under its name. Waits while no master leads.
-async fn secrets(masters: &[String], keys: &Keys, order: &LaunchOrder) -> Result<Vec<Secret>, Unmade> {
+/// The values of all secrets of a launch, in the order of `all_secrets`. Waits while no master leads.
+async fn secret_values(masters: &[String], keys: &Keys, launch: LaunchId) -> Result<Vec<Vec<u8>>, Unmade> {
     let credentials = keys.credentials().ok_or(Unmade::NoKeys)?;
-    let values = loop {
+    loop {
         let masters = crate::session::masters::known(keys.work_dir(), masters);
-        match access::secrets(&masters, credentials.clone(), order.launch).await {
-            Ok(values) => break values,
+        match access::secrets(&masters, credentials.clone(), launch).await {
             Err(admin::Error::Unavailable { .. }) => tokio::time::sleep(ASK_AGAIN).await,
-            Err(error) => return Err(error.into()),
+            answer => return Ok(answer?),
         }
-    };
+    }
+}
+
+/// The registry credentials of a launch, under the secret's role and name.
+async fn pull_secret(masters: &[String], keys: &Keys, order: &LaunchOrder) -> Result<Option<Secret>, Unmade> {
+    let Some(secret) = &order.spec.container.pull_secret else { return Ok(None) };
+    let value = secret_values(masters, keys, order.launch).await?.pop();
+    Ok(value.map(|value| Secret { file: format!("{}/{}", secret.role, secret.name), value }))
+}
+
+/// The secrets that a launch gets: its files, then its variables, each under its name.
+async fn secrets(masters: &[String], keys: &Keys, order: &LaunchOrder) -> Result<Vec<Secret>, Unmade> {
+    let values = secret_values(masters, keys, order.launch).await?;
     let container = &order.spec.container;
     let files = container.secrets.iter().map(|secret| (&secret.file, false));
     let names = files.chain(container.secret_env.iter().map(|secret| (&secret.variable, true)));

@@ -38,8 +38,8 @@ pub use proffer_network::{Blocker, Ipv4Net, Watch, parse_subnet, watch_firewall}
 pub use proffer_node::{Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Oom};
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{
-    ContainerSpec, GcPolicy, ImageFiles, Isolation, LogLimits, Options, Secret, Usage, Users, Volume,
-    VolumeFiles,
+    ContainerSpec, GcPolicy, ImageFiles, Isolation, LogLimits, Mounted, Options, Secret, Usage, Users,
+    Volume, VolumeFiles,
 };
 pub use supervised::{
     DiskRule, RoleDir, Supervised, linux_unavailable, open, remove_all, user_namespaces_unavailable,

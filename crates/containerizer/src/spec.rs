@@ -76,8 +76,6 @@ pub struct Options {
     pub role_volume_dirs: Vec<crate::RoleDir>,
     /// The addresses of containers in bridge networks; without it, a private range that the node does not use.
     pub bridge_subnet: Option<crate::Ipv4Net>,
-    /// The address under which the node is reached. Checks on the host's network try it after the loopback address.
-    pub advertised: Option<std::net::IpAddr>,
     /// The user ids of containers.
     pub users: Users,
     /// The profiles of system calls that tasks may name.
@@ -168,6 +166,10 @@ pub struct ContainerSpec {
     /// Files that replace the node's, by absolute paths, unless the task has its own there. Only without an image, and with
     /// isolation `linux`.
     pub node_files: Vec<File>,
+    /// What it has outside an image's root.
+    pub mounted: Mounted,
+    /// Ports of the host for which the program inherits listening sockets, as descriptors 3, 4 and so on.
+    pub listeners: Vec<u16>,
     /// What it holds of the disk (bytes); 0 for nothing.
     pub disk_bytes: u64,
     /// A directory on the disk of the work directory, which nobody else uses. What is in it is moved into the sandbox.
@@ -208,13 +210,22 @@ pub struct ImageFiles {
     pub files: Vec<File>,
     /// Directories that are made for the program's user if no layer has them, those above before those below.
     pub dirs: Vec<PathBuf>,
-    /// Files of `/run/secrets`, in memory. The program's user alone can read them, or everyone if that is root, who may become
+    /// Files in memory. The program's user alone can read them, or everyone if that is root, who may become
     /// another user.
     pub secrets: Vec<Secret>,
     /// Other files that it has.
     pub volumes: Vec<Volume>,
     /// Names that are appended to its /etc/hosts, which is among `files`, with its address in a bridge network.
     pub bridge_names: Option<String>,
+}
+
+/// The files, secrets and volumes of a container without an image, or those in the sandbox of one with an image. Paths are
+/// absolute, or relative to the sandbox.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mounted {
+    pub files: Vec<File>,
+    pub secrets: Vec<Secret>,
+    pub volumes: Vec<Volume>,
 }
 
 /// Files at a path of a container that are not its image's.
@@ -234,12 +245,16 @@ pub enum VolumeFiles {
     Host(PathBuf),
     /// None at first. They are in memory, at most so many bytes.
     Memory(u64),
+    /// The sandbox's, at this relative path.
+    Sandbox(PathBuf),
+    /// Those that the members of its group share under this name.
+    Group(String),
 }
 
 /// A secret that a container is given. It does not show its value.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
-    /// The file's name.
+    /// The file's name in `/run/secrets`, or with a `/` its path.
     pub file: String,
     pub value: Vec<u8>,
 }

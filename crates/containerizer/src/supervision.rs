@@ -12,6 +12,8 @@ pub struct Supervision {
     pub readiness: Option<Check>,
     /// Are only reported.
     pub reports: Vec<Check>,
+    /// The node's advertised address. Checks on the host's network try it after the loopback address.
+    pub node_address: Option<std::net::IpAddr>,
     /// It is killed, without grace, when it has run for this long (milliseconds); 0 for never.
     pub max_completion_ms: u64,
     /// The grace of kills that the supervisor decides itself (milliseconds).

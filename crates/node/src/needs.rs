@@ -15,6 +15,7 @@ pub enum Need {
     Sandbox,
     /// Its downloads, in the sandbox. They go with that.
     Downloads,
+    /// Its network, and what else is made last: listening sockets, and mounts that need the complete sandbox.
     Network,
 }
 

@@ -11,19 +11,20 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
-use proffer_launcher::{IdRange, RootDir, RootFile, RootSpec, RootUpper, Roots, Step, loopback_network};
+use proffer_launcher::{RootDir, RootFile, RootMount, RootSpec, RootUpper, Roots, Step, loopback_network};
 use proffer_network::{Maker, Port, Protocol, Watch};
-use proffer_types::container::{ContainerPort, File, Network};
-use proffer_types::{LaunchId, Role};
+use proffer_types::LaunchId;
+use proffer_types::container::{Container, File, Network};
+use proffer_types::ports::{PortMapping, mappings};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::disk::DiskLimits;
 use super::engine::chain;
 use super::role_dirs::{HostDirs, RoleDir};
-use super::volumes;
+use super::volumes::{self, Own};
 use crate::cgroup::{name, parse};
-use crate::{ContainerSpec, Error, ImageFiles, Options, Users};
+use crate::{ContainerSpec, Error, ImageFiles, Options, Secret, Volume};
 
 /// Makers of what containers have of their own. Most nodes never need one of them, so each is opened when it is first needed.
 pub(super) struct Attachments {
@@ -121,18 +122,38 @@ impl Attachments {
         self.disk.release(launch);
     }
 
-    /// What the root of a container is made of, and who makes it. `ids` is the first of its own user ids.
-    pub(super) fn plan_root(
-        &mut self,
-        launch: LaunchId,
-        role: &Role,
-        image: &ImageFiles,
-        ids: Option<u32>,
-    ) -> Result<(&Roots, RootSpec), Error> {
+    pub(super) fn roots(&mut self) -> Result<&Roots, Error> {
         if self.roots.is_none() {
+            // Tasks without an image need it for their secrets and volumes, maybe before any image was pulled.
+            make_private(&self.images)?;
             make_private(&self.layers)?;
             self.roots = Some(Roots::new(&self.images, &self.layers).map_err(root_error)?);
         }
+        Ok(self.roots.as_ref().expect("it was made above"))
+    }
+
+    /// Opens the sources of secrets and volumes.
+    pub(super) fn mounts(
+        &mut self,
+        secrets: &[Secret],
+        volumes: &[Volume],
+        own: &Own<'_>,
+    ) -> Result<Vec<RootMount>, Error> {
+        if secrets.is_empty() && volumes.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.roots()?;
+        let dirs = HostDirs { role: own.role, shared: &self.volume_dirs, scoped: &self.role_volume_dirs };
+        volumes::mounts(secrets, volumes, own, &dirs, self.roots.as_ref().expect("it was made above"))
+    }
+
+    /// What the root of a container is made of, and who makes it.
+    pub(super) fn plan_root(
+        &mut self,
+        launch: LaunchId,
+        image: &ImageFiles,
+        own: &Own<'_>,
+    ) -> Result<(&Roots, RootSpec), Error> {
         let upper = self.layer(launch);
         let file = |file: &File| RootFile {
             path: PathBuf::from(&file.path),
@@ -141,13 +162,10 @@ impl Attachments {
             uid: file.owner.map_or(image.uid, |(uid, _)| uid),
             gid: file.owner.map_or(image.gid, |(_, gid)| gid),
         };
-        let roots = self.roots.as_ref().expect("it was made above");
-        let ids = ids.map(|first| IdRange { first, count: Users::RANGE });
-        let dirs = HostDirs { role, shared: &self.volume_dirs, scoped: &self.role_volume_dirs };
         let root = RootSpec {
             layers: image.layers.clone(),
             upper: Some(upper),
-            ids,
+            ids: own.ids,
             usual: image.usual.iter().map(file).collect(),
             files: image.files.iter().map(file).collect(),
             dirs: image
@@ -155,9 +173,9 @@ impl Attachments {
                 .iter()
                 .map(|path| RootDir { path: path.clone(), uid: image.uid, gid: image.gid })
                 .collect(),
-            mounts: volumes::mounts(image, ids, &dirs, roots)?,
+            mounts: self.mounts(&image.secrets, &image.volumes, own)?,
         };
-        Ok((roots, root))
+        Ok((self.roots()?, root))
     }
 
     /// The network of a container that does not have the host's, and its address in a bridge network.
@@ -172,12 +190,22 @@ impl Attachments {
                 let maker = self.maker()?;
                 // Releasing that of an earlier attempt may have failed.
                 maker.release(spec.launch.0).map_err(network_error)?;
-                maker
-                    .make_for(spec.framework.0, spec.launch.0, &ports(&spec.ports, &spec.container.ports))
-                    .map(|made| Some((made.namespace, Some(made.address))))
-                    .map_err(network_error)
+                let ports = ports(&spec.ports, &spec.container);
+                let made = match spec.container.group_network {
+                    // Not kept as a spare when this member exits: others may still run in it.
+                    true => maker.make(spec.launch.0, &ports),
+                    false => maker.make_for(spec.framework.0, spec.launch.0, &ports),
+                };
+                made.map(|made| Some((made.namespace, Some(made.address)))).map_err(network_error)
             }
         }
+    }
+
+    /// Publishes a container's ports in the network that another member of its group has at `address`.
+    pub(super) fn join_network(&mut self, spec: &ContainerSpec, address: Ipv4Addr) -> Result<(), Error> {
+        let maker = self.maker()?;
+        maker.release(spec.launch.0).map_err(network_error)?;
+        maker.join(address, spec.launch.0, &ports(&spec.ports, &spec.container)).map_err(network_error)
     }
 
     fn maker(&mut self) -> Result<&Maker, Error> {
@@ -272,13 +300,13 @@ pub(super) fn add_host(root: &OwnedFd, address: Ipv4Addr, names: &str) -> Result
 }
 
 /// Where the task's ports lead: each to the port that its spec names, or to the same number.
-fn ports(held: &[u16], inside: &[ContainerPort]) -> Vec<Port> {
-    let port = |(at, &host): (usize, &u16)| {
-        let inside = inside.get(at);
-        let protocol = if inside.is_some_and(|port| port.udp) { Protocol::Udp } else { Protocol::Tcp };
-        Port { protocol, host, container: inside.map_or(host, |port| port.port) }
+fn ports(held: &[u16], container: &Container) -> Vec<Port> {
+    let port = |PortMapping { host, container, udp }| Port {
+        protocol: if udp { Protocol::Udp } else { Protocol::Tcp },
+        host,
+        container,
     };
-    held.iter().enumerate().map(port).collect()
+    mappings(held, container).into_iter().map(port).collect()
 }
 
 /// Whose a layer is, by its name. The first releases had the launch alone in it, or `gone-` behind it when it was to be removed.
@@ -365,7 +393,9 @@ mod tests {
 
     #[test]
     fn ports_lead_where_the_spec_says_in_their_order() {
+        use proffer_types::container::ContainerPort;
         let inside = [ContainerPort { port: 80, udp: false }, ContainerPort { port: 53, udp: true }];
+        let inside = Container { ports: inside.into(), ..Container::default() };
         let led: Vec<(u16, u16, bool)> = ports(&[31_007, 31_002, 31_009], &inside)
             .iter()
             .map(|port| (port.host, port.container, port.protocol == Protocol::Udp))

@@ -7,6 +7,7 @@
 //!                               when the launch was forgotten, so that it may be collected; in it `group`, the first of its group
 //!   groups/<launch>/            of the group that the launch is the first of:
 //!     data/                     what its members share
+//!     <digest>/                 a volume that they share, by the SHA-256 of its name
 //!     members/<launch>          an empty file for each that is not forgotten
 //! <runtime>/                    on a tmpfs
 //!   supervisors/<instance>/     the supervisor's own records, see supervisor.proto
@@ -121,7 +122,7 @@ impl Dirs {
         self.of_group(first).join("data")
     }
 
-    fn of_group(&self, first: LaunchId) -> PathBuf {
+    pub(crate) fn of_group(&self, first: LaunchId) -> PathBuf {
         self.work.join("groups").join(name(first))
     }
 

@@ -30,6 +30,8 @@ pub(super) fn check(spec: &ContainerSpec, options: &Options, sandbox: &Path) -> 
             (container.users == UserNamespace::Private, "container.users"),
             (!container.hostname.is_empty(), "container.hostname"),
             (!container.image.is_empty(), "container.image"),
+            (spec.mounted != Default::default(), "container.files, secrets or volumes"),
+            (container.shm_bytes > 0, "container.shm_bytes"),
             (container.no_init, "container.no_init"),
             (container.network != Network::Host, "container.network"),
             (spec.burst != Default::default() && unlimited, "burst"),

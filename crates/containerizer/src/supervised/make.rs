@@ -2,21 +2,26 @@
 
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::Arc;
 
+use proffer_launcher::IdRange;
 use proffer_node::{Input, Need, Request, Size, Unfit};
 use proffer_types::container::Network;
 use proffer_types::{LaunchId, Reason};
-use proffer_wire::supervisor::v1::Descriptor;
+use proffer_wire::supervisor::v1::{Descriptor, Graft};
 
 use super::attach::{add_host, root_error};
 use super::engine::chain;
 use super::features::{self, Features};
+use super::grafts::{self, Sandbox};
+use super::listeners;
 use super::machine::Machine;
 use super::moved::Moving;
 use super::user::Account;
+use super::volumes::Own;
 use crate::cgroup::Room;
-use crate::{ContainerSpec, Error, Isolation};
+use crate::{ContainerSpec, Error, Isolation, Mounted, Users, VolumeFiles};
 
 /// What the message to a supervisor is made of.
 pub(super) struct Parts {
@@ -28,6 +33,10 @@ pub(super) struct Parts {
     moving: Option<Moving>,
     /// Its address in a bridge network, until that is in its /etc/hosts.
     address: Option<Ipv4Addr>,
+    /// Its bridge network, and its address there.
+    pub(super) bridge: Option<(Arc<OwnedFd>, Ipv4Addr)>,
+    /// Where its descriptors of that kind are mounted.
+    pub(super) grafts: Vec<Graft>,
 }
 
 /// What is settled when the cgroup is made.
@@ -41,6 +50,19 @@ pub(super) struct Granted {
 impl Parts {
     pub(super) fn granted(&self) -> &Granted {
         self.granted.as_ref().expect("the cgroup is made first")
+    }
+
+    fn connect(&mut self, network: Arc<OwnedFd>, address: Option<Ipv4Addr>) -> Result<(), Error> {
+        self.bridge = address.map(|address| (network.clone(), address));
+        self.descriptors.push((Descriptor::Network, network));
+        self.address = address;
+        self.name_address()
+    }
+
+    /// Whether its root has volumes whose sources exist only once its sandbox is complete.
+    fn has_late_root(&self) -> bool {
+        let mut volumes = self.spec.image.iter().flat_map(|image| &image.volumes);
+        volumes.any(|volume| matches!(volume.files, VolumeFiles::Sandbox(_) | VolumeFiles::Group(_)))
     }
 
     /// Puts its address into its /etc/hosts once it has both a root and a network, which are made in either order.
@@ -58,12 +80,18 @@ impl Machine {
         let group: Option<Arc<[_]>> =
             (specs.len() > 1).then(|| specs.iter().map(|spec| spec.launch).collect());
         let keep = |spec: ContainerSpec| {
+            let has_mounts = self.options.isolation == Isolation::Linux
+                && (spec.mounted != Mounted::default()
+                    || !spec.node_files.is_empty()
+                    || spec.image.as_ref().is_some_and(|image| !image.volumes.is_empty()));
             let is_needed = |need: &Need| match need {
                 Need::Cgroup | Need::Sandbox => true,
                 Need::Disk => self.attachments.disk.is_for(&spec),
                 Need::Root => spec.image.is_some(),
                 Need::Downloads => spec.files.is_some(),
-                Need::Network => spec.container.network != Network::Host,
+                Need::Network => {
+                    spec.container.network != Network::Host || has_mounts || !spec.listeners.is_empty()
+                }
             };
             let (launch, needs) = (spec.launch, Need::ALL.into_iter().filter(is_needed).collect());
             let memory_bytes = spec.memory_limit().unwrap_or(0);
@@ -76,6 +104,8 @@ impl Machine {
                 descriptors: Vec::new(),
                 moving: None,
                 address: None,
+                bridge: None,
+                grafts: Vec::new(),
             };
             self.parts.insert(launch, Box::new(parts));
             Request { launch, needs, memory_bytes }
@@ -94,7 +124,7 @@ impl Machine {
             Need::Root => self.begin_root(&parts).map_err(Unfit::from),
             Need::Sandbox => self.make_sandbox(&mut parts).map_err(Unfit::from),
             Need::Downloads => self.begin_moving(&mut parts).map_err(Unfit::from),
-            Need::Network => self.make_network(&mut parts),
+            Need::Network => self.make_network(&mut parts).and_then(|()| Ok(self.finish(&mut parts)?)),
         };
         self.parts.insert(launch, parts);
         (!need.is_slow() || result.is_err()).then_some(Input::Made { launch, need, result })
@@ -129,8 +159,12 @@ impl Machine {
 
     fn begin_root(&mut self, parts: &Parts) -> Result<(), Error> {
         let (launch, image) = (parts.spec.launch, parts.spec.image.as_ref().expect("it needs a root"));
-        let (roots, root) =
-            self.attachments.plan_root(launch, &parts.spec.role, image, parts.granted().ids)?;
+        if parts.has_late_root() {
+            self.replies.expect(launch, Need::Root).send(Ok(None));
+            return Ok(());
+        }
+        let sandbox = self.sandbox_of(parts);
+        let (roots, root) = self.attachments.plan_root(launch, image, &own(parts, &sandbox, None))?;
         let reply = self.replies.expect(launch, Need::Root);
         roots.make_then(root, move |made| reply.send(made.map(Some).map_err(root_error)));
         Ok(())
@@ -163,13 +197,53 @@ impl Machine {
     }
 
     fn make_network(&mut self, parts: &mut Parts) -> Result<(), Unfit> {
+        if let Some((network, address)) = self.network_of_group(parts) {
+            self.attachments.join_network(&parts.spec, address)?;
+            return Ok(parts.connect(network, Some(address))?);
+        }
         // Here ENOSPC means too many namespaces.
         let made =
             self.attachments.network(&parts.spec).map_err(|error| Unfit { no_room: false, ..error.into() });
         let Some((network, address)) = made? else { return Ok(()) };
-        parts.descriptors.push((Descriptor::Network, network.into()));
-        parts.address = address;
-        Ok(parts.name_address()?)
+        Ok(parts.connect(network.into(), address)?)
+    }
+
+    /// The network that a launch shares, if another member has made it. All members are prepared before any is sent.
+    fn network_of_group(&self, parts: &Parts) -> Option<(Arc<OwnedFd>, Ipv4Addr)> {
+        let members = parts.group.as_deref().filter(|_| parts.spec.container.group_network)?;
+        let others = members.iter().filter_map(|member| self.parts.get(member));
+        others.filter(|other| other.spec.container.group_network).find_map(|other| other.bridge.clone())
+    }
+
+    /// Makes what comes last, with the network: the mounts that need a complete sandbox, and listening sockets.
+    fn finish(&mut self, parts: &mut Parts) -> Result<(), Error> {
+        let (launch, sandbox) = (parts.spec.launch, self.sandbox_of(parts));
+        let group = parts.group.as_ref().map(|members| self.dirs.of_group(members[0]));
+        let own = own(parts, &sandbox, group.as_deref());
+        let mut made = Vec::new();
+        let mut targets = Vec::new();
+        if self.options.isolation == Isolation::Linux {
+            // First, because it writes the files that a volume of the root may show.
+            let address = parts.bridge.as_ref().map(|(_, address)| *address);
+            let logs = self.dirs.logs(launch);
+            for (target, mount) in grafts::make(&parts.spec, &own, &logs, address, &mut self.attachments)? {
+                targets.push(target);
+                made.push((Descriptor::Graft, mount));
+            }
+        }
+        if let Some(image) = parts.spec.image.as_ref().filter(|_| parts.has_late_root()) {
+            let (roots, root) = self.attachments.plan_root(launch, image, &own)?;
+            made.push((Descriptor::Root, roots.make(root).map_err(root_error)?));
+        }
+        let sockets = listeners::open(&parts.spec.listeners)?;
+        made.extend(sockets.into_iter().map(|socket| (Descriptor::Inherited, socket)));
+        parts.descriptors.extend(made.into_iter().map(|(what, fd)| (what, Arc::new(fd))));
+        parts.grafts = targets;
+        parts.name_address()
+    }
+
+    fn sandbox_of(&self, parts: &Parts) -> Sandbox {
+        Sandbox { dir: self.dirs.sandbox(parts.spec.launch), account: parts.granted().account }
     }
 
     pub(super) fn hear_makers(&mut self) {
@@ -188,6 +262,7 @@ impl Machine {
     pub(super) fn close(&mut self, launch: LaunchId) {
         if let Some(parts) = self.parts.get_mut(&launch) {
             (parts.descriptors, parts.moving, parts.address) = (Vec::new(), None, None);
+            (parts.bridge, parts.grafts) = (None, Vec::new());
         }
     }
 
@@ -247,6 +322,11 @@ impl Machine {
             .flat_map(|(need, launches)| launches.into_iter().map(move |id| (id, need)))
             .collect()
     }
+}
+
+fn own<'a>(parts: &'a Parts, sandbox: &'a Sandbox, group: Option<&'a Path>) -> Own<'a> {
+    let ids = parts.granted().ids.map(|first| IdRange { first, count: Users::RANGE });
+    Own { role: &parts.spec.role, ids, sandbox, group, has_image: parts.spec.image.is_some() }
 }
 
 impl From<Error> for Unfit {

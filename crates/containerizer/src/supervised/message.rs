@@ -1,8 +1,10 @@
 //! The message that has a supervisor start a container.
 
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use proffer_types::container::Network;
 use proffer_wire::supervisor::v1::{self as pb, Descriptor, LogSettings};
 
 use super::make::{Granted, Parts};
@@ -18,6 +20,11 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
     };
     let groups = spec.image.iter().filter(|_| ids.is_some()).flat_map(|image| &image.groups);
     let Supervision { max_completion_ms, kill_grace_ms, executor, terminal, .. } = spec.supervision;
+    let own_address = match spec.container.network {
+        Network::Host => spec.supervision.node_address,
+        Network::Bridge => parts.bridge.as_ref().map(|(_, address)| IpAddr::V4(*address)),
+        Network::None => None,
+    };
     let size = terminal.unwrap_or_default();
     pb::Launch {
         launch_id: spec.launch.0,
@@ -43,7 +50,7 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         }),
         descriptors: fds.iter().map(|(what, _)| (*what).into()).collect(),
         mounts: mounts(fds),
-        checks: checks(&spec.supervision),
+        checks: checks(&spec.supervision, own_address),
         max_completion_ms,
         kill_grace_ms,
         group: group.as_ref().map(|members| pb::Group { first: members[0].0, size: members.len() as u32 }),
@@ -54,7 +61,7 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         stop_signal: spec.container.stop_signal.into(),
         no_init: spec.container.no_init,
         shm_bytes: spec.container.shm_bytes,
-        grafts: Vec::new(),
+        grafts: parts.grafts.clone(),
     }
 }
 
@@ -77,7 +84,7 @@ fn mounts(fds: &[(Descriptor, Arc<OwnedFd>)]) -> Vec<pb::Mount> {
     dirs.map(|_| pb::Mount { target: super::GROUP_INSIDE.to_owned(), read_only: false }).collect()
 }
 
-fn checks(supervision: &Supervision) -> Vec<pb::Check> {
+fn checks(supervision: &Supervision, own_address: Option<IpAddr>) -> Vec<pb::Check> {
     let check = |kind: pb::CheckKind, check: &crate::Check| pb::Check {
         kind: kind.into(),
         probe: Some(probe(&check.probe)),
@@ -86,6 +93,7 @@ fn checks(supervision: &Supervision) -> Vec<pb::Check> {
         timeout_ms: check.timeout_ms,
         good_codes: check.good_codes.iter().copied().map(u32::from).collect(),
         tls: matches!(check.probe, Probe::Https { .. }),
+        other_address: own_address.map(|address| address.to_string()).unwrap_or_default(),
         ..pb::Check::default()
     };
     let health = supervision.health.iter().map(|health| pb::Check {

@@ -4,29 +4,45 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use proffer_launcher::{IdRange, RootFile, RootMount, RootSource, RootSpec, Roots};
+use proffer_types::Role;
+use proffer_types::canonical::digest;
 use proffer_types::container::SECRETS_DIR;
+use proffer_types::text::hex;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, fstatvfs, openat, openat2};
 use rustix::io::Errno;
 
 use super::attach::root_error;
+use super::grafts::{Sandbox, path_error};
 use super::role_dirs::HostDirs;
-use crate::{Error, ImageFiles, VolumeFiles};
+use crate::{Error, Secret, Volume, VolumeFiles};
 
 const PAGE: u64 = 4_096;
+/// Where a task without a group has its group volumes: in its sandbox, so that its disk limit applies.
+const OWN_VOLUMES: &str = ".volumes";
 
-/// The mounts of a container: its volumes, and the directory of its secrets. `dirs` are the directories of the node that tasks may
-/// have.
+/// The launch for which mounts are made.
+pub(super) struct Own<'a> {
+    pub(super) role: &'a Role,
+    pub(super) ids: Option<IdRange>,
+    pub(super) sandbox: &'a Sandbox,
+    /// The directory of its group on the host, which no task can reach.
+    pub(super) group: Option<&'a Path>,
+    pub(super) has_image: bool,
+}
+
+/// The mounts of secrets and volumes. `dirs` are the directories of the node that tasks may have.
 pub(super) fn mounts(
-    image: &ImageFiles,
-    ids: Option<IdRange>,
+    secrets: &[Secret],
+    volumes: &[Volume],
+    own: &Own<'_>,
     dirs: &HostDirs<'_>,
     roots: &Roots,
 ) -> Result<Vec<RootMount>, Error> {
-    let mut mounts: Vec<RootMount> = secrets(image).into_iter().collect();
-    for volume in &image.volumes {
+    let mut mounts = secret_mounts(secrets, own);
+    for volume in volumes {
         let source = match &volume.files {
             VolumeFiles::Layers(layers) => {
-                let other = RootSpec { layers: layers.clone(), ids, ..RootSpec::default() };
+                let other = RootSpec { layers: layers.clone(), ids: own.ids, ..RootSpec::default() };
                 RootSource::Mount(roots.make(other).map_err(root_error)?)
             }
             VolumeFiles::Host(path) => {
@@ -38,6 +54,13 @@ pub(super) fn mounts(
             VolumeFiles::Memory(bytes) => {
                 RootSource::Memory { bytes: *bytes, mode: 0o1777, files: Vec::new() }
             }
+            VolumeFiles::Sandbox(path) => {
+                let failed = path_error("container.volumes", &path.to_string_lossy());
+                RootSource::Path(own.sandbox.provide(path, true).map_err(failed)?)
+            }
+            VolumeFiles::Group(name) => RootSource::Path(
+                group_volume(name, own).map_err(path_error("container.group_volumes", name))?,
+            ),
         };
         let read_only = !volume.writable;
         mounts.push(RootMount { target: PathBuf::from(&volume.path), source, read_only });
@@ -47,25 +70,41 @@ pub(super) fn mounts(
     Ok(mounts)
 }
 
-/// The directory of a container's secrets.
-fn secrets(image: &ImageFiles) -> Option<RootMount> {
+fn group_volume(name: &str, own: &Own<'_>) -> Result<OwnedFd, Errno> {
+    let dir = match own.group {
+        // Nothing that a client named is part of a path outside the sandbox.
+        Some(group) => {
+            let group = Sandbox { dir: group.to_owned(), account: own.sandbox.account };
+            group.provide(Path::new(&hex(&digest(&name))), true)?
+        }
+        None => own.sandbox.provide(&Path::new(OWN_VOLUMES).join(name), true)?,
+    };
+    // Members may be of different users.
+    rustix::fs::chmodat(&dir, c".", Mode::from_raw_mode(0o777), rustix::fs::AtFlags::empty())?;
+    Ok(dir)
+}
+
+/// One mount for each secret that has a path, and one for the directory of all others.
+fn secret_mounts(secrets: &[Secret], own: &Own<'_>) -> Vec<RootMount> {
+    let account = own.sandbox.account;
     // Root of an image may read them only after it has become another user, as PostgreSQL's does.
-    let mode = if image.uid == 0 { 0o444 } else { 0o400 };
-    let files = image.secrets.iter().map(|secret| RootFile {
+    let mode = if own.has_image && account.uid == 0 { 0o444 } else { 0o400 };
+    let file = |secret: &Secret| RootFile {
         path: PathBuf::from(&secret.file),
         bytes: secret.value.clone(),
         mode,
-        uid: image.uid,
-        gid: image.gid,
-    });
-    let files: Vec<RootFile> = files.collect();
+        uid: account.uid,
+        gid: account.gid,
+    };
+    let mount = |target: &str, source| RootMount { target: target.into(), source, read_only: true };
+    let (placed, named): (Vec<&Secret>, Vec<&Secret>) =
+        secrets.iter().partition(|secret| secret.file.contains('/'));
+    let files: Vec<RootFile> = named.into_iter().map(file).collect();
     // Each file takes whole pages, and the directory one.
     let pages = files.iter().map(|file| file.bytes.len() as u64 / PAGE + 1).sum::<u64>() + 1;
-    (!files.is_empty()).then(|| RootMount {
-        target: PathBuf::from(SECRETS_DIR),
-        source: RootSource::Memory { bytes: pages * PAGE, mode: 0o755, files },
-        read_only: true,
-    })
+    let dir = (!files.is_empty())
+        .then(|| mount(SECRETS_DIR, RootSource::Memory { bytes: pages * PAGE, mode: 0o755, files }));
+    placed.into_iter().map(|secret| mount(&secret.file, RootSource::File(file(secret)))).chain(dir).collect()
 }
 
 /// Opens something of the node that tasks may have. Links lead nowhere out of the directory that is allowed, whoever makes them.

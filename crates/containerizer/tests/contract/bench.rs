@@ -113,7 +113,6 @@ impl Bench {
             enforce_disk: false,
             volume_dirs: Vec::new(),
             role_volume_dirs: Vec::new(),
-            advertised: None,
             bridge_subnet: None,
             seccomp: Default::default(),
         };
@@ -193,6 +192,8 @@ impl Bench {
             logs: LogLimits::default(),
             image: None,
             node_files: Vec::new(),
+            mounted: Default::default(),
+            listeners: Vec::new(),
             disk_bytes: 0,
             files: None,
             ports: Vec::new(),
