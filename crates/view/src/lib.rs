@@ -32,7 +32,7 @@ pub use image::Image;
 pub use new_task::{Launched, LaunchedTask, NewFile, NewTask};
 pub use node::{Agent, Drain, Window};
 pub use reason::{meaning, outcome};
-pub use task::{Executor, PublishedPort, Task};
+pub use task::{CheckResult, Executor, PublishedPort, Task};
 pub use usage::{NodeUsage, TaskUsage, Usage};
 
 fn optional(text: &str) -> Option<String> {

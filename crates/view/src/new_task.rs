@@ -47,13 +47,13 @@ pub struct NewTask {
     pub workdir: Option<String>,
     /// The host name in the container.
     pub hostname: Option<String>,
-    /// Files to create in the container; 64 KiB in total. Requires an image.
+    /// Files to create in the container; 64 KiB in total.
     pub files: Vec<NewFile>,
-    /// Secrets to mount in `/run/secrets`: `ROLE/NAME` or `ROLE/NAME=FILE`. Requires an image.
+    /// Secrets to mount in `/run/secrets`: `ROLE/NAME` or `ROLE/NAME=FILE`. A `FILE` with a `/` is a path.
     pub secrets: Vec<String>,
     /// Secrets to set as environment variables: `VARIABLE=ROLE/NAME`.
     pub secret_env: Vec<String>,
-    /// Volumes: `/data=/srv/data`, `/srv/data:/data:ro`, `/opt/spark=image:spark:4` or `/cache=memory:64MiB`. Requires an image.
+    /// Volumes: `/data=/srv/data`, `/srv/data:/data:ro`, `/opt/spark=image:spark:4` or `/cache=memory:64MiB`.
     pub volumes: Vec<String>,
     /// Files to download into the sandbox: `URL#sha256=DIGEST` or `URL#unverified`, optionally followed by `,unpack`,
     /// `,executable` or `,path=PATH`.
@@ -139,9 +139,6 @@ impl NewTask {
             (self.ports.is_some() && !self.publish.is_empty(), "ports: cannot be combined with `publish`"),
             (self.array.is_some_and(|size| !(1..=ARRAY_MAX).contains(&size)), "array: must be 1 to 100000"),
             (no_image && self.no_entrypoint, "no_entrypoint: requires `image`"),
-            (no_image && !self.files.is_empty(), "files: requires `image`"),
-            (no_image && !self.secrets.is_empty(), "secrets: requires `image`"),
-            (no_image && !self.volumes.is_empty(), "volumes: requires `image`"),
         ];
         rules.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(why.to_owned()))
     }

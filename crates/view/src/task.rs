@@ -36,6 +36,9 @@ pub struct Task {
     pub output_dropped_bytes: Option<u64>,
     pub healthy: Option<bool>,
     pub ready: Option<bool>,
+    /// The result of each check that has had one. Absent if there is none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<CheckResult>,
     pub group: Option<String>,
     pub group_size: Option<u32>,
     pub executor_id: Option<String>,
@@ -59,6 +62,40 @@ pub struct Task {
     #[serde(skip)]
     #[schema(ignore)]
     pub row: TaskRow,
+}
+
+/// The state of one check of a task, as of the task's newest status.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct CheckResult {
+    /// `health`, `readiness` or `report`.
+    pub kind: &'static str,
+    /// Its position among the task's checks of this kind.
+    pub index: u32,
+    pub passing: bool,
+    pub consecutive_failures: u32,
+    /// The HTTP status or exit code of the newest probe.
+    pub code: Option<u32>,
+    /// The cause of the newest failure, which is kept after a recovery.
+    pub last_failure: Option<String>,
+    pub first_success_at: Option<String>,
+    pub last_success_at: Option<String>,
+    pub last_failure_at: Option<String>,
+}
+
+impl From<proffer_types::checks::CheckResult> for CheckResult {
+    fn from(result: proffer_types::checks::CheckResult) -> Self {
+        Self {
+            kind: result.kind.name(),
+            index: result.index,
+            passing: result.passing,
+            consecutive_failures: result.consecutive_failures,
+            code: result.code,
+            last_failure: optional(&result.last_failure),
+            first_success_at: result.first_success_ms.map(text::time),
+            last_success_at: result.last_success_ms.map(text::time),
+            last_failure_at: result.last_failure_ms.map(text::time),
+        }
+    }
 }
 
 /// A port of a node that maps to a port of a container.
@@ -106,6 +143,7 @@ impl Task {
             output_dropped_bytes: status.output_dropped_bytes,
             healthy: status.healthy,
             ready: status.ready,
+            checks: status.checks().into_iter().map(CheckResult::from).collect(),
             group: row.group.map(|group| group.first.text(cell)),
             group_size: row.group.map(|group| group.size),
             executor_id: optional(&row.executor),

@@ -357,12 +357,12 @@ mod tests {
             (json!({ "env": { "A=B": "c" } }), "env"),
             (json!({ "array": 0 }), "array: "),
             (json!({ "image": "Redis" }), "image: "),
-            (json!({ "volumes": ["/a=/b"] }), "volumes: "),
+            (json!({ "volumes": ["/proc=/b"] }), "volumes[0]"),
             (json!({ "publish": ["80", "0"] }), "publish[1]: "),
             (json!({ "publish": ["80"], "network": "none" }), "publish: "),
             (json!({ "downloads": ["https://h/a"] }), "downloads[0]: "),
             (json!({ "image": "a", "files": [{ "path": "/a" }] }), "files[0]: "),
-            (json!({ "image": "a", "files": [{ "path": "a", "content": "" }] }), "files[0].path: "),
+            (json!({ "image": "a", "files": [{ "path": "../a", "content": "" }] }), "files[0].path: "),
         ] {
             let mut body = json!({ "command": ["x"] });
             body.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());

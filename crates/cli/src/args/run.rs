@@ -49,18 +49,22 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "NAME", value_parser = parse::id)]
     pub(crate) hostname: Option<String>,
     /// Copy a local file into the container, as in /etc/app.conf=./app.conf; 64 KiB in total. May be repeated.
-    #[arg(long, value_name = "PATH=FILE", value_parser = parse::file, requires = "image")]
+    #[arg(long, value_name = "PATH=FILE", value_parser = parse::file)]
     pub(crate) file: Vec<(String, PathBuf)>,
-    /// Mount a secret as a file in /run/secrets, as in eng/web/db or eng/web/db=password. May be repeated.
-    #[arg(long, value_name = "SECRET[=FILE]", value_parser = parse::secret_file, requires = "image")]
+    /// Mount a secret as a file in /run/secrets, as in eng/web/db or eng/web/db=password, or at a path, as in
+    /// eng/web/db=/etc/app/key. May be repeated.
+    #[arg(long, value_name = "SECRET[=FILE]", value_parser = parse::secret_file)]
     pub(crate) secret: Vec<SecretFile>,
     /// Set an environment variable to a secret, as in PASSWORD=eng/web/db. May be repeated.
     #[arg(long, value_name = "VAR=SECRET", value_parser = parse::secret_variable)]
     pub(crate) secret_env: Vec<SecretVariable>,
     /// Mount a directory of the node (/data=/srv/data, or /srv/data:/data as with Docker), another image
     /// (/opt/spark=image:spark:4) or memory (/cache=memory:64MiB). Append `:ro` for read-only. May be repeated.
-    #[arg(short, long, value_name = "PATH=SOURCE", value_parser = parse::volume, requires = "image")]
+    #[arg(short, long, value_name = "PATH=SOURCE", value_parser = parse::volume)]
     pub(crate) volume: Vec<Volume>,
+    /// Size of /dev/shm, as in 256MiB. What is stored there counts as the task's memory.
+    #[arg(long, value_name = "SIZE", value_parser = parse::size)]
+    pub(crate) shm_size: Option<u64>,
     /// Download a file into the sandbox before the task starts, as in https://example.org/a.tar.gz#sha256=…,unpack. Options
     /// after `#`: sha256=… or unverified; unpack; executable; path=…. May be repeated.
     #[arg(long, value_name = "URL#sha256=…", value_parser = parse::download)]

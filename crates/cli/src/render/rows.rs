@@ -79,6 +79,10 @@ impl Record for Task {
         let yes = |yes: bool| if yes { "yes" } else { "no" }.to_owned();
         lines.extend(self.healthy.map(|healthy| ("healthy", yes(healthy))));
         lines.extend(self.ready.map(|ready| ("ready", yes(ready))));
+        for check in self.checks.iter().filter(|check| !check.passing) {
+            let cause = check.last_failure.as_deref().unwrap_or_default();
+            lines.push(("failing check", format!("{} {}: {}", check.kind, check.index, text::clean(cause))));
+        }
         let dropped = self.output_dropped_bytes.filter(|bytes| *bytes > 0);
         lines.extend(dropped.map(|bytes| ("output dropped", text::size(bytes))));
         let group = self.group.as_ref().zip(self.group_size);

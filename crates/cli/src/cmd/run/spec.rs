@@ -62,6 +62,7 @@ fn container(args: &RunArgs) -> Result<Container, Failure> {
         hostname: args.hostname.clone().unwrap_or_default(),
         secret_env: args.secret_env.clone(),
         stop_signal: args.stop_signal.unwrap_or(0),
+        shm_bytes: args.shm_size.unwrap_or(0),
         secrets: args.secret.clone(),
         volumes: args.volume.clone(),
         downloads: args.download.clone(),
