@@ -55,15 +55,20 @@ pub(crate) fn survey<'a>(want: &'a Want, actual: &'a Actual) -> Result<&'a Agent
 impl<'a> Misses<'a> {
     fn new(fit: Fit<'a>, mut misses: Vec<Miss<'a>>) -> Self {
         misses.sort_by_cached_key(|miss| {
-            let free = Usable(fit.spec, &miss.agent.free).scalars();
-            let cost = |short: &Short| match *short {
-                Short::Role => 1 << 40,
-                _ if !is_busy(&fit, miss.agent, short) => 1 << 30,
-                Short::Scalar(kind) => {
-                    (u128::from(fit.wanted[kind].saturating_sub(free[kind])) << 20)
-                        / u128::from(fit.wanted[kind])
-                }
-                _ => 1 << 20,
+            // What other tasks could free is closer than what the agent does not have.
+            let cost = |short: &Short| {
+                let busy = is_busy(&fit, miss.agent, short);
+                let fraction = match *short {
+                    Short::Role => 1 << 40,
+                    Short::Scalar(kind) => {
+                        let pools = if busy { &miss.agent.free } else { &miss.agent.total };
+                        let lacking =
+                            fit.wanted[kind].saturating_sub(Usable(fit.spec, pools).scalars()[kind]);
+                        (u128::from(lacking) << 20) / u128::from(fit.wanted[kind])
+                    }
+                    _ => 1 << 20,
+                };
+                fraction + (u128::from(!busy) << 30)
             };
             miss.shorts.iter().map(cost).sum::<u128>()
         });
