@@ -1,0 +1,509 @@
+//! A model of the masters, the agents, the edge proxy and the daemon's loop. It checks every action against its own
+//! records, which the planner does not see.
+//!
+//! A task whose command starts with `crash` fails at once, and one with `sick` never passes its health check. The
+//! label `ROUTED` puts a service behind the edge proxy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use proffer_marathon::status::{Cause, Explanation, Status};
+use proffer_marathon::{Edit, Options, Service, Spec};
+
+use super::path;
+use crate::assess::{Mode, assess};
+use crate::ids::scramble;
+use crate::*;
+
+/// A task as the masters know it.
+#[derive(Clone)]
+pub(super) struct Record {
+    pub service: Arc<Service>,
+    /// What a snapshot shows.
+    pub status: Report,
+    /// The masters know this, and a snapshot does not show it.
+    pub kill_ordered: bool,
+    pub resources: Pools,
+    /// Its state on the agent while that is unreachable.
+    hidden: Option<State>,
+}
+
+impl Record {
+    pub(super) fn cmd(&self) -> &str {
+        self.service.spec.as_app().and_then(|app| app.cmd.as_deref()).unwrap_or("pod")
+    }
+
+    fn is_good(&self) -> bool {
+        let spec = &self.service.spec;
+        self.status.state == State::Running
+            && !self.kill_ordered
+            && (self.status.healthy == Some(true) || !spec.has_health_checks())
+            && (self.status.ready == Some(true) || !spec.has_readiness_checks())
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Cluster {
+    pub now: u64,
+    pub desired: Desired,
+    pub actual: Actual,
+    pub plan: Plan,
+    pub agents: Vec<Agent>,
+    pub tasks: BTreeMap<TaskId, Record>,
+    pub store: BTreeMap<String, Vec<u8>>,
+    pub launched: BTreeSet<TaskId>,
+    pub notices: Vec<Notice>,
+    /// Instances for which the floor is not checked: a user has named them, or their stop has been checked already.
+    pub named: BTreeSet<InstanceId>,
+    /// The instances to which the edge proxy sends requests.
+    pub proxy: BTreeSet<InstanceId>,
+    /// Counts the points at which the daemon can die.
+    pub events: u64,
+    pub fail_over_at: Option<u64>,
+    pub random: u128,
+}
+
+pub(super) fn agent(id: AgentId, cpus: u64, role: &str) -> Agent {
+    let amounts =
+        Amounts { milli_cpus: cpus * 1000, mem_bytes: 1 << 40, disk_bytes: 0, ports: vec![(31000, 32000)] };
+    let total = Pools::from([(role.to_owned(), amounts)]);
+    let attributes = BTreeMap::from([("zone".to_owned(), format!("z{}", id % 2))]);
+    Agent { id, host: format!("n{id}"), attributes, free: total.clone(), total, ..Agent::default() }
+}
+
+impl Cluster {
+    pub(super) fn new(agents: u64, cpus: u64) -> Self {
+        Self::with((0..agents).map(|id| agent(id, cpus, "*")).collect(), 1)
+    }
+
+    pub(super) fn with(agents: Vec<Agent>, seed: u64) -> Self {
+        let mut cluster = Self {
+            now: 1_772_355_600_000,
+            desired: Desired::default(),
+            actual: Actual::new(seed.into()),
+            plan: Plan::default(),
+            agents,
+            tasks: BTreeMap::new(),
+            store: BTreeMap::new(),
+            launched: BTreeSet::new(),
+            notices: Vec::new(),
+            named: BTreeSet::new(),
+            proxy: BTreeSet::new(),
+            events: 0,
+            fail_over_at: None,
+            random: u128::from(seed) << 64,
+        };
+        cluster.cycle();
+        cluster
+    }
+
+    pub(super) fn below(&mut self, bound: usize) -> usize {
+        self.random += 1;
+        (scramble(self.random) % bound as u128) as usize
+    }
+
+    pub(super) fn pick<T: Clone>(&mut self, items: &[T]) -> Option<T> {
+        items.get(self.below(items.len().max(1))).cloned()
+    }
+
+    pub(super) fn request(&self, force: bool) -> Request {
+        Request { now: self.now, author: "ada".into(), force, named: Vec::new() }
+    }
+
+    pub(super) fn try_edit(
+        &mut self,
+        force: bool,
+        change: impl FnOnce(&mut Edit),
+    ) -> Result<String, Refusal> {
+        let mut edit = self.desired.edit(self.now);
+        change(&mut edit);
+        let (desired, deployment) = self.desired.submit(edit.finish()?, &self.request(force))?;
+        self.change(desired);
+        Ok(deployment.id.clone())
+    }
+
+    /// Returns the deployment's id.
+    pub(super) fn put(&mut self, specs: impl IntoIterator<Item = Spec>) -> String {
+        self.try_edit(true, |edit| specs.into_iter().for_each(|spec| edit.put(spec))).unwrap()
+    }
+
+    pub(super) fn deploy(&mut self, spec: Spec) -> String {
+        let id = self.put([spec]);
+        self.settle();
+        id
+    }
+
+    pub(super) fn change(&mut self, desired: Desired) {
+        self.commit(desired);
+        self.dies();
+        self.cycle();
+    }
+
+    fn commit(&mut self, desired: Desired) {
+        for (key, value) in desired.writes_since(&self.desired) {
+            match value {
+                Some(value) => drop(self.store.insert(key, value)),
+                None => assert!(self.store.remove(&key).is_some(), "{key}"),
+            }
+        }
+        self.notices.extend(desired.notices_since(&self.desired));
+        self.desired = desired;
+    }
+
+    fn dies(&mut self) -> bool {
+        self.events += 1;
+        let dies = self.fail_over_at == Some(self.events);
+        if dies {
+            self.fail_over();
+        }
+        dies
+    }
+
+    /// Forgets everything but the store and the masters' snapshot.
+    pub(super) fn fail_over(&mut self) {
+        self.desired =
+            Desired::load(self.desired.tree().clone(), Options::default(), self.store.clone()).unwrap();
+        self.actual = Actual::new(self.below(usize::MAX) as u128);
+        for record in self.tasks.values() {
+            self.actual.update(record.status.clone());
+            if self.proxy.contains(&record.status.task.instance) {
+                self.actual.set_route(&record.status.task.instance, Route::In);
+            }
+        }
+    }
+
+    fn free(&self, agent: &Agent) -> Pools {
+        let mut free = agent.total.clone();
+        for record in self.tasks.values().filter(|record| record.status.agent == agent.id) {
+            for (role, taken) in &record.resources {
+                let pool = free.get_mut(role).unwrap();
+                pool.milli_cpus =
+                    pool.milli_cpus.checked_sub(taken.milli_cpus).expect("CPUs are overcommitted");
+                pool.mem_bytes =
+                    pool.mem_bytes.checked_sub(taken.mem_bytes).expect("memory is overcommitted");
+                for port in taken.ports.iter().flat_map(|&(low, high)| low..=high) {
+                    let at = pool
+                        .ports
+                        .iter()
+                        .position(|it| (it.0..=it.1).contains(&port))
+                        .expect("a port is taken twice");
+                    let (low, high) = pool.ports[at];
+                    pool.ports.splice(
+                        at..=at,
+                        [(low, port - 1), (port + 1, high)].into_iter().filter(|it| it.0 <= it.1),
+                    );
+                }
+            }
+        }
+        free
+    }
+
+    /// Plans and acts until the planner has nothing more to do now.
+    pub(super) fn cycle(&mut self) {
+        for _ in 0..200 {
+            for agent in &self.agents {
+                self.actual.set_agent(Agent { free: self.free(agent), ..agent.clone() });
+            }
+            for (id, record) in &self.tasks {
+                let waits = self.actual.instance(&id.instance).is_some_and(|it| it.route == Route::NotRouted);
+                if waits && record.service.spec.labels().contains_key("ROUTED") {
+                    self.actual.set_route(&id.instance, Route::Joining);
+                }
+            }
+            if !self.act() {
+                return self.check_rest();
+            }
+        }
+        panic!("property 1: the planner does not come to rest: {:?}", self.plan);
+    }
+
+    fn act(&mut self) -> bool {
+        self.plan = plan(&self.desired, &self.actual, self.now);
+        let plan = self.plan.clone();
+        assert_eq!(plan.wants.is_empty(), plan.roles.is_empty(), "property 8");
+        if let Some(desired) = &plan.desired {
+            self.commit(desired.clone());
+            if self.dies() {
+                return true;
+            }
+        }
+        for task in &plan.kill {
+            let record = &self.tasks[task];
+            let serving = record.status.state == State::Running && self.proxy.contains(&task.instance);
+            assert!(!serving, "property 7: {task} is killed while it gets requests");
+            let was_good = record.is_good() && !record.service.spec.labels().contains_key("ROUTED");
+            self.tasks.get_mut(task).unwrap().kill_ordered = true;
+            if was_good {
+                self.check_floor(&task.instance);
+            }
+            if self.dies() {
+                return true;
+            }
+        }
+        self.actual.apply(&plan, self.now);
+        for id in plan.withdraw.iter().filter(|id| self.proxy.contains(id) && self.is_good(id)) {
+            self.check_floor(id);
+        }
+        let mut offers = Vec::new();
+        for agent in self.actual.agents().filter(|it| !it.unreachable && !it.draining) {
+            let role = if agent.total.contains_key("slave_public") { "slave_public" } else { "services" };
+            if plan.roles.contains(role) {
+                offers.push(Offer {
+                    id: String::new(),
+                    agent: agent.id,
+                    role: role.into(),
+                    resources: agent.free.clone(),
+                });
+            }
+        }
+        let launches = place(&plan.wants, &offers, &mut self.actual, self.now);
+        for launch in &launches {
+            for task in &launch.tasks {
+                assert!(self.launched.insert(task.id.clone()), "{} is launched twice", task.id);
+                let mut status =
+                    Report::new(task.id.clone(), offers[launch.offer].agent, State::Staging, self.now);
+                (status.ports, status.staged_ms) = (Some(task.ports.clone()), Some(self.now));
+                let (service, resources) = (launch.service.clone(), task.resources.clone());
+                self.tasks.insert(
+                    task.id.clone(),
+                    Record { service, status, kill_ordered: false, resources, hidden: None },
+                );
+            }
+            self.check_ceiling(&launch.instance);
+            if self.dies() {
+                return true;
+            }
+        }
+        plan.desired.is_some() || !(plan.kill.is_empty() && plan.withdraw.is_empty() && launches.is_empty())
+    }
+
+    fn is_good(&self, id: &InstanceId) -> bool {
+        self.tasks.iter().any(|(task, record)| task.instance == *id && record.is_good())
+    }
+
+    /// The sizes that a service has in the tree and had before its deployment.
+    fn sizes(&self, id: &InstanceId) -> Option<(&Spec, Mode, Vec<u64>)> {
+        let target = self.desired.tree().get(&id.service)?;
+        let service = assess(&self.desired, &self.actual, &id.service, self.now);
+        let mut sizes = vec![target.spec.instances().into()];
+        if service.mode != Mode::Active {
+            let from = service.change.and_then(|(_, change)| self.desired.version(&id.service, change.from?));
+            sizes.push(self.desired.stable(&id.service).map_or(0, |it| it.spec.instances().into()));
+            sizes.extend(from.map(|it| u64::from(it.spec.instances())));
+        }
+        Some((&target.spec, service.mode, sizes))
+    }
+
+    fn check_floor(&self, stopped: &InstanceId) {
+        let Some((spec @ Spec::App(_), _, sizes)) = self.sizes(stopped) else { return };
+        let floor =
+            spec.upgrade_strategy().minimum_health_capacity.mul_ceil(sizes.into_iter().min().unwrap());
+        let good = self.tasks.iter().filter(|(task, record)| {
+            let routed = record.service.spec.labels().contains_key("ROUTED");
+            let leaving = self.actual.instance(&task.instance).is_some_and(|it| it.route == Route::Leaving);
+            task.instance.service == stopped.service
+                && record.is_good()
+                && (!routed || (self.proxy.contains(&task.instance) && !leaving))
+        });
+        let good = good.count() as u64;
+        assert!(
+            good >= floor || self.named.contains(stopped),
+            "property 2: {good} good, floor {floor}, after {stopped}"
+        );
+    }
+
+    fn check_ceiling(&self, started: &InstanceId) {
+        let Some((spec @ Spec::App(_), mode, sizes)) = self.sizes(started) else { return };
+        let strategy = spec.upgrade_strategy();
+        let ceiling = |n: u64| {
+            (n + strategy.maximum_over_capacity.mul_floor(n))
+                .max(strategy.minimum_health_capacity.mul_ceil(n) + 1)
+        };
+        // Canaries run in addition, and have a ceiling of their own.
+        let config = self.desired.tree().get(&started.service).unwrap().last_config_change_at;
+        let pool = |id: &InstanceId| {
+            if let Mode::Canary(count) = mode { (id.config() == config).then_some(count) } else { None }
+        };
+        let most = ceiling(pool(started).map_or_else(|| sizes.into_iter().max().unwrap(), u64::from));
+        let live = self.tasks.iter().filter(|(id, it)| {
+            id.instance.service == started.service
+                && pool(&id.instance) == pool(started)
+                && it.hidden.is_none()
+        });
+        let live = live.count() as u64;
+        assert!(live <= most, "property 2: {live} live, ceiling {most}");
+    }
+
+    fn check_rest(&mut self) {
+        let again = plan(&self.desired, &self.actual, self.now);
+        assert!(again.revive.is_empty() && again.wants == self.plan.wants, "property 1: {again:?}");
+        assert!(again.wake_ms.is_none_or(|at| at > self.now));
+        for (id, service) in
+            self.desired.tree().services().iter().filter(|(_, it)| it.spec.as_app().is_some())
+        {
+            let records: Vec<_> =
+                self.tasks.values().filter(|it| it.status.task.instance.service == *id).collect();
+            let good = records.iter().filter(|record| {
+                let instance = self.actual.instance(&record.status.task.instance).unwrap();
+                record.is_good()
+                    && instance.stop.is_none()
+                    && instance.id.config() == service.last_config_change_at
+            });
+            let size = service.spec.instances() as usize;
+            let staying = good.clone().filter(|it| !self.agents[it.status.agent as usize].draining).count();
+            let old = records
+                .iter()
+                .any(|it| it.is_good() && it.service.last_config_change_at != service.last_config_change_at);
+            if good.count() < size || old {
+                let why = explain(&self.desired, &self.actual, id, self.now);
+                assert_ne!(why.cause, Cause::None, "property 5: {id} waits without a cause");
+                assert_ne!(why.cause, Cause::NoOffers, "property 8: {id} has left an offer unused: {why:?}");
+            }
+            let active = assess(&self.desired, &self.actual, id, self.now).mode == Mode::Active;
+            assert!(staying <= size || !active, "property 6: {id} has {staying} of {size}");
+        }
+        let stopped = self.actual.all_instances().filter(|instance| instance.stop.is_some());
+        self.named.extend(stopped.map(|instance| instance.id.clone()));
+    }
+
+    /// Changes a task's status, and delivers the update.
+    pub(super) fn report(&mut self, task: &TaskId, change: impl FnOnce(&mut Report)) {
+        self.deliver(task, change);
+        self.dies();
+        self.cycle();
+    }
+
+    fn deliver(&mut self, task: &TaskId, change: impl FnOnce(&mut Report)) {
+        let status = &mut self.tasks.get_mut(task).unwrap().status;
+        change(status);
+        status.at_ms = self.now;
+        status.started_ms =
+            status.started_ms.or_else(|| (status.state == State::Running).then_some(self.now));
+        let status = status.clone();
+        if status.state != State::Running {
+            self.proxy.remove(&task.instance);
+        }
+        if status.state.is_terminal() {
+            self.tasks.remove(task);
+        }
+        if let Some(failure) = self.actual.update(status) {
+            let mut desired = self.desired.clone();
+            desired.record_failure(failure);
+            self.commit(desired);
+        }
+    }
+
+    pub(super) fn set_unreachable(&mut self, agent: usize, unreachable: bool) {
+        if std::mem::replace(&mut self.agents[agent].unreachable, unreachable) == unreachable {
+            return;
+        }
+        let on_agent = self.tasks.iter().filter(|(_, record)| record.status.agent == agent as u64);
+        for task in on_agent.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            let record = self.tasks.get_mut(&task).unwrap();
+            let state = record.hidden.unwrap_or(State::Unreachable);
+            record.hidden = unreachable.then_some(record.status.state);
+            self.deliver(&task, |status| status.state = state);
+            if self.actual.instance(&task.instance).is_some_and(|it| it.route == Route::In) {
+                self.actual.set_route(&task.instance, Route::Joining);
+            }
+        }
+        self.cycle();
+    }
+
+    /// Lets one thing happen that an agent or the edge proxy owes. Returns false if there is none.
+    pub(super) fn step(&mut self) -> bool {
+        type Event = Result<fn(&mut Report), Route>;
+        let mut due: Vec<(TaskId, Event)> = Vec::new();
+        for (id, record) in self.tasks.iter().filter(|(_, record)| record.hidden.is_none()) {
+            let (status, spec) = (&record.status, &record.service.spec);
+            let change: Option<fn(&mut Report)> = match status.state {
+                State::Killing => Some(|it| it.state = State::Killed),
+                _ if record.kill_ordered => Some(|it| it.state = State::Killing),
+                State::Staging => Some(|it| it.state = State::Running),
+                _ if record.cmd().starts_with("crash") => {
+                    Some(|it| (it.state, it.message) = (State::Failed, "exit code 1".into()))
+                }
+                _ if record.cmd().starts_with("sick") => None,
+                _ if spec.has_health_checks() && status.healthy != Some(true) => {
+                    Some(|it| it.healthy = Some(true))
+                }
+                _ if spec.has_readiness_checks() && status.ready.is_none() => {
+                    Some(|it| it.ready = Some(true))
+                }
+                _ => None,
+            };
+            due.extend(change.map(|change| (id.clone(), Ok(change))));
+            let instance = self.actual.instance(&id.instance).unwrap();
+            match instance.route {
+                Route::Joining if instance.serves(spec) => due.push((id.clone(), Err(Route::In))),
+                Route::Leaving => due.push((id.clone(), Err(Route::Out))),
+                _ => {}
+            }
+        }
+        let Some((task, event)) = self.pick(&due) else { return false };
+        self.now += 1;
+        match event {
+            Ok(change) => self.report(&task, change),
+            Err(route) => {
+                self.proxy.retain(|id| *id != task.instance);
+                self.proxy.extend((route == Route::In).then(|| task.instance.clone()));
+                self.actual.set_route(&task.instance, route);
+                self.dies();
+                self.cycle();
+            }
+        }
+        true
+    }
+
+    /// Runs until only time can change anything.
+    pub(super) fn settle(&mut self) {
+        assert!((0..20_000).any(|_| !self.step()), "the cluster does not settle");
+    }
+
+    /// Lets time pass, waking the planner only when it has asked for that.
+    pub(super) fn wait(&mut self, ms: u64) {
+        let end = self.now + ms;
+        self.settle();
+        while let Some(at) = self.plan.wake_ms.filter(|at| *at <= end) {
+            self.now = self.now.max(at);
+            self.cycle();
+            self.settle();
+        }
+        self.now = self.now.max(end);
+    }
+
+    /// The ids of a service's tasks, oldest first.
+    pub(super) fn tasks_of(&self, id: &str) -> Vec<TaskId> {
+        let mut tasks: Vec<TaskId> =
+            self.tasks.keys().filter(|it| it.instance.service.as_str() == id).cloned().collect();
+        tasks.sort_by_key(|task| self.tasks[task].status.started_ms.unwrap_or(u64::MAX));
+        tasks
+    }
+
+    /// How many tasks have each command, as in `v1=4 v2=1`.
+    pub(super) fn census(&self) -> String {
+        let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
+        self.tasks.values().for_each(|record| *counts.entry(record.cmd()).or_default() += 1);
+        counts.iter().map(|(cmd, count)| format!("{cmd}={count}")).collect::<Vec<_>>().join(" ")
+    }
+
+    /// How many tasks each agent has.
+    pub(super) fn spread(&self) -> Vec<usize> {
+        self.agents
+            .iter()
+            .map(|agent| self.tasks.values().filter(|it| it.status.agent == agent.id).count())
+            .collect()
+    }
+
+    pub(super) fn why(&self, id: &str) -> Explanation {
+        explain(&self.desired, &self.actual, &path(id), self.now)
+    }
+
+    pub(super) fn status(&self, id: &str) -> Status {
+        summary(&self.desired, &self.actual, &path(id), self.now).unwrap().status
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.desired.deployments().next().is_none()
+    }
+}

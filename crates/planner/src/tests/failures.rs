@@ -1,0 +1,156 @@
+//! Backoff, unreachable agents, drains and pods.
+
+use proffer_marathon::status::{Cause, Status};
+use proffer_marathon::{PathId, parse_pod};
+use serde_json::json;
+
+use super::cluster::{Cluster, agent};
+use super::{app, path, strategy};
+use crate::*;
+
+fn delay_left(cluster: &Cluster) -> Option<u64> {
+    queue(&cluster.desired, &cluster.actual, cluster.now).first().map(|queued| queued.delay_left_ms)
+}
+
+#[test]
+fn backoff_grows_survives_a_failover_and_ends() {
+    let mut cluster = Cluster::new(1, 4);
+    cluster.deploy(app("/a", "crash", 1, json!({})));
+    assert_eq!((delay_left(&cluster), cluster.status("/a")), (Some(1000), Status::Delayed));
+    assert!(cluster.why("/a").message.ends_with("after 1 failure. The last one on n0: exit code 1"));
+    assert!(cluster.plan.roles.is_empty());
+    for failures in 2..=42 {
+        cluster.fail_over();
+        cluster.cycle();
+        cluster.wait(delay_left(&cluster).unwrap());
+        assert_eq!(cluster.launched.len(), failures);
+        assert_eq!(delay_left(&cluster) == Some(300_000), failures == 42);
+        assert_eq!(delay_left(&cluster) == Some(1150), failures == 2);
+    }
+    let mut twice = cluster.desired.clone();
+    twice.record_failure(cluster.desired.last_failure(&path("/a")).unwrap().clone());
+    assert!(twice.writes_since(&cluster.desired).is_empty(), "a status that is delivered again counts once");
+    cluster.change(cluster.desired.reset_delay(&path("/a")));
+    cluster.settle();
+    assert_eq!((cluster.launched.len(), delay_left(&cluster)), (43, Some(1000)));
+    cluster.deploy(app("/a", "v2", 1, json!({})));
+    assert_eq!(cluster.census(), "v2=1");
+}
+
+#[test]
+fn only_the_services_own_failures_delay_it_and_quiet_resets_the_count() {
+    let mut cluster = Cluster::new(1, 4);
+    cluster.deploy(app("/a", "v1", 1, json!({})));
+    for (state, reason, quiet_ms, delay) in [
+        (State::Killed, "killed_by_operator", 0, None),
+        (State::Dropped, "", 0, None),
+        (State::Failed, "agent_draining", 0, None),
+        (State::Finished, "", 0, Some(1000)),
+        (State::Killed, "unhealthy", 0, Some(1150)),
+        (State::Failed, "oom", 301_000, Some(1000)),
+    ] {
+        cluster.wait(2000 + quiet_ms);
+        cluster.report(&cluster.tasks_of("/a")[0], |status| {
+            (status.state, status.reason) = (state, reason.into())
+        });
+        assert_eq!(delay_left(&cluster), delay, "{state:?} {reason}");
+    }
+}
+
+#[test]
+fn an_unreachable_instance_is_replaced_and_then_given_up() {
+    let times = json!({"unreachableStrategy": {"inactiveAfterSeconds": 60, "expungeAfterSeconds": 600}});
+    for (away_ms, launches, survives) in [(59_000, 1, true), (61_000, 2, true), (601_000, 2, false)] {
+        let mut cluster = Cluster::new(2, 4);
+        cluster.deploy(app("/a", "v1", 1, times.clone()));
+        let first = cluster.tasks_of("/a").remove(0);
+        let agent = cluster.tasks[&first].status.agent as usize;
+        cluster.set_unreachable(agent, true);
+        assert_eq!(
+            (cluster.why("/a").cause, cluster.status("/a")),
+            (Cause::AgentUnreachable, Status::Waiting)
+        );
+        cluster.wait(30_000);
+        cluster.fail_over();
+        cluster.cycle();
+        cluster.wait(away_ms - 30_000);
+        cluster.set_unreachable(agent, false);
+        cluster.settle();
+        assert_eq!((cluster.launched.len(), cluster.tasks.len()), (launches, 1));
+        assert_eq!(cluster.tasks.contains_key(&first), survives);
+    }
+}
+
+#[test]
+fn a_single_instance_app_never_runs_twice_and_can_be_removed_while_unreachable() {
+    let mut more = strategy(0.0, 0.0);
+    more["unreachableStrategy"] = json!("disabled");
+    let mut cluster = Cluster::new(2, 4);
+    cluster.deploy(app("/a", "v1", 1, more.clone()));
+    cluster.set_unreachable(cluster.spread().iter().position(|count| *count == 1).unwrap(), true);
+    cluster.put([app("/a", "v2", 1, more)]);
+    cluster.wait(86_400_000);
+    assert_eq!((cluster.census().as_str(), cluster.why("/a").cause), ("v1=1", Cause::AgentUnreachable));
+    cluster.try_edit(true, |edit| assert!(edit.remove(&path("/a")))).unwrap();
+    assert!(cluster.is_idle() && cluster.tasks.values().all(|task| task.kill_ordered));
+}
+
+#[test]
+fn a_drain_replaces_first_and_says_so_if_there_is_no_room() {
+    let mut cluster = Cluster::new(2, 2);
+    cluster.deploy(app("/a", "v1", 4, strategy(0.5, 1.0)));
+    cluster.agents[0].draining = true;
+    cluster.cycle();
+    cluster.wait(600_000);
+    let why = cluster.why("/a");
+    assert_eq!((cluster.spread(), why.cause, why.missing), (vec![2, 2], Cause::NoAgentFits, 2));
+    assert!(
+        why.message.contains("2 instances, such as one on n0, are kept running until"),
+        "{}",
+        why.message
+    );
+    assert_eq!(cluster.status("/a"), Status::Waiting);
+    cluster.agents.push(agent(2, 2, "*"));
+    cluster.cycle();
+    while cluster.step() {
+        assert!(
+            cluster.tasks.values().filter(|it| it.status.healthy == Some(true) && !it.kill_ordered).count()
+                >= 4
+        );
+    }
+    assert_eq!(cluster.spread(), [0, 2, 2]);
+}
+
+#[test]
+fn a_pod_outlives_a_finished_member_and_ends_with_a_failed_one() {
+    let container = |name: &str| {
+        json!({"name": name, "resources": {"cpus": 1, "mem": 32}, "exec": {"command": {"shell": "true"}},
+               "endpoints": [{"name": name, "hostPort": 0}]})
+    };
+    let pod = json!({"id": "/p", "containers": [container("a"), container("b"), container("c")]});
+    let mut cluster = Cluster::new(2, 3);
+    cluster.deploy(parse_pod(&pod, &PathId::root()).unwrap().0.into());
+    assert_eq!(cluster.spread(), [3, 0]);
+    let tasks = cluster.tasks_of("/p");
+    cluster.report(&tasks[0], |status| status.state = State::Finished);
+    cluster.fail_over();
+    cluster.cycle();
+    assert_eq!((cluster.launched.len(), cluster.status("/p")), (3, Status::Running));
+    cluster.report(&tasks[1], |status| status.state = State::Failed);
+    assert!(cluster.tasks[&tasks[2]].kill_ordered);
+    cluster.report(&tasks[2], |status| status.state = State::Failed);
+    assert_eq!(delay_left(&cluster), Some(1000), "the pod has failed once");
+    cluster.wait(1000);
+    assert_eq!((cluster.launched.len(), cluster.tasks.len()), (6, 3));
+}
+
+#[test]
+fn a_kill_that_failed_is_repeated() {
+    let mut cluster = Cluster::new(1, 4);
+    cluster.deploy(app("/a", "v1", 1, json!({})));
+    cluster.put([app("/a", "v1", 0, json!({}))]);
+    let tasks = cluster.tasks_of("/a");
+    assert!(plan(&cluster.desired, &cluster.actual, cluster.now).kill.is_empty());
+    cluster.actual.retry_kill(&tasks[0].instance);
+    assert_eq!(plan(&cluster.desired, &cluster.actual, cluster.now).kill, tasks);
+}

@@ -1,0 +1,225 @@
+//! Constraints, roles, ports, and the explanation of what does not fit.
+
+use proffer_marathon::status::{Cause, Shortfall, Status};
+use serde_json::{Value, json};
+
+use super::cluster::{Cluster, agent};
+use super::{app, path};
+use crate::*;
+
+fn constrained(instances: u32, constraint: Value) -> Cluster {
+    let mut cluster = Cluster::new(3, 20);
+    cluster.deploy(app("/a", "v1", instances, json!({"constraints": [constraint]})));
+    cluster
+}
+
+/// Agents n0 and n2 are in zone z0, and n1 is in z1.
+#[test]
+fn constraints_decide_where_instances_run() {
+    for (instances, constraint, spread) in [
+        (4, json!(["hostname", "UNIQUE"]), [1, 1, 1]),
+        (3, json!(["@zone", "UNIQUE"]), [1, 1, 0]),
+        (9, json!(["zone", "MAX_PER", "2"]), [1, 2, 1]),
+        (8, json!(["zone", "GROUP_BY"]), [2, 4, 2]),
+        (6, json!(["zone", "GROUP_BY", "3"]), [1, 2, 1]),
+        (4, json!(["hostname", "GROUP_BY", "2"]), [2, 2, 0]),
+        (4, json!(["zone", "CLUSTER"]), [2, 0, 2]),
+        (2, json!(["zone", "CLUSTER", "z1"]), [0, 2, 0]),
+        (2, json!(["hostname", "LIKE", "n[12]"]), [0, 1, 1]),
+        (3, json!(["rack", "UNLIKE", "r1"]), [1, 1, 1]),
+        (3, json!(["rack", "UNIQUE"]), [0, 0, 0]),
+    ] {
+        let cluster = constrained(instances, constraint.clone());
+        assert_eq!(cluster.spread(), spread, "{constraint}");
+        let fits = spread.iter().sum::<usize>() == instances as usize;
+        let spec = &cluster.desired.tree().get(&path("/a")).unwrap().spec;
+        assert_eq!(can_ever_fit(spec, &cluster.actual).is_ok(), fits, "{constraint}");
+        assert_eq!(cluster.why("/a").cause, if fits { Cause::None } else { Cause::NoAgentFits });
+    }
+}
+
+#[test]
+fn an_upgrade_prefers_free_agents_and_is_not_blocked_by_unique() {
+    let unique = json!({"constraints": [["hostname", "UNIQUE"]]});
+    let mut cluster = constrained(2, json!(["hostname", "UNIQUE"]));
+    cluster.put([app("/a", "v2", 2, unique)]);
+    assert_eq!(cluster.spread(), [2, 1, 1]);
+    cluster.settle();
+    assert_eq!(cluster.census(), "v2=2");
+}
+
+#[test]
+fn scaling_down_keeps_groups_even() {
+    let mut cluster = Cluster::new(2, 20);
+    cluster.deploy(app("/a", "sick", 8, json!({"constraints": [["zone", "GROUP_BY"]]})));
+    // The unhealthy ones, which would otherwise go first, are all in one zone.
+    for task in cluster.tasks_of("/a") {
+        cluster.report(&task, |status| status.healthy = Some(status.agent == 0));
+    }
+    for (size, spread) in [(6, [4, 2]), (4, [4, 0])] {
+        let mut guarded = cluster.clone();
+        guarded.try_edit(true, |edit| assert!(edit.scale(&path("/a"), size))).unwrap();
+        guarded.settle();
+        assert_eq!(guarded.spread(), spread, "the floor comes before even groups");
+    }
+    cluster.try_edit(true, |edit| assert!(edit.scale(&path("/a"), 2))).unwrap();
+    cluster.settle();
+    assert_eq!(cluster.spread(), [2, 0]);
+    let mut cluster = Cluster::new(2, 20);
+    cluster.deploy(app("/a", "v1", 8, json!({"constraints": [["zone", "GROUP_BY"]]})));
+    for size in [6, 4, 2] {
+        cluster.try_edit(true, |edit| assert!(edit.scale(&path("/a"), size))).unwrap();
+        cluster.settle();
+        assert_eq!(cluster.spread(), [size as usize / 2; 2]);
+    }
+}
+
+#[test]
+fn only_services_that_accept_the_public_role_use_public_agents() {
+    let mut cluster = Cluster::with(vec![agent(0, 2, "*"), agent(1, 2, "slave_public")], 1);
+    cluster.deploy(app("/private", "a", 3, json!({})));
+    assert_eq!((cluster.spread(), &cluster.plan.roles), (vec![2, 0], &["services".to_owned()].into()));
+    assert_eq!(
+        cluster.why("/private").agents[1].short,
+        ["role: reserved for slave_public, which acceptedResourceRoles lacks"]
+    );
+    cluster.deploy(app("/public", "b", 1, json!({"acceptedResourceRoles": ["slave_public"]})));
+    assert_eq!(cluster.spread(), [2, 1]);
+    assert!(cluster.tasks[&cluster.tasks_of("/public")[0]].resources.keys().eq(["slave_public"]));
+}
+
+#[test]
+fn offers_in_other_roles_are_not_used() {
+    let mut cluster = Cluster::new(0, 0);
+    cluster.put([app("/a", "a", 1, json!({"acceptedResourceRoles": ["*", "slave_public"]}))]);
+    cluster.actual.set_agent(agent(0, 4, "*"));
+    for (role, launches) in [("slave_public", 0), ("eng", 0), ("services", 1)] {
+        let offers =
+            [Offer { id: String::new(), agent: 0, role: role.into(), resources: agent(0, 4, "*").free }];
+        assert_eq!(
+            place(&cluster.plan.wants, &offers, &mut cluster.actual, cluster.now).len(),
+            launches,
+            "{role}"
+        );
+    }
+}
+
+#[test]
+fn ports_keep_their_order_and_avoid_the_service_ports() {
+    let mut node = agent(0, 9, "*");
+    node.total.get_mut("*").unwrap().ports =
+        vec![(80, 80), (8080, 8080), (8443, 8443), (10000, 20000), (31000, 31001)];
+    let mut cluster = Cluster::with(vec![node], 1);
+    let ports = [8443, 0, 8080, 0].map(|port| json!({"containerPort": 0, "hostPort": port}));
+    let container = json!({"docker": {"image": "web"}, "portMappings": ports});
+    let spec =
+        |cmd| app("/a", cmd, 1, json!({"container": container, "networks": [{"mode": "container/bridge"}]}));
+    cluster.put([spec("v1")]);
+    assert_eq!(cluster.why("/a").cause, Cause::Fetching);
+    cluster.settle();
+    let held = cluster.tasks.values().next().unwrap().status.ports.clone().unwrap();
+    assert_eq!(held, [8443, 31000, 8080, 31001]);
+    assert_eq!(ports_in_order(&spec("v1"), None, &[8080, 8443, 31000, 31001]), held);
+
+    cluster.deploy(spec("v2"));
+    let why = cluster.why("/a");
+    assert_eq!(why.agents[0].short, ["port 8443: in use", "port 8080: in use"]);
+    assert!(
+        why.ever
+            && why.would_help.unwrap().contains("or a minimumHealthCapacity of 0, so that an old instance")
+    );
+}
+
+#[test]
+fn the_explanation_lists_everything_that_is_short_and_the_smallest_remedy() {
+    let mut cluster = Cluster::with(vec![agent(0, 1, "*"), agent(1, 4, "*"), agent(2, 4, "*")], 1);
+    cluster.deploy(app("/filler", "a", 2, json!({"cpus": 3.5})));
+    cluster.deploy(app("/web", "b", 2, json!({"cpus": 2, "constraints": [["zone", "LIKE", "z[12]"]]})));
+    let why = cluster.why("/web");
+    let row = |host: &str, short: &[&str]| Shortfall {
+        host: host.into(),
+        short: short.iter().map(|it| it.to_string()).collect(),
+    };
+    let (cpus, zone) = ("cpus: 2 wanted, 0.5 free, 4 in all", "constraint zone LIKE z[12]: z0");
+    let rows = [
+        row("n1", &[cpus]),
+        row("n2", &[zone, cpus]),
+        row("n0", &[zone, "cpus: 2 wanted, 1 free, 1 in all"]),
+    ];
+    assert_eq!((why.cause, why.missing, why.ever, &why.agents[..]), (Cause::NoAgentFits, 2, true, &rows[..]));
+    assert_eq!(
+        (why.would_help.as_deref(), cluster.status("/web")),
+        (Some("1.5 cpus free on n1"), Status::Waiting)
+    );
+    let offers = &queue(&cluster.desired, &cluster.actual, cluster.now)[0].offers;
+    let summary = offers.last_offers();
+    assert_eq!(
+        (summary[1], summary[4]),
+        ((Rejection::UnfulfilledConstraint, 2, 3), (Rejection::InsufficientCpus, 1, 1))
+    );
+    assert_eq!(
+        offers.last_unused[&0].reasons,
+        [Rejection::UnfulfilledConstraint, Rejection::InsufficientCpus]
+    );
+
+    let warning = can_ever_fit(&app("/big", "c", 1, json!({"cpus": 8})), &cluster.actual).unwrap_err();
+    assert!(warning.ends_with("It needs cpus of at most 4, or a larger agent"), "{warning}");
+    let warning = can_ever_fit(&app("/many", "c", 10, json!({})), &cluster.actual).unwrap_err();
+    assert!(warning.contains("room for 9 of its 10 instances"), "{warning}");
+}
+
+#[test]
+fn agents_without_a_needed_feature_are_not_used() {
+    let mut cluster = Cluster::new(0, 0);
+    cluster.put([app("/a", "a", 1, json!({}))]);
+    let config = cluster.desired.tree().get(&path("/a")).unwrap().last_config_change_at;
+    cluster.actual.set_needs(&path("/a"), config, vec!["images".into()]);
+    cluster.agents.push(Agent { features: Some(["checks".to_owned()].into()), ..agent(0, 4, "*") });
+    cluster.cycle();
+    let why = cluster.why("/a");
+    assert!(
+        !why.ever
+            && why.agents[0].short == ["the agent lacks the feature images"]
+            && cluster.tasks.is_empty()
+    );
+}
+
+#[test]
+fn only_a_new_or_larger_want_revives_offers() {
+    let mut cluster = Cluster::new(1, 1);
+    cluster.deploy(app("/a", "a", 2, json!({})));
+    assert!(cluster.plan.revive.is_empty() && !cluster.plan.roles.is_empty());
+    let mut edit = cluster.desired.edit(cluster.now);
+    edit.scale(&path("/a"), 3);
+    let (desired, _) = cluster.desired.submit(edit.finish().unwrap(), &cluster.request(true)).unwrap();
+    assert!(plan(&desired, &cluster.actual, cluster.now).revive.contains("services"));
+}
+
+/// With a quadratic step, this would take minutes.
+#[test]
+fn the_largest_service_is_placed_and_halved() {
+    let (mut desired, mut actual, id) = (Desired::default(), Actual::new(1), path("/a"));
+    (0..200).for_each(|index| actual.set_agent(agent(index, 60, "*")));
+    let offer = |it: &std::sync::Arc<Agent>| Offer {
+        agent: it.id,
+        role: "services".into(),
+        resources: it.free.clone(),
+        ..Offer::default()
+    };
+    let offers: Vec<Offer> = actual.agents().map(offer).collect();
+    for size in [10_000, 5000] {
+        let mut edit = desired.edit(1);
+        edit.put(app("/a", "a", size, json!({"constraints": [["hostname", "GROUP_BY"]]})));
+        desired =
+            desired.submit(edit.finish().unwrap(), &Request { force: true, ..Request::default() }).unwrap().0;
+        let first = plan(&desired, &actual, 1);
+        place(&first.wants, &offers, &mut actual, 1);
+        desired = first.desired.unwrap_or(desired);
+        for task in plan(&desired, &actual, 1).kill {
+            actual.update(Report::new(task, 0, State::Killed, 1));
+        }
+        let mut counts = [0; 200];
+        actual.instances(&id).for_each(|instance| counts[instance.agent as usize] += 1);
+        assert_eq!(counts, [size / 200; 200]);
+    }
+}
