@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod reset;
 pub(crate) mod run;
+pub(crate) mod service;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -127,6 +128,15 @@ pub(crate) enum Verb {
     Secret(SecretVerb),
     /// Run a command in the cluster and return its exit code.
     Run(RunArgs),
+    /// Deploy, scale and inspect services: apps and pods that are kept running.
+    #[command(subcommand)]
+    Service(service::ServiceVerb),
+    /// List, cancel and promote deployments, the changes of services in progress.
+    #[command(subcommand)]
+    Deployment(service::DeploymentVerb),
+    /// Aliases of `service` commands, as the DC/OS CLI spells them.
+    #[command(subcommand)]
+    Marathon(service::MarathonVerb),
     /// Show the state of the cluster.
     Status,
     /// List, inspect and kill tasks, and run commands in them.

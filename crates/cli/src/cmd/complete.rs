@@ -62,7 +62,7 @@ function __proffer_complete
     $words[1] __complete -- $words[2..] (commandline -ct) 2>/dev/null
 end
 complete -c proffer -f -a '(__proffer_complete)'
-complete -c proffer -n '__fish_seen_subcommand_from cp run dev' -F
+complete -c proffer -n '__fish_seen_subcommand_from cp run dev add' -F
 "#;
 
 /// The script of a shell.
@@ -228,6 +228,22 @@ async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
             "agent" => {
                 let rows = cluster.admin.agents().await.unwrap_or_default();
                 rows.into_iter().map(|row| (row.id.text(cluster.cell()), row.hostname)).collect()
+            }
+            "service" => {
+                let services = super::service::api::services(&cluster).await.unwrap_or_default();
+                // Ids are accepted with or without the leading slash.
+                let skip = usize::from(!place.word.starts_with('/'));
+                services
+                    .iter()
+                    .map(|one| (one.id.chars().skip(skip).collect(), one.status.name().to_owned()))
+                    .collect()
+            }
+            "deployment" => {
+                let deployments = super::service::api::deployments(&cluster).await.unwrap_or_default();
+                let first = |one: &proffer_marathon::status::Deployment| {
+                    one.services.first().map(|first| first.id.clone())
+                };
+                deployments.iter().map(|one| (one.id.clone(), first(one).unwrap_or_default())).collect()
             }
             "executor" => {
                 let rows = cluster.admin.executors(None, true).await.unwrap_or_default();

@@ -11,9 +11,9 @@ use crate::fail::Failure;
 use crate::ids::{self, Use};
 
 /// How long `logs` tries again while nothing can be read.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 /// The same with `--follow`: long enough for an agent's restart.
-const PATIENCE_FOLLOWING: Duration = Duration::from_secs(60);
+pub(super) const PATIENCE_FOLLOWING: Duration = Duration::from_secs(60);
 /// How much of the end is searched first for the last lines. It grows until they are found.
 const TAIL_BYTES: i64 = 64 << 10;
 
@@ -56,7 +56,11 @@ pub(crate) async fn logs(cluster: &Cluster, args: LogsArgs) -> Result<(), Failur
 }
 
 /// The last `lines` lines of what there is, and the offset behind them.
-async fn tail(cluster: &Cluster, request: &LogRequest, lines: usize) -> Result<(Vec<u8>, i64), Failure> {
+pub(super) async fn tail(
+    cluster: &Cluster,
+    request: &LogRequest,
+    lines: usize,
+) -> Result<(Vec<u8>, i64), Failure> {
     let mut window = TAIL_BYTES;
     loop {
         let request = LogRequest { offset: -window, follow: false, ..request.clone() };

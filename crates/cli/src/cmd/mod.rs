@@ -18,6 +18,7 @@ pub(crate) mod master;
 pub(crate) mod reset;
 pub(crate) mod run;
 pub(crate) mod secret;
+pub(crate) mod service;
 pub(crate) mod task;
 pub(crate) mod top;
 

@@ -2,6 +2,7 @@
 
 mod record;
 mod rows;
+pub(crate) mod service;
 mod table;
 
 use std::collections::BTreeMap;

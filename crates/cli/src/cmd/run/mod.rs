@@ -3,7 +3,7 @@
 pub(crate) mod exit;
 mod launched;
 pub(crate) mod output;
-mod spec;
+pub(super) mod spec;
 mod wait;
 
 use std::collections::BTreeSet;

@@ -106,11 +106,17 @@ pub(crate) struct Sink {
     stream: LogStream,
     cut: Cut,
     held: Vec<u8>,
+    label: Vec<u8>,
 }
 
 impl Sink {
     pub(crate) fn new(printer: Printer, stream: LogStream, cut: Cut) -> Self {
-        Self { printer, stream, cut, held: Vec::new() }
+        Self { printer, stream, cut, held: Vec::new(), label: Vec::new() }
+    }
+
+    /// Starts every line with `label`.
+    pub(crate) fn labelled(self, label: &str) -> Self {
+        Self { label: label.into(), ..self }
     }
 
     /// Copies everything that `reader` reads. Output that is no longer kept is reported on stderr. Returns early if
@@ -146,7 +152,11 @@ impl Sink {
         }
     }
 
-    async fn print(&self, stream: LogStream, bytes: Vec<u8>) -> bool {
+    async fn print(&self, stream: LogStream, mut bytes: Vec<u8>) -> bool {
+        if !self.label.is_empty() {
+            let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+            bytes = lines.flat_map(|line| [&self.label[..], line]).collect::<Vec<_>>().concat();
+        }
         self.printer.pieces.send(Piece { stream, bytes }).await.is_ok()
     }
 

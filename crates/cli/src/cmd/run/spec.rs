@@ -11,7 +11,7 @@ use crate::args::RunArgs;
 use crate::fail::{Code, Failure};
 
 /// The request that the arguments describe, with the local files and variables that they name.
-pub(super) fn request(args: &RunArgs) -> Result<Request, Failure> {
+pub(crate) fn request(args: &RunArgs) -> Result<Request, Failure> {
     if args.command.first().is_some_and(String::is_empty) {
         return Err(Failure::new(Code::Usage, "the command is empty").next("proffer run -- CMD…"));
     }

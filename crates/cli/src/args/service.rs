@@ -1,0 +1,249 @@
+//! The arguments of `proffer service`, `proffer deployment` and `proffer marathon`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use proffer_marathon::{PathId, Version};
+
+use super::{RunArgs, Stream};
+use crate::parse;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServiceVerb {
+    /// Create or update services from a file in Marathon's JSON.
+    ///
+    /// The file holds an app, a pod, a group, a list of them, or the output of Marathon's /v2/groups. It is applied
+    /// entirely or not at all. Services that it does not name are not changed.
+    #[command(after_help = "Examples:\n  proffer service add web.json --wait\n  \
+                            curl -s http://marathon:8080/v2/groups | proffer service add -")]
+    Add(AddArgs),
+    /// Create or update a service from a command line.
+    #[command(
+        after_help = "Examples:\n  proffer service run web --instances 3 --image nginx:1.27 -p 80 --wait\n  \
+                            proffer service run files --ports 1 -- sh -c 'python3 -m http.server $PORT0'"
+    )]
+    Run(Box<ServiceRunArgs>),
+    /// List services.
+    #[command(alias = "ls")]
+    List,
+    /// Show a service and its tasks.
+    Show(ShowArgs),
+    /// Change the number of instances.
+    Scale {
+        #[command(flatten)]
+        id: ServiceId,
+        /// The new number of instances; 0 suspends the service.
+        #[arg(value_name = "N")]
+        instances: u32,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Replace all instances in a rolling deployment.
+    Restart {
+        #[command(flatten)]
+        id: ServiceId,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Revert the running deployment of a service, or go back to an earlier configuration.
+    Rollback {
+        #[command(flatten)]
+        id: ServiceId,
+        /// A version from `proffer service versions` [default: the previous configuration].
+        #[arg(value_name = "VERSION")]
+        earlier: Option<Version>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Stop a service and delete its definition.
+    #[command(alias = "rm")]
+    Remove(RemoveArgs),
+    /// List the stored versions of a service, newest first.
+    Versions(ServiceId),
+    /// Print the output of a service's tasks, or of its last failed task if none runs.
+    Logs(ServiceLogsArgs),
+    /// List the addresses at which a service is reached.
+    Endpoints(ServiceId),
+    /// Explain why a service is waiting, and what would help.
+    Explain(ServiceId),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DeploymentVerb {
+    /// List the deployments in progress.
+    #[command(alias = "ls")]
+    List,
+    /// Show the progress of a deployment.
+    Show(DeploymentId),
+    /// Stop a deployment and revert its changes.
+    Cancel {
+        #[command(flatten)]
+        id: DeploymentId,
+        /// Only stop it. Its services keep their current mix of instances until their next change.
+        #[arg(long, conflicts_with = "wait")]
+        force: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Accept the canary or green instances of a deployment, and continue it.
+    Promote {
+        #[command(flatten)]
+        id: DeploymentId,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Pause a deployment.
+    Pause(DeploymentId),
+    /// Continue a paused deployment.
+    Resume {
+        #[command(flatten)]
+        id: DeploymentId,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MarathonVerb {
+    /// Add, list, show and remove services.
+    #[command(subcommand)]
+    App(AppVerb),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AppVerb {
+    /// The same as `service add`.
+    Add(AddArgs),
+    /// The same as `service list`.
+    List,
+    /// The same as `service show`.
+    Show(ShowArgs),
+    /// The same as `service remove`.
+    Remove(RemoveArgs),
+}
+
+impl From<MarathonVerb> for ServiceVerb {
+    fn from(MarathonVerb::App(verb): MarathonVerb) -> Self {
+        match verb {
+            AppVerb::Add(args) => Self::Add(args),
+            AppVerb::List => Self::List,
+            AppVerb::Show(args) => Self::Show(args),
+            AppVerb::Remove(args) => Self::Remove(args),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ServiceId {
+    /// The service's id, as in web or /shop/web.
+    #[arg(value_name = "ID", value_parser = service_id)]
+    pub(crate) service: PathId,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeploymentId {
+    /// The deployment's id, or a unique prefix of it.
+    #[arg(value_name = "ID", value_parser = deployment_id)]
+    pub(crate) deployment: String,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct WaitArgs {
+    /// Show progress until the deployment finishes. Fails with the cause if an instance can never fit or keeps
+    /// failing; the deployment itself continues.
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// How long --wait waits before it exits with 124.
+    #[arg(long, value_name = "TIME", default_value = "10m", requires = "wait", value_parser = parse::duration)]
+    pub(crate) timeout: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct ChangeArgs {
+    #[command(flatten)]
+    pub(crate) wait: WaitArgs,
+    /// Replace a deployment that is still changing the same services.
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddArgs {
+    /// The file, or - for standard input.
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) change: ChangeArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    #[command(flatten)]
+    pub(crate) id: ServiceId,
+    /// Print only its definition in Marathon's JSON, which `service add` accepts.
+    #[arg(long)]
+    pub(crate) definition: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    #[command(flatten)]
+    pub(crate) id: ServiceId,
+    /// Remove a group with all services in it.
+    #[arg(short, long)]
+    pub(crate) recursive: bool,
+    #[command(flatten)]
+    pub(crate) change: ChangeArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ServiceLogsArgs {
+    #[command(flatten)]
+    pub(crate) id: ServiceId,
+    /// Follow the output, also of tasks that start later, until the service is removed.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Print only this stream.
+    #[arg(long, value_enum)]
+    pub(crate) stream: Option<Stream>,
+    /// Start with the last N lines of each stream of each task.
+    #[arg(short = 'n', long, value_name = "N")]
+    pub(crate) tail: Option<usize>,
+}
+
+/// The hidden flags of `run` are parsed so that the refusal can say what to use instead.
+#[derive(Debug, Args)]
+#[command(
+    mut_args(|arg| {
+        let refused = ["name", "file", "interactive", "array", "detach", "retries"].contains(&arg.get_id().as_str());
+        if refused { arg.hide(true) } else { arg }
+    }),
+    mut_arg("role", |arg| arg.hide_default_value(true).help("The role: services, or the name of the service's top-level group")),
+    mut_arg("no_entrypoint", |arg| arg.help("Run the command through the image's /bin/sh, without its entrypoint")),
+    mut_arg("download", |arg| {
+        arg.value_name("URL#unverified").help("Download a file into the sandbox. Further options after `#`: unpack; executable; path=…. May be repeated")
+    })
+)]
+pub(crate) struct ServiceRunArgs {
+    /// The service's id, as in web or /shop/web.
+    #[arg(value_name = "NAME", value_parser = service_id)]
+    pub(crate) id: PathId,
+    /// Number of instances.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub(crate) instances: u32,
+    #[command(flatten)]
+    pub(crate) change: ChangeArgs,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+}
+
+fn service_id(text: &str) -> Result<PathId, String> {
+    let id: PathId = text.parse()?;
+    if id.is_root() { Err("it names no service: is a variable not set?".into()) } else { Ok(id) }
+}
+
+fn deployment_id(text: &str) -> Result<String, String> {
+    let valid = !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    valid.then(|| text.into()).ok_or_else(|| "expected an id from `proffer deployment list`".into())
+}

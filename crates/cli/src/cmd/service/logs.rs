@@ -1,0 +1,161 @@
+//! `proffer service logs`
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use proffer_client::{LogReader, LogRequest, LogStream};
+use proffer_marathon::status::ServiceDetail;
+use proffer_types::{FrameworkId, TaskId};
+
+use super::api;
+use crate::args::Stream;
+use crate::args::service::ServiceLogsArgs;
+use crate::cmd::Cluster;
+use crate::cmd::logs::{PATIENCE, PATIENCE_FOLLOWING, tail};
+use crate::cmd::run::output::{Cut, Printer, Sink};
+use crate::fail::{Code, Failure};
+use crate::render::tell;
+use crate::render::text::clean;
+
+/// Most tasks that are read at once.
+const TASKS_MAX: usize = 50;
+/// How often `--follow` looks for new tasks.
+const POLL: Duration = Duration::from_secs(1);
+
+pub(super) async fn logs(cluster: &Cluster, args: ServiceLogsArgs) -> Result<(), Failure> {
+    let detail: ServiceDetail = super::get(cluster, &args.id.service, "").await?;
+    let (printer, done) = Printer::start();
+    let result = tokio::select! {
+        result = read_all(cluster, &args, detail, &printer) => result,
+        () = printer.closed() => Ok(()),
+    };
+    drop(printer);
+    done.wait().await?;
+    result
+}
+
+/// The tasks that have output: those that have started, or else the last one that failed.
+fn tasks(detail: &ServiceDetail) -> Vec<String> {
+    let started = detail.tasks.iter().filter(|task| !matches!(&*task.state, "STAGING" | "UNREACHABLE"));
+    let mut ids: Vec<String> = started.map(|task| task.id.clone()).collect();
+    if ids.is_empty() {
+        ids.extend(detail.last_failure.iter().map(|failure| failure.task.clone()));
+    }
+    ids
+}
+
+async fn read_all(
+    cluster: &Cluster,
+    args: &ServiceLogsArgs,
+    detail: ServiceDetail,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    let id = &args.id.service;
+    let framework = FrameworkId::parse(&detail.framework)
+        .map_err(|_| Failure::new(Code::Failed, "proffer-services named no valid framework"))?
+        .1;
+    let mut new = tasks(&detail);
+    if !cluster.quiet {
+        if new.is_empty() {
+            tell!("proffer: no task of {id} has started; see `proffer service explain {id}`");
+        } else if new.len() > TASKS_MAX {
+            tell!("proffer: showing {TASKS_MAX} of {} tasks; `proffer logs TASK` shows any other", new.len());
+        }
+    }
+    let labelled = new.len() > 1 || detail.service.instances > 1 || detail.service.kind == "pod";
+    let read = |task: String, last: Option<usize>| {
+        read_task(cluster, args, framework, task, labelled, last, printer)
+    };
+    if !args.follow {
+        let mut result = Ok(());
+        for task in new.into_iter().take(TASKS_MAX) {
+            result = result.and(read(task, args.tail).await);
+        }
+        return result;
+    }
+
+    let (mut seen, mut readers, mut last) = (BTreeSet::new(), FuturesUnordered::new(), args.tail);
+    loop {
+        for task in new {
+            if readers.len() < TASKS_MAX && seen.insert(task.clone()) {
+                readers.push(read(task, last));
+            }
+        }
+        last = None;
+        let mut poll = Box::pin(async {
+            tokio::time::sleep(POLL).await;
+            api::call::<ServiceDetail>(cluster, api::request("GET", &format!("services{id}"))).await
+        });
+        let polled = loop {
+            tokio::select! {
+                polled = &mut poll => break polled,
+                Some(result) = readers.next() => notify(result),
+            }
+        };
+        new = match polled {
+            Ok(detail) => tasks(&detail),
+            Err(failure) if failure.code == Code::Unavailable => Vec::new(),
+            Err(failure) if failure.code == Code::NotFound => break,
+            Err(failure) => return Err(failure),
+        };
+    }
+    while let Some(result) = readers.next().await {
+        notify(result);
+    }
+    Ok(())
+}
+
+/// One unreadable task does not stop the others.
+fn notify(result: Result<(), Failure>) {
+    if let Err(failure) = result {
+        tell!("{failure}");
+    }
+}
+
+async fn read_task(
+    cluster: &Cluster,
+    args: &ServiceLogsArgs,
+    framework: FrameworkId,
+    task: String,
+    labelled: bool,
+    last: Option<usize>,
+    printer: &Printer,
+) -> Result<(), Failure> {
+    let label = if labelled { format!("[{}] ", clean(&short(&task))) } else { String::new() };
+    let task = TaskId::new(&task)
+        .map_err(|error| Failure::new(Code::Failed, format!("invalid task id: {error}")))?;
+    let read = async |stream: LogStream, other: Stream| -> Result<(), Failure> {
+        if args.stream == Some(other) {
+            return Ok(());
+        }
+        let patience = if args.follow { PATIENCE_FOLLOWING } else { PATIENCE };
+        let mut request =
+            LogRequest { framework, task: task.clone(), stream, offset: 0, follow: args.follow, patience };
+        let mut sink = Sink::new(printer.clone(), stream, Cut::Lines).labelled(&label);
+        if let Some(lines) = last {
+            let (bytes, end) = tail(cluster, &request, lines).await?;
+            sink.write(&bytes).await;
+            if !args.follow {
+                sink.end().await;
+                return Ok(());
+            }
+            request.offset = end;
+        }
+        sink.copy(LogReader::new(cluster.admin.clone(), request)).await
+    };
+    let (stdout, stderr) = Box::pin(async {
+        tokio::join!(read(LogStream::Stdout, Stream::Stderr), read(LogStream::Stderr, Stream::Stdout))
+    })
+    .await;
+    stdout.and(stderr)
+}
+
+/// `9d2e4b11` for `web.instance-…9d2e4b11._app.1`; in a pod, followed by the container's name.
+fn short(task: &str) -> String {
+    let mut parts = task.rsplit('.').skip(1);
+    let (Some(container), Some(instance)) = (parts.next(), parts.next()) else { return task.into() };
+    let end = instance.get(instance.len().saturating_sub(8)..).unwrap_or(instance);
+    if container == "_app" { end.into() } else { format!("{end} {container}") }
+}

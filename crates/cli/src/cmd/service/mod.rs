@@ -1,0 +1,211 @@
+//! `proffer service` and `proffer deployment`
+
+pub(crate) mod api;
+mod logs;
+mod run;
+mod wait;
+
+use std::io::Read;
+use std::path::Path;
+
+use proffer_client::api::Request;
+use proffer_marathon::status::{Changed, Deployment, Endpoint, Explanation, ServiceDetail, VersionInfo};
+use proffer_marathon::{PathId, limits};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use self::api::request;
+use super::Cluster;
+use crate::args::Format;
+use crate::args::service::{ChangeArgs, DeploymentId, DeploymentVerb, ServiceVerb, WaitArgs};
+use crate::fail::{Code, Failure};
+use crate::render::text::clean;
+use crate::render::{Out, service as render, tell};
+
+/// Most services that the result of a change lists by name.
+const LISTED_MAX: usize = 20;
+
+pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> Result<u8, Failure> {
+    match verb {
+        ServiceVerb::Add(args) => return add(cluster, read_file(&args.file)?, args.change, out).await,
+        ServiceVerb::Run(args) => {
+            return add(cluster, run::definition(&args)?.to_string().into_bytes(), args.change, out).await;
+        }
+        ServiceVerb::Scale { id, instances, change } => {
+            let request = write("POST", &id.service, "::scale", change)
+                .with_json(json!({"instances": instances}).to_string());
+            let done = format!("scaled to {instances}");
+            return report(
+                cluster,
+                api::about(cluster, &id.service, request).await?,
+                &done,
+                change.wait,
+                out,
+            )
+            .await;
+        }
+        ServiceVerb::Restart { id, change } => {
+            let request = write("POST", &id.service, "::restart", change);
+            return report(
+                cluster,
+                api::about(cluster, &id.service, request).await?,
+                "restarting",
+                change.wait,
+                out,
+            )
+            .await;
+        }
+        ServiceVerb::Rollback { id, earlier, change } => {
+            let mut request = write("POST", &id.service, "::rollback", change);
+            if let Some(version) = earlier {
+                request = request.with_json(json!({"version": version}).to_string());
+            }
+            return report(
+                cluster,
+                api::about(cluster, &id.service, request).await?,
+                "rolling back",
+                change.wait,
+                out,
+            )
+            .await;
+        }
+        ServiceVerb::Remove(args) => {
+            let mut request = write("DELETE", &args.id.service, "", args.change);
+            request.query += &format!("&recursive={}", args.recursive);
+            return report(
+                cluster,
+                api::about(cluster, &args.id.service, request).await?,
+                "removed",
+                args.change.wait,
+                out,
+            )
+            .await;
+        }
+        ServiceVerb::List => out.list(&api::services(cluster).await?)?,
+        ServiceVerb::Show(args) => {
+            let detail: ServiceDetail = get(cluster, &args.id.service, "").await?;
+            if args.definition {
+                out.document(&detail.definition)?;
+            } else {
+                render::show_service(out, &detail)?;
+            }
+        }
+        ServiceVerb::Versions(id) => {
+            out.list::<VersionInfo>(&api::items(
+                get(cluster, &id.service, "::versions").await?,
+                "versions",
+            )?)?;
+        }
+        ServiceVerb::Endpoints(id) => {
+            out.list::<Endpoint>(&api::items(get(cluster, &id.service, "::endpoints").await?, "endpoints")?)?;
+        }
+        ServiceVerb::Explain(id) => {
+            let explanation: Explanation = get(cluster, &id.service, "::explain").await?;
+            out.said(&explanation, &render::explanation(&explanation))?;
+        }
+        ServiceVerb::Logs(args) => logs::logs(cluster, args).await?,
+    }
+    Ok(0)
+}
+
+pub(crate) async fn deployment(cluster: &Cluster, verb: DeploymentVerb, out: &Out) -> Result<u8, Failure> {
+    let route = |id: &DeploymentId, rest: &str| format!("deployments/{}{rest}", id.deployment);
+    let (id, action, done, wait) = match verb {
+        DeploymentVerb::List => return out.list(&api::deployments(cluster).await?).map(|()| 0),
+        DeploymentVerb::Show(id) => {
+            let deployment = api::call(cluster, request("GET", &route(&id, ""))).await?;
+            return render::show_deployment(out, &deployment).map(|()| 0);
+        }
+        DeploymentVerb::Cancel { id, force, wait } => {
+            let changed: Changed =
+                api::call(cluster, request("DELETE", &route(&id, &format!("?force={force}")))).await?;
+            if changed.deployment.is_some() {
+                return report(cluster, changed, "rolling back", wait, out).await;
+            }
+            return out.said(&changed, &format!("deployment {} stopped", id.deployment)).map(|()| 0);
+        }
+        DeploymentVerb::Promote { id, wait } => (id, "/promote", "promoted", Some(wait)),
+        DeploymentVerb::Pause(id) => (id, "/pause", "paused", None),
+        DeploymentVerb::Resume { id, wait } => (id, "/resume", "resumed", Some(wait)),
+    };
+    let deployment: Deployment = api::call(cluster, request("POST", &route(&id, action))).await?;
+    out.said(&deployment, &format!("deployment {} {done}", clean(&deployment.id)))?;
+    let Some(wait) = wait.filter(|wait| wait.wait) else { return Ok(0) };
+    let services = deployment.services.into_iter().map(|progress| progress.id).collect();
+    let changed = Changed {
+        deployment: Some(deployment.id),
+        version: deployment.version,
+        services,
+        ..Changed::default()
+    };
+    wait::wait(cluster, &changed, wait.timeout).await
+}
+
+async fn get<T: DeserializeOwned>(cluster: &Cluster, id: &PathId, part: &str) -> Result<T, Failure> {
+    api::about(cluster, id, request("GET", &format!("services{id}{part}"))).await
+}
+
+fn write(method: &str, id: &PathId, action: &str, change: ChangeArgs) -> Request {
+    request(method, &format!("services{id}{action}?force={}", change.force))
+}
+
+/// Checks only the syntax. The daemon decides what is valid, since it may be newer than this command.
+fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
+    let is_stdin = path == Path::new("-");
+    let name = if is_stdin { "standard input".into() } else { clean(&path.to_string_lossy()) };
+    let unreadable =
+        |error: std::io::Error| Failure::new(Code::Usage, format!("cannot read {name}: {error}"));
+    let reader: Box<dyn Read> = if is_stdin {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(path).map_err(unreadable)?)
+    };
+    let mut bytes = Vec::new();
+    reader.take(limits::DOCUMENT_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    match proffer_marathon::read_json(&bytes) {
+        Ok(_) => Ok(bytes),
+        Err(invalid) => Err(Failure::new(
+            Code::Usage,
+            format!("{name} is not valid JSON: {}", clean(&invalid.to_string())),
+        )),
+    }
+}
+
+async fn add(cluster: &Cluster, definition: Vec<u8>, change: ChangeArgs, out: &Out) -> Result<u8, Failure> {
+    let request = request("POST", &format!("services?force={}", change.force)).with_json(definition);
+    report(cluster, api::call(cluster, request).await?, "applied", change.wait, out).await
+}
+
+/// Prints the result of a change, and waits for its deployment if asked to.
+async fn report(
+    cluster: &Cluster,
+    changed: Changed,
+    done: &str,
+    wait: WaitArgs,
+    out: &Out,
+) -> Result<u8, Failure> {
+    for warning in &changed.warnings {
+        tell!("proffer: warning: {}", clean(warning));
+    }
+    if out.is_quiet() && out.format() == Format::Table {
+        out.text(&changed.deployment.iter().map(|id| clean(id) + "\n").collect::<String>())?;
+    } else {
+        let state = |id: &String| match changed.deployment {
+            _ if changed.created.contains(id) => "created",
+            Some(_) => done,
+            None => "unchanged",
+        };
+        let mut lines: Vec<String> = changed
+            .services
+            .iter()
+            .take(LISTED_MAX)
+            .map(|id| format!("{} {}", clean(id), state(id)))
+            .collect();
+        if changed.services.len() > LISTED_MAX {
+            lines.push(format!("and {} more services", changed.services.len() - LISTED_MAX));
+        }
+        lines.extend(changed.deployment.iter().map(|id| format!("deployment {} started", clean(id))));
+        out.said(&changed, &if lines.is_empty() { "no service changed".into() } else { lines.join("\n") })?;
+    }
+    if wait.wait { wait::wait(cluster, &changed, wait.timeout).await } else { Ok(0) }
+}

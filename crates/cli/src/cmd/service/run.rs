@@ -1,0 +1,211 @@
+//! `proffer service run`: the flags of `run` as a Marathon app.
+
+use std::collections::BTreeMap;
+
+use proffer_types::container::{Network, VolumeSource};
+use serde_json::{Value, json};
+
+use crate::args::RunArgs;
+use crate::args::service::ServiceRunArgs;
+use crate::fail::{Code, Failure};
+
+fn mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
+fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
+    let needs_image = |given: bool| given && run.image.is_none();
+    let refusals = [
+        (run.name.is_some(), "--name", "the service's id is the first argument"),
+        (run.array.is_some(), "--array", "use --instances"),
+        (run.detach, "--detach", "a service always runs in the background"),
+        (run.retries > 0, "--retries", "a service is always restarted"),
+        (run.interactive, "--interactive", "use `proffer exec -it TASK` once it runs"),
+        (!run.file.is_empty(), "--file", "store the file with `proffer secret put` and use --secret"),
+        (run.network == Some(Network::None), "--network none", "use host or bridge"),
+        (
+            run.download.iter().any(|file| file.sha256.is_some()),
+            "--download with sha256",
+            "Marathon's JSON has no checksums: use URL#unverified",
+        ),
+        (
+            run.volume.iter().any(|volume| matches!(volume.source, VolumeSource::Image(_))),
+            "--volume with an image",
+            "add the files to the service's image",
+        ),
+        (
+            run.volume
+                .iter()
+                .any(|volume| matches!(volume.source, VolumeSource::Memory(_)) && !volume.writable),
+            "a read-only memory volume",
+            "remove :ro",
+        ),
+        (
+            needs_image(run.workdir.is_some()),
+            "--workdir without --image",
+            "change the directory in the command",
+        ),
+        (needs_image(run.hostname.is_some()), "--hostname without --image", "add --image"),
+        (needs_image(run.stop_signal.is_some()), "--stop-signal without --image", "add --image"),
+        (needs_image(run.no_init), "--no-init without --image", "add --image"),
+        (
+            run.no_entrypoint && run.command.is_empty(),
+            "--no-entrypoint without a command",
+            "add the command after --",
+        ),
+        (
+            run.network == Some(Network::Host) && !run.publish.is_empty(),
+            "--publish with --network host",
+            "use --ports",
+        ),
+    ];
+    match refusals.into_iter().find(|(given, ..)| *given) {
+        Some((_, what, instead)) => {
+            Err(Failure::new(Code::Usage, format!("a service does not support {what}")).next(instead))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The app that the arguments describe.
+pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
+    let run = &args.run;
+    refuse_unsupported(run)?;
+    let request = crate::cmd::run::spec::request(run)?;
+    let mut env: BTreeMap<&String, Value> =
+        request.env.iter().map(|(name, value)| (name, json!(value))).collect();
+    let mut secrets = BTreeMap::new();
+    let mut declare = |source: String| {
+        let key = format!("secret{}", secrets.len());
+        secrets.insert(key.clone(), json!({"source": source}));
+        key
+    };
+    for secret in &run.secret_env {
+        env.insert(&secret.variable, json!({"secret": declare(format!("{}/{}", secret.role, secret.name))}));
+    }
+    let mut volumes = Vec::new();
+    for secret in &run.secret {
+        let path = if secret.file.contains('/') {
+            secret.file.clone()
+        } else {
+            format!("/run/secrets/{}", secret.file)
+        };
+        volumes.push(
+            json!({"containerPath": path, "secret": declare(format!("{}/{}", secret.role, secret.name))}),
+        );
+    }
+    let signal = run.stop_signal.map(|signal| signal.to_string());
+    let mut parameters =
+        vec![("workdir", run.workdir.clone()), ("hostname", run.hostname.clone()), ("stop-signal", signal)];
+    for volume in &run.volume {
+        match &volume.source {
+            VolumeSource::Host(host) => {
+                volumes.push(json!({"containerPath": volume.path, "hostPath": host, "mode": if volume.writable { "RW" } else { "RO" }}));
+            }
+            VolumeSource::Memory(bytes) => {
+                parameters.push(("tmpfs", Some(format!("{}:size={bytes}", volume.path))))
+            }
+            VolumeSource::Image(_) => {}
+        }
+    }
+    let fetch = run.download.iter().map(|file| json!({"uri": file.url, "extract": file.unpack, "executable": file.executable, "destPath": file.path}));
+
+    // A null is a key that is not set.
+    let mut app = json!({
+        "id": args.id,
+        "instances": args.instances,
+        "cpus": run.cpus as f64 / 1000.0,
+        "mem": mib(run.mem),
+        "disk": run.disk.map(mib),
+        "role": Some(run.role.as_str()).filter(|role| *role != "*"),
+        "user": run.user,
+        "env": env,
+        "secrets": secrets,
+        "fetch": Value::from_iter(fetch),
+        "tty": run.tty.then_some(true),
+    });
+    if run.no_entrypoint {
+        let words: Vec<String> =
+            run.command.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''"))).collect();
+        app["cmd"] = json!(format!("exec {}", words.join(" ")));
+    } else {
+        app["args"] = json!(run.command);
+    }
+    if let Some(image) = &run.image {
+        let parameters =
+            parameters.into_iter().filter_map(|(key, value)| Some(json!({"key": key, "value": value?})));
+        let docker = json!({"image": image, "parameters": Value::from_iter(parameters)});
+        // Only containers of the type DOCKER run without an init process.
+        let engine = if run.no_init { "DOCKER" } else { "MESOS" };
+        app["container"] = json!({"type": engine, "docker": docker, "volumes": volumes});
+    }
+    let any_ports = vec![json!({}); run.ports.unwrap_or(0).into()];
+    if run.publish.is_empty() && run.network != Some(Network::Bridge) {
+        app["portDefinitions"] = json!(any_ports);
+    } else {
+        let published = run.publish.iter().map(|port| {
+            json!({"containerPort": port.inside.port, "hostPort": port.host, "protocol": if port.inside.udp { "udp" } else { "tcp" }})
+        });
+        app["networks"] = json!([{"mode": "container/bridge"}]);
+        app["container"]["portMappings"] = published.chain(any_ports).collect();
+        if run.image.is_none() {
+            app["container"]["type"] = json!("MESOS");
+        }
+    }
+    Ok(app)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use proffer_marathon::{App, PathId, Spec, parse_app};
+
+    use super::*;
+    use crate::args::service::ServiceVerb;
+    use crate::args::{Cli, Verb};
+
+    fn app(line: &str) -> Result<App, Failure> {
+        let cli = Cli::try_parse_from(format!("proffer service run {line}").split(' ')).unwrap();
+        let Verb::Service(ServiceVerb::Run(args)) = cli.verb else { panic!() };
+        let (app, warnings) = parse_app(&definition(&args)?, &PathId::root()).unwrap();
+        assert_eq!(warnings, []);
+        Ok(app)
+    }
+
+    #[test]
+    fn flags_become_an_app() {
+        let plain = app("shop/web --instances 3 --cpus 0.07 -m 1G -e A=b -- sleep 9").unwrap();
+        assert_eq!((plain.id.as_str(), plain.instances, plain.ports().len()), ("/shop/web", 3, 0));
+        assert_eq!(json!([plain.args, plain.env]), json!([["sleep", "9"], {"A": "b"}]));
+        let resources = Spec::from(plain).resources();
+        assert_eq!((resources.milli_cpus, resources.mem_bytes), (70, 1 << 30));
+
+        let flags = "-p 31080:80,53/udp -w /srv -v /cache=memory:1MiB --secret eng/db --secret-env PW=eng/pw";
+        let image = app(&format!("web --image nginx {flags} --no-entrypoint -- echo it's")).unwrap();
+        assert_eq!(image.cmd.as_deref(), Some(r"exec 'echo' 'it'\''s'"));
+        let ports: Vec<_> = image
+            .ports()
+            .iter()
+            .map(|port| (port.host_port, port.container_port, port.protocol.udp()))
+            .collect();
+        assert_eq!(ports, [(31080, 80, false), (0, 53, true)]);
+        let options = image.docker().unwrap().options();
+        assert_eq!(
+            (options.workdir, options.tmpfs),
+            (Some("/srv".into()), vec![("/cache".into(), Some(1 << 20))])
+        );
+        let volume = &image.volumes()[0];
+        assert_eq!(
+            (&*volume.container_path, &*image.secrets[volume.secret.as_ref().unwrap()].source),
+            ("/run/secrets/db", "eng/db")
+        );
+    }
+
+    #[test]
+    fn flags_without_an_equivalent_are_refused() {
+        for flags in ["--array 1-3", "-d", "--network none", "--hostname h", "--retries 1"] {
+            let failure = app(&format!("web {flags} -- true")).unwrap_err();
+            assert_eq!(failure.code, Code::Usage, "{flags}");
+        }
+    }
+}

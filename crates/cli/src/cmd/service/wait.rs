@@ -1,0 +1,238 @@
+//! `--wait`: follows a deployment until it finishes, or until it is clear that it will not.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use proffer_marathon::status::{
+    Cause, Changed, Deployment, DeploymentState, Progress, Service, ServiceDetail, Status,
+};
+
+use super::api::{self, request};
+use crate::cmd::Cluster;
+use crate::fail::{Code, Failure};
+use crate::render::text::clean;
+use crate::render::{service as render, tell};
+
+const TIMED_OUT: u8 = 124;
+/// How long a service may fit no agent. Agents of a cluster that has just started need a moment to register.
+const NEVER_FITS: Duration = Duration::from_secs(3);
+/// Rounds of failures after which a service is considered broken.
+const FAILURES_MAX: u32 = 3;
+/// Failures closer together are one round: instances that start together also fail together.
+const ROUND_MS: u64 = 900;
+/// How long polling may fail, as during a failover.
+const OUTAGE: Duration = Duration::from_secs(60);
+/// Services whose failures are read in one poll.
+const INSPECTED_MAX: usize = 3;
+
+/// Returns the exit code.
+pub(super) async fn wait(cluster: &Cluster, changed: &Changed, timeout: Duration) -> Result<u8, Failure> {
+    let mut waiter = Waiter { cluster, changed, services: BTreeMap::new() };
+    let Ok(result) = tokio::time::timeout(timeout, waiter.run()).await else {
+        let unfinished = waiter.services.values().filter(|watch| !watch.is_done());
+        let causes: String =
+            unfinished.take(10).map(|watch| format!("\n  {}", render::progress(&watch.progress))).collect();
+        tell!("proffer: timed out after {timeout:?}; the deployment continues{causes}");
+        return Ok(TIMED_OUT);
+    };
+    result.map(|()| 0)
+}
+
+/// What was seen of one service.
+#[derive(Default)]
+struct Watch {
+    progress: Progress,
+    never_fits_since: Option<Instant>,
+    failures: u32,
+    last_failure_ms: u64,
+}
+
+impl Watch {
+    fn is_done(&self) -> bool {
+        self.progress.good == self.progress.target && self.progress.old == 0
+    }
+
+    /// Returns whether the progress is worth a new line.
+    fn update(&mut self, progress: &Progress, now: Instant) -> bool {
+        let shown = |p: &Progress| (p.id.is_empty(), p.good, p.old, p.explanation.cause);
+        let is_news = shown(progress) != shown(&self.progress);
+        let never_fits = progress.explanation.cause == Cause::NoAgentFits && !progress.explanation.ever;
+        self.never_fits_since = never_fits.then(|| self.never_fits_since.unwrap_or(now));
+        self.progress = progress.clone();
+        is_news
+    }
+
+    /// Counts a failure of this deployment. Returns whether the service is considered broken.
+    fn failed(&mut self, at_ms: u64) -> bool {
+        if at_ms >= self.last_failure_ms + ROUND_MS {
+            (self.failures, self.last_failure_ms) = (self.failures + 1, at_ms);
+        }
+        self.failures >= FAILURES_MAX
+    }
+}
+
+struct Waiter<'a> {
+    cluster: &'a Cluster,
+    changed: &'a Changed,
+    services: BTreeMap<String, Watch>,
+}
+
+impl Waiter<'_> {
+    async fn run(&mut self) -> Result<(), Failure> {
+        if let Some(id) = &self.changed.deployment {
+            return self.follow(id).await;
+        }
+        // Nothing changed, but an earlier deployment of the same definitions may be unfinished.
+        let named = self.named().await?;
+        for id in BTreeSet::from_iter(named.iter().filter_map(|service| service.deployment.as_ref())) {
+            self.follow(id).await?;
+        }
+        named.iter().filter(|service| service.deployment.is_none()).try_for_each(at_target)
+    }
+
+    async fn named(&self) -> Result<Vec<Service>, Failure> {
+        let ids = BTreeSet::from_iter(&self.changed.services);
+        Ok(api::services(self.cluster)
+            .await?
+            .into_iter()
+            .filter(|service| ids.contains(&service.id))
+            .collect())
+    }
+
+    fn notify(&self, text: &str) {
+        if !self.cluster.quiet {
+            tell!("{text}");
+        }
+    }
+
+    async fn follow(&mut self, id: &str) -> Result<(), Failure> {
+        let (started, name) = (Instant::now(), clean(id));
+        let mut answered = started;
+        loop {
+            let deployment: Deployment =
+                match api::call(self.cluster, request("GET", &format!("deployments/{id}"))).await {
+                    Ok(deployment) => deployment,
+                    Err(failure) if failure.code == Code::NotFound => {
+                        return self.judge_by_services(&name).await;
+                    }
+                    Err(failure) if failure.code == Code::Unavailable && answered.elapsed() < OUTAGE => {
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                        continue;
+                    }
+                    Err(failure) => return Err(failure),
+                };
+            answered = Instant::now();
+            match deployment.state {
+                DeploymentState::Succeeded => {
+                    self.notify(&format!(
+                        "deployment {name} finished in {:.1} s",
+                        started.elapsed().as_secs_f32()
+                    ));
+                    return Ok(());
+                }
+                DeploymentState::Failed => {
+                    let reason = clean(deployment.reason.as_deref().unwrap_or("it was cancelled"));
+                    return Err(Failure::new(Code::Failed, format!("deployment {name} failed: {reason}")));
+                }
+                DeploymentState::AwaitingPromotion => {
+                    self.notify(&format!(
+                        "the new instances are ready: continue with `proffer deployment promote {name}`, or revert with \
+                         `proffer deployment cancel {name}`"
+                    ));
+                    return Ok(());
+                }
+                DeploymentState::Running | DeploymentState::Paused => self.inspect(&deployment).await?,
+            }
+            // Most deployments finish within seconds, and a long one needs no close watch.
+            tokio::time::sleep(
+                (started.elapsed() / 10).clamp(Duration::from_millis(50), Duration::from_millis(500)),
+            )
+            .await;
+        }
+    }
+
+    /// Prints what changed, and fails if a service cannot reach its target.
+    async fn inspect(&mut self, deployment: &Deployment) -> Result<(), Failure> {
+        let stuck = |what: String| {
+            let id = clean(&deployment.id);
+            Failure::new(Code::Failed, what)
+                .next(format!("the deployment continues: replace it with --force, or revert it with `proffer deployment cancel {id}`"))
+        };
+        for progress in &deployment.services {
+            let watch = self.services.entry(progress.id.clone()).or_default();
+            if watch.update(progress, Instant::now()) && !self.cluster.quiet {
+                tell!("{}", render::progress(progress));
+            }
+            if watch.never_fits_since.is_some_and(|since| since.elapsed() >= NEVER_FITS) {
+                let full =
+                    api::call(self.cluster, request("GET", &format!("services{}::explain", progress.id)))
+                        .await;
+                return Err(stuck(render::explanation(full.as_ref().unwrap_or(&progress.explanation))));
+            }
+        }
+        let failing =
+            deployment.services.iter().filter(|progress| progress.explanation.cause == Cause::Backoff);
+        for progress in failing.take(INSPECTED_MAX) {
+            let detail =
+                api::call::<ServiceDetail>(self.cluster, request("GET", &format!("services{}", progress.id)))
+                    .await;
+            let failure = detail.ok().and_then(|detail| detail.last_failure);
+            let Some(failure) = failure.filter(|failure| failure.at_ms >= deployment.started_ms) else {
+                continue;
+            };
+            if self.services.entry(progress.id.clone()).or_default().failed(failure.at_ms) {
+                let id = clean(&progress.id);
+                let cause = render::failure(&failure);
+                return Err(stuck(format!(
+                    "{id} keeps failing: {cause}\n  `proffer service logs {id}` shows its output"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// A daemon that has taken over does not know the deployments that ended before.
+    async fn judge_by_services(&self, name: &str) -> Result<(), Failure> {
+        let named = self.named().await?;
+        let reverted = |id: &str| {
+            Failure::new(
+                Code::Failed,
+                format!("deployment {name} was reverted or replaced: {} has changed again", clean(id)),
+            )
+        };
+        for id in &self.changed.services {
+            let expected = self.changed.created.contains(id)
+                || self.services.get(id).is_some_and(|watch| watch.progress.action != "stop");
+            match named.iter().find(|service| service.id == *id) {
+                Some(service) if service.version > self.changed.version => return Err(reverted(id)),
+                Some(service) => at_target(service)?,
+                None if expected => return Err(reverted(id)),
+                None => {}
+            }
+        }
+        self.notify(&format!("deployment {name} finished"));
+        Ok(())
+    }
+}
+
+fn at_target(service: &Service) -> Result<(), Failure> {
+    if matches!(service.status, Status::Running | Status::Suspended) {
+        return Ok(());
+    }
+    let id = clean(&service.id);
+    let cause = service.waiting.as_ref().map(|cause| format!(": {}", clean(cause))).unwrap_or_default();
+    Err(Failure::new(Code::Failed, format!("{id} is {}{cause}", service.status.name()))
+        .next(format!("see `proffer service explain {id}`")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instances_that_fail_together_count_once() {
+        let mut watch = Watch::default();
+        let broken = [5_000, 5_000, 5_010, 5_020, 6_100, 6_100, 7_400].map(|at_ms| watch.failed(at_ms));
+        assert_eq!(broken, [false, false, false, false, false, false, true]);
+    }
+}

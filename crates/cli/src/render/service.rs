@@ -1,0 +1,294 @@
+//! Services and deployments for people.
+
+use comfy_table::Color;
+use proffer_marathon::Decimal;
+use proffer_marathon::status::{
+    self, Cause, Deployment, DeploymentState, Endpoint, Explanation, Progress, Service, ServiceDetail,
+    Status, VersionInfo,
+};
+
+use super::text::{self, clean, or_dash};
+use super::{Cell, Out, Record};
+use crate::args::Format;
+use crate::fail::Failure;
+
+fn optional(value: Option<&String>) -> String {
+    or_dash(value.map(|value| clean(value)).unwrap_or_default())
+}
+
+fn yes_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
+}
+
+fn cpus(service: &Service) -> String {
+    Decimal::milli(service.cpus_milli.try_into().unwrap_or(u32::MAX)).to_string()
+}
+
+impl Record for Service {
+    const PLURAL: &'static str = "services";
+    const COLUMNS: &'static [&'static str] =
+        &["SERVICE", "STATUS", "RUNNING", "HEALTHY", "CPUS", "MEM", "ROLE", "IMAGE"];
+    const OPTIONAL: &'static [&'static str] = &["IMAGE", "ROLE", "MEM", "CPUS", "HEALTHY"];
+    const EXTRA: &'static str = "WHY";
+
+    fn extra(&self) -> String {
+        clean(self.waiting.as_deref().unwrap_or("").lines().next().unwrap_or(""))
+    }
+
+    fn id(&self) -> String {
+        self.id.clone()
+    }
+
+    fn row(&self, _: u64) -> Vec<Cell> {
+        let colour = match self.status {
+            Status::Running => Color::Green,
+            Status::Deploying => Color::Yellow,
+            Status::Waiting | Status::Delayed => Color::Red,
+            Status::Idle | Status::Suspended => Color::DarkGrey,
+        };
+        vec![
+            clean(&self.id).into(),
+            Cell::new(self.status.name()).fg(colour),
+            format!("{}/{}", self.running, self.instances).into(),
+            if self.has_health_checks { Cell::new(self.healthy) } else { "-".into() },
+            cpus(self).into(),
+            text::size(self.mem_bytes).into(),
+            clean(&self.role).into(),
+            optional(self.image.as_ref()).into(),
+        ]
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let health = if self.has_health_checks {
+            format!(", {} healthy, {} unhealthy", self.healthy, self.unhealthy)
+        } else {
+            String::new()
+        };
+        let disk = if self.disk_bytes > 0 {
+            format!(", {} disk", text::size(self.disk_bytes))
+        } else {
+            String::new()
+        };
+        vec![
+            ("service", format!("{} ({})", clean(&self.id), clean(&self.kind))),
+            ("status", self.status.name().into()),
+            ("instances", format!("{} of {} running{health}", self.running, self.instances)),
+            (
+                "resources",
+                format!("{} CPUs, {} memory{disk} per instance", cpus(self), text::size(self.mem_bytes)),
+            ),
+            ("image", optional(self.image.as_ref())),
+            ("role", clean(&self.role)),
+            ("version", clean(&self.version)),
+            ("deployment", optional(self.deployment.as_ref())),
+        ]
+    }
+}
+
+impl Record for Endpoint {
+    const PLURAL: &'static str = "endpoints";
+    const COLUMNS: &'static [&'static str] = &["NAME", "ADDRESS", "PROTOCOL", "HEALTHY", "DNS", "TASK"];
+    const OPTIONAL: &'static [&'static str] = &["TASK", "PROTOCOL", "DNS"];
+
+    fn id(&self) -> String {
+        let address = clean(&self.address);
+        if address.contains(':') {
+            format!("[{address}]:{}", self.port)
+        } else {
+            format!("{address}:{}", self.port)
+        }
+    }
+
+    fn row(&self, _: u64) -> Vec<Cell> {
+        self.details().into_iter().map(|(_, value)| value.into()).collect()
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        vec![
+            ("name", or_dash(clean(&self.name))),
+            ("address", self.id()),
+            ("protocol", clean(&self.protocol)),
+            ("healthy", yes_no(self.healthy).into()),
+            ("dns", or_dash(clean(&self.dns))),
+            ("task", clean(self.task.as_deref().unwrap_or("edge-proxy"))),
+        ]
+    }
+}
+
+impl Record for VersionInfo {
+    const PLURAL: &'static str = "versions";
+    const COLUMNS: &'static [&'static str] = &["VERSION", "CURRENT", "INSTANCES", "CHANGED"];
+    const OPTIONAL: &'static [&'static str] = &["INSTANCES"];
+
+    fn id(&self) -> String {
+        self.version.clone()
+    }
+
+    fn row(&self, _: u64) -> Vec<Cell> {
+        self.details().into_iter().map(|(_, value)| value.into()).collect()
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        vec![
+            ("version", clean(&self.version)),
+            ("current", yes_no(self.current).into()),
+            ("instances", self.instances.to_string()),
+            ("changed", or_dash(clean(&self.changed.join(",")))),
+        ]
+    }
+}
+
+fn state(state: DeploymentState) -> &'static str {
+    match state {
+        DeploymentState::Running => "RUNNING",
+        DeploymentState::Paused => "PAUSED",
+        DeploymentState::AwaitingPromotion => "AWAITING_PROMOTION",
+        DeploymentState::Succeeded => "SUCCEEDED",
+        DeploymentState::Failed => "FAILED",
+    }
+}
+
+impl Record for Deployment {
+    const PLURAL: &'static str = "deployments";
+    const COLUMNS: &'static [&'static str] =
+        &["DEPLOYMENT", "STATE", "STEP", "READY", "AGE", "AUTHOR", "SERVICES"];
+    const OPTIONAL: &'static [&'static str] = &["AUTHOR", "STEP", "AGE"];
+
+    fn id(&self) -> String {
+        self.id.clone()
+    }
+
+    fn row(&self, now_ms: u64) -> Vec<Cell> {
+        let sum = |count: fn(&Progress) -> u32| self.services.iter().map(count).sum::<u32>();
+        let mut services: Vec<String> =
+            self.services.iter().take(3).map(|progress| clean(&progress.id)).collect();
+        if self.services.len() > 3 {
+            services.push(format!("+{}", self.services.len() - 3));
+        }
+        vec![
+            clean(&self.id).into(),
+            state(self.state).into(),
+            format!("{}/{}", self.step, self.steps).into(),
+            format!("{}/{}", sum(|progress| progress.good), sum(|progress| progress.target)).into(),
+            text::age(self.started_ms, now_ms).into(),
+            or_dash(clean(&self.author)).into(),
+            services.join(",").into(),
+        ]
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let mut lines = vec![("deployment", clean(&self.id)), ("state", state(self.state).into())];
+        lines.extend(self.reason.as_ref().map(|reason| ("reason", clean(reason))));
+        lines.extend([
+            ("step", format!("{} of {}", self.step, self.steps)),
+            ("version", clean(&self.version)),
+            ("started", text::time(self.started_ms)),
+            ("author", or_dash(clean(&self.author))),
+        ]);
+        lines
+    }
+}
+
+/// Prints a service with its tasks.
+pub(crate) fn show_service(out: &Out, detail: &ServiceDetail) -> Result<(), Failure> {
+    let mut lines = detail.service.details();
+    if detail.explanation.cause != Cause::None {
+        lines.push(("waiting", one_line(&detail.explanation.message)));
+    }
+    let names = detail
+        .endpoints
+        .iter()
+        .filter(|endpoint| endpoint.task.is_some())
+        .map(|endpoint| clean(&endpoint.dns));
+    lines.extend(names.take(1).filter(|name| !name.is_empty()).map(|name| ("dns", name)));
+    let edge = detail.endpoints.iter().filter(|endpoint| endpoint.task.is_none());
+    lines.extend(
+        edge.map(|endpoint| ("edge proxy", format!("{} ({})", endpoint.id(), clean(&endpoint.protocol)))),
+    );
+    if let Some(last) = &detail.last_failure {
+        lines.push((
+            "last failure",
+            format!("{} ago: {}", text::age(last.at_ms, text::now_ms()), failure(last)),
+        ));
+    }
+    lines.extend(detail.warnings.iter().map(|warning| ("warning", clean(warning))));
+    out.text(&out.show_text(detail, &detail.service.id, &lines))?;
+
+    let rows = detail.tasks.iter().map(|task| {
+        let ports: Vec<String> = task.ports.iter().map(u16::to_string).collect();
+        vec![
+            clean(&task.id).into(),
+            clean(&task.state).into(),
+            task.healthy.map_or("-", yes_no).into(),
+            or_dash(clean(&task.host)).into(),
+            or_dash(ports.join(",")).into(),
+            yes_no(task.current).into(),
+            task.started_ms.map_or_else(|| "-".into(), |ms| text::age(ms, text::now_ms())).into(),
+        ]
+    });
+    let titles = ["TASK", "STATE", "HEALTHY", "HOST", "PORTS", "CURRENT", "AGE"];
+    table_below(out, &titles, &["AGE"], rows.collect())
+}
+
+/// Prints a deployment with the progress of each service.
+pub(crate) fn show_deployment(out: &Out, deployment: &Deployment) -> Result<(), Failure> {
+    out.show(deployment)?;
+    let rows = deployment.services.iter().map(|progress| {
+        vec![
+            clean(&progress.id).into(),
+            clean(&progress.action).into(),
+            format!("{}/{}", progress.good, progress.target).into(),
+            Cell::new(progress.old),
+            or_dash(cause(&progress.explanation)).into(),
+        ]
+    });
+    table_below(out, &["SERVICE", "ACTION", "READY", "OLD", "WHY"], &[], rows.collect())
+}
+
+fn table_below(out: &Out, titles: &[&str], optional: &[&str], rows: Vec<Vec<Cell>>) -> Result<(), Failure> {
+    if out.format() != Format::Table || out.is_quiet() || rows.is_empty() {
+        return Ok(());
+    }
+    out.text(&format!("\n{}", out.table(titles, optional, rows)))
+}
+
+fn one_line(text: &str) -> String {
+    text.lines().map(clean).collect::<Vec<_>>().join(" ")
+}
+
+fn cause(explanation: &Explanation) -> String {
+    if explanation.cause == Cause::None { String::new() } else { one_line(&explanation.message) }
+}
+
+/// One line of `--wait`.
+pub(crate) fn progress(progress: &Progress) -> String {
+    let Progress { good, target, old, .. } = progress;
+    let counts = match old {
+        _ if progress.action == "stop" => format!("{} still running", old + progress.new),
+        0 => format!("{good} of {target} ready"),
+        _ => format!("{good} of {target} ready, {old} old"),
+    };
+    let cause = cause(&progress.explanation);
+    format!("{}: {counts}{}{cause}", clean(&progress.id), if cause.is_empty() { "" } else { "; " })
+}
+
+/// How a task ended.
+pub(crate) fn failure(failure: &status::Failure) -> String {
+    format!("{} on {}: {}", clean(&failure.state), or_dash(clean(&failure.host)), one_line(&failure.message))
+}
+
+/// The cause, what each agent lacks, and what would help.
+pub(crate) fn explanation(explanation: &Explanation) -> String {
+    let message: Vec<String> = explanation.message.lines().map(clean).collect();
+    let mut lines = vec![format!("{}: {}", clean(&explanation.service), message.join("\n  "))];
+    lines.extend(explanation.since.as_ref().map(|since| format!("  since {}", clean(since))));
+    let width = explanation.agents.iter().map(|agent| agent.host.chars().count()).max().unwrap_or(0);
+    for agent in &explanation.agents {
+        lines.push(format!("  {:width$}  {}", clean(&agent.host), clean(&agent.short.join("; "))));
+    }
+    if explanation.more_agents > 0 {
+        lines.push(format!("  and {} more agents", explanation.more_agents));
+    }
+    lines.extend(explanation.would_help.as_ref().map(|help| format!("  what would help: {}", clean(help))));
+    lines.join("\n")
+}
