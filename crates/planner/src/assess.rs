@@ -2,12 +2,31 @@
 
 use std::sync::Arc;
 
-use proffer_marathon::{PathId, Service, UnreachableStrategy, Version};
+use proffer_marathon::{DeployPolicy, PathId, Service, Spec, UnreachableStrategy, Version};
 
 use crate::desired::Delay;
 use crate::instance::Fitness;
 use crate::rolling::{Bounds, Counts, step};
 use crate::{Actual, Change, Deployment, Desired, Instance, Route, Stop, Want, victims};
+
+/// The progress deadline of a service that has only `PROFFER_AUTO_REVERT`.
+const DEFAULT_DEADLINE_MS: u64 = 600_000;
+/// The default minimum healthy time of a service that has a deadline and no checks.
+const UNCHECKED_MIN_HEALTHY_MS: u64 = 5_000;
+
+pub(crate) fn deadline_ms(policy: DeployPolicy) -> Option<u64> {
+    policy.progress_deadline_ms.or_else(|| policy.auto_revert.then_some(DEFAULT_DEADLINE_MS))
+}
+
+/// Without checks, a process that exits at once is good for a moment, and would end its deployment before any deadline.
+pub(crate) fn min_healthy_ms(spec: &Spec) -> u64 {
+    let policy = spec.policy();
+    let unchecked = policy.min_healthy_ms == 0 && !spec.has_health_checks() && !spec.has_readiness_checks();
+    match deadline_ms(policy) {
+        Some(deadline) if unchecked => UNCHECKED_MIN_HEALTHY_MS.min(deadline / 2),
+        _ => policy.min_healthy_ms,
+    }
+}
 
 /// What may be done to a service now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,7 +194,7 @@ impl<'a> Assessment<'a> {
         let victims = desired.facts.get(self.id).map(|facts| &facts.victims);
         let config = target.map(|target| target.last_config_change_at);
         let stable = desired.stable(self.id).map(|stable| stable.last_config_change_at);
-        let min_healthy_ms = self.change.and(target).map_or(0, |target| target.spec.policy().min_healthy_ms);
+        let min_healthy_ms = self.change.and(target).map_or(0, |target| min_healthy_ms(&target.spec));
         let removed = target.is_none() && !matches!(self.mode, Mode::Paused | Mode::Blocked);
         // Instances are sorted by configuration.
         let mut known: Option<(Version, Option<&Arc<Service>>)> = config.map(|config| (config, target));

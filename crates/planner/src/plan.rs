@@ -5,13 +5,10 @@ use std::sync::Arc;
 
 use proffer_marathon::{PathId, Service, Version};
 
-use crate::assess::{Assessment, Mode, assess};
+use crate::assess::{Assessment, Mode, assess, deadline_ms};
 use crate::desired::Mark;
 use crate::explain::duration;
 use crate::{Actual, AgentId, Desired, InstanceId, PUBLIC_ROLE, Route, State, Stop, TaskId};
-
-/// The progress deadline of a service that has only `PROFFER_AUTO_REVERT`.
-const DEFAULT_DEADLINE_MS: u64 = 600_000;
 
 /// Instances that should be launched.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,9 +155,7 @@ impl<'a> Planner<'a> {
     fn watch_progress(&mut self, service: &Assessment<'a>) {
         let (Some((deployment, _)), Some(target)) = (service.change, service.target) else { return };
         let policy = target.spec.policy();
-        let deadline =
-            policy.progress_deadline_ms.or_else(|| policy.auto_revert.then_some(DEFAULT_DEADLINE_MS));
-        let Some(deadline) = deadline.filter(|_| deployment.reverts.is_none()) else { return };
+        let Some(deadline) = deadline_ms(policy).filter(|_| deployment.reverts.is_none()) else { return };
         let needed = service.needed();
         let good = service.good_new.min(needed);
         let known = self.desired.facts.get(service.id).and_then(|facts| facts.mark);

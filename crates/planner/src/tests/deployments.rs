@@ -242,6 +242,17 @@ fn a_missed_deadline_reverts_once_or_holds() {
 }
 
 #[test]
+fn a_crash_loop_is_reverted_without_health_checks() {
+    let more = json!({"healthChecks": [], "labels": {"PROFFER_AUTO_REVERT": "true"}});
+    let mut cluster = running(more.clone());
+    cluster.wait(5000);
+    let before = cluster.tasks_of("/web");
+    let id = cluster.put([app("/web", "crash", 4, more)]);
+    cluster.wait(601_000);
+    assert_eq!((cluster.tasks_of("/web"), state(&cluster, &id).0), (before, DeploymentState::Failed));
+}
+
+#[test]
 fn new_instances_count_after_their_minimum_healthy_time_and_their_readiness_check() {
     let mut cluster = running(json!({}));
     let more =

@@ -84,6 +84,8 @@ fn control_randomly(cluster: &mut Cluster) {
     };
     match changed {
         Ok(desired) => cluster.change(desired),
+        // Another service has taken the service port of the one that the rollback would restore.
+        Err(Refusal::Invalid(invalid)) => assert!(invalid.to_string().contains("service port"), "{invalid}"),
         Err(refusal) => assert!(matches!(refusal, Refusal::NotPromotable(_)), "{refusal}"),
     }
 }
