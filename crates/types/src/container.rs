@@ -13,6 +13,9 @@ pub const SECRETS_DIR: &str = "/run/secrets";
 /// Where a container finds its sandbox.
 pub const SANDBOX_DIR: &str = "/mnt/proffer/sandbox";
 
+/// The host path of a read-only volume that stands for the node's own `proffer-services`, wherever that is installed.
+pub const SERVICES_PROGRAM: &str = "/.proffer/proffer-services";
+
 /// The absolute form of a path in a container, which may be relative to the sandbox.
 pub fn absolute(path: impl AsRef<Path>) -> PathBuf {
     Path::new(SANDBOX_DIR).join(path).components().collect()

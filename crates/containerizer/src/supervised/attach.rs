@@ -39,6 +39,7 @@ pub(super) struct Attachments {
     /// Directories of the node that tasks may have.
     volume_dirs: Vec<PathBuf>,
     role_volume_dirs: Vec<RoleDir>,
+    services_program: PathBuf,
     networks: proffer_network::Options,
     pub(super) disk: DiskLimits,
     roots: Option<Roots>,
@@ -67,6 +68,7 @@ impl Attachments {
             images: options.work_dir.join("images"),
             volume_dirs: options.volume_dirs.clone(),
             role_volume_dirs: options.role_volume_dirs.clone(),
+            services_program: options.executor.with_file_name("proffer-services"),
             networks: options.networks(),
             disk: DiskLimits::new(options),
             roots: None,
@@ -144,7 +146,14 @@ impl Attachments {
         }
         self.roots()?;
         let dirs = HostDirs { role: own.role, shared: &self.volume_dirs, scoped: &self.role_volume_dirs };
-        volumes::mounts(secrets, volumes, own, &dirs, self.roots.as_ref().expect("it was made above"))
+        volumes::mounts(
+            secrets,
+            volumes,
+            own,
+            &dirs,
+            &self.services_program,
+            self.roots.as_ref().expect("it was made above"),
+        )
     }
 
     /// What the root of a container is made of, and who makes it.

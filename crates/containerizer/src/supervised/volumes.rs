@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use proffer_launcher::{IdRange, RootFile, RootMount, RootSource, RootSpec, Roots};
 use proffer_types::Role;
 use proffer_types::canonical::digest;
-use proffer_types::container::SECRETS_DIR;
+use proffer_types::container::{SECRETS_DIR, SERVICES_PROGRAM};
 use proffer_types::text::hex;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, fstatvfs, openat, openat2};
 use rustix::io::Errno;
@@ -36,6 +36,7 @@ pub(super) fn mounts(
     volumes: &[Volume],
     own: &Own<'_>,
     dirs: &HostDirs<'_>,
+    services_program: &Path,
     roots: &Roots,
 ) -> Result<Vec<RootMount>, Error> {
     let mut mounts = secret_mounts(secrets, own);
@@ -44,6 +45,13 @@ pub(super) fn mounts(
             VolumeFiles::Layers(layers) => {
                 let other = RootSpec { layers: layers.clone(), ids: own.ids, ..RootSpec::default() };
                 RootSource::Mount(roots.make(other).map_err(root_error)?)
+            }
+            VolumeFiles::Host(path) if path == Path::new(SERVICES_PROGRAM) && !volume.writable => {
+                let opened = openat(CWD, services_program, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+                RootSource::Path(opened.map_err(|errno| Error::Refused {
+                    field: "container.volumes".into(),
+                    why: format!("{}: {errno}; install it on this node", services_program.display()),
+                })?)
             }
             VolumeFiles::Host(path) => {
                 RootSource::Path(dirs.open(path, volume.writable).map_err(|why| Error::Refused {
