@@ -1,1 +1,20 @@
 //! The edge proxy: configures and controls HAProxy.
+//!
+//! The service daemon turns marathon-lb labels into [`Routes`], adds the addresses of instances, and sends the [`Table`]
+//! to a *router* on each public agent. A router is an executor ([`run`]) that supervises the node's HAProxy and sends
+//! back a [`Report`].
+
+mod config;
+mod executor;
+mod haproxy;
+mod labels;
+mod message;
+mod router;
+mod routes;
+#[cfg(test)]
+mod tests;
+
+pub use executor::run;
+pub use labels::{Mode, label_warnings};
+pub use message::{Generation, Report, Settings, Table};
+pub use routes::{Claims, Route, Routes};

@@ -31,6 +31,7 @@ pub(super) fn deb(tree: &Tree, version: &str, to: &str, compression: &[&str]) ->
         "Package: proffer\nVersion: {version}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
          Maintainer: The proffer authors <root@localhost>\nInstalled-Size: {kib}\n\
          Depends: {libraries}, ca-certificates, init-system-helpers, passwd, systemd\n\
+         Recommends: haproxy (>= 2.6)\n\
          Description: two-level resource scheduler for Linux clusters\n \
          Masters pool the resources of many nodes and offer them to frameworks, which decide what to run. Agents run\n \
          the tasks in containers. Nothing is started before it has a file in /etc/proffer.\n",

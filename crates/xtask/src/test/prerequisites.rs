@@ -14,7 +14,7 @@ const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
 const PYTHON: &[&str] = &["containerizer", "executor", "launcher", "quota", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
-const TOOLS: [(Needed, &[&str]); 22] = [
+const TOOLS: [(Needed, &[&str]); 23] = [
     (("cc", "gcc libc6-dev", "to link the binaries"), ALL),
     (("sh", "dash", "as the command of tasks"), ALL),
     (("git", "git", "to list the repository's files"), &["xtask"]),
@@ -29,6 +29,7 @@ const TOOLS: [(Needed, &[&str]); 22] = [
     (("mkfs.xfs", "xfsprogs", "to create disks with quotas"), DISKS),
     (("repquota", "quota", "to inspect quotas"), DISKS),
     (("python3", "python3 python3-venv python3-pip", "for tasks and the example framework"), PYTHON),
+    (("haproxy", "haproxy", "as the edge proxy"), &["edge", "tests"]),
     (("jq", "jq", "to run the API tutorial"), CLUSTERS),
     (("npm", "npm", "to fetch a stock gRPC client"), CLUSTERS),
     (("chromium", "chromium", "to open the dashboard"), CLUSTERS),

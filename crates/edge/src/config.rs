@@ -1,0 +1,130 @@
+//! HAProxy's configuration file, for version 2.6 and later.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
+use std::path::Path;
+
+use crate::labels::{Balance, Mode};
+use crate::{Route, Settings};
+
+/// A failed connection is retried on another server, so this check only spares later requests the wait.
+const SERVER_OPTIONS: &str = "check inter 2s fastinter 250ms downinter 250ms rise 1 fall 3";
+
+/// A replaced process cannot be told of new servers. It closes a keep-alive connection with its next response or after
+/// 8 s, which is within the 10 s for which a withdrawn instance keeps running.
+const DEFAULTS: &str = "\
+defaults
+  timeout connect 2s
+  timeout client 60s
+  timeout server 60s
+  timeout tunnel 1h
+  retries 3
+  option redispatch 1
+";
+const HTTP_FRONTEND: &str = "  mode http
+  timeout http-request 8s
+  timeout http-keep-alive 8s
+  option idle-close-on-response
+  option forwardfor
+  http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
+  http-request set-header X-Forwarded-Port %[dst_port]
+  http-request set-var(txn.host) req.hdr(host),field(1,:),lower
+";
+
+/// What a configuration depends on besides the routes.
+pub(crate) struct Frame<'a> {
+    pub(crate) settings: &'a Settings,
+    /// The listening sockets, by port.
+    pub(crate) sockets: BTreeMap<u16, RawFd>,
+    pub(crate) certificate: &'a Path,
+}
+
+/// The section `global`, which differs for each process.
+pub(crate) fn global(admin_socket: &Path, open_files: u64) -> String {
+    // A connection takes two descriptors; the rest is for listeners and checks.
+    let connections = (open_files * 2 / 5).clamp(100, 20_000);
+    format!(
+        "global\n  stats socket 'unix@{}' mode 600 level admin\n  maxconn {connections}\n  no strict-limits\n  \
+         hard-stop-after 1h\n  ssl-default-bind-options ssl-min-ver TLSv1.2\n",
+        admin_socket.display()
+    )
+}
+
+/// The frontends and backends. Without `servers`, the text changes only if HAProxy must be replaced.
+pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: bool) -> String {
+    let mut routes: Vec<&Route> = routes.iter().collect();
+    routes.sort_by_key(|route| route.name.as_str());
+    let Settings { http_port, https_port, .. } = *frame.settings;
+    let mut out = DEFAULTS.to_owned();
+    let tls = format!(" ssl crt '{}' alpn http/1.1", frame.certificate.display());
+    for (name, port, options) in [("http", http_port, ""), ("https", https_port, tls.as_str())] {
+        if let Some(fd) = frame.sockets.get(&port) {
+            out += &format!("frontend {name}\n  bind fd@{fd}{options}\n{HTTP_FRONTEND}");
+            virtual_hosts(&mut out, &routes);
+        }
+    }
+    out += "backend none\n  mode http\n  http-request return status 503 content-type text/plain \
+            string \"No service has this host name and path.\\n\"\n";
+    for route in routes {
+        let own = route.ports.iter().filter(|port| ![http_port, https_port].contains(port));
+        for (port, fd) in own.filter_map(|port| Some((port, frame.sockets.get(port)?))) {
+            let mode = if route.mode() == Mode::Http { HTTP_FRONTEND } else { "  mode tcp\n" };
+            out += &format!("frontend port_{port}\n  bind fd@{fd}\n{mode}  default_backend {}\n", route.name);
+        }
+        backend(&mut out, route, https_port);
+        for (id, address) in route.servers.iter().filter(|_| servers) {
+            out += &format!("  server {id} {}\n", server(*address));
+        }
+    }
+    out
+}
+
+/// A server's address and options. HAProxy takes the last colon of an IPv6 address as the port's.
+pub(crate) fn server(address: SocketAddr) -> String {
+    format!("{}:{} {SERVER_OPTIONS}", address.ip(), address.port())
+}
+
+fn virtual_hosts(out: &mut String, routes: &[&Route]) {
+    let mut rules: Vec<(&str, &str, &str)> = Vec::new();
+    for route in routes {
+        rules.extend(
+            route.matches.iter().map(|(host, path)| (host.as_str(), path.as_str(), route.name.as_str())),
+        );
+    }
+    // The first rule that matches wins, so a longer prefix comes first.
+    rules.sort_by(|a, b| b.cmp(a));
+    for (host, path, name) in rules {
+        let path = if path.is_empty() { String::new() } else { format!(" {{ path_beg {path} }}") };
+        *out += &format!("  use_backend {name} if {{ var(txn.host) -m str {host} }}{path}\n");
+    }
+    *out += "  default_backend none\n";
+}
+
+fn backend(out: &mut String, route: &Route, https_port: u16) {
+    let balance = match route.behaviour.balance {
+        Balance::RoundRobin => "roundrobin",
+        Balance::LeastConn => "leastconn",
+        Balance::Random => "random",
+        Balance::Source => "source\n  hash-type consistent",
+        Balance::Uri => "uri\n  hash-type consistent",
+    };
+    // Without idle connections to servers, a server that has no session can be stopped.
+    let mode = if route.mode() == Mode::Http { "http\n  option http-server-close" } else { "tcp" };
+    *out += &format!("backend {}\n  mode {mode}\n  balance {balance}\n", route.name);
+    if route.behaviour.sticky {
+        // The services of one host name need different cookies.
+        let hash =
+            route.name.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        *out += &format!(
+            "  cookie PROFFER_{hash:08x} insert indirect nocache httponly dynamic\n  dynamic-cookie-key {}\n",
+            route.name
+        );
+    }
+    if route.behaviour.redirect_to_https && route.mode() == Mode::Http {
+        let port = if https_port == 443 { String::new() } else { format!(":{https_port}") };
+        *out += &format!(
+            "  http-request redirect location https://%[var(txn.host)]{port}%[pathq] code 301 if {{ fe_name -m str http }}\n"
+        );
+    }
+}

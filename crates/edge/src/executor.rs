@@ -1,0 +1,130 @@
+//! The router as an executor: it gets tables as framework messages, so it needs no credentials.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use proffer_client::executor::{self, Ended, Executor, ExecutorTask, Handle, Status};
+use proffer_types::{LaunchId, TaskState};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::message::Assembly;
+use crate::router::Router;
+use crate::{Report, Settings, Table};
+
+/// An unchanged report is repeated this often, in case it was lost or the daemon is new.
+const REPEAT: Duration = Duration::from_secs(2);
+
+/// Runs a router until its task is killed.
+///
+/// # Errors
+/// This process was not started as an executor, or the agent ends it.
+pub async fn run() -> Result<(), Ended> {
+    let (tables, stop) = (watch::Sender::new(None), watch::Sender::new(None));
+    executor::run(Edge { assembly: Assembly::default(), tables, stop, launch: None }).await
+}
+
+struct Edge {
+    assembly: Assembly,
+    tables: watch::Sender<Option<Table>>,
+    /// The grace period, once the task is to end.
+    stop: watch::Sender<Option<Duration>>,
+    launch: Option<LaunchId>,
+}
+
+impl Executor for Edge {
+    fn on_launch(&mut self, handle: &Handle, tasks: Vec<ExecutorTask>) {
+        for task in tasks {
+            let is_first = *self.launch.get_or_insert(task.launch) == task.launch;
+            let (handle, tables, stop) = (handle.clone(), self.tables.subscribe(), self.stop.subscribe());
+            tokio::spawn(async move {
+                let failed = |message| Status { message, ..Status::new(TaskState::Failed) };
+                let end = match serde_json::from_slice(&task.data) {
+                    Ok(settings) if is_first => {
+                        serve(&handle, task.launch, settings, tables, stop).await;
+                        Status::new(TaskState::Killed)
+                    }
+                    Ok(_) => failed("this executor already has a router".into()),
+                    Err(error) => failed(format!("cannot read the router's settings: {error}")),
+                };
+                drop(handle.update(task.launch, end).await);
+                if is_first {
+                    handle.stop();
+                }
+            });
+        }
+    }
+
+    fn on_kill(&mut self, _: &Handle, launch: LaunchId, grace: Duration) {
+        if self.launch == Some(launch) {
+            self.stop.send_replace(Some(grace));
+        }
+    }
+
+    fn on_message(&mut self, _: &Handle, data: Vec<u8>) {
+        if let Some(table) = self.assembly.push(&data) {
+            self.tables.send_replace(Some(table));
+        }
+    }
+
+    fn on_shutdown(&mut self, handle: &Handle, grace: Duration) {
+        self.stop.send_replace(Some(grace));
+        if self.launch.is_none() {
+            handle.stop();
+        }
+    }
+}
+
+async fn serve(
+    handle: &Handle,
+    launch: LaunchId,
+    settings: Settings,
+    mut tables: watch::Receiver<Option<Table>>,
+    mut stop: watch::Receiver<Option<Duration>>,
+) {
+    // Calls to the agent wait while it restarts, and must not hold up the supervision of HAProxy.
+    let reports = watch::Sender::new(None);
+    let reporter = tokio::spawn(report(handle.clone(), launch, reports.subscribe()));
+    // The working directory is the sandbox. Its absolute path may be too long for a Unix socket.
+    let mut router = Router::new(settings, PathBuf::from("."));
+    let mut sent_at = Instant::now();
+    let grace = loop {
+        if let Some(grace) = *stop.borrow_and_update() {
+            break grace;
+        }
+        let table = tables.borrow_and_update().clone();
+        if let Some(table) = table {
+            let report = Some(router.step(&table).await);
+            if *reports.borrow() != report || sent_at.elapsed() >= REPEAT {
+                reports.send_replace(report);
+                sent_at = Instant::now();
+            }
+        }
+        tokio::select! {
+            () = router.pause() => {}
+            Ok(()) = tables.changed() => {}
+            Ok(()) = stop.changed() => {}
+        }
+    };
+    reporter.abort();
+    // The rest of the grace period is for the final status.
+    router.stop(grace * 4 / 5).await;
+}
+
+/// Sends reports to the daemon, and shows the router's problem in the status of its task.
+async fn report(handle: Handle, launch: LaunchId, mut reports: watch::Receiver<Option<Report>>) {
+    drop(handle.update(launch, Status::new(TaskState::Running)).await);
+    let mut shown = None;
+    while reports.changed().await.is_ok() {
+        let Some(report) = reports.borrow_and_update().clone() else { continue };
+        let status = Status {
+            healthy: Some(report.serving),
+            message: report.problem.clone().unwrap_or_default(),
+            ..Status::new(TaskState::Running)
+        };
+        drop(handle.send_message(report.message()).await);
+        if shown.replace(status.clone()).as_ref() != Some(&status) {
+            drop(handle.update(launch, status).await);
+        }
+    }
+}

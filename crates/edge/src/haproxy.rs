@@ -1,0 +1,233 @@
+//! One HAProxy process, and its runtime API.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{Route, config};
+
+const PROGRAM: &str = "haproxy";
+/// How long HAProxy may take to start, and to respond to a command.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const POLL: Duration = Duration::from_millis(10);
+/// A request that waits for a retry refers to its server without counting as a session. Its retries end within this time.
+const DELETE_AFTER: Duration = Duration::from_secs(15);
+/// Longest excerpt of HAProxy's output in an error.
+const EXCERPT_CHARS: usize = 400;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Serving,
+    Draining,
+    Idle { since: Instant },
+}
+
+/// A running HAProxy. It is killed when this is dropped.
+#[derive(Debug)]
+pub(crate) struct Process {
+    child: Child,
+    socket: PathBuf,
+    /// The servers that it has, by backend and id.
+    backends: BTreeMap<String, BTreeMap<String, (SocketAddr, Phase)>>,
+}
+
+fn cannot_run(error: io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => {
+            "HAProxy is not installed on this node: run `apt-get install haproxy` there, then \
+             `systemctl disable --now haproxy`"
+                .to_owned()
+        }
+        _ => format!("cannot run {PROGRAM}: {error}"),
+    }
+}
+
+impl Process {
+    /// Checks the configuration, starts a process and waits until it serves. `number` names its files in `dir`.
+    pub(crate) async fn start(
+        dir: &Path,
+        number: u64,
+        proxies: &str,
+        routes: &[Route],
+    ) -> Result<Self, String> {
+        let (file, socket) = (dir.join("haproxy.cfg"), dir.join(format!("haproxy-{number}.sock")));
+        let open_files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::from(u32::MAX));
+        std::fs::write(&file, config::global(&socket, open_files) + proxies)
+            .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+        let command = |mode: &str| {
+            let mut command = Command::new(PROGRAM);
+            command.args([mode, "-f"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
+            command
+        };
+        let checked = timeout(TIMEOUT, command("-c").output()).await;
+        let checked = checked.map_err(|_| "`haproxy -c` timed out".to_owned())?.map_err(cannot_run)?;
+        if !checked.status.success() {
+            let output = String::from_utf8_lossy(&checked.stderr);
+            let alerts: Vec<&str> = output.lines().filter(|line| line.contains("[ALERT]")).collect();
+            let excerpt: String = alerts.join(" ").chars().take(EXCERPT_CHARS).collect();
+            return Err(format!(
+                "HAProxy rejected its configuration (it must be version 2.6 or later): {excerpt}"
+            ));
+        }
+        let servers = |route: &Route| {
+            route.servers.iter().map(|(id, at)| (id.clone(), (*at, Phase::Serving))).collect()
+        };
+        let backends = routes.iter().map(|route| (route.name.clone(), servers(route))).collect();
+        let mut process = Self { child: command("-db").spawn().map_err(cannot_run)?, socket, backends };
+        let deadline = Instant::now() + TIMEOUT;
+        while process.ask("show info").await.is_err() {
+            if !process.is_running() || Instant::now() > deadline {
+                return Err("HAProxy did not start: see the standard error of the edge task".to_owned());
+            }
+            sleep(POLL).await;
+        }
+        Ok(process)
+    }
+
+    pub(crate) fn is_running(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(None))
+    }
+
+    pub(crate) async fn exited(&mut self) {
+        drop(self.child.wait().await);
+    }
+
+    /// Stops accepting connections. The process exits when its last one is closed.
+    pub(crate) async fn retire(&self) {
+        self.signal(Signal::USR1);
+        // It closes the socket of its runtime API together with the others.
+        let closed = async {
+            while self.ask("show info").await.is_ok() {
+                sleep(POLL).await;
+            }
+        };
+        let _ = timeout(TIMEOUT, closed).await;
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        if let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
+            // It may have exited already.
+            let _ = kill_process(pid, signal);
+        }
+    }
+
+    /// The backend and id of each server that may have requests.
+    pub(crate) fn servers_in_use(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.backends.iter().flat_map(|(backend, servers)| {
+            let used = servers.iter().filter(|(_, (_, phase))| !matches!(phase, Phase::Idle { .. }));
+            used.map(move |(id, _)| (backend.as_str(), id.as_str()))
+        })
+    }
+
+    /// Gives the backends that it has the servers of `routes`. New servers are added before old ones are withdrawn.
+    pub(crate) async fn update(&mut self, routes: &[Route]) -> Result<(), String> {
+        for route in routes {
+            let Some(mut servers) = self.backends.get(&route.name).cloned() else { continue };
+            let mut commands = Vec::new();
+            for (id, address) in &route.servers {
+                let path = format!("{}/{id}", route.name);
+                match servers.insert(id.clone(), (*address, Phase::Serving)) {
+                    Some((before, _)) if before != *address => {
+                        return Err(format!("{path} has a new address"));
+                    }
+                    Some((_, Phase::Serving)) => continue,
+                    Some(_) => {}
+                    None => {
+                        commands.push(format!("add server {path} {}", config::server(*address)));
+                        commands.push(format!("enable health {path}"));
+                        if route.behaviour.sticky {
+                            commands.push(format!("enable dynamic-cookie backend {}", route.name));
+                        }
+                    }
+                }
+                commands.push(format!("set server {path} state ready"));
+            }
+            for (id, (_, phase)) in servers.iter_mut().filter(|(id, _)| !route.servers.contains_key(*id)) {
+                if *phase == Phase::Serving {
+                    commands.push(format!("set server {}/{id} state maint", route.name));
+                    *phase = Phase::Draining;
+                }
+            }
+            self.backends.insert(route.name.clone(), servers);
+            for command in commands {
+                let response = self.ask(&command).await?;
+                if !matches!(response.trim(), "" | "New server registered.") {
+                    return Err(format!("`{command}` failed: {}", response.trim()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes which withdrawn servers have no sessions left, and deletes those that have been idle for a while.
+    pub(crate) async fn sweep(&mut self) -> Result<(), String> {
+        let has_withdrawn =
+            |servers: &BTreeMap<_, (_, Phase)>| servers.values().any(|(_, phase)| *phase != Phase::Serving);
+        let backends = self.backends.iter().filter(|(_, servers)| has_withdrawn(servers));
+        for (backend, mut servers) in
+            backends.map(|(name, servers)| (name.clone(), servers.clone())).collect::<Vec<_>>()
+        {
+            if servers.values().any(|(_, phase)| *phase == Phase::Draining) {
+                for id in self.servers_with(&backend, "scur", "0").await? {
+                    if let Some((_, phase @ Phase::Draining)) = servers.get_mut(&id) {
+                        *phase = Phase::Idle { since: Instant::now() };
+                    }
+                }
+            }
+            for (id, (_, phase)) in servers.clone() {
+                if matches!(phase, Phase::Idle { since } if since.elapsed() >= DELETE_AFTER)
+                    && self.ask(&format!("del server {backend}/{id}")).await?.trim() == "Server deleted."
+                {
+                    servers.remove(&id);
+                }
+            }
+            self.backends.insert(backend, servers);
+        }
+        Ok(())
+    }
+
+    /// The servers of a backend whose statistics have `value` in `column`.
+    pub(crate) async fn servers_with(
+        &self,
+        backend: &str,
+        column: &str,
+        value: &str,
+    ) -> Result<BTreeSet<String>, String> {
+        let csv = self.ask(&format!("show stat {backend} 4 -1")).await?;
+        let mut rows = csv.lines().map(|line| line.split(',').collect::<Vec<_>>());
+        let Some(at) = rows.next().and_then(|header| header.iter().position(|name| *name == column)) else {
+            return Ok(BTreeSet::new());
+        };
+        // `* ` precedes the last result while a check is in progress.
+        let has_value =
+            |row: &Vec<&str>| row.get(at).is_some_and(|cell| cell.trim_start_matches("* ") == value);
+        Ok(rows.filter(has_value).filter_map(|row| row.get(1).map(|id| (*id).to_owned())).collect())
+    }
+
+    async fn ask(&self, command: &str) -> Result<String, String> {
+        let exchange = async {
+            let mut stream = UnixStream::connect(&self.socket).await?;
+            stream.write_all(format!("{command}\n").as_bytes()).await?;
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.map(|_| response)
+        };
+        let response =
+            timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        response.map_err(|error| format!("`{command}` failed: {error}"))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(std::fs::remove_file(&self.socket));
+    }
+}

@@ -1,0 +1,227 @@
+//! marathon-lb's labels. Only values that pass the checks here ever reach HAProxy's configuration.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use proffer_marathon::{Labels, Spec, Warning};
+use serde::{Deserialize, Serialize};
+
+const PREFIX: &str = "HAPROXY_";
+/// The group that the edge serves.
+const GROUP: &str = "external";
+/// Lower ports need privileges, and tasks get theirs from 31000 on.
+const SERVICE_PORTS: RangeInclusive<u16> = 1_024..=30_999;
+/// Most host names, and most paths, of one port.
+const NAMES_MAX: usize = 32;
+/// Most combinations of host name and path of one service. Each is a rule that every request may be compared with.
+const RULES_MAX: usize = 256;
+const HOST_BYTES_MAX: usize = 253;
+const PATH_BYTES_MAX: usize = 200;
+
+/// What HAProxy understands of the traffic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    /// It balances connections.
+    #[default]
+    Tcp,
+    /// It balances requests.
+    Http,
+}
+
+/// The algorithms with which HAProxy can add servers at run time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Balance {
+    #[default]
+    RoundRobin,
+    LeastConn,
+    Random,
+    Source,
+    Uri,
+}
+
+/// How a backend treats its traffic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Behaviour {
+    pub(crate) mode: Mode,
+    pub(crate) balance: Balance,
+    pub(crate) sticky: bool,
+    pub(crate) redirect_to_https: bool,
+}
+
+/// What the labels ask for one port of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Exposed {
+    pub(crate) index: usize,
+    pub(crate) hosts: Vec<String>,
+    pub(crate) paths: Vec<String>,
+    pub(crate) port: Option<u16>,
+    pub(crate) behaviour: Behaviour,
+}
+
+/// What is wrong with the marathon-lb labels of a service, without regard to other services.
+pub fn label_warnings(spec: &Spec) -> Vec<Warning> {
+    read(spec).1
+}
+
+pub(crate) fn warning(label: &str, message: impl Into<String>) -> Warning {
+    let label: String = label.chars().take(80).map(|c| if c.is_control() { '?' } else { c }).collect();
+    Warning { path: format!("/labels/{label}"), message: message.into() }
+}
+
+/// The port index and the rest of a label such as `HAPROXY_0_VHOST`.
+fn indexed(label: &str) -> Option<(usize, &str)> {
+    let (index, name) = label.strip_prefix(PREFIX)?.split_once('_')?;
+    Some((index.parse().ok()?, name))
+}
+
+/// The ports that a service exposes.
+pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
+    let (labels, mut all, mut warnings) = (spec.labels(), Vec::new(), Vec::new());
+    if !labels.keys().any(|label| label.starts_with(PREFIX)) {
+        return (all, warnings);
+    }
+    let ports = spec.ports();
+    for label in labels.keys().filter(|label| label.starts_with(PREFIX)) {
+        let is_known =
+            matches!(&label[PREFIX.len()..], "GROUP" | "APP_ID") || label.starts_with("HAPROXY_DEPLOYMENT_");
+        match indexed(label) {
+            Some((index, _)) if index >= ports.len() => {
+                warnings.push(warning(
+                    label,
+                    format!("has no effect: the service has no port with index {index}"),
+                ));
+            }
+            None if !is_known => warnings.push(warning(label, "is not supported, and has no effect")),
+            _ => {}
+        }
+    }
+    let (mut is_selected, mut rules) = (false, 0);
+    for (index, port) in ports.iter().enumerate().filter(|(_, port)| port.protocol.tcp()) {
+        let groups = labels.get(&format!("{PREFIX}{index}_GROUP")).or(labels.get("HAPROXY_GROUP"));
+        if !groups.is_some_and(|groups| words(groups).any(|group| group == GROUP || group == "*")) {
+            continue;
+        }
+        is_selected = true;
+        match exposed(labels, index, port.service_port, &mut warnings) {
+            Ok(None) => {}
+            Ok(Some(exposed)) => {
+                rules += exposed.hosts.len() * exposed.paths.len().max(1);
+                if rules > RULES_MAX && !exposed.hosts.is_empty() {
+                    let message = format!(
+                        "a service can have {RULES_MAX} combinations of host name and path; port {index} is not routed"
+                    );
+                    warnings.push(warning(&format!("{PREFIX}{index}_VHOST"), message));
+                } else {
+                    all.push(exposed);
+                }
+            }
+            Err(mut wrong) => {
+                wrong.message += &format!("; port {index} is not routed");
+                warnings.push(wrong);
+            }
+        }
+    }
+    if !is_selected {
+        let message =
+            "the edge proxy does not route this service: it needs a TCP port and HAPROXY_GROUP=external";
+        warnings.push(warning("HAPROXY_GROUP", message));
+    }
+    (all, warnings)
+}
+
+fn exposed(
+    labels: &Labels,
+    index: usize,
+    service_port: u16,
+    warnings: &mut Vec<Warning>,
+) -> Result<Option<Exposed>, Warning> {
+    let label = |name: &str| format!("{PREFIX}{index}_{name}");
+    let mut exposed = Exposed { index, ..Exposed::default() };
+    let (mut mode, mut port) = (None, service_port);
+    for (key, value) in labels {
+        let Some((_, name)) = indexed(key).filter(|(of, _)| *of == index) else { continue };
+        let wrong = |message: &str| warning(key, message);
+        let word = value.trim().to_ascii_lowercase();
+        let flag = || match word.as_str() {
+            "true" | "t" | "yes" | "y" | "1" => Ok(true),
+            "false" | "f" | "no" | "n" | "0" => Ok(false),
+            _ => Err(wrong("must be true or false")),
+        };
+        match name {
+            "GROUP" => {}
+            "ENABLED" if flag()? => {}
+            "ENABLED" => return Ok(None),
+            "VHOST" => {
+                let message = "must be 1 to 32 host names separated by commas, such as www.example.com";
+                exposed.hosts = list(&word, is_host).ok_or_else(|| wrong(message))?;
+            }
+            "PATH" => {
+                let message = "must be 1 to 32 path prefixes of letters, digits and /-._~%+:@=, such as /api";
+                exposed.paths = list(value, is_path).ok_or_else(|| wrong(message))?;
+            }
+            "PORT" => port = word.parse().map_err(|_| wrong("must be a port number"))?,
+            "MODE" if word == "http" => mode = Some(Mode::Http),
+            "MODE" if word == "tcp" => mode = Some(Mode::Tcp),
+            "MODE" => return Err(wrong("must be http or tcp")),
+            "BALANCE" => {
+                exposed.behaviour.balance = match word.as_str() {
+                    "roundrobin" | "static-rr" => Balance::RoundRobin,
+                    "leastconn" => Balance::LeastConn,
+                    "random" => Balance::Random,
+                    "source" => Balance::Source,
+                    "uri" => Balance::Uri,
+                    _ => return Err(wrong("must be roundrobin, leastconn, random, source or uri")),
+                }
+            }
+            "STICKY" => exposed.behaviour.sticky = flag()?,
+            "REDIRECT_TO_HTTPS" => exposed.behaviour.redirect_to_https = flag()?,
+            // It may be an access restriction, so the port must not be exposed without it.
+            _ => return Err(wrong("is not supported: labels cannot add HAProxy configuration")),
+        }
+    }
+    let has_hosts = !exposed.hosts.is_empty();
+    let behaviour = &mut exposed.behaviour;
+    behaviour.mode = mode.unwrap_or(if has_hosts { Mode::Http } else { Mode::Tcp });
+    if behaviour.mode == Mode::Tcp && (has_hosts || behaviour.sticky || behaviour.balance == Balance::Uri) {
+        return Err(warning(
+            &label("MODE"),
+            "must be http for a virtual host, sticky sessions or balancing by URI",
+        ));
+    }
+    if !has_hosts && (behaviour.redirect_to_https || !exposed.paths.is_empty()) {
+        warnings.push(warning(&label("VHOST"), "is missing, so PATH and REDIRECT_TO_HTTPS have no effect"));
+    }
+    exposed.port = Some(port).filter(|port| SERVICE_PORTS.contains(port));
+    if exposed.port.is_none() && (port != 0 || !has_hosts) {
+        let message = format!(
+            "the edge proxy cannot listen on service port {port}: set this label to a port from 10000 to 20000"
+        );
+        warnings.push(warning(&label("PORT"), message));
+    }
+    Ok((has_hosts || exposed.port.is_some()).then_some(exposed))
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split([',', ' ']).filter(|word| !word.is_empty())
+}
+
+fn list(text: &str, is_valid: fn(&str) -> bool) -> Option<Vec<String>> {
+    let items: BTreeSet<&str> = words(text.trim()).collect();
+    let is_valid = (1..=NAMES_MAX).contains(&items.len()) && items.iter().all(|item| is_valid(item));
+    is_valid.then(|| items.into_iter().map(str::to_owned).collect())
+}
+
+/// A leading `-` would be read as a flag of the ACL.
+fn is_host(host: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && !label.starts_with('-')
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    host.len() <= HOST_BYTES_MAX && host.split('.').all(is_label)
+}
+
+fn is_path(path: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%+:@=".contains(&byte);
+    path.starts_with('/') && path.len() <= PATH_BYTES_MAX && path.bytes().all(is_plain)
+}

@@ -1,0 +1,117 @@
+//! What the daemon and a router send each other. Messages may be lost, so both sides repeat theirs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use proffer_types::limits::EXECUTOR_MESSAGE_BYTES_MAX;
+use serde::{Deserialize, Serialize};
+
+use crate::Route;
+
+/// The generation, the offset and the length of the whole table, as four numbers of 8 bytes.
+const HEADER_BYTES: usize = 32;
+/// Most ids in each list of a report, and most of its port problems. With these it fits one message.
+const IDS_MAX: usize = 600;
+const PORTS_MAX: usize = 100;
+
+/// The daemon's session and a counter. Sessions increase, so a router never goes back to a former daemon's table.
+pub type Generation = (u64, u64);
+
+/// The settings of a router, which are the data of its task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The address to listen on.
+    pub bind: IpAddr,
+    pub http_port: u16,
+    pub https_port: u16,
+    /// The agent's ports, as inclusive ranges. The router listens on no others.
+    pub agent_ports: Vec<(u16, u16)>,
+    /// A PEM file with a key and its certificate chain. Without one, the certificate is self-signed.
+    pub certificate: Option<PathBuf>,
+}
+
+/// Everything that a router serves.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Table {
+    pub generation: Generation,
+    pub routes: Vec<Route>,
+}
+
+impl Table {
+    /// The table as messages, to be sent in order.
+    pub fn messages(&self) -> Vec<Vec<u8>> {
+        let json = serde_json::to_vec(&self.routes).expect("routes have only strings as keys");
+        let size = EXECUTOR_MESSAGE_BYTES_MAX - HEADER_BYTES;
+        let message = |(n, chunk): (usize, &[u8])| {
+            let header = [self.generation.0, self.generation.1, (n * size) as u64, json.len() as u64];
+            [header.map(u64::to_be_bytes).as_flattened(), chunk].concat()
+        };
+        json.chunks(size).enumerate().map(message).collect()
+    }
+}
+
+/// Reassembles tables from messages.
+#[derive(Debug, Default)]
+pub(crate) struct Assembly {
+    generation: Generation,
+    json: Vec<u8>,
+}
+
+impl Assembly {
+    /// Returns the table that `message` completes. The parts after a lost one are dropped until it is sent again.
+    pub(crate) fn push(&mut self, message: &[u8]) -> Option<Table> {
+        let (header, chunk) = message.split_at_checked(HEADER_BYTES)?;
+        let number = |n: usize| header[n * 8..].first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+        let generation = (number(0), number(1));
+        if generation > self.generation {
+            *self = Self { generation, json: Vec::new() };
+        }
+        if generation != self.generation || number(2) != self.json.len() as u64 {
+            return None;
+        }
+        self.json.extend_from_slice(chunk);
+        if (self.json.len() as u64) < number(3) {
+            return None;
+        }
+        match serde_json::from_slice(&self.json) {
+            Ok(routes) => Some(Table { generation, routes }),
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the routing table; keeping the previous one");
+                None
+            }
+        }
+    }
+}
+
+/// The state of a router.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The newest table that it has processed.
+    pub generation: Generation,
+    /// Whether HAProxy is running.
+    pub serving: bool,
+    /// New servers that HAProxy has not connected to yet.
+    pub joining: BTreeSet<String>,
+    /// Removed servers that may still have requests.
+    pub draining: BTreeSet<String>,
+    /// Whether those two lists are incomplete.
+    pub truncated: bool,
+    /// What affects all routes.
+    pub problem: Option<String>,
+    /// The ports that it cannot listen on, and why.
+    pub closed_ports: BTreeMap<u16, String>,
+}
+
+impl Report {
+    /// The report as one message.
+    pub fn message(mut self) -> Vec<u8> {
+        for ids in [&mut self.joining, &mut self.draining] {
+            self.truncated |= ids.len() > IDS_MAX;
+            *ids = std::mem::take(ids).into_iter().take(IDS_MAX).collect();
+        }
+        self.closed_ports = self.closed_ports.into_iter().take(PORTS_MAX).collect();
+        serde_json::to_vec(&self).expect("a report has only strings and numbers as keys")
+    }
+}

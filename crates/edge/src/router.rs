@@ -1,0 +1,270 @@
+//! Keeps HAProxy running with the newest table.
+//!
+//! The router owns the listening sockets, and every HAProxy process inherits them. So a port that is in use affects only
+//! its own route, and connections wait in the backlog while a process is replaced or restarted.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, Write};
+use std::net::TcpListener;
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::io::{FdFlags, fcntl_setfd};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use crate::config::{self, Frame};
+use crate::haproxy::Process;
+use crate::{Report, Settings, Table};
+
+/// Pause between two steps while servers join or drain, and otherwise.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+/// Shortest time between a failed start of HAProxy and the next.
+const RETRY: Duration = Duration::from_secs(2);
+/// A new server is no longer waited for after this time. It may never listen on a port that is routed.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Most replaced processes that still have connections. The oldest is killed to make room.
+const RETIRED_MAX: usize = 32;
+const BACKLOG: i32 = 4_096;
+
+/// The HAProxy processes of one node.
+#[derive(Debug)]
+pub(crate) struct Router {
+    settings: Settings,
+    dir: PathBuf,
+    /// Sockets that the agent has opened for ports below 1024.
+    inherited: BTreeMap<u16, RawFd>,
+    listeners: BTreeMap<u16, TcpListener>,
+    pub(crate) current: Option<Process>,
+    /// The configuration of `current` without servers; empty if it must be replaced.
+    shape: String,
+    retired: VecDeque<Process>,
+    pub(crate) starts: u64,
+    failure: Option<(Instant, String)>,
+    certificate_problem: Option<String>,
+    /// The servers of the table by backend and id, with the time since which each is waited for.
+    joining: BTreeMap<(String, String), Option<Instant>>,
+    is_busy: bool,
+}
+
+impl Router {
+    /// Creates a router that keeps its files in `dir`. It does not listen before its first table.
+    pub(crate) fn new(settings: Settings, dir: PathBuf) -> Self {
+        let inherited =
+            |port: u16| Some((port, std::env::var(format!("PROFFER_LISTEN_FD_{port}")).ok()?.parse().ok()?));
+        Self {
+            inherited: [settings.http_port, settings.https_port].into_iter().filter_map(inherited).collect(),
+            settings,
+            dir,
+            listeners: BTreeMap::new(),
+            current: None,
+            shape: String::new(),
+            retired: VecDeque::new(),
+            starts: 0,
+            failure: None,
+            certificate_problem: None,
+            joining: BTreeMap::new(),
+            is_busy: false,
+        }
+    }
+
+    /// Brings HAProxy in line with `table`.
+    pub(crate) async fn step(&mut self, table: &Table) -> Report {
+        self.retired.retain_mut(Process::is_running);
+        if self.current.take_if(|process| !process.is_running()).is_some() {
+            warn!("HAProxy has exited; restarting it");
+        }
+        let closed_ports = self.listen(table);
+        self.replace_if_needed(table).await;
+        if let Err(error) = self.update_servers(table).await {
+            warn!(error, "cannot update HAProxy at run time; replacing it");
+            self.shape.clear();
+            self.replace_if_needed(table).await;
+        }
+        let waited_for = self.joining.iter().filter(|(_, since)| since.is_some());
+        let joining: BTreeSet<String> = waited_for.map(|((_, id), _)| id.clone()).collect();
+        let routed: BTreeSet<&str> = self.joining.keys().map(|(_, id)| id.as_str()).collect();
+        let used = self.current.iter().chain(&self.retired).flat_map(Process::servers_in_use);
+        let draining: BTreeSet<String> =
+            used.filter(|(_, id)| !routed.contains(id)).map(|(_, id)| id.to_owned()).collect();
+        self.is_busy = self.current.is_some() && !(joining.is_empty() && draining.is_empty());
+        let problem = self.failure.as_ref().map(|(_, why)| why.clone()).or(self.certificate_problem.clone());
+        let serving = self.current.is_some();
+        Report {
+            generation: table.generation,
+            serving,
+            joining,
+            draining,
+            truncated: false,
+            problem,
+            closed_ports,
+        }
+    }
+
+    /// Waits until the next step is due.
+    pub(crate) async fn pause(&mut self) {
+        let pause = if self.is_busy { BUSY_PAUSE } else { IDLE_PAUSE };
+        match &mut self.current {
+            Some(process) => {
+                if timeout(pause, process.exited()).await.is_ok() {
+                    // A process that exits right after each start must not keep a CPU busy.
+                    sleep(BUSY_PAUSE).await;
+                }
+            }
+            None => sleep(pause).await,
+        }
+    }
+
+    /// Stops listening, and gives open connections `grace` to end.
+    pub(crate) async fn stop(mut self, grace: Duration) {
+        self.listeners.clear();
+        let all = async {
+            if let Some(process) = &self.current {
+                process.retire().await;
+            }
+            for process in self.current.iter_mut().chain(&mut self.retired) {
+                process.exited().await;
+            }
+        };
+        let _ = timeout(grace, all).await;
+    }
+
+    /// Opens and closes listening sockets. Returns the ports that cannot be opened.
+    fn listen(&mut self, table: &Table) -> BTreeMap<u16, String> {
+        let Settings { bind, http_port, https_port, agent_ports, .. } = &self.settings;
+        let service_ports: BTreeSet<u16> =
+            table.routes.iter().flat_map(|route| &route.ports).copied().collect();
+        let wanted: BTreeSet<u16> = service_ports.iter().chain([http_port, https_port]).copied().collect();
+        self.listeners.retain(|port, _| wanted.contains(port));
+        let mut closed = BTreeMap::new();
+        for port in wanted {
+            if self.listeners.contains_key(&port) || self.inherited.contains_key(&port) {
+                continue;
+            }
+            if !agent_ports.iter().any(|(first, last)| (*first..=*last).contains(&port)) {
+                closed.insert(port, "it is not among the ports in the agent's --resources".to_owned());
+                continue;
+            }
+            let open = || {
+                let listener = TcpListener::bind((*bind, port))?;
+                rustix::net::listen(&listener, BACKLOG)?;
+                fcntl_setfd(&listener, FdFlags::empty())?;
+                Ok::<_, io::Error>(listener)
+            };
+            match open() {
+                Ok(listener) => drop(self.listeners.insert(port, listener)),
+                Err(error) => drop(closed.insert(port, error.to_string())),
+            }
+        }
+        closed
+    }
+
+    fn render(&self, table: &Table, certificate: &Path, servers: bool) -> String {
+        let own = self.listeners.iter().map(|(port, listener)| (*port, listener.as_raw_fd()));
+        let sockets = own.chain(self.inherited.clone()).collect();
+        config::proxies(&Frame { settings: &self.settings, sockets, certificate }, &table.routes, servers)
+    }
+
+    /// Starts a new process if there is none, or if more than servers has changed. The old one serves until then.
+    async fn replace_if_needed(&mut self, table: &Table) {
+        let shape = self.render(table, Path::new(""), false);
+        if self.current.is_some() && shape == self.shape {
+            self.failure = None;
+            return;
+        }
+        if self.failure.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY) {
+            return;
+        }
+        match self.start(table).await {
+            Ok(process) => {
+                info!(routes = table.routes.len(), "started HAProxy");
+                if let Some(old) = self.current.replace(process) {
+                    old.retire().await;
+                    self.retired.push_front(old);
+                    self.retired.truncate(RETIRED_MAX);
+                }
+                (self.shape, self.failure) = (shape, None);
+            }
+            Err(why) => {
+                if self.failure.as_ref().is_none_or(|(_, before)| *before != why) {
+                    warn!("{why}");
+                }
+                self.failure = Some((Instant::now(), why));
+            }
+        }
+    }
+
+    /// A certificate that HAProxy rejects must not take the plain routes down, so a self-signed one replaces it.
+    async fn start(&mut self, table: &Table) -> Result<Process, String> {
+        self.starts += 1;
+        let mut problem = None;
+        if let Some(certificate) = self.settings.certificate.clone() {
+            match Process::start(
+                &self.dir,
+                self.starts,
+                &self.render(table, &certificate, true),
+                &table.routes,
+            )
+            .await
+            {
+                Ok(process) => {
+                    self.certificate_problem = None;
+                    return Ok(process);
+                }
+                Err(why) => problem = Some(why),
+            }
+        }
+        let certificate =
+            self.self_signed().map_err(|error| format!("cannot create a certificate: {error}"))?;
+        let process =
+            Process::start(&self.dir, self.starts, &self.render(table, &certificate, true), &table.routes)
+                .await?;
+        self.certificate_problem = problem.map(|why| {
+            format!("HTTPS uses a self-signed certificate: the secret must be a PEM file with a certificate and its key. {why}")
+        });
+        Ok(process)
+    }
+
+    fn self_signed(&self) -> io::Result<PathBuf> {
+        let path = self.dir.join("self-signed.pem");
+        if !path.exists() {
+            let made =
+                rcgen::generate_simple_self_signed(["proffer-edge".to_owned()]).map_err(io::Error::other)?;
+            let partial = path.with_extension("new");
+            let mut file = std::fs::File::options()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(&partial)?;
+            file.write_all((made.cert.pem() + &made.signing_key.serialize_pem()).as_bytes())?;
+            std::fs::rename(partial, &path)?;
+        }
+        Ok(path)
+    }
+
+    async fn update_servers(&mut self, table: &Table) -> Result<(), String> {
+        let before = std::mem::take(&mut self.joining);
+        for route in &table.routes {
+            for key in route.servers.keys().map(|id| (route.name.clone(), id.clone())) {
+                let since = before.get(&key).copied().unwrap_or_else(|| Some(Instant::now()));
+                self.joining.insert(key, since.filter(|since| since.elapsed() < JOIN_TIMEOUT));
+            }
+        }
+        let Some(process) = &mut self.current else { return Ok(()) };
+        process.update(&table.routes).await?;
+        process.sweep().await?;
+        let waited_for = self.joining.iter().filter(|(_, since)| since.is_some());
+        for backend in waited_for.map(|((backend, _), _)| backend.clone()).collect::<BTreeSet<_>>() {
+            for id in process.servers_with(&backend, "check_status", "L4OK").await? {
+                if let Some(since) = self.joining.get_mut(&(backend.clone(), id)) {
+                    *since = None;
+                }
+            }
+        }
+        Ok(())
+    }
+}

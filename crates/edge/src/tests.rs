@@ -1,0 +1,242 @@
+//! Labels, conflicts, and a router with the machine's HAProxy.
+
+#![allow(clippy::print_stdout, reason = "why a test was skipped is told on standard output")]
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use proffer_marathon::{PathId, Service, Version, parse_app};
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use crate::message::Assembly;
+use crate::router::Router;
+use crate::*;
+
+/// An app with one port, whose labels are given without `HAPROXY_`.
+fn app(id: &str, role: &str, version: u64, port: u16, labels: &[(&str, &str)]) -> Service {
+    let labels = [("GROUP", "external")].iter().chain(labels);
+    let labels: serde_json::Map<_, _> =
+        labels.map(|(key, value)| (format!("HAPROXY_{key}"), json!(value))).collect();
+    let json = json!({"id": id, "cmd": "x", "portDefinitions": [{"port": port}], "labels": labels});
+    let mut app = parse_app(&json, &PathId::root()).unwrap().0;
+    app.role = role.into();
+    Service::new(app.into(), Version(version))
+}
+
+fn routed(routes: &Routes) -> Vec<&str> {
+    routes.services.keys().map(PathId::as_str).collect()
+}
+
+#[test]
+fn a_label_that_would_add_configuration_disables_only_its_route() {
+    let good = app("/good", "a", 1, 10_000, &[("0_VHOST", "WWW.example.com, example.com")]);
+    for (label, value) in [
+        ("0_VHOST", "a.com\n  bind :1"),
+        ("0_VHOST", "a.com } || { always_true"),
+        ("0_VHOST", "-f /etc/passwd"),
+        ("0_VHOST", ""),
+        ("0_PATH", "/a#"),
+        ("0_PATH", "/${HOME}"),
+        ("0_PATH", "/a\\ b"),
+        ("0_PORT", "10001 ssl"),
+        ("0_MODE", "http\n  stats enable"),
+        ("0_BALANCE", "roundrobin\nlisten x"),
+        ("0_STICKY", "maybe"),
+        ("0_BACKEND_HEAD", "backend x"),
+        ("0_AUTH", "user:password"),
+    ] {
+        let bad = app("/bad", "a", 0, 10_001, &[(label, value)]);
+        let routes = Routes::resolve([&bad, &good], &Claims::new());
+        assert_eq!(routed(&routes), ["/good"], "{label}={value}");
+        let [warning] = &label_warnings(&bad.spec)[..] else { panic!("one warning for {label}={value}") };
+        assert_eq!(warning.path, format!("/labels/HAPROXY_{label}"));
+        assert_eq!(routes.routes[0].matches.len(), 2);
+    }
+}
+
+#[test]
+fn labels_without_effect_are_named() {
+    for (port, label, value, named, is_routed) in [
+        (10_000, "GROUP", "internal", "GROUP", false),
+        (10_000, "3_VHOST", "a.com", "3_VHOST", true),
+        (10_000, "VHOST", "a.com", "VHOST", true),
+        (10_000, "0_PATH", "/a", "0_VHOST", true),
+        (80, "0_VHOST", "a.com", "0_PORT", true),
+        (80, "0_MODE", "tcp", "0_PORT", false),
+    ] {
+        let service = app("/a", "a", 1, port, &[(label, value)]);
+        let paths: Vec<String> =
+            label_warnings(&service.spec).into_iter().map(|warning| warning.path).collect();
+        assert_eq!(paths, [format!("/labels/HAPROXY_{named}")]);
+        assert_eq!(
+            Routes::resolve([&service], &Claims::new()).routes.len(),
+            usize::from(is_routed),
+            "{label}"
+        );
+    }
+}
+
+#[test]
+fn the_holder_keeps_its_host_and_port_when_it_is_redeployed() {
+    let host = ("0_VHOST", "a.com");
+    let first = Routes::resolve([&app("/web", "eng", 1, 10_000, &[host])], &Claims::new());
+    let redeployed = app("/web", "eng", 9, 10_000, &[host]);
+    for rival in [
+        app("/rival", "eng", 2, 10_001, &[host]),
+        app("/rival", "eng", 2, 10_001, &[host, ("0_PATH", "/")]),
+        app("/rival", "ads", 2, 10_001, &[host, ("0_PATH", "/login")]),
+        app("/rival", "ads", 2, 10_001, &[("0_PORT", "10000")]),
+    ] {
+        let routes = Routes::resolve([&rival, &redeployed], &first.claims);
+        assert_eq!(routed(&routes), ["/web"]);
+        assert!(routes.warnings[rival.id()][0].message.contains("another service already uses"));
+        assert_eq!(routed(&Routes::resolve([&rival], &routes.claims)), ["/rival"], "the holder was removed");
+    }
+    let api = app("/api", "eng", 2, 10_001, &[host, ("0_PATH", "/api")]);
+    assert_eq!(routed(&Routes::resolve([&api, &redeployed], &first.claims)), ["/api", "/web"]);
+}
+
+#[test]
+fn a_deployment_group_shares_a_backend_within_its_role() {
+    let labels = [("DEPLOYMENT_GROUP", "shop"), ("0_VHOST", "a.com"), ("0_PORT", "10005")];
+    let all = [("/blue", "eng", 1), ("/green", "eng", 2), ("/thief", "ads", 3)];
+    let all = all.map(|(id, role, version)| app(id, role, version, 0, &labels));
+    let routes = Routes::resolve(&all, &Claims::new());
+    assert_eq!((routed(&routes), routes.routes.len()), (vec!["/blue", "/green"], 1));
+}
+
+#[test]
+fn a_table_survives_lost_messages_and_an_older_one_is_ignored() {
+    let servers = (0..3_000).map(|n| (format!("{n:032x}"), SocketAddr::from(([10, 0, 0, 1], n)))).collect();
+    let table = Table { generation: (7, 1), routes: vec![Route { servers, ..Route::default() }] };
+    let (messages, mut assembly) = (table.messages(), Assembly::default());
+    assert_eq!(messages.len(), 3);
+    assert_eq!((assembly.push(&messages[0]), assembly.push(&messages[2])), (None, None));
+    assert_eq!(messages.iter().filter_map(|message| assembly.push(message)).collect::<Vec<_>>(), [table]);
+    assert_eq!(assembly.push(&Table { generation: (6, 99), routes: Vec::new() }.messages()[0]), None);
+}
+
+/// A server that responds with its name. For `/slow` it adds a permit to `arrived` and waits for one of `release`.
+async fn backend(name: &'static str, arrived: Arc<Semaphore>, release: Arc<Semaphore>) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let (arrived, release) = (arrived.clone(), release.clone());
+            tokio::spawn(async move {
+                let mut request = [0; 2_048];
+                let Ok(1..) = stream.read(&mut request).await else { return };
+                if request.starts_with(b"GET /slow") {
+                    arrived.add_permits(1);
+                    release.acquire().await.unwrap().forget();
+                }
+                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{name}", name.len());
+                drop(stream.write_all(response.as_bytes()).await);
+            });
+        }
+    });
+    address
+}
+
+async fn get(address: SocketAddr, host: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+/// Steps until no server is joining or draining.
+async fn settle(router: &mut Router, table: &Table) -> Report {
+    let begun = Instant::now();
+    loop {
+        let report = router.step(table).await;
+        if report.serving && report.joining.is_empty() && report.draining.is_empty() {
+            return report;
+        }
+        assert!(begun.elapsed() < Duration::from_secs(60), "{report:?}");
+        router.pause().await;
+    }
+}
+
+#[tokio::test]
+async fn haproxy_routes_drains_and_is_restarted() {
+    if std::process::Command::new("haproxy").arg("-v").output().is_err() {
+        return println!("SKIPPED: haproxy_routes_drains_and_is_restarted: needs haproxy");
+    }
+    // An address of this process's own, so that fixed ports are free.
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    let at = |port: u16| SocketAddr::from(([127, 128 | high, middle, low.clamp(1, 254)], port));
+    let dir = tempfile::tempdir().unwrap();
+    let certificate = dir.path().join("secret.pem");
+    std::fs::write(&certificate, "not a certificate").unwrap();
+    let (agent_ports, certificate) = (vec![(19_000, 19_999)], Some(certificate));
+    let settings =
+        Settings { bind: at(0).ip(), http_port: 19_080, https_port: 19_443, agent_ports, certificate };
+    let mut router = Router::new(settings, dir.path().to_owned());
+    let _squatter = TcpListener::bind(at(19_003)).await.unwrap();
+
+    let host = ("0_VHOST", "a.com");
+    let services = [
+        app("/web", "a", 1, 19_001, &[host, ("0_STICKY", "true"), ("0_BALANCE", "leastconn")]),
+        app("/api", "a", 2, 19_003, &[host, ("0_PATH", "/api"), ("0_BALANCE", "uri")]),
+        app("/raw", "a", 3, 19_002, &[("0_BALANCE", "source")]),
+        app(
+            "/tls",
+            "a",
+            4,
+            12_000,
+            &[("0_VHOST", "b.com"), ("0_REDIRECT_TO_HTTPS", "true"), ("0_BALANCE", "random")],
+        ),
+    ];
+    let mut table = Table { generation: (1, 1), routes: Routes::resolve(&services, &Claims::new()).routes };
+    let (arrived, release) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
+    let serve = |name| backend(name, arrived.clone(), release.clone());
+    for (route, name) in table.routes.iter_mut().zip(["web", "api", "raw"]) {
+        route.servers.insert(format!("{name}1"), serve(name).await);
+    }
+    let report = settle(&mut router, &table).await;
+    assert!(report.problem.is_some_and(|problem| problem.contains("self-signed")));
+    assert_eq!(report.closed_ports.into_keys().collect::<Vec<_>>(), [12_000, 19_003]);
+    for (port, host, path, expected) in [
+        (19_080, "A.com:80", "/", "\r\n\r\nweb"),
+        (19_080, "a.com", "/api/1", "\r\n\r\napi"),
+        (19_001, "any", "/api/1", "\r\n\r\nweb"),
+        (19_002, "any", "/", "\r\n\r\nraw"),
+        (19_080, "b.com", "/x?y", "location: https://b.com:19443/x?y"),
+        (19_080, "c.com", "/", "HTTP/1.1 503"),
+    ] {
+        let response = get(at(port), host, path).await;
+        assert!(response.contains(expected), "{port} {host} {path}: {response}");
+    }
+
+    // First at run time, then together with a change that needs a new process.
+    for (old, new, starts) in [("web1", "web2", 1), ("web2", "web3", 2)] {
+        let slow = tokio::spawn(get(at(19_080), "a.com", "/slow"));
+        arrived.acquire().await.unwrap().forget();
+        table.routes[0].servers = [(new.to_owned(), serve(new).await)].into();
+        table.routes.truncate(5 - starts as usize);
+        assert_eq!(router.step(&table).await.draining, [old.to_owned()].into());
+        let response = get(at(19_080), "a.com", "/").await;
+        assert!(response.ends_with(new) && response.contains("set-cookie: PROFFER_"), "{response}");
+        assert_eq!(router.step(&table).await.draining.len(), 1);
+        release.add_permits(1);
+        assert!(slow.await.unwrap().starts_with("HTTP/1.1 200"));
+        settle(&mut router, &table).await;
+        assert_eq!(router.starts, starts);
+    }
+
+    let process = router.current.as_mut().unwrap();
+    process.signal(Signal::KILL);
+    process.exited().await;
+    let waiting = tokio::spawn(get(at(19_080), "a.com", "/"));
+    settle(&mut router, &table).await;
+    assert!(waiting.await.unwrap().ends_with("web3"));
+    router.stop(Duration::from_secs(10)).await;
+}
