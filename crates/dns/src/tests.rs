@@ -1,0 +1,289 @@
+//! All servers here are the test's own, on the loopback.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use hickory_server::proto::op::{Message, Query, ResponseCode};
+use hickory_server::proto::rr::{Name, RData, Record as Rr, RecordType};
+use proffer_types::discovery::{NamedPort, Protocol, Record, TaskRecord, Vip, names_of_path};
+use proffer_types::{AgentId, Role};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+
+use crate::zone::Answer;
+use crate::*;
+
+fn ip(n: u64) -> IpAddr {
+    Ipv4Addr::from_bits(0x0a00_0000 + u32::try_from(n).unwrap()).into()
+}
+
+/// An instance of the app at `path` on agent `n`, with the ports `http` and `stats`.
+fn task(path: &str, role: &str, n: u64, good: bool) -> Record {
+    let vips = vec![Vip::parse(&format!("{path}:80")).unwrap()];
+    let http = NamedPort { name: "http".into(), protocol: Protocol::Tcp, vips };
+    let stats = NamedPort { name: "stats".into(), protocol: Protocol::Udp, vips: Vec::new() };
+    Record::Task(TaskRecord {
+        framework: "marathon".into(),
+        role: Role::new(role).unwrap(),
+        agent: AgentId(n),
+        address: ip(n),
+        good,
+        names: names_of_path(path),
+        ports: vec![(31_001, http), (31_000, stats)],
+    })
+}
+
+fn zone() -> Zone {
+    let mut zone = Zone::default();
+    zone.leader = vec![(ip(8), 5050).into()];
+    zone.masters = vec![(ip(7), 5050).into(), (ip(8), 5050).into()];
+    zone.put(1, Record::Agent { hostname: "Agent-1".into(), address: ip(1) });
+    zone.put(2, Record::Agent { hostname: "n2.example".into(), address: ip(2) });
+    zone.put(0x10, task("/shop/web", "eng", 1, true));
+    zone.put(0x11, task("/shop/web", "eng", 2, false));
+    zone
+}
+
+/// The answer as text: addresses, `TARGET=ADDRESS:PORT`, or why there is none.
+fn ask(zone: &Zone, name: &str) -> String {
+    match zone.lookup(&name.split('.').collect::<Vec<_>>(), Addresses::BRIDGE) {
+        Answer::Addresses(found) => found.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" "),
+        Answer::Services(found) => {
+            found.iter().map(|s| format!("{}={}", s.target, s.at)).collect::<Vec<_>>().join(" ")
+        }
+        other => format!("{other:?}"),
+    }
+}
+
+fn backends(zone: &Zone, name: &str, port: u16) -> Vec<SocketAddr> {
+    let vip = ask(zone, &format!("{name}.marathon.l4lb.thisdcos.directory"));
+    zone.backends(Addresses::slot(vip.parse().unwrap()).unwrap(), port)
+}
+
+#[test]
+fn names_resolve() {
+    let zone = zone();
+    for (name, wanted) in [
+        ("web-shop.marathon.mesos", "10.0.0.1"),
+        ("web.shop.marathon.mesos", "10.0.0.1"),
+        ("web-shop.marathon.slave.mesos", "10.0.0.1"),
+        ("web-shop.marathon.autoip.dcos.thisdcos.directory", "10.0.0.1"),
+        ("web-shop-11-s2.marathon.mesos", "10.0.0.2"),
+        ("_web-shop._tcp.marathon.mesos", "web-shop-10-s1.marathon.mesos=10.0.0.1:31001"),
+        ("_http._web.shop._tcp.marathon.mesos", "web-shop-10-s1.marathon.mesos=10.0.0.1:31001"),
+        ("_stats._web-shop._udp.marathon.slave.mesos", "web-shop-10-s1.marathon.mesos=10.0.0.1:31000"),
+        ("_stats._web-shop._tcp.marathon.mesos", "Missing"),
+        ("leader.mesos", "10.0.0.8"),
+        ("marathon.mesos", "10.0.0.8"),
+        ("_framework._tcp.marathon.mesos", "leader.mesos=10.0.0.8:5050"),
+        ("master.mesos", "10.0.0.7 10.0.0.8"),
+        ("_master._tcp.mesos", "m0.master.mesos=10.0.0.7:5050 m1.master.mesos=10.0.0.8:5050"),
+        ("m1.master.mesos", "10.0.0.8"),
+        ("slave.mesos", "10.0.0.1 10.0.0.2"),
+        ("agent-1", "10.0.0.1"),
+        ("n2.example", "Foreign"),
+        ("mesos.example", "Foreign"),
+        ("shop.marathon.mesos", ""),
+        ("_tcp.marathon.mesos", ""),
+        ("marathon.l4lb.thisdcos.directory", ""),
+        ("sho.marathon.mesos", "Missing"),
+        ("spark.mesos", "Missing"),
+        ("web-shop.spark.mesos", "Missing"),
+        ("x.thisdcos.directory", "Missing"),
+    ] {
+        assert_eq!(ask(&zone, name), wanted, "{name}");
+    }
+}
+
+#[test]
+fn all_running_tasks_are_listed_if_none_is_good() {
+    let mut zone = zone();
+    assert_eq!(backends(&zone, "shopweb", 80), [(ip(1), 31_001).into()]);
+    assert_eq!(backends(&zone, "shopweb", 81), []);
+    zone.put(0x10, task("/shop/web", "eng", 1, false));
+    assert_eq!(ask(&zone, "web-shop.marathon.mesos"), "10.0.0.1 10.0.0.2");
+    assert_eq!(backends(&zone, "shopweb", 80).len(), 2);
+    zone.remove(0x10);
+    zone.remove(0x11);
+    assert_eq!(ask(&zone, "shop.marathon.mesos"), "Missing");
+}
+
+#[test]
+fn roles_never_share_a_name_or_a_vip() {
+    let mut zone = zone();
+    zone.put(0x10, task("/shop/web", "eng", 1, false));
+    for (id, path) in [(0x20, "/web-shop"), (0x21, "/shopweb"), (3, "/web-shop-10-s1")] {
+        zone.put(id, task(path, "ads", 9, true));
+    }
+    assert_eq!(ask(&zone, "web-shop.marathon.mesos"), "10.0.0.1 10.0.0.2");
+    assert!(!ask(&zone, "_web-shop._tcp.marathon.mesos").contains("10.0.0.9"));
+    assert_eq!(ask(&zone, "web-shop-10-s1.marathon.mesos"), "10.0.0.1");
+    assert!(backends(&zone, "shopweb", 80).iter().all(|backend| backend.ip() != ip(9)));
+}
+
+#[test]
+fn vips_have_distinct_and_stable_addresses() {
+    let mut zone = Zone::default();
+    let all = |zone: &Zone| -> Vec<String> {
+        (1..=1_000).map(|n| ask(zone, &format!("app{n}.marathon.l4lb.thisdcos.directory"))).collect()
+    };
+    (1..=1_000).for_each(|n| zone.put(n, task(&format!("/app{n}"), "eng", 1, true)));
+    let before = all(&zone);
+    assert_eq!(before.iter().collect::<std::collections::BTreeSet<_>>().len(), 1_000);
+    zone.clear();
+    (1..=1_000).rev().for_each(|n| zone.put(n, task(&format!("/app{n}"), "eng", 1, true)));
+    assert_eq!(all(&zone), before);
+}
+
+#[test]
+fn resolv_conf_is_read_and_rewritten() {
+    let node = "# by DHCP\r\nsearch a.example\r\nnameserver\t192.0.2.1 # first\nnameserver fe80::1%2\noptions ndots:2";
+    assert_eq!(name_servers(node), ["192.0.2.1:53", "[fe80::1%2]:53"].map(|text| text.parse().unwrap()));
+    let own = with_name_server(node, Addresses::BRIDGE.server());
+    assert_eq!(own, "nameserver 240.64.0.53\nsearch a.example\noptions ndots:2\n");
+}
+
+async fn sockets() -> (UdpSocket, TcpListener, SocketAddr) {
+    loop {
+        let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let at = udp.local_addr().unwrap();
+        if let Ok(tcp) = TcpListener::bind(at).await {
+            return (udp, tcp, at);
+        }
+    }
+}
+
+async fn start(zone: Zone) -> (SocketAddr, Shared) {
+    let ((udp, tcp, at), state) = (sockets().await, Shared::default());
+    state.write().zone = zone;
+    tokio::spawn(serve_dns(udp, tcp, Addresses::around([127, 64, 0, 53].into()), state.clone()));
+    (at, state)
+}
+
+async fn query(server: SocketAddr, name: &str, kind: RecordType, tcp: bool) -> Message {
+    let mut request = Message::query();
+    request.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    let bytes = request.to_vec().unwrap();
+    let exchange = async {
+        if tcp {
+            let mut stream = TcpStream::connect(server).await.unwrap();
+            stream.write_u16(bytes.len().try_into().unwrap()).await.unwrap();
+            stream.write_all(&bytes).await.unwrap();
+            let mut response = vec![0; stream.read_u16().await.unwrap().into()];
+            stream.read_exact(&mut response).await.unwrap();
+            return response;
+        }
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        socket.send_to(&bytes, server).await.unwrap();
+        let mut response = Vec::with_capacity(1 << 16);
+        socket.recv_buf(&mut response).await.unwrap();
+        assert!(response.len() <= 512);
+        response
+    };
+    let response = tokio::time::timeout(Duration::from_secs(30), exchange).await.expect("a response");
+    let response = Message::from_vec(&response).unwrap();
+    assert_eq!(response.metadata.id, request.metadata.id);
+    response
+}
+
+#[tokio::test]
+async fn responses_follow_the_protocol() {
+    let mut zone = zone();
+    (100..400).for_each(|n| zone.put(n, task("/big", "eng", n, true)));
+    let (server, _) = start(zone).await;
+    let garbage = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    garbage.send_to(&[0x7f; 40], server).await.unwrap();
+
+    let found = query(server, "Web-Shop.MARATHON.mesos.", RecordType::A, false).await;
+    assert_eq!(
+        (found.answers.len(), found.answers[0].ttl, &found.answers[0].data),
+        (1, 5, &RData::from(ip(1)))
+    );
+    for (name, code) in [
+        ("web-shop.marathon.mesos.", ResponseCode::NoError),
+        ("db.marathon.mesos.", ResponseCode::NXDomain),
+        (r"web\.shop.marathon.mesos.", ResponseCode::NXDomain),
+    ] {
+        let empty = query(server, name, RecordType::AAAA, false).await;
+        assert_eq!((empty.metadata.response_code, empty.answers.len()), (code, 0), "{name}");
+        assert_eq!(empty.authorities[0].record_type(), RecordType::SOA);
+    }
+
+    assert!(query(server, "_big._tcp.marathon.mesos.", RecordType::SRV, false).await.metadata.truncation);
+    let whole = query(server, "_big._tcp.marathon.mesos.", RecordType::SRV, true).await;
+    assert_eq!((whole.metadata.truncation, whole.answers.len(), whole.additionals.len()), (false, 256, 256));
+    let RData::SRV(first) = &whole.answers[0].data else { panic!("an SRV record") };
+    assert_eq!((first.port, &first.target), (31_001, &whole.additionals[0].name));
+    let again = query(server, "_big._tcp.marathon.mesos.", RecordType::SRV, true).await;
+    assert_ne!(again.answers, whole.answers, "the order is random");
+}
+
+/// A DNS server over UDP that responds to every query with `code`, after a response to another query.
+async fn upstream(code: ResponseCode) -> SocketAddr {
+    let (socket, _, at) = sockets().await;
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
+            for (offset, address) in [(1, ip(66)), (0, ip(99))] {
+                let mut response = Message::from_vec(&buffer[..length]).unwrap().into_response();
+                response.metadata.id = response.metadata.id.wrapping_add(offset);
+                response.metadata.response_code = code;
+                response.add_answer(Rr::from_rdata(response.queries[0].name.clone(), 300, address.into()));
+                socket.send_to(&response.to_vec().unwrap(), client).await.unwrap();
+            }
+        }
+    });
+    at
+}
+
+#[tokio::test]
+async fn other_names_are_forwarded_to_a_server_that_works() {
+    let (server, state) = start(zone()).await;
+    let (_silent, _listener, silent) = sockets().await;
+    let (refusing, working) = (upstream(ResponseCode::Refused).await, upstream(ResponseCode::NoError).await);
+    state.write().upstreams = vec![server, silent, refusing, working];
+    let found = query(server, "www.example.", RecordType::A, false).await;
+    assert_eq!((found.metadata.response_code, found.answers[0].ttl), (ResponseCode::NoError, 300));
+    assert_eq!(found.answers[0].data, RData::from(ip(99)));
+    let own = query(server, "db.marathon.mesos.", RecordType::A, false).await;
+    assert_eq!(own.metadata.response_code, ResponseCode::NXDomain);
+
+    // Over TCP, to a server that knows the host.
+    let (front, state) = start(Zone::default()).await;
+    state.write().upstreams = vec![server];
+    assert_eq!(query(front, "agent-1.", RecordType::A, true).await.answers[0].data, RData::from(ip(1)));
+}
+
+#[tokio::test]
+async fn a_forwarding_loop_ends() {
+    let ((one, first), (other, second)) = (start(Zone::default()).await, start(Zone::default()).await);
+    first.write().upstreams = vec![other];
+    second.write().upstreams = vec![one];
+    let response = query(one, "www.example.", RecordType::A, false).await;
+    assert_eq!(response.metadata.response_code, ResponseCode::ServFail);
+}
+
+#[tokio::test]
+async fn the_proxy_tries_another_backend_and_resets_if_there_is_none() {
+    let closed = TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let ((_, backend, open), (_, front, at)) = (sockets().await, sockets().await);
+    tokio::spawn(async move {
+        let (mut stream, _) = backend.accept().await.unwrap();
+        let mut request = Vec::new();
+        stream.read_to_end(&mut request).await.unwrap();
+        stream.write_all(&request.to_ascii_uppercase()).await.unwrap();
+    });
+    let closed_at = closed.local_addr().unwrap();
+    for (backends, wanted) in [(vec![closed_at, open], Some("PING")), (vec![closed_at], None)] {
+        let mut client = TcpStream::connect(at).await.unwrap();
+        if wanted.is_some() {
+            client.write_all(b"ping").await.unwrap();
+            client.shutdown().await.unwrap();
+        }
+        tokio::spawn(proxy::relay(front.accept().await.unwrap().0, backends));
+        let mut response = String::new();
+        let read = client.read_to_string(&mut response).await;
+        assert_eq!(read.ok().map(|_| response.as_str()), wanted);
+    }
+}

@@ -1,0 +1,299 @@
+//! What names and VIPs mean, given the endpoint table. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use proffer_types::discovery::{NamedPort, Record, TaskRecord, is_label};
+
+use crate::addresses::{Addresses, VIP_SLOTS, hash};
+
+/// Slots that are kept for VIPs without tasks, as long as no more than this many are taken.
+const SLOTS_KEPT: usize = VIP_SLOTS as usize / 2;
+
+/// What a name means.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    /// It is not the cluster's.
+    Foreign,
+    /// It does not exist, nor does any name under it.
+    Missing,
+    /// Its addresses. There are none if only names under it have any.
+    Addresses(Vec<IpAddr>),
+    /// Its SRV records.
+    Services(Vec<Service>),
+}
+
+/// An SRV record with the address of its target.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Service {
+    pub(crate) target: String,
+    pub(crate) at: SocketAddr,
+}
+
+/// What an entry of the index is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    /// The name of some tasks.
+    Name,
+    /// The name of one task, which SRV records lead to.
+    Target,
+    Vip,
+    /// The host name of an agent.
+    Host,
+    /// All agents, under the empty key.
+    Agents,
+}
+
+/// The endpoint table with its index.
+#[derive(Debug, Default)]
+pub struct Zone {
+    /// The leading master.
+    pub leader: Vec<SocketAddr>,
+    pub masters: Vec<SocketAddr>,
+    records: BTreeMap<u64, Record>,
+    /// The ids of records by [`key`].
+    index: BTreeMap<(Kind, String), BTreeSet<u64>>,
+    /// The key of the VIP in each slot. It outlives the VIP's tasks, because clients cache addresses.
+    slots: BTreeMap<u16, String>,
+    slot_of: BTreeMap<String, u16>,
+}
+
+/// A name in a framework's domain with its labels reversed, so that the names under it sort directly after it.
+fn key<'a>(framework: &str, labels: impl DoubleEndedIterator<Item = &'a str>) -> String {
+    labels.rev().fold(format!("{framework}."), |key, label| key + label + ".")
+}
+
+/// The first label of a task's own name.
+fn target(id: u64, task: &TaskRecord) -> Option<String> {
+    // With both ids it stays within 63 bytes.
+    let name: String = task.names.first()?.replace('.', "-").chars().take(28).collect();
+    Some(format!("{name}-{id:x}-s{:x}", task.agent.0))
+}
+
+fn keys(id: u64, record: &Record) -> Vec<(Kind, String)> {
+    match record {
+        Record::Agent { hostname, .. } => {
+            // A qualified name belongs to the node's own DNS.
+            let name =
+                Some(hostname.to_ascii_lowercase()).filter(|name| is_label(name) && name != "localhost");
+            name.map(|name| (Kind::Host, name)).into_iter().chain([(Kind::Agents, String::new())]).collect()
+        }
+        Record::Task(task) => {
+            let of = |kind, name: &str| (kind, key(&task.framework, name.split('.')));
+            let vips = task.ports.iter().flat_map(|(_, port)| &port.vips).map(|vip| of(Kind::Vip, &vip.name));
+            let names = task.names.iter().map(|name| of(Kind::Name, name));
+            names.chain(vips).chain(target(id, task).map(|name| of(Kind::Target, &name))).collect()
+        }
+    }
+}
+
+/// Keeps the items of good tasks, or all if there are none.
+fn preferred<T>(items: impl Iterator<Item = (bool, T)>) -> Vec<T> {
+    let (good, others): (Vec<_>, Vec<_>) = items.partition(|(good, _)| *good);
+    (if good.is_empty() { others } else { good }).into_iter().map(|(_, item)| item).collect()
+}
+
+impl Zone {
+    /// Adds or replaces a record.
+    pub fn put(&mut self, id: u64, record: Record) {
+        self.remove(id);
+        for (kind, key) in keys(id, &record) {
+            if kind == Kind::Vip {
+                self.assign(&key);
+            }
+            self.index.entry((kind, key)).or_default().insert(id);
+        }
+        self.records.insert(id, record);
+    }
+
+    /// Removes a record, if there is one.
+    pub fn remove(&mut self, id: u64) {
+        let Some(record) = self.records.remove(&id) else { return };
+        for key in keys(id, &record) {
+            if self.index.get_mut(&key).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+                self.index.remove(&key);
+            }
+        }
+    }
+
+    /// Removes all records. VIPs get their addresses back when they return.
+    pub fn clear(&mut self) {
+        self.records.clear();
+        self.index.clear();
+    }
+
+    /// Whether any VIP has had an address.
+    pub fn has_vips(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
+    /// Gives a VIP the first free slot from its hash on, so that its address is almost always the same after a restart.
+    fn assign(&mut self, key: &str) {
+        if self.slot_of.contains_key(key) {
+            return;
+        }
+        if self.slots.len() >= SLOTS_KEPT {
+            self.slot_of.retain(|key, _| self.index.contains_key(&(Kind::Vip, key.clone())));
+            self.slots.retain(|_, key| self.slot_of.contains_key(key));
+        }
+        let first = (hash(key) % u32::from(VIP_SLOTS)) as u16;
+        if let Some(free) = (first..VIP_SLOTS).chain(0..first).find(|slot| !self.slots.contains_key(slot)) {
+            self.slots.insert(free, key.to_owned());
+            self.slot_of.insert(key.to_owned(), free);
+        }
+    }
+
+    fn find(&self, kind: Kind, key: &str) -> impl Iterator<Item = (u64, &Record)> + use<'_> {
+        let ids = self.index.get(&(kind, key.to_owned())).into_iter().flatten();
+        ids.filter_map(|id| Some((*id, self.records.get(id)?)))
+    }
+
+    /// The tasks that have a name. If they are of several roles, only those of the oldest one's.
+    fn tasks(&self, kind: Kind, key: &str) -> Vec<(u64, &TaskRecord)> {
+        let mut owner = None;
+        let owned = self.find(kind, key).filter_map(|(id, record)| match record {
+            Record::Task(task) if *owner.get_or_insert(&task.role) == &task.role => Some((id, task)),
+            _ => None,
+        });
+        owned.collect()
+    }
+
+    /// The answer for a name without records of its own. It exists if any under it does (RFC 8020).
+    fn empty(&self, kind: Kind, key: &str) -> Answer {
+        match self.index.range((kind, key.to_owned())..).next() {
+            Some(((found, under), _)) if *found == kind && under.starts_with(key) => {
+                Answer::Addresses(Vec::new())
+            }
+            _ => Answer::Missing,
+        }
+    }
+
+    /// What the name with these lower-case labels means to a client that reaches VIPs in `addresses`.
+    pub(crate) fn lookup(&self, labels: &[&str], addresses: Addresses) -> Answer {
+        const IP_KINDS: [&str; 3] = ["autoip", "agentip", "containerip"];
+        let ips = |masters: &[SocketAddr]| Answer::Addresses(masters.iter().map(SocketAddr::ip).collect());
+        match labels {
+            ["mesos"] | ["_tcp", "mesos"] => Answer::Addresses(Vec::new()),
+            ["leader", "mesos"] => ips(&self.leader),
+            ["master", "mesos"] => ips(&self.masters),
+            ["slave", "mesos"] => Answer::Addresses(self.agents(Kind::Agents, "")),
+            ["_leader", "_tcp", "mesos"] => self.leader_services(),
+            ["_master", "_tcp", "mesos"] => {
+                let service =
+                    |(n, at): (usize, &SocketAddr)| Service { target: format!("m{n}.master.mesos"), at: *at };
+                Answer::Services(self.masters.iter().enumerate().map(service).collect())
+            }
+            [name, "master", "mesos"] => {
+                let master = name.strip_prefix('m').and_then(|n| self.masters.get(n.parse::<usize>().ok()?));
+                master.map_or(Answer::Missing, |master| ips(&[*master]))
+            }
+            // A framework's API is reached through the masters.
+            [framework, "mesos"] if self.has_tasks(framework) => ips(&self.leader),
+            [name @ .., framework, "slave", "mesos"] | [name @ .., framework, "mesos"] => match name {
+                [service @ .., protocol @ ("_tcp" | "_udp")] => self.services(framework, service, protocol),
+                _ => self.addresses(framework, name),
+            },
+            [name @ .., framework, kind, "dcos", "thisdcos", "directory"] if IP_KINDS.contains(kind) => {
+                self.addresses(framework, name)
+            }
+            [name @ .., framework, "l4lb", "thisdcos", "directory"] => {
+                let key = key(framework, name.iter().copied());
+                match self.find(Kind::Vip, &key).next().and_then(|_| self.slot_of.get(&key).copied()) {
+                    Some(slot) => Answer::Addresses(vec![addresses.vip(slot).into()]),
+                    None => self.empty(Kind::Vip, &key),
+                }
+            }
+            [kind, "dcos", "thisdcos", "directory"] if IP_KINDS.contains(kind) => {
+                Answer::Addresses(Vec::new())
+            }
+            ["dcos" | "l4lb", "thisdcos", "directory"] | ["thisdcos", "directory"] => {
+                Answer::Addresses(Vec::new())
+            }
+            [.., "thisdcos", "directory"] => Answer::Missing,
+            [host] => match self.agents(Kind::Host, host) {
+                found if found.is_empty() => Answer::Foreign,
+                found => Answer::Addresses(found),
+            },
+            _ => Answer::Foreign,
+        }
+    }
+
+    fn has_tasks(&self, framework: &str) -> bool {
+        self.empty(Kind::Name, &format!("{framework}.")) != Answer::Missing
+    }
+
+    fn leader_services(&self) -> Answer {
+        Answer::Services(
+            self.leader.iter().map(|at| Service { target: "leader.mesos".into(), at: *at }).collect(),
+        )
+    }
+
+    fn agents(&self, kind: Kind, key: &str) -> Vec<IpAddr> {
+        let address = |(_, record): (u64, &Record)| match record {
+            Record::Agent { address, .. } => *address,
+            Record::Task(task) => task.address,
+        };
+        self.find(kind, key).map(address).collect()
+    }
+
+    fn addresses(&self, framework: &str, name: &[&str]) -> Answer {
+        let key = key(framework, name.iter().copied());
+        // Targets first, or a task could claim another's as its name.
+        match [Kind::Target, Kind::Name]
+            .map(|kind| self.tasks(kind, &key))
+            .iter()
+            .find(|tasks| !tasks.is_empty())
+        {
+            Some(tasks) => {
+                Answer::Addresses(preferred(tasks.iter().map(|(_, task)| (task.good, task.address))))
+            }
+            None => self.empty(Kind::Name, &key),
+        }
+    }
+
+    /// The answer for `[_PORT.]_NAME`, followed by a protocol and a framework's domain.
+    fn services(&self, framework: &str, service: &[&str], protocol: &str) -> Answer {
+        let marked = |at: usize| service.get(at).and_then(|label| label.strip_prefix('_'));
+        let (port, first, rest) = match (marked(0), marked(1)) {
+            (Some(port), Some(first)) => (Some(port), first, &service[2..]),
+            (Some(first), None) => (None, first, &service[1..]),
+            (None, _) => return self.empty(Kind::Name, &key(framework, service.iter().copied())),
+        };
+        let is_wanted = |named: &NamedPort| {
+            let has_protocol =
+                if protocol == "_tcp" { named.protocol.has_tcp() } else { named.protocol.has_udp() };
+            has_protocol && port.is_none_or(|port| !port.is_empty() && port == named.name)
+        };
+        let mut found = Vec::new();
+        for (id, task) in self.tasks(Kind::Name, &key(framework, [first].iter().chain(rest).copied())) {
+            let target = format!("{}.{framework}.mesos", target(id, task).unwrap_or_default());
+            let ports = task.ports.iter().filter(|(_, named)| is_wanted(named));
+            let service = |port: u16| Service { target: target.clone(), at: (task.address, port).into() };
+            found.extend(ports.map(|(port, _)| (task.good, service(*port))));
+        }
+        match preferred(found.into_iter()) {
+            found if !found.is_empty() => Answer::Services(found),
+            _ if service == ["_framework"] && protocol == "_tcp" && self.has_tasks(framework) => {
+                self.leader_services()
+            }
+            _ => Answer::Missing,
+        }
+    }
+
+    /// Where connections to a port of the VIP in a slot may go.
+    pub(crate) fn backends(&self, slot: u16, port: u16) -> Vec<SocketAddr> {
+        let Some(wanted) = self.slots.get(&slot) else { return Vec::new() };
+        let mut found = Vec::new();
+        for (_, task) in self.tasks(Kind::Vip, wanted) {
+            let has_vip = |named: &NamedPort| {
+                named
+                    .vips
+                    .iter()
+                    .any(|vip| vip.port == port && key(&task.framework, vip.name.split('.')) == *wanted)
+            };
+            let ports = task.ports.iter().filter(|(_, named)| has_vip(named));
+            found.extend(ports.map(|(port, _)| (task.good, SocketAddr::new(task.address, *port))));
+        }
+        preferred(found.into_iter())
+    }
+}
