@@ -135,6 +135,13 @@ pub struct Flags {
     /// Subnet for tasks in bridge networks, as in 10.200.0.0/20 [default: a private range that this node has no route to]
     #[arg(long, env = "PROFFER_BRIDGE_SUBNET", value_name = "ADDRESS/PREFIX")]
     bridge_subnet: Option<String>,
+    /// Serve DNS and VIPs to tasks with isolation linux; if false, they use the node's DNS servers [default: true]
+    #[arg(long, env = "PROFFER_DNS", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
+    dns: Option<String>,
+    /// DNS servers to which tasks' queries for names outside the cluster are forwarded [default: those of
+    /// /etc/resolv.conf]
+    #[arg(long, env = "PROFFER_DNS_SERVERS", value_name = "ADDRESS[:PORT],…")]
+    dns_servers: Option<String>,
     /// How long a custom executor may stay disconnected, at start or later, before it is killed
     /// [default: 60s]
     #[arg(long, env = "PROFFER_EXECUTOR_REGISTRATION_TIMEOUT", value_name = "DURATION")]
@@ -228,6 +235,10 @@ pub struct Config {
     pub role_volume_dirs: Vec<RoleDir>,
     /// The addresses of tasks in bridge networks, if the operator has chosen them.
     pub bridge_subnet: Option<Ipv4Net>,
+    /// Whether tasks get DNS and VIPs from this agent.
+    pub dns: bool,
+    /// Where other names are resolved; empty for the node's DNS servers.
+    pub dns_servers: Vec<SocketAddr>,
     /// Whether the node joins a cluster that is being secured only by `proffer join`.
     pub no_enrol: bool,
     /// Whether diagnostics may be served on an address that is not loopback.
@@ -307,6 +318,8 @@ impl Config {
             volume_dirs: reader.get("volume-dirs", parse_dirs).unwrap_or_default(),
             role_volume_dirs: reader.get("role-volume-dirs", parse_role_dirs).unwrap_or_default(),
             bridge_subnet: reader.get("bridge-subnet", parse_subnet),
+            dns: reader.get("dns", parse_bool).unwrap_or(true),
+            dns_servers: reader.get("dns-servers", crate::discovery::parse_servers).unwrap_or_default(),
             no_enrol: reader.get("no-enrol", parse_bool).unwrap_or(false),
             insecure: reader.get("insecure", parse_bool).unwrap_or(false),
             log: reader
@@ -416,6 +429,8 @@ impl Default for Config {
             volume_dirs: Vec::new(),
             role_volume_dirs: Vec::new(),
             bridge_subnet: None,
+            dns: true,
+            dns_servers: Vec::new(),
             no_enrol: false,
             insecure: false,
             log: proffer_telemetry::DEFAULT_FILTER.into(),
@@ -454,6 +469,8 @@ impl Flags {
             ("enforce-disk", &self.enforce_disk),
             ("volume-dirs", &self.volume_dirs),
             ("bridge-subnet", &self.bridge_subnet),
+            ("dns", &self.dns),
+            ("dns-servers", &self.dns_servers),
             ("executor-registration-timeout", &self.executor_registration_timeout),
             ("no-enrol", &self.no_enrol),
             ("insecure", &self.insecure),

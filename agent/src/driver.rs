@@ -155,7 +155,9 @@ impl Driver {
     ) -> (Self, Handle) {
         let (to_driver, session) = mpsc::channel(MESSAGES_QUEUED);
         let (wanted, wish) = watch::channel(false);
-        tokio::spawn(session::Worker::new(masters, keys.clone(), to_driver, wish).run());
+        tokio::spawn(
+            session::Worker::new(masters, keys.clone(), makers.discovery.clone(), to_driver, wish).run(),
+        );
         let (ask, questions) = mpsc::channel(QUESTIONS_QUEUED);
         let (served, executors) = Served::new();
         let (effects, wished) = Effects::new(store, containerizer, served, keys, makers);

@@ -29,7 +29,15 @@ impl Rig {
         let mut core = Core::recover(config(1), None, [], fresh_instance());
         core.on_container_event(containers::Event::Recovered);
         let keys = Keys::open(dir.path(), "node", false).unwrap();
-        let makers = Makers::new(dir.path(), dir.path(), Settings::default(), None, Vec::new(), keys.clone());
+        let makers = Makers::new(
+            dir.path(),
+            dir.path(),
+            Settings::default(),
+            None,
+            Vec::new(),
+            keys.clone(),
+            Default::default(),
+        );
         let (containerizer, events) = (Box::new(Fake::new(&Node::new())), mpsc::unbounded_channel().1);
         let masters = vec!["127.0.0.1:0".to_owned()];
         let (mut driver, handle) = Driver::new(core, store, containerizer, events, masters, keys, makers);

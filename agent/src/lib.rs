@@ -9,6 +9,7 @@ pub mod config;
 pub mod core;
 mod data;
 pub mod detect;
+pub mod discovery;
 pub mod driver;
 mod effects;
 mod executors;

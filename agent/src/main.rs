@@ -7,8 +7,9 @@ use proffer_agent::config::{Config, Flags};
 use proffer_agent::start;
 
 fn main() -> ExitCode {
-    // Never returns in a process that was started to download a file.
+    // These never return in a process that was started to download a file or to serve DNS.
     proffer_images::download_process();
+    proffer_agent::discovery::dns_process();
     proffer_client::credentials::keep_memory_private();
     let flags = Flags::parse();
     let config = match Config::load(&flags) {

@@ -17,9 +17,11 @@ use proffer_wire::agent::v1::master_item::Item;
 use proffer_wire::from_proto;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
+use crate::discovery::Discovery;
 use crate::keys::Keys;
 
 /// The trailer in which a master that does not lead names the one that does.
@@ -84,6 +86,7 @@ pub(crate) struct Worker {
     /// The next attempt waits a random time up to this, so that not all agents reach a new leader at once.
     spread_ms: u64,
     keys: Keys,
+    discovery: Discovery,
     /// Whether this agent encrypts, now that `leader` is asked for.
     encrypts: bool,
     /// The newest leader that the masters tell of.
@@ -117,6 +120,7 @@ impl Worker {
     pub(crate) fn new(
         configured: Vec<String>,
         keys: Keys,
+        discovery: Discovery,
         events: mpsc::Sender<Event>,
         wanted: watch::Receiver<bool>,
     ) -> Self {
@@ -126,6 +130,7 @@ impl Worker {
             encrypts: keys.have_joined(),
             leader: leader_as(&masters, &keys),
             keys,
+            discovery,
             cluster: None,
             epoch: Epoch::default(),
             masters,
@@ -218,6 +223,7 @@ impl Worker {
         let leader = self.leader.borrow();
         if let Some(leader) = leader.as_ref().filter(|l| l.epoch == self.epoch && !l.masters.is_empty()) {
             self.learned.send_replace(leader.masters.clone());
+            self.discovery.follow(leader);
         }
     }
 
@@ -273,9 +279,11 @@ impl Worker {
         if self.events.send(connected).await.is_err() {
             return Outcome::DriverGone;
         }
+        let discovery = self.discovery.clone();
+        let messages = ReceiverStream::new(from_driver).map(move |message| discovery.complete(message));
         // The master answers after the Hello, which the driver sends now.
         let opened = tokio::select! {
-            opened = timeout(FIRST_ANSWER, client.session(ReceiverStream::new(from_driver))) => opened,
+            opened = timeout(FIRST_ANSWER, client.session(messages)) => opened,
             _ = &mut closed => return Outcome::Nowhere,
             () = elected(self.leader.clone(), self.epoch, address) => Ok(Err(Status::unavailable(REPLACED))),
         };
@@ -302,6 +310,7 @@ impl Worker {
         mut closed: oneshot::Receiver<()>,
     ) -> (Outcome, String) {
         let mut served = false;
+        let mut endpoints = pb::EndpointTable::default();
         let mut news = self.leader.clone();
         news.mark_changed();
         let over = |served| if served { Outcome::Served } else { Outcome::Nowhere };
@@ -319,13 +328,18 @@ impl Worker {
             };
             match message {
                 Ok(Some(mut message)) => {
-                    let about_keys = take_about_keys(&mut message);
+                    let other_items = take_other_items(&mut message);
                     let Some((epoch, orders)) = read(message) else {
                         let why = "sent a message without an epoch: it is not a compatible master";
                         return (Outcome::Nowhere, why.into());
                     };
                     if epoch >= self.epoch {
-                        about_keys.into_iter().for_each(|item| self.on_about_keys(item, address, encrypted));
+                        for item in other_items {
+                            match item {
+                                Item::Endpoints(part) => self.discovery.receive(&mut endpoints, part),
+                                item => self.on_about_keys(item, address, encrypted),
+                            }
+                        }
                     }
                     self.epoch = self.epoch.max(epoch);
                     self.note(&orders, &mut served);
@@ -379,16 +393,11 @@ fn leader_as(masters: &[String], keys: &Keys) -> watch::Receiver<Option<Leader>>
 }
 
 /// Takes out what is for this worker and no order for the driver.
-fn take_about_keys(message: &mut pb::MasterMessage) -> Vec<Item> {
-    let is_about_keys =
-        |item: &pb::MasterItem| matches!(item.item, Some(Item::Enrol(_) | Item::Authorities(_)));
-    if !message.items.iter().any(is_about_keys) {
-        return Vec::new();
-    }
-    let (about_keys, orders) = std::mem::take(&mut message.items).into_iter().partition(is_about_keys);
-    message.items = orders;
-    let about_keys: Vec<pb::MasterItem> = about_keys;
-    about_keys.into_iter().filter_map(|item| item.item).collect()
+fn take_other_items(message: &mut pb::MasterMessage) -> Vec<Item> {
+    let is_other = |item: &mut pb::MasterItem| {
+        matches!(item.item, Some(Item::Enrol(_) | Item::Authorities(_) | Item::Endpoints(_)))
+    };
+    message.items.extract_if(.., is_other).filter_map(|item| item.item).collect()
 }
 
 /// Waits until a master at another address is known to lead, under a newer leadership than `epoch`. A leader that is
@@ -516,7 +525,10 @@ mod tests {
         let dir = tempfile::Builder::new().prefix("proffer-agent").tempdir().expect("a directory");
         let keys = Keys::open(dir.path(), "node", false).expect("there are none");
         let (told, leader) = watch::channel(None);
-        let worker = Worker { leader, ..Worker::new(vec![silent.clone()], keys, events, wanted) };
+        let worker = Worker {
+            leader,
+            ..Worker::new(vec![silent.clone()], keys, Discovery::default(), events, wanted)
+        };
         tokio::spawn(worker.run());
         let first = heard.recv().await;
         assert!(matches!(&first, Some(Event::Connected { address, .. }) if *address == silent), "{first:?}");

@@ -26,7 +26,7 @@ use crate::driver::{Driver, Handle, fresh_instance, wall_ms};
 use crate::keys::Keys;
 use crate::make::{Makers, holds};
 use crate::recover::{self, Recovered, Store};
-use crate::{firewall, serve};
+use crate::{discovery, firewall, serve};
 
 /// The supervisor's program, beside the agent's own.
 const EXECUTOR: &str = "proffer-executor";
@@ -62,7 +62,8 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let hostname = config.hostname.clone().map_or_else(detect::hostname, Ok)?;
     let keys = Keys::open(&config.work_dir, &hostname, !config.no_enrol)?;
     let (to_driver, container) = mpsc::unbounded_channel();
-    let options = options(&config)?;
+    let mut options = options(&config)?;
+    let dns = discovery::Claim::new(&config, &mut options);
     let disk = DiskRule::in_force(&options);
     let containerizer = open_containerizer(&config, options.clone(), to_driver)?;
     let resources = match &config.resources {
@@ -88,10 +89,18 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         // Recovered launches may start before there is a session.
         core.detect_address(crate::advertise::detect(&config.masters).await);
     }
+    let discovery = dns.start(&config, core.info().hostname.clone(), core.info().address);
     let masters = config.masters.clone();
     let (work_dir, runtime_dir) = (&config.work_dir, &config.runtime_dir);
-    let makers =
-        Makers::new(work_dir, runtime_dir, config.images.clone(), disk, masters.clone(), keys.clone());
+    let makers = Makers::new(
+        work_dir,
+        runtime_dir,
+        config.images.clone(),
+        disk,
+        masters.clone(),
+        keys.clone(),
+        discovery,
+    );
     let (driver, handle) = Driver::new(core, store, containerizer, container, masters, keys.clone(), makers);
     let _firewall = firewall::watch(&options, handle.clone());
     let socket = state_socket(&config);
@@ -159,6 +168,7 @@ pub fn clean_up(config: &Config) -> Result<()> {
     // Or the runtime directory would stay. Without one there is nothing to remove.
     let _ = std::fs::remove_file(state_socket(config));
     let _ = std::fs::remove_dir_all(holds(&config.runtime_dir));
+    discovery::clean_up(&config.runtime_dir);
     remove_all(&options(config)?, CLEAN_UP)?;
     let Some(identity) = found.identity else { return Ok(()) };
     let registration_ms = config.executor_registration_ms;
@@ -275,6 +285,8 @@ fn options(config: &Config) -> Result<Options> {
         volume_dirs: config.volume_dirs.clone(),
         role_volume_dirs: config.role_volume_dirs.clone(),
         bridge_subnet: config.bridge_subnet,
+        bridge_redirects: Vec::new(),
+        etc_dir: None,
         users: users(config, isolation)?,
         seccomp: seccomp_profiles(config)?,
     })

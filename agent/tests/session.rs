@@ -160,7 +160,7 @@ impl Agent {
             container,
             masters,
             keys.clone(),
-            Makers::new(dir, dir, Settings::default(), None, Vec::new(), keys),
+            Makers::new(dir, dir, Settings::default(), None, Vec::new(), keys, Default::default()),
         );
         Self { handle, driver: tokio::spawn(driver.run()), pump, containerizer }
     }

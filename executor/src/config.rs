@@ -26,6 +26,9 @@ pub struct Config {
     /// A directory that Linux containers see empty; may be repeated.
     #[arg(long, value_name = "DIR")]
     pub cover: Vec<PathBuf>,
+    /// A directory whose `hosts` and `resolv.conf` replace the host's in Linux containers without an image.
+    #[arg(long, value_name = "DIR")]
+    pub etc_dir: Option<PathBuf>,
 }
 
 /// What the supervisor prepares for.

@@ -1,9 +1,7 @@
 //! What a container with an image is: what the image says of it, and what the task says, which counts more.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::sync::Once;
 
 use proffer_containerizer::{ContainerSpec, ImageFiles, Mounted, Secret, Volume, VolumeFiles};
 use proffer_images::{Image, Overrides};
@@ -11,11 +9,9 @@ use proffer_types::container::{Container, File, Network, UserNamespace, VolumeSo
 use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
 
+use super::names::{HOSTS, Names, RESOLVER, host_name, system_file};
 use super::{Unmade, hosts};
 
-/// Where systemd-resolved has the name servers that it asks. Its own address is the node's loopback.
-const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
-const HOSTS: &str = "/etc/hosts";
 /// Of the paths of an image's working directory and volumes together. Other launches wait while they are made.
 pub(super) const DIRS_BYTES_MAX: usize = 8 << 10;
 
@@ -31,7 +27,7 @@ pub struct OfImage {
 
 impl OfImage {
     /// Reads what the image says where the task is silent. Reads files, and blocks.
-    pub(super) fn read(order: &LaunchOrder, image: &Image) -> Result<Self, Unmade> {
+    pub(super) fn read(order: &LaunchOrder, image: &Image, names: &Names) -> Result<Self, Unmade> {
         let asked = &order.spec.container;
         let process = image.config.process(&Overrides {
             entrypoint: asked.no_entrypoint.then(Vec::new),
@@ -42,10 +38,9 @@ impl OfImage {
         let user = image.user(&process.user)?;
         let own = asked.files.iter().filter(|file| file.path.starts_with('/')).cloned();
         let is_own = |path: &str| asked.files.iter().any(|file| file.path == path);
-        let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let host = if asked.hostname.is_empty() { &node } else { &asked.hostname };
+        let host = &host_name(&asked.hostname);
         let files =
-            system_files(asked, image, &user, &node, host)?.into_iter().filter(|file| !is_own(&file.path));
+            system_files(asked, image, &user, names, host)?.into_iter().filter(|file| !is_own(&file.path));
         let has_address = asked.network == Network::Bridge && !is_own(HOSTS);
         // With a name or an address of its own, a launch hardly has such a file like another's.
         let is_usual = |file: &File| asked.hostname.is_empty() && !(has_address && file.path == HOSTS);
@@ -224,42 +219,13 @@ fn system_files(
     asked: &Container,
     image: &Image,
     user: &proffer_images::User,
-    node: &str,
+    names: &Names,
     host: &str,
 ) -> Result<Vec<File>, Unmade> {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let hosts = match asked.network {
-        Network::Host => hosts::for_host_network(&read(HOSTS), node, host, hosts::node_address),
-        Network::None => format!("{}{} {}\n", hosts::LOCALHOST, hosts::NO_NETWORK, hosts::names(host)),
-        // The containerizer adds the host name when the address is known.
-        Network::Bridge => hosts::LOCALHOST.to_owned(),
-    };
-    let resolver = read("/etc/resolv.conf");
-    let resolver = match asked.network {
-        Network::Bridge => {
-            for_bridge(&resolver).or_else(|| for_bridge(&read(RESOLVED))).unwrap_or_else(|| {
-                static WARNED: Once = Once::new();
-                WARNED.call_once(|| {
-                    tracing::warn!(
-                        "tasks in bridge networks cannot resolve names: add an IPv4 DNS server to \
-                         /etc/resolv.conf that is not on the loopback"
-                    )
-                });
-                resolver
-            })
-        }
-        Network::Host | Network::None => resolver,
-    };
-    let file = |path: &str, text: String| File {
-        path: path.into(),
-        content: text.into_bytes(),
-        mode: 0o644,
-        owner: Some((0, 0)),
-    };
     let mut files = vec![
-        file(HOSTS, hosts),
-        file("/etc/hostname", format!("{host}\n")),
-        file("/etc/resolv.conf", resolver),
+        system_file(HOSTS, names.hosts(asked.network, &asked.hostname)),
+        system_file("/etc/hostname", format!("{host}\n")),
+        system_file(RESOLVER, names.resolver(asked.network)),
     ];
     // Java and Hadoop ask for the name of their user, and stop if there is none.
     let passwd = image.text(Path::new("/etc/passwd"))?;
@@ -267,32 +233,14 @@ fn system_files(
     if !passwd.lines().any(|line| line.split(':').nth(2) == Some(&*uid)) {
         let end = if passwd.is_empty() || passwd.ends_with('\n') { "" } else { "\n" };
         let entry = format!("task:x:{uid}:{}::{}:/bin/sh\n", user.gid, user.home);
-        files.push(file("/etc/passwd", format!("{passwd}{end}{entry}")));
+        files.push(system_file("/etc/passwd", format!("{passwd}{end}{entry}")));
     }
     Ok(files)
-}
-
-/// A resolv.conf without the name servers that a bridge network cannot reach: those on the node's loopback, and those of IPv6.
-/// `None` if no server is left.
-fn for_bridge(resolver: &str) -> Option<String> {
-    let is_reached = |line: &str| {
-        let address = line.trim().strip_prefix("nameserver")?.split_whitespace().next()?;
-        Some(address.parse::<Ipv4Addr>().is_ok_and(|address| !address.is_loopback()))
-    };
-    let kept = resolver.split_inclusive('\n').filter(|line| is_reached(line) != Some(false));
-    resolver.lines().any(|line| is_reached(line) == Some(true)).then(|| kept.collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_bridge_network_gets_the_name_servers_that_it_reaches() {
-        let mixed = "search example\nnameserver\t127.0.0.1\nnameserver ::1\nnameserver 192.0.2.1 # second\n";
-        assert_eq!(for_bridge(mixed).as_deref(), Some("search example\nnameserver 192.0.2.1 # second\n"));
-        assert_eq!(for_bridge("# nameserver 192.0.2.1\nnameserver  127.0.0.53\noptions edns0"), None);
-    }
 
     #[test]
     fn init_systems_are_recognised() {

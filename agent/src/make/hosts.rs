@@ -1,4 +1,4 @@
-//! The /etc/hosts of a container with an image. Servers advertise the address of their host name, so that must be one which
+//! The /etc/hosts of a container. Servers advertise the address of their host name, so that must be one which
 //! others can reach.
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -63,6 +63,25 @@ pub(super) fn for_host_network(of_node: &str, node: &str, host: &str, detect: im
         text += &format!("{real} {}\n", names(host));
     }
     text
+}
+
+/// Whether a file has an address for `name`.
+pub(super) fn lists(file: &str, name: &str) -> bool {
+    file.lines()
+        .filter_map(entry)
+        .any(|(_, names)| names.iter().any(|found| found.eq_ignore_ascii_case(name)))
+}
+
+/// A file without `name` at the addresses that are `unwanted`.
+pub(super) fn without(file: &str, name: &str, unwanted: impl Fn(IpAddr) -> bool) -> String {
+    let kept = |line: &str| match entry(line) {
+        Some((address, mut names)) if unwanted(address) && lists(line, name) => {
+            names.retain(|found| !found.eq_ignore_ascii_case(name));
+            (!names.is_empty()).then(|| format!("{address} {}\n", names.join(" ")))
+        }
+        _ => Some(format!("{line}\n")),
+    };
+    file.lines().filter_map(kept).collect()
 }
 
 fn entry(line: &str) -> Option<(IpAddr, Vec<&str>)> {

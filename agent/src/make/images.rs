@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::compose::OfImage;
 use super::{Made, News, Unmade};
+use crate::discovery::Discovery;
 use crate::session::chain;
 
 pub use roles::Settings;
@@ -32,12 +33,13 @@ pub(crate) struct Images {
     /// Where it is written down which launch has which.
     holds: PathBuf,
     settings: Settings,
+    discovery: Discovery,
     store: OnceCell<Store>,
 }
 
 impl Images {
-    pub(super) fn new(dir: PathBuf, holds: PathBuf, settings: Settings) -> Self {
-        Self { dir, holds, settings, store: OnceCell::new() }
+    pub(super) fn new(dir: PathBuf, holds: PathBuf, settings: Settings, discovery: Discovery) -> Self {
+        Self { dir, holds, settings, discovery, store: OnceCell::new() }
     }
 
     /// Whether there may be any.
@@ -74,8 +76,8 @@ impl Images {
         news: &mpsc::UnboundedSender<News>,
     ) -> Result<Made, Unmade> {
         let image = self.get(&order.spec.container.image, order, None, login, news).await?;
-        let order = order.clone();
-        let read = tokio::task::spawn_blocking(move || OfImage::read(&order, &image)).await;
+        let (order, names) = (order.clone(), self.discovery.names().unwrap_or_default());
+        let read = tokio::task::spawn_blocking(move || OfImage::read(&order, &image, &names)).await;
         Ok(Made::Image(Box::new(read.expect("reading an image does not panic")?)))
     }
 
@@ -92,7 +94,8 @@ impl Images {
         // After it is held, so that nobody removes it.
         let image = store.image(digest).filter(Image::is_read)?;
         // Whatever is wrong with it is found again, and told.
-        OfImage::read(order, &image).ok().map(|image| Made::Image(Box::new(image)))
+        let names = self.discovery.names().unwrap_or_default();
+        OfImage::read(order, &image, &names).ok().map(|image| Made::Image(Box::new(image)))
     }
 
     /// The layers of a volume's image.

@@ -8,6 +8,7 @@ mod compose;
 mod downloads;
 mod hosts;
 mod images;
+mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -23,11 +24,13 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
 use crate::core::Need;
+use crate::discovery::Discovery;
 use crate::keys::Keys;
 use crate::session::chain;
 use compose::{DIRS_BYTES_MAX, OfImage};
 use downloads::Files;
 pub(crate) use images::{Images, PULL_PREFIX, words};
+pub(crate) use names::Names;
 
 pub use images::Settings;
 
@@ -127,6 +130,7 @@ pub struct Makers {
     work_dir: PathBuf,
     masters: Vec<String>,
     keys: Keys,
+    pub(crate) discovery: Discovery,
     news: mpsc::UnboundedSender<News>,
     launches: BTreeMap<LaunchId, Things>,
 }
@@ -155,12 +159,14 @@ impl Makers {
         disk: Option<DiskRule>,
         masters: Vec<String>,
         keys: Keys,
+        discovery: Discovery,
     ) -> (Self, mpsc::UnboundedReceiver<News>) {
         let (news, heard) = mpsc::unbounded_channel();
         let files = Arc::new(Files::new(work_dir, settings.mirrors.clone(), disk));
-        let images = Arc::new(Images::new(work_dir.join("images"), holds(runtime_dir), settings));
+        let images =
+            Arc::new(Images::new(work_dir.join("images"), holds(runtime_dir), settings, discovery.clone()));
         let work_dir = work_dir.to_owned();
-        (Self { images, files, work_dir, masters, keys, news, launches: BTreeMap::new() }, heard)
+        (Self { images, files, work_dir, masters, keys, discovery, news, launches: BTreeMap::new() }, heard)
     }
 
     pub(crate) fn images(&self) -> Arc<Images> {
@@ -253,6 +259,10 @@ impl Makers {
 
     /// Puts what was made into a launch's spec.
     pub(crate) fn complete(&self, order: &LaunchOrder, mut spec: ContainerSpec) -> ContainerSpec {
+        let asked = &order.spec.container;
+        if let Some(names) = asked.image.is_empty().then(|| self.discovery.names()).flatten() {
+            spec.node_files = names.node_files(asked);
+        }
         let nothing = Things::default();
         let things = self.launches.get(&order.launch).unwrap_or(&nothing);
         spec.files.clone_from(&things.files);

@@ -34,7 +34,9 @@ use proffer_types::{FrameworkId, LaunchId};
 pub use error::{Error, LogError};
 pub use gc::{lack_of_room, make_room};
 pub use logs::{Chunk, LogReader, Stream};
-pub use proffer_network::{Blocker, Ipv4Net, Watch, parse_subnet, watch_firewall};
+pub use proffer_network::{
+    Blocker, Ipv4Net, LocalRedirects, Protocol, Redirect, Watch, parse_subnet, watch_firewall,
+};
 pub use proffer_node::{Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Oom};
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{
@@ -42,7 +44,8 @@ pub use spec::{
     Volume, VolumeFiles,
 };
 pub use supervised::{
-    DiskRule, RoleDir, Supervised, linux_unavailable, open, remove_all, user_namespaces_unavailable,
+    DiskRule, RoleDir, Supervised, has_supervisors, linux_unavailable, open, remove_all,
+    user_namespaces_unavailable,
 };
 pub use supervision::{
     Answer, Check, ExecEvent, ExecId, ExecSink, ExecSpec, HealthCheck, NotThere, Probe, Stdio, Supervision,

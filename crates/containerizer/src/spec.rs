@@ -76,6 +76,11 @@ pub struct Options {
     pub role_volume_dirs: Vec<crate::RoleDir>,
     /// The addresses of containers in bridge networks; without it, a private range that the node does not use.
     pub bridge_subnet: Option<crate::Ipv4Net>,
+    /// How containers in bridge networks reach servers on the node's loopback.
+    pub bridge_redirects: Vec<crate::Redirect>,
+    /// A directory whose `hosts` and `resolv.conf` replace the node's for containers without an image. Supervisors mount them
+    /// once, so they must be changed in place.
+    pub etc_dir: Option<PathBuf>,
     /// The user ids of containers.
     pub users: Users,
     /// The profiles of system calls that tasks may name.
@@ -89,7 +94,11 @@ impl Options {
     pub fn networks(&self) -> proffer_network::Options {
         let defaults =
             proffer_network::Options::new(self.agent_instance.clone(), self.runtime_dir.join("networks"));
-        proffer_network::Options { subnet: self.bridge_subnet, ..defaults }
+        proffer_network::Options {
+            subnet: self.bridge_subnet,
+            redirects: self.bridge_redirects.clone(),
+            ..defaults
+        }
     }
 }
 

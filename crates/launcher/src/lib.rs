@@ -84,5 +84,5 @@ pub use request::{
 };
 pub use root::{LAYERS_MAX, RootDir, RootFile, RootMount, RootSource, RootSpec, RootUpper, Roots};
 pub use spawn::{drop_bounding_set, spawn};
-pub use template::{Template, socket_places};
+pub use template::{ETC_FILES, Template, socket_places};
 pub use user_namespace::{IdRange, UserNamespace, detached_mount};

@@ -33,8 +33,8 @@ const SYS_COVERED: [&str; 2] = ["/sys/firmware", "/sys/devices/virtual/powercap"
 const SYS_DETACHED: [&str; 5] =
     ["/sys/kernel/debug", "/sys/kernel/tracing", "/sys/kernel/security", "/sys/fs/bpf", "/sys/fs/pstore"];
 const OWN_NAMESPACES: &str = "/proc/self/ns";
-const RESOLVER: &str = "/etc/resolv.conf";
-const RESOLVER_C: &CStr = c"/etc/resolv.conf";
+/// The files of /etc that [`Template::build_with`] replaces.
+pub const ETC_FILES: [&str; 2] = ["hosts", "resolv.conf"];
 /// Directories that tasks need. A socket in one of them is hidden by itself, so that a socket which is created there later is
 /// not. Any other directory with a socket is hidden as a whole.
 const SYSTEM: [&str; 4] = ["/usr", "/etc", "/lib", "/bin"];
@@ -57,6 +57,11 @@ impl Template {
     /// Must be called before [`heap::keep_out_of_children`](crate::heap::keep_out_of_children), because the child that
     /// builds it uses the heap.
     pub fn build(covers: &[PathBuf]) -> Result<Template, Error> {
+        Self::build_with(covers, None)
+    }
+
+    /// The same, with the [`ETC_FILES`] of the directory `etc` in place of the host's, where both exist.
+    pub fn build_with(covers: &[PathBuf], etc: Option<&Path>) -> Result<Template, Error> {
         let failed = |errno| Error::new(Step::TemplateChild, errno);
         let cgroups = Hierarchies::detect();
         let (own, childs) = seqpacket::pair().map_err(|error| failed(errno_of(&error)))?;
@@ -64,7 +69,7 @@ impl Template {
         let pid = unsafe { libc::fork() };
         if pid == 0 {
             drop(own);
-            build_and_send(covers, &cgroups, &childs);
+            build_and_send(covers, etc, &cgroups, &childs);
             sys::exit(0);
         }
         drop(childs);
@@ -99,8 +104,8 @@ impl Template {
     }
 }
 
-fn build_and_send(covers: &[PathBuf], cgroups: &Hierarchies, answer: &OwnedFd) {
-    match build_here(covers, cgroups) {
+fn build_and_send(covers: &[PathBuf], etc: Option<&Path>, cgroups: &Hierarchies, answer: &OwnedFd) {
+    match build_here(covers, etc, cgroups) {
         Ok(made) => {
             let _ = seqpacket::send(answer.as_fd(), b"ns", &made.each_ref().map(AsFd::as_fd));
         }
@@ -123,7 +128,7 @@ fn decode_error(text: &[u8]) -> Error {
 
 /// Makes this process's mount namespace the template, and returns it with its /dev/null and the one without the host's
 /// files.
-fn build_here(covers: &[PathBuf], cgroups: &Hierarchies) -> Result<[OwnedFd; 3], Error> {
+fn build_here(covers: &[PathBuf], etc: Option<&Path>, cgroups: &Hierarchies) -> Result<[OwnedFd; 3], Error> {
     // All users need access to the directories made here, whatever the supervisor's mask is.
     // SAFETY: integers only, and the mask is this short-lived process's own.
     unsafe { libc::umask(0o022) };
@@ -141,17 +146,17 @@ fn build_here(covers: &[PathBuf], cgroups: &Hierarchies) -> Result<[OwnedFd; 3],
         require_directory(place)?;
     }
     enter_read_only_root()?;
-    let resolver = resolver_file();
+    let etc_files = ETC_FILES.map(|name| etc_file(etc, name));
     for place in REPLACED.iter().chain(&SYS_DETACHED) {
         detach_all(place)?;
     }
     empty_and_mnt()?;
     own_dev()?;
     cgroups.make_places()?;
-    if let Some(file) = &resolver {
-        // move_mount(2) does not follow the symbolic link, so the file replaces it.
-        sys::move_mount(file.as_raw_fd(), RESOLVER_C)
-            .map_err(|errno| Error::at(Step::TemplateMount, RESOLVER, errno))?;
+    for (place, file) in etc_files.iter().flatten() {
+        // move_mount(2) does not follow a symbolic link, so the file replaces it.
+        sys::move_mount(file.as_raw_fd(), &c_path(place))
+            .map_err(|errno| Error::at(Step::TemplateMount, place.display().to_string(), errno))?;
     }
     let sys_dirs = SYS_COVERED.iter().map(PathBuf::from);
     for dir in dirs.into_iter().chain(socket_dirs).chain(sys_dirs) {
@@ -251,13 +256,18 @@ fn enter_read_only_root() -> Result<(), Error> {
         .map_err(|errno| Error::new(Step::TemplatePivot, errno))
 }
 
-/// The file behind /etc/resolv.conf, if that is a link into a hidden directory, as with systemd-resolved. Without it tasks
-/// could not resolve host names.
-fn resolver_file() -> Option<OwnedFd> {
-    let real = fs::canonicalize(RESOLVER).ok().filter(|real| replaced(real) && real.is_file())?;
-    let fd = sys::open_tree_clone(libc::AT_FDCWD, &c_path(&real), false).ok()?;
+/// A file of /etc, and a mount of what is to replace it: the file of that name in `etc`, or else the one behind a link into a
+/// hidden directory, as with systemd-resolved. Without that tasks could not resolve host names.
+fn etc_file(etc: Option<&Path>, name: &str) -> Option<(PathBuf, OwnedFd)> {
+    let place = Path::new("/etc").join(name);
+    let given =
+        etc.map(|dir| dir.join(name)).filter(|file| file.is_file() && place.symlink_metadata().is_ok());
+    let source =
+        given.or_else(|| fs::canonicalize(&place).ok().filter(|real| replaced(real) && real.is_file()))?;
+    // The root is read-only by now, and so is this.
+    let fd = sys::open_tree_clone(libc::AT_FDCWD, &c_path(&source), false).ok()?;
     // SAFETY: just opened and owned by nobody else.
-    Some(unsafe { OwnedFd::from_raw_fd(fd) })
+    Some((place, unsafe { OwnedFd::from_raw_fd(fd) }))
 }
 
 /// Unmounts everything at `place` and below.

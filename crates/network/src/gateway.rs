@@ -33,7 +33,7 @@ use crate::nftables::{self, Table};
 use crate::options::{PREFIX, choose_subnet, overlap};
 use crate::record::{Container, Shared};
 use crate::route::{self, Link, Mac, Port};
-use crate::{Error, Options, guard, namespace, sysctl};
+use crate::{Error, Options, Redirect, guard, namespace, sysctl};
 
 pub(crate) const MTU_DEFAULT: u32 = 1500;
 /// In the namespace in which everything is tried once.
@@ -71,6 +71,7 @@ pub(crate) struct Gateway {
     owner: String,
     name: String,
     link_local: bool,
+    redirects: Vec<Redirect>,
 }
 
 /// Connections to the kernel, for the node's namespace.
@@ -137,6 +138,7 @@ impl Gateway {
             owner: format!("containers of the proffer agent with {}", options.directory.display()),
             name: options.name.clone(),
             link_local: options.link_local,
+            redirects: options.redirects.clone(),
         }
     }
 
@@ -224,6 +226,7 @@ impl Gateway {
             subnet: shared.subnet,
             gateway: port(shared.subnet).address,
             link_local: self.link_local,
+            redirects: &self.redirects,
             opened: &opened,
         };
         nftables::install(&mut sockets.netfilter, &table, containers).map_err(|source| {

@@ -29,7 +29,7 @@
 //! | the node | a container's address | yes, every port |
 //! | a container | other machines | yes, from the node's address |
 //! | a container | the node's other addresses | yes, like another machine: a framework that runs in a container needs its master |
-//! | a container | the node's 127.0.0.1 and abstract sockets | no |
+//! | a container | the node's 127.0.0.1 and abstract sockets | no, except by [`Options::redirects`] |
 //! | a container | link-local addresses, such as a cloud's metadata service | only name servers, unless [`Options::link_local`] |
 //!
 //! A namespace from [`isolated`] reaches itself and nothing else.
@@ -70,6 +70,7 @@ mod nftables;
 mod options;
 mod ports;
 mod record;
+mod redirect;
 mod route;
 mod spare;
 mod sysctl;
@@ -84,4 +85,5 @@ pub use maker::{Made, Maker};
 pub use namespace::isolated;
 pub use options::{Options, parse_subnet};
 pub use ports::{Port, Protocol};
+pub use redirect::{LocalRedirects, Redirect};
 pub use watch::Watch;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use ipnet::Ipv4Net;
 
-use crate::Error;
+use crate::{Error, Redirect};
 
 /// The beginning of every name that the crate gives to a link or a table.
 pub(crate) const PREFIX: &str = "proffer-";
@@ -37,6 +37,8 @@ pub struct Options {
     /// Whether containers reach link-local addresses (169.254.0.0/16). That is where clouds give a machine its
     /// credentials, so the default is no. Name servers there (port 53) always answer.
     pub link_local: bool,
+    /// Addresses that lead containers to servers on the node's loopback.
+    pub redirects: Vec<Redirect>,
 }
 
 /// Reads an [`Options::subnet`] as people type it.
@@ -60,7 +62,14 @@ fn is_usable(subnet: Ipv4Net) -> bool {
 impl Options {
     /// The defaults for an agent of this name that keeps its records in `directory`.
     pub fn new(name: impl Into<String>, directory: impl Into<PathBuf>) -> Self {
-        Self { name: name.into(), directory: directory.into(), subnet: None, mtu: None, link_local: false }
+        Self {
+            name: name.into(),
+            directory: directory.into(),
+            subnet: None,
+            mtu: None,
+            link_local: false,
+            redirects: Vec::new(),
+        }
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {

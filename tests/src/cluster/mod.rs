@@ -86,7 +86,8 @@ pub struct Cluster {
 fn own_address() -> String {
     static NODES: AtomicU32 = AtomicU32::new(0);
     let (pid, n) = (std::process::id(), NODES.fetch_add(1, Ordering::Relaxed));
-    let ip = format!("127.{}.{}.{}", 1 + (pid >> 8) % 250, pid % 256, 1 + n % 250);
+    // Not in 127.64.0.0/10, where agents have their VIPs.
+    let ip = format!("127.{}.{}.{}", 128 + (pid >> 8) % 127, pid % 256, 1 + n % 250);
     // The probe does not listen: its copy in a child of another test would hold the port until that child's exec.
     let free = |port: &u16| {
         let probe = tokio::net::TcpSocket::new_v4().expect("a socket");

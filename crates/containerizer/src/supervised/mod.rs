@@ -189,6 +189,13 @@ pub fn user_namespaces_unavailable(users: &Users) -> Option<Error> {
     made.err().map(|error| Error::System { operation: "make a user namespace", source: error.into() })
 }
 
+/// Whether a supervisor of the agent with this runtime directory is running. Needs no containerizer.
+pub fn has_supervisors(runtime_dir: &std::path::Path) -> bool {
+    let dirs =
+        Dirs { work: PathBuf::new(), runtime: runtime_dir.into(), journals: records::Journals::default() };
+    dirs.instances().into_iter().any(|instance| dirs.living(instance).is_some())
+}
+
 fn dirs(options: &Options) -> Result<Dirs, Error> {
     let named = &options.agent_instance;
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
-use std::time::Instant;
+use std::path::{Path, PathBuf};
+use std::time::{Instant, UNIX_EPOCH};
 
 use super::link::Link;
 use super::machine::Machine;
@@ -30,7 +30,20 @@ impl Machine {
     /// The configured directories, each with its inode number: a directory that replaces a hidden one is not hidden.
     fn covered(&self) -> impl Iterator<Item = PathBuf> {
         let covers = self.options.covers.iter().filter(|_| self.options.isolation == Isolation::Linux);
-        covers.filter_map(|dir| Some(dir.join(format!("#{}", dir.metadata().ok()?.ino()))))
+        let covers = covers.filter_map(|dir| Some(dir.join(format!("#{}", dir.metadata().ok()?.ino()))));
+        covers.chain(self.replaced_files())
+    }
+
+    /// The files of `etc_dir` and those that they replace, likewise. When a DHCP client renames a new file over the node's, the
+    /// kernel detaches what is mounted on the old one. The birth time tells files apart that reuse an inode number.
+    fn replaced_files(&self) -> impl Iterator<Item = PathBuf> {
+        let dirs = self.options.etc_dir.iter().flat_map(|dir| [dir.as_path(), Path::new("/etc")]);
+        dirs.flat_map(|dir| proffer_launcher::ETC_FILES.map(|name| dir.join(name))).filter_map(|file| {
+            let found = file.symlink_metadata().ok()?;
+            let born =
+                found.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+            Some(file.join(format!("#{}.{}", found.ino(), born.as_nanos())))
+        })
     }
 
     /// Whether a supervisor that an earlier agent started hides the directories that are configured now.
@@ -58,7 +71,7 @@ impl Machine {
             };
             let seen = link.seen.get_or_insert_with(|| self.dirs.read_seen(instance));
             let Some(new) = places.difference(seen).next() else { continue };
-            tracing::info!(%instance, path = %new.display(), "a socket or hidden directory is new: the next tasks get a new supervisor");
+            tracing::info!(%instance, path = %new.display(), "a socket, hidden directory or replaced file is new: the next tasks get a new supervisor");
             // It ends when its last launch is forgotten and it has been idle for a while.
             self.shared.current().retain(|_, current| *current != instance);
         }

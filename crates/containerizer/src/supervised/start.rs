@@ -46,6 +46,9 @@ impl Starting {
         for cover in [&dirs.work, &dirs.runtime].into_iter().chain(&options.covers) {
             command.arg("--cover").arg(cover);
         }
+        if let Some(dir) = &options.etc_dir {
+            command.arg("--etc-dir").arg(dir);
+        }
         command
             .env_clear()
             .current_dir("/")

@@ -114,6 +114,8 @@ impl Bench {
             volume_dirs: Vec::new(),
             role_volume_dirs: Vec::new(),
             bridge_subnet: None,
+            bridge_redirects: Vec::new(),
+            etc_dir: None,
             seccomp: Default::default(),
         };
         let bench = Self::new(Kind::Real { options: Box::new(options), dir, life: None });

@@ -8,6 +8,7 @@ use ipnet::Ipv4Net;
 use libc::{NFPROTO_IPV4, NFT_CMP_EQ, NFT_CMP_NEQ, NFT_REG_1, NFT_REG_VERDICT};
 
 use crate::netlink::Attributes;
+use crate::{Protocol, Redirect};
 
 const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_EXPR_NAME: u16 = 1;
@@ -145,6 +146,19 @@ impl Rule<'_, '_> {
             data.network_number(NFTA_LOOKUP_DREG, NFT_REG_1 as u32);
         });
         self.translate(libc::NFT_NAT_DNAT as u32, Some(REGISTER_1_NEXT));
+    }
+
+    /// If `redirect` applies to it, it goes to that server.
+    pub(super) fn redirect(&mut self, redirect: &Redirect) {
+        let protocol = if redirect.protocol == Protocol::Tcp { libc::IPPROTO_TCP } else { libc::IPPROTO_UDP };
+        self.address(End::Destination, true, redirect.from).protocol(protocol as u8);
+        if let Some(port) = redirect.port {
+            self.destination_port(port);
+        }
+        let (address, port) = (redirect.to.ip().octets(), redirect.to.port().to_be_bytes());
+        self.immediate(NFT_REG_1 as u32, |data| data.bytes(NFTA_DATA_VALUE, &address));
+        self.immediate(libc::NFT_REG_2 as u32, |data| data.bytes(NFTA_DATA_VALUE, &port));
+        self.translate(libc::NFT_NAT_DNAT as u32, Some(libc::NFT_REG_2 as u32));
     }
 
     /// It comes from this address from now on.

@@ -21,7 +21,7 @@ use libc::{
 use crate::netlink::{Attributes, CREATE, Messages, Notification, Socket, attribute, text};
 use crate::options::PREFIX;
 use crate::record::Container;
-use crate::{Port, Protocol};
+use crate::{Port, Protocol, Redirect};
 use expression::{End, Rule, Verdict, Way};
 
 const NFTA_TABLE_NAME: u16 = 1;
@@ -44,6 +44,8 @@ const NLM_F_APPEND: u16 = libc::NLM_F_APPEND as u16;
 /// The map from a protocol and a port of the node to a container's address and port.
 const PORTS: &str = "ports";
 const DNS: u16 = 53;
+/// Before the mapped ports of every agent, which apply to all of the node's addresses.
+const REDIRECT_PRIORITY: i32 = NF_IP_PRI_NAT_DST - 1;
 
 /// What the table is made of.
 pub(crate) struct Table<'a> {
@@ -54,6 +56,7 @@ pub(crate) struct Table<'a> {
     pub(crate) gateway: Ipv4Addr,
     /// Whether containers reach link-local addresses.
     pub(crate) link_local: bool,
+    pub(crate) redirects: &'a [Redirect],
     /// The links on which forwarding was switched on for the containers alone.
     pub(crate) opened: &'a [String],
 }
@@ -73,6 +76,23 @@ pub(crate) fn install<'a>(
     table.add_chains(&mut batch);
     for container in containers.filter(|container| !container.ports.is_empty()) {
         change_ports(&mut batch, table.name, container, true);
+    }
+    commit(socket, batch)
+}
+
+/// Makes a table that redirects what the node's own processes send, and exists as long as `socket`.
+pub(crate) fn install_owned(socket: &mut Socket, name: &str, redirects: &[Redirect]) -> io::Result<()> {
+    const NFTA_TABLE_FLAGS: u16 = 2;
+    const NFT_TABLE_F_OWNER: u32 = 2;
+    let mut batch = begin();
+    batch.add(message(NFT_MSG_NEWTABLE), CREATE, &HEADER, |table| {
+        table.text(NFTA_TABLE_NAME, name);
+        table.network_number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER);
+    });
+    let hook = Hook { kind: "nat", number: NF_INET_LOCAL_OUT, priority: REDIRECT_PRIORITY };
+    add_chain(&mut batch, name, "redirects", &hook, None);
+    for redirect in redirects {
+        add_rule(&mut batch, name, "redirects", |mut rule| rule.redirect(redirect));
     }
     commit(socket, batch)
 }
@@ -158,6 +178,16 @@ impl Table<'_> {
         self.add_rule(batch, "forward", |mut rule| rule.redirected(true).verdict(Verdict::Accept));
         self.add_rule(batch, "forward", drop_all);
 
+        if !self.redirects.is_empty() {
+            let hook = Hook { kind: "nat", number: NF_INET_PRE_ROUTING, priority: REDIRECT_PRIORITY };
+            self.add_chain(batch, "redirects", &hook, None);
+        }
+        for redirect in self.redirects {
+            self.add_rule(batch, "redirects", |mut rule| {
+                rule.link(Way::In, true, self.link).redirect(redirect)
+            });
+        }
+
         for (chain, number) in [("in", NF_INET_PRE_ROUTING), ("in-local", NF_INET_LOCAL_OUT)] {
             self.add_chain(batch, chain, &Hook { kind: "nat", number, priority: NF_IP_PRI_NAT_DST }, None);
             self.add_rule(batch, chain, |mut rule| rule.ipv4().for_this_machine().redirect_by(PORTS));
@@ -180,27 +210,35 @@ impl Table<'_> {
     }
 
     fn add_chain(&self, batch: &mut Messages, name: &str, hook: &Hook, device: Option<&str>) {
-        batch.add(message(NFT_MSG_NEWCHAIN), CREATE, &HEADER, |chain| {
-            chain.text(NFTA_CHAIN_TABLE, self.name);
-            chain.text(NFTA_CHAIN_NAME, name);
-            chain.nest(NFTA_CHAIN_HOOK, |place| {
-                place.network_number(NFTA_HOOK_HOOKNUM, hook.number as u32);
-                place.network_number(NFTA_HOOK_PRIORITY, hook.priority as u32);
-                if let Some(device) = device {
-                    place.text(NFTA_HOOK_DEV, device);
-                }
-            });
-            chain.text(NFTA_CHAIN_TYPE, hook.kind);
-        });
+        add_chain(batch, self.name, name, hook, device);
     }
 
     fn add_rule(&self, batch: &mut Messages, chain: &str, expressions: impl FnOnce(Rule<'_, '_>)) {
-        batch.add(message(NFT_MSG_NEWRULE), CREATE | NLM_F_APPEND, &HEADER, |rule| {
-            rule.text(NFTA_RULE_TABLE, self.name);
-            rule.text(NFTA_RULE_CHAIN, chain);
-            rule.nest(NFTA_RULE_EXPRESSIONS, |list| expressions(Rule(list)));
-        });
+        add_rule(batch, self.name, chain, expressions);
     }
+}
+
+fn add_chain(batch: &mut Messages, table: &str, name: &str, hook: &Hook, device: Option<&str>) {
+    batch.add(message(NFT_MSG_NEWCHAIN), CREATE, &HEADER, |chain| {
+        chain.text(NFTA_CHAIN_TABLE, table);
+        chain.text(NFTA_CHAIN_NAME, name);
+        chain.nest(NFTA_CHAIN_HOOK, |place| {
+            place.network_number(NFTA_HOOK_HOOKNUM, hook.number as u32);
+            place.network_number(NFTA_HOOK_PRIORITY, hook.priority as u32);
+            if let Some(device) = device {
+                place.text(NFTA_HOOK_DEV, device);
+            }
+        });
+        chain.text(NFTA_CHAIN_TYPE, hook.kind);
+    });
+}
+
+fn add_rule(batch: &mut Messages, table: &str, chain: &str, expressions: impl FnOnce(Rule<'_, '_>)) {
+    batch.add(message(NFT_MSG_NEWRULE), CREATE | NLM_F_APPEND, &HEADER, |rule| {
+        rule.text(NFTA_RULE_TABLE, table);
+        rule.text(NFTA_RULE_CHAIN, chain);
+        rule.nest(NFTA_RULE_EXPRESSIONS, |list| expressions(Rule(list)));
+    });
 }
 
 /// Where in a packet's way a chain is asked.
