@@ -3,30 +3,19 @@
 mod publish;
 mod table;
 
-use std::net::IpAddr;
-
 use proffer_registry::Registry;
 use proffer_types::discovery::{self, DOMAIN, Endpoint};
-use proffer_types::{Agent, Framework, FrameworkId, Task};
+use proffer_types::{Agent, FrameworkId, Task};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::to_proto;
 
 use crate::seen::Seen;
 pub(crate) use publish::{Publisher, Subscription};
 
-/// The frameworks that own their names.
-fn name_owners(_registry: &Registry) -> impl Iterator<Item = &Framework> {
-    std::iter::empty()
-}
-
-fn address(_agent: &Agent) -> Option<IpAddr> {
-    None
-}
-
 /// A framework's name, if its tasks have DNS names under it.
 pub(crate) fn domain(registry: &Registry, framework: FrameworkId) -> Option<&str> {
     let name = &registry.framework(framework)?.info.name;
-    (discovery::is_domain(name) && name_owners(registry).any(|owner| owner.id == framework)).then_some(name)
+    (discovery::is_domain(name) && registry.name_owner(name) == Some(framework)).then_some(name)
 }
 
 /// Where the ports of a task are reached.
@@ -35,7 +24,7 @@ pub(crate) fn of_task(registry: &Registry, task: &Task) -> Vec<Endpoint> {
         return Vec::new();
     }
     let text =
-        |agent: &Agent| address(agent).map_or_else(|| agent.info.hostname.clone(), |ip| ip.to_string());
+        |agent: &Agent| agent.info.address.map_or_else(|| agent.info.hostname.clone(), |ip| ip.to_string());
     let address = registry.agent(task.agent).map(text).unwrap_or_default();
     discovery::endpoints(task, &address, domain(registry, task.framework))
 }

@@ -13,7 +13,6 @@ use proffer_wire::to_proto;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
-use super::{address, name_owners};
 use crate::serve::pack::Packer;
 
 /// Agents that are in the table. Every agent gets all of them, so more would make the cost grow with the square of their number.
@@ -50,10 +49,10 @@ pub(super) type Entries = BTreeMap<u64, Entry>;
 /// The table that follows from `registry`. Records of tasks that have not changed are taken from `before`.
 pub(super) fn entries(registry: &Registry, before: &Entries) -> Entries {
     let mut entries = Entries::new();
-    for framework in name_owners(registry).filter(|owner| discovery::is_domain(&owner.info.name)) {
+    for framework in registry.name_owners().filter(|owner| discovery::is_domain(&owner.info.name)) {
         let tasks = registry.tasks_of_framework(framework.id);
         for task in tasks.filter(|task| discovery::is_serving(task) && task.spec.discovery.is_published()) {
-            let Some(ip) = registry.agent(task.agent).and_then(address) else { continue };
+            let Some(ip) = registry.agent(task.agent).and_then(|agent| agent.info.address) else { continue };
             let (id, version) = (task.launch_id.0, (ip, discovery::is_good(task)));
             let entry = before.get(&id).filter(|entry| entry.version == version).cloned().or_else(|| {
                 let record = Record::Task(TaskRecord::of(task, ip, &framework.info.name)?);
@@ -64,7 +63,7 @@ pub(super) fn entries(registry: &Registry, before: &Entries) -> Entries {
     }
     if !entries.is_empty() {
         let reachable = registry.agents().filter(|agent| agent.is_reachable());
-        for (agent, ip) in reachable.filter_map(|agent| Some((agent, address(agent)?))).take(AGENTS_MAX) {
+        for (agent, ip) in reachable.filter_map(|agent| Some((agent, agent.info.address?))).take(AGENTS_MAX) {
             let (id, hostname) = (agent.id.0, &agent.info.hostname);
             let same =
                 before.get(&id).filter(|entry| entry.version.0 == ip && entry.record.hostname == *hostname);
