@@ -29,6 +29,7 @@ fn main() -> Result<()> {
         proffer_master::config::Flags::command(),
         proffer_agent::config::Flags::command(),
         proffer_executor::config::Config::command(),
+        proffer_services::config::Flags::command(),
     ];
     daemons.into_iter().try_for_each(|command| daemon(&dir, command))
 }

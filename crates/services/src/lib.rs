@@ -1,1 +1,25 @@
-//! The service framework: keeps Marathon apps and pods running.
+//! `proffer-services`: the framework that keeps services running. `proffer-planner` makes its decisions; this crate
+//! stores the desired state, feeds the planner with the cluster's events, and performs the plans.
+
+mod active;
+mod agents;
+mod api;
+pub mod config;
+pub mod daemon;
+mod event;
+mod handle;
+mod metrics;
+mod offers;
+mod store;
+pub mod task_spec;
+mod tasks;
+
+pub use event::{About, Event};
+pub use handle::{Error, Services, View};
+pub use store::VERSIONS_MAX;
+
+/// The wall time in milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    since.as_millis().try_into().unwrap_or(u64::MAX)
+}

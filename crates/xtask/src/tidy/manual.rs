@@ -7,7 +7,11 @@ use anyhow::{Context, Result};
 use crate::workspace;
 
 /// The settings of each daemon, and the heading in the manual below which they are listed.
-const DAEMONS: [(&str, &str); 2] = [("master/src/config.rs", "Master"), ("agent/src/config.rs", "Agent")];
+const DAEMONS: [(&str, &str); 3] = [
+    ("master/src/config.rs", "Master"),
+    ("agent/src/config.rs", "Agent"),
+    ("crates/services/src/config.rs", "Services"),
+];
 const SETTINGS_PAGE: &str = "docs/settings.md";
 const REASONS: &str = "crates/types/src/task.rs";
 const REASONS_PAGE: &str = "docs/troubleshooting.md";

@@ -1,0 +1,411 @@
+//! The event loop of the active instance: it collects events, plans, and performs the plan. It waits for no call.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+use futures_util::FutureExt;
+use proffer_client::rows::{AgentRow, TaskFilter};
+use proffer_client::{AdminClient, Event as ClusterEvent, EventStream, Handle};
+use proffer_marathon::Options;
+use proffer_planner::{Desired, Failure, InstanceId, Notice, TaskId};
+use proffer_types::FrameworkInfo;
+use tokio::sync::{Notify, broadcast, mpsc, watch};
+use tokio::task::{JoinSet, coop::unconstrained};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::agents::{self, Agents};
+use crate::event::Event;
+use crate::handle::{Change, Error, Reply, Services, View};
+use crate::metrics::Metrics;
+use crate::now_ms;
+use crate::offers::{self, Job, Offers};
+use crate::store::{self, Store};
+use crate::tasks::Tasks;
+
+/// Events of the cluster that are processed before the next plan.
+const BATCH_MAX: usize = 2_000;
+/// Changes that wait for the loop. Further writers wait to be queued.
+const CHANGES_WAITING: usize = 256;
+/// No further change is added to a commit after this time.
+const COMMIT_BATCH_TIME: Duration = Duration::from_millis(20);
+/// How far a reader of events may fall behind. A deployment of 10,000 instances causes about 60,000.
+const EVENTS_KEPT: usize = 65_536;
+/// The pause after the store has refused the planner's own change.
+const STORE_RETRY_MS: u64 = 5_000;
+/// Timers use the wall clock, so the loop also wakes this often, in case that clock is stepped.
+const SLEEP_MAX_MS: u64 = 10_000;
+/// Time for the reply to an abdication to reach its client.
+const ABDICATION_DELAY: Duration = Duration::from_millis(200);
+
+/// A subscription as the active instance.
+pub(crate) struct Session {
+    pub(crate) handle: Handle,
+    pub(crate) admin: AdminClient,
+    pub(crate) info: FrameworkInfo,
+    pub(crate) secured: bool,
+}
+
+/// The result of work that was done outside the loop.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Agents(Vec<AgentRow>),
+    /// The offer was no longer valid.
+    NotLaunched(InstanceId),
+    /// The leader refused an instance, and would do so again.
+    Refused {
+        tasks: Vec<TaskId>,
+        agent: u64,
+        message: String,
+    },
+    NotKilled(InstanceId),
+    Committed {
+        store: Store,
+        desired: Desired,
+        result: Result<(), store::Error>,
+    },
+}
+
+struct Active {
+    handle: Handle,
+    metrics: Arc<Metrics>,
+    tasks: Tasks,
+    agents: Agents,
+    offers: Offers,
+    /// What the store has.
+    stored: Desired,
+    /// What the planner uses: `stored`, and the failures since, which delay launches before they are stored.
+    desired: Desired,
+    /// Failures that no commit includes yet.
+    unsaved: Vec<Failure>,
+    /// `None` during a commit.
+    store: Option<Store>,
+    /// The authors of the changes in that commit.
+    replies: Vec<Reply>,
+    /// Whether to commit even if nothing has changed.
+    must_commit: bool,
+    retry_commit_ms: u64,
+    changes: mpsc::Receiver<Change>,
+    next_change: Option<Change>,
+    /// Whether the tasks are known as the current leader has them.
+    synced: bool,
+    views: watch::Sender<Arc<View>>,
+    events: broadcast::Sender<Arc<Event>>,
+    outcomes: mpsc::UnboundedSender<Outcome>,
+    /// Aborted when the term ends.
+    workers: JoinSet<()>,
+}
+
+/// Serves one term. Returns `Ok` after an abdication.
+pub(crate) async fn run(
+    session: Session,
+    mut stream: EventStream,
+    metrics: Arc<Metrics>,
+) -> anyhow::Result<()> {
+    let (outcomes_in, mut outcomes) = mpsc::unbounded_channel();
+    let (abdication, admin) = (Arc::new(Notify::new()), session.admin.clone());
+    let mut active = Active::start(session, &mut stream, metrics, outcomes_in, &abdication).await?;
+    // Not a worker, because the futures of `AdminClient` are not `Send`.
+    let mut listing =
+        Box::pin(agents::poll(admin, Arc::clone(&active.agents.refresh), active.outcomes.clone()));
+    let mut pause = active.turn();
+    loop {
+        let mut changed = true;
+        tokio::select! {
+            event = stream.next() => active.on_event(event?, &stream),
+            Some(outcome) = outcomes.recv() => changed = active.on_outcome(outcome)?,
+            Some(change) = active.changes.recv(), if active.next_change.is_none() => {
+                active.next_change = Some(change);
+                changed = active.store.is_some();
+            }
+            Some(ended) = active.workers.join_next() => {
+                ended.context("a worker has failed")?;
+                changed = false;
+            }
+            refusal = &mut listing => return Err(refusal.into()),
+            () = tokio::time::sleep_until(pause) => {}
+            () = abdication.notified() => {
+                sleep(ABDICATION_DELAY).await;
+                return Ok(());
+            }
+        }
+        for _ in 0..BATCH_MAX {
+            // Tokio's budget would end the batch after 128 events.
+            let Some(event) = unconstrained(stream.next()).now_or_never() else { break };
+            active.on_event(event?, &stream);
+            changed = true;
+        }
+        while let Ok(outcome) = outcomes.try_recv() {
+            changed |= active.on_outcome(outcome)?;
+        }
+        if changed {
+            pause = active.turn();
+        }
+    }
+}
+
+impl Active {
+    /// Reads the stored state and the tasks, and starts the workers.
+    async fn start(
+        session: Session,
+        stream: &mut EventStream,
+        metrics: Arc<Metrics>,
+        outcomes: mpsc::UnboundedSender<Outcome>,
+        abdication: &Arc<Notify>,
+    ) -> anyhow::Result<Self> {
+        let Session { handle, admin, info, secured } = session;
+        let identity = handle.identity();
+        let views = loop {
+            if let ClusterEvent::Synced { changed, .. } = stream.next().await? {
+                break changed;
+            }
+        };
+        let options = Options { enforce_new_groups: secured, ..Options::default() };
+        let filter = TaskFilter { framework: Some(identity.framework), ..TaskFilter::default() };
+        let (loaded, task_rows, agent_rows) =
+            tokio::join!(Store::load(&handle, options), admin.tasks(&filter), admin.agents());
+        let (store, desired) = loaded?;
+        let mut seed = [0; 16];
+        getrandom::fill(&mut seed).map_err(|error| anyhow!("cannot generate a random number: {error}"))?;
+        let (cell, now) = (identity.cluster.tag(), now_ms());
+        let (mut tasks, mut agents) = (Tasks::new(u128::from_be_bytes(seed), cell), Agents::default());
+        agents.replace(&mut tasks.actual, &agent_rows?);
+        tasks.restore(&desired, &views, &task_rows?, now);
+
+        let framework = identity.framework.text(cell);
+        info!(framework, services = desired.tree().services().len(), tasks = views.len(), "active");
+        let (views, view) = watch::channel(Arc::new(View {
+            desired: desired.clone(),
+            actual: tasks.actual.clone(),
+            framework,
+            secured,
+            active_since_ms: now,
+            cell,
+            checks: tasks.checks.clone(),
+        }));
+        metrics.follow(view.clone());
+        metrics.state_bytes.set(&[], store.bytes() as f64);
+        let (changes_in, changes) = mpsc::channel(CHANGES_WAITING);
+        let (jobs_in, jobs) = mpsc::unbounded_channel();
+        let events = broadcast::Sender::new(EVENTS_KEPT);
+        let services = Services {
+            view,
+            changes: changes_in,
+            events: events.clone(),
+            abdication: Arc::clone(abdication),
+            metrics: Arc::clone(&metrics),
+            handle: handle.clone(),
+        };
+        let mut workers = JoinSet::new();
+        workers.spawn(offers::call(handle.clone(), info, jobs, outcomes.clone()));
+        workers.spawn(crate::api::serve(services, handle.serve_api()));
+        Ok(Self {
+            handle,
+            metrics,
+            tasks,
+            agents,
+            offers: Offers::new(jobs_in),
+            stored: desired.clone(),
+            desired,
+            unsaved: Vec::new(),
+            store: Some(store),
+            replies: Vec::new(),
+            must_commit: false,
+            retry_commit_ms: 0,
+            changes,
+            next_change: None,
+            synced: true,
+            views,
+            events,
+            outcomes,
+            workers,
+        })
+    }
+
+    fn on_event(&mut self, event: ClusterEvent, stream: &EventStream) {
+        match event {
+            ClusterEvent::Update(view) => {
+                // After a snapshot, the statuses that were not acknowledged are repeated from the oldest on.
+                let newest = stream.tasks().get(&view.task);
+                if newest.is_none_or(|newest| newest.status.position() <= view.status.position()) {
+                    self.tasks.on_update(&self.desired, &view, now_ms());
+                }
+            }
+            ClusterEvent::Synced { changed, gone } => {
+                self.tasks.on_synced(&self.desired, &changed, &gone, now_ms());
+                self.agents.refresh.notify_one();
+                // The new leader may have been restored from a backup, which the next write detects.
+                (self.synced, self.must_commit) = (true, true);
+            }
+            ClusterEvent::Offers(offers) => {
+                for offer in &offers {
+                    self.agents.on_offer(
+                        &mut self.tasks.actual,
+                        offer,
+                        self.handle.agent_address(offer.agent),
+                    );
+                }
+                self.offers.held.extend(offers);
+            }
+            ClusterEvent::Rescinded(ids) => self.offers.held.retain(|offer| !ids.contains(&offer.id)),
+            ClusterEvent::AgentLost { .. } | ClusterEvent::AgentUnavailability { .. } => {
+                self.agents.refresh.notify_one();
+            }
+            ClusterEvent::Disconnected => {
+                self.offers.held.clear();
+                self.synced = false;
+            }
+            ClusterEvent::Subscribed { .. }
+            | ClusterEvent::Reconciled { .. }
+            | ClusterEvent::ExecutorEnded { .. }
+            | ClusterEvent::Message { .. } => {}
+        }
+    }
+
+    /// Returns whether a new plan is needed.
+    fn on_outcome(&mut self, outcome: Outcome) -> anyhow::Result<bool> {
+        match outcome {
+            Outcome::Agents(rows) => return Ok(self.agents.replace(&mut self.tasks.actual, &rows)),
+            Outcome::NotLaunched(instance) => self.tasks.actual.forget(&instance),
+            Outcome::Refused { tasks, agent, message } => {
+                self.tasks.refuse(&self.desired, &tasks, agent, &message, now_ms());
+            }
+            Outcome::NotKilled(instance) => self.tasks.actual.retry_kill(&instance),
+            Outcome::Committed { store, desired, result } => self.on_committed(store, desired, result)?,
+        }
+        Ok(true)
+    }
+
+    /// Plans, acts and publishes. Returns when the next turn is due if nothing happens.
+    fn turn(&mut self) -> tokio::time::Instant {
+        let now = now_ms();
+        let after = |ms: u64| tokio::time::Instant::now() + Duration::from_millis(ms.min(SLEEP_MAX_MS));
+        if !self.synced {
+            return after(SLEEP_MAX_MS);
+        }
+        for failure in std::mem::take(&mut self.tasks.failures) {
+            info!(task = %failure.task, host = failure.host, cause = failure.message, "task failed");
+            self.metrics.failures.add(&[], 1.0);
+            self.desired.record_failure(failure.clone());
+            self.unsaved.push(failure);
+        }
+        let began = Instant::now();
+        let mut plan = proffer_planner::plan(&self.desired, &self.tasks.actual, now);
+        self.tasks.actual.apply(&plan, now);
+        plan.kill.iter().for_each(|task| self.offers.send(Job::Kill(task.clone())));
+        let placed = self.offers.respond(&plan, &self.desired, &mut self.tasks, &self.agents, now);
+        self.metrics.planning.observe(&[], began.elapsed());
+        self.metrics.launches.add(&[], placed as f64);
+        self.publish();
+        self.commit(plan.desired.take(), now);
+
+        let wake = plan.wake_ms.map_or(SLEEP_MAX_MS, |at| at.saturating_sub(now));
+        // While its change is not stored, the planner repeats it.
+        let is_storing = self.store.is_none() || now < self.retry_commit_ms;
+        after(if placed > 0 { 0 } else { wake.max(if is_storing { 100 } else { 1 }) })
+    }
+
+    fn view(&self, desired: Desired) -> View {
+        let (actual, checks) = (self.tasks.actual.clone(), self.tasks.checks.clone());
+        let last = self.views.borrow();
+        View { desired, actual, checks, framework: last.framework.clone(), ..**last }
+    }
+
+    /// Publishes the view before the events, because their readers fetch the state next.
+    fn publish(&mut self) {
+        let view = Arc::new(self.view(self.desired.clone()));
+        self.views.send_replace(view);
+        for event in self.tasks.events.drain(..) {
+            drop(self.events.send(Arc::new(event)));
+        }
+    }
+
+    /// Starts to store the planner's change, the recorded failures and the waiting changes of users, in one write.
+    fn commit(&mut self, planned: Option<Desired>, now: u64) {
+        let has_own = planned.is_some() || !self.unsaved.is_empty() || self.must_commit;
+        let is_due = self.next_change.is_some() || (has_own && now >= self.retry_commit_ms);
+        let Some(mut store) = self.store.take_if(|_| is_due) else { return };
+        let mut view = self.view(planned.unwrap_or_else(|| self.desired.clone()));
+        let (began, mut changed) = (Instant::now(), has_own);
+        while let Some(change) = self.next_change.take() {
+            let (desired, reply) = change(&view, now);
+            changed |= desired.is_some();
+            view.desired = desired.unwrap_or(view.desired);
+            self.replies.push(reply);
+            if began.elapsed() < COMMIT_BATCH_TIME {
+                self.next_change = self.changes.try_recv().ok();
+            }
+        }
+        if !changed {
+            self.store = Some(store);
+            return self.replies.drain(..).for_each(|reply| reply(Ok(())));
+        }
+        self.unsaved.clear();
+        self.must_commit = false;
+        let (old, desired) = (self.stored.clone(), view.desired);
+        let (handle, metrics, outcomes) =
+            (self.handle.clone(), Arc::clone(&self.metrics), self.outcomes.clone());
+        self.workers.spawn(async move {
+            let began = Instant::now();
+            let result = store.commit(&handle, &old, &desired).await;
+            metrics.commits.observe(&[], began.elapsed());
+            drop(outcomes.send(Outcome::Committed { store, desired, result }));
+        });
+    }
+
+    fn on_committed(
+        &mut self,
+        store: Store,
+        desired: Desired,
+        result: Result<(), store::Error>,
+    ) -> anyhow::Result<()> {
+        self.metrics.state_bytes.set(&[], store.bytes() as f64);
+        self.store = Some(store);
+        let result = match result {
+            Ok(()) => {
+                self.adopt(desired);
+                Ok(())
+            }
+            Err(refusal @ store::Error::Refused(_)) => {
+                warn!(%refusal, "cannot store a change");
+                (self.must_commit, self.retry_commit_ms) = (true, now_ms() + STORE_RETRY_MS);
+                Err(Error::Storage(refusal.to_string()))
+            }
+            Err(error) => return Err(error.into()),
+        };
+        self.replies.drain(..).for_each(|reply| reply(result.clone()));
+        Ok(())
+    }
+
+    /// Puts a committed state into effect.
+    fn adopt(&mut self, desired: Desired) {
+        for notice in desired.notices_since(&self.stored) {
+            match &notice {
+                Notice::Started(one) => {
+                    info!(
+                        id = one.id,
+                        author = one.author,
+                        services = one.changes.len(),
+                        "deployment started"
+                    );
+                }
+                Notice::Succeeded(one) => {
+                    info!(id = one.id, "deployment succeeded");
+                    self.metrics.deployments_ended.add(&["succeeded"], 1.0);
+                }
+                Notice::Failed(one, reason) => {
+                    info!(id = one.id, reason, "deployment failed");
+                    self.metrics.deployments_ended.add(&["failed"], 1.0);
+                }
+                _ => {}
+            }
+            self.tasks.events.push(Event::Notice(notice));
+        }
+        self.tasks.prune(&desired);
+        self.stored = desired.clone();
+        self.desired = desired;
+        self.unsaved.iter().for_each(|failure| self.desired.record_failure(failure.clone()));
+        self.publish();
+    }
+}

@@ -1,0 +1,25 @@
+//! The service daemon: see `proffer-services --help`.
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use proffer_services::config::{Config, Flags};
+
+fn main() -> ExitCode {
+    proffer_client::credentials::keep_memory_private();
+    let flags = Flags::parse();
+    let config = match Config::load(&flags) {
+        Ok(config) => config,
+        Err(problems) => {
+            eprintln!("proffer-services: {problems}");
+            return ExitCode::from(2);
+        }
+    };
+    match proffer_services::daemon::run(&flags, &config) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("proffer-services: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Metrics. Counters last across terms; gauges are computed from the current view when they are read.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use proffer_marathon::status::Status;
+use proffer_planner::State;
+use proffer_telemetry::metrics::{Catalogue, Counters, Durations, Gauges};
+use tokio::sync::watch;
+
+use crate::handle::View;
+
+#[derive(Debug)]
+pub(crate) struct Metrics {
+    pub(crate) launches: Counters,
+    pub(crate) failures: Counters,
+    pub(crate) deployments_ended: Counters,
+    pub(crate) planning: Durations,
+    pub(crate) commits: Durations,
+    pub(crate) state_bytes: Gauges,
+    catalogue: Catalogue,
+    /// The views of the latest term. The term is over when the channel is closed.
+    term: Mutex<Option<watch::Receiver<Arc<View>>>>,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut list = Catalogue::default();
+        let metrics = Self {
+            launches: list.counters("proffer_services_launches", &[], "Instances that were launched"),
+            failures: list.counters(
+                "proffer_services_failures",
+                &[],
+                "Tasks of services that failed, exited or were refused",
+            ),
+            deployments_ended: list.counters(
+                "proffer_services_deployments_ended",
+                &["result"],
+                "Deployments that succeeded, or failed or were cancelled",
+            ),
+            planning: list.durations(
+                "proffer_services_plan_seconds",
+                &[],
+                "Time to plan one batch of events",
+            ),
+            commits: list.durations(
+                "proffer_services_commit_seconds",
+                &[],
+                "Time to store one batch of changes",
+            ),
+            state_bytes: list.gauges(
+                "proffer_services_state_bytes",
+                &[],
+                "Size of the services and their versions in the state store",
+            ),
+            catalogue: list,
+            term: Mutex::default(),
+        };
+        for result in ["succeeded", "failed"] {
+            metrics.deployments_ended.add(&[result], 0.0);
+        }
+        metrics
+    }
+}
+
+impl Metrics {
+    pub(crate) fn follow(&self, views: watch::Receiver<Arc<View>>) {
+        *self.term.lock().unwrap_or_else(PoisonError::into_inner) = Some(views);
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let view = {
+            let mut term = self.term.lock().unwrap_or_else(PoisonError::into_inner);
+            term.take_if(|views| views.has_changed().is_err());
+            term.as_ref().map(|views| Arc::clone(&views.borrow()))
+        };
+        self.catalogue.text() + &gauges(view.as_deref(), crate::now_ms()).text()
+    }
+}
+
+/// A standby has no view, and reports zeros.
+fn gauges(view: Option<&View>, now: u64) -> Catalogue {
+    let mut list = Catalogue::default();
+    let active = list.gauges("proffer_services_active", &[], "1 on the active instance, 0 on a standby");
+    let services = list.gauges("proffer_services_by_status", &["status"], "Apps and pods by status");
+    let instances = list.gauges(
+        "proffer_services_instances",
+        &["state"],
+        "Instances that are wanted, running and healthy",
+    );
+    let deployments = list.gauges("proffer_services_deployments", &[], "Deployments in progress");
+    let age = list.gauges(
+        "proffer_services_deployment_age_seconds",
+        &[],
+        "Age of the oldest deployment that is not paused",
+    );
+    let Some(View { desired, actual, .. }) = view else { return list };
+    active.set(&[], 1.0);
+    let mut statuses = Vec::new();
+    let (mut wanted, mut running, mut healthy) = (0, 0, 0);
+    for (id, service) in desired.tree().services() {
+        statuses.push(proffer_planner::status(desired, actual, id, now));
+        wanted += service.spec.instances();
+        for instance in actual.instances(id).filter(|instance| instance.state() == State::Running) {
+            let spec = &desired.configuration(id, instance.id.config()).unwrap_or(service).spec;
+            running += 1;
+            healthy += u32::from(!spec.has_health_checks() || instance.healthy() == Some(true));
+        }
+    }
+    for status in Status::ALL {
+        services.set(&[status.name()], statuses.iter().filter(|other| **other == status).count() as f64);
+    }
+    for (state, count) in [("wanted", wanted), ("running", running), ("healthy", healthy)] {
+        instances.set(&[state], count.into());
+    }
+    deployments.set(&[], desired.deployments().count() as f64);
+    let oldest = desired.deployments().filter(|one| !one.paused).map(|one| one.started_ms).min();
+    age.set(&[], oldest.map_or(0, |started| now.saturating_sub(started)) as f64 / 1e3);
+    list
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_every_metric() {
+        let page = include_str!("../../../docs/metrics.md");
+        let (counted, computed) = (Metrics::default().catalogue, gauges(None, 0));
+        for row in counted.rows().iter().chain(computed.rows()) {
+            assert!(page.lines().any(|line| line == row), "docs/metrics.md lacks: {row}");
+        }
+    }
+}

@@ -1,0 +1,428 @@
+//! Answers offers, and makes the calls to the leader that launch and kill tasks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use proffer_client::{Accepted, CallError, Handle, Launch, Member, Offer, Operation, Part};
+use proffer_marathon::{PathId, Spec, Version};
+use proffer_planner::{self as planner, Desired, InstanceId, Plan, Pools};
+use proffer_types::text::hex;
+use proffer_types::{
+    Attribution, FrameworkInfo, OfferId, Quantities, Ranges, Resources, Role, TaskId, TaskLaunch,
+};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tracing::{debug, warn};
+
+use crate::active::Outcome;
+use crate::agents::{Agents, pools};
+use crate::task_spec;
+use crate::tasks::Tasks;
+
+/// How long unused resources are withheld. A new want clears it.
+const FILTER: Duration = Duration::from_secs(5);
+/// The specs of one Accept stay far below the limit of a call.
+const ACCEPT_BYTES_MAX: u64 = 4 << 20;
+/// The pause before a refused kill or change of roles is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+/// Above this, the framework leaves the roles that need no offers.
+const IDLE_ROLES_MAX: usize = 64;
+
+/// A call to the leader.
+#[derive(Debug)]
+pub(crate) enum Job {
+    /// `instances` has the tasks of each operation; it is empty if the tasks are not instances of services.
+    Accept {
+        part: Part,
+        agent: u64,
+        instances: Vec<Vec<planner::TaskId>>,
+        filter: Duration,
+    },
+    Decline(Vec<OfferId>),
+    Kill(planner::TaskId),
+    /// Request offers in `wanted` only, and clear the filters of `revive`.
+    Roles {
+        wanted: BTreeSet<String>,
+        revive: BTreeSet<String>,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Offers {
+    /// The offers that arrived since the last turn.
+    pub(crate) held: Vec<Offer>,
+    jobs: mpsc::UnboundedSender<Job>,
+    wanted: BTreeSet<String>,
+    /// Configurations whose agent features the planner knows.
+    described: BTreeSet<(PathId, Version)>,
+}
+
+impl Offers {
+    pub(crate) fn new(jobs: mpsc::UnboundedSender<Job>) -> Self {
+        Self { held: Vec::new(), jobs, wanted: BTreeSet::new(), described: BTreeSet::new() }
+    }
+
+    pub(crate) fn send(&self, job: Job) {
+        // If the caller has stopped, the term is about to end.
+        drop(self.jobs.send(job));
+    }
+
+    /// Uses or declines every offer that is held, and requests those that the plan needs. Returns the number of
+    /// instances that were placed.
+    pub(crate) fn respond(
+        &mut self,
+        plan: &Plan,
+        desired: &Desired,
+        tasks: &mut Tasks,
+        agents: &Agents,
+        now: u64,
+    ) -> usize {
+        self.describe(plan, tasks);
+        let held = std::mem::take(&mut self.held);
+        let offers: Vec<planner::Offer> = held
+            .iter()
+            .map(|offer| planner::Offer {
+                id: format!("{}-{}", offer.id.epoch.term, offer.id.n),
+                agent: offer.agent.0,
+                role: offer.role.to_string(),
+                resources: pools(&offer.resources),
+            })
+            .collect();
+        let launches = if held.is_empty() {
+            Vec::new()
+        } else {
+            planner::place(&plan.wants, &offers, &mut tasks.actual, now)
+        };
+        let mut by_offer = vec![Vec::new(); held.len()];
+        launches.iter().for_each(|launch| by_offer[launch.offer].push(launch));
+        let mut unused = Vec::new();
+        for (offer, launches) in held.iter().zip(by_offer) {
+            match accept(offer, &launches, desired, tasks, agents, now) {
+                Some(job) => self.send(job),
+                None => unused.push(offer.id),
+            }
+        }
+        if !unused.is_empty() {
+            self.send(Job::Decline(unused));
+        }
+        if plan.roles != self.wanted || !plan.revive.is_empty() {
+            self.wanted.clone_from(&plan.roles);
+            self.send(Job::Roles { wanted: plan.roles.clone(), revive: plan.revive.clone() });
+        }
+        launches.len()
+    }
+
+    fn describe(&mut self, plan: &Plan, tasks: &mut Tasks) {
+        let earlier = std::mem::take(&mut self.described);
+        for service in plan.wants.iter().map(|want| &want.service) {
+            let key = (service.id().clone(), service.last_config_change_at);
+            if !earlier.contains(&key) {
+                tasks.actual.set_needs(&key.0, key.1, task_spec::features(&service.spec));
+            }
+            self.described.insert(key);
+        }
+    }
+}
+
+/// The Accept of one offer; `None` if nothing can be launched on it.
+fn accept(
+    offer: &Offer,
+    launches: &[&planner::Launch],
+    desired: &Desired,
+    tasks: &mut Tasks,
+    agents: &Agents,
+    now: u64,
+) -> Option<Job> {
+    let (mut operations, mut instances, mut bytes, mut filter) = (Vec::new(), Vec::new(), 0, FILTER);
+    for launch in launches {
+        if bytes > ACCEPT_BYTES_MAX {
+            tasks.actual.forget(&launch.instance);
+            filter = Duration::ZERO;
+            continue;
+        }
+        let ids: Vec<planner::TaskId> = launch.tasks.iter().map(|task| task.id.clone()).collect();
+        // One invalid spec would make the leader refuse the whole call, with the launches of other services.
+        match operation(offer, launch, tasks, agents) {
+            Ok(operation) => {
+                bytes += operation.tasks().map(|(spec, _)| spec.plain_bytes()).sum::<u64>();
+                operations.push(operation);
+                instances.push(ids);
+            }
+            Err(message) => tasks.refuse(desired, &ids, offer.agent.0, &message, now),
+        }
+    }
+    if operations.is_empty() {
+        return None;
+    }
+    for ids in &instances {
+        if let Some(instance) = ids.first().and_then(|id| tasks.actual.instance(&id.instance)).cloned() {
+            tasks.announce(desired, &instance);
+        }
+    }
+    let part = Part { offers: vec![offer.id], operations };
+    Some(Job::Accept { part, agent: offer.agent.0, instances, filter })
+}
+
+fn operation(
+    offer: &Offer,
+    launch: &planner::Launch,
+    tasks: &Tasks,
+    agents: &Agents,
+) -> Result<Operation, String> {
+    let ports: Vec<u16> = launch.tasks.iter().flat_map(|task| &task.ports).copied().collect();
+    let specs = task_spec::build(&launch.service, &ports, agents.is_contained(offer.agent.0));
+    let specs = specs.map_err(|invalid| invalid.to_string())?;
+    let host = tasks.actual.agent(offer.agent.0).map_or(&offer.hostname, |agent| &agent.address);
+    let mut members = Vec::new();
+    for (index, (mut spec, placed)) in specs.into_iter().zip(&launch.tasks).enumerate() {
+        spec.resources = resources(offer, &placed.resources)?;
+        if launch.service.spec.is_bridge() && spec.container.hostname.is_empty() {
+            // With the node's name, the container could not resolve that name to the node.
+            spec.container.hostname = format!("{:012x}", launch.instance.uuid & 0xffff_ffff_ffff);
+        }
+        let image = &mut spec.container.image;
+        let has_tag = !image.is_empty() && !image.contains('@') && !image.contains(":/");
+        if let Some(digest) =
+            tasks.digest(&placed.id).filter(|_| has_tag && !always_pulls(&launch.service.spec, index))
+        {
+            *image += &format!("@sha256:{}", hex(digest));
+        }
+        let id = placed.id.to_string();
+        let segments: Vec<&str> = launch.service.id().segments().rev().collect();
+        let task = TaskLaunch {
+            task_id: TaskId::new(&id).map_err(|error| format!("invalid task id: {error}"))?,
+            name: placed.id.container.as_deref().into_iter().chain(segments).collect::<Vec<_>>().join("."),
+            env: task_spec::launch_env(&spec, &id, host),
+            array: None,
+        };
+        members.push(Member { spec: Arc::new(spec), task });
+    }
+    match (&launch.service.spec, members.pop()) {
+        (Spec::App(_), Some(Member { spec, task })) => {
+            Ok(Operation::Launch(Launch { spec, tasks: vec![task] }))
+        }
+        (_, last) => Ok(Operation::LaunchGroup(members.into_iter().chain(last).collect())),
+    }
+}
+
+fn always_pulls(spec: &Spec, container: usize) -> bool {
+    match spec {
+        Spec::App(app) => app.docker().is_some_and(|docker| docker.force_pull_image),
+        Spec::Pod(pod) => {
+            pod.containers[container].image.as_ref().is_some_and(|image| image.force_pull == Some(true))
+        }
+    }
+}
+
+/// The part of an offer that the planner has chosen.
+fn resources(offer: &Offer, chosen: &Pools) -> Result<Resources, String> {
+    let mut resources = Resources::new();
+    for (role, amounts) in chosen {
+        let mut attributions = offer.resources.entries().iter().map(|entry| &entry.attribution);
+        let reserved =
+            attributions.find(|attribution| attribution.role().is_some_and(|own| own.as_str() == role));
+        let ports = amounts.ports.iter().map(|&(first, last)| (u64::from(first), u64::from(last)));
+        let quantities = Quantities::scalars(amounts.milli_cpus, amounts.mem_bytes, amounts.disk_bytes, 0)
+            .with_ports(Ranges::new("ports", ports).map_err(|error| error.to_string())?);
+        let part = Resources::of(reserved.cloned().unwrap_or_else(Attribution::unreserved), quantities);
+        resources.add(&part).map_err(|error| error.to_string())?;
+    }
+    Ok(resources)
+}
+
+/// Makes the calls in rounds. A Kill must follow the Accept of its task, and a Revive the Decline whose filter it clears.
+pub(crate) async fn call(
+    handle: Handle,
+    info: FrameworkInfo,
+    mut jobs: mpsc::UnboundedReceiver<Job>,
+    outcomes: mpsc::UnboundedSender<Outcome>,
+) {
+    let mut roles = Roles { info, open: BTreeSet::new(), wanted: BTreeSet::new(), revive: BTreeSet::new() };
+    let (mut kills, mut round) = (JoinSet::new(), Vec::new());
+    loop {
+        // The timeout retries a change of roles that was refused.
+        if timeout(RETRY * 5, jobs.recv_many(&mut round, 1_024)).await == Ok(0) {
+            return;
+        }
+        let (mut answers, mut doomed) = (Vec::new(), Vec::new());
+        for job in round.drain(..) {
+            match job {
+                Job::Kill(task) => doomed.push(task),
+                Job::Roles { wanted, revive } => roles.want(&wanted, &revive),
+                job @ (Job::Accept { .. } | Job::Decline(_)) => answers.push(answer(&handle, job, &outcomes)),
+            }
+        }
+        join_all(answers).await;
+        while kills.try_join_next().is_some() {}
+        for task in doomed {
+            kills.spawn(kill(handle.clone(), task, outcomes.clone()));
+        }
+        if let Err(CallError::Refused(refused)) = roles.update(&handle).await {
+            warn!(%refused, "cannot request offers in the roles of the services; retrying");
+        }
+    }
+}
+
+async fn answer(handle: &Handle, job: Job, outcomes: &mpsc::UnboundedSender<Outcome>) {
+    match job {
+        Job::Accept { part, agent, instances, filter } => {
+            let result = handle.accept(vec![part], false, Some(filter)).await;
+            for (index, tasks) in instances.into_iter().enumerate() {
+                if let Some(outcome) = refusal(&result, index, tasks, agent) {
+                    drop(outcomes.send(outcome));
+                }
+            }
+        }
+        // An offer that cannot be declined is no longer held.
+        Job::Decline(offers) => drop(handle.decline(offers, Some(FILTER)).await),
+        Job::Kill(_) | Job::Roles { .. } => {}
+    }
+}
+
+/// What follows for the instance of one operation; `None` if it was launched, or the term is over.
+fn refusal(
+    result: &Result<Accepted, CallError>,
+    operation: usize,
+    tasks: Vec<planner::TaskId>,
+    agent: u64,
+) -> Option<Outcome> {
+    let (reason, message) = match result {
+        Ok(accepted) => {
+            let outcomes = accepted.parts.first()?.get(operation)?;
+            let refusals = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+            let cause = refusals.min_by_key(|refused| refused.reason == "GROUP")?;
+            (&cause.reason, &cause.message)
+        }
+        Err(CallError::Refused(refused)) => (&refused.reason, &refused.message),
+        Err(CallError::Ended(_) | CallError::Lost) => return None,
+    };
+    let instance: InstanceId = tasks.first()?.instance.clone();
+    debug!(%instance, reason, message, "launch refused");
+    Some(match reason.as_str() {
+        "INVALID_OFFER" | "AGENT_UNAVAILABLE" => Outcome::NotLaunched(instance),
+        _ => Outcome::Refused { tasks, agent, message: format!("the launch was refused: {message}") },
+    })
+}
+
+async fn kill(handle: Handle, task: planner::TaskId, outcomes: mpsc::UnboundedSender<Outcome>) {
+    let Ok(id) = TaskId::new(&task.to_string()) else { return };
+    if let Err(CallError::Refused(refused)) = handle.kill(&id, None).await {
+        debug!(%task, %refused, "kill refused");
+        sleep(RETRY).await;
+        drop(outcomes.send(Outcome::NotKilled(task.instance)));
+    }
+}
+
+/// The framework's roles, and which of them get offers.
+struct Roles {
+    info: FrameworkInfo,
+    /// Roles that are not suppressed.
+    open: BTreeSet<Role>,
+    wanted: BTreeSet<Role>,
+    revive: BTreeSet<Role>,
+}
+
+impl Roles {
+    fn want(&mut self, wanted: &BTreeSet<String>, revive: &BTreeSet<String>) {
+        self.wanted = wanted.iter().filter_map(|role| Role::new(role).ok()).collect();
+        self.revive.extend(revive.iter().filter_map(|role| Role::new(role).ok()));
+    }
+
+    async fn update(&mut self, handle: &Handle) -> Result<(), CallError> {
+        // To these calls an empty list means all roles.
+        let idle: Vec<Role> = self.open.difference(&self.wanted).cloned().collect();
+        if !idle.is_empty() {
+            handle.suppress(idle).await?;
+            self.open.retain(|role| self.wanted.contains(role));
+        }
+        let is_due = |role: &&Role| {
+            self.wanted.contains(role) && (self.revive.contains(role) || !self.open.contains(role))
+        };
+        let due: Vec<Role> = self.info.roles.iter().filter(is_due).cloned().collect();
+        if !due.is_empty() {
+            handle.revive(due.clone()).await?;
+            self.open.extend(due);
+        }
+        self.revive.clear();
+        let new: Vec<Role> =
+            self.wanted.iter().filter(|role| !self.info.roles.contains(role)).cloned().collect();
+        if !new.is_empty() {
+            let mut info = self.info.clone();
+            if info.roles.len() > IDLE_ROLES_MAX + self.wanted.len() {
+                info.roles.retain(|role| self.wanted.contains(role));
+            }
+            info.roles.extend(new.iter().cloned());
+            handle.update_framework(info.clone()).await?;
+            self.info = info;
+            self.open.extend(new);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proffer_client::{Refused, RefusedKind, RefusedTask};
+    use proffer_marathon::parse_app;
+    use proffer_planner::Request;
+    use proffer_types::{AgentId, CellTag, LaunchId};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_service_that_cannot_be_launched_fails_alone() {
+        let empty = Desired::default();
+        let mut edit = empty.edit(1);
+        for (id, bytes) in [("good", 1), ("large", 40_000)] {
+            let app = json!({"id": id, "cmd": "x", "env": {"A": "a".repeat(bytes), "B": "b".repeat(bytes)}});
+            edit.put(parse_app(&app, &PathId::root()).unwrap().0);
+        }
+        let desired = empty.submit(edit.finish().unwrap(), &Request::default()).unwrap().0;
+        let offer = Offer {
+            id: OfferId::default(),
+            agent: AgentId(4),
+            role: Role::new("services").unwrap(),
+            resources: Resources::parse("cpus:1;cpus(services):1;mem:1GiB;ports:[31000-31009]").unwrap(),
+            hostname: "n4".into(),
+            attributes: [].into(),
+            unavailability: None,
+        };
+        let (mut tasks, mut agents) = (Tasks::new(7, CellTag::default()), Agents::default());
+        agents.on_offer(&mut tasks.actual, &offer, Some([10, 0, 0, 4].into()));
+        let (sender, mut jobs) = mpsc::unbounded_channel();
+        let mut offers = Offers::new(sender);
+        offers.held.push(offer.clone());
+        offers.respond(&planner::plan(&desired, &tasks.actual, 2), &desired, &mut tasks, &agents, 2);
+
+        let Ok(Job::Accept { part, .. }) = jobs.try_recv() else { panic!("the offer is accepted") };
+        let launched: Vec<_> = part.operations.iter().flat_map(Operation::tasks).collect();
+        let [(spec, task)] = launched[..] else { panic!("one task: {launched:?}") };
+        assert_eq!((&*task.name, &*task.env["HOST"]), ("good", "10.0.0.4"));
+        assert!(offer.resources.contains(&spec.resources) && spec.resources.cpus_milli() == 1_000);
+        let failed: Vec<&str> = tasks.failures.iter().map(|it| it.task.instance.service.as_str()).collect();
+        assert_eq!((failed, tasks.actual.all_instances().count()), (vec!["/large"], 1));
+    }
+
+    #[test]
+    fn only_a_refusal_that_would_repeat_is_a_failure() {
+        let task: planner::TaskId = "a.instance-00000000-07d0-7000-8000-000000000001.b.1".parse().unwrap();
+        let outcome = |result| refusal(&result, 0, vec![task.clone()], 4);
+        let accepted = |tasks| Ok(Accepted { index: 1, parts: vec![vec![tasks]] });
+        let refused =
+            |reason: &str| Err(RefusedTask { reason: reason.into(), message: reason.to_lowercase() });
+        assert!(outcome(accepted(vec![Ok(LaunchId(1))])).is_none());
+        let group = outcome(accepted(vec![refused("GROUP"), refused("DENIED")]));
+        assert!(matches!(group, Some(Outcome::Refused { message, .. }) if message.ends_with("denied")));
+        let group = outcome(accepted(vec![refused("GROUP"), refused("AGENT_UNAVAILABLE")]));
+        assert!(matches!(group, Some(Outcome::NotLaunched(_))));
+        let (kind, reason, message) = (RefusedKind::Precondition, "INVALID_OFFER".into(), String::new());
+        assert!(matches!(
+            outcome(Err(Refused { kind, reason, message }.into())),
+            Some(Outcome::NotLaunched(_))
+        ));
+    }
+}

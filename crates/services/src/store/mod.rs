@@ -1,0 +1,338 @@
+//! The desired state in the masters' state store.
+//!
+//! | Key | Value |
+//! |---|---|
+//! | `format` | the number of this layout. Every write expects its revision, so a restored backup is noticed |
+//! | `state/service:a_b` | the current version of `/a/b`, and the list of its earlier ones |
+//! | `state/group:a` | the settings of the group `/a` |
+//! | `state/…` | the planner's records: deployments, backoff, configurations still in use |
+//! | `history/a_b/TIME` | an earlier version, read only on request |
+//! | `journal` | a committed change that is too large for one call, until all of it is applied |
+//!
+//! Except for `format`, each value is a [`record`].
+
+mod record;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proffer_client::{CallError, Expect, Handle, StateEntry, StateWrite};
+use proffer_marathon::{Options, PathId, Service, Tree};
+use proffer_planner::Desired;
+use proffer_types::limits::{STATE_BYTES_MAX, STATE_KEYS_MAX, STATE_PUT_BYTES_MAX, STATE_WRITES_MAX};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use record::{Usage, Write};
+
+const FORMAT_KEY: &str = "format";
+const FORMAT: &str = "1";
+const STATE: &str = "state/";
+const JOURNAL: &str = "journal";
+/// How many versions of a service are stored, with the current one.
+pub const VERSIONS_MAX: usize = 50;
+/// Above this, a service that changes gives up its oldest versions, so that history never fills the store.
+const HISTORY_BUDGET: Usage = Usage { keys: STATE_KEYS_MAX / 2, bytes: STATE_BYTES_MAX / 2 };
+
+/// Why the state could not be read or written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// Nothing has changed.
+    #[error("the state store refused the change: {0}")]
+    Refused(String),
+    /// What is stored is unknown, and must be loaded again.
+    #[error("{0}")]
+    Lost(String),
+    #[error("cannot read `{key}` from the state store: {why}")]
+    Unreadable { key: String, why: String },
+}
+
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Refused(refused) if refused.is_state_conflict() => {
+                Self::Lost("the stored state has changed, as after a restore from a backup".into())
+            }
+            CallError::Refused(refused) => Self::Refused(refused.to_string()),
+            other => Self::Lost(other.to_string()),
+        }
+    }
+}
+
+fn unreadable(key: &str, why: impl ToString) -> Error {
+    Error::Unreadable { key: key.to_owned(), why: why.to_string() }
+}
+
+/// The calls of the state store.
+pub(crate) trait Backend {
+    async fn put(&self, writes: Vec<StateWrite>) -> Result<u64, CallError>;
+    async fn get(&self, prefix: &str) -> Result<Vec<StateEntry>, CallError>;
+}
+
+impl Backend for Handle {
+    async fn put(&self, writes: Vec<StateWrite>) -> Result<u64, CallError> {
+        self.put_state(writes).await
+    }
+
+    async fn get(&self, prefix: &str) -> Result<Vec<StateEntry>, CallError> {
+        self.get_state(prefix).await
+    }
+}
+
+/// The time and the stored size of each earlier version, oldest first.
+type History = Vec<(u64, usize)>;
+
+#[derive(Serialize, Deserialize)]
+struct StoredService {
+    service: Service,
+    history: History,
+}
+
+/// What is known about the stored keys.
+#[derive(Debug)]
+pub(crate) struct Store {
+    /// The revision of `format`.
+    revision: Expect,
+    /// The size of each record under `state/`.
+    sizes: BTreeMap<String, usize>,
+    histories: BTreeMap<PathId, History>,
+    used: Usage,
+}
+
+/// The writes of a change, and their effect on a [`Store`].
+#[derive(Default)]
+struct Delta {
+    writes: Vec<Write>,
+    sizes: Vec<(String, usize)>,
+    histories: Vec<(PathId, History)>,
+    used: Usage,
+}
+
+impl Delta {
+    /// Replaces or deletes a record that has `old` bytes. Returns the new size.
+    fn write(&mut self, key: &str, old: usize, value: Option<&[u8]>) -> usize {
+        let new = record::write(&mut self.writes, key, old, value);
+        self.used = self.used.plus(Usage::of(key, new)).minus(Usage::of(key, old));
+        new
+    }
+}
+
+impl Store {
+    /// Reads the desired state, after it has completed any interrupted change.
+    pub(crate) async fn load(backend: &impl Backend, options: Options) -> Result<(Self, Desired), Error> {
+        let (sizes, histories, used) = Default::default();
+        let mut store = Self { revision: Expect::Absent, sizes, histories, used };
+        match backend.get(FORMAT_KEY).await?.into_iter().find(|entry| entry.key == FORMAT_KEY) {
+            None => store.put(backend, Vec::new()).await?,
+            Some(entry) if entry.value == FORMAT.as_bytes() => {
+                store.revision = Expect::Revision(entry.revision)
+            }
+            Some(entry) => {
+                let found = String::from_utf8_lossy(&entry.value);
+                let why =
+                    format!("it is {found}, and this version reads only {FORMAT}; upgrade proffer-services");
+                return Err(unreadable(FORMAT_KEY, why));
+            }
+        }
+        store.replay(backend).await?;
+
+        let (mut services, mut groups, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, stored) in record::join(backend.get(STATE).await?) {
+            let value = record::unpack(&stored).map_err(|error| unreadable(&key, error))?;
+            let name = &key[STATE.len()..];
+            if name.starts_with("service:") {
+                let StoredService { service, history } = decode(&key, &value)?;
+                for (time, bytes) in &history {
+                    store.used = store.used.plus(Usage::of(&history_key(service.id(), *time), *bytes));
+                }
+                store.histories.insert(service.id().clone(), history);
+                services.push(Arc::new(service));
+            } else if let Some(id) = name.strip_prefix("group:") {
+                groups.push((
+                    PathId::from_safe(id).map_err(|why| unreadable(&key, why))?,
+                    decode(&key, &value)?,
+                ));
+            } else {
+                others.push((name.to_owned(), value));
+            }
+            store.used = store.used.plus(Usage::of(&key, stored.len()));
+            store.sizes.insert(key, stored.len());
+        }
+        let desired = Desired::load(Tree::from_parts(services, groups), options, others);
+        Ok((store, desired.map_err(|why| unreadable(STATE, why))?))
+    }
+
+    /// The size of everything that is stored.
+    pub(crate) fn bytes(&self) -> usize {
+        self.used.bytes
+    }
+
+    /// Replaces the stored state `old` by `new`, atomically.
+    pub(crate) async fn commit(
+        &mut self,
+        backend: &impl Backend,
+        old: &Desired,
+        new: &Desired,
+    ) -> Result<(), Error> {
+        let Delta { writes, sizes, histories, used } = self.delta(old, new);
+        if call_length(&writes) == writes.len() {
+            self.put(backend, writes).await?;
+        } else {
+            self.journal(backend, writes, used).await?;
+        }
+        self.used = used;
+        for (key, bytes) in sizes {
+            _ = if bytes == 0 { self.sizes.remove(&key) } else { self.sizes.insert(key, bytes) };
+        }
+        for (id, history) in histories {
+            drop(if history.is_empty() {
+                self.histories.remove(&id)
+            } else {
+                self.histories.insert(id, history)
+            });
+        }
+        Ok(())
+    }
+
+    fn delta(&self, old: &Desired, new: &Desired) -> Delta {
+        let mut delta = Delta { used: self.used, ..Delta::default() };
+        let mut records = new.writes_since(old);
+        if !new.same_tree(old) {
+            let (old, new) = (old.tree(), new.tree());
+            for id in new.changed_since(old) {
+                let history = self.archive(&mut delta, &id, old.get(&id), new.get(&id));
+                let stored = |service: &Arc<Service>| {
+                    encode(&StoredService { service: Service::clone(service), history: history.clone() })
+                };
+                records.push((format!("service:{}", id.safe()), new.get(&id).map(stored)));
+                delta.histories.push((id, history));
+            }
+            let added = new.groups().keys().filter(|id| old.group(id).is_none());
+            for id in old.groups().keys().filter(|id| old.group(id) != new.group(id)).chain(added) {
+                records.push((format!("group:{}", id.safe()), new.group(id).map(encode)));
+            }
+        }
+        for (name, value) in records {
+            let key = format!("{STATE}{name}");
+            let bytes = delta.write(&key, self.sizes.get(&key).copied().unwrap_or(0), value.as_deref());
+            delta.sizes.push((key, bytes));
+        }
+        delta
+    }
+
+    /// Adds the replaced version of a service to its history, and deletes the versions that are no longer kept.
+    fn archive(
+        &self,
+        delta: &mut Delta,
+        id: &PathId,
+        old: Option<&Arc<Service>>,
+        new: Option<&Arc<Service>>,
+    ) -> History {
+        let mut history = self.histories.get(id).cloned().unwrap_or_default();
+        let replaced = old.filter(|old| {
+            let is_latest = history.last().is_none_or(|(time, _)| *time < old.version.0);
+            is_latest && new.is_some_and(|new| new.version != old.version)
+        });
+        let kept = if new.is_some() { VERSIONS_MAX - 1 - usize::from(replaced.is_some()) } else { 0 };
+        while !history.is_empty() && (history.len() > kept || delta.used.exceeds(HISTORY_BUDGET)) {
+            let (time, bytes) = history.remove(0);
+            delta.write(&history_key(id, time), bytes, None);
+        }
+        if let Some(old) = replaced {
+            let value = encode::<Service>(old);
+            history.push((old.version.0, delta.write(&history_key(id, old.version.0), 0, Some(&value))));
+        }
+        history
+    }
+
+    /// Commits a change that takes several calls: stores it as one record, and then applies it.
+    async fn journal(
+        &mut self,
+        backend: &impl Backend,
+        mut writes: Vec<Write>,
+        after: Usage,
+    ) -> Result<(), Error> {
+        // Deletions first, so that the store never holds more than before or after the change.
+        writes.sort_by_key(|(_, value)| value.is_some());
+        let mut parts = Vec::new();
+        let journal =
+            Usage::of(JOURNAL, record::write(&mut parts, JOURNAL, 0, Some(&record::serialize(&writes))));
+        // Once the journal is committed, the store must not refuse any of its writes.
+        if after.plus(journal).exceeds(Usage { keys: STATE_KEYS_MAX - 1, bytes: STATE_BYTES_MAX - (1 << 20) })
+        {
+            return Err(Error::Refused("it is full; remove services, or change fewer at once".into()));
+        }
+        let removals: Vec<Write> = parts.iter().map(|(key, _)| (key.clone(), None)).collect();
+        // The record exists once its first part does.
+        parts.reverse();
+        let lost = |error: Error| Error::Lost(error.to_string());
+        match self.put_all(backend, parts).await {
+            Ok(()) => self.put_all(backend, writes).await.map_err(lost)?,
+            Err(refusal @ Error::Refused(_)) => {
+                self.put(backend, removals).await.map_err(lost)?;
+                return Err(refusal);
+            }
+            Err(error) => return Err(error),
+        }
+        self.put(backend, removals).await.map_err(lost)
+    }
+
+    /// Applies a journal that was committed, and deletes one that was not.
+    async fn replay(&mut self, backend: &impl Backend) -> Result<(), Error> {
+        let parts = backend.get(JOURNAL).await?;
+        let removals: Vec<Write> = parts.iter().map(|part| (part.key.clone(), None)).collect();
+        if let Some((_, stored)) = record::join(parts).pop() {
+            let bytes = record::unpack(&stored).map_err(|error| unreadable(JOURNAL, error))?;
+            let writes = record::deserialize(&bytes).ok_or_else(|| unreadable(JOURNAL, "it is truncated"))?;
+            self.put_all(backend, writes).await?;
+        }
+        self.put_all(backend, removals).await
+    }
+
+    async fn put_all(&mut self, backend: &impl Backend, mut writes: Vec<Write>) -> Result<(), Error> {
+        while !writes.is_empty() {
+            let rest = writes.split_off(call_length(&writes));
+            self.put(backend, std::mem::replace(&mut writes, rest)).await?;
+        }
+        Ok(())
+    }
+
+    async fn put(&mut self, backend: &impl Backend, writes: Vec<Write>) -> Result<(), Error> {
+        let mut call = vec![StateWrite::put(FORMAT_KEY, FORMAT, self.revision)];
+        call.extend(writes.into_iter().map(|(key, value)| StateWrite { key, value, expect: Expect::Any }));
+        self.revision = Expect::Revision(backend.put(call).await?);
+        Ok(())
+    }
+}
+
+/// The earlier versions of a service, oldest first.
+pub(crate) async fn history(backend: &impl Backend, id: &PathId) -> Result<Vec<Arc<Service>>, Error> {
+    let read = |(key, stored): (String, Vec<u8>)| {
+        decode(&key, &record::unpack(&stored).map_err(|error| unreadable(&key, error))?).map(Arc::new)
+    };
+    record::join(backend.get(&format!("history/{}/", id.safe())).await?).into_iter().map(read).collect()
+}
+
+fn history_key(id: &PathId, time: u64) -> String {
+    format!("history/{}/{time:015}", id.safe())
+}
+
+/// How many of the writes fit in one call, beside `format`.
+fn call_length(writes: &[Write]) -> usize {
+    let mut bytes = 0;
+    let fits = |(key, value): &&Write| {
+        bytes += key.len() + value.as_ref().map_or(0, Vec::len);
+        bytes < STATE_PUT_BYTES_MAX / 2
+    };
+    writes.iter().take(STATE_WRITES_MAX - 1).take_while(fits).count()
+}
+
+fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    serde_json::to_vec(value).expect("all keys are strings")
+}
+
+fn decode<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(value).map_err(|error| unreadable(key, error))
+}

@@ -1,0 +1,152 @@
+//! The task of an app.
+
+use proffer_marathon::{self as marathon, App, ContainerType, Docker, HealthProtocol, Invalid, Mode};
+use proffer_types::container::{Check, HealthCheck, Probe, Rlimit, RlimitValue, Volume, VolumeSource};
+use proffer_types::{Ranges, TaskSpec};
+
+use super::{
+    Context, argv, burst, check, download, http, linux, ms, set, set_named, set_resources, shell, tcp,
+};
+
+pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid> {
+    let list = if context.bridge { "/container/portMappings" } else { "/portDefinitions" };
+    let amounts = marathon::Resources::new(app.cpus, app.mem, app.disk);
+    let mut task = context.task(0, amounts, &app.labels, |index| format!("{list}({index})"))?;
+    task.argv = app.cmd.as_deref().map_or_else(|| app.args.clone(), shell);
+    task.user = app.user.clone().unwrap_or_default();
+    task.burst = burst(app.resource_limits);
+    task.kill_grace_ms = app.task_kill_grace_period_seconds.map_or(task.kill_grace_ms, ms);
+    task.container.terminal = app.tty == Some(true);
+    task.container.downloads = app.fetch.iter().map(download).collect();
+    linux(&mut task.container, app.container.as_ref().and_then(|container| container.linux_info.as_ref()));
+    for volume in app.volumes() {
+        if let Some(secret) = &volume.secret {
+            task.container.secrets.push(context.secret_file(secret, &volume.container_path)?);
+        } else if let Some(host) = &volume.host_path {
+            let (path, source) = (volume.container_path.clone(), VolumeSource::Host(host.clone()));
+            task.container.volumes.push(Volume { path, source, writable: volume.mode == Some(Mode::Rw) });
+        }
+    }
+
+    set_resources(&mut task, "MARATHON_APP", [app.cpus, app.mem, app.disk]);
+    port_variables(context, &mut task);
+    let is_docker = app.container.as_ref().is_some_and(|container| container.kind == ContainerType::Docker);
+    if let Some(docker) = app.docker() {
+        context.image(&mut task.container, &docker.image, docker.pull_config.as_ref())?;
+        task.container.no_entrypoint = app.cmd.is_some();
+        task.container.no_init = is_docker;
+        set(&mut task, "MARATHON_APP_DOCKER_IMAGE", &docker.image);
+        parameters(&mut task, docker)?;
+    }
+    context.environment(&mut task, 0, &app.env)?;
+    super::expose_sandbox(&mut task, !is_docker);
+    checks(context, &mut task, app)?;
+    Ok(task)
+}
+
+fn port_variables(context: &Context<'_>, task: &mut TaskSpec) {
+    let Some(first) = context.ports.first() else { return };
+    set(task, "PORT", first.host);
+    set(
+        task,
+        "PORTS",
+        context.ports.iter().map(|bound| bound.host.to_string()).collect::<Vec<_>>().join(","),
+    );
+    for bound in &context.ports {
+        let requested = if context.bridge { bound.port.container_port } else { bound.port.service_port };
+        set(task, &format!("PORT_{}", if requested > 0 { requested } else { bound.host }), bound.host);
+        if let Some(name) = bound.port.name {
+            set_named(task, "PORT", name, bound.host);
+        }
+    }
+}
+
+/// Applies the flags of `docker run`.
+fn parameters(task: &mut TaskSpec, docker: &Docker) -> Result<(), Invalid> {
+    let invalid = |why: String| Invalid::rule("/container/docker/parameters", why);
+    let options = docker.options();
+    task.env.extend(options.env);
+    task.labels.extend(options.labels);
+    if let Some(user) = options.user {
+        task.user = user;
+    }
+    task.pids_max = options.pids_limit.unwrap_or(0).into();
+    let memory = task.resources.memory_bytes();
+    let container = &mut task.container;
+    container.hostname = options.hostname.unwrap_or_default();
+    container.working_directory = options.workdir.unwrap_or_default();
+    container.shm_bytes = options.shm_bytes.unwrap_or(container.shm_bytes);
+    container.stop_signal = u8::try_from(options.stop_signal.unwrap_or(0))
+        .map_err(|_| invalid("stop-signal: no such signal".into()))?;
+    for limit in options.ulimits {
+        let kind = Rlimit::ALL.iter().find(|kind| kind.name() == limit.name);
+        let kind = kind.ok_or_else(|| invalid(format!("ulimit: {} is not supported", limit.name)))?;
+        container.rlimits.insert(*kind, RlimitValue { soft: limit.soft, hard: Some(limit.hard) });
+    }
+    if let Some(text) = options.cpuset {
+        container.cpuset =
+            cpuset(&text).ok_or_else(|| invalid("cpuset-cpus: expected CPUs as in 0-3,6".into()))?;
+    }
+    for (path, bytes) in options.tmpfs {
+        let source = VolumeSource::Memory(bytes.unwrap_or(memory));
+        container.volumes.push(Volume { path, source, writable: true });
+    }
+    Ok(())
+}
+
+fn cpuset(text: &str) -> Option<Ranges> {
+    let range = |part: &str| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        Some((first.trim().parse::<u64>().ok()?, last.trim().parse::<u64>().ok()?))
+    };
+    Ranges::new("cpuset", text.split(',').map(range).collect::<Option<Vec<_>>>()?).ok()
+}
+
+fn checks(context: &Context<'_>, task: &mut TaskSpec, app: &App) -> Result<(), Invalid> {
+    let port = |number: Option<u16>, index: Option<u16>, path: &str| {
+        let indexed = || context.ports.get(usize::from(index.unwrap_or(0))).map(|bound| bound.inside);
+        number.or_else(indexed).ok_or_else(|| Invalid::rule(format!("{path}/portIndex"), "no such port"))
+    };
+    for (index, health) in app.health_checks.iter().enumerate() {
+        let port = || port(health.port, health.port_index, &format!("/healthChecks({index})"));
+        let probe = match (health.protocol, health.protocol.scheme()) {
+            (HealthProtocol::Command, _) => {
+                Probe::Command(shell(health.command.as_ref().map_or("", |command| &command.value)))
+            }
+            (_, None) => tcp(port()?),
+            (_, scheme) => http(scheme, port()?, health.path.as_deref()),
+        };
+        let health = HealthCheck {
+            check: check(probe, [health.delay_seconds, health.interval_seconds, health.timeout_seconds]),
+            grace_ms: ms(health.grace_period_seconds),
+            failures: health.max_consecutive_failures,
+        };
+        if index == 0 {
+            task.health = Some(health);
+        } else {
+            task.more_health.push(health);
+        }
+    }
+    if let Some(report) = &app.check {
+        let probe = match (&report.http, &report.tcp, &report.exec) {
+            (Some(to), ..) => {
+                http(to.scheme, port(to.port, to.port_index, "/check/http")?, to.path.as_deref())
+            }
+            (_, Some(to), _) => tcp(port(to.port, to.port_index, "/check/tcp")?),
+            (.., Some(exec)) => Probe::Command(argv(&exec.command)),
+            _ => return Err(Invalid::rule("/check", "expected one of http, tcp and exec")),
+        };
+        let times = [report.delay_seconds, report.interval_seconds, report.timeout_seconds];
+        task.report_checks.push(check(probe, times));
+    }
+    task.readiness = app.readiness_checks.first().map(|ready| readiness(context, ready)).transpose()?;
+    Ok(())
+}
+
+fn readiness(context: &Context<'_>, ready: &marathon::ReadinessCheck) -> Result<Check, Invalid> {
+    let bound = context.ports.iter().find(|bound| bound.port.name == Some(ready.port_name.as_str()));
+    let bound = bound.ok_or_else(|| Invalid::rule("/readinessChecks(0)/portName", "no such port"))?;
+    let of = Box::new(http(Some(ready.protocol), bound.inside, Some(&ready.path)));
+    let probe = Probe::Codes { of, good: ready.http_status_codes_for_ready.clone() };
+    Ok(check(probe, [0, ready.interval_seconds, ready.timeout_seconds]))
+}

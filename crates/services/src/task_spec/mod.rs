@@ -1,0 +1,401 @@
+//! Translates the definition of a service into the task specs of one instance. No I/O.
+
+mod app;
+mod pod;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proffer_marathon::{
+    self as marathon, Artifact, Command, Env, EnvValue, Invalid, Labels, Limit, LinuxInfo, PathId, Port,
+    PullConfig, ResourceLimits, Scheme, Secrets, Service, Spec, Version,
+};
+use proffer_types::container::{
+    Burst, Check, Container, ContainerPort, Download, Network, Probe, ProbePort, PullSecret, Rlimit,
+    RlimitValue, SecretFile, SecretVariable, Volume, VolumeSource,
+};
+use proffer_types::discovery::{self, NamedPort, Vip};
+use proffer_types::{
+    Action, Caller, Denied, Object, Quantities, Ranges, Rights, Role, TaskSpec, authorise, features, names,
+};
+use proffer_wire::from_proto::check_spec;
+
+/// Where a container sees its sandbox.
+const SANDBOX: &str = "/mnt/proffer/sandbox";
+/// Where Mesos put the sandbox of a container with an image. Many definitions spell it out.
+const MESOS_SANDBOX: &str = "/mnt/mesos/sandbox";
+/// Servers in images expect more open files than 1,024. This is the kernel's default hard limit, so no agent refuses it.
+const IMAGE_OPEN_FILES: u64 = 4_096;
+/// Marathon leaves longer labels out of the environment.
+const LABEL_BYTES_MAX: usize = 512;
+const ARCHIVES: [&str; 10] =
+    [".tar", ".tgz", ".tbz2", ".txz", ".zip", ".tar.gz", ".tar.bz2", ".tar.xz", ".tar.zst", ".tzst"];
+
+/// The permissions that launching a service takes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Needs {
+    /// The roles that its tasks may be launched in.
+    pub roles: Vec<Role>,
+    /// The node's Unix users that it runs as. `None` stands for a container in a user namespace.
+    pub users: BTreeSet<Option<String>>,
+    /// The role and name of each secret.
+    pub secrets: BTreeSet<(Role, String)>,
+}
+
+impl Needs {
+    /// Checks that the caller could launch the same tasks with `proffer run`.
+    ///
+    /// # Errors
+    /// The first permission that the caller lacks.
+    pub fn authorise(&self, caller: &Caller, rights: &Rights) -> Result<(), Denied> {
+        for role in &self.roles {
+            for user in &self.users {
+                let object = Object::Role { role, own: true, user: user.as_deref() };
+                authorise(caller, rights, Action::Launch, object)?;
+            }
+        }
+        for (role, _) in &self.secrets {
+            authorise(caller, rights, Action::UseSecret, Object::Role { role, own: true, user: None })?;
+        }
+        Ok(())
+    }
+}
+
+/// Validates the tasks of a definition as the masters would, and lists the permissions that they take.
+///
+/// # Errors
+/// The definition cannot be launched.
+pub fn needs(spec: &Spec) -> Result<Needs, Invalid> {
+    let mut needs = Needs { roles: roles(spec)?, ..Needs::default() };
+    for task in sample(spec)? {
+        let user = if task.user.is_empty() { "nobody" } else { task.user.as_str() };
+        needs.users.insert(task.container.image.is_empty().then(|| user.to_owned()));
+        needs.secrets.extend(task.container.all_secrets().map(|(role, name)| (role.clone(), name.into())));
+    }
+    Ok(needs)
+}
+
+/// The features that an agent must have to run the definition.
+pub(crate) fn features(spec: &Spec) -> Vec<String> {
+    let tasks = sample(spec).unwrap_or_default();
+    let group = spec.as_pod().map(|_| features::TASK_GROUP);
+    let all: BTreeSet<&str> = tasks.iter().flat_map(TaskSpec::implied_needs).chain(group).collect();
+    all.into_iter().map(str::to_owned).collect()
+}
+
+/// One validated spec for each container. `ports` are the instance's host ports, in the order of [`Spec::ports`].
+pub(crate) fn build(service: &Service, ports: &[u16], contained: bool) -> Result<Vec<TaskSpec>, Invalid> {
+    instance(&service.spec, service.last_config_change_at, ports, contained)
+}
+
+fn roles(spec: &Spec) -> Result<Vec<Role>, Invalid> {
+    let own = Role::new(spec.role()).map_err(|error| Invalid::rule("/role", error.to_string()))?;
+    let public = Some(Role::public()).filter(|public| *public != own && spec.accepts(public.as_str()));
+    Ok([own].into_iter().chain(public).collect())
+}
+
+/// The tasks of an instance with arbitrary host ports.
+fn sample(spec: &Spec) -> Result<Vec<TaskSpec>, Invalid> {
+    let ports = spec.ports();
+    let named: BTreeSet<u16> = ports.iter().flat_map(|port| [port.host_port, port.container_port]).collect();
+    let mut free = (31_000..=u16::MAX).filter(|number| !named.contains(number));
+    let number = |port: &Port<'_>| if port.host_port > 0 { port.host_port } else { free.next().unwrap_or(0) };
+    instance(spec, Version(0), &ports.iter().map(number).collect::<Vec<_>>(), true)
+}
+
+fn instance(spec: &Spec, config: Version, hosts: &[u16], contained: bool) -> Result<Vec<TaskSpec>, Invalid> {
+    let bridge = spec.is_bridge();
+    let bound = spec.ports().into_iter().zip(hosts).map(|(port, &host)| {
+        let inside = if bridge && port.container_port > 0 { port.container_port } else { host };
+        Bound { port, host, inside }
+    });
+    let context = Context {
+        id: spec.id(),
+        role: roles(spec)?.swap_remove(0),
+        secrets: spec.secrets(),
+        config,
+        bridge,
+        contained,
+        ports: bound.collect(),
+    };
+    match spec {
+        Spec::App(app) => Ok(vec![validated(app::task(&context, app)?)?]),
+        Spec::Pod(pod) => pod::tasks(&context, pod),
+    }
+}
+
+fn validated(task: TaskSpec) -> Result<TaskSpec, Invalid> {
+    match check_spec(&task) {
+        Ok(()) => Ok(task),
+        Err(malformed) => Err(Invalid::rule("/", format!("the cluster cannot run this task: {malformed}"))),
+    }
+}
+
+/// A port of the definition with the numbers that this instance has.
+struct Bound<'a> {
+    port: Port<'a>,
+    host: u16,
+    /// The number that the task listens on.
+    inside: u16,
+}
+
+/// What all containers of an instance share.
+struct Context<'a> {
+    id: &'a PathId,
+    role: Role,
+    secrets: &'a Secrets,
+    config: Version,
+    bridge: bool,
+    /// Whether the agent's isolation mounts the sandbox at [`SANDBOX`].
+    contained: bool,
+    ports: Vec<Bound<'a>>,
+}
+
+impl Context<'_> {
+    fn ports_of(&self, container: usize) -> impl Iterator<Item = &Bound<'_>> {
+        self.ports.iter().filter(move |bound| bound.port.container == container)
+    }
+
+    /// A spec with a container's resources, ports and DNS names, and the variables that every task has.
+    fn task(
+        &self,
+        container: usize,
+        amounts: marathon::Resources,
+        labels: &Labels,
+        port_path: impl Fn(usize) -> String,
+    ) -> Result<TaskSpec, Invalid> {
+        let mut task = TaskSpec::default();
+        let numbers = self.ports_of(container).map(|bound| (u64::from(bound.host), u64::from(bound.host)));
+        let held = Ranges::new("ports", numbers).map_err(|error| Invalid::rule("/", error.to_string()))?;
+        task.resources = Quantities::scalars(amounts.milli_cpus, amounts.mem_bytes, amounts.disk_bytes, 0)
+            .with_ports(held)
+            .into();
+        task.discovery.names = discovery::names_of_path(self.id.as_str());
+        if self.bridge {
+            task.container.network = Network::Bridge;
+        }
+        for (index, bound) in self.ports_of(container).enumerate() {
+            task.discovery
+                .ports
+                .push(named_port(&bound.port).map_err(|error| error.under(&port_path(index)))?);
+            if self.bridge {
+                let protocol = bound.port.protocol;
+                task.container.ports.push(ContainerPort { port: bound.inside, udp: !protocol.tcp() });
+                if protocol.tcp() && protocol.udp() {
+                    task.container.dual_ports.insert(index as u32);
+                }
+            }
+        }
+        let short = |(key, value): &(&String, &String)| key.len().max(value.len()) < LABEL_BYTES_MAX;
+        let mut keys = Vec::new();
+        for (key, value) in labels.iter().filter(short).filter(|(_, value)| !value.contains('\0')) {
+            keys.push(variable_name(key));
+            task.env.insert(format!("MARATHON_APP_LABEL_{}", variable_name(key)), value.clone());
+        }
+        set(&mut task, "MARATHON_APP_LABELS", keys.join(" "));
+        set(&mut task, "MARATHON_APP_ID", self.id);
+        set(&mut task, "MARATHON_APP_VERSION", self.config);
+        // Without a mount namespace the sandbox has no fixed path, but it is the working directory.
+        set(&mut task, "MESOS_SANDBOX", if self.contained { SANDBOX } else { "." });
+        Ok(task)
+    }
+
+    /// Applies the definition's own variables over the generated ones. `PORT0`, `PORT1`… come last, because they
+    /// tell the cluster the order of the ports.
+    fn environment(&self, task: &mut TaskSpec, container: usize, env: &Env) -> Result<(), Invalid> {
+        for (variable, value) in env {
+            match value {
+                EnvValue::Text(text) => set(task, variable, text),
+                EnvValue::Secret { secret } => {
+                    let (role, name) = self.secret(secret)?;
+                    task.env.remove(variable);
+                    task.container.secret_env.push(SecretVariable { role, name, variable: variable.clone() });
+                }
+            }
+        }
+        for (index, bound) in self.ports_of(container).enumerate() {
+            set(task, &format!("PORT{index}"), bound.host);
+        }
+        Ok(())
+    }
+
+    /// Resolves a key of `secrets`. Its source is a secret of the service's role, or `ROLE/NAME`.
+    fn secret(&self, key: &str) -> Result<(Role, String), Invalid> {
+        let invalid = |why: String| Invalid::rule(format!("/secrets/{key}/source"), why);
+        let secret = self.secrets.get(key).ok_or_else(|| invalid("the secret is not declared".into()))?;
+        let source = secret.source.trim_start_matches('/');
+        let wrong =
+            |error| invalid(format!("expected NAME or ROLE/NAME as in `proffer secret list`: {error}"));
+        let (role, name) = match source.rsplit_once('/') {
+            Some((role, name)) => (Role::new(role).map_err(wrong)?, name),
+            None => (self.role.clone(), source),
+        };
+        names::check_name(name).map_err(wrong)?;
+        Ok((role, name.to_owned()))
+    }
+
+    fn secret_file(&self, key: &str, path: &str) -> Result<SecretFile, Invalid> {
+        let (role, name) = self.secret(key)?;
+        // A bare name would mean /run/secrets, and Marathon means the sandbox.
+        let file = if path.contains('/') { path.to_owned() } else { format!("./{path}") };
+        Ok(SecretFile { role, name, file })
+    }
+
+    fn image(
+        &self,
+        container: &mut Container,
+        image: &str,
+        pull: Option<&PullConfig>,
+    ) -> Result<(), Invalid> {
+        image.clone_into(&mut container.image);
+        container.rlimits.insert(Rlimit::Nofile, RlimitValue { soft: IMAGE_OPEN_FILES, hard: None });
+        if let Some(pull) = pull {
+            let (role, name) = self.secret(&pull.secret)?;
+            container.pull_secret = Some(PullSecret { role, name });
+        }
+        Ok(())
+    }
+}
+
+fn set(task: &mut TaskSpec, variable: &str, value: impl ToString) {
+    task.env.insert(variable.to_owned(), value.to_string());
+}
+
+/// Sets `PREFIX_NAME` as Marathon spells it, and as a shell can read it if the name has a dash.
+fn set_named(task: &mut TaskSpec, prefix: &str, name: &str, port: u16) {
+    set(task, &format!("{prefix}_{}", name.to_uppercase()), port);
+    task.env.entry(format!("{prefix}_{}", variable_name(name))).or_insert_with(|| port.to_string());
+}
+
+fn set_resources(task: &mut TaskSpec, prefix: &str, [cpus, mem, disk]: [marathon::Decimal; 3]) {
+    for (name, amount) in [("CPUS", cpus), ("MEM", mem), ("DISK", disk)] {
+        // Marathon prints doubles, so that 128 is `128.0`.
+        set(task, &format!("{prefix}_RESOURCE_{name}"), format!("{:?}", amount.to_f64()));
+    }
+    set(task, &format!("{prefix}_RESOURCE_GPUS"), 0);
+}
+
+fn variable_name(text: &str) -> String {
+    text.chars().map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' }).collect()
+}
+
+fn named_port(port: &Port<'_>) -> Result<NamedPort, Invalid> {
+    let is_vip = |key: &str| key.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("vip"));
+    let mut vips = Vec::new();
+    for (key, value) in port.labels.iter().filter(|(key, _)| is_vip(key)) {
+        let invalid = |why| Invalid::rule(format!("/labels/{key}"), why);
+        if !port.protocol.tcp() {
+            return Err(invalid("a VIP needs a TCP port; remove the label".to_owned()));
+        }
+        vips.push(Vip::parse(value).map_err(invalid)?);
+    }
+    let protocol = match port.protocol {
+        marathon::Protocol::Tcp => discovery::Protocol::Tcp,
+        marathon::Protocol::Udp => discovery::Protocol::Udp,
+        marathon::Protocol::Both => discovery::Protocol::Both,
+    };
+    Ok(NamedPort { name: discovery::label(port.name.unwrap_or_default()), protocol, vips })
+}
+
+fn shell(line: &str) -> Vec<String> {
+    ["/bin/sh", "-c", line].map(str::to_owned).into()
+}
+
+fn argv(command: &Command) -> Vec<String> {
+    match command {
+        Command::Shell(line) => shell(line),
+        Command::Argv(argv) => argv.clone(),
+    }
+}
+
+fn http(scheme: Option<Scheme>, port: u16, path: Option<&str>) -> Probe {
+    let (port, path) = (ProbePort::Number(port), path.unwrap_or_default());
+    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
+    match scheme.unwrap_or_default() {
+        Scheme::Http => Probe::Http { port, path },
+        Scheme::Https => Probe::Https { port, path },
+    }
+}
+
+fn tcp(port: u16) -> Probe {
+    Probe::Tcp { port: ProbePort::Number(port) }
+}
+
+/// The times are the delay, the interval and the timeout, in seconds.
+fn check(probe: Probe, [delay, interval, timeout]: [u32; 3]) -> Check {
+    let period = |seconds| ms(seconds).max(proffer_types::limits::CHECK_PERIOD_MIN_MS);
+    Check { probe, delay_ms: ms(delay), interval_ms: period(interval), timeout_ms: period(timeout) }
+}
+
+fn ms(seconds: u32) -> u64 {
+    u64::from(seconds) * 1_000
+}
+
+fn burst(limits: Option<ResourceLimits>) -> Burst {
+    let amount = |limit, unit: fn(marathon::Decimal) -> u64| match limit {
+        Limit::Unlimited => 0,
+        Limit::Amount(amount) => unit(amount),
+    };
+    let limits = limits.unwrap_or_default();
+    Burst {
+        cpus_milli: limits.cpus.map(|limit| amount(limit, |cpus| cpus.to_milli())),
+        memory_bytes: limits.mem.map(|limit| amount(limit, |mem| mem.mib_to_bytes())),
+    }
+}
+
+fn download(artifact: &Artifact) -> Download {
+    let name = artifact.uri.split(['?', '#']).next().unwrap_or_default();
+    let path = artifact.dest_path.as_deref().unwrap_or_default();
+    let is_archive = |name: &str| ARCHIVES.iter().any(|suffix| name.ends_with(suffix));
+    let unpack = artifact.extract && !artifact.executable && (is_archive(name) || is_archive(path));
+    Download {
+        url: artifact.uri.clone(),
+        sha256: None,
+        // Mesos stores an archive at `destPath`, and extracts it in the sandbox.
+        path: if unpack { String::new() } else { path.to_owned() },
+        unpack,
+        executable: artifact.executable,
+    }
+}
+
+fn linux(container: &mut Container, info: Option<&LinuxInfo>) {
+    let Some(info) = info else { return };
+    if let Some(profile) = info.seccomp.as_ref().and_then(|seccomp| seccomp.profile_name.as_ref()) {
+        container.seccomp.profile.clone_from(profile);
+    }
+    if let Some(mib) = info.ipc_info.and_then(|ipc| ipc.shm_size) {
+        container.shm_bytes = u64::from(mib) << 20;
+    }
+}
+
+/// Lets a task with an image find its sandbox where Mesos had it. With `starts_there`, its command also starts in the
+/// sandbox if it has files there, as under the Mesos containerizer.
+fn expose_sandbox(task: &mut TaskSpec, starts_there: bool) {
+    let container = &mut task.container;
+    if container.image.is_empty() {
+        return;
+    }
+    let mounts = container.volumes.iter().map(|volume| &volume.path);
+    let shared = container.group_volumes.iter().map(|volume| &volume.path);
+    let paths: Vec<&String> = mounts.chain(shared).chain(container.secrets.iter().map(|s| &s.file)).collect();
+    let has_files = !container.downloads.is_empty() || paths.iter().any(|path| !path.starts_with('/'));
+    let is_taken = paths.iter().any(|path| path.starts_with(MESOS_SANDBOX));
+    let is_named = task.argv.iter().chain(task.env.values()).any(|text| text.contains(MESOS_SANDBOX));
+    if has_files && starts_there && !task.argv.is_empty() && container.working_directory.is_empty() {
+        container.working_directory = ".".into();
+    }
+    if (is_named || !container.downloads.is_empty()) && !is_taken {
+        let source = VolumeSource::Host(".".into());
+        container.volumes.push(Volume { path: MESOS_SANDBOX.into(), source, writable: true });
+    }
+}
+
+/// The variables that differ between the tasks of one spec. The definition's own take precedence.
+pub(crate) fn launch_env(task: &TaskSpec, task_id: &str, host: &str) -> BTreeMap<String, String> {
+    let is_set = |name: &str| {
+        task.env.contains_key(name) || task.container.secret_env.iter().any(|secret| secret.variable == name)
+    };
+    let unset = [("HOST", host), ("MESOS_TASK_ID", task_id)].into_iter().filter(|(name, _)| !is_set(name));
+    unset.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}

@@ -1,0 +1,172 @@
+use proffer_marathon::{parse_app, parse_pod};
+use proffer_types::access::Grant;
+use proffer_types::container::HealthCheck;
+use proffer_types::{CallerKind, Resources};
+use serde_json::{Value, json};
+
+use super::*;
+
+fn spec(mut value: Value) -> Spec {
+    (value["id"], value["role"]) = (json!("/shop/web"), json!("shop"));
+    match value.get("containers") {
+        Some(_) => parse_pod(&value, &PathId::root()).unwrap().0.into(),
+        None => parse_app(&value, &PathId::root()).unwrap().0.into(),
+    }
+}
+
+fn tasks(value: Value, ports: &[u16]) -> Vec<TaskSpec> {
+    build(&Service::new(spec(value), Version(1_000)), ports, true).unwrap()
+}
+
+#[track_caller]
+fn assert_env(task: &TaskSpec, expected: &[(&str, &str)]) {
+    for (name, value) in expected {
+        assert_eq!(task.env.get(*name).map(String::as_str), Some(*value), "{name}");
+    }
+}
+
+fn role(name: &str) -> Role {
+    Role::new(name).unwrap()
+}
+
+#[test]
+fn a_command_gets_marathons_variables_and_its_ports_in_order() {
+    let app = json!({
+        "cmd": "serve", "cpus": 0.1, "mem": 32.5, "requirePorts": true,
+        "portDefinitions": [{"port": 8443, "name": "http-api"}, {"port": 8080, "labels": {"VIP_0": "/shop/web:80"}}],
+        "labels": {"a.b": "c"}, "env": {"PORT": "mine", "PORT0": "8080", "HOST": "mine"},
+    });
+    let task = &tasks(app, &[8443, 8080])[0];
+    assert_eq!(task.argv, ["/bin/sh", "-c", "serve"]);
+    assert_eq!(task.resources, Resources::parse("cpus:0.1;mem:33280KiB;ports:[8080,8443]").unwrap());
+    assert_eq!(proffer_types::ports::in_order(&task.resources, &BTreeMap::new(), task), [8443, 8080]);
+    assert_env(task, &[("PORT", "mine"), ("PORTS", "8443,8080"), ("PORT_8080", "8080")]);
+    assert_env(task, &[("PORT_HTTP-API", "8443"), ("PORT_HTTP_API", "8443")]);
+    assert_env(
+        task,
+        &[("MARATHON_APP_ID", "/shop/web"), ("MARATHON_APP_VERSION", "1970-01-01T00:00:01.000Z")],
+    );
+    assert_env(task, &[("MARATHON_APP_LABELS", "A_B"), ("MARATHON_APP_LABEL_A_B", "c")]);
+    assert_env(task, &[("MARATHON_APP_RESOURCE_MEM", "32.5"), ("MARATHON_APP_RESOURCE_DISK", "0.0")]);
+    assert_eq!(launch_env(task, "id", "10.0.0.4"), [("MESOS_TASK_ID".to_owned(), "id".to_owned())].into());
+    assert_eq!(task.discovery.names, ["web-shop", "web.shop"]);
+    assert_eq!(task.discovery.ports[0].name, "http-api");
+    assert_eq!(task.discovery.ports[1].vips, [Vip { name: "shopweb".into(), port: 80 }]);
+    assert_eq!(task.container, Container::default(), "it runs with every isolation");
+}
+
+#[test]
+fn a_docker_app_is_pid_1_and_is_checked_on_its_container_ports() {
+    let parameters = [("env", "A=b"), ("user", "1000:44"), ("ulimit", "nofile=100:200"), ("shm-size", "1g")]
+        .into_iter()
+        .chain([("tmpfs", "/cache"), ("cpuset-cpus", "0-1,3"), ("stop-signal", "SIGQUIT")])
+        .map(|(key, value)| json!({"key": key, "value": value}));
+    let mappings = json!([{"containerPort": 80, "name": "web"}, {"containerPort": 0, "protocol": "udp,tcp"}]);
+    let app = json!({
+        "args": ["-v"], "mem": 64,
+        "container": {"docker": {
+            "image": "nginx", "network": "BRIDGE", "portMappings": mappings, "parameters": Value::from_iter(parameters),
+        }},
+        "healthChecks": [
+            {"protocol": "MESOS_HTTPS", "path": "up", "maxConsecutiveFailures": 0},
+            {"protocol": "TCP", "portIndex": 1},
+        ],
+        "readinessChecks": [{"portName": "web", "httpStatusCodesForReady": [204]}],
+    });
+    let task = &tasks(app, &[31_005, 31_009])[0];
+    let container = &task.container;
+    assert!(container.no_init && !container.no_entrypoint && container.network == Network::Bridge);
+    assert_eq!(container.ports.iter().map(|port| port.port).collect::<Vec<_>>(), [80, 31_009]);
+    assert_eq!(container.dual_ports, [1].into());
+    assert_env(
+        task,
+        &[("PORT_80", "31005"), ("PORT1", "31009"), ("A", "b"), ("MARATHON_APP_DOCKER_IMAGE", "nginx")],
+    );
+    assert_eq!((&*task.user, container.shm_bytes, container.stop_signal), ("1000:44", 1 << 30, 3));
+    assert_eq!(container.rlimits[&Rlimit::Nofile], RlimitValue { soft: 100, hard: Some(200) });
+    assert_eq!(container.cpuset.values().collect::<Vec<_>>(), [0, 1, 3]);
+    assert_eq!(container.volumes[0].source, VolumeSource::Memory(64 << 20));
+    let probe = Probe::Https { port: ProbePort::Number(80), path: "/up".into() };
+    let check = Check { probe, delay_ms: 15_000, interval_ms: 60_000, timeout_ms: 20_000 };
+    assert_eq!(task.health, Some(HealthCheck { check, grace_ms: 300_000, failures: 0 }));
+    assert_eq!(task.more_health[0].check.probe, tcp(31_009));
+    let ready = task.readiness.as_ref().unwrap();
+    assert_eq!(ready.probe, Probe::Codes { of: Box::new(http(None, 80, None)), good: vec![204] });
+    assert_eq!(ready.delay_ms, 0);
+}
+
+#[test]
+fn only_archives_are_unpacked_and_an_image_finds_them() {
+    let fetch = json!([
+        {"uri": "https://h/a.tar.gz?token=1"}, {"uri": "https://h/b.gz"}, {"uri": "https://h/c.zip", "extract": false},
+        {"uri": "https://h/run", "executable": true, "destPath": "bin/run"},
+    ]);
+    let app =
+        |kind| json!({"cmd": "x", "fetch": fetch, "container": {"type": kind, "docker": {"image": "i"}}});
+    let container = tasks(app("MESOS"), &[31_000]).remove(0).container;
+    let found: Vec<_> = container.downloads.iter().map(|one| (one.unpack, &*one.path)).collect();
+    assert_eq!(found, [(true, ""), (false, ""), (false, ""), (false, "bin/run")]);
+    assert!(container.no_entrypoint && !container.no_init);
+    assert_eq!((&*container.working_directory, &*container.volumes[0].path), (".", MESOS_SANDBOX));
+    assert_eq!(tasks(app("DOCKER"), &[31_000])[0].container.working_directory, "");
+}
+
+#[test]
+fn the_members_of_a_pod_share_endpoints_volumes_and_a_network() {
+    let pod = json!({
+        "user": "web", "environment": {"A": "pod", "B": "pod"}, "networks": [{"mode": "container/bridge"}],
+        "volumes": [{"name": "shared"}],
+        "containers": [
+            {"name": "a", "exec": {"command": {"shell": "x"}}, "resources": {"cpus": 0.1, "mem": 8},
+             "environment": {"B": "own"}, "volumeMounts": [{"name": "shared", "mountPath": "data", "readOnly": true}]},
+            {"name": "b", "image": {"kind": "DOCKER", "id": "redis"}, "resources": {"cpus": 0.2, "mem": 16},
+             "endpoints": [{"name": "db", "containerPort": 6379, "hostPort": 0}],
+             "healthCheck": {"tcp": {"endpoint": "db"}}, "lifecycle": {"killGracePeriodSeconds": 0.5}},
+        ],
+    });
+    let [a, b] = <[TaskSpec; 2]>::try_from(tasks(pod.clone(), &[31_007])).unwrap();
+    assert_env(&a, &[("ENDPOINT_DB", "6379"), ("EP_HOST_DB", "31007"), ("A", "pod"), ("B", "own")]);
+    assert!(a.resources.ports().is_empty() && !a.env.contains_key("PORT0"));
+    assert_eq!(b.resources, Resources::parse("cpus:0.2;mem:16MiB;ports:[31007]").unwrap());
+    assert!(a.container.group_network && b.container.group_network && !a.container.group_volumes[0].writable);
+    assert_eq!((b.health.unwrap().check.probe, b.kill_grace_ms), (tcp(6379), 500));
+    assert_eq!(needs(&spec(pod.clone())).unwrap().users, [None, Some("web".to_owned())].into());
+    assert!(super::features(&spec(pod)).contains(&features::TASK_GROUP.to_owned()));
+}
+
+#[test]
+fn a_service_takes_the_permissions_of_proffer_run() {
+    let app = json!({
+        "cmd": "x", "acceptedResourceRoles": ["slave_public"],
+        "secrets": {"own": {"source": "db"}, "other": {"source": "/ads/eu/key"}},
+        "env": {"PASSWORD": {"secret": "own"}},
+        "container": {"type": "MESOS", "volumes": [{"containerPath": "key", "secret": "other"}]},
+    });
+    assert_eq!(tasks(app.clone(), &[31_000])[0].container.secrets[0].file, "./key");
+    let needs = needs(&spec(app)).unwrap();
+    assert_eq!(needs.secrets, [(role("shop"), "db".to_owned()), (role("ads/eu"), "key".to_owned())].into());
+    let caller = Caller { principal: "ann".into(), kind: CallerKind::Account, revision: 1 };
+    let allows = |needs: &Needs, grants: &[&str]| {
+        let rights = Rights::Granted(grants.iter().map(|grant| Grant::parse(grant).unwrap()).collect());
+        needs.authorise(&caller, &rights).is_ok()
+    };
+    let all = ["framework:shop", "framework:slave_public", "framework:ads"];
+    assert!(allows(&needs, &all));
+    for missing in all {
+        let fewer: Vec<&str> = all.into_iter().filter(|grant| *grant != missing).collect();
+        assert!(!allows(&needs, &fewer), "without {missing}");
+    }
+    assert!(!allows(&super::needs(&spec(json!({"cmd": "x", "user": "root"}))).unwrap(), &all));
+}
+
+#[test]
+fn what_the_cluster_would_refuse_is_refused_with_a_path() {
+    let refusal = |app| needs(&spec(app)).unwrap_err().problems.remove(0);
+    let vip =
+        json!({"cmd": "x", "portDefinitions": [{"port": 0}, {"port": 0, "labels": {"VIP_0": "1.2.3.4:80"}}]});
+    assert_eq!(refusal(vip).path, "/portDefinitions(1)/labels/VIP_0");
+    let secret = json!({"cmd": "x", "secrets": {"s": {"source": "a/"}}, "env": {"S": {"secret": "s"}}});
+    assert_eq!(refusal(secret).path, "/secrets/s/source");
+    let large = refusal(json!({"cmd": "x", "env": {"A": "a".repeat(40_000), "B": "b".repeat(40_000)}}));
+    assert!(large.message.contains("65536"), "{large}");
+}
