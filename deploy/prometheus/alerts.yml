@@ -1,4 +1,4 @@
-# /etc/prometheus/alerts.yml: alerting rules for a proffer cluster. They use only the masters' metrics.
+# /etc/prometheus/alerts.yml: alerting rules for a proffer cluster. They use only what the masters' port serves.
 
 groups:
   - name: proffer
@@ -115,3 +115,37 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the cluster's resources are allocated"
           description: >-
             New tasks will soon have to wait. Add nodes, or check on the dashboard which role uses the most.
+
+  - name: proffer-services
+    rules:
+      - alert: ProfferServicesInactive
+        expr: max(up{job="proffer-services"}) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No instance of proffer-services is active
+          description: >-
+            Services keep running, but failed instances are not replaced. Start proffer-services on a master machine; its
+            log shows why it cannot become active.
+
+      - alert: ProfferServicesDegraded
+        expr: max by (status) (proffer_services_by_status{status=~"WAITING|DELAYED"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} services have the status {{ $labels.status }}"
+          description: >-
+            Their instances do not fit on any agent, or keep failing. `proffer service list` shows which, and
+            `proffer service explain ID` shows why.
+
+      - alert: ProfferDeploymentStuck
+        expr: max(proffer_services_deployment_age_seconds) > 1800
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A deployment has been running for {{ $value | humanizeDuration }}
+          description: >-
+            `proffer deployment list` shows what it waits for. Promote it, fix the cause, or cancel it.

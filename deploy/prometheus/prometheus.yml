@@ -13,6 +13,12 @@ scrape_configs:
     static_configs:
       - targets: ["master-1.example:5050", "master-2.example:5050", "master-3.example:5050"]
 
+  # Each master forwards this scrape to the active proffer-services.
+  - job_name: proffer-services
+    metrics_path: /service/marathon/metrics
+    static_configs:
+      - targets: ["master-1.example:5050", "master-2.example:5050", "master-3.example:5050"]
+
   # Agents have additional metrics, but listen on loopback unless --listen is set.
   # - job_name: proffer-agents
   #   static_configs:

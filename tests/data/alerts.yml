@@ -37,3 +37,32 @@ tests:
             value: 1
           - labels: '{alertname="ProfferFrameworkWithoutOffers", role="batch"}'
             value: 1
+  - interval: 1m
+    input_series:
+      - series: proffer_raft_leader{instance="a"}
+        values: 1x40
+      - series: up{job="proffer-services", instance="a"}
+        values: 1x20 0x20
+      - series: up{job="proffer-services", instance="b"}
+        values: 0x40
+      - series: proffer_services_by_status{instance="a", status="RUNNING"}
+        values: 7x20 stale
+      - series: proffer_services_by_status{instance="a", status="WAITING"}
+        values: 0x20 stale
+      - series: proffer_services_by_status{instance="a", status="DELAYED"}
+        values: 1x20 stale
+      - series: proffer_services_deployment_age_seconds{instance="a"}
+        values: 1200+60x20 stale
+    promql_expr_test:
+      - expr: count by (alertname, status) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - labels: '{alertname="ProfferServicesDegraded", status="DELAYED"}'
+            value: 1
+          - labels: '{alertname="ProfferDeploymentStuck"}'
+            value: 1
+      - expr: count by (alertname, status) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - labels: '{alertname="ProfferServicesInactive"}'
+            value: 1

@@ -26,7 +26,7 @@ const TOOL_LIMIT: Duration = Duration::from_secs(60);
 const SIMULATED: &str = "tests/data/alerts.yml";
 
 /// What a GET is answered with: the status line, and the body.
-async fn get(address: &str, path: &str) -> Option<(String, String)> {
+pub(super) async fn get(address: &str, path: &str) -> Option<(String, String)> {
     let mut stream = TcpStream::connect(address).await.ok()?;
     let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.ok()?;
@@ -68,6 +68,7 @@ impl Prometheus {
                 }
                 (Some("-"), "proffer-masters") if line.contains("targets") => targets(&cluster.masters),
                 (Some("-"), "proffer-agents") if line.contains("targets") => targets(&cluster.agents),
+                (Some("-"), "proffer-services") if line.contains("targets") => targets(&[]),
                 _ => line,
             }
         };
