@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use askama::filters::{Escaper, Html};
+use askama::filters::{Escaper, Html, Safe};
 use proffer_view::text::clean;
 
 /// What every `{{ … }}` of every template goes through, attributes too: besides what HTML needs, control characters and
@@ -18,6 +18,19 @@ impl Escaper for Shown {
             Html.write_escaped_str(dest, &clean(text))
         }
     }
+}
+
+/// The content of a `<textarea>`, which the browser submits as it was given.
+pub(crate) fn verbatim(text: &str) -> Safe<String> {
+    // Browsers drop the first line break.
+    let mut html = String::from("\n");
+    for c in text.replace("\r\n", "\n").chars() {
+        match c {
+            '\n' | '\t' | ' '..='~' if !matches!(c, '<' | '>' | '&') => html.push(c),
+            _ => html.push_str(&format!("&#{};", u32::from(c))),
+        }
+    }
+    Safe(html)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use crate::format::{clock, count};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     Overview,
+    Services,
     Agents,
     Tasks,
     Frameworks,
@@ -38,8 +39,15 @@ pub(crate) struct Entry {
     pub(crate) warning: String,
 }
 
-const ENTRIES: [(Place, &str, &str, &str, &str); 7] = [
+const ENTRIES: [(Place, &str, &str, &str, &str); 8] = [
     (Place::Overview, "/ui", "Overview", "", r#"<path d="M2 12.5h12M3.5 9.5 6 6l3 2.5 4-5.5"/>"#),
+    (
+        Place::Services,
+        "/ui/services",
+        "Services",
+        "",
+        r#"<path d="m8 2 6 3-6 3-6-3zM2.5 8.2 8 11l5.5-2.8M2.5 11.2 8 14l5.5-2.8"/>"#,
+    ),
     (
         Place::Agents,
         "/ui/agents",

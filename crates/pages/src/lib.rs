@@ -26,6 +26,7 @@ mod page;
 mod problem;
 mod roles;
 mod rows;
+mod services;
 mod session;
 mod steps;
 mod task;
@@ -48,6 +49,10 @@ pub use overview::overview;
 pub use page::{Page, differs};
 pub use problem::{no_leader, problem};
 pub use roles::roles;
+pub use services::{
+    EDITOR, ServiceEditor, ServicePage, Services, service, service_editor, service_notice, service_url,
+    services,
+};
 pub use session::{come_in, sign_in};
 pub use task::task;
 pub use tasks::tasks;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proffer_marathon::status::Status;
 use proffer_view::{Agent, Framework};
 
 use crate::data::Frame;
@@ -126,6 +127,18 @@ pub(crate) fn framework(framework: &Framework) -> State {
     State::new(state, look)
 }
 
+pub(crate) fn service(status: Status) -> State {
+    let look = match status {
+        Status::Deploying => ("", CYCLE),
+        Status::Running => ("", DISC),
+        Status::Waiting => (WARN, GLASS),
+        Status::Delayed => (BAD, WARNING),
+        Status::Idle => (PAST, RING),
+        Status::Suspended => (PAST, MINUS),
+    };
+    State::new(status.name(), look)
+}
+
 /// By the word that masters use for one another, or a sentence about one.
 pub(crate) fn master(role: &str) -> State {
     match role {
@@ -166,7 +179,8 @@ pub(crate) fn sentence(word: &str) -> String {
 /// `text` as a whole sentence. A command at its end stays as it is typed.
 pub fn statement(text: &str) -> String {
     let end = if text.is_empty() || text.ends_with(['.', '!', '?', '`']) { "" } else { "." };
-    capital(text) + end
+    // The name of a program is never capitalized.
+    (if text.starts_with("proffer") { text.to_owned() } else { capital(text) }) + end
 }
 
 /// `text` with a capital at its beginning.

@@ -114,7 +114,7 @@ pub fn task(frame: &Frame, data: &TaskPage) -> Page {
 }
 
 /// The end of the output, or a note in its place.
-fn log(output: &Output, ended: bool) -> Safe<String> {
+pub(crate) fn log(output: &Output, ended: bool) -> Safe<String> {
     let (shown, other) = if output.stream == "stderr" { ("stderr", "stdout") } else { ("stdout", "stderr") };
     Safe(match (output.text.is_empty(), ended, output.other_bytes) {
         (false, ..) => OutputHtml::default().push(&output.text),

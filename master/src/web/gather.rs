@@ -20,7 +20,7 @@ use crate::driver::View;
 use crate::rows;
 
 /// Rows on a page of a list.
-const PAGE_ROWS: usize = 200;
+pub(super) const PAGE_ROWS: usize = 200;
 /// Agents on a page of the topology.
 const TILES_MAX: usize = 5_000;
 /// Frameworks on the overview.
@@ -186,7 +186,7 @@ fn name_of(framework: &view::Framework) -> String {
 }
 
 /// Which page of a list was asked for, and links to those around it. `link` gives the address of a page.
-fn pages(
+pub(super) fn pages(
     page: usize,
     size: usize,
     rows: usize,

@@ -31,6 +31,8 @@ const PERIOD: Duration = Duration::from_millis(400);
 const LOAD: u32 = 20;
 /// The time between two measurements of what tasks use.
 const MEASURE: Duration = Duration::from_secs(2);
+/// The time between two reads of services, which can change without an event of the masters.
+const SERVICES: Duration = Duration::from_secs(1);
 /// The longest time without a word; the page counts as stale after 12 s.
 const BEAT: Duration = Duration::from_secs(5);
 /// New events that are sent at once.
@@ -39,6 +41,7 @@ const PARAMS: &[Param] = &[
     Param { name: "page", kind: Kind::Text, text: "" },
     Param { name: "from", kind: Kind::Text, text: "" },
     Param { name: "log", kind: Kind::Text, text: "" },
+    Param { name: "task", kind: Kind::Text, text: "" },
 ];
 /// The path of the stream.
 pub(super) const STREAM: &str = "/ui/stream";
@@ -80,7 +83,7 @@ pub(super) fn leaderless() -> Response {
 }
 
 /// Answers `/ui/stream?page=ADDRESS`. `from` is where the reader's list of events, or the task's output, ends; `log` is the
-/// output stream that the page shows.
+/// output stream that the page shows, and `task` is its `FRAMEWORK/TASK` unless the address names it.
 pub(super) async fn serve(web: &Web, connection: &Connection, parts: &Parts) -> Result<Response, Fault> {
     let query = Query::parse(parts.uri.query().unwrap_or_default(), PARAMS)?;
     let address = query.text("page").ok_or_else(|| invalid("page", "is required"))?.to_owned();
@@ -96,6 +99,7 @@ pub(super) async fn serve(web: &Web, connection: &Connection, parts: &Parts) -> 
         address,
         from: last.or_else(|| query.text("from")).map(str::to_owned),
         log: if query.text("log") == Some("stderr") { "stderr" } else { "stdout" },
+        task: query.text("task").map(str::to_owned),
         sender,
     };
     // At once, so that an error has a status.
@@ -119,6 +123,7 @@ struct Reader {
     address: String,
     from: Option<String>,
     log: &'static str,
+    task: Option<String>,
     sender: mpsc::Sender<Bytes>,
 }
 
@@ -168,7 +173,11 @@ impl Reader {
             if !send(&self.sender, text).await? {
                 return Some(());
             }
-            let patience = if self.is_measured() { MEASURE } else { BEAT };
+            let patience = match self.address.starts_with("/ui/services") {
+                true => SERVICES,
+                false if self.is_measured() => MEASURE,
+                false => BEAT,
+            };
             // A page that another reader has rendered may be older than the last change.
             if rendered.change >= change {
                 tokio::select! {
@@ -209,7 +218,7 @@ impl Reader {
 
     async fn follow(&self) -> Option<<crate::serve::Admin as AdminService>::ReadLogsStream> {
         let path = self.address.split('?').next()?;
-        let mut parts = path.strip_prefix("/ui/tasks/")?.split('/');
+        let mut parts = self.task.as_deref().or_else(|| path.strip_prefix("/ui/tasks/"))?.split('/');
         let decoded =
             |part: &str| percent_encoding::percent_decode_str(part).decode_utf8_lossy().into_owned();
         let (framework, task) = (decoded(parts.next()?), decoded(parts.next()?));

@@ -21,6 +21,7 @@ mod query;
 mod routes;
 mod run;
 pub(crate) mod service;
+mod service_pages;
 mod session;
 mod sort;
 mod token;
@@ -231,7 +232,11 @@ impl Web {
             Err(Fault::Problem(problem)) => return Err(problem),
             caller => caller,
         };
-        let most = if parts.uri.path() == "/api/v1/tasks" { TASK_BYTES_MAX } else { BODY_BYTES_MAX };
+        let most = match parts.uri.path() {
+            "/api/v1/tasks" => TASK_BYTES_MAX,
+            service_pages::SAVE => service_pages::FORM_BYTES_MAX,
+            _ => BODY_BYTES_MAX,
+        };
         let body = timeout(BODY_TIMEOUT, Limited::new(body, most).collect()).await;
         let body = body.ok().and_then(Result::ok).ok_or_else(|| {
             let (most, time) = (most >> 10, BODY_TIMEOUT.as_secs());

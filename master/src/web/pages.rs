@@ -31,7 +31,9 @@ use super::gather::AgentQuery;
 use super::problem::Problem;
 use super::query::{Query, invalid};
 use super::routes::{Kind, Param};
-use super::{Fault, Web, api, background, events, gather, ids, live, maintenance, session, sort};
+use super::{
+    Fault, Web, api, background, events, gather, ids, live, maintenance, service_pages, session, sort,
+};
 use crate::driver::View;
 use crate::events::Cursor;
 use crate::explain;
@@ -67,6 +69,8 @@ const PARAMS: &[Param] = &[
     text("before"),
     text("log"),
     text("path"),
+    text("service"),
+    text("task"),
     text("sort"),
     Param { name: "page", kind: Kind::Integer, text: "" },
 ];
@@ -87,6 +91,13 @@ pub(super) async fn serve(
     }
     if path == session::SIGN_OUT && parts.method == Method::POST {
         return session::sign_out(web, connection, parts, body).await;
+    }
+    if path == service_pages::SAVE {
+        // A GET is a reload of the result, or a return from signing in.
+        return match parts.method {
+            Method::POST => service_pages::save(web, connection, body).await,
+            _ => Ok(session::lead_to(html::EDITOR)),
+        };
     }
     if parts.method == Method::POST {
         return act(web, connection, path, body).await;
@@ -130,7 +141,8 @@ pub(super) fn problem_page(problem: &Problem, frame: Option<&Frame>) -> Response
         // Whoever has signed in with too few rights has no other way out.
         vec![("Sign in with another token".into(), session::SIGN_IN.into())]
     } else {
-        vec![("Overview".into(), "/ui".into()), ("All tasks".into(), "/ui/tasks".into())]
+        let pages = [("Overview", "/ui"), ("All services", "/ui/services"), ("All tasks", "/ui/tasks")];
+        pages.map(|(text, href)| (text.into(), href.into())).into()
     };
     let shown = Shown {
         status: problem.status,
@@ -229,6 +241,21 @@ pub(super) async fn render(
         ["tasks", framework, task] => {
             let asked = TaskQuery { log: given("log"), path: given("path"), live };
             self::task(web, connection, &frame, &view, (framework, task), asked).await
+        }
+        ["services"] => service_pages::list(web, connection, frame, given("q"), page, link).await,
+        ["services", id @ ..] => {
+            let asked = service_pages::ServiceQuery {
+                id: id.join("/"),
+                task: given("task"),
+                log: given("log"),
+                live,
+            };
+            Box::pin(service_pages::one(web, connection, frame, &view.registry, asked)).await
+        }
+        ["service-editor"] => {
+            // Nothing on it is live.
+            service_pages::editor(web, connection, Frame { stream: String::new(), ..frame }, given("service"))
+                .await
         }
         ["frameworks"] => {
             let mut why = std::collections::BTreeMap::new();
@@ -456,7 +483,7 @@ fn measured_milli(cpus: f64) -> u64 {
 
 /// The stream that a task's page shows: the one `asked` for, or else stderr if it has text and the task failed or wrote nothing
 /// to stdout.
-fn choose(stdout: Output, stderr: Output, asked: &str, has_failed: bool) -> Output {
+pub(super) fn choose(stdout: Output, stderr: Output, asked: &str, has_failed: bool) -> Output {
     let shows_stderr = match asked {
         "" => !stderr.text.is_empty() && (has_failed || stdout.text.is_empty()),
         asked => asked == "stderr",
@@ -520,7 +547,12 @@ impl Web {
     }
 
     /// The end of a task's output.
-    async fn output(&self, connection: &Connection, task: &TaskAddress<'_>, stream: &str) -> Output {
+    pub(super) async fn output(
+        &self,
+        connection: &Connection,
+        task: &TaskAddress<'_>,
+        stream: &str,
+    ) -> Output {
         let request = pb::ReadLogsRequest {
             framework_id: task.framework.0,
             task_id: task.task.to_owned(),
@@ -656,6 +688,10 @@ async fn act(web: &Web, connection: &Connection, path: &str, body: &Bytes) -> Re
                 _ => web.reactivate(connection, agent_id, false, Some(request)).await?,
             }
             path.rsplit_once('/').map_or(path, |(page, _)| page).to_owned()
+        }
+        ["services", _, _, ..] => {
+            service_pages::act(web, connection, path.strip_prefix("/ui/services").unwrap_or(path), body)
+                .await?
         }
         ["frameworks", framework, "teardown"] => {
             let _place = web.gate.admit(Rpc::TeardownFramework, connection)?;

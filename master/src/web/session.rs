@@ -173,7 +173,7 @@ fn form_url(to: &str) -> String {
     format!("{SIGN_IN}?{query}")
 }
 
-fn field(form: &[u8], name: &str) -> String {
+pub(super) fn field(form: &[u8], name: &str) -> String {
     let found = form_urlencoded::parse(form).find(|(known, _)| known == name);
     found.map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
 }

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use proffer_marathon::status::Service;
 use proffer_pages::data::{Amount, RoleRow, Sort};
 use proffer_types::resources::ScalarKind;
 use proffer_types::{Agent, Framework, Task};
@@ -47,6 +48,23 @@ fn by<'a, T: Copy>(rows: &mut [T], sort: &Sort, key: impl Fn(T) -> Option<Key<'a
         if sort.descending { order.reverse() } else { order }
     });
     rows.iter_mut().zip(keyed).for_each(|(place, (_, row))| *place = row);
+}
+
+pub(super) fn services(services: &mut [&Service], sort: &Sort) {
+    services.sort_by(|a, b| natural(&a.id, &b.id));
+    by(services, sort, |service| {
+        let total = |each: u64| Key::Number(each.saturating_mul(service.instances.into()));
+        Some(match sort.key.as_str() {
+            "state" => Key::Text(service.status.name()),
+            "name" => Key::Text(&service.id),
+            "role" => Key::Text(&service.role),
+            "created" => Key::Text(&service.version),
+            "tasks" => total(1),
+            "cpus" => total(service.cpus_milli),
+            "memory" => total(service.mem_bytes),
+            _ => return None,
+        })
+    });
 }
 
 /// Compares names as people expect: case is ignored, and `node2` comes before `node10`.

@@ -19,6 +19,7 @@ pub(crate) struct Data {
     pub(crate) task: TaskPage,
     pub(crate) frameworks: Frameworks,
     pub(crate) framework: FrameworkPage,
+    pub(crate) service: pages::ServicePage,
     pub(crate) roles: Roles,
     pub(crate) events: Events,
     pub(crate) masters: Masters,
@@ -224,6 +225,7 @@ impl Default for Data {
                 leader_id: 1,
                 masters: status.masters,
             },
+            service: crate::services::service(None),
             problem: Problem {
                 status: 404,
                 title: "There is no task “search-api.44”".into(),
@@ -294,7 +296,7 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
     });
     let many = with(|data| data.agents.agents = cluster::agents(700, &[]));
     let some = with(|data| data.agents.agents = cluster::agents(200, &[]));
-    vec![
+    let mut all = vec![
         ("index", pages::overview(frame, &data.overview)),
         ("empty", pages::overview(&none.frame, &none.overview)),
         ("agents", pages::agents(frame, &data.agents)),
@@ -322,5 +324,7 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
         ("error-no-leader", alone(pages::no_leader(&data.no_leader))),
         ("sign-in", alone(pages::sign_in(&SignIn { problem: String::new(), ..data.sign_in.clone() }))),
         ("sign-in-failed", alone(pages::sign_in(&data.sign_in))),
-    ]
+    ];
+    all.extend(crate::services::all(frame, &data.service));
+    all
 }

@@ -89,6 +89,7 @@ fn filled(text: &str) -> Data {
     }
     (data.events.kind, data.events.before, data.events.older) = (own(), own(), own());
     data.masters.cluster_id = own();
+    data.service = crate::services::service(Some(text));
     (data.problem.title, data.problem.text, data.problem.links) = (own(), own(), vec![(own(), own())]);
     data.no_leader.masters = vec![(own(), own())];
     data

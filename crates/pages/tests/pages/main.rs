@@ -5,6 +5,7 @@ mod content;
 mod data;
 mod hostile;
 mod markup;
+mod services;
 mod structure;
 
 use std::path::Path;

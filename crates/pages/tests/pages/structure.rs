@@ -25,7 +25,7 @@ fn pages_can_be_read_without_eyes_and_scripts() {
         assert_eq!(named("thead").len(), named("table").len(), "{page}: heads");
         assert!(named("th").iter().all(|th| th.get("scope").is_some()), "{page}: th");
         let labels: Vec<&str> = named("label").iter().filter_map(|label| label.get("for")).collect();
-        for field in named("input").into_iter().chain(named("select")) {
+        for field in named("input").into_iter().chain(named("select")).chain(named("textarea")) {
             let labelled = field.around.iter().any(|name| name == "label")
                 || field.get("id").is_some_and(|id| labels.contains(&id));
             assert!(labelled || field.get("type") == Some("hidden"), "{page}: {field:?}");
@@ -64,7 +64,8 @@ fn pages_are_sound_html() {
             let script = element.name == "script" && element.get("src").is_none();
             assert!(!inline && !script && element.name != "style", "{page}: {element:?}");
             let href = element.get("href").unwrap_or_default();
-            assert!(href.is_empty() || href.starts_with(['/', '#', '?']), "{page}: {href}");
+            let is_endpoint = page == "service" && element.get("rel") == Some("noreferrer");
+            assert!(href.is_empty() || href.starts_with(['/', '#', '?']) || is_endpoint, "{page}: {href}");
         }
         for element in &elements {
             for name in ["popovertarget", "data-copy", "aria-describedby", "for"] {
@@ -82,7 +83,8 @@ fn live_parts_are_the_elements_with_their_ids() {
             let parts = elements(html);
             assert_eq!(parts[0].get("id"), Some(id), "{name}: {html}");
             assert_eq!(parts.iter().filter(|element| element.around.is_empty()).count(), 1, "{name}: {id}");
-            assert!(page.html.contains(html) || (name, id) == ("index", "first-agent"), "{name}: {id}");
+            let is_elsewhere = [("index", "first-agent"), ("service", "no-output")].contains(&(name, id));
+            assert!(page.html.contains(html) || is_elsewhere, "{name}: {id}");
             assert!(ids.insert(id), "{name}: {id} twice");
         }
         let expected: &[&str] = match name {
@@ -96,6 +98,10 @@ fn live_parts_are_the_elements_with_their_ids() {
             "task" => &["head", "timeline", "why"],
             "framework" => &["why", "offers"],
             "masters" => &["log-reel"],
+            "services" | "services-none" | "services-down" => &["head", "services"],
+            "service" | "service-bare" => {
+                &["head", "notice", "why", "deployment", "instances", "open", "versions"]
+            }
             _ => &[],
         };
         for id in expected {

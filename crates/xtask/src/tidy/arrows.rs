@@ -30,7 +30,7 @@ const ARROWS: [(&str, &[&str]); 31] = [
     ("proffer-containerizer", &["types", "wire", "launcher", "network", "node", "quota"]),
     ("proffer-client", &["types", "wire", "identity"]),
     ("proffer-view", &["types", "wire"]),
-    ("proffer-pages", &["types", "view"]),
+    ("proffer-pages", &["types", "view", "marathon"]),
     ("proffer-edge", &["types", "wire", "client", "marathon"]),
     (
         "proffer-services",
@@ -57,6 +57,7 @@ const ARROWS: [(&str, &[&str]); 31] = [
             "client",
             "view",
             "pages",
+            "marathon",
         ],
     ),
     ("proffer-manual", &["cli", "master", "agent", "executor", "services"]),

@@ -1,0 +1,376 @@
+//! One service.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use askama::Template;
+use askama::filters::Safe;
+use proffer_marathon::status::{
+    Cause, Deployment, DeploymentState, Endpoint, Explanation, Service, ServiceDetail, Task, VersionInfo,
+};
+
+use super::{EDITOR, ServicePage, instances, links, service_url};
+use crate::data::Frame;
+use crate::format::{NONE, bytes, count, cpus, date, things};
+use crate::frame::{Place, Top};
+use crate::look::{self, Palette, State, capital, sentence, statement};
+use crate::meter::Meter;
+use crate::page::Page;
+use crate::url;
+use crate::words::{Fact, Word, shell};
+
+/// The most rows of each table.
+const TASKS_MAX: usize = 200;
+const AGENTS_MAX: usize = 20;
+const VERSIONS_MAX: usize = 10;
+const ENDPOINTS_MAX: usize = 12;
+
+#[derive(Template)]
+#[template(path = "service.html")]
+struct View<'a> {
+    top: Top<'a>,
+    service: &'a Service,
+    here: String,
+    edit: String,
+    state: State,
+    sub: String,
+    warnings: &'a [String],
+    failure: Vec<Word>,
+    rollout: Option<Rollout>,
+    why: Option<Waiting<'a>>,
+    meter: Meter,
+    instances: String,
+    tasks: Vec<TaskRow>,
+    /// The list of all its tasks, completed ones too.
+    all_tasks: String,
+    more_tasks: usize,
+    open: Vec<(String, Word)>,
+    dns: BTreeSet<&'a str>,
+    versions: Vec<VersionRow>,
+    facts: Vec<Fact>,
+    command: String,
+    log: Option<Log>,
+}
+
+/// A running deployment.
+struct Rollout {
+    id: String,
+    title: &'static str,
+    started: Vec<Word>,
+    meter: Meter,
+    done: String,
+    note: String,
+    /// The last segment of the form's path, and the label, of the button that changes its state.
+    next: (&'static str, &'static str),
+}
+
+struct Waiting<'a> {
+    title: String,
+    since: Vec<Word>,
+    message: String,
+    /// Whether it would not even fit on an empty cluster.
+    never: bool,
+    agents: Vec<(&'a str, &'a [String])>,
+    more: String,
+    advice: String,
+}
+
+struct TaskRow {
+    state: State,
+    name: Word,
+    under: String,
+    agent: Word,
+    addresses: Vec<Word>,
+    age: Word,
+    logs: String,
+}
+
+struct VersionRow {
+    version: String,
+    date: String,
+    changes: String,
+    current: bool,
+}
+
+struct Log {
+    task: Word,
+    streams: [(&'static str, String, bool); 2],
+    download: String,
+    problem: String,
+    cut: String,
+    html: Safe<String>,
+}
+
+#[derive(Template)]
+#[template(path = "service-notice.html")]
+struct Notice<'a> {
+    text: &'a str,
+}
+
+/// For readers who have the page of a service open that cannot be read any more.
+pub fn service_notice(text: &str) -> Page {
+    Page::of(&Notice { text })
+}
+
+/// `/ui/services/ID`.
+pub fn service(frame: &Frame, data: &ServicePage) -> Page {
+    let (detail, now) = (&data.detail, frame.now_ms);
+    let service = &detail.service;
+    let here = service_url(&service.id);
+    let (meter, instances) = instances(service);
+    let udp: BTreeSet<(&str, u16)> = (detail.endpoints.iter().filter(|endpoint| endpoint.protocol == "udp"))
+        .filter_map(|endpoint| Some((endpoint.task.as_deref()?, endpoint.port)))
+        .collect();
+    let row = |task: &Task| task_row(frame, detail, task, &udp, &here);
+    // The tasks of `/shop/web` have ids that start with `shop_web.`.
+    let prefix = format!("{}.", service.id.trim_start_matches('/').replace('/', "_"));
+    let names = detail.endpoints.iter().map(|endpoint| endpoint.dns.as_str());
+    let page = Page::of(&View {
+        top: Top::new(frame, Place::Services, service.id.clone()),
+        service,
+        edit: url::query(EDITOR, &[("service", &service.id)]),
+        state: look::service(service.status),
+        sub: summary(service),
+        warnings: &detail.warnings,
+        failure: failure(detail, &here, now),
+        rollout: detail.progress.as_ref().map(|deployment| rollout(deployment, &service.id, now)),
+        why: waiting(&detail.explanation, now),
+        meter,
+        instances,
+        tasks: detail.tasks.iter().take(TASKS_MAX).map(row).collect(),
+        all_tasks: url::query("/ui/tasks", &[("framework", &detail.framework), ("q", &prefix)]),
+        more_tasks: detail.tasks.len().saturating_sub(TASKS_MAX),
+        open: open(&detail.endpoints),
+        dns: names.filter(|name| links::is_cluster_name(name)).take(ENDPOINTS_MAX).collect(),
+        versions: data.versions.iter().map(version_row).collect(),
+        facts: facts(frame, detail),
+        command: format!("proffer service show {}", shell(&service.id)),
+        log: (!data.output_of.is_empty()).then(|| log(data, &here)),
+        here,
+    });
+    if data.output_of.is_empty() {
+        return page;
+    }
+    // For those who opened the page before there was a task.
+    let reload = r#"<p class="note" id="no-output" data-reload>An instance has started. <a href="">Show its output</a></p>"#;
+    page.with_elsewhere("no-output", reload.into())
+}
+
+fn summary(service: &Service) -> String {
+    if service.instances == 0 && service.running == 0 {
+        return "Scaled to 0 instances.".into();
+    }
+    let mut text = format!(
+        "{} of {} running",
+        count(service.running.into()),
+        things(service.instances.into(), "instance")
+    );
+    if service.has_health_checks {
+        text += &format!(", {} healthy", count(service.healthy.into()));
+    }
+    if service.unhealthy > 0 {
+        text += &format!(", {} unhealthy", count(service.unhealthy.into()));
+    }
+    text + "."
+}
+
+fn failure(detail: &ServiceDetail, here: &str, now: u64) -> Vec<Word> {
+    let Some(failure) = &detail.last_failure else { return Vec::new() };
+    let message = if failure.message.is_empty() { sentence(&failure.state) } else { failure.message.clone() };
+    vec![
+        Word::age_of(failure.at_ms, now),
+        Word::text(format!(" ago on {}. {} ", failure.host, statement(&message))),
+        Word::link("Show its output", url::query(here, &[("task", &failure.task)]) + "#output"),
+    ]
+}
+
+fn rollout(deployment: &Deployment, service: &str, now: u64) -> Rollout {
+    let progress =
+        deployment.services.iter().find(|progress| progress.id == service).cloned().unwrap_or_default();
+    let [good, new, old, target] =
+        [progress.good, progress.new, progress.old, progress.target].map(u64::from);
+    let done = format!("{} of {}", count(good), count(target));
+    let mut note =
+        format!("{} ready, {} starting", things(good, "new instance"), count(new.saturating_sub(good)));
+    if old > 0 {
+        note += &format!(", {} of an earlier version still running", count(old));
+    }
+    if deployment.steps > 1 {
+        note += &format!(". Step {} of {}", deployment.step, deployment.steps);
+    }
+    if deployment.services.len() > 1 {
+        note += &format!(
+            ". This deployment also changes {}",
+            things(deployment.services.len() as u64 - 1, "other service")
+        );
+    }
+    let (title, next) = match deployment.state {
+        DeploymentState::Paused => ("Deployment paused", ("resume", "Resume")),
+        DeploymentState::AwaitingPromotion => ("Deployment awaits promotion", ("promote", "Promote")),
+        _ => ("Deployment in progress", ("pause", "Pause")),
+    };
+    let by = if deployment.author.is_empty() { String::new() } else { format!(" by {}", deployment.author) };
+    Rollout {
+        id: deployment.id.clone(),
+        title,
+        started: vec![
+            Word::text("started "),
+            Word::age_of(deployment.started_ms, now),
+            Word::text(format!(" ago{by}")),
+        ],
+        meter: Meter::new(
+            format!("{done} new instances ready"),
+            target,
+            &[("u", good), ("o", new.saturating_sub(good))],
+        ),
+        done,
+        note: note + ".",
+        next,
+    }
+}
+
+fn waiting(explanation: &Explanation, now: u64) -> Option<Waiting<'_>> {
+    if explanation.cause == Cause::None {
+        return None;
+    }
+    let agents = explanation.agents.iter().take(AGENTS_MAX);
+    let more =
+        u64::from(explanation.more_agents) + explanation.agents.len().saturating_sub(AGENTS_MAX) as u64;
+    let since = |since: &String| [Word::text("for "), Word::age(since, now)];
+    Some(Waiting {
+        title: match explanation.missing {
+            0 => "Why it is waiting".into(),
+            1 => "Why 1 instance is waiting".into(),
+            missing => format!("Why {} instances are waiting", count(missing.into())),
+        },
+        since: explanation.since.iter().flat_map(since).collect(),
+        message: statement(&explanation.message),
+        never: explanation.cause == Cause::NoAgentFits && !explanation.ever,
+        agents: agents.map(|agent| (agent.host.as_str(), agent.short.as_slice())).collect(),
+        more: if more == 0 { String::new() } else { things(more, "more agent") },
+        advice: explanation.would_help.as_deref().map(statement).unwrap_or_default(),
+    })
+}
+
+fn task_row(
+    frame: &Frame,
+    detail: &ServiceDetail,
+    task: &Task,
+    udp: &BTreeSet<(&str, u16)>,
+    here: &str,
+) -> TaskRow {
+    let state = match (task.state.as_str(), task.healthy, task.ready) {
+        ("RUNNING", Some(false), _) => {
+            State { class: look::BAD, icon: look::WARNING, word: "Unhealthy".into() }
+        }
+        ("RUNNING", _, Some(false)) => State { word: "Not ready".into(), ..look::task("STARTING") },
+        ("RUNNING", Some(true), _) => State { word: "Healthy".into(), ..look::task("RUNNING") },
+        (state, ..) => look::task(state),
+    };
+    let address = |port: &u16| {
+        links::address(
+            if udp.contains(&(task.id.as_str(), *port)) { "udp" } else { "tcp" },
+            &task.address,
+            *port,
+        )
+    };
+    let earlier = (!task.current).then_some("earlier version");
+    TaskRow {
+        state,
+        name: Word::link(short_name(&task.id), url::task(&detail.framework, &task.id)),
+        under: task.container.as_deref().into_iter().chain(earlier).collect::<Vec<_>>().join(", "),
+        agent: Word::agent(&task.host, &task.agent, frame),
+        addresses: if task.ports.is_empty() {
+            vec![Word::text(NONE)]
+        } else {
+            task.ports.iter().map(address).collect()
+        },
+        age: task.started_ms.map_or_else(|| Word::text(NONE), |at| Word::age_of(at, frame.now_ms)),
+        logs: url::query(here, &[("task", &task.id)]) + "#output",
+    }
+}
+
+/// What tells a task from the others of its service: the end of the UUID in `shop_web.instance-UUID._app.1`. The start is a time.
+fn short_name(task: &str) -> &str {
+    let uuid = task.rsplit_once(".instance-").and_then(|(_, rest)| rest.split('.').next());
+    uuid.and_then(|uuid| uuid.rsplit('-').next()).filter(|end| !end.is_empty()).unwrap_or(task)
+}
+
+/// The edge proxy's endpoints, then one instance for each port, a healthy one if there is any.
+fn open(endpoints: &[Endpoint]) -> Vec<(String, Word)> {
+    let mut direct: BTreeMap<&str, &Endpoint> = BTreeMap::new();
+    for endpoint in endpoints.iter().filter(|endpoint| endpoint.task.is_some()) {
+        let chosen = direct.entry(&endpoint.name).or_insert(endpoint);
+        if endpoint.healthy && !chosen.healthy {
+            *chosen = endpoint;
+        }
+    }
+    let mut rows: Vec<(String, Word)> = Vec::new();
+    for endpoint in endpoints.iter().filter(|endpoint| endpoint.task.is_none()).chain(direct.into_values()) {
+        let name = match (&endpoint.task, endpoint.name.as_str()) {
+            (None, _) => "Edge proxy",
+            (_, "") => "Instance",
+            (_, name) => name,
+        };
+        let row = (name.to_owned(), links::endpoint(endpoint));
+        if rows.len() < ENDPOINTS_MAX && !rows.contains(&row) {
+            rows.push(row);
+        }
+    }
+    rows
+}
+
+fn version_row(version: &VersionInfo) -> VersionRow {
+    let instances = things(version.instances.into(), "instance");
+    let changed: Vec<&str> =
+        version.changed.iter().map(String::as_str).filter(|key| *key != "instances").collect();
+    VersionRow {
+        version: version.version.clone(),
+        date: date(&version.version),
+        changes: if changed.is_empty() {
+            instances
+        } else {
+            format!("{instances}; changed {}", changed.join(", "))
+        },
+        current: version.current,
+    }
+}
+
+fn facts(frame: &Frame, detail: &ServiceDetail) -> Vec<Fact> {
+    let (service, definition) = (&detail.service, &detail.definition);
+    let constraints = definition["constraints"].as_array().into_iter().flatten().map(|constraint| {
+        let words = constraint.as_array().into_iter().flatten().filter_map(|word| word.as_str());
+        Fact::id("Constraint", words.collect::<Vec<_>>().join(" "))
+    });
+    let mut facts = vec![
+        Fact::text("Type", capital(&service.kind)),
+        Fact::role("Role", &Palette::new(frame).role(&service.role)),
+        Fact::text("CPUs", cpus(service.cpus_milli)),
+        Fact::text("Memory", bytes(service.mem_bytes)),
+        Fact::text("Disk", if service.disk_bytes == 0 { String::new() } else { bytes(service.disk_bytes) }),
+        Fact::id("Image", service.image.clone().unwrap_or_default()),
+        Fact::id("Command", definition["cmd"].as_str().unwrap_or_default()),
+    ];
+    facts.extend(constraints);
+    // A label's name can be too long for the first column.
+    facts.extend(detail.labels.iter().map(|(name, value)| Fact::id("Label", format!("{name}={value}"))));
+    Fact::said(facts)
+}
+
+fn log(data: &ServicePage, here: &str) -> Log {
+    let (task, output) = (&data.output_of, &data.output);
+    let stream =
+        |name| (name, url::query(here, &[("task", task), ("log", name)]) + "#output", output.stream == name);
+    Log {
+        task: Word::link(short_name(task), url::task(&data.detail.framework, task)),
+        streams: ["stdout", "stderr"].map(stream),
+        download: url::local(&output.download),
+        problem: statement(&output.problem),
+        cut: match output.skipped {
+            0 => String::new(),
+            skipped => {
+                format!("The first {} are not shown. Download the output to read them.", bytes(skipped))
+            }
+        },
+        html: crate::task::log(output, !data.detail.tasks.iter().any(|known| known.id == *task)),
+    }
+}

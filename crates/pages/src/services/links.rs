@@ -1,0 +1,38 @@
+//! Links to services, and to what they serve.
+
+use std::net::Ipv6Addr;
+
+use proffer_marathon::status::Endpoint;
+
+use crate::url;
+use crate::words::Word;
+
+/// The page of the service with this absolute id.
+pub fn service_url(id: &str) -> String {
+    let segments = id.split('/').filter(|segment| !segment.is_empty());
+    segments.fold("/ui/services".to_owned(), |path, segment| path + "/" + &url::segment(segment))
+}
+
+/// `host:port`, linked if a browser could open it. Hosts come from agents and labels, so only a plain name or address is linked.
+pub(super) fn address(protocol: &str, host: &str, port: u16) -> Word {
+    let is_v6 = host.parse::<Ipv6Addr>().is_ok();
+    let is_name =
+        !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '.'));
+    let text = if is_v6 { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    match protocol {
+        "udp" => Word::text(text + "/udp"),
+        _ if !is_v6 && !is_name => Word::text(text),
+        "https" => Word::link(text.clone(), format!("https://{text}/")),
+        _ => Word::link(text.clone(), format!("http://{text}/")),
+    }
+}
+
+/// An endpoint as a browser reaches it: by its virtual host if it has one. Browsers cannot resolve the cluster's own names.
+pub(super) fn endpoint(endpoint: &Endpoint) -> Word {
+    let is_virtual = endpoint.task.is_none() && !endpoint.dns.is_empty() && !is_cluster_name(&endpoint.dns);
+    address(&endpoint.protocol, if is_virtual { &endpoint.dns } else { &endpoint.address }, endpoint.port)
+}
+
+pub(super) fn is_cluster_name(name: &str) -> bool {
+    name.trim_end_matches('.').ends_with(".mesos")
+}

@@ -1,0 +1,373 @@
+//! The dashboard's pages of services. Their data and their actions go through the API of `proffer-services`, as the reader.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use proffer_client::api::Request;
+use proffer_marathon::status::{Changed, Service, ServiceDetail, Status, VersionInfo};
+use proffer_pages::data::{Frame, Output};
+use proffer_pages::{self as html, Page, ServiceEditor, ServicePage, Services, service_url};
+use proffer_types::{Action, Object, Role};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use tokio_stream::StreamExt;
+
+use super::pages::{TaskAddress, choose, page_response};
+use super::problem::Problem;
+use super::query::invalid;
+use super::session::{field, lead_to};
+use super::{Fault, Web, background, gather, ids, service, session, sort};
+use crate::seen::Seen;
+use crate::serve::Connection;
+use crate::serve::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, MARATHON};
+
+/// Where the editor's form is sent.
+pub(super) const SAVE: &str = "/ui/service-editor/save";
+/// The largest form of the editor. Encoding makes JSON up to three times as long.
+pub(super) const FORM_BYTES_MAX: usize = 3 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// How long a page waits for its data.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Deserialize)]
+struct ServiceList {
+    services: Vec<Service>,
+}
+
+#[derive(Deserialize)]
+struct VersionList {
+    versions: Vec<VersionInfo>,
+}
+
+/// The response of `proffer-services`.
+struct Reply {
+    status: u16,
+    body: Bytes,
+}
+
+impl Reply {
+    /// The record, or the error as a problem.
+    fn parse<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        if self.status >= 300 {
+            let (message, fields) = self.error();
+            let fields = fields.iter().map(|(path, why)| format!("{path} {why}").trim().to_owned());
+            let problem = Problem::new(self.status, "REFUSED", message);
+            return Err(problem.advice(fields.collect::<Vec<_>>().join("; ")));
+        }
+        serde_json::from_slice(&self.body).map_err(|error| {
+            Problem::new(
+                502,
+                "BAD_RESPONSE",
+                format!("cannot parse the response of proffer-services: {error}"),
+            )
+        })
+    }
+
+    /// The message of an error in Marathon's format, and the path and text of each detail.
+    fn error(&self) -> (String, Vec<(String, String)>) {
+        let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let mut fields: Vec<_> =
+            body["details"].as_str().map(|why| (String::new(), why.to_owned())).into_iter().collect();
+        for detail in body["details"].as_array().into_iter().flatten() {
+            let errors = detail["errors"].as_array().into_iter().flatten();
+            fields.extend(errors.map(|why| (text(&detail["path"]), text(why))));
+        }
+        let unexplained = || format!("proffer-services responded with status {}", self.status);
+        (body["message"].as_str().map_or_else(unexplained, str::to_owned), fields)
+    }
+
+    /// Whether the change conflicts with a running deployment.
+    fn is_locked(&self) -> bool {
+        let has_deployments = |body: Value| body.get("deployments").is_some();
+        self.status == 409 && serde_json::from_slice(&self.body).is_ok_and(has_deployments)
+    }
+}
+
+/// Sends a request below `/proffer/v1`. A page does not wait for a failover, because it updates itself; an action does.
+async fn send(web: &Web, connection: &Connection, mut request: Request) -> Result<Reply, Fault> {
+    let method = if request.method == "GET" { Method::GET } else { Method::POST };
+    let wait = if method == Method::GET { Duration::ZERO } else { FAILOVER_WAIT };
+    request.path.insert_str(0, "/proffer/v1");
+    let exchange = async {
+        let host = web.handle.leader().borrow().address.clone();
+        let base = Base { host, ..Base::default() };
+        let Answer { head, body } =
+            web.proxy.request(connection, MARATHON, request.into(), base, wait).await?;
+        let status = head.status as u16;
+        let mut pieces = match body {
+            AnswerBody::Whole(body) => return Ok(Reply { status, body }),
+            AnswerBody::Streamed(pieces) => pieces,
+        };
+        let mut body = Vec::new();
+        while let Some(piece) = pieces.next().await {
+            body.extend_from_slice(&piece?);
+            if body.len() > RESPONSE_BYTES_MAX {
+                return Err(Problem::new(
+                    502,
+                    "BAD_RESPONSE",
+                    "the response of proffer-services is too large",
+                )
+                .into());
+            }
+        }
+        Ok::<_, Fault>(Reply { status, body: body.into() })
+    };
+    let patience = if method == Method::GET { READ_TIMEOUT } else { 2 * READ_TIMEOUT + wait };
+    let late = |_| Problem::new(504, "OUTCOME_UNKNOWN", "proffer-services did not respond in time").into();
+    timeout(patience, exchange).await.map_err(late).and_then(|reply| reply).map_err(|fault| match fault {
+        Fault::Problem(problem) => service::gateway_problem(problem, &method).into(),
+        other => other,
+    })
+}
+
+async fn get<T: DeserializeOwned + Send + 'static>(
+    web: &Web,
+    connection: &Connection,
+    path: &str,
+) -> Result<T, Fault> {
+    let reply = send(web, connection, Request::new("GET", path)).await?;
+    Ok(background::run(move || reply.parse()).await??)
+}
+
+/// The path of a service in the API.
+fn api_path(id: &str) -> Result<String, Problem> {
+    // `::` would start the name of an action.
+    if id.contains(':') || id.trim_matches('/').is_empty() {
+        return Err(unknown_service());
+    }
+    Ok(service_url(id).replacen("/ui", "", 1))
+}
+
+fn unknown_service() -> Problem {
+    Problem::new(404, "UNKNOWN_SERVICE", "there is no such service")
+}
+
+async fn detail(web: &Web, connection: &Connection, id: &str) -> Result<ServiceDetail, Fault> {
+    let detail: ServiceDetail = get(web, connection, &api_path(id)?).await?;
+    // `ID/explain` is a route too.
+    if detail.service.id.is_empty() { Err(unknown_service().into()) } else { Ok(detail) }
+}
+
+/// Whether to offer actions on a service in this role, or in any. `proffer-services` has the last word.
+fn may_act(connection: &Connection, role: Option<&str>) -> bool {
+    let role = role.and_then(|role| Role::new(role).ok());
+    let object = role.as_ref().map_or(Object::Any, |role| Object::Role { role, own: true, user: None });
+    connection.rights().allow(Action::Launch, object)
+}
+
+/// A problem as whole sentences.
+fn sentences(problem: &Problem) -> String {
+    let text = html::statement(&problem.detail);
+    problem.advice.iter().fold(text, |text, advice| format!("{text} {}", html::statement(advice)))
+}
+
+/// `/ui/services`.
+pub(super) async fn list(
+    web: &Web,
+    connection: &Connection,
+    frame: Frame,
+    q: String,
+    page: usize,
+    link: impl Fn(usize) -> String + Send + 'static,
+) -> Result<Page, Fault> {
+    let (all, problem) = match get::<ServiceList>(web, connection, "/services").await {
+        Ok(list) => (list.services, String::new()),
+        Err(Fault::Problem(problem)) => (Vec::new(), sentences(&problem)),
+        Err(other) => return Err(other),
+    };
+    let frame = Frame { may_act: may_act(connection, None), ..frame };
+    background::run(move || {
+        let counted = |status| (status, all.iter().filter(|service| service.status == status).count() as u64);
+        let wanted = q.trim().to_lowercase();
+        let matches = |service: &&Service| {
+            let texts = [
+                service.id.as_str(),
+                service.role.as_str(),
+                service.image.as_deref().unwrap_or_default(),
+                service.status.name(),
+            ];
+            texts.iter().any(|text: &&str| text.to_lowercase().contains(&wanted))
+        };
+        let mut found: Vec<&Service> = all.iter().filter(matches).collect();
+        sort::services(&mut found, &frame.sort);
+        let (range, page) = gather::pages(page, gather::PAGE_ROWS, found.len(), link);
+        let services = found[range].iter().map(|service| (*service).clone()).collect();
+        html::services(
+            &frame,
+            &Services { services, page, statuses: Status::ALL.map(counted).into(), q, problem },
+        )
+    })
+    .await
+}
+
+/// What was asked of a service's page.
+pub(super) struct ServiceQuery {
+    pub(super) id: String,
+    pub(super) task: String,
+    pub(super) log: String,
+    pub(super) live: bool,
+}
+
+/// `/ui/services/ID`.
+pub(super) async fn one(
+    web: &Web,
+    connection: &Connection,
+    mut frame: Frame,
+    registry: &Seen,
+    asked: ServiceQuery,
+) -> Result<Page, Fault> {
+    let versions = format!("{}::versions", api_path(&asked.id)?);
+    let (detail, versions) =
+        tokio::join!(detail(web, connection, &asked.id), get::<VersionList>(web, connection, &versions));
+    let (detail, versions) = match detail.and_then(|detail| Ok((detail, versions?.versions))) {
+        Ok(both) => both,
+        Err(Fault::Problem(problem)) if asked.live => return Ok(html::service_notice(&sentences(&problem))),
+        Err(fault) => return Err(fault),
+    };
+    let output_of = if asked.task.is_empty() { default_task(&detail).to_owned() } else { asked.task };
+    let mut output = Output::default();
+    if !asked.live && !output_of.is_empty() {
+        output = match ids::framework(registry, &detail.framework) {
+            Ok(framework) => {
+                let task = TaskAddress { framework, task: &output_of };
+                let (stdout, stderr) = tokio::join!(
+                    web.output(connection, &task, "stdout"),
+                    web.output(connection, &task, "stderr")
+                );
+                let has_failed =
+                    detail.last_failure.as_ref().is_some_and(|failure| failure.task == output_of);
+                choose(stdout, stderr, &asked.log, has_failed)
+            }
+            Err(_) => {
+                Output { problem: "you have no permission to view this task".into(), ..Output::default() }
+            }
+        };
+    }
+    if let Some(bytes) = output.bytes {
+        let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        let task = encoded(&format!("{}/{}", encoded(&detail.framework), encoded(&output_of)));
+        frame.stream += &format!("&from={bytes}&log={}&task={task}", output.stream);
+    }
+    frame.may_act = may_act(connection, Some(&detail.service.role));
+    background::run(move || html::service(&frame, &ServicePage { detail, versions, output_of, output })).await
+}
+
+/// The task whose output is shown unless another was chosen: the newest that has started, or else the last that failed.
+fn default_task(detail: &ServiceDetail) -> &str {
+    let started = detail.tasks.iter().filter(|task| task.started_ms.is_some());
+    let newest = started.max_by_key(|task| (task.current, task.started_ms)).map(|task| &task.id);
+    newest.or_else(|| detail.last_failure.as_ref().map(|failure| &failure.task)).map_or("", String::as_str)
+}
+
+/// `/ui/service-editor`, with the definition of `service` unless that is empty.
+pub(super) async fn editor(
+    web: &Web,
+    connection: &Connection,
+    frame: Frame,
+    service: String,
+) -> Result<Page, Fault> {
+    let (mut text, mut role) = (String::new(), None);
+    if !service.is_empty() {
+        let mut detail = detail(web, connection, &service).await?;
+        if let Some(definition) = detail.definition.as_object_mut() {
+            definition.retain(|key, _| !matches!(key.as_str(), "version" | "versionInfo"));
+        }
+        (text, role) = (format!("{:#}\n", detail.definition), Some(detail.service.role));
+    }
+    let frame = Frame { may_act: may_act(connection, role.as_deref()), ..frame };
+    Ok(html::service_editor(&frame, &ServiceEditor { service, text, ..ServiceEditor::default() }))
+}
+
+/// Deploys the editor's text. Unless that succeeds without a warning, the editor is shown again with the same text.
+pub(super) async fn save(web: &Web, connection: &Connection, form: &Bytes) -> Result<Response, Fault> {
+    // Before the token is checked: only the leader knows it.
+    let view = web.handle.view(connection.sight(), false, 0).await?;
+    // Not trimmed, so that the line numbers of errors are right.
+    let text =
+        form_urlencoded::parse(form).find(|(name, _)| name == "json").map(|(_, text)| text.into_owned());
+    let mut data = ServiceEditor {
+        service: field(form, "service"),
+        text: text.unwrap_or_default(),
+        ..Default::default()
+    };
+    let request = Request::new("POST", &forced("/services", form)).with_json(data.text.clone());
+    let reply = match web.tokens.check(&field(form, "token"), SAVE) {
+        Ok(_) => send(web, connection, request).await,
+        Err(problem) => Err(problem.advice("check the text and submit it again").into()),
+    };
+    let status = match reply {
+        Ok(reply) if reply.status < 300 => {
+            let changed: Changed = reply.parse()?;
+            match changed.services.as_slice() {
+                _ if !changed.warnings.is_empty() => data.changed = Some(changed),
+                [only] => return Ok(lead_to(&service_url(only))),
+                _ => return Ok(lead_to("/ui/services")),
+            }
+            200
+        }
+        Ok(reply) => {
+            (data.error, data.fields) = reply.error();
+            data.is_locked = reply.is_locked();
+            reply.status
+        }
+        Err(Fault::Problem(problem)) => {
+            (data.error, data.fields) =
+                ("The definition was not deployed, or its result is unknown".into(), Vec::new());
+            data.fields.push((String::new(), sentences(&problem)));
+            problem.status
+        }
+        Err(other) => return Err(other),
+    };
+    let frame = gather::frame(&view, web.tokens.mint(), String::new());
+    let frame = Frame { user: session::user(connection), may_act: true, ..frame };
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+    Ok(page_response(status, html::service_editor(&frame, &data).html))
+}
+
+fn forced(path: &str, form: &[u8]) -> String {
+    if field(form, "force").is_empty() { path.to_owned() } else { format!("{path}?force=true") }
+}
+
+/// Performs the action of a form on a service's page. `path` is `ID/ACTION`. Returns the page to show next.
+pub(super) async fn act(
+    web: &Web,
+    connection: &Connection,
+    path: &str,
+    form: &Bytes,
+) -> Result<String, Fault> {
+    let (id, action) = path.rsplit_once('/').unwrap_or_default();
+    let id = percent_decode_str(id).decode_utf8_lossy();
+    let service = api_path(&id)?;
+    let post = |action: &str| Request::new("POST", &forced(&format!("{service}::{action}"), form));
+    let deployment = || match field(form, "deployment").as_str() {
+        "" => Err(Problem::new(409, "NO_DEPLOYMENT", "the deployment has already ended")),
+        id => Ok(format!(
+            "/deployments/{}",
+            utf8_percent_encode(id, NON_ALPHANUMERIC).to_string().replace("%2D", "-")
+        )),
+    };
+    let request = match action {
+        "scale" => {
+            let instances = field(form, "instances").parse::<u32>();
+            let instances =
+                instances.map_err(|_| invalid("instances", "must be a whole number, 0 or more"))?;
+            post(action).with_json(json!({ "instances": instances }).to_string())
+        }
+        "restart" => post(action),
+        "rollback" => post(action).with_json(json!({ "version": field(form, "version") }).to_string()),
+        "remove" => Request::new("DELETE", &forced(&service, form)),
+        "promote" | "pause" | "resume" => Request::new("POST", &format!("{}/{action}", deployment()?)),
+        "cancel" => Request::new("DELETE", &deployment()?),
+        _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
+    };
+    send(web, connection, request).await?.parse::<Value>()?;
+    // Cancelling the deployment that created a service removes it.
+    let is_gone = action == "remove" || (action == "cancel" && detail(web, connection, &id).await.is_err());
+    Ok(if is_gone { "/ui/services".into() } else { service_url(&id) })
+}
