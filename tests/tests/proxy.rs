@@ -125,10 +125,14 @@ async fn a_framework_serves_its_api_through_every_master() {
         "{body}"
     );
 
+    // A framework that merely has the name does not own it, although it is older.
     let options = proffer_client::Options { connect_timeout: LIMIT, ..Default::default() };
-    let connected =
-        Scheduler::connect_as(Some(credentials(&own)), &addresses, info("marathon"), options).await;
-    let (handle, mut events) = connected.expect("subscribed");
+    let namesake =
+        Scheduler::connect_as(Some(credentials(&own)), &addresses, info("marathon"), options.clone());
+    let (namesake, _its_events) = namesake.await.expect("subscribed");
+    let _never_asked = namesake.serve_api();
+    let connected = Scheduler::standby_as(Some(credentials(&own)), &addresses, info("marathon"), options);
+    let (handle, mut events) = timeout(LIMIT, connected).await.expect("in time").expect("subscribed");
     tokio::spawn(async move { while events.next().await.is_ok() {} });
     let (news_in, mut news) = mpsc::unbounded_channel();
     tokio::spawn(serve(handle.serve_api(), news_in));

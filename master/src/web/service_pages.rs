@@ -225,8 +225,10 @@ pub(super) async fn one(
     let versions = format!("{}::versions", api_path(&asked.id)?);
     let (detail, versions) =
         tokio::join!(detail(web, connection, &asked.id), get::<VersionList>(web, connection, &versions));
-    let (detail, versions) = match detail.and_then(|detail| Ok((detail, versions?.versions))) {
-        Ok(both) => both,
+    // A service that is being removed has no versions.
+    let versions = versions.map(|list| list.versions).unwrap_or_default();
+    let detail = match detail {
+        Ok(detail) => detail,
         Err(Fault::Problem(problem)) if asked.live => return Ok(html::service_notice(&sentences(&problem))),
         Err(fault) => return Err(fault),
     };

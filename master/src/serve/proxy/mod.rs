@@ -221,7 +221,7 @@ impl Proxy {
     async fn await_link(&self, name: &str, began: Instant, wait: Duration) -> Result<Arc<Link>, Status> {
         loop {
             let registry = self.registry().await?;
-            match name_owner(&registry, name).map(|owner| self.link(&registry, owner)) {
+            match registry.name_owner(name).map(|owner| self.link(&registry, owner)) {
                 Some(Some(link)) => return Ok(link),
                 Some(None) if began.elapsed() >= wait => return Err(not_serving(name)),
                 None if began.elapsed() >= wait.min(FIRST_START_WAIT) => return Err(no_such_service(name)),
@@ -290,7 +290,7 @@ impl Proxy {
         if let Some(rejection) = refusal {
             return Err(status::rejected(rejection));
         }
-        if name_owner(&registry, &framework.info.name) != Some(framework.id) {
+        if registry.name_owner(&framework.info.name) != Some(framework.id) {
             let text = format!(
                 "this framework does not own the name {}: a name belongs to the oldest framework that has subscribed by it",
                 quoted(&framework.info.name)
@@ -402,19 +402,13 @@ impl ProxyService for Proxy {
         request: Request<pb::GetServiceRequest>,
     ) -> Result<Response<pb::GetServiceResponse>, Status> {
         let registry = self.registry().await?;
-        let link =
-            name_owner(&registry, &request.get_ref().name).and_then(|owner| self.link(&registry, owner));
+        let link = registry.name_owner(&request.get_ref().name).and_then(|owner| self.link(&registry, owner));
         Ok(Response::new(pb::GetServiceResponse { serving: link.is_some() }))
     }
 }
 
 const NAME_ESCAPES: &percent_encoding::AsciiSet =
     &percent_encoding::NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
-
-fn name_owner(registry: &Registry, name: &str) -> Option<FrameworkId> {
-    let named = registry.frameworks().filter(|one| !one.is_completed() && one.info.name == name);
-    named.map(|framework| framework.id).min()
-}
 
 /// Whether an account still has exactly the grants with which its request began.
 fn grants_stand(known: &Known, sight: &Sight) -> bool {
