@@ -37,6 +37,7 @@ mod relaunch;
 mod rest;
 mod role_dirs;
 mod secured;
+mod services;
 mod signin;
 mod software;
 mod start;

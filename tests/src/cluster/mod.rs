@@ -78,6 +78,8 @@ impl Default for Options {
 pub struct Cluster {
     pub masters: Vec<Daemon>,
     pub agents: Vec<Daemon>,
+    /// Instances of `proffer-services`; see [`Cluster::add_services`].
+    pub services: Vec<Daemon>,
     net: Option<net::Net>,
     dir: Option<TempDir>,
 }
@@ -185,7 +187,7 @@ impl Cluster {
         };
         let masters = masters.into_iter().enumerate().map(master).collect();
         let agents = agents.into_iter().enumerate().map(agent).collect();
-        Ok(Self { masters, agents, net, dir: Some(dir) })
+        Ok(Self { masters, agents, services: Vec::new(), net, dir: Some(dir) })
     }
 
     /// Adds a master with an empty data directory that asks to join, and starts it. Returns its place in `masters`; its id is
@@ -215,6 +217,33 @@ impl Cluster {
         master.start();
         self.masters.push(master);
         i
+    }
+
+    /// Adds an instance of `proffer-services` on the machine of a master, and does not start it. Its token file is
+    /// `token` in its directory, and its address serves its metrics.
+    pub fn add_services(&mut self) -> &mut Daemon {
+        let i = self.services.len();
+        let master = &self.masters[i % self.masters.len()];
+        let address = match (&master.namespace, master.address.split_once(':')) {
+            (Some(_), Some((ip, _))) => format!("{ip}:{}", usize::from(PORT) + 2 + i),
+            _ => own_address(),
+        };
+        let home = self.dir().join(format!("services-{}", i + 1));
+        let token = home.join("token").to_string_lossy().into_owned();
+        let args =
+            ["--masters", &self.addresses().join(","), "--metrics-listen", &address, "--token-file", &token];
+        let (args, namespace) = (args.map(str::to_owned).into(), master.namespace.clone());
+        self.services.push(daemon(
+            "proffer-services",
+            i,
+            address,
+            namespace,
+            &home,
+            home.clone(),
+            args,
+            None,
+        ));
+        &mut self.services[i]
     }
 
     /// Everything that the cluster keeps lies below it.
@@ -368,7 +397,7 @@ impl Cluster {
     fn clean(&mut self) -> Vec<String> {
         let Some(dir) = self.dir.take() else { return Vec::new() };
         let mut left = Vec::new();
-        self.agents.iter_mut().for_each(Daemon::put_down);
+        self.services.iter_mut().chain(&mut self.agents).for_each(Daemon::put_down);
         let instances: Vec<String> = self.agents.iter().map(|agent| audit::instance(&agent.dir)).collect();
         for agent in self.agents.iter().filter(|agent| agent.dir.is_dir()) {
             match agent.command(&["--clean-up"]).output() {
@@ -397,7 +426,7 @@ impl Cluster {
     }
 
     fn print_logs(&self) {
-        for daemon in self.masters.iter().chain(&self.agents) {
+        for daemon in self.masters.iter().chain(&self.agents).chain(&self.services) {
             let text = daemon.log_text();
             let lines: Vec<&str> = text.lines().collect();
             println!("==> {} at {}, {} lines <==", daemon.name, daemon.address, lines.len());
