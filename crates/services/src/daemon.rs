@@ -14,7 +14,7 @@ use proffer_telemetry::{Level, metrics, service};
 use proffer_types::{FrameworkInfo, Role, limits};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{Instant, interval, sleep, timeout};
 use tracing::{info, warn};
 
 use crate::active::{self, Session};
@@ -83,7 +83,7 @@ async fn serve(flags: &Flags, config: &Config, level: &Level) -> anyhow::Result<
 async fn alternate(config: &Config, metrics: &Arc<Metrics>, subscription: &mut Option<Handle>) {
     let mut last_problem = String::new();
     loop {
-        let token = read_token(config);
+        let (token, began) = (read_token(config), Instant::now());
         let ended = tokio::select! {
             ended = term(config, &token, metrics, subscription, last_problem.is_empty()) => ended,
             () = token_change(config, &token) => Err(anyhow::anyhow!("the token file has changed")),
@@ -101,7 +101,7 @@ async fn alternate(config: &Config, metrics: &Arc<Metrics>, subscription: &mut O
             }
             Err(error) => {
                 let problem = format!("{error:#}");
-                if problem != last_problem {
+                if problem != last_problem || began.elapsed() > RETRY * 10 {
                     warn!(problem, "cannot act as the service framework; retrying every second");
                 }
                 last_problem = problem;
