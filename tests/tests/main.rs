@@ -11,6 +11,7 @@ mod browser;
 mod checks;
 mod containers;
 mod dev;
+mod discovery;
 mod disk;
 mod ends;
 mod escape;

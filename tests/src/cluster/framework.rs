@@ -13,7 +13,7 @@ use proffer_types::{
     AgentId, ExecutorId, FrameworkId, FrameworkInfo, LaunchId, Resources, Role, Status, TaskId, TaskLaunch,
     TaskSpec, TaskState,
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// A framework called `name` that outlives its connection by a minute.
 pub fn info(name: &str) -> FrameworkInfo {
@@ -94,7 +94,19 @@ impl Framework {
         options: Options,
     ) -> Self {
         let connected = Scheduler::connect_as(credentials, masters, info, options).await;
-        let (handle, events) = connected.expect("a connected framework");
+        Self::of(connected.expect("a connected framework"))
+    }
+
+    /// Subscribes by name, and so owns it.
+    ///
+    /// # Panics
+    /// If no leader answers.
+    pub async fn connect_by_name(masters: &[String], info: FrameworkInfo) -> Self {
+        let active = timeout(super::READY_LIMIT, Scheduler::standby(masters, info, Options::default())).await;
+        Self::of(active.expect("a leader").expect("a connected framework"))
+    }
+
+    fn of((handle, events): (Handle, EventStream)) -> Self {
         let (told, lost, unavailable, offers, newest, executors_ended, messages) = Default::default();
         Self { handle, told, lost, unavailable, offers, newest, executors_ended, messages, events }
     }
