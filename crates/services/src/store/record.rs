@@ -1,10 +1,11 @@
-//! Values of any size: compressed with gzip, and cut into the parts `KEY`, `KEY#00001`, `KEY#00002` and so on.
+//! Values of any size: compressed with zlib, and cut into the parts `KEY`, `KEY#00001`, `KEY#00002` and so on.
 
-use std::io::{Read, Write as _};
+use std::cell::RefCell;
+use std::io::{Cursor, Read, Write as _};
 
 use flate2::Compression;
-use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
+use flate2::bufread::ZlibDecoder;
+use flate2::write::ZlibEncoder;
 use proffer_client::StateEntry;
 
 const PART_BYTES: usize = 64 << 10;
@@ -65,15 +66,28 @@ pub(super) fn join(entries: Vec<StateEntry>) -> Vec<(String, Vec<u8>)> {
     records
 }
 
+// Reused, because their states are large. Allocated for each record, between the small results that are kept, they
+// fragment the heap by hundreds of MiB in a change of 1,000 services.
+thread_local! {
+    static ENCODER: RefCell<ZlibEncoder<Vec<u8>>> = RefCell::new(ZlibEncoder::new(Vec::new(), Compression::default()));
+    static DECODER: RefCell<ZlibDecoder<Cursor<Vec<u8>>>> = RefCell::new(ZlibDecoder::new(Cursor::default()));
+}
+
 fn pack(value: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    encoder.write_all(value).and_then(|()| encoder.finish()).expect("a vector accepts all writes")
+    ENCODER.with_borrow_mut(|encoder| {
+        encoder
+            .write_all(value)
+            .and_then(|()| encoder.reset(Vec::new()))
+            .expect("a vector accepts all writes")
+    })
 }
 
 pub(super) fn unpack(stored: &[u8]) -> std::io::Result<Vec<u8>> {
-    let mut value = Vec::new();
-    GzDecoder::new(stored).read_to_end(&mut value)?;
-    Ok(value)
+    DECODER.with_borrow_mut(|decoder| {
+        decoder.reset(Cursor::new(stored.to_vec()));
+        let mut value = Vec::new();
+        decoder.read_to_end(&mut value).map(|_| value)
+    })
 }
 
 /// Each key and value follows its length in 4 bytes. No part is empty, so an empty value is a deletion.

@@ -1,10 +1,9 @@
 use std::cell::{Cell, RefCell};
 
 use proffer_client::{Ended, Refused, RefusedKind};
-use proffer_marathon::{Edit, parse_app, parse_pod};
-use proffer_planner::{Failure, Request, State};
+use proffer_marathon::{Edit, parse_app};
+use proffer_planner::Request;
 use proffer_types::limits::STATE_VALUE_BYTES_MAX;
-use proffer_types::text::hex;
 use serde_json::{Value, json};
 
 use super::*;
@@ -88,7 +87,11 @@ fn put(edit: &mut Edit, app: &Value) {
 fn noise(seed: u64, bytes: usize) -> String {
     let next =
         |x: &u64| Some(x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407));
-    std::iter::successors(Some(seed), next).take(bytes / 8).map(|x| format!("{:08x}", x >> 32)).collect()
+    std::iter::successors(Some(seed), next)
+        .skip(1)
+        .take(bytes / 8)
+        .map(|x| format!("{:08x}", x >> 32))
+        .collect()
 }
 
 #[track_caller]
@@ -186,40 +189,10 @@ async fn a_restored_backup_and_a_newer_format_are_noticed() {
 }
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/services-format-1.json");
-const FAILED_TASK: &str = "shop_web.instance-00000000-07d0-7000-8000-000000000001._app.1";
 
-/// Writes the file that [`format_1_is_still_read`] reads. It must not change once the format is released.
-async fn write_golden() {
-    let memory = Memory::default();
-    let (mut store, empty) = memory.load().await;
-    let app = |cmd| {
-        json!({
-            "id": "/shop/web", "cmd": cmd, "instances": 3, "cpus": 0.25, "dependencies": ["/shop/db"],
-            "constraints": [["hostname", "UNIQUE"]], "healthChecks": [{"path": "/up"}],
-        })
-    };
-    let container = json!({"name": "db", "image": {"kind": "DOCKER", "id": "redis"}, "resources": {"cpus": 1, "mem": 64}});
-    let first = changed(&empty, 1_000, |edit| {
-        put(edit, &app("one"));
-        edit.put(
-            parse_pod(&json!({"id": "/shop/db", "containers": [container]}), &PathId::root()).unwrap().0,
-        );
-    });
-    store.commit(&memory, &empty, &first).await.unwrap();
-    let mut second = changed(&first, 2_000, |edit| put(edit, &app("two")));
-    let (task, host, message) = (FAILED_TASK.parse().unwrap(), "n4".into(), "exit code 1".into());
-    second.record_failure(Failure { task, agent: 4, host, state: State::Failed, message, at_ms: 3_000 });
-    store.commit(&memory, &first, &second).await.unwrap();
-    let entries: BTreeMap<String, String> =
-        memory.entries.take().into_iter().map(|(key, (value, _))| (key, hex(&value))).collect();
-    std::fs::write(GOLDEN, serde_json::to_string_pretty(&entries).unwrap() + "\n").unwrap();
-}
-
+/// The file has a pod, and an app in its second version with a running deployment and a failure. It must not change.
 #[tokio::test]
 async fn format_1_is_still_read() {
-    if std::env::var_os("PROFFER_BLESS").is_some() && !std::path::Path::new(GOLDEN).exists() {
-        write_golden().await;
-    }
     let stored: BTreeMap<String, String> = serde_json::from_slice(&std::fs::read(GOLDEN).unwrap()).unwrap();
     let bytes = |text: &str| {
         (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()

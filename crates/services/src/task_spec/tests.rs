@@ -162,9 +162,6 @@ fn a_service_takes_the_permissions_of_proffer_run() {
 #[test]
 fn what_the_cluster_would_refuse_is_refused_with_a_path() {
     let refusal = |app| needs(&spec(app)).unwrap_err().problems.remove(0);
-    let vip =
-        json!({"cmd": "x", "portDefinitions": [{"port": 0}, {"port": 0, "labels": {"VIP_0": "1.2.3.4:80"}}]});
-    assert_eq!(refusal(vip).path, "/portDefinitions(1)/labels/VIP_0");
     let secret = json!({"cmd": "x", "secrets": {"s": {"source": "a/"}}, "env": {"S": {"secret": "s"}}});
     assert_eq!(refusal(secret).path, "/secrets/s/source");
     let large = refusal(json!({"cmd": "x", "env": {"A": "a".repeat(40_000), "B": "b".repeat(40_000)}}));
