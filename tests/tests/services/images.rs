@@ -33,7 +33,10 @@ async fn docker_apps_run_on_the_public_agent_and_answer_on_all_their_ports() {
     let mut cluster =
         Cluster::prepare(&Options { agents: 2, containerizer: "linux", resources, ..Options::default() });
     for agent in &mut cluster.agents {
-        agent.flag("--image-mirrors", &format!("docker.io={}", registry.image("").trim_end_matches('/')));
+        agent.flag(
+            "--image-mirrors",
+            &format!("docker.io=http://{}", registry.image("").trim_end_matches('/')),
+        );
     }
     cluster.agents[1].flag("--public", "true");
     let services = Services::on(cluster.started().await, 1).await;
