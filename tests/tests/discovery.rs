@@ -18,7 +18,7 @@ use super::images::registry::Registry;
 use super::{LIMIT, beside_others, good, ran_on};
 
 const VIP: &str = "busybox wget -qO- http://web.shop.l4lb.thisdcos.directory/";
-const SRV: &str = "busybox nslookup -type=srv _http._web._tcp.shop.mesos. | grep -o ' 3174.' | busybox sort";
+const SRV: &str = "busybox nslookup -type=srv _http._web._tcp.shop.mesos. | grep -o ' 3178.' | busybox sort";
 
 /// A DNS server that gives every name the address 192.0.2.99. It stands for the node's.
 async fn upstream() -> SocketAddr {
@@ -101,7 +101,7 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
     let Some(busybox) = busybox("tasks_find_each_other_even_without_masters_and_agent") else { return };
     let (registry, upstream) = (Registry::start(busybox).await, upstream().await);
     let mut cluster = Cluster::prepare(&Options { containerizer: "linux", agents: 2, ..Options::default() });
-    for (n, ports) in [(1, "31741-31743"), (2, "31744-31744")] {
+    for (n, ports) in [(1, "31781-31783"), (2, "31784-31784")] {
         let agent = &mut cluster.agents[n - 1];
         agent.replace_flag("--resources", &format!("cpus:4;mem:4GiB;ports:[{ports}]"));
         agent.flag("--hostname", &format!("agent-{n}"));
@@ -114,7 +114,7 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
 
     // It has the same name, but does not own it.
     let mut impostor = Framework::connect(&cluster.addresses(), info("shop")).await;
-    impostor.launch(LIMIT, "web", &Arc::new(web(31_743, Container::default())), None).await;
+    impostor.launch(LIMIT, "web", &Arc::new(web(31_783, Container::default())), None).await;
     impostor.state(LIMIT, "web", TaskState::Running).await;
     drop(impostor);
 
@@ -127,9 +127,9 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
     };
     let published =
         Container { ports: vec![ContainerPort { port: 80, udp: false }], ..container(true, Network::Bridge) };
-    let unready = TaskSpec { argv: vec!["sleep".into(), "1000".into()], ..web(31_742, Container::default()) };
+    let unready = TaskSpec { argv: vec!["sleep".into(), "1000".into()], ..web(31_782, Container::default()) };
     for (name, spec) in
-        [("a", web(31_741, Container::default())), ("b", web(31_744, published)), ("c", unready)]
+        [("a", web(31_781, Container::default())), ("b", web(31_784, published)), ("c", unready)]
     {
         shop.launch(LIMIT, name, &Arc::new(spec), None).await;
     }
@@ -147,17 +147,17 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
     }
     shop.state(LIMIT, "c", TaskState::Running).await;
 
-    clients[0].soon_sees(SRV, "31741 31744").await;
+    clients[0].soon_sees(SRV, "31781 31784").await;
     let rows = admin.endpoints(None, "Web.shop.mesos.").await.expect("the endpoints");
     let found: Vec<_> =
         rows.iter().map(|row| (&*row.endpoint.address, row.endpoint.port, row.endpoint.healthy)).collect();
     assert_eq!(
         found,
-        [("127.0.0.2", 31_741, true), ("127.0.0.3", 31_744, true), ("127.0.0.2", 31_742, false)]
+        [("127.0.0.2", 31_781, true), ("127.0.0.3", 31_784, true), ("127.0.0.2", 31_782, false)]
     );
     let shown =
         good(cluster.run(LIMIT, &["task", "show", &format!("{}/a", shop.id().text(admin.cell()))]).await);
-    assert!(shown.contains("http 127.0.0.2:31741/tcp, VIP web.shop.l4lb.thisdcos.directory:80"), "{shown}");
+    assert!(shown.contains("http 127.0.0.2:31781/tcp, VIP web.shop.l4lb.thisdcos.directory:80"), "{shown}");
 
     let master = cluster.masters[0].address.split(':').next().expect("a host").to_owned();
     clients[0].soon_sees("getent hosts leader.mesos.", &format!("{master} leader.mesos")).await;
@@ -167,23 +167,23 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
     let forwarded = "busybox nslookup -type=a www.example. | grep -o 192.0.2.99";
     let both = format!("for n in $(busybox seq 40); do {VIP}; done | busybox sort -u");
     for client in &mut clients {
-        client.sees(SRV, "31741 31744").await;
+        client.sees(SRV, "31781 31784").await;
         client.sees(forwarded, "192.0.2.99").await;
         client
-            .sees("for p in 31741 31744; do busybox wget -qO- http://web.shop.mesos:$p/; done", "31741 31744")
+            .sees("for p in 31781 31784; do busybox wget -qO- http://web.shop.mesos:$p/; done", "31781 31784")
             .await;
-        client.sees(&both, "31741 31744").await;
+        client.sees(&both, "31781 31784").await;
     }
 
     shop.kill("a").await;
-    clients[0].soon_sees(SRV, "31744").await;
+    clients[0].soon_sees(SRV, "31784").await;
     let killed = admin.task(shop.id(), &TaskId::new("a").expect("an id")).await.expect("the task");
     assert!(killed.kill_ordered && !killed.status.state.is_terminal() && !killed.endpoints[0].healthy);
 
     cluster.masters[0].kill();
     cluster.agents[0].kill();
     for client in &mut clients {
-        client.sees(&format!("{SRV}; {forwarded}; {VIP}"), "31744 192.0.2.99 31744").await;
+        client.sees(&format!("{SRV}; {forwarded}; {VIP}"), "31784 192.0.2.99 31784").await;
     }
 
     // The next agent starts another server from the stored table.
@@ -192,7 +192,7 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
     until_true("it is gone", LIMIT, || audit::stat(server).is_none_or(|stat| stat.state == 'Z')).await;
     cluster.agents[0].start();
     for client in &mut clients {
-        client.soon_sees(&format!("{SRV}; {VIP}"), "31744 31744").await;
+        client.soon_sees(&format!("{SRV}; {VIP}"), "31784 31784").await;
     }
     assert_eq!(cluster.end(), Vec::<String>::new());
     ran_on();
