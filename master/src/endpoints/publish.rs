@@ -38,7 +38,7 @@ impl Publisher {
 
     async fn run(self, handle: Handle, updated: watch::Sender<Epoch>) {
         let (mut applied, mut leader) = (handle.feed().changes(), handle.leader());
-        loop {
+        while leader.wait_for(|leader| leader.is_self).await.is_ok() {
             let mut pause = PAUSE_MIN;
             if let Ok(State { registry, epoch }) = handle.state().await {
                 let publisher = self.clone();
