@@ -489,7 +489,7 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
     }
     let withholds = agent.info.attributes.contains_key(RESERVATIONS_WITHHELD);
     if withholds {
-        let text = "They need cluster version 7: run `proffer master finish-upgrade`.";
+        let text = "They need cluster version 7: run `proffer admin finish-upgrade`.";
         causes.push(cause("reserved", None, "Its reserved resources are not offered", text));
     }
     // A framework counts once, however many roles it has.

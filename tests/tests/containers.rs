@@ -257,7 +257,8 @@ async fn what_a_task_sees_from_inside() {
     assert_eq!(fact("cgroup"), "cgroup / ", "a cgroup namespace of its own");
     assert!(!told.contains("wrote"), "{told}");
     assert!(fact("sandbox writable").starts_with("sandbox writable /"), "{told}");
-    let env = "env HOME LANG LOGNAME PATH PROFFER_AGENT_ID PROFFER_CPUS PROFFER_FRAMEWORK_ID PROFFER_MEMORY_BYTES \
+    let env = "env HOME LANG LOGNAME PATH PROFFER_AGENT_ADDRESS \
+               PROFFER_AGENT_ID PROFFER_CPUS PROFFER_FRAMEWORK_ID PROFFER_MEMORY_BYTES \
                PROFFER_ROLE PROFFER_SANDBOX PROFFER_TASK_ID PWD TMPDIR USER ";
     assert_eq!(fact("env"), env);
     assert!(!Path::new("/tmp/own-file").exists());

@@ -244,3 +244,39 @@ async fn agents_have_host_names_of_their_own_and_attributes_as_written() {
     assert!(shown.contains("generation=3 rack=007 release=1.10"), "{shown}");
     dev.interrupt().await;
 }
+
+#[tokio::test]
+async fn a_public_agent_runs_only_what_asks_for_it() {
+    let _machine = super::beside_others().await;
+    let temp = tempfile::Builder::new().prefix("proffer-").tempdir().expect("a directory");
+    use std::os::unix::fs::PermissionsExt;
+    fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).expect("its own");
+    let port = free_ports();
+    let dev = Dev::start(temp.path(), &["--public-agents", "1", "--port", &port.to_string()]).await;
+    let json = async |args: &[&str]| -> serde_json::Value {
+        serde_json::from_str(&dev.proffer(&[&["-o", "json"], args].concat()).await).expect("JSON")
+    };
+    let listed = json(&["agent", "list"]).await;
+    let mut agents = listed["agents"].as_array().expect("a list").iter();
+    let public = agents.find(|agent| agent["hostname"] == "public-1").expect("the public agent");
+    assert_eq!(public["address"], "127.0.0.1");
+    assert_eq!(public["reserved"]["slave_public"], public["total"]);
+    let ports = public["total"]["ports"].as_array().expect("a list");
+    assert!(ports.contains(&serde_json::json!([port + 80, port + 80])), "{public}");
+
+    let print = ["--", "sh", "-c", "echo $PROFFER_AGENT_ADDRESS"];
+    let printed = dev.proffer(&[&["run", "--array", "1-12"][..], &print].concat()).await;
+    assert_eq!(printed, "127.0.10.1\n".repeat(12));
+    // Only the public agent has this port. The other one must not be the edge proxy's.
+    let ports = ["run", "-d", "--name", "outside", "--role", "slave_public", "--publish", "10000:80,81"];
+    if is_root("a_public_agent_runs_only_what_asks_for_it") {
+        dev.proffer(&[&ports[..], &["--", "sleep", "300"]].concat()).await;
+        let task = json(&["task", "show", "outside"]).await;
+        assert_eq!(task["agent_address"], "127.0.0.1");
+        assert_eq!(task["ports"], serde_json::json!([[10_000, 10_000], [31_500, 31_500]]));
+        assert!(dev.proffer(&["ps"]).await.contains("127.0.0.1:10000->80/tcp"));
+    }
+    let explained = dev.proffer(&["agent", "explain", public["agent_id"].as_str().expect("an id")]).await;
+    assert!(explained.contains("Reserved for slave_public"), "{explained}");
+    dev.interrupt().await;
+}

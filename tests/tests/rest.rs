@@ -197,7 +197,7 @@ async fn arrays_are_launched_and_ports_are_reported() {
     let resources = "cpus:2;mem:1GiB;ports:[31700-31709]";
     let cluster = Cluster::start(Options { resources, ..Options::default() }).await;
     let own = cluster.masters[0].address.clone();
-    let host = cluster.agent_rows().await.remove(0).hostname;
+    let host = cluster.agent_rows().await.remove(0).address.expect("the agent advertises an address");
 
     let ran = cluster.run(LIMIT, &["run", "-d", "--name", "one", "--ports", "1", "--", "sleep", "300"]).await;
     assert!(ran.stderr.contains(&format!("ports of one: {host}:31700")), "{ran:?}");

@@ -98,7 +98,7 @@ pub(crate) fn hold_back_agent(level: u32, info: &mut AgentInfo) -> bool {
     info.address = None;
     if info.resources.has_reservations() {
         info.resources = info.resources.filter(|attribution| attribution.role().is_none());
-        let why = "reserved resources are not offered until `proffer master finish-upgrade`";
+        let why = "reserved resources are not offered until `proffer admin finish-upgrade`";
         info.attributes.insert(RESERVATIONS_WITHHELD.to_owned(), AttributeValue::Text(why.to_owned()));
     }
     true

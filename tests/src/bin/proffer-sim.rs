@@ -106,6 +106,7 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         ("things made", |c| c.made),
         ("agents drained", |c| c.drains),
         ("… by kills", |c| c.drain_kills),
+        ("launches on reservations", |c| c.reserved),
         ("nodes joined", |c| c.joined),
         ("agents that enrolled", |c| c.enrolled),
         ("frameworks given", |c| c.taken),

@@ -114,6 +114,7 @@ impl World {
         node.life += 1;
         let info = AgentInfo {
             hostname: format!("host{n}.{}", node.renamed),
+            address: Some([10, 0, n as u8, node.renamed as u8].into()),
             resources: node.resources.clone(),
             isolation: "linux".into(),
             features: [
@@ -449,7 +450,18 @@ impl World {
 /// What a node has. It may return with something else.
 fn some_resources(rng: &mut Rng) -> Resources {
     let cpus = 2 + rng.below(7);
-    let text = format!("cpus:{cpus};mem:{}GiB;ports:[{}-31009]", cpus * 2, 31_000 + rng.below(3));
+    let first_port = rng.below(3);
+    // Larger nodes reserve all but two CPUs for one of the frameworks' roles.
+    let (reserved, role) = (if cpus > 5 { cpus - 2 } else { 0 }, first_port % 2);
+    let mut text = format!(
+        "cpus:{};mem:{}GiB;ports:[{}-31009]",
+        cpus - reserved,
+        (cpus - reserved) * 2,
+        31_000 + first_port
+    );
+    if reserved > 0 {
+        text.push_str(&format!(";cpus(role{role}):{reserved};mem(role{role}):{}GiB", reserved * 2));
+    }
     Resources::parse(&text).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 

@@ -62,6 +62,8 @@ pub struct Counts {
     pub drains: u64,
     /// Tasks that were killed for that.
     pub drain_kills: u64,
+    /// Launches that got reserved resources.
+    pub reserved: u64,
     /// Nodes that joined.
     pub joined: u64,
     /// Agents that did so while they ran.
@@ -297,6 +299,9 @@ impl World {
                 assert_eq!(before, None, "{name:?} is launched twice");
             }
             self.checker.counts.launched += 1;
+            let is_allowed = task.resources.available_to(&task.role) == task.resources;
+            assert!(is_allowed, "{:?} of role {} holds {}", task.launch_id, task.role, task.resources);
+            self.checker.counts.reserved += u64::from(task.resources.has_reservations());
         }
         for task in before.launches().filter(|task| !task.is_terminal()) {
             let ended = after.task(task.launch_id).is_none_or(|now| now.is_terminal());
@@ -317,6 +322,10 @@ impl World {
             && let Err(why) = broker.check(live.replica.registry())
         {
             panic!("master {n}: {why}");
+        }
+        for offer in live.replica.broker().iter().flat_map(|broker| broker.offers()).map(|live| &live.offer) {
+            let is_allowed = offer.resources.available_to(&offer.role) == offer.resources;
+            assert!(is_allowed, "role {} is offered {}", offer.role, offer.resources);
         }
     }
 

@@ -8,5 +8,6 @@ mod frameworks;
 mod groups;
 mod harness;
 mod offers;
+mod reservations;
 mod rights;
 mod standby;

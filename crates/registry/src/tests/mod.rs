@@ -11,6 +11,7 @@ mod groups;
 mod maintenance;
 mod nodes;
 mod random;
+mod reservations;
 mod snapshot;
 mod store;
 mod stories;
