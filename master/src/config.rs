@@ -53,6 +53,10 @@ pub struct Flags {
     /// Directory for this master's keys [default: `DATA_DIR-keys`, next to the data directory]
     #[arg(long, env = "PROFFER_KEYS_DIR", value_name = "DIR")]
     keys_dir: Option<String>,
+    /// Directory in which this master keeps the token of proffer-services up to date, if the directory exists [default:
+    /// `DATA_DIR-services`, next to the data directory]
+    #[arg(long, env = "PROFFER_SERVICES_DIR", value_name = "DIR")]
+    services_dir: Option<String>,
     /// Time between pings to agents and heartbeats to frameworks, in milliseconds; after five unanswered pings an agent
     /// is unreachable [default: 15000]
     #[arg(long, env = "PROFFER_HEARTBEAT_MS", value_name = "MS")]
@@ -147,6 +151,8 @@ pub struct Config {
     pub secure: bool,
     /// Where this master's keys are kept.
     pub keys_dir: PathBuf,
+    /// Where `proffer-services` finds its token and the masters.
+    pub services_dir: PathBuf,
     /// Time between pings and heartbeats (milliseconds).
     pub heartbeat_ms: u64,
     /// How long an offer may stay unanswered (milliseconds).
@@ -203,6 +209,9 @@ impl Config {
             listen,
             advertise: advertise.unwrap_or_else(|| listen.to_string()),
             keys_dir: reader.get("keys-dir", parse_dir).unwrap_or_else(|| keyring::dir_of(&data_dir)),
+            services_dir: reader
+                .get("services-dir", parse_dir)
+                .unwrap_or_else(|| keyring::services_dir_of(&data_dir)),
             data_dir,
             peers: reader.get("peers", parse_peers).unwrap_or_default(),
             join: reader.get("join", parse_bool).unwrap_or(false),
@@ -314,6 +323,7 @@ impl Flags {
             ("insecure", &self.insecure),
             ("secure", &self.secure),
             ("keys-dir", &self.keys_dir),
+            ("services-dir", &self.services_dir),
             ("heartbeat-ms", &self.heartbeat_ms),
             ("offer-timeout-ms", &self.offer_timeout_ms),
             ("web-hosts", &self.web_hosts),

@@ -81,6 +81,8 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
     driver.audit_to(audit.clone());
     info!(master.id = config.id, listen = %config.listen, data_dir = %config.data_dir.display(), "serving");
 
+    let masters: Vec<String> = config.masters().into_iter().map(|(_, address)| address).collect();
+    security::services::write_masters(&config.services_dir, &masters);
     watch_disk(config.data_dir.clone(), &handle)?;
 
     let (stop, stopped) = watch::channel(false);
@@ -124,6 +126,7 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
             service::stopping();
             let _ = stop.send(true);
         });
+        tokio::spawn(security::services::keep(config.services_dir.clone(), security.clone(), handle.clone()));
         tokio::spawn(report_life(handle.clone()));
         listen(listener, server, security, move |stream| incoming.incoming(stream), stopped).await;
         anyhow::Ok(())

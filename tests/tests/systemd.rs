@@ -64,7 +64,11 @@ async fn daemons_tell_when_they_are_ready_alive_and_ending() {
 #[test]
 fn the_units_restart_their_daemons_without_a_limit() {
     let master = include_str!("../../deploy/proffer-master.service");
-    for unit in [master, include_str!("../../deploy/proffer-agent.service")] {
+    for unit in [
+        master,
+        include_str!("../../deploy/proffer-agent.service"),
+        include_str!("../../deploy/proffer-services.service"),
+    ] {
         let (general, service) = unit.split_once("[Service]").expect("two sections");
         let has = |section: &str, setting: &str| section.lines().any(|line| line == setting);
         // It has no effect in the other section.

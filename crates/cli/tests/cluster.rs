@@ -24,7 +24,7 @@ const NO_LEADER_YET: &str = "no leader has responded yet";
 /// Whether all programs are there.
 fn is_built() -> bool {
     let built = |name: &str| Path::new(PROFFER).with_file_name(name).is_file();
-    let missing: Vec<_> = ["proffer-master", "proffer-agent", "proffer-executor"]
+    let missing: Vec<_> = ["proffer-master", "proffer-agent", "proffer-executor", "proffer-services"]
         .into_iter()
         .filter(|name| !built(name))
         .collect();
@@ -347,7 +347,7 @@ fn a_directory_is_kept_and_resumed() {
     let cluster: Value = serde_json::from_slice(&std::fs::read(dir.join("cluster.json")).unwrap()).unwrap();
     assert_eq!(cluster["masters"][0]["addr"], format!("127.0.0.1:{port}"));
     third.stop();
-    for kind in ["masters", "agents"] {
+    for kind in ["masters", "agents", "services"] {
         let pid = cluster[kind][0]["pid"].as_i64().unwrap();
         assert!(kill(Pid::from_raw(pid as i32), None).is_err(), "{kind}: {pid} is gone");
     }

@@ -75,6 +75,13 @@ pub fn dir_of(data_dir: &Path) -> PathBuf {
     data_dir.with_file_name(name)
 }
 
+/// Where a master with this data directory writes the token of `proffer-services`, unless its settings say otherwise.
+pub fn services_dir_of(data_dir: &Path) -> PathBuf {
+    let mut name = data_dir.file_name().unwrap_or_default().to_owned();
+    name.push("-services");
+    data_dir.with_file_name(name)
+}
+
 /// A master's keys.
 #[derive(Debug)]
 pub struct Keyring {

@@ -6,11 +6,13 @@
 
 use std::fmt;
 
-use proffer_types::access::TokenId;
+use proffer_types::access::{KeyId, TokenId};
+use ring::hmac;
 use rustls::pki_types::CertificateDer;
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
+use crate::seal::ClusterKey;
 use crate::{base32, random, sha256};
 
 const ID_BITS: u32 = 60;
@@ -92,6 +94,16 @@ impl Token {
     pub fn new(kind: Kind, pin: Pin) -> Self {
         let id = TokenId(u64::from_be_bytes(random()) >> (64 - ID_BITS));
         Self { kind, id, secret: Zeroizing::new(random()), pin }
+    }
+
+    /// The account token of the services daemon on the master with the key `master`. Every master computes the same from
+    /// the cluster key, so it is stored nowhere and needs no log entry.
+    pub fn of_services(cluster_key: &ClusterKey, master: KeyId, pin: Pin) -> Self {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, cluster_key.bytes());
+        let tag = hmac::sign(&key, &[b"proffer-services token ".as_slice(), &master.0].concat());
+        let secret = Zeroizing::new(*tag.as_ref().first_chunk().expect("16 of 32 bytes"));
+        let id = u64::from_be_bytes(*master.0.first_chunk().expect("8 of 32 bytes")) >> (64 - ID_BITS);
+        Self { kind: Kind::Account, id: TokenId(id), secret, pin }
     }
 
     /// Reads a token as people paste it: in upper case, in quotes, broken over lines.

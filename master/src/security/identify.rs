@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use proffer_identity::Why;
 use proffer_identity::token::{Kind, Token, TokenError};
 use proffer_registry::Access;
-use proffer_types::access::{KeyId, Node, NodeRole, Protection, TokenId};
+use proffer_types::access::{KeyId, Node, NodeRole, Protection, SERVICES_ACCOUNT, TokenId};
 use proffer_types::maintenance::Moment;
 use proffer_types::{Caller, CallerKind, MasterId, Rights};
 
@@ -56,6 +56,19 @@ impl Party {
         Self { caller, rights, key: Some(key), since: 0, token: None }
     }
 
+    /// The services daemon on the master with this key. Its rights end with that key, or with the cluster key.
+    pub(super) fn services(access: &Access, master: KeyId, since: u32) -> Result<Self, Stranger> {
+        let account = access.account(SERVICES_ACCOUNT).ok_or(Stranger::NoServicesAccount)?;
+        let caller =
+            Caller { principal: account.name.clone(), kind: CallerKind::Account, revision: account.revision };
+        Ok(Self { since, ..Self::node(caller, Rights::Granted(account.grants.clone()), master) })
+    }
+
+    /// Whether it has shown the token that a master derives for its services daemon.
+    pub(crate) fn is_services(&self) -> bool {
+        self.caller.kind == CallerKind::Account && self.key.is_some()
+    }
+
     /// The token by which an account has proved itself, and when that ends.
     pub(crate) fn token(&self) -> Option<(TokenId, Option<Moment>)> {
         self.token
@@ -70,6 +83,10 @@ impl Party {
     pub(crate) fn stands(&self, access: &Access, now: Moment) -> bool {
         match self.caller.kind {
             CallerKind::Anonymous | CallerKind::Master => true,
+            CallerKind::Account if self.is_services() => {
+                let is_valid = self.key.and_then(|key| access.node(key)).is_some_and(|node| !node.revoked);
+                is_valid && self.since >= access.master_authority()
+            }
             CallerKind::Agent | CallerKind::Root => {
                 let revoked = self.key.and_then(|key| access.node(key)).is_some_and(|node| node.revoked);
                 let is_proven =
@@ -123,6 +140,11 @@ pub(crate) enum Stranger {
          `proffer join` on its machine"
     )]
     LostMaster,
+    #[error(
+        "the account proffer-services does not exist yet. The leader creates it at cluster version 7 (`proffer admin \
+         finish-upgrade`), if it has a services directory (--services-dir)"
+    )]
+    NoServicesAccount,
 }
 
 /// What a caller shows besides its connection.

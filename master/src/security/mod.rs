@@ -7,6 +7,7 @@ mod identify;
 mod keeper;
 mod peers;
 mod plain;
+pub(crate) mod services;
 mod used;
 
 use std::net::IpAddr;
@@ -17,6 +18,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use proffer_identity::keyring::{self, Keyring};
+use proffer_identity::seal::ClusterKey;
 use proffer_identity::server::{Server as Greeter, peer_key, peer_master};
 use proffer_identity::site::{Site, Unusable};
 use proffer_identity::{Credentials, Trust};
@@ -83,6 +85,9 @@ pub(crate) struct Tls {
     signer: u32,
     /// When it has.
     made: SystemTime,
+    /// This master's own key, and the key from which the tokens of services daemons are derived.
+    key: KeyId,
+    cluster_key: ClusterKey,
 }
 
 /// The picture.
@@ -225,7 +230,12 @@ impl Security {
     ) -> Result<Party, Stranger> {
         let current = self.current.load();
         let shown = Shown { token, from, now: current.known.now() };
-        let party = identify(current.protection, &current.known.access, proof, &shown)?;
+        let party = match identify(current.protection, &current.known.access, proof, &shown) {
+            Err(unknown @ Stranger::UnknownToken(_)) => {
+                services::identify(&current, token).unwrap_or(Err(unknown))?
+            }
+            other => other?,
+        };
         match party.caller.kind == CallerKind::Account && self.is_alone() {
             true => Err(Stranger::Alone),
             false => Ok(party),
@@ -294,6 +304,8 @@ impl Tls {
             lowest: numbers().find(|number| *number >= keyring.master_authority).unwrap_or(0),
             signer: numbers().next_back().unwrap_or(0),
             made,
+            key: KeyId(keyring.key.public_hash()),
+            cluster_key: keyring.cluster_key.clone(),
         })
     }
 }

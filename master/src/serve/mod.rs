@@ -269,7 +269,7 @@ impl Server {
     fn turned_away(&self, stranger: &Stranger) -> Status {
         let reason = match stranger {
             Stranger::TlsRequired => "TLS_REQUIRED",
-            Stranger::UnknownToken(_) | Stranger::LostMaster => {
+            Stranger::UnknownToken(_) | Stranger::LostMaster | Stranger::NoServicesAccount => {
                 let leader = self.leader.borrow();
                 if !leader.is_self {
                     // This master may not have applied yet the entry that added the token or the key.

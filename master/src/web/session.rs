@@ -92,6 +92,11 @@ pub(super) async fn sign_in(
             return Ok(page(StatusCode::UNAUTHORIZED, parts, to, problem));
         }
     };
+    if party.is_services() {
+        // A session would outlive the master that the token belongs to.
+        let problem = html::statement("the token of proffer-services cannot sign in: use your own");
+        return Ok(page(StatusCode::UNAUTHORIZED, parts, to, problem));
+    }
     let Some((_, until)) = party.token() else { return Ok(lead_to(&to)) };
     let current = web.security.current();
     let authority = current.known.access.authorities().last();

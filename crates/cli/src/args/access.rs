@@ -64,9 +64,13 @@ pub(crate) struct JoinArgs {
     /// Address that the daemon listens on [default: port 5050 on all addresses for a master, 127.0.0.1:5051 for an agent].
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) listen: Option<SocketAddr>,
-    /// Address at which other machines reach this master [default: this machine's address, if it has only one].
+    /// Address at which other machines reach this master, or the IP address at which they reach this agent's tasks
+    /// [default: the local address of the route to the masters].
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) advertise: Option<String>,
+    /// Make this a public agent: its resources are reserved for slave_public, and it can run the edge proxy.
+    #[arg(long)]
+    pub(crate) public: bool,
     /// Agent work directory, for a new configuration file [default: /var/lib/proffer/agent].
     #[arg(long, value_name = "DIR", value_parser = directory)]
     pub(crate) work_dir: Option<PathBuf>,

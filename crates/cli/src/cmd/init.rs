@@ -8,7 +8,7 @@ use proffer_client::access::{self, GetAccessResponse, Order, Secure};
 use proffer_client::{AdminClient, credentials};
 use proffer_identity::keyring::Keyring;
 use proffer_types::MasterId;
-use proffer_types::access::{Grant, NodeKind};
+use proffer_types::access::{Grant, NodeKind, SERVICES_ACCOUNT};
 use toml::Value;
 
 use super::auth::tokens::{self, Made};
@@ -36,14 +36,18 @@ pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     let runs = http::listens(master.local).await;
     let has_keys = Keyring::open(&master.keys_dir).map_err(root::unusable)?.is_some();
     node::make_keys_dir(&master.data_dir, &master.keys_dir)?;
+    if !runs {
+        node::services::prepare(&master, &args.places)?;
+    }
     let mut service = Service::start("master", &args.places, runs)?.with_progress(out);
     if runs && !has_keys {
         secure(&master).await?;
     }
     let admin = ready(&master, &mut service).await?;
+    node::services::start(&master, &args.places);
     let access = access::get(&admin).await?;
     // Join tokens may be the master's own, for agents that run already.
-    if !access.accounts.is_empty() {
+    if access.accounts.iter().any(|account| account.name != SERVICES_ACCOUNT) {
         return missing(&admin, &access, &args, out).await;
     }
     let pin = tokens::pin(&access)?;

@@ -3,6 +3,7 @@
 mod master;
 
 use std::io::Read;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -40,6 +41,7 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     let text = token(&args)?;
     let token = Token::parse_as(Kind::Join, &text).map_err(|error| mistyped(&error))?;
     let mut before = Before::read(&args)?;
+    check_public(&args)?;
     let reached = reach(&args.addresses.0, Trust::pin(token.pin()).at_any_date());
     let glimpse =
         with_progress(out, &format!("connecting to {}", args.addresses.0.join(", ")), reached).await?;
@@ -61,6 +63,9 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     let (joined, key) = with_progress(out, "waiting for the leader", ask(&args, &text, &before)).await?;
     if let Some(problem) = &joined.problem {
         tell!("proffer: the node is registered, but will not be able to connect: {problem}");
+    }
+    if args.public && joined.master.is_some() {
+        tell!("proffer: this token is for masters, so --public is ignored");
     }
     let node = match (&joined.master, key) {
         (Some(keys), key) => Node::Master(
@@ -95,6 +100,17 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     }
     let record = serde_json::json!({ "node": kind, "master_id": id, "cluster_id": cluster });
     out.said(&record, &sentence)
+}
+
+/// Existing settings take precedence over flags, and an agent must not stay private unnoticed.
+fn check_public(args: &JoinArgs) -> Result<(), Failure> {
+    let path = Daemon::Agent.settings(&args.places);
+    if !args.public || File::read(&path)?.is_none_or(|file| file.text("public").as_deref() == Some("true")) {
+        return Ok(());
+    }
+    let what = format!("--public is given, but {} exists and does not have `public = true`", path.display());
+    Err(Failure::new(Code::Conflict, what)
+        .next("add that line, restart the agent if it is running, and run this again"))
 }
 
 /// What the machine has become, with what there is to add.
@@ -316,6 +332,17 @@ async fn agent(
         let dirs = [("work-dir", &args.work_dir), ("runtime-dir", &args.runtime_dir)];
         settings.extend(dirs.into_iter().filter_map(|(key, dir)| Some((key, path_value(dir.as_ref()?)))));
         settings.extend(args.listen.map(|listen| ("listen", Value::from(listen.to_string()))));
+        settings.extend(args.public.then_some(("public", Value::from(true))));
+        if let Some(given) = &args.advertise {
+            let address = given.parse::<SocketAddr>().map_err(|_| {
+                Failure::new(
+                    Code::Usage,
+                    format!("--advertise {given}: an agent advertises an IP address, not a name"),
+                )
+                .next("run this again with the address, or without the flag")
+            })?;
+            settings.push(("advertise", Value::from(address.ip().to_string())));
+        }
         if let Some(former) = &before.former_agent {
             former.carry_over(&mut settings, &[]);
         }

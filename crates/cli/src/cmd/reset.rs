@@ -139,7 +139,7 @@ impl LocalMaster {
 
     fn plan(&self) -> String {
         format!(
-            "stop the master, and delete its copy of the cluster's state in {} and its keys in {}",
+            "stop the master and proffer-services, and delete the master's copy of the cluster's state in {} and its keys in {}",
             self.data_dir.display(),
             self.keys_dir.display()
         )
@@ -148,6 +148,9 @@ impl LocalMaster {
     /// Returns what it has kept.
     pub(super) async fn reset(&self, places: &Places) -> Result<Vec<PathBuf>, Failure> {
         stop::stop(Daemon::Master, places, &self.data_dir).await?;
+        if let Some(master) = &self.settings {
+            node::services::reset(master).await?;
+        }
         let paths = files::of_master(&self.data_dir, &self.keys_dir);
         files::refuse_mounts(&paths)?;
         let _lock = stop::lock(&self.data_dir)?;

@@ -4,6 +4,7 @@ pub(crate) mod address;
 pub(crate) mod http;
 pub(crate) mod root;
 pub(crate) mod service;
+pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod staged;
 pub(crate) mod stop;

@@ -46,13 +46,14 @@ impl Service {
     /// Starts `proffer-KIND` with the settings `KIND.toml`, unless it `runs`.
     pub(crate) fn start(kind: &'static str, places: &Places, runs: bool) -> Result<Self, Failure> {
         let deadline = Instant::now() + PATIENCE;
-        let is_default = places.config_dir == Path::new(Places::CONFIG_DIR);
-        if is_default && Path::new(BOOTED).is_dir() {
+        if is_systemd(places) {
             systemctl(&["enable", "--now"], kind)?;
             return Ok(Self { kind, log: None, child: None, deadline, progress: None });
         }
         let path = places.log_dir.join(format!("{kind}.log"));
-        let child = if runs { None } else { Some(spawn(kind, places, &path)?) };
+        let mut command = command(kind);
+        command.arg("--config").arg(places.config_dir.join(format!("{kind}.toml")));
+        let child = if runs { None } else { Some(spawn(command, &path)?) };
         Ok(Self { kind, log: Some(path), child, deadline, progress: None })
     }
 
@@ -103,14 +104,14 @@ impl Service {
     }
 }
 
-fn spawn(kind: &str, places: &Places, path: &Path) -> Result<Child, Failure> {
-    fs::create_dir_all(&places.log_dir).map_err(|error| failed("create", &places.log_dir, &error))?;
-    let log = OpenOptions::new().create(true).append(true).open(path);
-    let log = log.map_err(|error| failed("open", path, &error))?;
-    let errors = log.try_clone().map_err(|error| failed("open", path, &error))?;
-    let program = beside(&format!("proffer-{kind}"));
-    let mut command = Command::new(&program);
-    command.arg("--config").arg(places.config_dir.join(format!("{kind}.toml")));
+/// Whether systemd starts the daemons of these directories.
+pub(super) fn is_systemd(places: &Places) -> bool {
+    places.config_dir == Path::new(Places::CONFIG_DIR) && Path::new(BOOTED).is_dir()
+}
+
+/// `proffer-KIND`, apart from this process and its settings.
+pub(super) fn command(kind: &str) -> Command {
+    let mut command = Command::new(beside(&format!("proffer-{kind}")));
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with(SETTINGS_PREFIX) && text != LOG_SETTING {
@@ -118,8 +119,19 @@ fn spawn(kind: &str, places: &Places, path: &Path) -> Result<Child, Failure> {
         }
     }
     // A process group of its own, or Ctrl-C would end it while this program waits for it.
-    command.stdin(Stdio::null()).stdout(log).stderr(errors).process_group(0).current_dir("/");
-    command.spawn().map_err(|error| {
+    command.stdin(Stdio::null()).process_group(0).current_dir("/");
+    command
+}
+
+/// Starts a daemon that logs to `path`.
+pub(super) fn spawn(mut command: Command, path: &Path) -> Result<Child, Failure> {
+    let dir = path.parent().expect("a file is in a directory");
+    fs::create_dir_all(dir).map_err(|error| failed("create", dir, &error))?;
+    let log = OpenOptions::new().create(true).append(true).open(path);
+    let log = log.map_err(|error| failed("open", path, &error))?;
+    let errors = log.try_clone().map_err(|error| failed("open", path, &error))?;
+    let program = PathBuf::from(command.get_program());
+    command.stdout(log).stderr(errors).spawn().map_err(|error| {
         Failure::new(Code::Failed, format!("cannot start {}: {error}", program.display()))
             .next("it must be in the same directory as `proffer`, or in PATH")
     })
@@ -127,10 +139,7 @@ fn spawn(kind: &str, places: &Places, path: &Path) -> Result<Child, Failure> {
 
 /// Whether systemd runs the daemon with these settings.
 pub(crate) fn uses_unit(daemon: Daemon, places: &Places) -> bool {
-    places.config_dir == Path::new(Places::CONFIG_DIR)
-        && daemon.settings(places).exists()
-        && Path::new(BOOTED).is_dir()
-        && systemctl(&["cat"], daemon.name()).is_ok()
+    is_systemd(places) && daemon.settings(places).exists() && systemctl(&["cat"], daemon.name()).is_ok()
 }
 
 /// Whether `proffer-KIND` is running or stopping.

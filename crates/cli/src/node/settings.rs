@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use proffer_identity::keyring::services_dir_of;
 use toml::{Table, Value};
 
 use super::failed;
@@ -119,6 +120,10 @@ pub(crate) struct Master {
     pub(crate) advertise: String,
     pub(crate) data_dir: PathBuf,
     pub(crate) keys_dir: PathBuf,
+    /// Where it writes the token of `proffer-services`.
+    pub(crate) services_dir: PathBuf,
+    /// The addresses of the masters that it was told of.
+    pub(crate) peers: Vec<String>,
 }
 
 impl Master {
@@ -130,11 +135,17 @@ impl Master {
     fn of(file: &File) -> Self {
         let local = file.local(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), MASTER_PORT));
         let data_dir = file.dir("data-dir").unwrap_or_else(|| DATA_DIR.into());
+        let peers = file.text("peers").unwrap_or_default();
         Self {
             id: file.text("id").and_then(|id| id.parse().ok()).unwrap_or(1),
             local,
             advertise: file.text("advertise").unwrap_or_else(|| local.to_string()),
             keys_dir: file.dir("keys-dir").unwrap_or_else(|| keys_beside(&data_dir)),
+            services_dir: file.dir("services-dir").unwrap_or_else(|| services_dir_of(&data_dir)),
+            peers: peers
+                .split(',')
+                .filter_map(|peer| Some(peer.split_once('=')?.1.trim().to_owned()))
+                .collect(),
             data_dir,
         }
     }

@@ -23,6 +23,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// systemd kills what is left of a unit after 90 s.
 const UNIT_TIMEOUT: Duration = Duration::from_secs(100);
 const POLL: Duration = Duration::from_millis(20);
+/// The kernel truncates the name of a process to this.
+const COMM_BYTES: usize = 15;
 
 /// How a daemon was started.
 #[derive(Debug)]
@@ -51,13 +53,17 @@ pub(crate) fn lock(dir: &Path) -> Result<Option<File>, Failure> {
 
 /// Stops the daemon that runs on `dir`, and disables its unit. Returns how it was started, unless systemd started it.
 pub(crate) async fn stop(daemon: Daemon, places: &Places, dir: &Path) -> Result<Option<Invocation>, Failure> {
-    let name = format!("proffer-{}", daemon.name());
     if uses_unit(daemon, places) {
         systemctl(&["disable", "--now"], daemon.name())?;
     }
+    stop_process(&format!("proffer-{}", daemon.name()), dir).await
+}
+
+/// Stops the process of this name that holds the lock of `dir`, if there is one. Returns how it was started.
+pub(super) async fn stop_process(name: &str, dir: &Path) -> Result<Option<Invocation>, Failure> {
     let mut invocation = None;
     for signal in [Signal::TERM, Signal::KILL] {
-        let Some((process, started)) = holder(&name, &dir.join("lock")) else { break };
+        let Some((process, started)) = holder(name, &dir.join("lock")) else { break };
         invocation = Some(started);
         // It may just have exited.
         let _ = pidfd_send_signal(&process, signal);
@@ -94,7 +100,7 @@ fn holder(name: &str, lock: &Path) -> Option<(OwnedFd, Invocation)> {
     fs::read_dir("/proc").ok()?.flatten().find_map(|entry| {
         let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
         let dir = entry.path();
-        if fs::read_to_string(dir.join("comm")).ok()?.trim_end() != name {
+        if fs::read_to_string(dir.join("comm")).ok()?.trim_end() != name.get(..COMM_BYTES).unwrap_or(name) {
             return None;
         }
         // Opened before the check, so that a reused process id is never signalled.

@@ -16,8 +16,11 @@ const LIMIT: Duration = Duration::from_secs(120);
 /// What the Debian package and systemd leave on a machine.
 const INSTALL: &str = "echo proffer:x:61999:61999::/var/lib/proffer:/bin/false >>/etc/passwd
 echo proffer:x:61999: >>/etc/group
+echo proffer-services:x:61998:61998::/:/bin/false >>/etc/passwd
+echo proffer-services:x:61998: >>/etc/group
 install -d /etc/proffer /var/lib/proffer/agent /run/proffer /run/systemd/system /var/lib/home /var/lib/shims
-install -d -m 700 -o proffer -g proffer /var/lib/proffer/master /var/lib/proffer/master-keys";
+install -d -m 700 -o proffer -g proffer /var/lib/proffer/master /var/lib/proffer/master-keys
+install -d -m 2750 -o proffer -g proffer-services /var/lib/proffer/master-services";
 
 pub(crate) struct Operator<'a> {
     site: &'a Site,

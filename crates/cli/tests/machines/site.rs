@@ -11,7 +11,8 @@ use nix::unistd::Pid;
 use crate::net::Net;
 
 const PROFFER: &str = env!("CARGO_BIN_EXE_proffer");
-const PROGRAMS: [&str; 4] = ["proffer", "proffer-master", "proffer-agent", "proffer-executor"];
+const PROGRAMS: [&str; 5] =
+    ["proffer", "proffer-master", "proffer-agent", "proffer-executor", "proffer-services"];
 /// What is a machine's own. The last lines keep its first process, which inherits the orphans, alive.
 const BEGIN: &str = r#"set -e
 mount -t overlay overlay -o "lowerdir=/etc,upperdir=$DIR/etc,workdir=$DIR/work" /etc
@@ -87,7 +88,7 @@ impl Machine {
             let lines: Vec<&str> = text.lines().collect();
             format!("==> {} {name} <==\n{}\n", self.name, lines[lines.len().saturating_sub(40)..].join("\n"))
         };
-        ["master.log", "agent.log"].map(log).concat()
+        ["master.log", "services.log", "agent.log"].map(log).concat()
     }
 
     fn end(&mut self) {

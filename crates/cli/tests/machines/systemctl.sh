@@ -17,6 +17,7 @@ start() {
     if active "$1" || [ ! -e "/etc/proffer/$kind.toml" ]; then return 0; fi
     if [ "$kind" = master ]; then user=proffer port=5050; else user=root port=5051; fi
     mkdir -p /var/log/proffer
+    if [ "$kind" = master ]; then rm -f /var/lib/proffer/master-services/masters.env; fi
     (cd / && exec env -i PATH="$PATH" setsid setpriv --reuid=$user --regid=$user --clear-groups \
         "$1" --config "/etc/proffer/$kind.toml") </dev/null >>"/var/log/proffer/$kind.log" 2>&1 &
     echo $! >"/run/$1.pid"
@@ -25,9 +26,22 @@ start() {
         active "$1" || { echo "Job for $1.service failed" >&2; return 1; }
         sleep 0.05
     done
+    if [ "$kind" = master ]; then start_services; fi
+}
+
+# The master's unit wants it. The master has written masters.env when it answers.
+start_services() {
+    dir=/var/lib/proffer/master-services
+    if active proffer-services; then return 0; fi
+    until [ -s $dir/masters.env ] || ! active proffer-master; do sleep 0.05; done
+    (cd / && exec env -i PATH="$PATH" "$(cat $dir/masters.env)" setsid setpriv --reuid=proffer-services \
+        --regid=proffer-services --clear-groups proffer-services --token-file $dir/token) \
+        </dev/null >>/var/log/proffer/services.log 2>&1 &
+    echo $! >/run/proffer-services.pid
 }
 
 stop() {
+    if [ "$1" = proffer-master ]; then stop proffer-services "$2"; fi
     if active "$1"; then kill "-${2:-TERM}" "$(pid "$1")"; fi
     while active "$1"; do sleep 0.05; done
     rm -f "/run/$1.pid"

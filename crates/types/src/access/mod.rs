@@ -18,6 +18,9 @@ use crate::command::Rejection;
 use crate::maintenance::Moment;
 use crate::{AgentId, FrameworkId, MasterId, NameError, Role};
 
+/// The account of `proffer-services`. The masters create it.
+pub const SERVICES_ACCOUNT: &str = "proffer-services";
+
 /// Whether connections are encrypted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protection {
@@ -298,6 +301,9 @@ pub struct Grant {
 }
 
 impl Grant {
+    /// In [`Grant::users`], stands for every Unix user. Not `*`, which earlier versions stored as an ordinary name.
+    pub const ANY_USER: &str = "(any)";
+
     /// Reads `framework:eng/web`, as [`fmt::Display`] writes it; `framework` alone means everywhere.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (policy, roles) = text.split_once(':').unwrap_or((text, "/"));

@@ -278,7 +278,7 @@ impl Grant {
         all || if self.users.is_empty() {
             user == "nobody"
         } else {
-            self.users.iter().any(|known| known == user)
+            self.users.iter().any(|known| known == user || known == Self::ANY_USER)
         }
     }
 }

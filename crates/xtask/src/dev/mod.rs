@@ -107,7 +107,7 @@ pub(crate) fn build(profile: &str) -> Result<Programs> {
         let program = built.iter().find(|built| built.name == name).map(|built| built.program.clone());
         program.with_context(|| format!("cargo built no {name}"))
     };
-    ["proffer-master", "proffer-agent", "proffer-executor"]
+    ["proffer-master", "proffer-agent", "proffer-executor", "proffer-services"]
         .iter()
         .try_for_each(|name| find(name).map(drop))?;
     Ok(Programs { cli: find("proffer")?, first_offer: find("first_offer")? })

@@ -16,11 +16,12 @@ use crate::install::{self, Needed};
 use crate::workspace::{self, Built};
 
 /// The released programs, with their packages.
-const PROGRAMS: [(&str, &str); 4] = [
+const PROGRAMS: [(&str, &str); 5] = [
     ("proffer", "proffer-cli"),
     ("proffer-master", "proffer-master"),
     ("proffer-agent", "proffer-agent"),
     ("proffer-executor", "proffer-executor"),
+    ("proffer-services", "proffer-services"),
 ];
 /// Writes man pages and completions. It is not released.
 const MANUAL: &str = "proffer-manual";

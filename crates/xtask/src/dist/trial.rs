@@ -19,7 +19,7 @@ use crate::vm::{self, Image};
 use crate::workspace::{self, Built};
 
 /// What `trial.sh` does, by its numbers.
-const STEPS: [&str; 11] = [
+const STEPS: [&str; 12] = [
     "install: nothing starts",
     "verify the units",
     "start a master and an agent",
@@ -29,6 +29,7 @@ const STEPS: [&str; 11] = [
     "daemons that hang are restarted",
     "the unit for tasks dies: the node goes on",
     "secure the cluster: no task notices",
+    "run a service, and scale it after a restart",
     "remove: no process is left",
     "purge: no file is left",
 ];

@@ -39,7 +39,7 @@ state() {
 processes() {
     for process in /proc/[0-9]*; do
         case "$(readlink "$process/exe") $(tr '\0' ' ' <"$process/cmdline")" in
-        */proffer* | *"sleep 86400"*) echo "${process#/proc/}" ;;
+        */proffer* | *"sleep 8640"[01]*) echo "${process#/proc/}" ;;
         esac
     done 2>/dev/null
 }
@@ -67,7 +67,7 @@ install() {
     state >before
     dpkg --install "$1" || die "dpkg"
     [ -z "$(processes)" ] || die "something was started without its configuration"
-    for unit in proffer-master proffer-agent proffer-tasks; do
+    for unit in proffer-master proffer-agent proffer-tasks proffer-services; do
         is_inactive $unit || die "$unit was started"
     done
     man="$(find /usr/share/man -name 'proffer*' | wc -l)"
@@ -169,6 +169,22 @@ joined() {
     proffer auth status | grep -q '^agt_'
 }
 
+# It has run since the start, and has its account and its token since the cluster was secured.
+services() {
+    [ "$(stat -c %U "/proc/$(pid proffer-services)")" = proffer-services ] || die "the user of proffer-services"
+    echo '{"id": "web", "cmd": "exec sleep 86401", "cpus": 0.01, "mem": 16}' >web.json
+    until_true 60 proffer service list
+    timeout 300 proffer service add web.json --wait || die "a service"
+    # As after an upgrade from 0.2, which had no such unit: restarting the master starts it.
+    systemctl stop proffer-services
+    systemctl restart proffer-master
+    until_true 60 proffer service show web
+    timeout 300 proffer service scale web 2 || die "scale"
+    until_true 120 two_instances
+}
+
+two_instances() { proffer service show web -o json | grep -q '"running": *2'; }
+
 remove() {
     dpkg --remove proffer || die "dpkg"
     [ -z "$(processes)" ] || die "processes are left: $(processes)"
@@ -213,6 +229,7 @@ step 5 upgrade /root/second.deb
 step 6 hang
 step 7 crash
 step 8 secure
-step 9 remove
-step 10 purge
+step 9 services
+step 10 remove
+step 11 purge
 finish

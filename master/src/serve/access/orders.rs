@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use proffer_registry::Registry;
 use proffer_types::access::{
-    AccessOrder, AccountToken, Grant, JoinToken, KeyId, Network, NodeKind, NodeRole, Policy, Secret, Subtree,
-    TokenId,
+    AccessOrder, AccountToken, Grant, JoinToken, KeyId, Network, NodeKind, NodeRole, Policy,
+    SERVICES_ACCOUNT, Secret, Subtree, TokenId,
 };
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
@@ -65,6 +65,7 @@ pub(super) fn parse(
         Order::Withdraw(change) => {
             let (account, grant) = change_grant(change)?;
             may_grant(connection, registry, &account, &grant)?;
+            check_not_managed(registry, &account)?;
             AccessOrder::Withdraw { account, grant }
         }
         Order::AddToken(pb::AddToken { account, token }) => {
@@ -74,6 +75,7 @@ pub(super) fn parse(
         }
         Order::RemoveAccount(pb::RemoveAccount { account }) => {
             may_change_account(connection, registry, &account)?;
+            check_not_managed(registry, &account)?;
             AccessOrder::RemoveAccount { account: account_name(&account)? }
         }
         Order::GiveFramework(pb::GiveFramework { framework_id, account }) => {
@@ -121,6 +123,19 @@ pub(super) fn scope(order: &Order) -> Option<(Action, Subtree)> {
         | Order::ReplaceKeys(_) => Some((Action::ChangeMasters, Subtree::All)),
         Order::RevokeToken(_) | Order::AddToken(_) | Order::RemoveAccount(_) => None,
     }
+}
+
+/// Without its account, `proffer-services` would lose its framework, and with it all services.
+fn check_not_managed(registry: &Registry, account: &str) -> Result<(), Status> {
+    let mut grants = registry.access().account(account).into_iter().flat_map(|account| account.grants.iter());
+    if account != SERVICES_ACCOUNT || !grants.any(|grant| grant.users == [Grant::ANY_USER]) {
+        return Ok(());
+    }
+    let reason = format!(
+        "the masters manage the account {account}, which runs all services. To invalidate its tokens, run `proffer auth \
+         rotate-key`"
+    );
+    Err(status::refused(&Refused::NotNow { reason }))
 }
 
 /// Before cluster version 7, frameworks keep the name of an account that was revoked. A new account must not get them by it.

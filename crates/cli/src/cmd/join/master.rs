@@ -64,6 +64,9 @@ pub(super) async fn join(
     if let Some(own) = own.filter(|_| !is_new) {
         check_member(args, before, own)?;
         if !caught_up {
+            if let Some(master) = &before.master {
+                node::services::start(master, &args.places);
+            }
             return Ok("; it had already joined".into());
         }
     }
@@ -76,12 +79,16 @@ pub(super) async fn join(
     if before.master.is_none() {
         write(args, before, (id, listen, &advertise), joined, &path)?;
     }
-    let local = Master::read(&args.places.config_dir)?.expect("it was read or written just now").local;
+    let master = Master::read(&args.places.config_dir)?.expect("it was read or written just now");
+    let local = master.local;
     let runs = http::listens(local).await;
     if runs && own.is_none() && !stop::is_running(&before.data_dir) {
         let failure = Failure::new(Code::Conflict, format!("another process listens on {local}"))
             .next("stop it, or choose another port with --listen and --advertise");
         return Err(undo(args, before, false, failure).await);
+    }
+    if !runs {
+        node::services::prepare(&master, &args.places)?;
     }
     let mut service = Service::start("master", &args.places, runs)?.with_progress(out);
     if caught_up && runs {
@@ -90,6 +97,7 @@ pub(super) async fn join(
     if let Some(failure) = add(&admin, (id, replace), local, &mut service).await? {
         return Err(undo(args, before, !runs, failure).await);
     }
+    node::services::start(&master, &args.places);
     Ok(with_progress(out, "waiting for this master to catch up", settle(&admin, id)).await)
 }
 
