@@ -23,10 +23,18 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// The end of a program that succeeded.
 const ENDED_WELL: &str = "exited with code 0";
 
+/// The program of a daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Master,
+    Agent,
+    Services,
+}
+
 /// A daemon to start, or one that has exited.
 #[derive(Clone, Debug)]
 pub(super) struct Daemon {
-    pub(super) agent: bool,
+    pub(super) kind: Kind,
     pub(super) n: u16,
     /// For people.
     pub(super) name: String,
@@ -38,12 +46,6 @@ pub(super) struct Daemon {
     pub(super) deaths: u32,
     /// How it ended last.
     pub(super) end: String,
-}
-
-impl Daemon {
-    pub(super) fn is_agent(&self) -> bool {
-        self.agent
-    }
 }
 
 /// All children.
@@ -84,8 +86,8 @@ impl Children {
         Ok(())
     }
 
-    pub(super) fn pid(&self, agent: bool, n: u16) -> Option<u32> {
-        let found = self.daemons.iter().find(|(_, daemon)| daemon.agent == agent && daemon.n == n);
+    pub(super) fn pid(&self, kind: Kind, n: u16) -> Option<u32> {
+        let found = self.daemons.iter().find(|(_, daemon)| daemon.kind == kind && daemon.n == n);
         found.map(|(pid, _)| pid.as_raw().unsigned_abs())
     }
 

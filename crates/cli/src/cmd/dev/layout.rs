@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::net::TcpListener;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,11 +11,12 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use proffer_identity::keyring::services_dir_of;
 use serde::{Deserialize, Serialize};
 
 use super::agent_flags::AgentFlags;
-use super::children::{Children, Daemon};
-use super::{programs, secure, share};
+use super::children::{Children, Daemon, Kind};
+use super::{programs, public, secure, share};
 use crate::args::{Containerizer, DevArgs};
 use crate::fail::{Code, Failure};
 use crate::node::settings::keys_beside;
@@ -37,6 +39,15 @@ const LOG_SETTING: &str = "PROFFER_LOG";
 struct ClusterFile {
     masters: Vec<Member>,
     agents: Vec<Member>,
+    #[serde(default)]
+    services: Vec<Process>,
+}
+
+/// One daemon without a port.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Process {
+    id: u64,
+    pid: u32,
 }
 
 /// One daemon.
@@ -45,6 +56,8 @@ struct Member {
     id: u64,
     addr: String,
     pid: u32,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    public: bool,
 }
 
 /// A local cluster's directory and shape.
@@ -56,7 +69,10 @@ pub(super) struct Layout {
     /// Runtime directories, where DIR is too long a path for sockets.
     short: Option<tempfile::TempDir>,
     masters: u16,
+    /// All agents. The last `public_agents` of them are public.
     agents: u16,
+    public_agents: u16,
+    services: bool,
     port: u16,
     containerizer: Containerizer,
     /// With keys and tokens.
@@ -87,8 +103,11 @@ impl Layout {
         let masters = unchanged(&dir, "masters", args.masters, count(&before.masters), 1)?;
         let port = unchanged(&dir, "port", args.port, port_before, PORT)?;
         // Agents may come and go.
-        let agents = args.agents.or_else(|| count(&before.agents)).unwrap_or(1);
-        let longest = dir.join(format!("agent-{agents}/run"));
+        let (public, private): (Vec<Member>, Vec<Member>) =
+            before.agents.iter().cloned().partition(|agent| agent.public);
+        let public_agents = args.public_agents.or_else(|| count(&public)).unwrap_or(0);
+        let agents = args.agents.or_else(|| count(&private)).unwrap_or(1) + public_agents;
+        let longest = dir.join(format!("public-{agents}/run"));
         let short = match longest.as_os_str().len() {
             0..=RUNTIME_DIR_BYTES_MAX => None,
             _ => Some(temporary_dir("proffer-run-")?),
@@ -101,7 +120,7 @@ impl Layout {
         let secure = args.secure || had_keys;
         let shares = share::split(&dir, agents)?;
         let containerizer = args.containerizer;
-        let programs = programs::find()?;
+        let programs = programs::find(!args.no_services)?;
         let _lock = Some(lock);
         let layout = Self {
             dir,
@@ -109,6 +128,8 @@ impl Layout {
             short,
             masters,
             agents,
+            public_agents,
+            services: !args.no_services,
             port,
             containerizer,
             secure,
@@ -119,7 +140,13 @@ impl Layout {
         };
         layout.check_ports()?;
         for n in 1..=masters {
-            make_dir(&layout.dir.join(format!("master-{n}/data")))?;
+            make_dir(&layout.data_dir(n))?;
+            if layout.services {
+                let dir = make_dir(&services_dir_of(&layout.data_dir(n)))?;
+                // It will hold a token.
+                let closed = fs::set_permissions(&dir, fs::Permissions::from_mode(0o700));
+                closed.map_err(|error| io("protect", &dir, error))?;
+            }
         }
         for n in 1..=agents {
             make_dir(&layout.work_dir(n))?;
@@ -166,6 +193,25 @@ impl Layout {
         (1..=self.agents).map(|n| self.agent(n)).collect()
     }
 
+    /// One `proffer-services` for each master.
+    pub(super) fn services_daemons(&self) -> Vec<Daemon> {
+        (1..=self.masters).filter(|_| self.services).map(|n| self.services(n)).collect()
+    }
+
+    pub(super) fn has_services(&self) -> bool {
+        self.services
+    }
+
+    /// Whether the state outlives this run.
+    pub(super) fn is_kept(&self) -> bool {
+        self.temporary.is_none()
+    }
+
+    /// The edge proxy's HTTP address, if there is a public agent.
+    pub(super) fn edge(&self) -> Option<String> {
+        (self.services && self.public_agents > 0).then(|| address(self.port + public::HTTP_ABOVE))
+    }
+
     /// What removes all that the agents have made outside their work directories.
     pub(super) fn clean_ups(&self) -> Vec<Daemon> {
         let clean_up = |n| {
@@ -179,14 +225,18 @@ impl Layout {
 
     /// Writes `cluster.json`.
     pub(super) fn write(&self, children: &Children) -> Result<(), Failure> {
-        let member = |agent: bool, n: u16, port: u16| Member {
+        let pid = |kind, n| children.pid(kind, n).unwrap_or(0);
+        let member = |kind: Kind, n: u16, port: u16| Member {
             id: n.into(),
             addr: address(port),
-            pid: children.pid(agent, n).unwrap_or(0),
+            pid: pid(kind, n),
+            public: kind == Kind::Agent && self.public_number(n).is_some(),
         };
+        let services = (1..=self.masters).filter(|_| self.services);
         let file = ClusterFile {
-            masters: (1..=self.masters).map(|n| member(false, n, self.master_port(n))).collect(),
-            agents: (1..=self.agents).map(|n| member(true, n, self.agent_port(n))).collect(),
+            masters: (1..=self.masters).map(|n| member(Kind::Master, n, self.master_port(n))).collect(),
+            agents: (1..=self.agents).map(|n| member(Kind::Agent, n, self.agent_port(n))).collect(),
+            services: services.map(|n| Process { id: n.into(), pid: pid(Kind::Services, n) }).collect(),
         };
         let path = self.dir.join("cluster.json");
         // Whoever reads it must find all of it, at any time.
@@ -211,7 +261,7 @@ impl Layout {
         let listen = address(self.master_port(n));
         let mut args = vec!["--id".into(), n.to_string(), "--listen".into(), listen.clone()];
         args.extend(["--advertise".into(), listen]);
-        args.extend(["--data-dir".into(), text(&self.dir.join(format!("master-{n}/data")))]);
+        args.extend(["--data-dir".into(), text(&self.data_dir(n))]);
         if self.secure {
             args.push("--secure".into());
             // It begins with one master, and the others join.
@@ -227,7 +277,7 @@ impl Layout {
             let peers: Vec<String> = (1..=self.masters).map(peer).collect();
             args.extend(["--peers".into(), peers.join(",")]);
         }
-        self.daemon(false, n, "proffer-master", args, self.dir.join(format!("master-{n}/log")))
+        self.daemon(Kind::Master, n, "proffer-master", args, self.dir.join(format!("master-{n}/log")))
     }
 
     fn agent(&self, n: u16) -> Daemon {
@@ -237,12 +287,41 @@ impl Layout {
         args.extend(["--runtime-dir".into(), text(&self.runtime_dir(n))]);
         args.extend(["--resources".into(), self.shares[usize::from(n) - 1].clone()]);
         args.extend(["--containerizer".into(), self.containerizer.name().into()]);
-        args.extend(["--hostname".into(), format!("agent-{n}")]);
-        let daemon = self.daemon(true, n, "proffer-agent", args, self.dir.join(format!("agent-{n}/log")));
-        Daemon { args: self.agent_flags.over(&daemon.args), ..daemon }
+        let (name, public) = (self.agent_name(n), self.public_number(n));
+        // All of 127.0.0.0/8 is local. Debian gives 127.0.1.1 to the host's name.
+        let advertised = match public {
+            None => format!("127.0.10.{n}"),
+            Some(number) => format!("127.0.0.{number}"),
+        };
+        args.extend(["--hostname".into(), name.clone(), "--advertise".into(), advertised]);
+        args.extend(public.iter().flat_map(|_| ["--public".into(), "true".into()]));
+        let daemon = self.daemon(Kind::Agent, n, "proffer-agent", args, self.dir.join(name).join("log"));
+        let mut args = self.agent_flags.over(&daemon.args);
+        if public.is_some() {
+            public::add_edge_ports(&mut args, self.port);
+        }
+        Daemon { args, ..daemon }
     }
 
-    fn daemon(&self, agent: bool, n: u16, program: &str, mut args: Vec<String>, log: PathBuf) -> Daemon {
+    fn services(&self, n: u16) -> Daemon {
+        let dir = services_dir_of(&self.data_dir(n));
+        let mut args = vec!["--masters".into(), self.masters().join(",")];
+        // The master writes it only if the cluster is secured.
+        args.extend(["--token-file".into(), text(&dir.join("token"))]);
+        args.extend(["--edge-http-port".into(), (self.port + public::HTTP_ABOVE).to_string()]);
+        args.extend(["--edge-https-port".into(), (self.port + public::HTTPS_ABOVE).to_string()]);
+        // Several public agents share this machine's ports.
+        args.extend(["--edge-bind".into(), "advertised".into()]);
+        self.daemon(
+            Kind::Services,
+            n,
+            "proffer-services",
+            args,
+            self.dir.join(format!("master-{n}/services.log")),
+        )
+    }
+
+    fn daemon(&self, kind: Kind, n: u16, program: &str, mut args: Vec<String>, log: PathBuf) -> Daemon {
         // This machine's own configuration files are about its own cluster.
         args.extend(["--config".into(), "/dev/null".into()]);
         let foreign = |name: &String| name.starts_with(SETTINGS_PREFIX) && name != LOG_SETTING;
@@ -250,7 +329,7 @@ impl Layout {
             std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(foreign).collect();
         let name = format!("{program} {n}");
         Daemon {
-            agent,
+            kind,
             n,
             name,
             program: self.programs.join(program),
@@ -263,13 +342,27 @@ impl Layout {
     }
 
     pub(super) fn work_dir(&self, n: u16) -> PathBuf {
-        self.dir.join(format!("agent-{n}/work"))
+        self.dir.join(self.agent_name(n)).join("work")
+    }
+
+    /// The host name of an agent, which also names its directory.
+    pub(super) fn agent_name(&self, n: u16) -> String {
+        self.public_number(n).map_or_else(|| format!("agent-{n}"), |number| format!("public-{number}"))
+    }
+
+    /// An agent's number among the public ones, if it is one.
+    fn public_number(&self, n: u16) -> Option<u16> {
+        n.checked_sub(self.agents - self.public_agents).filter(|number| *number > 0)
+    }
+
+    fn data_dir(&self, n: u16) -> PathBuf {
+        self.dir.join(format!("master-{n}/data"))
     }
 
     fn runtime_dir(&self, n: u16) -> PathBuf {
         match &self.short {
             Some(short) => short.path().join(n.to_string()),
-            None => self.dir.join(format!("agent-{n}/run")),
+            None => self.dir.join(self.agent_name(n)).join("run"),
         }
     }
 
@@ -316,15 +409,17 @@ fn lock(dir: &Path) -> Result<Flock<File>, Failure> {
 /// the next agents take them up.
 fn end_leftovers(dir: &Path, before: &ClusterFile) {
     let until = Instant::now() + LEFTOVER_TIMEOUT;
-    let members = before.masters.iter().map(|m| (m, format!("master-{}/data", m.id)));
-    let members = members.chain(before.agents.iter().map(|a| (a, format!("agent-{}/work", a.id))));
-    let leftovers = members.filter_map(|(member, own)| {
-        let pid = i32::try_from(member.pid).ok().filter(|pid| *pid > 0)?;
-        // By now the number may be another's: only a process that was told our very directory is ours.
-        let own = dir.join(own);
+    let members = before.masters.iter().chain(&before.agents).map(|member| member.pid);
+    let leftovers = members.chain(before.services.iter().map(|process| process.pid)).filter_map(|pid| {
+        let pid = i32::try_from(pid).ok().filter(|pid| *pid > 0)?;
+        // By now the number may be another's: only a daemon that was told a path in our very directory is ours.
         let is_ours = move || {
             let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            command.split(|byte| *byte == 0).any(|word| word == own.as_os_str().as_encoded_bytes())
+            let words: Vec<&[u8]> = command.split(|byte| *byte == 0).collect();
+            words.windows(2).any(|pair| {
+                matches!(pair[0], b"--data-dir" | b"--work-dir" | b"--token-file")
+                    && Path::new(std::ffi::OsStr::from_bytes(pair[1])).starts_with(dir)
+            })
         };
         Some((Pid::from_raw(pid), is_ours))
     });
@@ -422,14 +517,15 @@ mod tests {
 
     #[test]
     fn the_cluster_file_has_the_documented_shape() {
-        let member = |id, addr: &str, pid| Member { id, addr: addr.into(), pid };
+        let member = |id, addr: &str, pid| Member { id, addr: addr.into(), pid, public: false };
         let file = ClusterFile {
             masters: vec![member(1, "127.0.0.1:5050", 7)],
             agents: vec![member(1, "127.0.0.1:5060", 8)],
+            services: vec![Process { id: 1, pid: 9 }],
         };
         assert_eq!(
             serde_json::to_string(&file).unwrap(),
-            r#"{"masters":[{"id":1,"addr":"127.0.0.1:5050","pid":7}],"agents":[{"id":1,"addr":"127.0.0.1:5060","pid":8}]}"#
+            r#"{"masters":[{"id":1,"addr":"127.0.0.1:5050","pid":7}],"agents":[{"id":1,"addr":"127.0.0.1:5060","pid":8}],"services":[{"id":1,"pid":9}]}"#
         );
     }
 
@@ -443,6 +539,8 @@ mod tests {
             short: None,
             masters: 1,
             agents: 1,
+            public_agents: 0,
+            services: true,
             port,
             containerizer: Containerizer::Process,
             secure: false,

@@ -4,6 +4,7 @@ mod agent_flags;
 mod children;
 mod layout;
 mod programs;
+mod public;
 mod secure;
 mod share;
 mod tidy;
@@ -11,6 +12,8 @@ mod tidy;
 use std::io::Write;
 use std::time::Duration;
 
+use proffer_client::api::Request;
+use proffer_client::rows::TaskFilter;
 use proffer_client::{AdminClient, credentials};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
@@ -18,11 +21,15 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::args::{Containerizer, DevArgs};
 use crate::fail::{Code, Failure};
 use crate::render::{Out, tell};
-use children::{Children, Daemon};
+use children::{Children, Daemon, Kind};
 use layout::Layout;
 
 /// How long the cluster may take to begin.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long `ready` waits for `proffer-services`. It never serves on a cluster whose upgrade is not finished.
+const SERVICES_TIMEOUT: Duration = Duration::from_secs(20);
+/// The name of its framework.
+const SERVICES: &str = "marathon";
 /// Between two looks at a cluster that begins.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// One look.
@@ -85,6 +92,9 @@ impl Dev {
             None => ("http", format!("try: {}", self.layout.hint())),
         };
         self.say(&format!("the dashboard is at {scheme}://{first}/ui"));
+        if let Some(edge) = self.layout.edge() {
+            self.say(&format!("the edge proxy will listen at http://{edge} once a service has its labels"));
+        }
         self.say(&format!("state and logs are in {}; Ctrl-C stops the cluster", self.layout.dir().display()));
         self.say(&format!("{hint}proffer run -- echo hello"));
         loop {
@@ -110,6 +120,20 @@ impl Dev {
         self.layout.write(&self.children)?;
         self.step(async |layout| {
             wait_until_ready(layout).await;
+            Ok(())
+        })
+        .await?;
+        if !self.layout.has_services() {
+            return Ok(());
+        }
+        // After the masters are ready, so that it does not start with a backoff.
+        self.start_all(self.layout.services_daemons())?;
+        self.layout.write(&self.children)?;
+        self.step(async |layout| {
+            if timeout(SERVICES_TIMEOUT, wait_for_services(layout)).await.is_err() {
+                let log = layout.dir().join("master-1/services.log");
+                tell!("proffer dev: proffer-services is not active yet: see {}", log.display());
+            }
             Ok(())
         })
         .await
@@ -189,11 +213,13 @@ impl Dev {
 
     /// Ends tasks, agents, what they left, masters; a further signal hurries it.
     async fn stop(mut self, signals: &mut Signals) {
+        // First, or it would replace the tasks.
+        self.children.end(|daemon| daemon.kind == Kind::Services, DAEMON_END_TIMEOUT).await;
         tokio::select! {
             () = self.end_tasks() => {}
             () = signals.any() => {}
         }
-        self.children.end(Daemon::is_agent, DAEMON_END_TIMEOUT).await;
+        self.children.end(|daemon| daemon.kind == Kind::Agent, DAEMON_END_TIMEOUT).await;
         for clean_up in self.layout.clean_ups() {
             self.children.run_to_end(clean_up, CLEAN_UP_TIMEOUT).await;
         }
@@ -208,7 +234,16 @@ impl Dev {
         let Ok(frameworks) = admin.frameworks(true).await else { return };
         let completed = |framework: &&proffer_client::rows::FrameworkRow| framework.state != "COMPLETED";
         for framework in frameworks.iter().filter(completed) {
-            drop(admin.teardown(framework.id).await);
+            if framework.info.name != SERVICES || !self.layout.is_kept() {
+                drop(admin.teardown(framework.id).await);
+                continue;
+            }
+            // A teardown would delete the services, which the next `dev` starts again.
+            let filter = TaskFilter { framework: Some(framework.id), ..TaskFilter::default() };
+            let tasks = admin.tasks(&filter).await.unwrap_or_default();
+            for task in tasks.iter().filter(|task| !task.status.state.is_terminal()) {
+                drop(admin.kill_task(framework.id, &task.task_id, None).await);
+            }
         }
         let until = Instant::now() + TASKS_END_TIMEOUT;
         while Instant::now() < until {
@@ -231,6 +266,15 @@ impl Dev {
 /// Until a leader serves and all agents have a session with it.
 async fn wait_until_ready(layout: &Layout) {
     while !matches!(look(layout).await, Ok(missing) if missing.is_empty()) {
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Until one `proffer-services` is active.
+async fn wait_for_services(layout: &Layout) {
+    let admin = AdminClient::new(&layout.masters()).with_deadline(LOOK_TIMEOUT);
+    let ping = || admin.call_framework(SERVICES, Request::new("GET", "/ping"));
+    while !ping().await.is_ok_and(|response| response.status == 200) {
         sleep(LOOK_EVERY).await;
     }
 }

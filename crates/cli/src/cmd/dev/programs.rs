@@ -5,19 +5,21 @@ use std::path::{Path, PathBuf};
 use crate::fail::{Code, Failure};
 
 /// Each is installed by the package of the same name.
-const PROGRAMS: [&str; 3] = ["proffer-master", "proffer-agent", "proffer-executor"];
+const PROGRAMS: [&str; 4] = ["proffer-master", "proffer-agent", "proffer-executor", SERVICES];
+const SERVICES: &str = "proffer-services";
 /// The package of this program.
 const OWN: &str = env!("CARGO_PKG_NAME");
 /// The source to install from if cargo has no record of one.
 const CLONE: &str = "--git file://PATH_OF_YOUR_CLONE";
 
 /// The directory that has all of them: this program's own.
-pub(super) fn find() -> Result<PathBuf, Failure> {
+pub(super) fn find(services: bool) -> Result<PathBuf, Failure> {
     let failed =
         |error| Failure::new(Code::Failed, format!("cannot find the directory of this binary: {error}"));
     let own = std::env::current_exe().map_err(failed)?;
     let dir = own.parent().expect("a program lies in a directory");
-    let missing: Vec<&str> = PROGRAMS.into_iter().filter(|program| !dir.join(program).is_file()).collect();
+    let needed = PROGRAMS.into_iter().filter(|program| services || *program != SERVICES);
+    let missing: Vec<&str> = needed.filter(|program| !dir.join(program).is_file()).collect();
     if missing.is_empty() {
         return Ok(dir.to_owned());
     }
@@ -68,7 +70,8 @@ mod tests {
             command("/usr/bin", ""),
             format!("cargo install --locked --root /usr --git {clone} {others}")
         );
-        let all = format!("cargo install --locked --git {clone} proffer-cli proffer-master {others}");
+        let all =
+            format!("cargo install --locked --git {clone} proffer-cli proffer-master {others} {SERVICES}");
         assert_eq!(command("/src/target/debug", list), all);
     }
 }

@@ -78,7 +78,7 @@ pub(super) async fn join_agent(layout: &Layout, n: u16) -> Result<(), Failure> {
     let failed = |error| Failure::new(Code::Failed, chain(&error));
     let mut keys = NodeKeys::create(&layout.work_dir(n)).map_err(failed)?;
     if keys.cluster().is_none() {
-        let joined = admit(layout, &keys, NodeKind::Agent, &format!("agent-{n}")).await?;
+        let joined = admit(layout, &keys, NodeKind::Agent, &layout.agent_name(n)).await?;
         keys.save_cluster(joined.cluster, &joined.authorities).map_err(failed)?;
     }
     Ok(())
