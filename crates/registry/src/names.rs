@@ -30,6 +30,10 @@ impl Registry {
     pub fn claimable(&self, caller: &Caller, name: &str) -> Result<Option<&Framework>, Rejection> {
         let own =
             self.named(name).find(|framework| framework.owner.is(caller) || framework.is_given_to(caller));
+        // While a cluster is being secured, a standby without a token must not start a second framework.
+        if own.is_none() && caller.kind == CallerKind::Anonymous && self.named(name).next().is_some() {
+            return Err(Rejection::FrameworkNotGiven);
+        }
         let is_orphan = |framework: &Framework| {
             framework.owner.kind == CallerKind::Anonymous || framework.owner == caller.revoked()
         };
