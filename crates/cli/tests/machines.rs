@@ -20,6 +20,8 @@ mod operator;
 mod released;
 #[path = "machines/reuse.rs"]
 mod reuse;
+#[path = "machines/securing.rs"]
+mod securing;
 #[path = "machines/site.rs"]
 mod site;
 
@@ -54,6 +56,12 @@ fn five_machines_become_a_cluster_by_the_lines_that_init_prints() {
     m3.good(&masters);
     a1.good(&agents);
     assert_eq!((count("master"), count("agent")), (3, 2));
+
+    // Each master has one services daemon, and one of them serves.
+    for master in [m1, m2, m3] {
+        assert_eq!(master.good("pgrep -c -f '^[^ ]*proffer-services '"), "1\n");
+    }
+    you.good(&format!("{export}\ntimeout 60 sh -c 'until proffer service list; do sleep 0.1; done'"));
 
     // Root on a master needs no token, and nobody else does without.
     m2.good("proffer auth status");

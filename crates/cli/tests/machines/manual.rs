@@ -18,6 +18,7 @@ echo 'image-dirs = ["/var/lib/images"]' >>/etc/proffer/agent.toml
 systemctl restart proffer-agent"#;
 const READ_SECRET: &str = "PROFFER_TOKEN=$(cat ci.token) proffer run --role eng --secret eng/db=db \
                            --image docker-archive:/var/lib/images/cat.tar -- /bin/cat /run/secrets/db";
+const READ_TOKEN: &str = "cat /var/lib/proffer/master-services/token";
 /// A machine whose disk was replaced, with proffer installed again.
 const LOSE: &str = "systemctl kill proffer-master
 find /etc/proffer /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth 1 -delete";
@@ -25,8 +26,10 @@ find /etc/proffer /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth
 #[test]
 fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
     let test = "every_procedure_of_the_manual_works_on_a_secured_cluster";
-    let names =
-        [YOU, "master-1", "master-2", "master-3", "master-4", "master-5", "master-6", "node-1", "node-2"];
+    let names = [
+        YOU, "master-1", "master-2", "master-3", "master-4", "master-5", "master-6", "node-1", "node-2",
+        "edge-1",
+    ];
     let Some(site) = site(test, names) else { return };
     let mut operator = Operator::new(&site, OPERATE);
     let you = &mut operator;
@@ -48,11 +51,18 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
         assert_eq!(you.on("node-1", "pgrep -f '^sleep 3600'"), survivor);
     };
     works(you);
+    assert!(you.follow("Public agents", 1).contains("slave_public"));
+    let list = serde_json::from_str(&you.on(YOU, "proffer agent list -o json")).expect("JSON");
+    assert_eq!(agent(&list, "edge-1")["address"], you.machine("edge-1").address);
+    you.until(YOU, "proffer service list -o json", |_| true);
+    you.follow("The services daemon", 1);
+    let instances = service_runs(you, 1);
     assert!(you.follow("Monitor", 1).contains("proffer_raft_leader"));
     you.follow("Upgrade", 1);
 
     nodes(you);
     masters(you);
+    assert_eq!(service_runs(you, 1), instances);
     works(you);
 
     you.on("master-1", LOSE);
@@ -64,7 +74,10 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
     you.follow("From three masters to five, and back", 1);
     voters_are(you, &["master-3", "master-4", "master-5"]);
 
+    assert_eq!(service_runs(you, 1), instances, "after the recovery");
+
     you.follow("Back up", 1);
+    let lost_token = you.on("master-4", READ_TOKEN);
     for master in ["master-3", "master-4", "master-5"] {
         you.on(master, LOSE);
     }
@@ -74,12 +87,34 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
     you.follow("Restore a backup", 2);
     voters_are(you, &["master-6"]);
     works(you);
+    assert_eq!(service_runs(you, 1), instances, "after the restore");
+    assert!(service_runs(you, 2).contains(&instances));
+    let token = you.on("master-6", READ_TOKEN);
+    assert_eq!([&lost_token, &token].map(|token| is_valid(you, token)), [false, true]);
     // The lost masters must not block a change that needs all masters.
     you.on(YOU, "proffer auth rotate-key");
     works(you);
+    assert!(!is_valid(you, &token));
+    service_runs(you, 3);
 
     // These need apt and systemd: `cargo xtask test-dist` runs them.
     assert_eq!(Vec::from_iter(you.not_followed()), ["Install", "Uninstall"]);
+}
+
+/// Scales the manual's service, and returns the process ids of its instances once they run.
+fn service_runs(you: &Operator<'_>, instances: u64) -> String {
+    // No daemon is active for a moment after a change of the masters or of the keys.
+    you.until(YOU, &format!("proffer service scale web {instances} >/dev/null && echo true"), |_| true);
+    you.until(YOU, "proffer service show web -o json", |web| web["running"] == instances);
+    let processes = you.on("node-1", "pgrep -f '^sleep 86400'");
+    assert_eq!(processes.lines().count() as u64, instances);
+    processes
+}
+
+fn is_valid(you: &Operator<'_>, token: &str) -> bool {
+    let result = you.attempt(YOU, &format!("PROFFER_TOKEN={} proffer agent list", token.trim()));
+    assert!(result.as_ref().err().is_none_or(|error| error.contains("is not known")), "{result:?}");
+    result.is_ok()
 }
 
 fn nodes(you: &mut Operator<'_>) {
@@ -108,8 +143,11 @@ fn masters(you: &mut Operator<'_>) {
 
     you.follow("From three masters to five, and back", 1);
     voters_are(you, &["master-1", "master-2", "master-3", "master-4", "master-5"]);
+    let token = you.on("master-5", READ_TOKEN);
+    assert!(is_valid(you, &token));
     you.follow("From three masters to five, and back", 2);
     voters_are(you, &["master-1", "master-2", "master-3"]);
+    assert!(!is_valid(you, &token), "the token of a removed master");
     you.follow("From three masters to five, and back", 3);
 
     you.follow("Move a master to another machine", 1);

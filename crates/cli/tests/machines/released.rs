@@ -33,7 +33,13 @@ fn secured_data_and_backup_of_0_2_0_open() {
     you.on(MACHINE, UNPACK);
     you.on(MACHINE, "systemctl start proffer-master proffer-agent");
     is_complete(&you);
-    you.on(MACHINE, "proffer admin finish-upgrade\nsystemctl restart proffer-master");
+    let has_address = |list: &Value| list["agents"][0]["address"].is_string();
+    you.until(MACHINE, "proffer agent list -o json", |list| !has_address(list));
+    you.on(MACHINE, "proffer admin finish-upgrade");
+    // Neither needs a restart.
+    you.until(MACHINE, "proffer agent list -o json", has_address);
+    you.until(MACHINE, "proffer service list -o json", |_| true);
+    you.on(MACHINE, "systemctl restart proffer-master");
     is_complete(&you);
     you.on(MACHINE, "proffer admin audit verify /var/lib/proffer/master/audit.jsonl");
 

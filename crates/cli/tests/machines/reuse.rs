@@ -62,8 +62,11 @@ fn a_new_master_takes_the_address_of_a_lost_one() {
     refuses(m3, &join, 6, "proffer reset");
     refuses(m3, "proffer reset", 2, "--yes");
     m3.good("proffer reset --yes");
+    until(m3, "! pgrep -f \"^[^ ]*proffer-services \"");
     assert_eq!(
-        m3.good("cd /var/lib/proffer; find master master-keys -type f -printf '%f\\n' | sort -u"),
+        m3.good(
+            "cd /var/lib/proffer; find master master-keys master-services -type f -printf '%f\\n' | sort -u"
+        ),
         "audit.jsonl\n"
     );
     m3.good(&join);
