@@ -79,7 +79,8 @@ impl Batch {
     }
 
     async fn use_offer(&mut self, handle: &Handle, offer: &Offer) -> Result<(), Box<dyn std::error::Error>> {
-        let mut left = offer.resources.clone();
+        // Reserved resources serve as well as others.
+        let mut left = offer.resources.flattened();
         let mut copies = Vec::new();
         while let (Some(copy), Ok(rest)) = (self.waiting.last(), left.checked_sub(&self.spec.resources)) {
             copies.push(*copy);
