@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::agents::{self, Agents};
+use crate::edge::{self, Edge, EdgeConfig};
 use crate::event::Event;
 use crate::handle::{Change, Error, Reply, Services, View};
 use crate::metrics::Metrics;
@@ -45,6 +46,7 @@ pub(crate) struct Session {
     pub(crate) admin: AdminClient,
     pub(crate) info: FrameworkInfo,
     pub(crate) secured: bool,
+    pub(crate) edge: EdgeConfig,
 }
 
 /// The result of work that was done outside the loop.
@@ -60,6 +62,12 @@ pub(crate) enum Outcome {
         message: String,
     },
     NotKilled(InstanceId),
+    /// The launch of the edge proxy on an agent was refused.
+    RouterRefused {
+        agent: u64,
+        task: proffer_types::TaskId,
+        cause: String,
+    },
     Committed {
         store: Store,
         desired: Desired,
@@ -73,6 +81,8 @@ struct Active {
     tasks: Tasks,
     agents: Agents,
     offers: Offers,
+    edge: Edge,
+    edge_calls: mpsc::UnboundedSender<edge::calls::Call>,
     /// What the store has.
     stored: Desired,
     /// What the planner uses: `stored`, and the failures since, which delay launches before they are stored.
@@ -154,7 +164,7 @@ impl Active {
         outcomes: mpsc::UnboundedSender<Outcome>,
         abdication: &Arc<Notify>,
     ) -> anyhow::Result<Self> {
-        let Session { handle, admin, info, secured } = session;
+        let Session { handle, admin, info, secured, edge } = session;
         let identity = handle.identity();
         let views = loop {
             if let ClusterEvent::Synced { changed, .. } = stream.next().await? {
@@ -166,18 +176,21 @@ impl Active {
         let (loaded, task_rows, agent_rows) =
             tokio::join!(Store::load(&handle, options), admin.tasks(&filter), admin.agents());
         let (store, desired) = loaded?;
+        let claims = edge::calls::load(&handle).await?;
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).map_err(|error| anyhow!("cannot generate a random number: {error}"))?;
         let (cell, now) = (identity.cluster.tag(), now_ms());
         let (mut tasks, mut agents) = (Tasks::new(u128::from_be_bytes(seed), cell), Agents::default());
         agents.replace(&mut tasks.actual, &agent_rows?);
         tasks.restore(&desired, &views, &task_rows?, now);
+        let edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
 
         let framework = identity.framework.text(cell);
         info!(framework, services = desired.tree().services().len(), tasks = views.len(), "active");
         let (views, view) = watch::channel(Arc::new(View {
             desired: desired.clone(),
             actual: tasks.actual.clone(),
+            edge: Arc::default(),
             framework,
             secured,
             active_since_ms: now,
@@ -198,6 +211,8 @@ impl Active {
             handle: handle.clone(),
         };
         let mut workers = JoinSet::new();
+        let (edge_calls, calls) = mpsc::unbounded_channel();
+        workers.spawn(edge::calls::perform(handle.clone(), claims, calls, outcomes.clone()));
         workers.spawn(offers::call(handle.clone(), info, jobs, outcomes.clone()));
         workers.spawn(crate::api::serve(services, handle.serve_api()));
         Ok(Self {
@@ -206,6 +221,8 @@ impl Active {
             tasks,
             agents,
             offers: Offers::new(jobs_in),
+            edge,
+            edge_calls,
             stored: desired.clone(),
             desired,
             unsaved: Vec::new(),
@@ -230,10 +247,12 @@ impl Active {
                 let newest = stream.tasks().get(&view.task);
                 if newest.is_none_or(|newest| newest.status.position() <= view.status.position()) {
                     self.tasks.on_update(&self.desired, &view, now_ms());
+                    self.edge.on_task(&view, now_ms());
                 }
             }
             ClusterEvent::Synced { changed, gone } => {
                 self.tasks.on_synced(&self.desired, &changed, &gone, now_ms());
+                self.edge.on_synced(&changed, &gone, now_ms());
                 self.agents.refresh.notify_one();
                 // The new leader may have been restored from a backup, which the next write detects.
                 (self.synced, self.must_commit) = (true, true);
@@ -256,10 +275,9 @@ impl Active {
                 self.offers.held.clear();
                 self.synced = false;
             }
-            ClusterEvent::Subscribed { .. }
-            | ClusterEvent::Reconciled { .. }
-            | ClusterEvent::ExecutorEnded { .. }
-            | ClusterEvent::Message { .. } => {}
+            ClusterEvent::ExecutorEnded { .. } => self.edge.on_executor_ended(),
+            ClusterEvent::Message { agent, data, .. } => self.edge.on_message(agent.0, &data),
+            ClusterEvent::Subscribed { .. } | ClusterEvent::Reconciled { .. } => {}
         }
     }
 
@@ -272,6 +290,9 @@ impl Active {
                 self.tasks.refuse(&self.desired, &tasks, agent, &message, now_ms());
             }
             Outcome::NotKilled(instance) => self.tasks.actual.retry_kill(&instance),
+            Outcome::RouterRefused { agent, task, cause } => {
+                self.edge.on_ended(agent, &task, &cause, now_ms())
+            }
             Outcome::Committed { store, desired, result } => self.on_committed(store, desired, result)?,
         }
         Ok(true)
@@ -291,8 +312,11 @@ impl Active {
             self.unsaved.push(failure);
         }
         let began = Instant::now();
+        self.edge.before_plan(&self.desired, &mut self.tasks.actual, now);
         let mut plan = proffer_planner::plan(&self.desired, &self.tasks.actual, now);
         self.tasks.actual.apply(&plan, now);
+        self.edge.after_plan(&self.desired, &self.tasks.actual, &mut plan, &mut self.offers.held, now);
+        self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
         plan.kill.iter().for_each(|task| self.offers.send(Job::Kill(task.clone())));
         let placed = self.offers.respond(&plan, &self.desired, &mut self.tasks, &self.agents, now);
         self.metrics.planning.observe(&[], began.elapsed());
@@ -309,7 +333,8 @@ impl Active {
     fn view(&self, desired: Desired) -> View {
         let (actual, checks) = (self.tasks.actual.clone(), self.tasks.checks.clone());
         let last = self.views.borrow();
-        View { desired, actual, checks, framework: last.framework.clone(), ..**last }
+        let edge = Arc::new(self.edge.status(&actual, now_ms()));
+        View { desired, actual, edge, checks, framework: last.framework.clone(), ..**last }
     }
 
     /// Publishes the view before the events, because their readers fetch the state next.

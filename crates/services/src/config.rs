@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 use proffer_settings::{Problems, Reader, parse_bool, parse_number};
 use proffer_telemetry::Format;
+use proffer_types::Role;
+use proffer_types::names::check_name;
 use proffer_types::text::{parse_addresses, parse_listen};
 
 /// Read if it exists and `--config` names no other file.
@@ -40,6 +42,9 @@ pub struct Flags {
     /// Whether the edge proxy listens on all addresses of a public agent, or only on its advertised one [default: all]
     #[arg(long, env = "PROFFER_EDGE_BIND", value_name = "all|advertised")]
     edge_bind: Option<String>,
+    /// A secret with the edge proxy's certificate chain and key, as PEM [default: a self-signed certificate]
+    #[arg(long, env = "PROFFER_EDGE_CERTIFICATE", value_name = "ROLE/NAME")]
+    edge_certificate: Option<String>,
     /// What to log: error, warn, info, debug, trace, or target=level pairs [default: info]
     #[arg(long, env = "PROFFER_LOG", value_name = "FILTER")]
     log: Option<String>,
@@ -61,6 +66,8 @@ pub struct Config {
     pub edge_https_port: u16,
     /// Whether the edge proxy listens only on the advertised address of its agent.
     pub edge_bind_advertised: bool,
+    /// The role and name of a secret.
+    pub edge_certificate: Option<(Role, String)>,
     pub log: String,
     pub log_format: Format,
 }
@@ -89,6 +96,11 @@ impl Config {
             "all" | "advertised" => Ok(text == "advertised"),
             _ => Err(format!("`{text}` is neither all nor advertised")),
         };
+        let secret = |text: &str| {
+            let parts = text.rsplit_once('/').filter(|(_, name)| check_name(name).is_ok());
+            let secret = parts.and_then(|(role, name)| Some((Role::new(role).ok()?, name.to_owned())));
+            secret.ok_or_else(|| "must name a secret as ROLE/NAME, such as slave_public/edge".to_owned())
+        };
         let config = Self {
             masters: reader
                 .get("masters", |text| parse_addresses(text, MASTER_PORT))
@@ -98,12 +110,16 @@ impl Config {
             edge_http_port: reader.get("edge-http-port", port).unwrap_or(80),
             edge_https_port: reader.get("edge-https-port", port).unwrap_or(443),
             edge_bind_advertised: reader.get("edge-bind", is_advertised).unwrap_or(false),
+            edge_certificate: reader.get("edge-certificate", secret),
             log: reader.get("log", filter).unwrap_or_else(|| proffer_telemetry::DEFAULT_FILTER.into()),
             log_format: match reader.get("log-json", parse_bool) {
                 Some(true) => Format::Json,
                 Some(false) | None => Format::Text,
             },
         };
+        if config.edge_http_port == config.edge_https_port {
+            reader.problem("edge-https-port: must differ from edge-http-port");
+        }
         reader.finish(config)
     }
 }
@@ -118,6 +134,7 @@ impl Flags {
             ("edge-http-port", &self.edge_http_port),
             ("edge-https-port", &self.edge_https_port),
             ("edge-bind", &self.edge_bind),
+            ("edge-certificate", &self.edge_certificate),
             ("log", &self.log),
             ("log-json", &self.log_json),
         ]

@@ -146,7 +146,12 @@ async fn term(
         Some(credentials) => admin.with_credentials(credentials),
         None => admin,
     };
-    Box::pin(active::run(Session { handle, admin, info, secured }, events, Arc::clone(metrics))).await
+    Box::pin(active::run(
+        Session { handle, admin, info, secured, edge: config.into() },
+        events,
+        Arc::clone(metrics),
+    ))
+    .await
 }
 
 /// Closes the session, so that a standby need not wait for its lease to expire.

@@ -9,6 +9,7 @@ use proffer_types::checks::CheckResult;
 use proffer_types::{AgentId, CellTag};
 use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
 
+use crate::edge::EdgeStatus;
 use crate::event::Event;
 use crate::metrics::Metrics;
 use crate::store;
@@ -38,6 +39,7 @@ pub enum Error {
 pub struct View {
     pub desired: Desired,
     pub actual: Actual,
+    pub edge: Arc<EdgeStatus>,
     /// The framework's id, as text.
     pub framework: String,
     /// Whether the cluster authenticates callers.

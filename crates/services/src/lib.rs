@@ -6,6 +6,7 @@ mod agents;
 mod api;
 pub mod config;
 pub mod daemon;
+mod edge;
 mod event;
 mod handle;
 mod metrics;
@@ -14,6 +15,7 @@ mod store;
 pub mod task_spec;
 mod tasks;
 
+pub use edge::{EdgeStatus, run_router};
 pub use event::{About, Event};
 pub use handle::{Error, Services, View};
 pub use store::VERSIONS_MAX;

@@ -7,6 +7,9 @@ use proffer_services::config::{Config, Flags};
 
 fn main() -> ExitCode {
     proffer_client::credentials::keep_memory_private();
+    if std::env::args_os().skip(1).eq(["edge"]) {
+        return proffer_services::run_router();
+    }
     let flags = Flags::parse();
     let config = match Config::load(&flags) {
         Ok(config) => config,

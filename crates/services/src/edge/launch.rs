@@ -1,0 +1,137 @@
+//! The task of a router.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use proffer_client::{Launch, Offer};
+use proffer_edge::Settings;
+use proffer_planner::Agent;
+use proffer_types::container::{
+    Burst, ExecutorSpec, SANDBOX_DIR, SECRETS_DIR, SERVICES_PROGRAM, SecretFile, Volume, VolumeSource,
+};
+use proffer_types::{
+    ExecutorId, Quantities, Ranges, Resources, Role, TaskId, TaskLaunch, TaskSpec, features,
+};
+
+use super::PUBLIC_ROLE;
+use crate::config::Config;
+
+/// The executor's id, and the start of the task's.
+const NAME: &str = "proffer-edge";
+const PROGRAM: &str = "proffer-services";
+const CERTIFICATE_FILE: &str = "edge.pem";
+/// What the executor and its task hold: CPUs in thousandths, and bytes of memory. HAProxy may use more if the node has it to spare.
+const EXECUTOR_HOLDS: (u64, u64) = (100, 128 << 20);
+const TASK_HOLDS: (u64, u64) = (10, 8 << 20);
+/// How long open connections have to end when a router is killed.
+const GRACE_MS: u64 = 12_000;
+/// Runs the daemon's own binary if the node has it at the same path, and otherwise the one in `PATH`.
+const FIND_PROGRAM: &str = r#"[ -x "$0" ] && exec "$0" edge; exec proffer-services edge"#;
+
+/// The settings of the edge proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EdgeConfig {
+    pub(crate) http_port: u16,
+    pub(crate) https_port: u16,
+    /// Whether to listen only on the agent's advertised address.
+    pub(crate) bind_advertised: bool,
+    /// The role and name of a secret with the certificate and key for HTTPS.
+    pub(crate) certificate: Option<(Role, String)>,
+}
+
+impl From<&Config> for EdgeConfig {
+    fn from(config: &Config) -> Self {
+        Self {
+            http_port: config.edge_http_port,
+            https_port: config.edge_https_port,
+            bind_advertised: config.edge_bind_advertised,
+            certificate: config.edge_certificate.clone(),
+        }
+    }
+}
+
+/// `proffer-services edge`, which an agent starts as the executor of a router.
+pub fn run_router() -> ExitCode {
+    let run = || -> anyhow::Result<()> {
+        proffer_telemetry::init(proffer_telemetry::Format::Text, proffer_telemetry::DEFAULT_FILTER)?;
+        Ok(tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(proffer_edge::run())?)
+    };
+    match run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!("{error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+pub(super) fn executor_id() -> ExecutorId {
+    ExecutorId::new(NAME).expect("a valid name")
+}
+
+/// A service may have the same name, so the ids of instances are ruled out.
+pub(super) fn is_router(task: &TaskId) -> bool {
+    task.as_str().starts_with(NAME) && task.as_str().parse::<proffer_planner::TaskId>().is_err()
+}
+
+/// What a router needs, for people.
+pub(super) fn needs(config: &EdgeConfig) -> String {
+    let (cpus, mebibytes) = (EXECUTOR_HOLDS.0 + TASK_HOLDS.0, (EXECUTOR_HOLDS.1 + TASK_HOLDS.1) >> 20);
+    let cpus = proffer_types::resources::milli(cpus);
+    format!("{cpus} CPUs, {mebibytes} MiB and the ports {} and {}", config.http_port, config.https_port)
+}
+
+/// The launch of `agent`'s router on `offer`; `None` if it does not fit.
+pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64) -> Option<Launch> {
+    if offer.agent.0 != agent.id || !offer.role.is_public() {
+        return None;
+    }
+    let (has, agent_ports) = (agent.features.as_ref()?, agent.total.get(PUBLIC_ROLE)?.ports.clone());
+    // It holds no service ports: they change while it runs, and each held port is a variable of the task.
+    let is_there = |port: &u16| agent_ports.iter().any(|(first, last)| (*first..=*last).contains(port));
+    let ports = [config.http_port, config.https_port].into_iter().filter(is_there);
+    let ports = Ranges::new("ports", ports.map(|port| (u64::from(port), u64::from(port)))).ok()?;
+    let holds = |(cpus, memory)| Quantities::scalars(cpus, memory, 0, 0);
+    let own = offer.resources.draw(&Resources::unreserved(holds(EXECUTOR_HOLDS).with_ports(ports)))?;
+    let resources =
+        offer.resources.checked_sub(&own).ok()?.draw(&Resources::unreserved(holds(TASK_HOLDS)))?;
+
+    let mut executor = TaskSpec { resources: own, kill_grace_ms: GRACE_MS, ..TaskSpec::default() };
+    let mut certificate = None;
+    if has.contains(features::MOUNTS) {
+        // The binary may be in a directory that tasks do not see, such as /root/.cargo/bin.
+        let source = VolumeSource::Host(SERVICES_PROGRAM.into());
+        executor.container.volumes.push(Volume { path: PROGRAM.into(), source, writable: false });
+        executor.argv = vec![format!("{SANDBOX_DIR}/{PROGRAM}"), "edge".into()];
+        executor.burst = Burst { cpus_milli: Some(0), memory_bytes: Some(0) };
+        executor.needs.push(features::LOW_PORTS.into());
+        if let Some((role, name)) = config.certificate.clone() {
+            executor.container.secrets.push(SecretFile { role, name, file: CERTIFICATE_FILE.into() });
+            certificate = Some(format!("{SECRETS_DIR}/{CERTIFICATE_FILE}").into());
+        }
+    } else {
+        let own = std::env::current_exe().unwrap_or_default().to_string_lossy().into_owned();
+        executor.argv = vec!["/bin/sh".into(), "-c".into(), FIND_PROGRAM.into(), own];
+    }
+    let bind = match agent.address.parse() {
+        Ok(address) if config.bind_advertised => address,
+        Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    let EdgeConfig { http_port, https_port, .. } = *config;
+    let spec = TaskSpec {
+        resources,
+        kill_grace_ms: GRACE_MS,
+        executor: Some(ExecutorSpec { id: executor_id(), spec: Arc::new(executor) }),
+        data: serde_json::to_vec(&Settings { bind, http_port, https_port, agent_ports, certificate }).ok()?,
+        ..TaskSpec::default()
+    };
+    let task_id = TaskId::new(&format!("{NAME}.{:x}.{now:x}", agent.id)).ok()?;
+    let task = TaskLaunch { task_id, name: NAME.into(), env: BTreeMap::new(), array: None };
+    Some(Launch { spec: Arc::new(spec), tasks: vec![task] })
+}

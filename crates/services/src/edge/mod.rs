@@ -1,0 +1,354 @@
+//! The edge proxy, as the daemon sees it: it runs a router on each public agent, sends it the routing table, and tells
+//! the planner when an instance has joined or left. [`Edge`] does no I/O; [`calls`] performs what it asks for.
+
+pub(crate) mod calls;
+mod launch;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use proffer_client::{Offer, TaskView};
+use proffer_edge::{Claims, Generation, Report, Routes, Table};
+use proffer_marathon::Spec;
+use proffer_planner::{Actual, Desired, Instance, InstanceId, Plan, Route};
+use proffer_types::{SessionId, TaskId, TaskState};
+
+use calls::Call;
+pub(crate) use launch::EdgeConfig;
+pub use launch::run_router;
+pub use status::EdgeStatus;
+
+const PUBLIC_ROLE: &str = "slave_public";
+/// A router that has not confirmed a table after this time is not waited for.
+const CONFIRM_MS: u64 = 5_000;
+/// How long open requests have to end after that, or a new instance to accept a connection.
+const DRAIN_MS: u64 = 10_000;
+/// A table that is not confirmed is sent again after this time.
+const RESEND_MS: u64 = 1_000;
+/// Shortest time between two launches of a router on one agent.
+const RELAUNCH_MS: u64 = 2_000;
+/// The same after a router has failed before its first report, which it will probably do again.
+const BACKOFF_MS: u64 = 15_000;
+
+/// The router of one agent.
+#[derive(Debug)]
+struct Router {
+    task: TaskId,
+    state: TaskState,
+    report: Option<Report>,
+    /// The last table that it was sent, and when.
+    sent: (Generation, u64),
+    is_killed: bool,
+}
+
+impl Router {
+    fn confirmed(&self) -> Generation {
+        self.report.as_ref().map(|report| report.generation).unwrap_or_default()
+    }
+}
+
+/// An instance that joins or leaves with the table `generation`.
+#[derive(Clone, Copy, Debug)]
+struct Wait {
+    route: Route,
+    generation: Generation,
+    since_ms: u64,
+    /// When the last router confirmed it, or was given up on.
+    confirmed_ms: Option<u64>,
+}
+
+/// What is known of the launches on one public agent.
+#[derive(Debug, Default)]
+struct Attempts {
+    /// Since when it lacks a router.
+    wanted_ms: Option<u64>,
+    not_before_ms: u64,
+    failure: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Edge {
+    config: EdgeConfig,
+    /// The state whose labels `routes` reflects; `None` before the first plan.
+    resolved: Option<Desired>,
+    routes: Arc<Routes>,
+    table: Table,
+    routers: BTreeMap<u64, Router>,
+    attempts: BTreeMap<u64, Attempts>,
+    waits: BTreeMap<InstanceId, Wait>,
+    /// Whether offers that were declined may now fit a router.
+    revive: bool,
+    pub(crate) calls: Vec<Call>,
+}
+
+impl Edge {
+    /// `tasks` is the first snapshot of the term.
+    pub(crate) fn new(
+        config: EdgeConfig,
+        session: SessionId,
+        claims: Claims,
+        tasks: &[TaskView],
+        now: u64,
+    ) -> Self {
+        let (routers, attempts, waits, calls) = Default::default();
+        let routes = Arc::new(Routes { claims, ..Routes::default() });
+        let table = Table { generation: (session.0, 0), routes: Vec::new() };
+        let mut edge =
+            Self { config, resolved: None, routes, table, routers, attempts, waits, revive: false, calls };
+        tasks.iter().for_each(|view| edge.on_task(view, now));
+        edge
+    }
+
+    /// Takes the status of any task of the framework.
+    pub(crate) fn on_task(&mut self, view: &TaskView, now: u64) {
+        if !launch::is_router(&view.task) {
+            return;
+        }
+        let (agent, state) = (view.agent.0, view.status.state);
+        if state.is_terminal() {
+            let cause =
+                if view.status.message.is_empty() { view.status.reason.name() } else { &view.status.message };
+            return self.on_ended(agent, &view.task, cause, now);
+        }
+        match self.routers.get_mut(&agent).filter(|router| router.task == view.task) {
+            Some(router) => router.state = state,
+            None => self.add_router(agent, view.task.clone(), state),
+        }
+    }
+
+    fn add_router(&mut self, agent: u64, task: TaskId, state: TaskState) {
+        self.routers
+            .insert(agent, Router { task, state, report: None, sent: Default::default(), is_killed: false });
+    }
+
+    /// A router has ended, or its launch was refused.
+    pub(crate) fn on_ended(&mut self, agent: u64, task: &TaskId, cause: &str, now: u64) {
+        if self.routers.get(&agent).is_none_or(|router| router.task != *task) {
+            return;
+        }
+        let Some(router) = self.routers.remove(&agent).filter(|router| !router.is_killed) else { return };
+        let attempts = self.attempts.entry(agent).or_default();
+        if router.report.is_none() && attempts.failure.is_some() {
+            attempts.not_before_ms = now + BACKOFF_MS;
+        }
+        attempts.failure = Some(format!("its task has ended: {cause}"));
+    }
+
+    /// The ports of a router are free only when its executor has ended too.
+    pub(crate) fn on_executor_ended(&mut self) {
+        self.revive = true;
+    }
+
+    pub(crate) fn on_message(&mut self, agent: u64, data: &[u8]) {
+        if let (Some(router), Ok(report)) = (self.routers.get_mut(&agent), serde_json::from_slice(data)) {
+            router.report = Some(report);
+            self.attempts.entry(agent).or_default().failure = None;
+        }
+    }
+
+    /// Takes a later snapshot. No table could be sent without a leader, so the waits start again.
+    pub(crate) fn on_synced(&mut self, changed: &[TaskView], gone: &[TaskView], now: u64) {
+        changed.iter().for_each(|view| self.on_task(view, now));
+        for view in gone {
+            self.on_ended(view.agent.0, &view.task, "the cluster no longer has it", now);
+        }
+        for wait in self.waits.values_mut() {
+            (wait.since_ms, wait.confirmed_ms) = (now, None);
+        }
+    }
+
+    /// Tells the planner the state of each routed instance.
+    pub(crate) fn before_plan(&mut self, desired: &Desired, actual: &mut Actual, now: u64) {
+        let is_first = self.resolved.is_none();
+        let mut changes = Vec::new();
+        if self.resolved.as_ref().is_none_or(|resolved| !resolved.same_tree(desired)) {
+            let routes =
+                Routes::resolve(desired.tree().services().values().map(Arc::as_ref), &self.routes.claims);
+            for id in self.routes.services.keys().filter(|id| !routes.services.contains_key(*id)) {
+                let joining = actual.instances(id).filter(|instance| instance.route == Route::Joining);
+                changes.extend(joining.map(|instance| (instance.id.clone(), Route::In)));
+            }
+            if routes.claims != self.routes.claims {
+                self.calls.push(Call::Store(routes.claims.clone()));
+            }
+            (self.routes, self.resolved) = (Arc::new(routes), Some(desired.clone()));
+        }
+        for service in self.routes.services.keys().filter_map(|id| desired.tree().get(id)) {
+            for instance in
+                actual.instances(service.id()).filter(|instance| instance.route == Route::NotRouted)
+            {
+                // An instance that was good before this daemon or these labels must stay good, or it could be stopped first.
+                let is_old = is_first || instance.id.config() != service.last_config_change_at;
+                let is_in = is_old && serving_spec(desired, instance).is_some();
+                changes.push((instance.id.clone(), if is_in { Route::In } else { Route::Joining }));
+            }
+        }
+        let mut waits = std::mem::take(&mut self.waits);
+        waits.retain(|id, wait| {
+            let is_over = self.is_over(id, wait, now);
+            if is_over {
+                changes.push((id.clone(), if wait.route == Route::Joining { Route::In } else { Route::Out }));
+            }
+            !is_over
+        });
+        self.waits = waits;
+        for (id, route) in changes {
+            actual.set_route(&id, route);
+        }
+    }
+
+    /// Withdraw, then confirmation by every live router, then the end of open requests. Each step has a time limit.
+    fn is_over(&self, id: &InstanceId, wait: &mut Wait, now: u64) -> bool {
+        let live = || self.routers.values().filter(|router| router.state != TaskState::Unreachable);
+        let is_coming =
+            |attempts: &Attempts| attempts.wanted_ms.is_some_and(|since| now < since + CONFIRM_MS);
+        let is_awaited = live().any(|router| router.confirmed() < wait.generation)
+            || (wait.route == Route::Joining && self.attempts.values().any(is_coming));
+        if is_awaited && now < wait.since_ms + CONFIRM_MS {
+            return false;
+        }
+        let server = server_id(id);
+        let reports = live().filter_map(|router| router.report.as_ref());
+        let is_busy =
+            reports.filter(|report| report.serving && report.generation >= wait.generation).any(|report| {
+                let busy = if wait.route == Route::Joining { &report.joining } else { &report.draining };
+                report.truncated || busy.contains(&server)
+            });
+        !is_busy || now >= *wait.confirmed_ms.get_or_insert(now) + DRAIN_MS
+    }
+
+    /// Launches routers on `offers` and sends the table, once `plan` is applied to `actual`. Adds its needs to `plan`.
+    pub(crate) fn after_plan(
+        &mut self,
+        desired: &Desired,
+        actual: &Actual,
+        plan: &mut Plan,
+        offers: &mut Vec<Offer>,
+        now: u64,
+    ) {
+        self.update_table(desired, actual, plan, now);
+        let mut wake = self.launch_routers(actual, plan, offers, now);
+        let mut messages = None;
+        for (agent, router) in &mut self.routers {
+            if self.table.routes.is_empty() && self.waits.is_empty() && !router.is_killed {
+                router.is_killed = true;
+                self.calls.push(Call::Kill(router.task.clone()));
+            }
+            if router.state != TaskState::Running
+                || router.is_killed
+                || router.confirmed() >= self.table.generation
+            {
+                continue;
+            }
+            // One table is under way at a time, so a burst of changes is sent as its result.
+            if router.confirmed() >= router.sent.0 || now >= router.sent.1 + RESEND_MS {
+                router.sent = (self.table.generation, now);
+                let messages = messages.get_or_insert_with(|| Arc::new(self.table.messages()));
+                self.calls.push(Call::Send { agent: *agent, messages: Arc::clone(messages) });
+            }
+            wake.push(router.sent.1 + RESEND_MS);
+        }
+        let is_over = self.waits.iter().any(|(id, wait)| self.is_over(id, &mut { *wait }, now));
+        wake.extend((!self.waits.is_empty()).then_some(if is_over { now } else { now + RESEND_MS / 4 }));
+        plan.wake_ms = wake.into_iter().chain(plan.wake_ms).min();
+    }
+
+    fn update_table(&mut self, desired: &Desired, actual: &Actual, plan: &Plan, now: u64) {
+        let mut routes = self.routes.routes.clone();
+        let mut joining = BTreeSet::new();
+        for (id, ports) in &self.routes.services {
+            for instance in actual.instances(id) {
+                let Some(spec) = serving_spec(desired, instance) else { continue };
+                joining.extend((instance.route == Route::Joining).then_some(&instance.id));
+                for (index, route) in ports {
+                    let server =
+                        address(actual, instance, spec, *index).map(|at| (server_id(&instance.id), at));
+                    routes[*route].servers.extend(server);
+                }
+            }
+        }
+        if routes != self.table.routes || self.table.generation.1 == 0 {
+            self.table.generation.1 += 1;
+            self.table.routes = routes;
+        }
+        let is_leaving = |id| actual.instance(id).is_some_and(|instance| instance.route == Route::Leaving);
+        self.waits.retain(|id, wait| match wait.route {
+            Route::Joining => joining.contains(id),
+            _ => actual.instance(id).is_some_and(|instance| instance.route == Route::Leaving),
+        });
+        let leaving = plan.withdraw.iter().filter(|id| is_leaving(id)).map(|id| (id, Route::Leaving));
+        for (id, route) in joining.into_iter().map(|id| (id, Route::Joining)).chain(leaving) {
+            let wait = Wait { route, generation: self.table.generation, since_ms: now, confirmed_ms: None };
+            self.waits.entry(id.clone()).or_insert(wait);
+        }
+    }
+
+    /// Returns the times at which a launch becomes due.
+    fn launch_routers(
+        &mut self,
+        actual: &Actual,
+        plan: &mut Plan,
+        offers: &mut Vec<Offer>,
+        now: u64,
+    ) -> Vec<u64> {
+        let mut wake = Vec::new();
+        self.attempts.retain(|agent, _| actual.agent(*agent).is_some());
+        for agent in actual.agents().filter(|agent| agent.total.contains_key(PUBLIC_ROLE)) {
+            let attempts = self.attempts.entry(agent.id).or_default();
+            let takes_tasks = !(agent.unreachable || agent.draining || agent.closed);
+            if self.table.routes.is_empty() || !takes_tasks || self.routers.contains_key(&agent.id) {
+                attempts.wanted_ms = None;
+                continue;
+            }
+            if now < attempts.not_before_ms {
+                wake.push(attempts.not_before_ms);
+                continue;
+            }
+            plan.roles.insert(PUBLIC_ROLE.to_owned());
+            self.revive |= attempts.wanted_ms.is_none();
+            attempts.wanted_ms.get_or_insert(now);
+            let launch =
+                |(at, offer): (usize, &Offer)| Some((at, launch::router(&self.config, agent, offer, now)?));
+            let Some((at, launch)) = offers.iter().enumerate().find_map(launch) else { continue };
+            (attempts.wanted_ms, attempts.not_before_ms) = (None, now + RELAUNCH_MS);
+            self.add_router(agent.id, launch.tasks[0].task_id.clone(), TaskState::Staging);
+            self.calls.push(Call::Launch { offer: offers.remove(at), launch });
+        }
+        if std::mem::take(&mut self.revive) && plan.roles.contains(PUBLIC_ROLE) {
+            plan.revive.insert(PUBLIC_ROLE.to_owned());
+        }
+        wake
+    }
+}
+
+/// The definition of an instance, if the instance should get requests.
+fn serving_spec<'a>(desired: &'a Desired, instance: &Instance) -> Option<&'a Spec> {
+    let id = &instance.id.service;
+    let service = desired.configuration(id, instance.id.config()).or_else(|| desired.last_known(id))?;
+    instance.serves(&service.spec).then_some(&service.spec)
+}
+
+/// The instance's name in HAProxy.
+fn server_id(instance: &InstanceId) -> String {
+    format!("{:032x}", instance.uuid)
+}
+
+/// Where an instance has the port with this index. The ports of a pod are counted across its containers.
+fn address(actual: &Actual, instance: &Instance, spec: &Spec, index: usize) -> Option<SocketAddr> {
+    let ip: IpAddr = actual.agent(instance.agent)?.address.parse().ok()?;
+    let (task, index) = match spec {
+        Spec::App(_) => (instance.tasks.first()?, index),
+        Spec::Pod(pod) => {
+            let ports = spec.ports();
+            let container = ports.get(index)?.container;
+            let name = &pod.containers.get(container)?.name;
+            let task = instance.tasks.iter().find(|task| task.id.container.as_ref() == Some(name))?;
+            (task, ports[..index].iter().filter(|port| port.container == container).count())
+        }
+    };
+    Some(SocketAddr::new(ip, *task.ports.get(index)?))
+}

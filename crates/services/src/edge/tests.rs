@@ -1,0 +1,152 @@
+//! The order of joining and leaving, with the real planner and a router that is played.
+
+use proffer_marathon::{Options, PathId, parse_app};
+use proffer_planner::{Agent, Amounts, Report as Status, Request, State};
+use proffer_types::{AgentId, LaunchId, Reason, Source};
+use serde_json::json;
+
+use super::*;
+
+const AGENT: u64 = 7;
+
+struct Bench {
+    edge: Edge,
+    desired: Desired,
+    actual: Actual,
+    instance: InstanceId,
+    now: u64,
+}
+
+impl Bench {
+    /// A daemon that has just become active, with a running router and a service whose instance is in `state`.
+    fn new(state: State) -> Self {
+        let (empty, now) = (Desired::new(Options::default()), 1_000_000);
+        let labels = json!({"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": "a.com"});
+        let mut edit = empty.edit(now);
+        edit.put(parse_app(&json!({"id": "/web", "cmd": "x", "labels": labels}), &PathId::root()).unwrap().0);
+        let desired = empty.submit(edit.finish().unwrap(), &Request { now, ..Request::default() }).unwrap().0;
+        let service = desired.tree().services().values().next().unwrap();
+        let uuid = u128::from(service.last_config_change_at.0) << 80;
+        let instance = InstanceId { service: service.id().clone(), uuid };
+        let mut actual = Actual::new(1);
+        let total = [(PUBLIC_ROLE.to_owned(), Amounts::default())].into();
+        actual.set_agent(Agent {
+            id: AGENT,
+            host: "n1".into(),
+            address: "10.0.0.1".into(),
+            total,
+            ..Agent::default()
+        });
+        let router = TaskView {
+            launch: LaunchId(1),
+            task: TaskId::new("proffer-edge.7.1").unwrap(),
+            agent: AgentId(AGENT),
+            role: None,
+            resources: None,
+            status: proffer_types::Status::new(TaskState::Running, Reason::None, Source::Agent),
+        };
+        let config = EdgeConfig { http_port: 80, https_port: 443, bind_advertised: false, certificate: None };
+        let edge = Edge::new(config, SessionId(5), Claims::new(), &[router], now);
+        let mut bench = Self { edge, desired, actual, instance, now };
+        bench.set_state(state);
+        bench
+    }
+
+    fn set_state(&mut self, state: State) {
+        let task = proffer_planner::TaskId { instance: self.instance.clone(), container: None, attempt: 1 };
+        self.actual.update(Status { ports: Some(vec![31_000]), ..Status::new(task, AGENT, state, self.now) });
+    }
+
+    /// Lets time pass and plans. Returns the instance's route, and whether a table was sent.
+    fn turn(&mut self, after_ms: u64) -> (Route, bool) {
+        self.now += after_ms;
+        self.edge.before_plan(&self.desired, &mut self.actual, self.now);
+        let mut plan = proffer_planner::plan(&self.desired, &self.actual, self.now);
+        self.actual.apply(&plan, self.now);
+        self.edge.after_plan(&self.desired, &self.actual, &mut plan, &mut Vec::new(), self.now);
+        let sent = std::mem::take(&mut self.edge.calls).iter().any(|call| matches!(call, Call::Send { .. }));
+        let instance = self.actual.instance(&self.instance).unwrap();
+        assert!(plan.kill.is_empty() || instance.route == Route::Out, "killed while {:?}", instance.route);
+        (instance.route, sent)
+    }
+
+    /// The router confirms the newest table, and may still be waiting for the instance.
+    fn confirm(&mut self, is_busy: bool) {
+        let ids: BTreeSet<String> = is_busy.then(|| server_id(&self.instance)).into_iter().collect();
+        let (generation, joining) = (self.edge.table.generation, ids.clone());
+        let report = Report { generation, serving: true, joining, draining: ids, ..Report::default() };
+        self.edge.on_message(AGENT, &report.message());
+    }
+
+    fn withdrawn() -> Self {
+        let mut bench = Self::new(State::Running);
+        bench.turn(0);
+        bench.confirm(false);
+        bench.desired = bench.desired.kill(std::slice::from_ref(&bench.instance));
+        assert_eq!(bench.turn(1), (Route::Leaving, true));
+        assert!(bench.edge.table.routes[0].servers.is_empty());
+        bench
+    }
+}
+
+#[test]
+fn the_first_table_of_a_new_daemon_is_complete() {
+    let mut bench = Bench::new(State::Running);
+    assert_eq!(bench.turn(0), (Route::In, true));
+    assert_eq!(bench.edge.table.generation, (5, 1));
+    assert_eq!(
+        bench.edge.table.routes[0].servers.values().map(ToString::to_string).collect::<Vec<_>>(),
+        ["10.0.0.1:31000"]
+    );
+    assert_eq!([bench.turn(RESEND_MS - 1).1, bench.turn(1).1], [false, true]);
+}
+
+#[test]
+fn an_instance_is_good_only_when_the_router_has_reached_it() {
+    let mut bench = Bench::new(State::Staging);
+    bench.turn(0);
+    bench.confirm(false);
+    assert_eq!(bench.turn(60_000), (Route::Joining, false));
+    bench.set_state(State::Running);
+    assert_eq!([bench.turn(1), bench.turn(1)], [(Route::Joining, true), (Route::Joining, false)]);
+    bench.confirm(true);
+    assert_eq!(bench.turn(1).0, Route::Joining);
+    bench.confirm(false);
+    assert_eq!(bench.turn(1).0, Route::In);
+}
+
+#[test]
+fn an_instance_is_killed_only_after_its_requests_or_the_time_limits() {
+    let mut bench = Bench::withdrawn();
+    bench.confirm(true);
+    assert_eq!(bench.turn(1).0, Route::Leaving);
+    bench.confirm(false);
+    assert_eq!(bench.turn(1).0, Route::Out);
+
+    let mut bench = Bench::withdrawn();
+    bench.confirm(true);
+    assert_eq!([1, DRAIN_MS - 1, 1].map(|ms| bench.turn(ms).0), [Route::Leaving, Route::Leaving, Route::Out]);
+
+    let mut bench = Bench::withdrawn();
+    bench.now += 60_000;
+    bench.edge.on_synced(&[], &[], bench.now);
+    assert_eq!([CONFIRM_MS - 1, 1].map(|ms| bench.turn(ms).0), [Route::Leaving, Route::Out]);
+}
+
+#[test]
+fn problems_of_a_router_are_shown_for_the_service() {
+    let mut bench = Bench::new(State::Running);
+    bench.turn(0);
+    let closed_ports = [(443, "in use".to_owned()), (19_999, "of another service".to_owned())].into();
+    bench.edge.on_message(AGENT, &Report { serving: true, closed_ports, ..Report::default() }.message());
+    let (status, id) = (bench.edge.status(&bench.actual, bench.now), &bench.instance.service);
+    assert_eq!(status.problems(id), ["edge proxy on n1: cannot listen on port 443: in use"]);
+    let endpoints = status.endpoints(id);
+    assert_eq!(
+        endpoints.iter().map(|at| (at.protocol.as_str(), at.healthy)).collect::<Vec<_>>(),
+        [("http", true), ("https", false), ("http", true)]
+    );
+
+    bench.actual.remove_agent(AGENT);
+    assert!(bench.edge.status(&bench.actual, bench.now).problems(id)[0].contains("proffer join --public"));
+}
