@@ -256,8 +256,8 @@ impl<'a> Assessment<'a> {
         let stable = self.desired.stable(self.id).filter(|stable| stable.spec.instances() > 0);
         let from = self.change.and_then(|(_, change)| self.desired.version(self.id, change.from?));
         let most = stable.into_iter().chain(from).map(|it| it.spec.instances()).fold(size, u32::max);
-        let keep =
-            if self.mode == Mode::Held { size } else { stable.map_or(0, |it| it.spec.instances().min(size)) };
+        let grows = self.desired.facts.get(self.id).is_some_and(|it| it.held.is_some() && !it.before_turn);
+        let keep = if grows { size } else { stable.map_or(0, |it| it.spec.instances().min(size)) };
         let base =
             stable.filter(|it| it.last_config_change_at != target.last_config_change_at).unwrap_or(target);
         let part = |it: &Member| if it.draining { Part::Old } else { Part::New };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use proffer_marathon::{GroupSettings, Invalid, PathId, Service, Spec, Tree};
 
-use crate::assess::assess;
+use crate::assess::{assess, blockers};
 use crate::deployment::changed_groups;
 use crate::ids::{scramble, uuid_text, with_version};
 use crate::{Action, Actual, Change, Deployment, Desired, InstanceId, Step};
@@ -220,7 +220,12 @@ impl Desired {
     }
 
     fn hold(&mut self, id: &PathId, reason: &str) {
-        self.change_facts(id, |facts| facts.held = Some(reason.to_owned()));
+        let before_turn = self.unfinished(id).is_some_and(|(deployment, change)| {
+            change.stage > deployment.reached || blockers(self, change).next().is_some()
+        });
+        self.change_facts(id, |facts| {
+            (facts.held, facts.before_turn) = (Some(reason.to_owned()), before_turn)
+        });
     }
 
     /// Lets the running step replace the old instances, once its canaries or green instances are good.
@@ -305,7 +310,7 @@ impl Desired {
         for id in &changed {
             let (old, new) = (self.tree.get(id), target.get(id));
             let stable = self.stable_after_change(id).map(|stable| stable.version);
-            next.change_facts(id, |facts| (facts.held, facts.stable, facts.mark) = (None, stable, None));
+            next.change_facts(id, |facts| facts.release(stable));
             if let Some(old) = old {
                 Arc::make_mut(&mut next.earlier).insert((id.clone(), old.version), old.clone());
             }

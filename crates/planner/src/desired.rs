@@ -20,6 +20,8 @@ pub(crate) type Shared<K, V> = Arc<BTreeMap<K, Arc<V>>>;
 pub(crate) struct Facts {
     /// Why its last deployment was stopped halfway.
     pub held: Option<String>,
+    /// While it is held: whether the deployment was stopped before its turn. It then does not grow either.
+    pub before_turn: bool,
     /// During a change: the last version that reached its target.
     pub stable: Option<Version>,
     /// The UUIDs of instances that must stop. The masters' snapshot does not show kill orders, so without this a
@@ -27,6 +29,13 @@ pub(crate) struct Facts {
     pub victims: BTreeSet<u128>,
     /// For the progress deadline.
     pub mark: Option<Mark>,
+}
+
+impl Facts {
+    /// Forgets the last deployment.
+    pub(crate) fn release(&mut self, stable: Option<Version>) {
+        *self = Self { stable, victims: std::mem::take(&mut self.victims), ..Self::default() };
+    }
 }
 
 /// The most good new instances that a deployment has had, and since when.

@@ -31,7 +31,11 @@ fn status_of(actual: &Actual, service: &Assessment, now: u64) -> Status {
     match service.mode {
         _ if !service.delayed.is_empty() => Status::Delayed,
         _ if starved => Status::Waiting,
-        Mode::Paused if service.members.is_empty() && service.wants.is_empty() => Status::Idle,
+        Mode::Paused | Mode::Held
+            if service.size() > 0 && service.members.is_empty() && service.wants.is_empty() =>
+        {
+            Status::Idle
+        }
         _ if service.change.is_some() || !service.wants.is_empty() => Status::Deploying,
         _ if service.size() == 0 => Status::Suspended,
         _ if running >= service.size() => Status::Running,

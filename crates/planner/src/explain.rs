@@ -90,20 +90,32 @@ impl<'a> Explainer<'a> {
                 ))
             }
             Mode::Blocked => {
-                let mut first: Vec<&PathId> = blockers(self.desired, change).collect();
-                if change.stage > deployment.reached {
-                    // A few are enough, and a stage can have thousands.
-                    let stage = || deployment.running().map(|(id, _)| id);
-                    let late = |id: &&PathId| !assess(self.desired, self.actual, id, self.now).is_at_target();
-                    first = stage().take(16).filter(late).take(3).collect();
-                    if first.is_empty() {
-                        first.extend(stage().skip(16).find(late).or_else(|| stage().next()));
-                    }
-                }
+                // A stage can have thousands of services, so only some are examined. Those of other roles are not
+                // named, because the reader may not be allowed to see them.
+                let running = |id: &&PathId| {
+                    deployment.changes.get(*id).is_some_and(|it| it.stage == deployment.reached)
+                };
+                let own = service
+                    .target
+                    .map_or(&[][..], |target| target.spec.dependencies())
+                    .iter()
+                    .filter(running);
+                let stage = own.chain(deployment.running().map(|(id, _)| id));
+                let stage = stage.take(if change.stage > deployment.reached { 16 } else { 0 });
+                let late = stage.filter(|id| !assess(self.desired, self.actual, id, self.now).is_at_target());
+                let mut first: Vec<&PathId> = blockers(self.desired, change).chain(late).collect();
+                first.retain(|id| self.desired.unfinished(id).is_some_and(|(_, it)| it.role == change.role));
+                first.sort();
+                first.dedup();
                 let stopping =
                     |id: &&PathId| deployment.changes.get(*id).is_some_and(|it| it.action == Action::Stop);
-                let verb = if first.iter().all(stopping) { "stopped" } else { "deployed" };
-                let message = format!("Waiting for {}, which must be {verb} first.", some_of(&first));
+                let message = match &first[..] {
+                    [] => "Waiting for other services, which must be deployed first.".into(),
+                    ids if ids.iter().all(stopping) => {
+                        format!("Waiting for {}, which must stop first.", some_of(ids))
+                    }
+                    ids => format!("Waiting for {}, which must be deployed first.", some_of(ids)),
+                };
                 let help =
                     first.first().map(|id| format!("whatever `proffer service explain {id}` suggests"));
                 Some(because(Cause::Dependency, message, since, help))

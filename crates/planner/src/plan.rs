@@ -113,7 +113,7 @@ impl<'a> Planner<'a> {
             }
             self.watch_progress(&service);
         } else if service.mode == Mode::Held && service.is_at_target() {
-            self.next.change_facts(service.id, |facts| (facts.held, facts.stable) = (None, None));
+            self.next.change_facts(service.id, |facts| facts.release(None));
         }
         for want in service.wants {
             let known = self.actual.waiting.get(&want.key());
@@ -172,13 +172,17 @@ impl<'a> Planner<'a> {
         if due_ms > self.now {
             return self.wake_at(due_ms);
         }
-        let reason = format!(
-            "made no progress for {} ({good} of {needed} new instances of {} passed their checks)",
-            duration(deadline),
-            service.id
-        );
+        // The reason is shown for all services of the deployment, also to those who can see only one role.
+        let one_role = || deployment.changes.values().all(|change| change.role == target.spec.role());
+        let reason = || {
+            let name = if one_role() { service.id.as_str() } else { "a service" };
+            let time = duration(deadline);
+            format!(
+                "made no progress for {time} ({good} of {needed} new instances of {name} passed their checks)"
+            )
+        };
         let revert = policy.auto_revert && self.desired.stable(service.id).is_some();
-        self.overdue.entry(&deployment.id).or_insert((reason, false)).1 |= revert;
+        self.overdue.entry(&deployment.id).or_insert_with(|| (reason(), false)).1 |= revert;
     }
 
     fn deployments(&mut self) {

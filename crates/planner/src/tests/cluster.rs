@@ -246,8 +246,8 @@ impl Cluster {
         }
         let mut offers = Vec::new();
         for agent in self.actual.agents().filter(|it| !it.unreachable && !it.draining) {
-            let role = if agent.total.contains_key("slave_public") { "slave_public" } else { "services" };
-            if plan.roles.contains(role) {
+            let public = agent.total.contains_key("slave_public");
+            if let Some(role) = plan.roles.iter().find(|role| (*role == "slave_public") == public) {
                 offers.push(Offer {
                     id: String::new(),
                     agent: agent.id,
@@ -308,7 +308,8 @@ impl Cluster {
         let good = good.count() as u64;
         assert!(
             good >= floor || self.named.contains(stopped),
-            "property 2: {good} good, floor {floor}, after {stopped}"
+            "property 2: {good} good, floor {floor}, after {stopped}: {:?}",
+            self.actual.instances(&stopped.service).collect::<Vec<_>>()
         );
     }
 

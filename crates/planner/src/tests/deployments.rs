@@ -74,6 +74,20 @@ fn a_new_service_waits_for_a_dependency_in_another_deployment() {
 }
 
 #[test]
+fn explanations_do_not_name_services_of_other_roles() {
+    let mut cluster = Cluster::new(2, 20);
+    let ads = json!({"role": "ads", "labels": {"PROFFER_PROGRESS_DEADLINE": "1m"}});
+    let web = app("/web", "web", 1, json!({"dependencies": ["/db"]}));
+    cluster.put([app("/ads/secret", "sick", 1, ads), app("/db", "db", 1, json!({})), web]);
+    for cause in [Cause::Dependency, Cause::Held] {
+        cluster.wait(40_000);
+        let why = cluster.why("/web");
+        assert!(why.cause == cause && !format!("{why:?}").contains("secret"), "{why:?}");
+    }
+    assert_eq!(cluster.status("/web"), Status::Idle, "a failed deployment does not start its later steps");
+}
+
+#[test]
 fn settings_that_no_task_notices_restart_nothing() {
     let mut cluster = running(json!({}));
     let before = cluster.tasks_of("/web");

@@ -1,4 +1,4 @@
-//! Random histories, and a failover at every event. `PROFFER_PLANNER_SEEDS=N` runs more histories.
+//! Random histories, and a failover at every event. `PROFFER_PLANNER_SEEDS=0..1000` selects other histories.
 //!
 //! 1. A plan is empty once its actions are done, and equal inputs give equal results.
 //! 2. No good instance stops below the floor, none starts above the ceiling, and every deployment can end.
@@ -160,8 +160,9 @@ fn history(seed: u64) -> Cluster {
 #[test]
 fn random_histories_keep_the_properties() {
     #[allow(clippy::disallowed_methods, reason = "it only selects how many seeds are tested")]
-    let seeds = std::env::var("PROFFER_PLANNER_SEEDS").map_or(30, |text| text.parse().unwrap());
-    for seed in 0..seeds {
+    let seeds = std::env::var("PROFFER_PLANNER_SEEDS").unwrap_or_else(|_| "30".into());
+    let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
+    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         let run = std::panic::AssertUnwindSafe(|| history(seed));
         assert!(std::panic::catch_unwind(run).is_ok(), "seed {seed}");
     }
