@@ -77,12 +77,16 @@ pub struct PlayedAgent {
 }
 
 impl PlayedAgent {
-    /// Opens the session of an agent, which gets an id if it has none.
+    /// Opens the session of an agent, which gets an id if it has none. An insecure cluster needs no credentials.
     ///
     /// # Errors
     /// The master cannot be reached, or refuses it.
-    pub async fn open(master: &str, credentials: &Credentials, me: &mut Identity) -> Result<Self, Failure> {
-        let channel = channel::connect(master, &HABITS, Some(credentials)).await?;
+    pub async fn open(
+        master: &str,
+        credentials: impl Into<Option<&Credentials>>,
+        me: &mut Identity,
+    ) -> Result<Self, Failure> {
+        let channel = channel::connect(master, &HABITS, credentials.into()).await?;
         let (to_master, stream) = mpsc::channel(64);
         to_master.send(me.hello()).await?;
         let stream = ReceiverStream::new(stream);

@@ -17,6 +17,7 @@ mod look;
 mod many;
 mod peers;
 mod restart;
+mod services;
 mod siblings;
 
 use std::path::PathBuf;
@@ -63,6 +64,8 @@ enum What {
     Dashboard,
     /// Many containers at once, and many one after the other: how fast, how large, and what is left.
     Many(many::Args),
+    /// Many services on simulated agents: planning time, memory, takeover, and the start of a new app.
+    Services(services::Args),
     /// How fast a task is ended while its neighbours misbehave.
     Siblings(siblings::Args),
 }
@@ -88,6 +91,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             Ok(process::show(std::process::Command::new(&program.program), LIMIT)?.ok())
         }
         What::Many(args) => many::run(args),
+        What::Services(args) => services::run(args),
         What::Siblings(args) => siblings::run(args),
     }
 }
