@@ -206,10 +206,12 @@ impl<'a> Assessment<'a> {
                 known = Some((own, desired.configuration(self.id, own)));
             }
             let current = config == Some(own);
-            let doomed = removed
-                || instance.stop == Some(Stop::Withdrawn)
+            let doomed = instance.stop == Some(Stop::Withdrawn)
                 || instance.is_broken()
                 || victims.is_some_and(|victims| victims.contains(&instance.id.uuid));
+            if removed && !doomed {
+                self.victims.push(instance.id.uuid);
+            }
             let ending = doomed || instance.is_ending();
             let mut fitness = instance.fitness(known.and_then(|(_, service)| service).map(|it| &it.spec));
             if fitness == Fitness::Good && !ending {

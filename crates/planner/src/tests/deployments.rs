@@ -165,6 +165,17 @@ fn going_back_keeps_the_instances_that_still_run() {
 }
 
 #[test]
+fn instances_that_a_removal_has_killed_are_replaced_after_its_rollback_and_a_failover() {
+    let mut cluster = running(json!({}));
+    let id = cluster.try_edit(false, |edit| assert!(edit.remove(&path("/web")))).unwrap();
+    cluster.fail_over();
+    cluster.change(cluster.desired.roll_back(&id, &cluster.request(false)).unwrap().0);
+    assert_eq!((cluster.census().as_str(), cluster.is_idle()), ("v1=8", false));
+    cluster.settle();
+    assert_eq!((cluster.census().as_str(), cluster.is_idle()), ("v1=4", true));
+}
+
+#[test]
 fn a_held_service_replaces_its_dead_with_the_stable_version() {
     let mut cluster = running(json!({}));
     let id = cluster.deploy(app("/web", "sick", 4, json!({})));
