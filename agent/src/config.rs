@@ -508,7 +508,8 @@ fn parse_mirrors(text: &str) -> Result<Vec<Mirror>, String> {
         let place = place.trim().trim_end_matches('/');
         let plain = place.strip_prefix("http://");
         let location = plain.or_else(|| place.strip_prefix("https://")).unwrap_or(place).to_owned();
-        Ok(Mirror { prefix: prefix.trim().to_owned(), location, insecure: plain.is_some() })
+        let any_scheme = !place.contains("://");
+        Ok(Mirror { prefix: prefix.trim().to_owned(), location, insecure: plain.is_some(), any_scheme })
     };
     items.map(mirror).collect()
 }

@@ -19,7 +19,7 @@ use registry::Registry;
 async fn cluster(registry: &Registry, resources: &'static str) -> Cluster {
     let options = Options { containerizer: "linux", resources, ..Options::default() };
     let mut cluster = Cluster::prepare(&options);
-    cluster.agents[0].flag("--image-mirrors", &format!("docker.io=http://{}", registry.address));
+    cluster.agents[0].flag("--image-mirrors", &format!("docker.io={}", registry.address));
     cluster.started().await
 }
 

@@ -22,6 +22,9 @@ pub struct Mirror {
     /// Speaks HTTP without TLS.
     #[serde(default)]
     pub insecure: bool,
+    /// No scheme was given. A registry mirror on loopback is then used without TLS if it does not speak it, as in Docker.
+    #[serde(default)]
+    pub any_scheme: bool,
 }
 
 /// Where a repository is asked for.
@@ -31,6 +34,8 @@ pub(crate) struct Location {
     pub(crate) registry: String,
     pub(crate) repository: String,
     pub(crate) insecure: bool,
+    /// Whether HTTP is used if the TLS handshake fails.
+    pub(crate) may_be_plain: bool,
 }
 
 impl Mirror {
@@ -61,6 +66,7 @@ pub(crate) fn locate(name: &Name, mirrors: &[Mirror]) -> Location {
             registry: host_of(&name.registry).to_owned(),
             repository: name.repository.clone(),
             insecure: is_loopback(&name.registry),
+            may_be_plain: false,
         };
     };
     // Only a mirror of one repository to a bare host leaves no slash; what is asked for there keeps its name.
@@ -69,6 +75,7 @@ pub(crate) fn locate(name: &Name, mirrors: &[Mirror]) -> Location {
         registry: host_of(registry).to_owned(),
         repository: repository.to_owned(),
         insecure: mirror.insecure,
+        may_be_plain: mirror.any_scheme && is_loopback(registry),
     }
 }
 
@@ -104,6 +111,7 @@ mod tests {
                 prefix: (*prefix).to_owned(),
                 location: (*location).to_owned(),
                 insecure: true,
+                any_scheme: false,
             })
             .collect();
         mirrors.iter().for_each(|mirror| mirror.check().expect("a mirror"));
@@ -144,6 +152,7 @@ mod tests {
             prefix: prefix.to_owned(),
             location: location.to_owned(),
             insecure: false,
+            any_scheme: false,
         };
         for wrong in
             [mirror("", "a.example"), mirror("docker.io", "http://a.example"), mirror("docker.io/", "a")]

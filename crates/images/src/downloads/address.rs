@@ -140,6 +140,7 @@ mod tests {
             prefix: prefix.into(),
             location: location.into(),
             insecure,
+            any_scheme: false,
         };
         let mirrors = [
             mirror("repo.example", "m.example", false),

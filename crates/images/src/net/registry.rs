@@ -37,6 +37,8 @@ pub(crate) struct Registry {
     /// The first pause before a request is repeated; each further one is twice as long.
     pause: Duration,
     reach: OnceCell<Reach>,
+    /// Whether a mirror that may lack TLS does.
+    is_plain: OnceCell<bool>,
     /// The latest `Authorization` that the registry accepted.
     authorization: Mutex<Option<(HeaderValue, Grant)>>,
 }
@@ -83,7 +85,8 @@ impl Registry {
         credentials: Vec<CredentialsFile>,
         pause: Duration,
     ) -> Self {
-        Self { client, location, credentials, pause, reach: OnceCell::new(), authorization: Mutex::new(None) }
+        let (reach, is_plain) = (OnceCell::new(), OnceCell::new());
+        Self { client, location, credentials, pause, reach, is_plain, authorization: Mutex::new(None) }
     }
 
     /// Host and repository, for error messages.
@@ -181,6 +184,14 @@ impl Registry {
     async fn request_once(&self, ask: &Ask, what: &str) -> Result<Answer, Error> {
         let (tls, host, port) = origin(&ask.url).expect("it has a host");
         let reach = *self.reach.get_or_try_init(|| self.client.connector().reach_of(tls, host, port)).await?;
+        let mut ask = ask.clone();
+        if self.location.may_be_plain
+            && *self.is_plain.get_or_try_init(|| self.lacks_tls(host, port, reach)).await?
+        {
+            ask.url =
+                ask.url.to_string().replacen("https", "http", 1).parse().expect("only the scheme differs");
+        }
+        let ask = &ask;
         let known = self.authorization.lock().expect("no panic inside").clone();
         let answer = self.send(ask, known.map(|(value, _)| value), reach, what).await?;
         if answer.head.status != StatusCode::UNAUTHORIZED || answer.is_foreign {
@@ -217,6 +228,15 @@ impl Registry {
         match (refused.expect("there was a candidate"), helper) {
             (Error::Denied { .. }, Some(helper)) => Err(helper),
             (refused, _) => Err(refused),
+        }
+    }
+
+    /// Whether a server accepts connections but no TLS handshake. A rejected certificate remains an error.
+    async fn lacks_tls(&self, host: &str, port: u16, reach: Reach) -> Result<bool, Error> {
+        let open = |tls| Box::pin(self.client.connector().open(tls, host, port, reach));
+        match open(true).await.map(drop) {
+            Err(Error::Unreachable { .. } | Error::Silent { .. }) => open(false).await.map(|_| true),
+            opened => opened.map(|()| false),
         }
     }
 

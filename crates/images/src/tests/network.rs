@@ -154,8 +154,12 @@ async fn an_address_that_does_not_respond_does_not_hold_up_the_next() {
     wires.lost =
         ["[2001:db8::1]:80", "[2001:db8::2]:80"].map(|address| address.parse::<SocketAddr>().unwrap()).into();
     let mut place = Place::new(wires);
-    place.options.mirrors =
-        vec![crate::Mirror { prefix: "r.example".into(), location: "r.example".into(), insecure: true }];
+    place.options.mirrors = vec![crate::Mirror {
+        prefix: "r.example".into(),
+        location: "r.example".into(),
+        insecure: true,
+        any_scheme: false,
+    }];
     // No attempt ends by a timeout while the test runs.
     place.options.silence = std::time::Duration::from_secs(3600);
     let (store, name) = (place.open(), super::reference("r.example/a:1"));

@@ -298,7 +298,8 @@ async fn a_mirror_is_asked_instead_and_nobody_else() {
     server.add("7.2", &small());
     let mut place = Place::new(Wires::to(&server));
     let location = server.name("hub");
-    place.options.mirrors = vec![Mirror { prefix: "docker.io".to_owned(), location, insecure: true }];
+    place.options.mirrors =
+        vec![Mirror { prefix: "docker.io".to_owned(), location, insecure: true, any_scheme: false }];
     let store = place.open();
     pull(&store, "redis:7.2").await.unwrap();
     let requests = server.requests();

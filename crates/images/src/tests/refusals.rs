@@ -157,8 +157,12 @@ async fn a_registry_leads_nowhere_but_to_other_machines() {
         .name("here.example", &["127.0.0.1"])
         .name("both.example", &["169.254.7.7", "198.51.100.7"]);
     let mut place = Place::new(wires);
-    let plain =
-        crate::Mirror { prefix: "r.example".into(), location: "registry.example".into(), insecure: true };
+    let plain = crate::Mirror {
+        prefix: "r.example".into(),
+        location: "registry.example".into(),
+        insecure: true,
+        any_scheme: false,
+    };
     place.options.mirrors = vec![plain];
     let store = place.open();
     let name = reference("r.example/a:1");

@@ -165,6 +165,7 @@ async fn mirrors_are_asked_instead() {
         prefix: "repo.example/maven2".into(),
         location: format!("{}/Maven", server.address),
         insecure: true,
+        any_scheme: false,
     }];
     let downloads = place.open();
     let wanted = |path: &str| [file(&format!("https://ann:secret@repo.example/maven2/{path}"), b"a")];
