@@ -39,6 +39,22 @@ pub struct Agent {
 }
 
 impl Agent {
+    /// Whether the agent's value passes a constraint. A task's `host` is an address, and tools copy it into constraints.
+    pub(crate) fn passes(&self, constraint: &proffer_marathon::Constraint) -> bool {
+        let by_value = constraint.allows(self.value(constraint.field()));
+        let is_numeric =
+            constraint.value().is_some_and(|value| value.starts_with(|c: char| c.is_ascii_digit()));
+        if constraint.field() != "@hostname" || !is_numeric {
+            return by_value;
+        }
+        let by_address = constraint.allows(Some(&self.address));
+        if constraint.operator() == proffer_marathon::Operator::Unlike {
+            by_value && by_address
+        } else {
+            by_value || by_address
+        }
+    }
+
     /// The value that a constraint on `field` compares.
     pub(crate) fn value(&self, field: &str) -> Option<&str> {
         match field {

@@ -139,7 +139,7 @@ impl<'a> Fit<'a> {
         if foreign {
             shorts.push(Short::Role);
         }
-        let failing = self.spec.constraints().iter().filter(|it| !it.allows(agent.value(it.field())));
+        let failing = self.spec.constraints().iter().filter(|it| !agent.passes(it));
         shorts.extend(failing.map(Short::Value));
         for spread in &self.spreads {
             if agent.value(spread.constraint.field()).is_some_and(|value| !spread.allows(value)) {

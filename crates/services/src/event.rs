@@ -31,6 +31,6 @@ pub struct About {
     pub service: Option<Arc<Service>>,
     /// The agent's id, as text.
     pub agent: String,
-    /// The agent's host name.
+    /// The agent's address.
     pub host: String,
 }

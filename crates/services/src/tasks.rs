@@ -192,7 +192,7 @@ impl Tasks {
             instance: instance.clone(),
             service: desired.configuration(id, instance.config()).or_else(|| desired.last_known(id)).cloned(),
             agent: AgentId(agent).text(self.cell),
-            host: self.actual.agent(agent).map(|agent| agent.host.clone()).unwrap_or_default(),
+            host: self.actual.agent(agent).map(|agent| agent.address.clone()).unwrap_or_default(),
         }
     }
 }

@@ -68,7 +68,15 @@ pub(super) fn agent(id: AgentId, cpus: u64, role: &str) -> Agent {
         Amounts { milli_cpus: cpus * 1000, mem_bytes: 1 << 40, disk_bytes: 0, ports: vec![(31000, 32000)] };
     let total = Pools::from([(role.to_owned(), amounts)]);
     let attributes = BTreeMap::from([("zone".to_owned(), format!("z{}", id % 2))]);
-    Agent { id, host: format!("n{id}"), attributes, free: total.clone(), total, ..Agent::default() }
+    Agent {
+        id,
+        host: format!("n{id}"),
+        address: format!("10.0.0.{id}"),
+        attributes,
+        free: total.clone(),
+        total,
+        ..Agent::default()
+    }
 }
 
 impl Cluster {

@@ -26,6 +26,8 @@ fn constraints_decide_where_instances_run() {
         (4, json!(["zone", "CLUSTER"]), [2, 0, 2]),
         (2, json!(["zone", "CLUSTER", "z1"]), [0, 2, 0]),
         (2, json!(["hostname", "LIKE", "n[12]"]), [0, 1, 1]),
+        (2, json!(["hostname", "CLUSTER", "10.0.0.1"]), [0, 2, 0]),
+        (2, json!(["hostname", "UNLIKE", "10.0.0.[01]"]), [0, 0, 2]),
         (3, json!(["rack", "UNLIKE", "r1"]), [1, 1, 1]),
         (3, json!(["rack", "UNIQUE"]), [0, 0, 0]),
     ] {

@@ -202,7 +202,7 @@ impl Embed {
                 "taskId": failure.task.to_string(),
                 "state": tasks::state_name(failure.state),
                 "message": failure.message,
-                "host": failure.host,
+                "host": view.actual.agent(failure.agent).map_or(&failure.host, |agent| &agent.address),
                 "slaveId": view.agent_text(failure.agent),
                 "version": failure.task.instance.config(),
                 "timestamp": tasks::time(failure.at_ms),

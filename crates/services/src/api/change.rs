@@ -143,6 +143,9 @@ pub(super) fn target(
     let tree = edit.finish()?;
     access.check_change(old, &tree, options)?;
     names::check(old, &tree)?;
+    if !view.secured && named.iter().filter_map(|id| tree.get(id)).any(|it| !it.spec.secrets().is_empty()) {
+        warnings.push("secrets need a secured cluster, so instances that use them will fail".to_owned());
+    }
     for service in tree.changed_since(old).iter().filter_map(|id| tree.get(id)) {
         warnings.extend(problems(view, &service.spec).iter().map(|text| format!("{}: {text}", service.id())));
     }

@@ -45,7 +45,7 @@ pub(super) async fn stream(call: Call, responder: Responder) {
     while text.is_empty() || body.write(text).await.is_ok() {
         text = tokio::select! {
             event = events.recv() => match event {
-                Ok(event) => frames(render(&services, &access, &event)),
+                Ok(event) => frames(render(&access, &event)),
                 // A reader that has missed events must reconnect and read the state again.
                 Err(_) => break,
             },
@@ -120,7 +120,7 @@ pub(super) fn announce_group_failure(call: &Call, id: &PathId, fault: &Fault) {
 }
 
 /// The events of Marathon that an event stands for, as far as the reader may see them.
-fn render(services: &Services, access: &Access, event: &Event) -> Vec<Named> {
+fn render(access: &Access, event: &Event) -> Vec<Named> {
     match event {
         Event::Task { about, .. }
         | Event::Instance { about, .. }
@@ -128,7 +128,7 @@ fn render(services: &Services, access: &Access, event: &Event) -> Vec<Named> {
         | Event::CheckFailed { about, .. } => {
             let visible =
                 about.service.as_ref().map_or_else(|| access.sees_all(), |it| access.sees(it.spec.role()));
-            if visible { of_instance(services, about, event) } else { Vec::new() }
+            if visible { of_instance(about, event) } else { Vec::new() }
         }
         Event::Notice(notice) => of_notice(access, notice).into_iter().collect(),
         Event::Api { name, roles, body } => {
@@ -146,7 +146,7 @@ fn render(services: &Services, access: &Access, event: &Event) -> Vec<Named> {
     }
 }
 
-fn of_instance(services: &Services, about: &About, event: &Event) -> Vec<Named> {
+fn of_instance(about: &About, event: &Event) -> Vec<Named> {
     let (id, version) = (&about.instance.service, about.instance.config());
     let app = about.service.as_deref().and_then(|service: &Service| service.spec.as_app());
     let instance = about.instance.to_string();
@@ -161,12 +161,10 @@ fn of_instance(services: &Services, about: &About, event: &Event) -> Vec<Named> 
                 });
                 events.push(("unhealthy_instance_kill_event", body));
             }
-            let view = services.view();
-            let agent = view.actual.instance(&about.instance).and_then(|it| view.actual.agent(it.agent));
             let body = json!({
                 "slaveId": about.agent, "taskId": task, "taskStatus": tasks::state_name(*state), "message": message,
                 "appId": id, "host": about.host, "ports": ports, "version": version,
-                "ipAddresses": tasks::ip_addresses(agent.map_or("", |agent| &agent.address)),
+                "ipAddresses": tasks::ip_addresses(&about.host),
             });
             events.push(("status_update_event", body));
         }
@@ -209,8 +207,12 @@ fn condition(state: State) -> String {
 
 fn of_notice(access: &Access, notice: &Notice) -> Option<Named> {
     let plan = |it: &Deployment| {
-        let steps = || deployments::steps(&it.steps());
-        access.sees_deployment(it).then(|| json!({"id": it.id, "version": it.version, "steps": steps()}))
+        access.sees_deployment(it).then(|| {
+            // Clients require these two trees, whose members would make each event as large as all definitions.
+            let (original, target) = (json!({"id": "/"}), json!({"id": "/", "version": it.version}));
+            let steps = deployments::steps(&it.steps());
+            json!({"id": it.id, "version": it.version, "steps": steps, "original": original, "target": target})
+        })
     };
     let step = |it: &Deployment, at: usize| {
         Some(json!({"plan": plan(it)?, "currentStep": deployments::step(it.steps().get(at)?)}))

@@ -38,20 +38,14 @@ pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {
     }
 }
 
-/// The advertised address of an instance's agent, or its host name if it has none.
-fn address(view: &View, instance: &Instance) -> String {
-    let address = view.actual.agent(instance.agent).map(|agent| agent.address.as_str());
-    address.filter(|address| !address.is_empty()).unwrap_or_else(|| host(view, instance)).to_owned()
-}
-
 fn tasks(view: &View, service: &Service, instance: &Instance) -> Vec<Task> {
     let one = |task: &proffer_planner::Task| Task {
         id: task.id.to_string(),
         container: task.id.container.clone(),
         state: task.state.name().to_owned(),
         agent: view.agent_text(instance.agent),
-        host: host(view, instance).to_owned(),
-        address: address(view, instance),
+        host: view.actual.agent(instance.agent).map(|agent| agent.host.clone()).unwrap_or_default(),
+        address: host(view, instance).to_owned(),
         ports: task.ports.clone(),
         healthy: task.healthy,
         ready: task.ready,
@@ -77,7 +71,7 @@ pub(super) fn endpoints(view: &View, current: &Service) -> Vec<Endpoint> {
             let own = ports.iter().filter(|port| port.container == container);
             endpoints.extend(own.zip(&task.ports).enumerate().map(|(index, (port, number))| Endpoint {
                 name: port.name.map_or_else(|| format!("port{index}"), str::to_owned),
-                address: address(view, instance),
+                address: host(view, instance).to_owned(),
                 port: *number,
                 dns: dns.clone(),
                 healthy: instance.serves(spec),

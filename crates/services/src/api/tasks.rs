@@ -109,9 +109,9 @@ async fn kill(call: &Call, victims: Vec<(&Service, &Instance)>, single: bool) ->
     ok(&if single { wrap("task", tasks.next()) } else { wrap("tasks", Value::from_iter(tasks)) })
 }
 
-/// The host name of an instance's agent.
+/// The address of an instance's agent. Load balancers connect to `host`, and the agent's name need not resolve for them.
 pub(super) fn host<'a>(view: &'a View, instance: &Instance) -> &'a str {
-    view.actual.agent(instance.agent).map_or("", |agent| &agent.host)
+    view.actual.agent(instance.agent).map_or("", |agent| &agent.address)
 }
 
 pub(super) fn time(ms: u64) -> Value {
