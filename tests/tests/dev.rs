@@ -20,14 +20,14 @@ use super::{LIMIT, alone, best, good};
 const PORTS: u16 = 20;
 
 /// `proffer dev`, whose temporary files go into a directory of ours.
-struct Dev {
+pub(super) struct Dev {
     child: Child,
-    masters: String,
-    lines: tokio::io::Lines<BufReader<tokio::process::ChildStdout>>,
+    pub(super) masters: String,
+    pub(super) lines: tokio::io::Lines<BufReader<tokio::process::ChildStdout>>,
 }
 
 impl Dev {
-    async fn start(temp: &Path, more: &[&str]) -> Self {
+    pub(super) async fn start(temp: &Path, more: &[&str]) -> Self {
         let mut command = Command::new(program("proffer"));
         command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("TMPDIR", temp);
         command.args(["dev", "--containerizer", best()]).args(more);
@@ -46,7 +46,7 @@ impl Dev {
         good(ran(command, LIMIT).await)
     }
 
-    async fn interrupt(mut self) {
+    pub(super) async fn interrupt(mut self) {
         self.signal(Signal::SIGINT);
         let status = timeout(LIMIT, self.child.wait()).await.expect("it ends in time").expect("its end");
         assert!(status.success(), "{status}");
@@ -125,7 +125,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The first of some free ports, out of the range that connections take theirs from.
-fn free_ports() -> u16 {
+pub(super) fn free_ports() -> u16 {
     // Another process with the next number must not look at the same ones.
     let from = 20_000 + PORTS * u16::try_from(std::process::id() % 300).expect("small");
     let free =

@@ -2,6 +2,7 @@
 
 mod images;
 mod lifecycle;
+mod marathon;
 
 use std::fs;
 use std::time::Duration;
