@@ -8,8 +8,10 @@ use std::ffi::c_int;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType};
 
 const TCP: u8 = 1;
@@ -18,6 +20,8 @@ const GRPC: u8 = 3;
 const HTTPS: u8 = 4;
 /// An input begins with its kind, the port, and another address to try: as IPv6, all zeros for none.
 const HEAD_BYTES: usize = 19;
+/// Half of the shortest timeout that a check can have: a server that keeps the connection open must still pass.
+const DRAIN_MAX: Duration = Duration::from_millis(50);
 /// What precedes the status on standard output, after a success too.
 const HTTP_STATUS: &str = "HTTP status";
 
@@ -168,7 +172,7 @@ fn probe(input: &[u8]) -> Result<Option<u32>, Failed> {
         return Err(Failed::Said("no probe", None));
     };
     let (port, other) = (u16::from_be_bytes([high, low]), Ipv6Addr::from(other));
-    let connection = match Connection::open((Ipv4Addr::LOCALHOST, port).into()) {
+    let mut connection = match Connection::open((Ipv4Addr::LOCALHOST, port).into()) {
         Err(Failed::Call(_, libc::ECONNREFUSED)) if !other.is_unspecified() => {
             Connection::open((other.to_canonical(), port).into())
         }
@@ -182,10 +186,11 @@ fn probe(input: &[u8]) -> Result<Option<u32>, Failed> {
             let mut line = [0; 12];
             if kind == HTTPS {
                 let failed = |error: io::Error| Failed::Said(format!("TLS: {error}").leak(), None);
-                crate::tls::exchange(connection, request, &mut line).map_err(failed)?;
+                crate::tls::exchange(&mut connection, request, &mut line).map_err(failed)?;
             } else {
                 connection.send(request).and_then(|()| connection.fill(&mut line))?;
             }
+            connection.drain();
             http_answer(line, good).map(Some)
         }
         _ => connection.send(request).and_then(|()| grpc_answer(&connection)).map(|()| None),
@@ -329,6 +334,20 @@ impl Connection {
             }
         }
         Ok(())
+    }
+
+    /// Reads the rest of a response, if that is quick. Closing with unread data resets the connection, which servers log as an
+    /// error.
+    fn drain(&self) {
+        let deadline = Instant::now() + DRAIN_MAX;
+        let mut buffer = [0u8; 4_096];
+        while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+            let read = set_socket_timeout(&self.0, Timeout::Recv, Some(left))
+                .and_then(|()| rustix::io::read(&self.0, &mut buffer[..]));
+            if !matches!(read, Ok(1..)) {
+                return;
+            }
+        }
     }
 
     fn skip(&self, mut length: usize) -> Result<(), Failed> {
