@@ -108,6 +108,26 @@ async fn a_cached_image_is_only_for_roles_that_could_pull_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_image_pulled_with_a_secret_is_only_for_that_secret() {
+    if !is_root("an_image_pulled_with_a_secret_is_only_for_that_secret") {
+        return;
+    }
+    let mut all = Registries::start().await;
+    all.place.options.scoped = false;
+    let (right, wrong) = (fs::read(all.file("b")).unwrap(), fs::read(all.file("wrong")).unwrap());
+    let store = all.place.open();
+    pull(&store.with_secret("eng/registry", &right).unwrap(), &all.private.name("a:1")).await.unwrap();
+    all.assert_refused(&store).await;
+    all.assert_refused(&store.with_secret("ops/registry", &wrong).unwrap()).await;
+
+    drop(store);
+    let store = all.place.open();
+    all.assert_refused(&store).await;
+    let eng = store.with_secret("eng/registry", &right).unwrap();
+    assert_eq!(eng.at_hand(&reference(&all.pinned())), Some(small().digest()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn images_follow_credentials_that_move_from_the_node_to_a_role() {
     if !is_root("images_follow_credentials_that_move_from_the_node_to_a_role") {
         return;
