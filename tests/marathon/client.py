@@ -136,6 +136,9 @@ for status_code, body, path in [
     assert path is None or details[0]["path"].startswith(path), details
 saved = b'\xef\xbb\xbf{\r\n// as saved by an editor\r\n"id": "typo", "cmd": "true", "instances": "0", "memory": 32}\r\n'
 assert "memory" in admin.call(201, "POST", "/v2/apps", saved).headers["Proffer-Warning"]
+labels = {"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": "a.example\nbackend evil"}
+warning = admin.call(201, "POST", "/v2/apps", {**SMALL, "id": "evil", "instances": 0, "labels": labels}).headers["Proffer-Warning"]
+assert "/labels/HAPROXY_0_VHOST" in warning
 assert task_ids("/shop/web") == kept
 
 admin.call(200, "DELETE", "/v2/groups/?force=true")

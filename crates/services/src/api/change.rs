@@ -147,15 +147,17 @@ pub(super) fn target(
         warnings.push("secrets need a secured cluster, so instances that use them will fail".to_owned());
     }
     for service in tree.changed_since(old).iter().filter_map(|id| tree.get(id)) {
-        warnings.extend(problems(view, &service.spec).iter().map(|text| format!("{}: {text}", service.id())));
+        let labels =
+            proffer_edge::label_warnings(&service.spec).into_iter().map(|warning| warning.to_string());
+        let problems = unfit(view, &service.spec).into_iter().chain(labels);
+        warnings.extend(problems.map(|text| format!("{}: {text}", service.id())));
     }
     Ok(Target { tree, named, warnings })
 }
 
-/// What will not work as a valid definition says.
-pub(super) fn problems(view: &View, spec: &Spec) -> Vec<String> {
-    let unfit = (spec.instances() > 0).then(|| can_ever_fit(spec, &view.actual).err());
-    unfit.flatten().into_iter().collect()
+/// Why an instance would not fit even on an empty cluster.
+pub(super) fn unfit(view: &View, spec: &Spec) -> Option<String> {
+    (spec.instances() > 0).then(|| can_ever_fit(spec, &view.actual).err()).flatten()
 }
 
 impl Call {

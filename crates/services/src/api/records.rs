@@ -6,7 +6,7 @@ use proffer_planner::{Instance, explain, progress, summary};
 use proffer_types::discovery::names_of_path;
 
 use super::call::Call;
-use super::change::problems;
+use super::change::unfit;
 use super::tasks::host;
 use crate::View;
 
@@ -31,7 +31,7 @@ pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {
             host: failure.host.clone(),
             at_ms: failure.at_ms,
         }),
-        warnings: problems(view, &service.spec),
+        warnings: unfit(view, &service.spec).into_iter().chain(view.edge.problems(id)).collect(),
         labels: service.spec.labels().clone(),
         definition: call.access.definition(service),
         framework: view.framework.clone(),
@@ -80,5 +80,6 @@ pub(super) fn endpoints(view: &View, current: &Service) -> Vec<Endpoint> {
             }));
         }
     }
+    endpoints.extend(view.edge.endpoints(id));
     endpoints
 }
