@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use proffer_marathon::status::{
-    Cause, Changed, Deployment, DeploymentState, Progress, Service, ServiceDetail, Status,
+    self, Cause, Changed, Deployment, DeploymentState, Progress, Service, ServiceDetail, Status,
 };
 
 use super::api::{self, request};
@@ -20,6 +20,8 @@ const NEVER_FITS: Duration = Duration::from_secs(3);
 const FAILURES_MAX: u32 = 3;
 /// Failures closer together are one round: instances that start together also fail together.
 const ROUND_MS: u64 = 900;
+/// How long instances without a health check must keep running. Shorter than the default backoff.
+const SETTLE: Duration = Duration::from_millis(500);
 /// How long polling may fail, as during a failover.
 const OUTAGE: Duration = Duration::from_secs(60);
 /// Services whose failures are read in one poll.
@@ -124,6 +126,7 @@ impl Waiter<'_> {
             answered = Instant::now();
             match deployment.state {
                 DeploymentState::Succeeded => {
+                    self.check_early_exits(&deployment).await?;
                     self.notify(&format!(
                         "deployment {name} finished in {:.1} s",
                         started.elapsed().as_secs_f32()
@@ -173,22 +176,40 @@ impl Waiter<'_> {
         let failing =
             deployment.services.iter().filter(|progress| progress.explanation.cause == Cause::Backoff);
         for progress in failing.take(INSPECTED_MAX) {
-            let detail =
-                api::call::<ServiceDetail>(self.cluster, request("GET", &format!("services{}", progress.id)))
-                    .await;
-            let failure = detail.ok().and_then(|detail| detail.last_failure);
-            let Some(failure) = failure.filter(|failure| failure.at_ms >= deployment.started_ms) else {
-                continue;
-            };
+            let Some(failure) = self.last_failure(&progress.id, deployment).await else { continue };
             if self.services.entry(progress.id.clone()).or_default().failed(failure.at_ms) {
-                let id = clean(&progress.id);
-                let cause = render::failure(&failure);
-                return Err(stuck(format!(
-                    "{id} keeps failing: {cause}\n  `proffer service logs {id}` shows its output"
-                )));
+                return Err(stuck(crashed(&progress.id, "keeps failing", &failure)));
             }
         }
         Ok(())
+    }
+
+    /// Without a health check an instance is ready once it runs, even if it exits a moment later.
+    async fn check_early_exits(&self, deployment: &Deployment) -> Result<(), Failure> {
+        let unchecked = |service: &Service| !service.has_health_checks && service.instances > 0;
+        if !self.named().await.unwrap_or_default().iter().any(unchecked) {
+            return Ok(());
+        }
+        tokio::time::sleep(SETTLE).await;
+        for service in
+            self.named().await.unwrap_or_default().iter().filter(|service| service.status == Status::Delayed)
+        {
+            if let Some(failure) = self.last_failure(&service.id, deployment).await {
+                return Err(Failure::new(
+                    Code::Failed,
+                    crashed(&service.id, "started, but failed", &failure),
+                )
+                .next("it is restarted until you change or remove it"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The last failure of a service, if it happened during or after `deployment`.
+    async fn last_failure(&self, id: &str, deployment: &Deployment) -> Option<status::Failure> {
+        let detail: ServiceDetail =
+            api::call(self.cluster, request("GET", &format!("services{id}"))).await.ok()?;
+        detail.last_failure.filter(|failure| failure.at_ms >= deployment.started_ms)
     }
 
     /// A daemon that has taken over does not know the deployments that ended before.
@@ -213,6 +234,11 @@ impl Waiter<'_> {
         self.notify(&format!("deployment {name} finished"));
         Ok(())
     }
+}
+
+fn crashed(id: &str, how: &str, failure: &status::Failure) -> String {
+    let (id, cause) = (clean(id), render::failure(failure));
+    format!("{id} {how}: {cause}\n  `proffer service logs {id}` shows its output")
 }
 
 fn at_target(service: &Service) -> Result<(), Failure> {
