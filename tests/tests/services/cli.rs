@@ -1,0 +1,104 @@
+//! `proffer service` and `proffer deployment`, from the first file to the removal.
+
+use std::fs;
+
+use proffer_tests::cluster::{Cluster, Options, until};
+use serde_json::{Value, json};
+
+use super::super::{LIMIT, beside_others};
+use super::Services;
+
+struct Cli<'a>(&'a Cluster);
+
+impl Cli<'_> {
+    /// Runs a command line that must exit with `code`. Returns stdout, then stderr.
+    async fn exits(&self, code: i32, line: &str) -> (String, String) {
+        let ran = self.0.run(LIMIT, &line.split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(ran.code, Some(code), "{line}: {ran:?}");
+        (ran.stdout, ran.stderr)
+    }
+
+    async fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.exits(0, &format!("-o json {line}")).await.0).expect("one JSON document")
+    }
+
+    fn file(&self, text: &str) -> String {
+        let path = self.0.dir().join("service.json");
+        fs::write(&path, text).expect("a file of ours");
+        path.display().to_string()
+    }
+
+    /// The service `/shop/web`, which prints `word`, with further keys.
+    fn web(&self, word: &str, more: &str) -> String {
+        self.file(&format!(
+            "\u{feff}// saved on Windows\r\n{{\"id\": \"shop/web\", \"cmd\": \"echo {word}; exec sleep 3600\", \
+             \"cpus\": \"0.1\", \"mem\": 32, \"instances\": 2, {more}}}\r\n"
+        ))
+    }
+
+    /// Waits until the service's tasks have printed `word` so many times, and nothing else.
+    async fn prints(&self, word: &str, times: usize) {
+        until(&format!("{times} lines with {word}"), LIMIT, async || {
+            let logs = self.exits(0, "service logs shop/web --stream stdout").await.0;
+            let expected = |line: &str| line.starts_with('[') && line.ends_with(&format!("] {word}"));
+            (logs.lines().count() == times && logs.lines().all(expected)).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_service_is_deployed_changed_and_removed() {
+    let _machine = beside_others().await;
+    let services = Services::start(Options::default(), 1).await;
+    let cli = Cli(&services.cluster);
+
+    let (out, err) = cli.exits(0, &format!("service add {} --wait", cli.web("one", "\"memory\": 1,"))).await;
+    assert!(out.contains("/shop/web created") && err.contains("did you mean 'mem'?"), "{out}{err}");
+    let shown = cli.json("service show shop/web").await;
+    assert_eq!(json!([shown["id"], shown["status"], shown["running"]]), json!(["/shop/web", "RUNNING", 2]));
+    assert_eq!(cli.json("service endpoints shop/web").await["endpoints"].as_array().unwrap().len(), 2);
+    cli.prints("one", 2).await;
+    let definition = cli.exits(0, "service show shop/web --definition").await.0;
+    assert_eq!(
+        cli.exits(0, &format!("service add {} --wait", cli.file(&definition))).await.0,
+        "/shop/web unchanged\n"
+    );
+
+    let invalid = cli.web("one", "\"healthChecks\": [{\"portIndex\": 1}]");
+    assert!(cli.exits(2, &format!("service add {invalid}")).await.1.contains("/healthChecks(0)/portIndex"));
+    assert!(cli.exits(3, "service restart web").await.1.contains("did you mean /shop/web?"));
+
+    // A canary holds the deployment, which locks the service until it is promoted.
+    let canary = cli.web("two", "\"labels\": {\"PROFFER_CANARY\": \"1\"}");
+    let changed = cli.json(&format!("service add {canary} --wait")).await;
+    let deployment = changed["deployment"].as_str().unwrap();
+    assert_eq!(cli.json("deployment list").await["deployments"][0]["state"], "AWAITING_PROMOTION");
+    assert!(cli.exits(6, "service scale shop/web 3").await.1.contains(deployment));
+    cli.exits(0, &format!("deployment promote {deployment} --wait")).await;
+    cli.exits(0, "service scale shop/web 3 --wait").await;
+    cli.prints("two", 3).await;
+    assert_eq!(cli.json("service versions shop/web").await["versions"].as_array().unwrap().len(), 3);
+    cli.exits(0, "service rollback shop/web --wait").await;
+    cli.prints("one", 3).await;
+
+    // The health check keeps a task that exits at once from counting as ready.
+    let check = json!({"protocol": "COMMAND", "command": {"value": "false"}});
+    let broken = json!({"id": "broken", "cmd": "exit 7", "cpus": 0.1, "mem": 32, "healthChecks": [check]});
+    let broken = format!("service add {} --wait", cli.file(&broken.to_string()));
+    let ((_, huge), (_, broken)) =
+        tokio::join!(cli.exits(1, "service run huge --cpus 999 --wait -- true"), cli.exits(1, &broken));
+    assert!(huge.contains("999") && huge.contains("deployment cancel"), "{huge}");
+    assert!(broken.contains("/broken keeps failing") && broken.contains("code 7"), "{broken}");
+    assert_eq!(cli.json("service explain huge").await["cause"], "NO_AGENT_FITS");
+    cli.exits(124, "service scale huge 2 --force --wait --timeout 100ms").await;
+
+    // A group file that names no service removes none.
+    cli.exits(0, &format!("service add {}", cli.file(r#"{"id": "shop", "apps": [], "groups": []}"#))).await;
+    assert_eq!(cli.exits(0, "marathon app list -q").await.0, "/broken\n/huge\n/shop/web\n");
+    for line in ["huge", "broken", "shop --recursive"] {
+        cli.exits(0, &format!("service remove {line} --wait")).await;
+    }
+    assert_eq!(cli.json("service list").await, json!({"services": []}));
+    services.cluster.all_free(LIMIT).await;
+}
