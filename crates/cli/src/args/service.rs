@@ -56,7 +56,7 @@ pub(crate) enum ServiceVerb {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Stop a service and delete its definition.
+    /// Stop a service and delete its definition, even during a deployment.
     #[command(alias = "rm")]
     Remove(RemoveArgs),
     /// List the stored versions of a service, newest first.
@@ -194,7 +194,10 @@ pub(crate) struct RemoveArgs {
     #[arg(short, long)]
     pub(crate) recursive: bool,
     #[command(flatten)]
-    pub(crate) change: ChangeArgs,
+    pub(crate) wait: WaitArgs,
+    /// A removal always replaces a running deployment. Scripts for DC/OS pass this flag.
+    #[arg(long = "force", hide = true)]
+    _force: bool,
 }
 
 #[derive(Debug, Args)]

@@ -32,8 +32,8 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             return add(cluster, run::definition(&args)?.to_string().into_bytes(), args.change, out).await;
         }
         ServiceVerb::Scale { id, instances, change } => {
-            let request = write("POST", &id.service, "::scale", change)
-                .with_json(json!({"instances": instances}).to_string());
+            let request =
+                post(&id.service, "::scale", change).with_json(json!({"instances": instances}).to_string());
             let done = format!("scaled to {instances}");
             return report(
                 cluster,
@@ -45,7 +45,7 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             .await;
         }
         ServiceVerb::Restart { id, change } => {
-            let request = write("POST", &id.service, "::restart", change);
+            let request = post(&id.service, "::restart", change);
             return report(
                 cluster,
                 api::about(cluster, &id.service, request).await?,
@@ -56,7 +56,7 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             .await;
         }
         ServiceVerb::Rollback { id, earlier, change } => {
-            let mut request = write("POST", &id.service, "::rollback", change);
+            let mut request = post(&id.service, "::rollback", change);
             if let Some(version) = earlier {
                 request = request.with_json(json!({"version": version}).to_string());
             }
@@ -70,16 +70,15 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             .await;
         }
         ServiceVerb::Remove(args) => {
-            let mut request = write("DELETE", &args.id.service, "", args.change);
-            request.query += &format!("&recursive={}", args.recursive);
-            return report(
-                cluster,
-                api::about(cluster, &args.id.service, request).await?,
-                "removed",
-                args.change.wait,
-                out,
-            )
-            .await;
+            let id = &args.id.service;
+            let request = request("DELETE", &format!("services{id}?force=true&recursive={}", args.recursive));
+            let changed = api::about(cluster, id, request).await.map_err(|failure| match failure.code {
+                Code::Conflict if !args.recursive => {
+                    failure.next(format!("proffer service remove --recursive {id}"))
+                }
+                _ => failure,
+            })?;
+            return report(cluster, changed, "removed", args.wait, out).await;
         }
         ServiceVerb::List => out.list(&api::services(cluster).await?)?,
         ServiceVerb::Show(args) => {
@@ -145,8 +144,8 @@ async fn get<T: DeserializeOwned>(cluster: &Cluster, id: &PathId, part: &str) ->
     api::about(cluster, id, request("GET", &format!("services{id}{part}"))).await
 }
 
-fn write(method: &str, id: &PathId, action: &str, change: ChangeArgs) -> Request {
-    request(method, &format!("services{id}{action}?force={}", change.force))
+fn post(id: &PathId, action: &str, change: ChangeArgs) -> Request {
+    request("POST", &format!("services{id}{action}?force={}", change.force))
 }
 
 /// Checks only the syntax. The daemon decides what is valid, since it may be newer than this command.
