@@ -28,6 +28,7 @@ pub fn read_json(bytes: &[u8]) -> Result<Value, Invalid> {
         let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or("");
         let hint = match line.get(error.column().saturating_sub(1)..).and_then(|rest| rest.chars().next()) {
             Some('\'' | '“' | '”' | '‘' | '’') => "; JSON needs straight double quotes",
+            Some('`') => "; remove the Markdown code fence",
             Some('\u{a0}') => "; that is a no-break space",
             _ if !stripped.trim_ascii_start().starts_with(b"{")
                 && text.contains(": ")

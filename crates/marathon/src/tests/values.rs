@@ -119,6 +119,7 @@ fn files_are_read_as_editors_save_them() {
         (b"/*\n\n*/{\"a\" 1}", "line 3 column 8"),
         (b"{\n\"a\": \"\xe9\"}", "line 2 is not valid UTF-8"),
         ("{“id”: 1}".as_bytes(), "straight double quotes"),
+        (b"```json\n{\"id\": 1}\n```", "code fence"),
         (b"id: web\n", "not YAML"),
         (b"{\"a\": /x}", "line 1 column 7"),
         (&[b'['; 100_000], "recursion limit"),
