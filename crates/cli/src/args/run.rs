@@ -8,6 +8,7 @@ use proffer_types::container::{Download, Network, SecretFile, SecretVariable, Vo
 
 use crate::parse;
 
+// `service run` shares these flags: translate or refuse a new one in `cmd/service/run.rs`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RunArgs {
     /// Name of the task and of its framework [default: the command's].

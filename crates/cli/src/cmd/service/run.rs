@@ -15,6 +15,7 @@ fn mib(bytes: u64) -> f64 {
 
 fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
     let needs_image = |given: bool| given && run.image.is_none();
+    let in_memory = || run.volume.iter().filter(|volume| matches!(volume.source, VolumeSource::Memory(_)));
     let refusals = [
         (run.name.is_some(), "--name", "the service's id is the first argument"),
         (run.array.is_some(), "--array", "use --instances"),
@@ -33,13 +34,7 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
             "--volume with an image",
             "add the files to the service's image",
         ),
-        (
-            run.volume
-                .iter()
-                .any(|volume| matches!(volume.source, VolumeSource::Memory(_)) && !volume.writable),
-            "a read-only memory volume",
-            "remove :ro",
-        ),
+        (in_memory().any(|volume| !volume.writable), "a read-only memory volume", "remove :ro"),
         (
             needs_image(run.workdir.is_some()),
             "--workdir without --image",
@@ -47,6 +42,7 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
         ),
         (needs_image(run.hostname.is_some()), "--hostname without --image", "add --image"),
         (needs_image(run.stop_signal.is_some()), "--stop-signal without --image", "add --image"),
+        (needs_image(in_memory().count() > 0), "a memory volume without --image", "add --image"),
         (needs_image(run.no_init), "--no-init without --image", "add --image"),
         (
             run.no_entrypoint && run.command.is_empty(),
@@ -131,13 +127,15 @@ pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
     } else {
         app["args"] = json!(run.command);
     }
+    // Only containers of the type DOCKER run without an init process.
+    app["container"] = json!({"type": if run.no_init { "DOCKER" } else { "MESOS" }, "volumes": volumes});
     if let Some(image) = &run.image {
         let parameters =
             parameters.into_iter().filter_map(|(key, value)| Some(json!({"key": key, "value": value?})));
-        let docker = json!({"image": image, "parameters": Value::from_iter(parameters)});
-        // Only containers of the type DOCKER run without an init process.
-        let engine = if run.no_init { "DOCKER" } else { "MESOS" };
-        app["container"] = json!({"type": engine, "docker": docker, "volumes": volumes});
+        app["container"]["docker"] = json!({"image": image, "parameters": Value::from_iter(parameters)});
+    }
+    if let Some(bytes) = run.shm_size {
+        app["container"]["linuxInfo"] = json!({"ipcInfo": {"shmSize": bytes.div_ceil(1 << 20)}});
     }
     let any_ports = vec![json!({}); run.ports.unwrap_or(0).into()];
     if run.publish.is_empty() && run.network != Some(Network::Bridge) {
@@ -148,9 +146,6 @@ pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
         });
         app["networks"] = json!([{"mode": "container/bridge"}]);
         app["container"]["portMappings"] = published.chain(any_ports).collect();
-        if run.image.is_none() {
-            app["container"]["type"] = json!("MESOS");
-        }
     }
     Ok(app)
 }
@@ -180,6 +175,10 @@ mod tests {
         let resources = Spec::from(plain).resources();
         assert_eq!((resources.milli_cpus, resources.mem_bytes), (70, 1 << 30));
 
+        let mounts = app("web -v /data=/srv/data --secret eng/db --shm-size 2MiB -- true").unwrap();
+        assert_eq!(mounts.volumes().len(), 2);
+        assert_eq!(json!(mounts)["container"]["linuxInfo"]["ipcInfo"]["shmSize"], 2);
+
         let flags = "-p 31080:80,53/udp -w /srv -v /cache=memory:1MiB --secret eng/db --secret-env PW=eng/pw";
         let image = app(&format!("web --image nginx {flags} --no-entrypoint -- echo it's")).unwrap();
         assert_eq!(image.cmd.as_deref(), Some(r"exec 'echo' 'it'\''s'"));
@@ -203,7 +202,9 @@ mod tests {
 
     #[test]
     fn flags_without_an_equivalent_are_refused() {
-        for flags in ["--array 1-3", "-d", "--network none", "--hostname h", "--retries 1"] {
+        for flags in
+            ["--array 1-3", "-d", "--network none", "--hostname h", "--retries 1", "-v /a=memory:1MiB"]
+        {
             let failure = app(&format!("web {flags} -- true")).unwrap_err();
             assert_eq!(failure.code, Code::Usage, "{flags}");
         }
