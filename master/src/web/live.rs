@@ -102,6 +102,10 @@ pub(super) async fn serve(web: &Web, connection: &Connection, parts: &Parts) -> 
         task: query.text("task").map(str::to_owned),
         sender,
     };
+    if reader.is_of_services() {
+        // The reader has probably just submitted a form, and must not get a rendering from before it.
+        *reader.slot.lock().await = None;
+    }
     // At once, so that an error has a status.
     let first = reader.look(0).await?;
     let hang_up = connection.hang_up();
@@ -131,6 +135,10 @@ impl Reader {
     /// Whether the page shows what tasks use now, which changes without an event. Its time is spent waiting for an agent.
     fn is_measured(&self) -> bool {
         self.address.starts_with("/ui/tasks/") || self.address.starts_with("/ui/agents/")
+    }
+
+    fn is_of_services(&self) -> bool {
+        self.address.starts_with("/ui/services")
     }
 
     /// How long a rendered page serves all who have it open.
@@ -173,7 +181,7 @@ impl Reader {
             if !send(&self.sender, text).await? {
                 return Some(());
             }
-            let patience = match self.address.starts_with("/ui/services") {
+            let patience = match self.is_of_services() {
                 true => SERVICES,
                 false if self.is_measured() => MEASURE,
                 false => BEAT,

@@ -260,11 +260,14 @@ pub(super) async fn one(
     background::run(move || html::service(&frame, &ServicePage { detail, versions, output_of, output })).await
 }
 
-/// The task whose output is shown unless another was chosen: the newest that has started, or else the last that failed.
+/// The task whose output is shown unless another was chosen: the newest that has started. It is the last that failed if
+/// there is none, or if failures are what the service is waiting for.
 fn default_task(detail: &ServiceDetail) -> &str {
     let started = detail.tasks.iter().filter(|task| task.started_ms.is_some());
     let newest = started.max_by_key(|task| (task.current, task.started_ms)).map(|task| &task.id);
-    newest.or_else(|| detail.last_failure.as_ref().map(|failure| &failure.task)).map_or("", String::as_str)
+    let failed = detail.last_failure.as_ref().map(|failure| &failure.task);
+    let chosen = if detail.service.status == Status::Delayed { failed.or(newest) } else { newest.or(failed) };
+    chosen.map_or("", String::as_str)
 }
 
 /// `/ui/service-editor`, with the definition of `service` unless that is empty.

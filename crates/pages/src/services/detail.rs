@@ -77,7 +77,7 @@ struct Waiting<'a> {
 struct TaskRow {
     state: State,
     name: Word,
-    under: String,
+    notes: Vec<String>,
     agent: Word,
     addresses: Vec<Word>,
     age: Word,
@@ -229,7 +229,8 @@ fn rollout(deployment: &Deployment, service: &str, now: u64) -> Rollout {
 }
 
 fn waiting(explanation: &Explanation, now: u64) -> Option<Waiting<'_>> {
-    if explanation.cause == Cause::None {
+    // The section of the deployment shows the other two, with the button that helps.
+    if matches!(explanation.cause, Cause::None | Cause::Paused | Cause::Promotion) {
         return None;
     }
     let agents = explanation.agents.iter().take(AGENTS_MAX);
@@ -247,7 +248,7 @@ fn waiting(explanation: &Explanation, now: u64) -> Option<Waiting<'_>> {
         never: explanation.cause == Cause::NoAgentFits && !explanation.ever,
         agents: agents.map(|agent| (agent.host.as_str(), agent.short.as_slice())).collect(),
         more: if more == 0 { String::new() } else { things(more, "more agent") },
-        advice: explanation.would_help.as_deref().map(statement).unwrap_or_default(),
+        advice: explanation.would_help.clone().unwrap_or_default(),
     })
 }
 
@@ -277,7 +278,7 @@ fn task_row(
     TaskRow {
         state,
         name: Word::link(short_name(&task.id), url::task(&detail.framework, &task.id)),
-        under: task.container.as_deref().into_iter().chain(earlier).collect::<Vec<_>>().join(", "),
+        notes: task.container.as_deref().into_iter().chain(earlier).map(str::to_owned).collect(),
         agent: Word::agent(&task.host, &task.agent, frame),
         addresses: if task.ports.is_empty() {
             vec![Word::text(NONE)]

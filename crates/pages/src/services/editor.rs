@@ -17,8 +17,7 @@ const EXAMPLE: &str = r#"{
   "cmd": "python3 -m http.server $PORT0",
   "cpus": 0.1,
   "mem": 64,
-  "instances": 1,
-  "healthChecks": [{"protocol": "HTTP", "path": "/"}]
+  "instances": 1
 }
 "#;
 
