@@ -2,6 +2,7 @@
 //   node pages.mjs walk BASE        opens every page in every size and colour scheme, and checks each
 //   node pages.mjs sign-in BASE     signs in with the token in TOKEN, and out again
 //   node pages.mjs live BASE AGENT  follows one task, a change of leaders and a loss of quorum on pages that stay open
+//   node pages.mjs services BASE    creates, scales, restarts, edits, rolls back and removes a service
 // Problems are printed as lines beginning with `problem: `. SHOTS names a directory for pictures.
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
@@ -184,5 +185,66 @@ async function signIn() {
   await browser.close();
 }
 
-await { walk, live, 'sign-in': signIn }[mode]();
+async function services() {
+  const MARKUP = '<img src=x onerror=alert(1)>';
+  const page = await open({ viewport: { width: 1280, height: 900 } }, '/ui/services');
+  const list = await open({}, '/ui/services');
+  const sound = async name => {
+    for (const [width, colorScheme] of [[360, 'dark'], [1280, 'light']]) {
+      await page.emulateMedia({ colorScheme });
+      await page.setViewportSize({ width, height: 900 });
+      await judge(page, name, `${width}-${colorScheme}`);
+    }
+  };
+  const shows = (where, text) => page.waitForSelector(`${where}:has-text(${JSON.stringify(text)})`);
+  const submit = selector => Promise.all([page.waitForEvent('load'), page.click(selector)]);
+  const deploy = async changes => {
+    const app = { id: '/shop/web', cmd: 'echo "<b>$PORT0</b>"; exec sleep 300', cpus: 0.1, mem: 32, labels: { a: MARKUP } };
+    const text = JSON.stringify({ ...app, ...changes }, null, 2);
+    await page.fill('#json', text);
+    await submit('text="Deploy"');
+    return text;
+  };
+  const act = async (action, fill = async () => {}) => {
+    await page.click(`#head [popovertarget=${action}]`);
+    await fill();
+    await submit(`#${action} button:not([type=button])`);
+  };
+  const settled = async instances => {
+    await shows('#head', `${instances} running`);
+    await page.waitForSelector('#deployment', { state: 'hidden' });
+  };
+
+  await shows('#services', 'No services yet');
+  await submit('text=New service');
+  const text = await deploy({ instances: 'many' });
+  await shows('[role=alert]', '/instances');
+  if (await page.inputValue('#json') !== text) problem('the editor lost its text');
+  await sound('service-refused');
+  await deploy({ memory: 64 });
+  await shows('.banner[role=status]:visible', 'memory');
+  await submit('a:text-is("/shop/web")');
+  await shows('#log', '</b>');
+  await settled('1 of 1 instance');
+  await shows('#facts', MARKUP);
+  await page.waitForSelector('#instances a[href^="http://"]');
+  await list.waitForSelector('#services a:text-is("/shop/web")');
+  await act('scale', () => page.fill('#count', '2'));
+  await settled('2 of 2 instances');
+  await act('restart');
+  await settled('2 of 2 instances');
+
+  await submit('a:text-is("Edit")');
+  await deploy({ cpus: 500, instances: 2 });
+  await submit('a:text-is("/shop/web")');
+  await shows('#why table', '500');
+  await sound('service-waiting');
+  await act('rollback', () => page.check('#rollback [name=force]'));
+  await settled('2 of 2 instances');
+  await act('remove');
+  await list.waitForSelector('text=No services yet');
+  await browser.close();
+}
+
+await { walk, live, services, 'sign-in': signIn }[mode]();
 process.exit(problems ? 1 : 0);

@@ -10,6 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
 use super::python::{done, kept, repository};
+use super::services::Services;
 use super::{LIMIT, best, good, with_a_still_network};
 
 /// To download and unpack the packages; nothing to do the next time.
@@ -91,6 +92,22 @@ async fn every_page_is_sound_in_a_browser() {
     let pages = told.lines().next().unwrap_or_default().split(' ').count();
     assert!(pages > 11, "{told}");
     assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_service_is_created_changed_and_removed_in_a_browser() {
+    let _machine = with_a_still_network().await;
+    let (script, browser) = match script().await {
+        Ok(found) => found,
+        Err(why) => return println!("SKIPPED: {why}"),
+    };
+    let services = Services::start(Options { masters: 3, ..Options::default() }, 1).await;
+    let follower = services.cluster.follower().await;
+    let mut walk = Command::new("node");
+    walk.arg(&script).args(["services", &base(&services.cluster, follower)]).env("CHROMIUM", browser);
+    done(&mut walk, WALK_LIMIT).await.unwrap_or_else(|problems| panic!("{problems}"));
+    services.api.deployed().await;
+    assert_eq!(services.cluster.end(), Vec::<String>::new());
 }
 
 #[tokio::test]
