@@ -167,6 +167,17 @@ fn sentences(problem: &Problem) -> String {
     problem.advice.iter().fold(text, |text, advice| format!("{text} {}", html::statement(advice)))
 }
 
+/// Gives an error page a heading that is shorter than the master's explanation.
+fn titled(fault: Fault) -> Fault {
+    match fault {
+        Fault::Problem(problem) if problem.status == 503 => {
+            let text = sentences(&problem);
+            Problem::new(503, problem.reason, "services are not available").advice(text).into()
+        }
+        other => other,
+    }
+}
+
 /// `/ui/services`.
 pub(super) async fn list(
     web: &Web,
@@ -230,7 +241,7 @@ pub(super) async fn one(
     let detail = match detail {
         Ok(detail) => detail,
         Err(Fault::Problem(problem)) if asked.live => return Ok(html::service_notice(&sentences(&problem))),
-        Err(fault) => return Err(fault),
+        Err(fault) => return Err(titled(fault)),
     };
     let output_of = if asked.task.is_empty() { default_task(&detail).to_owned() } else { asked.task };
     let mut output = Output::default();
@@ -371,7 +382,7 @@ pub(super) async fn act(
         "cancel" => Request::new("DELETE", &deployment()?),
         _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
     };
-    send(web, connection, request).await?.parse::<Value>()?;
+    send(web, connection, request).await.map_err(titled)?.parse::<Value>()?;
     // Cancelling the deployment that created a service removes it.
     let is_gone = action == "remove" || (action == "cancel" && detail(web, connection, &id).await.is_err());
     Ok(if is_gone { "/ui/services".into() } else { service_url(&id) })
