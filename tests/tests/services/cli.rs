@@ -50,7 +50,8 @@ impl Cli<'_> {
 #[tokio::test]
 async fn a_service_is_deployed_changed_and_removed() {
     let _machine = beside_others().await;
-    let services = Services::start(Options::default(), 1).await;
+    let resources = "cpus:4;mem:4GiB;ports:[31000-31099]";
+    let services = Services::start(Options { resources, ..Options::default() }, 1).await;
     let cli = Cli(&services.cluster);
 
     let (out, err) = cli.exits(0, &format!("service add {} --wait", cli.web("one", "\"memory\": 1,"))).await;
