@@ -86,7 +86,7 @@ fn web(port: u16, container: Container) -> TaskSpec {
         container,
         readiness: Some(check),
         kill_grace_ms: 600_000,
-        ..(*spec(&format!("cpus:0.2;mem:64MiB;ports:[{port}-{port}]"), &["/bin/sh", "-c", &script])).clone()
+        ..(*spec(&format!("cpus:0.5;mem:64MiB;ports:[{port}-{port}]"), &["/bin/sh", "-c", &script])).clone()
     }
 }
 
@@ -137,7 +137,7 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
     for (image, network) in [false, true].into_iter().flat_map(|i| [(i, Network::Host), (i, Network::Bridge)])
     {
         let name = format!("{network}-{image}");
-        let plain = spec("cpus:0.2;mem:64MiB", &["/bin/sh", "-c", Client::SCRIPT]);
+        let plain = spec("cpus:0.5;mem:64MiB", &["/bin/sh", "-c", Client::SCRIPT]);
         let client = TaskSpec { container: container(image, network), ..(*plain).clone() };
         shop.launch(LIMIT, &name, &Arc::new(client), first).await;
         shop.state(LIMIT, &name, TaskState::Running).await;
@@ -146,6 +146,9 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
         clients.push(Client { name, sandbox, scripts: 0 });
     }
     shop.state(LIMIT, "c", TaskState::Running).await;
+    for name in ["a", "b"] {
+        shop.until("it is ready", LIMIT, |it| it.status(name)?.ready.filter(|ready| *ready)).await;
+    }
 
     clients[0].soon_sees(SRV, "31781 31784").await;
     let rows = admin.endpoints(None, "Web.shop.mesos.").await.expect("the endpoints");
@@ -165,7 +168,7 @@ async fn tasks_find_each_other_even_without_masters_and_agent() {
         .sees("getent hosts agent-1; getent hosts agent-2.", "127.0.0.2 agent-1 127.0.0.3 agent-2")
         .await;
     let forwarded = "busybox nslookup -type=a www.example. | grep -o 192.0.2.99";
-    let both = format!("for n in $(busybox seq 40); do {VIP}; done | busybox sort -u");
+    let both = format!("for n in $(busybox seq 25); do {VIP}; done | busybox sort -u");
     for client in &mut clients {
         client.sees(SRV, "31781 31784").await;
         client.sees(forwarded, "192.0.2.99").await;
