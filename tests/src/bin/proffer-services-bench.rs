@@ -16,10 +16,13 @@ use proffer_tests::cluster::{
 use proffer_types::event::{AgentOrder, AgentReport};
 use proffer_types::{AttributeValue, Reason, Resources, Source, Status, TaskState};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 const LIMIT: Duration = Duration::from_secs(300);
 /// The pause between requests that wait for something whose time is measured.
 const POLL: Duration = Duration::from_millis(5);
+/// How many simulated agents register at once.
+const OPENING_MAX: usize = 64;
 
 #[derive(Debug, Parser)]
 struct Args {
@@ -55,6 +58,14 @@ impl Args {
 async fn main() -> Result<(), Failure> {
     let args = Args::parse();
     open_many_files()?;
+    // Dropping the measurement stops its cluster and removes its files.
+    tokio::select! {
+        result = Box::pin(measure(args)) => result,
+        _ = tokio::signal::ctrl_c() => Err("interrupted".into()),
+    }
+}
+
+async fn measure(args: Args) -> Result<(), Failure> {
     let containerizer = if rustix::process::geteuid().is_root() { "linux" } else { "process" };
     let mut cluster = Cluster::start(Options { containerizer, ..Options::default() }).await;
     let api = Api(cluster.admin().with_deadline(LIMIT));
@@ -157,29 +168,39 @@ async fn simulate(args: &Args, cluster: &Cluster) -> Result<Arc<AtomicU64>, Fail
         return Err("an agent has too few ports for that many instances: raise --agents".into());
     }
     let resources = format!("cpus:{};mem:{share}GiB;ports:[2000-{}]", share.div_ceil(10), 2000 + share);
+    let mut opening = JoinSet::new();
     for index in 0..args.agents as usize {
         let mut identity = Identity::new(index);
         identity.info.resources = Resources::parse(&resources)?;
         identity.info.features.clone_from(&features);
         identity.info.attributes.insert("simulated".into(), AttributeValue::Text("yes".into()));
-        let mut agent = PlayedAgent::open(&cluster.masters[0].address, None, &mut identity).await?;
-        let launches = Arc::clone(&launches);
-        tokio::spawn(async move {
-            while let Ok(order) = agent.order().await {
-                let (launch, task_seq, state, reason) = match order {
-                    AgentOrder::Launch(order) => (order.launch, 1, TaskState::Running, Reason::None),
-                    AgentOrder::Kill { launch, reason, .. } => (launch, 2, TaskState::Killed, reason),
-                    _ => continue,
-                };
-                launches.fetch_add(u64::from(state == TaskState::Running), Ordering::Relaxed);
-                let status = Status { task_seq, ..Status::new(state, reason, Source::Agent) };
-                if agent.say(agent.id, &[AgentReport::Status { launch, status }]).await.is_err() {
-                    break;
-                }
-            }
+        let (master, launches) = (cluster.masters[0].address.clone(), Arc::clone(&launches));
+        opening.spawn(async move {
+            let agent = PlayedAgent::open(&master, None, &mut identity).await?;
+            tokio::spawn(play(agent, launches));
+            Ok::<(), Failure>(())
         });
+        if opening.len() >= OPENING_MAX {
+            opening.join_next().await.expect("the set is not empty")??;
+        }
     }
+    opening.join_all().await.into_iter().collect::<Result<(), Failure>>()?;
     Ok(launches)
+}
+
+async fn play(mut agent: PlayedAgent, launches: Arc<AtomicU64>) {
+    while let Ok(order) = agent.order().await {
+        let (launch, task_seq, state, reason) = match order {
+            AgentOrder::Launch(order) => (order.launch, 1, TaskState::Running, Reason::None),
+            AgentOrder::Kill { launch, reason, .. } => (launch, 2, TaskState::Killed, reason),
+            _ => continue,
+        };
+        launches.fetch_add(u64::from(state == TaskState::Running), Ordering::Relaxed);
+        let status = Status { task_seq, ..Status::new(state, reason, Source::Agent) };
+        if agent.say(agent.id, &[AgentReport::Status { launch, status }]).await.is_err() {
+            break;
+        }
+    }
 }
 
 /// The daemon's histogram of planning times.
