@@ -19,6 +19,9 @@ use serde_json::Value;
 use super::LIMIT;
 use super::access::Secured;
 
+/// An agent's resources with ports, because an app takes one unless it says otherwise.
+const RESOURCES: &str = "cpus:4;mem:4GiB;ports:[31000-32000]";
+
 /// A cluster on which an instance of `proffer-services` is active.
 pub(super) struct Services {
     pub(super) cluster: Cluster,
@@ -27,8 +30,11 @@ pub(super) struct Services {
 }
 
 impl Services {
-    /// Starts an insecure cluster with so many daemons.
-    pub(super) async fn start(options: Options, daemons: usize) -> Self {
+    /// Starts an insecure cluster with so many daemons. Agents with the default resources get [`RESOURCES`].
+    pub(super) async fn start(mut options: Options, daemons: usize) -> Self {
+        if options.resources == Options::default().resources {
+            options.resources = RESOURCES;
+        }
         Self::on(Cluster::start(options).await, daemons).await
     }
 

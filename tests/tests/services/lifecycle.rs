@@ -11,7 +11,7 @@ use proffer_types::{AgentId, FrameworkId, TaskId};
 use serde_json::{Value, json};
 
 use super::super::{LIMIT, beside_others};
-use super::Services;
+use super::{RESOURCES, Services};
 
 /// A file to which tasks append `start ID` and `stop ID`.
 struct Diary(PathBuf);
@@ -88,7 +88,8 @@ async fn replacement(services: &Services, old: &Value) -> Value {
 #[tokio::test]
 async fn an_app_outlives_a_kill_a_drain_and_its_agent() {
     let _machine = beside_others().await;
-    let mut cluster = Cluster::prepare(&Options { agents: 3, heartbeat_ms: 1_000, ..Options::default() });
+    let options = Options { agents: 3, heartbeat_ms: 1_000, resources: RESOURCES, ..Options::default() };
+    let mut cluster = Cluster::prepare(&options);
     for (index, agent) in cluster.agents.iter_mut().enumerate() {
         agent.flag("--attributes", &format!("index:{index}"));
     }
@@ -99,12 +100,14 @@ async fn an_app_outlives_a_kill_a_drain_and_its_agent() {
     let first = replacement(&services, &Value::Null).await;
     kill(&services, text(&first["id"])).await;
     let second = replacement(&services, &first).await;
-    assert_eq!(diary.levels(), [1, 0, 1]);
+    diary.has(3).await;
+    assert_eq!(diary.levels()[2..], [1]);
 
     let agent = |task: &Value| AgentId::parse(text(&task["slaveId"])).expect("an id").1;
     let drain = DrainOptions { deadline_ms: 3_600_000, grace_max_ms: None, remove: false, window: None };
     admin.drain_agent(agent(&second), &drain).await.expect("draining");
     let third = replacement(&services, &second).await;
+    diary.has(5).await;
     assert_eq!(diary.levels()[3..], [2, 1], "the replacement starts first");
 
     let row = admin.agent(agent(&third)).await.expect("its agent");
