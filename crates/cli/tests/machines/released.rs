@@ -14,6 +14,10 @@ const MACHINE: &str = "released";
 const UNPACK: &str = "tar -C / --numeric-owner --xattrs --xattrs-include='*' -xzf secured.tar.gz
 # An agent removes images that were not used for a week.
 touch /var/lib/proffer/agent/images/images/* /var/lib/proffer/agent/images/layers/*
+# The layer was not synced to disk yet, so it is valid only in the boot that wrote it.
+for layer in /var/lib/proffer/agent/images/layers/*; do
+    tr -d '\\n' </proc/sys/kernel/random/boot_id >$layer/about
+done
 chown -R proffer: /var/lib/proffer/master /var/lib/proffer/master-keys
 install -d -m 700 /var/lib/tools /var/lib/images
 cp \"$(command -v busybox)\" /var/lib/tools/";
