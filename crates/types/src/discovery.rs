@@ -1,6 +1,6 @@
 //! Service discovery: the DNS names and named ports of a task, and the endpoints that follow from them.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 
 use crate::canonical::{Canonical, Sink};
 use crate::{AgentId, Role, Task, TaskState, ports};

@@ -104,7 +104,7 @@ pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64
     let mut executor = TaskSpec { resources: own, kill_grace_ms: GRACE_MS, ..TaskSpec::default() };
     let mut certificate = None;
     if has.contains(features::MOUNTS) {
-        // The binary may be in a directory that tasks do not see, such as /root/.cargo/bin.
+        // The binary may be in a directory that tasks do not see, such as a home directory.
         let source = VolumeSource::Host(SERVICES_PROGRAM.into());
         executor.container.volumes.push(Volume { path: PROGRAM.into(), source, writable: false });
         executor.argv = vec![format!("{SANDBOX_DIR}/{PROGRAM}"), "edge".into()];
