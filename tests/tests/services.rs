@@ -10,8 +10,7 @@ use std::fs;
 use std::time::Duration;
 
 use proffer_client::AdminClient;
-use proffer_client::api::{Request, Response};
-use proffer_client::credentials::Credentials;
+use proffer_client::api::Request;
 use proffer_identity::token::Token;
 use proffer_tests::cluster::{Cluster, Options, until};
 use serde_json::Value;
@@ -44,8 +43,7 @@ impl Services {
         Self::launch(cluster, daemons, admin, None).await
     }
 
-    /// The same on a secured cluster, where the daemons get an account.
-    #[allow(dead_code)]
+    /// The same on a secured cluster, where the daemons get the account `services`.
     pub(super) async fn secured(secured: Secured, daemons: usize) -> Self {
         let token = secured.token("services", &["framework:/", "viewer:/"], 3_600_000).await;
         let admin = secured.root();
@@ -63,12 +61,6 @@ impl Services {
         let services = Self { cluster, api: Api::new(admin) };
         services.api.get("/v2/info").await;
         services
-    }
-
-    /// Calls with the permissions of an account.
-    #[allow(dead_code)]
-    pub(super) fn api_as(&self, token: &Token) -> Api {
-        Api::new(self.cluster.admin().with_credentials(Credentials::token(&token.text()).expect("a token")))
     }
 
     /// Waits until a daemon reports that it is active, and returns its index.
@@ -94,8 +86,6 @@ pub(super) struct Api(AdminClient);
 pub(super) struct Reply {
     pub(super) status: u16,
     pub(super) body: Value,
-    #[allow(dead_code)]
-    pub(super) response: Response,
 }
 
 impl Api {
@@ -117,7 +107,7 @@ impl Api {
         .await;
         let text = || String::from_utf8_lossy(&response.body).into_owned().into();
         let body = serde_json::from_slice(&response.body).unwrap_or_else(|_| text());
-        Reply { status: response.status, body, response }
+        Reply { status: response.status, body }
     }
 
     /// The body of a request that must succeed.

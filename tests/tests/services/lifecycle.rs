@@ -5,11 +5,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
+use proffer_client::access::{self, Order};
 use proffer_client::admin::DrainOptions;
 use proffer_tests::cluster::{Cluster, Options, until, until_true};
 use proffer_types::{AgentId, FrameworkId, TaskId};
 use serde_json::{Value, json};
 
+use super::super::access::Secured;
 use super::super::{LIMIT, beside_others};
 use super::{RESOURCES, Services};
 
@@ -193,4 +195,23 @@ async fn a_pod_is_replaced_whole_and_a_failing_app_stays_delayed_across_a_failov
     assert!(text(&metrics).contains("proffer_services_by_status{status=\"DELAYED\"} 1"), "{metrics}");
     services.api.ok("DELETE", "/v2/queue/broken/delay", Value::Null).await;
     attempts.has(2).await;
+}
+
+#[tokio::test]
+async fn a_daemon_that_lacks_a_permission_says_so_and_resumes_when_it_is_granted() {
+    let _machine = beside_others().await;
+    let secured = Secured::start().await;
+    let root = secured.root();
+    let services = Services::secured(secured, 1).await;
+    let app = services.api.ok("POST", "/v2/apps", json!({"id": "/eng/web", "cmd": "true"})).await;
+    assert_eq!(app["role"], "eng", "top-level groups enforce their roles on a secured cluster");
+
+    let grant = access::Grant { policy: "viewer".into(), roles: "/".into(), users: Vec::new() };
+    let change = access::ChangeGrant { account: "services".into(), grant: Some(grant) };
+    access::change(&root, Order::Withdraw(change.clone())).await.expect("withdrawn");
+    let daemon = &services.cluster.services[0];
+    until_true("advice in the log", LIMIT, || daemon.log_text().contains("auth grant services viewer")).await;
+    access::change(&root, Order::Grant(change)).await.expect("granted");
+    until_true("a new term", LIMIT, || daemon.log_text().contains("services=1 tasks=0")).await;
+    assert_eq!(services.api.get("/v2/apps/eng/web").await["app"]["version"], app["version"]);
 }
