@@ -101,7 +101,8 @@ async fn a_service_is_created_changed_and_removed_in_a_browser() {
         Ok(found) => found,
         Err(why) => return println!("SKIPPED: {why}"),
     };
-    let services = Services::start(Options { masters: 3, ..Options::default() }, 1).await;
+    let resources = "cpus:4;mem:4GiB;ports:[31780-31789]";
+    let services = Services::start(Options { masters: 3, resources, ..Options::default() }, 1).await;
     let follower = services.cluster.follower().await;
     let mut walk = Command::new("node");
     walk.arg(&script).args(["services", &base(&services.cluster, follower)]).env("CHROMIUM", browser);
