@@ -59,7 +59,7 @@ impl Names {
         match network {
             Network::Host => {
                 // The kernel's host name stays off the loopback, where bridge networks could not reach it.
-                let wanted = routed.or(local.filter(|_| own != node && own != host));
+                let wanted = routed.or_else(|| local.filter(|_| own != node && own != host));
                 let is_other = |listed: IpAddr| {
                     // `for_host_network` moves that line, with its aliases.
                     wanted.is_some_and(|wanted| listed != wanted) && !(listed.is_loopback() && own == node)

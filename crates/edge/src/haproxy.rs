@@ -60,7 +60,7 @@ impl Process {
         routes: &[Route],
     ) -> Result<Self, String> {
         let (file, socket) = (dir.join("haproxy.cfg"), dir.join(format!("haproxy-{number}.sock")));
-        let open_files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::from(u32::MAX));
+        let open_files = getrlimit(Resource::Nofile).maximum.unwrap_or(1 << 32);
         std::fs::write(&file, config::global(&socket, open_files) + proxies)
             .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
         let command = |mode: &str| {

@@ -97,7 +97,7 @@ pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
     }
     let (mut is_selected, mut rules) = (false, 0);
     for (index, port) in ports.iter().enumerate().filter(|(_, port)| port.protocol.tcp()) {
-        let groups = labels.get(&format!("{PREFIX}{index}_GROUP")).or(labels.get("HAPROXY_GROUP"));
+        let groups = labels.get(&format!("{PREFIX}{index}_GROUP")).or_else(|| labels.get("HAPROXY_GROUP"));
         if !groups.is_some_and(|groups| words(groups).any(|group| group == GROUP || group == "*")) {
             continue;
         }

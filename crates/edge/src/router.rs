@@ -91,7 +91,8 @@ impl Router {
         let draining: BTreeSet<String> =
             used.filter(|(_, id)| !routed.contains(id)).map(|(_, id)| id.to_owned()).collect();
         self.is_busy = self.current.is_some() && !(joining.is_empty() && draining.is_empty());
-        let problem = self.failure.as_ref().map(|(_, why)| why.clone()).or(self.certificate_problem.clone());
+        let problem =
+            self.failure.as_ref().map(|(_, why)| why.clone()).or_else(|| self.certificate_problem.clone());
         let serving = self.current.is_some();
         Report {
             generation: table.generation,

@@ -193,7 +193,7 @@ fn facts(agent: &Agent, now_ms: u64) -> Vec<Fact> {
         0 => String::new(),
         amount => text(amount),
     };
-    let open: Vec<String> = ports(&total.ports()).into_iter().collect();
+    let open: Vec<String> = ports(&total.ports()).collect();
     let taken: u64 = agent.row.used.entries().iter().map(|entry| entry.quantities.ports().count()).sum();
     let mut range = open.join(", ");
     if !range.is_empty() {

@@ -37,7 +37,7 @@ pub(crate) struct Misses<'a> {
 }
 
 /// The first agent that has room for the next instance of `want`, or else what each lacks.
-pub(crate) fn survey<'a>(want: &'a Want, actual: &'a Actual) -> Result<&'a Agent, Misses<'a>> {
+pub(crate) fn survey<'a>(want: &'a Want, actual: &'a Actual) -> Result<&'a Agent, Box<Misses<'a>>> {
     let spec = &want.service.spec;
     let features = actual.needs(spec.id(), want.service.last_config_change_at);
     let fit = Fit::new(spec, features, &actual.agents, &want.placed);
@@ -49,7 +49,7 @@ pub(crate) fn survey<'a>(want: &'a Want, actual: &'a Actual) -> Result<&'a Agent
         }
         misses.push(Miss { agent, shorts });
     }
-    Err(Misses::new(fit, misses))
+    Err(Box::new(Misses::new(fit, misses)))
 }
 
 impl<'a> Misses<'a> {

@@ -23,7 +23,7 @@ const CLAIMS_AT_ONCE: usize = 1_000;
 #[derive(Debug)]
 pub(crate) enum Call {
     Launch {
-        offer: Offer,
+        offer: Box<Offer>,
         launch: Launch,
     },
     Kill(TaskId),

@@ -316,7 +316,7 @@ impl Edge {
             let Some((at, launch)) = offers.iter().enumerate().find_map(launch) else { continue };
             (attempts.wanted_ms, attempts.not_before_ms) = (None, now + RELAUNCH_MS);
             self.add_router(agent.id, launch.tasks[0].task_id.clone(), TaskState::Staging);
-            self.calls.push(Call::Launch { offer: offers.remove(at), launch });
+            self.calls.push(Call::Launch { offer: Box::new(offers.remove(at)), launch });
         }
         if std::mem::take(&mut self.revive) && plan.roles.contains(PUBLIC_ROLE) {
             plan.revive.insert(PUBLIC_ROLE.to_owned());
