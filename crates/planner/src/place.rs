@@ -13,6 +13,9 @@ use crate::{
     Actual, Agent, AgentId, Instance, InstanceId, PUBLIC_ROLE, Pools, Rejection, Route, Task, TaskId, Want,
 };
 
+/// How many instances one call places. Preparing more launches could take the caller so long that its offers expire.
+const LAUNCHES_MAX: usize = 1_000;
+
 /// Free resources of one agent, offered in one role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
@@ -51,6 +54,7 @@ pub struct TaskLaunch {
 }
 
 /// Places as many of `wants` as fit, and adds them to `actual` as staging. Offers of unknown agents are not used.
+/// After 1,000 instances it stops, and the next plan revives offers for the rest.
 ///
 /// Agents without an instance of another configuration come first, then those with the fewest instances of the service.
 pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) -> Vec<Launch> {
@@ -97,7 +101,7 @@ impl<'a> Placer<'a> {
         let mut ranked = BinaryHeap::new();
         let mut used = BTreeSet::new();
         let mut missing = want.count;
-        while missing > 0 {
+        while missing > 0 && self.launches.len() < LAUNCHES_MAX {
             let turn = unranked.next();
             let Some((rank, turn)) =
                 turn.map(|turn| ((false, 0), turn)).or_else(|| Some(ranked.pop()?).map(|Reverse(it)| it))
@@ -139,6 +143,13 @@ impl<'a> Placer<'a> {
             ranked.push(Reverse(((rank.0, load + 1), turn)));
             self.next = at + 1;
             missing -= 1;
+        }
+        if missing > 0
+            && self.launches.len() == LAUNCHES_MAX
+            && let Some(waiting) = &mut waiting
+        {
+            // The rest then looks like a want that has grown.
+            Arc::make_mut(waiting).count = 0;
         }
         actual.waiting.extend(waiting.map(|waiting| (want.key(), waiting)));
     }

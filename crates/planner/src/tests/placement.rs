@@ -214,8 +214,13 @@ fn the_largest_service_is_placed_and_halved() {
         edit.put(app("/a", "a", size, json!({"constraints": [["hostname", "GROUP_BY"]]})));
         desired =
             desired.submit(edit.finish().unwrap(), &Request { force: true, ..Request::default() }).unwrap().0;
-        let first = plan(&desired, &actual, 1);
-        place(&first.wants, &offers, &mut actual, 1);
+        let mut first = plan(&desired, &actual, 1);
+        while !first.wants.is_empty() {
+            assert!(first.revive.contains("services"));
+            actual.apply(&first, 1);
+            assert_eq!(place(&first.wants, &offers, &mut actual, 1).len(), 1000);
+            first = plan(&desired, &actual, 1);
+        }
         desired = first.desired.unwrap_or(desired);
         for task in plan(&desired, &actual, 1).kill {
             actual.update(Report::new(task, 0, State::Killed, 1));
