@@ -149,8 +149,8 @@ pub(super) fn target(
     for service in tree.changed_since(old).iter().filter_map(|id| tree.get(id)) {
         let labels =
             proffer_edge::label_warnings(&service.spec).into_iter().map(|warning| warning.to_string());
-        let problems = unfit(view, &service.spec).into_iter().chain(labels);
-        warnings.extend(problems.map(|text| format!("{}: {text}", service.id())));
+        warnings.extend(unfit(view, &service.spec));
+        warnings.extend(labels.map(|text| format!("{}: {text}", service.id())));
     }
     Ok(Target { tree, named, warnings })
 }
