@@ -42,11 +42,12 @@ pub(crate) struct Frame<'a> {
 
 /// The section `global`, which differs for each process.
 pub(crate) fn global(admin_socket: &Path, open_files: u64) -> String {
+    // A deployment waits for the first check of each new server, which `max-spread-checks` brings forward.
     // A connection takes two descriptors; the rest is for listeners and checks.
     let connections = (open_files * 2 / 5).clamp(100, 20_000);
     format!(
         "global\n  stats socket 'unix@{}' mode 600 level admin\n  maxconn {connections}\n  no strict-limits\n  \
-         hard-stop-after 1h\n  ssl-default-bind-options ssl-min-ver TLSv1.2\n",
+         max-spread-checks 100\n  hard-stop-after 1h\n  ssl-default-bind-options ssl-min-ver TLSv1.2\n",
         admin_socket.display()
     )
 }
