@@ -29,6 +29,9 @@ impl Net {
         let mark = format!("{:x}{n:x}", pid & 0x3f_ffff);
         let net = Self { mark, subnet: format!("10.213.{}", (pid + u32::from(n)) % 250), nodes: 0 };
         run("ip", &["link", "add", &net.bridge(), "type", "bridge"])?;
+        // The agent of another test drops what crosses links that do not forward. With br_netfilter, that includes bridged packets.
+        let forwarding = format!("/proc/sys/net/ipv4/conf/{}/forwarding", net.bridge());
+        std::fs::write(&forwarding, "1").map_err(|error| format!("{forwarding}: {error}"))?;
         run("ip", &["addr", "add", &format!("{}.254/24", net.subnet), "dev", &net.bridge()])?;
         run("ip", &["link", "set", &net.bridge(), "up"])?;
         Ok(net)
