@@ -130,6 +130,16 @@ async fn moved_from(services: &Services, agent: &str) {
 
 #[tokio::test]
 async fn no_request_fails_during_deployments_a_drain_and_failovers() {
+    journey(3).await;
+}
+
+#[tokio::test]
+#[ignore = "takes more than a minute; `cargo xtask test --long` runs it"]
+async fn no_request_fails_during_ten_deployments() {
+    journey(10).await;
+}
+
+async fn journey(deployments: usize) {
     let _machine = beside_others().await;
     if !is_root("the edge proxy") {
         return;
@@ -149,11 +159,11 @@ async fn no_request_fails_during_deployments_a_drain_and_failovers() {
         let address = if n < 8 { &http } else { &service_port };
         clients.spawn(client(address.clone(), n % 2 == 0, Arc::clone(&stop)));
     }
-    for version in 1..=10 {
+    for version in 1..=deployments {
         // Another host name needs a new HAProxy process.
-        let hosts = if version < 3 { "www.example.com" } else { "www.example.com,example.com" };
+        let hosts = if version < 2 { "www.example.com" } else { "www.example.com,example.com" };
         services.api.ok("PUT", "/v2/apps/web", app(version, hosts)).await;
-        if version == 5 {
+        if version == 2 {
             let leader = admin.status().await.expect("the status").1.leader;
             services
                 .cluster
@@ -162,11 +172,11 @@ async fn no_request_fails_during_deployments_a_drain_and_failovers() {
                 .find(|master| master.address == leader)
                 .expect("one of ours")
                 .kill();
-        } else if version == 7 {
+        } else if version == 3 {
             let active = services.active().await;
             services.cluster.services[active].kill();
         }
-        if version == 5 || version == 7 {
+        if version == 2 || version == 3 {
             // A request that is under way when the daemon or the leader dies has an unknown outcome.
             let info = || proffer_client::api::Request::new("GET", "/v2/info");
             until("the API", LIMIT, async || {
@@ -191,7 +201,7 @@ async fn no_request_fails_during_deployments_a_drain_and_failovers() {
     let results: Vec<Result<String, String>> = clients.join_all().await.concat();
     let failed: Vec<&String> = results.iter().filter_map(|result| result.as_ref().err()).collect();
     assert!(failed.is_empty(), "{} of {} requests failed: {failed:#?}", failed.len(), results.len());
-    assert!(["00", "05", "10"].iter().all(|version| results.contains(&Ok((*version).to_owned()))));
+    assert!(["00", "02", "03"].iter().all(|version| results.contains(&Ok((*version).to_owned()))));
     println!("{} requests, none failed", results.len());
 
     let (agent, dead) = an_agent_in_use(&services, &admin).await;
