@@ -118,7 +118,7 @@ impl Layout {
             return Err(Failure::new(Code::Conflict, what).next("omit --secure, or use another --dir"));
         }
         let secure = args.secure || had_keys;
-        let shares = share::split(&dir, agents)?;
+        let shares = share::split(&dir, agents - public_agents, public_agents)?;
         let containerizer = args.containerizer;
         let programs = programs::find(!args.no_services)?;
         let _lock = Some(lock);

@@ -21,9 +21,9 @@ struct Machine {
     disk_bytes: u64,
 }
 
-/// One `--resources` text per agent.
-pub(super) fn split(dir: &Path, agents: u16) -> Result<Vec<String>, Failure> {
-    parts(look(dir)?, agents.into())
+/// One `--resources` text per agent, the public ones last.
+pub(super) fn split(dir: &Path, private: u16, public: u16) -> Result<Vec<String>, Failure> {
+    parts(look(dir)?, private.into(), public.into())
 }
 
 fn look(dir: &Path) -> Result<Machine, Failure> {
@@ -48,7 +48,22 @@ fn look(dir: &Path) -> Result<Machine, Failure> {
     Ok(Machine { cpus_milli: cpus.get() as u64 * 1_000, memory_bytes, disk_bytes })
 }
 
-fn parts(machine: Machine, agents: u64) -> Result<Vec<String>, Failure> {
+/// Each kind of agent divides the whole machine, so that adding a public agent makes no service stop fitting.
+fn parts(machine: Machine, private: u64, public: u64) -> Result<Vec<String>, Failure> {
+    let agents = private + public;
+    let ports = (PORTS.1 - PORTS.0 + 1) / agents;
+    let part = |n: u64| {
+        let first = PORTS.0 + n * ports;
+        let last = if n + 1 == agents { PORTS.1 } else { first + ports - 1 };
+        Ok(format!(
+            "{};ports:[{first}-{last}]",
+            amounts(machine, if n < private { private } else { public })?
+        ))
+    };
+    (0..agents).map(part).collect()
+}
+
+fn amounts(machine: Machine, agents: u64) -> Result<String, Failure> {
     let reserve = RESERVE_MEMORY_BYTES.max(machine.memory_bytes / 10);
     let cpus = machine.cpus_milli.saturating_sub(RESERVE_CPUS_MILLI) / agents;
     let memory = (machine.memory_bytes.saturating_sub(reserve) / agents) & !((1 << 20) - 1);
@@ -60,14 +75,8 @@ fn parts(machine: Machine, agents: u64) -> Result<Vec<String>, Failure> {
         );
         return Err(Failure::new(Code::Failed, what).next("run fewer of them with --agents"));
     }
-    let ports = (PORTS.1 - PORTS.0 + 1) / agents;
-    let part = |n: u64| {
-        let first = PORTS.0 + n * ports;
-        let last = if n + 1 == agents { PORTS.1 } else { first + ports - 1 };
-        let disk = if disk > 0 { format!(";disk:{disk}B") } else { String::new() };
-        format!("cpus:{};mem:{memory}B{disk};ports:[{first}-{last}]", proffer_types::resources::milli(cpus))
-    };
-    Ok((0..agents).map(part).collect())
+    let disk = if disk > 0 { format!(";disk:{disk}B") } else { String::new() };
+    Ok(format!("cpus:{};mem:{memory}B{disk}", proffer_types::resources::milli(cpus)))
 }
 
 #[cfg(test)]
@@ -79,7 +88,7 @@ mod tests {
     fn parts_do_not_overlap_and_leave_the_reserve() {
         let machine = Machine { cpus_milli: 2_000, memory_bytes: 8 << 30, disk_bytes: 100 << 30 };
         for agents in [1, 2, 3, 7] {
-            let parts = parts(machine, agents).unwrap();
+            let parts = parts(machine, agents, 0).unwrap();
             assert_eq!(parts.len() as u64, agents);
             let mut sum = Resources::new();
             for part in &parts {
@@ -89,7 +98,9 @@ mod tests {
             assert!(sum.memory_bytes() <= (8 << 30) - (8 << 30) / 10);
             assert_eq!(sum.entries()[0].quantities.ports().count(), 1_001, "every port is in one");
         }
-        assert!(parts(machine, 64).is_ok());
-        assert_eq!(parts(machine, 1_000).unwrap_err().code, Code::Failed);
+        assert!(parts(machine, 64, 0).is_ok());
+        assert_eq!(parts(machine, 1_000, 0).unwrap_err().code, Code::Failed);
+        let cpus = |part: &String| Resources::parse(part).unwrap().cpus_milli();
+        assert_eq!(Vec::from_iter(parts(machine, 2, 1).unwrap().iter().map(cpus)), [950, 950, 1_900]);
     }
 }
