@@ -143,5 +143,13 @@ fn a_name_is_fixed_until_teardown_and_then_passes_to_the_next_oldest() {
     assert_eq!(lab.registry.name_owners().map(|owner| owner.id).collect::<Vec<_>>(), [oldest]);
     lab.teardown(oldest);
     assert_eq!(lab.registry.name_owner("db"), Some(younger));
-    assert_eq!(rejected(&lab.run(claim(1, None))), Rejection::FrameworkCompleted, "a late copy");
+    assert_eq!(rejected(&lab.run(claim(3, None))), Rejection::FrameworkNotGiven, "a caller without a token");
+}
+
+#[test]
+fn a_late_copy_of_a_subscription_does_not_revive_a_name() {
+    let mut lab = Lab::default();
+    lab.run(claim(1, None));
+    lab.teardown(lab.registry.name_owner("db").unwrap());
+    assert_eq!(rejected(&lab.run(claim(1, None))), Rejection::FrameworkCompleted);
 }
