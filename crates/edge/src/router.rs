@@ -12,12 +12,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::io::{FdFlags, fcntl_setfd};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use crate::config::{self, Frame};
 use crate::haproxy::Process;
-use crate::{Report, Settings, Table};
+use crate::{Report, Route, Settings, Table};
 
 /// Pause between two steps while servers join or drain, and otherwise.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
@@ -26,6 +28,8 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(2);
 /// A new server is no longer waited for after this time. It may never listen on a port that is routed.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one step waits for a new server to accept a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Most replaced processes that still have connections. The oldest is killed to make room.
 const RETIRED_MAX: usize = 32;
 const BACKLOG: i32 = 4_096;
@@ -47,6 +51,8 @@ pub(crate) struct Router {
     certificate_problem: Option<String>,
     /// The servers of the table by backend and id, with the time since which each is waited for.
     joining: BTreeMap<(String, String), Option<Instant>>,
+    /// The servers of the table that HAProxy has been given.
+    admitted: BTreeSet<(String, String)>,
     is_busy: bool,
 }
 
@@ -67,6 +73,7 @@ impl Router {
             failure: None,
             certificate_problem: None,
             joining: BTreeMap::new(),
+            admitted: BTreeSet::new(),
             is_busy: false,
         }
     }
@@ -78,6 +85,8 @@ impl Router {
             warn!("HAProxy has exited; restarting it");
         }
         let closed_ports = self.listen(table);
+        self.note_joining(table);
+        let table = &self.admit(table).await;
         self.replace_if_needed(table).await;
         if let Err(error) = self.update_servers(table).await {
             warn!(error, "cannot update HAProxy at run time; replacing it");
@@ -247,7 +256,7 @@ impl Router {
         Ok(path)
     }
 
-    async fn update_servers(&mut self, table: &Table) -> Result<(), String> {
+    fn note_joining(&mut self, table: &Table) {
         let before = std::mem::take(&mut self.joining);
         for route in &table.routes {
             for key in route.servers.keys().map(|id| (route.name.clone(), id.clone())) {
@@ -255,6 +264,40 @@ impl Router {
                 self.joining.insert(key, since.filter(|since| since.elapsed() < JOIN_TIMEOUT));
             }
         }
+    }
+
+    /// `table` without the new servers that do not listen yet, in the routes that have others.
+    ///
+    /// HAProxy takes a new server to be up until its first check, and a request can spend all its retries on such servers.
+    async fn admit(&mut self, table: &Table) -> Table {
+        let mut probes = JoinSet::new();
+        for (index, route) in table.routes.iter().enumerate() {
+            let key = |id: &String| (route.name.clone(), id.clone());
+            if !route.servers.keys().any(|id| self.admitted.contains(&key(id))) {
+                continue;
+            }
+            for (id, &address) in &route.servers {
+                let is_awaited = self.joining.get(&key(id)).is_some_and(Option::is_some);
+                if is_awaited && !self.admitted.contains(&key(id)) {
+                    let id = id.clone();
+                    probes.spawn(async move {
+                        let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+                        (!matches!(connected, Ok(Ok(_)))).then_some((index, id))
+                    });
+                }
+            }
+        }
+        let mut table = table.clone();
+        for (index, id) in probes.join_all().await.into_iter().flatten() {
+            table.routes[index].servers.remove(&id);
+        }
+        let keys =
+            |route: &Route| Vec::from_iter(route.servers.keys().map(|id| (route.name.clone(), id.clone())));
+        self.admitted = table.routes.iter().flat_map(keys).collect();
+        table
+    }
+
+    async fn update_servers(&mut self, table: &Table) -> Result<(), String> {
         let Some(process) = &mut self.current else { return Ok(()) };
         process.update(&table.routes).await?;
         process.sweep().await?;

@@ -232,6 +232,13 @@ async fn haproxy_routes_drains_and_is_restarted() {
         assert_eq!(router.starts, starts);
     }
 
+    // Servers that do not listen yet get no requests, which could spend all their retries on them.
+    let mut starting = table.clone();
+    starting.routes[0].servers.extend((0..20).map(|n| (format!("late{n}"), at(19_900 + n))));
+    assert_eq!(router.step(&starting).await.joining.len(), 20);
+    assert!(router.current.as_ref().unwrap().servers_in_use().all(|(_, id)| !id.starts_with("late")));
+    assert!(get(at(19_080), "a.com", "/").await.ends_with("web3"));
+
     let process = router.current.as_mut().unwrap();
     process.signal(Signal::KILL);
     process.exited().await;
