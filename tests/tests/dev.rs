@@ -5,6 +5,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
@@ -128,8 +129,12 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 pub(super) fn free_ports() -> u16 {
     // Another process with the next number must not look at the same ones.
     let from = 20_000 + PORTS * u16::try_from(std::process::id() % 300).expect("small");
-    let free =
-        |first: &u16| (*first..*first + PORTS).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+    // Another test may not have bound its ports yet.
+    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let free = |first: &u16| {
+        TAKEN.lock().expect("no panic inside").insert(*first)
+            && (*first..*first + PORTS).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+    };
     (from..26_000).chain(20_000..from).step_by(PORTS.into()).find(free).expect("free ports")
 }
 
