@@ -14,7 +14,7 @@ use std::sync::Arc;
 use proffer_client::{Offer, TaskView};
 use proffer_edge::{Claims, Generation, Report, Routes, Table};
 use proffer_marathon::Spec;
-use proffer_planner::{Actual, Desired, Instance, InstanceId, Plan, Route};
+use proffer_planner::{Actual, Desired, Instance, InstanceId, Plan, Route, Task};
 use proffer_types::{SessionId, TaskId, TaskState};
 
 use calls::Call;
@@ -182,7 +182,10 @@ impl Edge {
                 actual.instances(service.id()).filter(|instance| instance.route == Route::NotRouted)
             {
                 // An instance that was good before this daemon or these labels must stay good, or it could be stopped first.
-                let is_old = is_first || instance.id.config() != service.last_config_change_at;
+                // One that the previous daemon has only just started may not listen yet.
+                let has_settled = |task: &Task| task.started_ms.unwrap_or(task.since_ms) + DRAIN_MS <= now;
+                let is_old = (is_first && instance.tasks.iter().all(has_settled))
+                    || instance.id.config() != service.last_config_change_at;
                 let is_in = is_old && serving_spec(desired, instance).is_some();
                 changes.push((instance.id.clone(), if is_in { Route::In } else { Route::Joining }));
             }

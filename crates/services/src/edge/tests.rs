@@ -80,7 +80,7 @@ impl Bench {
 
     fn withdrawn() -> Self {
         let mut bench = Self::new(State::Running);
-        bench.turn(0);
+        bench.turn(DRAIN_MS);
         bench.confirm(false);
         bench.desired = bench.desired.kill(std::slice::from_ref(&bench.instance));
         assert_eq!(bench.turn(1), (Route::Leaving, true));
@@ -92,13 +92,23 @@ impl Bench {
 #[test]
 fn the_first_table_of_a_new_daemon_is_complete() {
     let mut bench = Bench::new(State::Running);
-    assert_eq!(bench.turn(0), (Route::In, true));
+    assert_eq!(bench.turn(DRAIN_MS), (Route::In, true));
     assert_eq!(bench.edge.table.generation, (5, 1));
     assert_eq!(
         bench.edge.table.routes[0].servers.values().map(ToString::to_string).collect::<Vec<_>>(),
         ["10.0.0.1:31000"]
     );
     assert_eq!([bench.turn(RESEND_MS - 1).1, bench.turn(1).1], [false, true]);
+}
+
+#[test]
+fn a_new_daemon_waits_for_an_instance_that_has_just_started() {
+    let mut bench = Bench::new(State::Running);
+    assert_eq!(bench.turn(300), (Route::Joining, true));
+    bench.confirm(true);
+    assert_eq!(bench.turn(1).0, Route::Joining);
+    bench.confirm(false);
+    assert_eq!(bench.turn(1).0, Route::In);
 }
 
 #[test]
