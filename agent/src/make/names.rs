@@ -10,7 +10,7 @@ use super::hosts;
 
 pub(super) const HOSTS: &str = "/etc/hosts";
 pub(super) const RESOLVER: &str = "/etc/resolv.conf";
-/// Where systemd-resolved has the name servers that it asks. Its own address is the node's loopback.
+/// Where systemd-resolved lists its upstream DNS servers. Its own address is the node's loopback.
 const RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
 
 /// What these files depend on, besides the node's own.
@@ -116,7 +116,7 @@ impl Names {
     }
 }
 
-/// A resolv.conf without the name servers that a bridge network cannot reach: those on the node's loopback, and those of IPv6.
+/// A resolv.conf without the DNS servers that a bridge network cannot reach: those on the node's loopback, and those of IPv6.
 /// `None` if no server is left.
 fn for_bridge(resolver: &str) -> Option<String> {
     let is_reached = |line: &str| {

@@ -32,7 +32,7 @@ pub(crate) fn prepare(master: &Master, places: &Places) -> Result<(), Failure> {
         .map_err(|error| failed("create", dir, &error))
 }
 
-/// Starts it, unless it runs. Whoever starts the master by other means starts this daemon too, and has no directory.
+/// Starts it, unless it runs. An operator who starts the master by other means starts this daemon too, and has no directory.
 ///
 /// A failure is only reported: the master works without it, and the next `init` or `join` tries again.
 pub(crate) fn start(master: &Master, places: &Places) {

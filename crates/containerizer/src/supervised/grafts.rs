@@ -103,7 +103,7 @@ pub(super) fn make(
     }
     grafts.extend(targets.into_iter().zip(detach(mounts, own, attachments)?));
     grafts.iter_mut().for_each(|(target, _)| *target = without_usual_links(target));
-    // What lies in a volume is mounted after it.
+    // A mount inside a volume comes after that volume.
     grafts.sort_by(|(a, _), (b, _)| a.cmp(b));
     let mut placed: Vec<(Graft, OwnedFd)> = Vec::with_capacity(grafts.len());
     for (target, mount) in grafts {

@@ -9,7 +9,7 @@
 //! - A **layer** is reused within its repository, or from a public image. Otherwise it is downloaded again, and stored once.
 //! - **Manifests, running downloads and partial downloads** are shared within a repository only.
 //!
-//! None of this applies unless the store is [scoped](super::Options::scoped). It becomes so for good when a caller first brings
+//! None of this applies unless the store is [scoped](super::Options::scoped). It becomes so permanently when a caller first brings
 //! [credentials of its own](Store::with_secret).
 
 use std::collections::{HashMap, HashSet};

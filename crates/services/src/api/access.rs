@@ -1,4 +1,4 @@
-//! What a caller may see and change. A service belongs to its role: whoever may launch tasks there may change it, but
+//! What a caller may see and change. A service belongs to its role: an account that may launch tasks there may change it, but
 //! only to a definition that they could run themselves.
 
 use std::sync::Arc;
