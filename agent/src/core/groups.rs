@@ -2,48 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use proffer_containerizer::InstanceId;
 use proffer_types::event::Group;
-use proffer_types::{FrameworkId, LaunchId, Reason, Source, Status, TaskState};
+use proffer_types::{LaunchId, Reason, Source, Status, TaskState};
 
-use super::{Core, Effect, Phase, Record};
+use super::{Core, Phase};
 
 impl Core {
-    /// Hands all members of a group over, or none. Members come together; what was written down of some of them only,
-    /// or of whose group one has ended, never starts.
-    pub(super) fn release_group(&mut self, group: Group, assign: &mut dyn FnMut(FrameworkId) -> InstanceId) {
-        let phase = |launch: &LaunchId| self.held.get(launch).map(|task| task.phase);
-        let members: Vec<LaunchId> = group.launches().collect();
-        // Whoever is asked about it has not told of all yet.
-        if members.iter().any(|member| matches!(phase(member), Some(Phase::Launching | Phase::Recovering))) {
-            return;
-        }
-        let ready = members.iter().all(|member| {
-            let staged = self.held.get(member).filter(|task| task.phase == Phase::Staged);
-            staged.is_some_and(|task| task.kill.is_none() && !task.forget && self.unsupported(task).is_none())
-        });
-        if !ready {
-            return self.end_group_unstarted(&members);
-        }
-        let first = &self.held[&group.first];
-        if let Some(executor) = first.executor() {
-            return self.hand(executor, &members);
-        }
-        if !self.is_prepared(&members) {
-            return;
-        }
-        let instance = assign(self.held[&group.first].framework());
-        let mut orders = Vec::with_capacity(members.len());
-        for launch in members {
-            let Some(task) = self.held.get_mut(&launch) else { continue };
-            task.phase = Phase::Launching;
-            task.instance = Some(instance);
-            orders.extend(task.order.clone());
-            self.effects.push(Effect::Checkpoint(Record::Assigned { launch, instance }));
-        }
-        self.effects.push(Effect::LaunchGroup { orders, instance });
-    }
-
     /// An executor is handed a group when that is written down of all its members. If it is of some only, a crash came
     /// between, and none was handed over.
     pub(super) fn take_back_halves(&mut self) {
@@ -74,7 +38,8 @@ impl Core {
         })
     }
 
-    fn end_group_unstarted(&mut self, members: &[LaunchId]) {
+    /// Ends a single launch, or the members of a group, that can no longer start.
+    pub(super) fn end_unstarted(&mut self, members: &[LaunchId]) {
         let killed = members.iter().any(|member| {
             let killed = |status: &Status| status.state == TaskState::Killed;
             let task = self.held.get(member);
@@ -84,12 +49,8 @@ impl Core {
             let Some(task) = self.held.get(launch).filter(|task| task.phase == Phase::Staged) else {
                 continue;
             };
-            if task.forget {
-                self.finish_forget(*launch);
-                continue;
-            }
             if let Some(status) = self.unsupported(task).filter(|_| task.kill.is_none()) {
-                self.say(*launch, status);
+                self.conclude(*launch, status);
                 continue;
             }
             let (state, reason, message) = match (task.kill, killed) {
@@ -111,7 +72,7 @@ impl Core {
             };
             let mut status = Status::new(state, reason, Source::Agent);
             status.message = message;
-            self.say(*launch, status);
+            self.conclude(*launch, status);
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) mod stories;
 
 pub use container::{Place, container_spec, executor_task};
 pub use executors::ExecutorRefusal;
-pub use needs::Need;
+pub use proffer_containerizer::Need;
 pub use session::{Disconnect, Fatal, Identity};
 pub use task::{HeldView, Phase};
 
@@ -570,36 +570,6 @@ impl Core {
             "its supervisor is unresponsive and still runs other tasks: it is unknown whether this task started{ends}"
         );
         self.say(launch, status);
-    }
-
-    /// Starts a staged launch, unless it was killed before.
-    fn release(&mut self, launch: LaunchId, assign: &mut dyn FnMut(FrameworkId) -> InstanceId) {
-        let Some(task) = self.held.get(&launch).filter(|task| task.phase == Phase::Staged) else { return };
-        if let Some(group) = task.group() {
-            return self.release_group(group, assign);
-        }
-        // `conclude` reports nothing if the launch is to be forgotten.
-        if let Some(kill) = task.kill {
-            let mut status = Status::new(TaskState::Killed, Reason::KilledDuringLaunch, Source::Agent);
-            status.message = format!("never started: it was killed first ({})", kill.reason);
-            return self.conclude(launch, status);
-        }
-        if let Some(status) = self.unsupported(task) {
-            return self.conclude(launch, status);
-        }
-        if let Some(executor) = task.executor() {
-            return self.hand(executor, &[launch]);
-        }
-        if !self.is_prepared(&[launch]) {
-            return;
-        }
-        let Some(task) = self.held.get_mut(&launch) else { return };
-        let instance = assign(task.framework());
-        let order = task.order.clone().expect("only a launch that could be read is staged");
-        task.phase = Phase::Launching;
-        task.instance = Some(instance);
-        self.effects.push(Effect::Checkpoint(Record::Assigned { launch, instance }));
-        self.effects.push(Effect::Launch { order: Box::new(order), instance });
     }
 
     /// Makes the terminal status of a launch of which nothing runs. The tasks of an executor get theirs first.

@@ -1,77 +1,58 @@
-//! What is made for a launch before its container can be started.
-//!
-//! A launch is on record before anything is made for it, and what is made bears its id. So nothing else has to be written
-//! down. After a crash the agent asks again, and finds what is there already. Whatever belongs to no living launch is
-//! unmade ([`Effect::Recover`]).
+//! Takes a staged launch, or a whole group, through provisioning to the containerizer or to its executor.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use proffer_types::container::{Container, VolumeSource};
+use proffer_containerizer::{InstanceId, Need};
 use proffer_types::event::LaunchOrder;
 use proffer_types::text::{hex, unhex};
-use proffer_types::{LaunchId, Reason, Source, Status, TaskState};
+use proffer_types::{FrameworkId, LaunchId, Reason, Source, Status, TaskState};
 
 use super::{Core, Effect, Phase, Record};
 
-/// Something that is made for a launch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Need {
-    /// The image whose files it has.
-    Image,
-    /// The image of a volume, by the volume's place in the spec.
-    Volume(usize),
-    /// The values of its secrets.
-    Secrets,
-    /// The files that are downloaded into its sandbox.
-    Downloads,
-}
-
-impl Need {
-    /// What a container needs.
-    pub fn of(container: &Container) -> BTreeSet<Self> {
-        let volumes = container.volumes.iter().enumerate();
-        let volumes = volumes.filter(|(_, volume)| matches!(volume.source, VolumeSource::Image(_)));
-        let others = [
-            (!container.image.is_empty(), Self::Image),
-            (container.all_secrets().next().is_some(), Self::Secrets),
-            (!container.downloads.is_empty(), Self::Downloads),
-        ];
-        let others = others.into_iter().filter_map(|(needed, need)| needed.then_some(need));
-        others.chain(volumes.map(|(at, _)| Self::Volume(at))).collect()
-    }
-}
-
-/// How far the things are that a launch needs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Preparation {
-    /// Nobody was asked for them.
-    Unasked,
-    /// These are being made.
-    Making(BTreeSet<Need>),
-    Ready,
-    /// It has ended, and what was made may go.
-    Unmade,
-}
-
 impl Core {
-    /// Whether everything is there that these launches need. What nobody was asked for is asked for.
-    pub(super) fn is_prepared(&mut self, launches: &[LaunchId]) -> bool {
-        let mut all = true;
-        for launch in launches {
-            let Some(task) = self.held.get_mut(launch) else { continue };
-            if task.preparation == Preparation::Unasked {
-                let needs = task.order.as_ref().map(|order| Need::of(&order.spec.container));
-                let needs = needs.unwrap_or_default();
-                self.effects.extend(needs.iter().map(|&need| Effect::Make { launch: *launch, need }));
-                task.preparation = match needs.is_empty() {
-                    true => Preparation::Ready,
-                    false => Preparation::Making(needs),
-                };
-            }
-            all &= task.preparation == Preparation::Ready;
+    /// Hands over a staged launch with all members of its group, or none. A group of which only a part was checkpointed, or
+    /// of which a member has ended, never starts.
+    pub(super) fn release(&mut self, launch: LaunchId, assign: &mut dyn FnMut(FrameworkId) -> InstanceId) {
+        let Some(task) = self.held.get(&launch).filter(|task| task.phase == Phase::Staged) else { return };
+        let (group, executor, framework) = (task.group(), task.executor(), task.framework());
+        let members: Vec<LaunchId> = group.map_or_else(|| vec![launch], |group| group.launches().collect());
+        let phase = |launch: &LaunchId| self.held.get(launch).map(|task| task.phase);
+        // The containerizer has not reported on all of them yet.
+        if members.iter().any(|member| matches!(phase(member), Some(Phase::Launching | Phase::Recovering))) {
+            return;
         }
-        all
+        let can_start = members.iter().all(|member| {
+            let staged = self.held.get(member).filter(|task| task.phase == Phase::Staged);
+            staged.is_some_and(|task| task.kill.is_none() && !task.forget && self.unsupported(task).is_none())
+        });
+        if !can_start {
+            return self.end_unstarted(&members);
+        }
+        if let Some(executor) = executor {
+            return self.hand(executor, &members);
+        }
+        let mut is_provisioned = true;
+        for &launch in &members {
+            let Some(task) = self.held.get_mut(&launch) else { continue };
+            self.effects
+                .extend(task.provision.request().into_iter().map(|need| Effect::Make { launch, need }));
+            is_provisioned &= task.provision.is_complete();
+        }
+        if !is_provisioned {
+            return;
+        }
+        let instance = assign(framework);
+        let mut orders = Vec::with_capacity(members.len());
+        for launch in members {
+            let Some(task) = self.held.get_mut(&launch) else { continue };
+            (task.phase, task.instance) = (Phase::Launching, Some(instance));
+            orders.extend(task.order.clone());
+            self.effects.push(Effect::Checkpoint(Record::Assigned { launch, instance }));
+        }
+        self.effects.push(match group {
+            Some(_) => Effect::LaunchGroup { orders, instance },
+            None => Effect::Launch { order: Box::new(orders.remove(0)), instance },
+        });
     }
 
     /// It is known which image a launch has, so that it stays the same whatever becomes of the tag.
@@ -103,11 +84,7 @@ impl Core {
 
     /// Something is there that a launch needs.
     pub fn on_made(&mut self, launch: LaunchId, need: Need) {
-        let Some(task) = self.held.get_mut(&launch) else { return };
-        let Preparation::Making(missing) = &mut task.preparation else { return };
-        missing.remove(&need);
-        if missing.is_empty() {
-            task.preparation = Preparation::Ready;
+        if self.held.get_mut(&launch).is_some_and(|task| task.provision.made(need)) {
             self.staged.push(launch);
         }
     }
@@ -124,16 +101,12 @@ impl Core {
 
     fn is_making(&self, launch: LaunchId) -> bool {
         let task = self.held.get(&launch).filter(|task| task.phase == Phase::Staged && !task.forget);
-        task.is_some_and(|task| matches!(task.preparation, Preparation::Making(_)))
+        task.is_some_and(|task| !task.provision.is_complete())
     }
 
     /// A launch has ended: what was made for it may go.
     pub(super) fn unmake(&mut self, launch: LaunchId) {
-        let Some(task) = self.held.get_mut(&launch) else { return };
-        let has_needs = task.order.as_ref().is_some_and(|order| !Need::of(&order.spec.container).is_empty());
-        // Also if an earlier life of the agent had it made.
-        if has_needs && task.preparation != Preparation::Unmade {
-            task.preparation = Preparation::Unmade;
+        if self.held.get_mut(&launch).is_some_and(|task| task.provision.abandon()) {
             self.effects.push(Effect::Unmake(launch));
         }
     }

@@ -1,6 +1,6 @@
 //! One launch, from its order to its confirmed end.
 
-use proffer_containerizer::{Cause, End, InstanceId, KillCause, KillSent, Known};
+use proffer_containerizer::{Cause, End, InstanceId, KillCause, KillSent, Known, Need, Provision};
 use proffer_types::event::{Group, LaunchKind, LaunchOrder};
 use proffer_types::executor::ExecutorUpdate;
 use proffer_types::limits::KILL_GRACE_MS;
@@ -8,9 +8,8 @@ use proffer_types::resources::bytes;
 use proffer_types::task::KillOrder;
 use proffer_types::{FrameworkId, LaunchId, Reason, Source, Status, TaskState};
 
-use super::Record;
-use super::needs::{self, Preparation};
 use super::updates::Updates;
+use super::{Record, needs};
 
 /// Where a launch is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,15 +81,16 @@ pub(super) struct Task {
     pub(super) heard: u32,
     /// Why its end was decided here, of an executor.
     pub(super) condemned: Option<Reason>,
-    /// How far the things are that it needs before it can start.
-    pub(super) preparation: Preparation,
+    pub(super) provision: Provision,
     /// The SHA-256 of its image's manifest, once it is known.
     pub(super) image: Option<[u8; 32]>,
 }
 
 impl Task {
     pub(super) fn new(order: Option<LaunchOrder>, phase: Phase) -> Self {
+        let needs = order.as_ref().map(|order| Need::of(&order.spec.container));
         Self {
+            provision: Provision::resumed(needs.unwrap_or_default()),
             image: order.as_ref().and_then(needs::pinned),
             order,
             instance: None,
@@ -100,7 +100,6 @@ impl Task {
             updates: Updates::default(),
             heard: 0,
             condemned: None,
-            preparation: Preparation::Unasked,
         }
     }
 

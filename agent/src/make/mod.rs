@@ -197,7 +197,8 @@ impl Makers {
                         images.of_volume(&order, at, login().await?, &news).await.map(Made::Volume)
                     }
                     Need::Secrets => secrets(&masters, &keys, &order).await.map(Made::Secrets),
-                    Need::Downloads => files.of_launch(&order, &news).await.map(Made::Downloads),
+                    Need::Fetch => files.of_launch(&order, &news).await.map(Made::Downloads),
+                    _ => unreachable!("the containerizer provisions {need:?}"),
                 }
             };
             let _ = news.send(match make.await {
@@ -209,9 +210,9 @@ impl Makers {
                         }
                         // The same reason whichever of its makers finds the secret missing.
                         _ if matches!(error, Unmade::NoKeys | Unmade::Secrets(_)) => Reason::ContainerRefused,
-                        Need::Downloads => Reason::DownloadFailed,
+                        Need::Fetch => Reason::DownloadFailed,
                         Need::Secrets => Reason::ContainerRefused,
-                        Need::Image | Need::Volume(_) => Reason::ImageFailed,
+                        _ => Reason::ImageFailed,
                     };
                     News::NotMade { launch, reason, message: error.to_string() }
                 }

@@ -37,7 +37,9 @@ pub use logs::{Chunk, LogReader, Stream};
 pub use proffer_network::{
     Blocker, Ipv4Net, LocalRedirects, Protocol, Redirect, Watch, parse_subnet, watch_firewall,
 };
-pub use proffer_node::{Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Oom};
+pub use proffer_node::{
+    Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Need, Oom, Provision,
+};
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{
     ContainerSpec, GcPolicy, ImageFiles, Isolation, LogLimits, Mounted, Options, Secret, Usage, Users,

@@ -107,7 +107,7 @@ pub enum Input {
 }
 
 /// A container to start. What it runs is the host's concern.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Request {
     pub launch: LaunchId,
     pub needs: Needs,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proffer_types::LaunchId;
 
 use crate::outcome::Terminal;
-use crate::{InstanceId, Known, Need, Needs, Request, Size};
+use crate::{InstanceId, Known, Need, Needs, Provision, Request, Size};
 
 /// Launches that are sent together: a single one, or a group in its order.
 pub(crate) type Batch = Arc<[LaunchId]>;
@@ -50,12 +50,7 @@ pub(crate) struct Launch {
     /// Nothing if an earlier life of the agent launched it, which means that it cannot be sent again.
     pub(crate) batch: Option<Batch>,
     pub(crate) needs: Needs,
-    /// What this attempt to prepare it still lacks.
-    pub(crate) missing: Needs,
-    /// What makers have not answered yet.
-    pub(crate) making: Needs,
-    /// What may exist, whole or in part.
-    pub(crate) held: Needs,
+    pub(crate) provision: Provision,
     /// Until when it waits for room on the disk, if it found none.
     pub(crate) room_until: Option<u64>,
     pub(crate) memory_bytes: u64,
@@ -87,9 +82,7 @@ impl Launch {
             phase,
             batch: None,
             needs: Needs::default(),
-            missing: Needs::default(),
-            making: Needs::default(),
-            held: Needs::default(),
+            provision: Provision::default(),
             room_until: None,
             memory_bytes: 0,
             resize_to: None,
@@ -106,7 +99,7 @@ impl Launch {
     }
 
     pub(crate) fn requested(instance: InstanceId, request: &Request, batch: Batch) -> Self {
-        let Request { needs, memory_bytes, .. } = *request;
+        let Request { needs, memory_bytes, .. } = request.clone();
         Self { batch: Some(batch), needs, memory_bytes, ..Self::new(instance, Phase::Waiting) }
     }
 
@@ -116,7 +109,7 @@ impl Launch {
             memory_bytes: known.memory_bytes,
             was_started: known.started,
             // Also if its maker fails to list it: its ports must be free before its end is told.
-            held: [Need::Network].into_iter().collect(),
+            provision: Provision { held: [Need::Network].into(), ..Provision::default() },
             ..Self::new(known.instance, phase)
         }
     }

@@ -40,7 +40,7 @@ use proffer_types::LaunchId;
 pub use effect::{Effect, Order, Warning};
 pub use event::{Cause, End, Event, KillCause, KillSent, Oom};
 pub use input::{CheckResult, Found, FoundSupervisor, Input, Known, Listed, Request, Size, Unfit};
-pub use needs::{Need, Needs};
+pub use needs::{Need, Needs, Provision};
 pub use outcome::{Counters, Failure, Outcome, Recorded};
 pub use proffer_types::checks::CheckKind;
 pub use supervisor::InstanceId;

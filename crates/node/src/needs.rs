@@ -1,10 +1,23 @@
-//! What a container needs before it can start.
+//! What a launch needs before it can start, and the state machine that provisions it.
+//!
+//! A launch is checkpointed before anything is provisioned for it, and everything provisioned is tagged with its id. So no
+//! progress is stored: after a crash the requests are repeated, and whatever belongs to no live launch is released.
 
-use std::fmt;
+use std::collections::BTreeSet;
 
-/// Something that is made for a launch, and bears its id.
+use proffer_types::container::{Container, VolumeSource};
+
+/// Something that is provisioned for a launch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
+    /// The image of its root file system.
+    Image,
+    /// The image of a volume, by the volume's index in the spec.
+    Volume(usize),
+    /// The values of its secrets.
+    Secrets,
+    /// Its files by URL, downloaded to a staging directory.
+    Fetch,
     /// Its cgroup and its user ids, which one record holds together.
     Cgroup,
     /// A limit on what it writes.
@@ -19,19 +32,36 @@ pub enum Need {
     Network,
 }
 
+/// A set of needs.
+pub type Needs = BTreeSet<Need>;
+
 impl Need {
-    pub const ALL: [Self; 6] =
+    /// These hold file descriptors, so [`Node`](crate::Node) provisions them just before it sends the launch.
+    pub const OF_CONTAINER: [Self; 6] =
         [Self::Cgroup, Self::Disk, Self::Root, Self::Sandbox, Self::Downloads, Self::Network];
+
+    /// What the agent provisions before it assigns a supervisor, because it may take minutes.
+    pub fn of(container: &Container) -> Needs {
+        let volumes = container.volumes.iter().enumerate();
+        let volumes = volumes.filter(|(_, volume)| matches!(volume.source, VolumeSource::Image(_)));
+        let others = [
+            (!container.image.is_empty(), Self::Image),
+            (container.all_secrets().next().is_some(), Self::Secrets),
+            (!container.downloads.is_empty(), Self::Fetch),
+        ];
+        let others = others.into_iter().filter_map(|(needed, need)| needed.then_some(need));
+        others.chain(volumes.map(|(at, _)| Self::Volume(at))).collect()
+    }
 
     /// Whether it is made while other things go on. All others are made at once.
     pub fn is_slow(self) -> bool {
-        matches!(self, Self::Root | Self::Downloads)
+        !matches!(self, Self::Cgroup | Self::Disk | Self::Sandbox | Self::Network)
     }
 
     /// What must be there before, as far as the launch needs it.
-    pub(crate) fn follows(self) -> &'static [Self] {
+    fn follows(self) -> &'static [Self] {
         match self {
-            Self::Cgroup => &[],
+            Self::Image | Self::Volume(_) | Self::Secrets | Self::Fetch | Self::Cgroup => &[],
             Self::Disk => &[Self::Cgroup],
             // Their files belong to the user ids, and only empty directories can be given a limit.
             Self::Root | Self::Sandbox => &[Self::Cgroup, Self::Disk],
@@ -42,45 +72,44 @@ impl Need {
     }
 }
 
-/// A set of needs.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Needs(u8);
-
-impl Needs {
-    pub fn contains(self, need: Need) -> bool {
-        self.0 & 1 << need as u8 != 0
-    }
-
-    pub fn iter(self) -> impl Iterator<Item = Need> {
-        Need::ALL.into_iter().filter(move |need| self.contains(*need))
-    }
-
-    pub(crate) fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-
-    pub(crate) fn insert(&mut self, need: Need) {
-        self.0 |= 1 << need as u8;
-    }
-
-    /// Returns whether it was there.
-    pub(crate) fn remove(&mut self, need: Need) -> bool {
-        let was_there = self.contains(need);
-        self.0 &= !(1 << need as u8);
-        was_there
-    }
+/// The provisioning state of one launch.
+#[derive(Clone, Debug, Default)]
+pub struct Provision {
+    /// What the current attempt still lacks.
+    pub(crate) missing: Needs,
+    /// Requests without a response.
+    pub(crate) making: Needs,
+    /// What may exist, whole or in part.
+    pub(crate) held: Needs,
 }
 
-impl FromIterator<Need> for Needs {
-    fn from_iter<T: IntoIterator<Item = Need>>(needs: T) -> Self {
-        let mut set = Self::default();
-        needs.into_iter().for_each(|need| set.insert(need));
-        set
+impl Provision {
+    /// For a launch whose needs a previous run of the agent may have provisioned.
+    pub fn resumed(needs: Needs) -> Self {
+        Self { missing: needs.clone(), making: Needs::new(), held: needs }
     }
-}
 
-impl fmt::Debug for Needs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.iter()).finish()
+    /// Returns the needs to request now: those that are missing, not yet requested, and wait for no other.
+    pub fn request(&mut self) -> Vec<Need> {
+        let is_due = |need: &Need| !need.follows().iter().any(|before| self.missing.contains(before));
+        let due: Vec<Need> = self.missing.difference(&self.making).copied().filter(is_due).collect();
+        self.making.extend(&due);
+        self.held.extend(&due);
+        due
+    }
+
+    /// Records that a request has succeeded. Returns whether it was the last that the launch waited for.
+    pub fn made(&mut self, need: Need) -> bool {
+        self.making.remove(&need) && self.missing.remove(&need) && self.is_complete()
+    }
+
+    /// Whether nothing is missing.
+    pub fn is_complete(&self) -> bool {
+        self.missing.is_empty()
+    }
+
+    /// Gives up all needs. Returns whether there is anything to release.
+    pub fn abandon(&mut self) -> bool {
+        !std::mem::take(self).held.is_empty()
     }
 }

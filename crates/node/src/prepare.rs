@@ -52,7 +52,7 @@ impl Node {
     }
 
     fn queue_of(&mut self, instance: InstanceId, batch: &Batch) -> Option<&mut Queue> {
-        let downloads = self.members(instance, batch).any(|(_, it)| it.needs.contains(Need::Downloads));
+        let downloads = self.members(instance, batch).any(|(_, it)| it.needs.contains(&Need::Downloads));
         Some(&mut self.supervisors.get_mut(&instance)?.queues[usize::from(downloads)])
     }
 
@@ -113,7 +113,7 @@ impl Node {
         // What is made at once is finished first, so that the supervisor starts one launch while the next is prepared.
         let begun = || queue.begun.iter().flat_map(|batch| self.members(instance, batch));
         if begun().filter(|(_, it)| it.phase == Phase::Preparing).count() >= PREPARING_MAX
-            || begun().any(|(_, it)| it.making.iter().any(|need| !need.is_slow()))
+            || begun().any(|(_, it)| it.provision.making.iter().any(|need| !need.is_slow()))
         {
             return;
         }
@@ -122,15 +122,14 @@ impl Node {
             if ids.is_empty() || self.members(instance, &batch).any(|(_, it)| it.phase != Phase::Waiting) {
                 continue;
             }
-            if self.members(instance, &batch).any(|(_, launch)| !launch.making.is_empty()) {
+            if self.members(instance, &batch).any(|(_, launch)| !launch.provision.making.is_empty()) {
                 // A maker still works on the attempt before.
                 self.arm(Timer::Room(ids[0]), ROOM_RETRY_MS);
                 continue;
             }
             for id in ids {
-                self.launches
-                    .entry(id)
-                    .and_modify(|it| (it.phase, it.missing) = (Phase::Preparing, it.needs));
+                let Some(launch) = self.launches.get_mut(&id) else { continue };
+                (launch.phase, launch.provision.missing) = (Phase::Preparing, launch.needs.clone());
                 self.make_next(id);
             }
             return queue.begun.push(batch);
@@ -139,28 +138,22 @@ impl Node {
 
     fn make_next(&mut self, id: LaunchId) {
         let Some(launch) = self.launches.get_mut(&id) else { return };
-        if launch.missing.is_empty() {
+        if launch.provision.is_complete() {
             launch.phase = Phase::Ready;
         }
-        for need in launch.missing.iter() {
-            let waits = need.follows().iter().any(|before| launch.missing.contains(*before));
-            if !waits && !launch.making.contains(need) {
-                launch.making.insert(need);
-                launch.held.insert(need);
-                self.effects.push(Effect::Make { launch: id, need });
-            }
-        }
+        let due = launch.provision.request();
+        self.effects.extend(due.into_iter().map(|need| Effect::Make { launch: id, need }));
     }
 
     pub(crate) fn on_made(&mut self, id: LaunchId, need: Need, result: Result<(), Unfit>) {
         let Some(launch) = self.launches.get_mut(&id) else { return };
-        launch.making.remove(need);
         let is_wanted = launch.phase == Phase::Preparing;
+        if is_wanted && result.is_ok() {
+            launch.provision.made(need);
+            return self.make_next(id);
+        }
+        launch.provision.making.remove(&need);
         match result {
-            Ok(()) if is_wanted => {
-                launch.missing.remove(need);
-                self.make_next(id);
-            }
             // Not a cgroup: the next attempt would take one that lacks some limits for a finished one.
             Err(unfit) if need == Need::Cgroup && launch.is_unsent() => self.give_up(id, unfit),
             Err(unfit) if is_wanted => {

@@ -27,7 +27,7 @@ impl Node {
         for (id, need) in found.held {
             match self.launches.get_mut(&id) {
                 // A container may use it, an orphan too, until it is empty.
-                Some(launch) => launch.held.insert(need),
+                Some(launch) => launch.provision.held.extend([need]),
                 None => self.effects.push(Effect::Release { launch: id, need }),
             }
         }

@@ -27,15 +27,15 @@ impl Node {
         {
             return;
         }
-        let is_quiet = launch.making.is_empty();
+        let is_quiet = launch.provision.making.is_empty();
         // The network goes in any case: once the end is told, its ports may be another's.
         let needs: &[Need] =
             if is_quiet { &[Need::Network, Need::Root, Need::Disk] } else { &[Need::Network] };
-        let held = needs.iter().filter(|need| launch.held.remove(**need));
+        let held = needs.iter().filter(|need| launch.provision.held.remove(*need));
         self.effects.extend(held.map(|&need| Effect::Release { launch: id, need }));
         let is_leaving = matches!(launch.phase, Phase::Returning | Phase::Releasing { .. });
         // Ranges of user ids are few, and a launch may be forgotten late.
-        if is_quiet && (is_leaving || launch.never_begun && launch.held.remove(Need::Cgroup)) {
+        if is_quiet && (is_leaving || launch.never_begun && launch.provision.held.remove(&Need::Cgroup)) {
             self.effects.push(Effect::Release { launch: id, need: Need::Cgroup });
         }
     }
@@ -53,8 +53,7 @@ impl Node {
     pub(crate) fn begin_releasing(&mut self, id: LaunchId) {
         let Some(launch) = self.launches.get_mut(&id) else { return };
         // Once more: their makers may have failed to release them, or to list them.
-        launch.held.insert(Need::Network);
-        launch.held.insert(Need::Disk);
+        launch.provision.held.extend([Need::Network, Need::Disk]);
         let instance = launch.instance;
         self.order(instance, Order::Forget(id));
         self.leave_for(id, Phase::Releasing { tries: 0 });

@@ -80,9 +80,9 @@ impl Story {
     }
 
     fn launch(&mut self, ids: &[u64], more: &[Need]) -> Vec<Effect> {
-        let needs = [Need::Cgroup, Need::Sandbox].iter().chain(more).copied().collect();
+        let needs = || [Need::Cgroup, Need::Sandbox].iter().chain(more).copied().collect();
         let members =
-            ids.iter().map(|id| Request { launch: LaunchId(*id), needs, memory_bytes: 0 }).collect();
+            ids.iter().map(|id| Request { launch: LaunchId(*id), needs: needs(), memory_bytes: 0 }).collect();
         self.hear(Input::Launch { instance: INSTANCE, new_for: None, members })
     }
 }

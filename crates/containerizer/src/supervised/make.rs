@@ -85,15 +85,15 @@ impl Machine {
                     || !spec.node_files.is_empty()
                     || spec.image.as_ref().is_some_and(|image| !image.volumes.is_empty()));
             let is_needed = |need: &Need| match need {
-                Need::Cgroup | Need::Sandbox => true,
                 Need::Disk => self.attachments.disk.is_for(&spec),
                 Need::Root => spec.image.is_some(),
                 Need::Downloads => spec.files.is_some(),
                 Need::Network => {
                     spec.container.network != Network::Host || has_mounts || !spec.listeners.is_empty()
                 }
+                other => matches!(other, Need::Cgroup | Need::Sandbox),
             };
-            let (launch, needs) = (spec.launch, Need::ALL.into_iter().filter(is_needed).collect());
+            let (launch, needs) = (spec.launch, Need::OF_CONTAINER.into_iter().filter(is_needed).collect());
             let memory_bytes = spec.memory_limit().unwrap_or(0);
             self.shared.writes(launch);
             self.single.extend(group.is_none().then_some(launch));
@@ -125,6 +125,7 @@ impl Machine {
             Need::Sandbox => self.make_sandbox(&mut parts).map_err(Unfit::from),
             Need::Downloads => self.begin_moving(&mut parts).map_err(Unfit::from),
             Need::Network => self.make_network(&mut parts).and_then(|()| Ok(self.finish(&mut parts)?)),
+            _ => unreachable!("the agent provisions {need:?}"),
         };
         self.parts.insert(launch, parts);
         (!need.is_slow() || result.is_err()).then_some(Input::Made { launch, need, result })
@@ -302,8 +303,9 @@ impl Machine {
                     );
                 }
             }
-            Need::Downloads => {}
             Need::Network => self.attachments.release_network(launch),
+            // Downloads are removed with the sandbox.
+            _ => {}
         }
         None
     }

@@ -54,9 +54,9 @@ impl Machine {
         match need {
             Need::Cgroup => assert_ne!(before, Some(&false), "{launch:?} gets a cgroup that lacks limits"),
             Need::Root | Need::Network => assert_eq!(before, None, "{launch:?} gets a second {need:?}"),
-            Need::Disk | Need::Sandbox | Need::Downloads => {}
+            _ => {}
         }
-        if matches!(need, Need::Root | Need::Sandbox | Need::Downloads) && needs.contains(Need::Disk) {
+        if matches!(need, Need::Root | Need::Sandbox | Need::Downloads) && needs.contains(&Need::Disk) {
             assert!(makers.is_whole(launch, Need::Disk), "{need:?} of {launch:?} is made without its limit");
         }
         assert!(makers.working.insert((launch, need)), "{need:?} of {launch:?} is made twice at once");
@@ -99,13 +99,13 @@ impl Machine {
     }
 
     pub(super) fn check_sent(&mut self, launch: LaunchId) {
-        for need in self.specs[&launch].0.iter() {
+        for &need in &self.specs[&launch].0 {
             assert!(self.makers.open.remove(&(launch, need)), "{launch:?} is sent without its {need:?}");
         }
     }
 
     pub(super) fn check_started(&self, launch: LaunchId) {
-        for need in self.specs[&launch].0.iter() {
+        for &need in &self.specs[&launch].0 {
             assert!(self.makers.is_whole(launch, need), "{launch:?} starts without its {need:?}");
         }
     }
@@ -114,7 +114,7 @@ impl Machine {
         let (launch, gone): (_, &[Need]) = match *event {
             Event::Ended { launch, .. } | Event::LaunchFailed { launch, .. } => (launch, &[Need::Network]),
             Event::NotStarted { launch } => (launch, &[Need::Network, Need::Root, Need::Disk]),
-            Event::Gone { launch } | Event::OrphanRemoved { launch } => (launch, &Need::ALL),
+            Event::Gone { launch } | Event::OrphanRemoved { launch } => (launch, &Need::OF_CONTAINER),
             _ => return,
         };
         assert!(!self.runs(launch), "it runs: {event:?}");

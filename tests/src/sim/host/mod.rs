@@ -194,8 +194,8 @@ impl Machine {
         let request = |&launch: &LaunchId| {
             let is_needed =
                 |need: &Need| matches!(need, Need::Cgroup | Need::Sandbox) || self.rng.percent(50);
-            let needs = Need::ALL.into_iter().filter(is_needed).collect();
-            let (needs, _) = *self.specs.entry(launch).or_insert_with(|| (needs, batch.to_vec()));
+            let needs = Need::OF_CONTAINER.into_iter().filter(is_needed).collect();
+            let needs = self.specs.entry(launch).or_insert_with(|| (needs, batch.to_vec())).0.clone();
             Request { launch, needs, memory_bytes: 0 }
         };
         let members = batch.iter().map(request).collect();
