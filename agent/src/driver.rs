@@ -270,6 +270,8 @@ impl Driver {
             News::Making { launch, message } => self.core.on_making(launch, message),
             News::Made { launch, need, made } => {
                 if self.effects.makers.take_in(launch, need, made) {
+                    let _span = self.effects.history.enter(&self.core, launch);
+                    tracing::debug!(target: proffer_telemetry::launch::TARGET, "provisioned {need:?}");
                     self.core.on_made(launch, need);
                 }
             }
@@ -338,6 +340,7 @@ impl Driver {
     }
 
     fn on_container(&mut self, event: containers::Event) {
+        let _span = event.launch().and_then(|launch| self.effects.history.enter(&self.core, launch));
         match &event {
             containers::Event::Ended { launch, .. } | containers::Event::LaunchFailed { launch, .. } => {
                 self.effects.wakers.ended(*launch);

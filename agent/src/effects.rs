@@ -19,6 +19,7 @@ use crate::batching::Batching;
 use crate::core::{Core, Disconnect, Effect, Fatal, Place, Record, container_spec, executor_task};
 use crate::data::{self, Ticket, Wakers, Wish};
 use crate::executors::Served;
+use crate::history::History;
 use crate::keys::Keys;
 use crate::make::Makers;
 use crate::metrics::Meter;
@@ -71,6 +72,7 @@ pub(crate) struct Effects {
     pub(crate) wakers: Wakers,
     pub(crate) wishes: mpsc::Sender<Wish>,
     pub(crate) meter: Arc<Meter>,
+    pub(crate) history: History,
     /// Reports that will go in the next message.
     reports: Vec<AgentReport>,
     batching: Batching,
@@ -99,6 +101,7 @@ impl Effects {
             wakers: Wakers::new(),
             wishes,
             meter: Arc::default(),
+            history: History::default(),
             reports: Vec::new(),
             batching: Batching::default(),
             send_at: None,
@@ -138,6 +141,7 @@ impl Effects {
         let mut records: Vec<Record> = Vec::new();
         log_starts(&effects);
         for effect in effects {
+            let _span = self.history.log(core, &effect);
             // Consecutive records are written together.
             if let Effect::Checkpoint(record) = effect {
                 self.meter.note(&record);
@@ -215,7 +219,6 @@ impl Effects {
     }
 
     fn launch(&mut self, core: &Core, order: &LaunchOrder, instance: InstanceId) {
-        tracing::debug!(launch.id = order.launch.0, task.id = %order.task_id, "launch");
         let spec = self.spec(core, order, instance);
         self.batching.launched(order.launch);
         self.containerizer.launch(spec);

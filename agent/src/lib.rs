@@ -14,6 +14,7 @@ pub mod driver;
 mod effects;
 mod executors;
 mod firewall;
+mod history;
 pub mod keys;
 pub mod make;
 mod metrics;

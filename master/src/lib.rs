@@ -10,6 +10,7 @@ pub mod driver;
 mod endpoints;
 pub mod events;
 mod explain;
+mod history;
 pub mod listen;
 mod meter;
 pub mod recovery;

@@ -76,7 +76,7 @@ pub enum Output {
 pub trait Watch: Send {
     /// An entry was applied. `registry` is the state right after it.
     fn applied(&mut self, term: u64, registry: &Registry, changes: &[Change]);
-    fn offer_ended(&mut self, ended: &EndedOffer);
+    fn offer_ended(&mut self, _: &EndedOffer) {}
 }
 
 /// The state that only a leader has.
@@ -111,7 +111,7 @@ pub struct Replica {
     known_level: u32,
     tags_used: u64,
     outputs: Vec<Output>,
-    watch: Option<Box<dyn Watch>>,
+    watches: Vec<Box<dyn Watch>>,
 }
 
 impl Replica {
@@ -127,13 +127,13 @@ impl Replica {
             known_level: 0,
             tags_used: 0,
             outputs: Vec::new(),
-            watch: None,
+            watches: Vec::new(),
         }
     }
 
     /// Has its leaderships watched.
     pub fn watch(&mut self, watch: Box<dyn Watch>) {
-        self.watch = Some(watch);
+        self.watches.push(watch);
     }
 
     /// The replicated state, as far as this master has applied the log.
@@ -296,7 +296,7 @@ impl Replica {
                 let tag = tag.filter(|tag| tag.0 != FOUNDING_TAG);
                 let time = leadership.time(now).max(self.registry.time());
                 leadership.broker.on_applied(&self.registry, time, tag, entry.index, &changes);
-                if let Some(watch) = &mut self.watch {
+                for watch in &mut self.watches {
                     watch.applied(leadership.term, &self.registry, &changes);
                 }
             }
@@ -392,7 +392,7 @@ impl Replica {
             }
         }
         let ended = leadership.broker.take_ended_offers();
-        if let Some(watch) = &mut self.watch {
+        for watch in &mut self.watches {
             ended.iter().for_each(|offer| watch.offer_ended(offer));
         }
         let time = leadership.time(now).max(self.registry.time());

@@ -22,6 +22,7 @@ mod files;
 mod firewall;
 mod first;
 mod groups;
+mod history;
 mod images;
 mod interactive;
 mod maintenance;

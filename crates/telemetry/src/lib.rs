@@ -3,6 +3,7 @@
 //!
 //! This crate sets the format and the level. Nothing is logged to standard output.
 
+pub mod launch;
 pub mod metrics;
 pub mod service;
 

@@ -129,6 +129,7 @@ impl Driver {
         let (handle, inbox) = channel();
         let mut replica = Replica::new(settings.broker.clone());
         replica.watch(Box::new(Stopwatch::new(handle.meter().clone())));
+        replica.watch(Box::new(crate::history::History));
         let driver = Self {
             replica,
             settings,
