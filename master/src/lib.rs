@@ -8,16 +8,14 @@ mod crowd;
 pub mod daemon;
 pub mod driver;
 mod endpoints;
-pub mod events;
-mod explain;
 mod history;
 pub mod listen;
 mod meter;
 pub mod recovery;
 pub mod replica;
-mod rows;
 pub mod security;
-pub mod seen;
 pub mod serve;
 mod stopwatch;
 mod web;
+
+use proffer_reads::{events, explain, rows, seen};

@@ -15,18 +15,19 @@ pub(crate) use figures::Figures;
 pub use leader::Leader;
 pub(crate) use masters::Wish;
 pub use outbox::{AgentStream, FrameworkItem, FrameworkStream};
+pub use proffer_reads::{MasterView, Verdicts, View};
 pub use run::{Driver, MasterSettings};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use proffer_broker::{LiveOffer, Standing, Verdict};
+use proffer_broker::{Standing, Verdict};
 use proffer_registry::Registry;
 use proffer_types::access::AccessOrder;
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::command::AdminId;
 use proffer_types::event::{Refused, Reply};
-use proffer_types::{AgentId, Caller, ClusterTime, Epoch, FrameworkId, RequestId, Role, Sight};
+use proffer_types::{AgentId, Caller, Epoch, FrameworkId, RequestId, Sight};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::events::Feed;
@@ -42,68 +43,6 @@ const INBOX_CALLS: usize = 4_096;
 /// Agents on which the allocator is asked about a framework at once. That takes about a millisecond.
 const VERDICTS_AT_ONCE: usize = 256;
 
-/// A master, as clients see it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MasterView {
-    pub id: u64,
-    /// Its address for clients.
-    pub address: String,
-    /// Whether it leads; `None` if it is disconnected.
-    pub leads: Option<bool>,
-    /// `voter`, `learner` while it only receives the log, or `leaving`.
-    pub standing: &'static str,
-    /// The highest log level that its program knows; 0 while that is unknown.
-    pub level: u32,
-    /// The newest log index that it is known to have.
-    pub index: u64,
-}
-
-/// An immutable snapshot of the state as somebody sees it, with what only the leader knows. Nothing is copied.
-#[derive(Clone, Debug)]
-pub struct View {
-    /// The replicated state.
-    pub registry: Seen,
-    /// The outstanding offers, hidden ones too.
-    offers: Arc<Vec<LiveOffer>>,
-    /// Agents with an open session.
-    pub connected: Arc<std::collections::BTreeSet<AgentId>>,
-    pub masters: Arc<Vec<MasterView>>,
-    pub leader_id: u64,
-    /// The leader's address.
-    pub leader: String,
-    /// The leader's epoch.
-    pub epoch: Epoch,
-    pub time: ClusterTime,
-}
-
-impl View {
-    /// A view of whoever sees everything, on a leader without agents.
-    #[cfg(test)]
-    pub(crate) fn of(registry: Registry, epoch: Epoch) -> Self {
-        Self {
-            registry: Seen::new(registry, Sight::master()),
-            offers: Arc::default(),
-            connected: Arc::default(),
-            masters: Arc::default(),
-            leader_id: 1,
-            leader: "127.0.0.1:5050".into(),
-            epoch,
-            time: ClusterTime(1),
-        }
-    }
-
-    /// The outstanding offers that may be known.
-    pub(crate) fn offers(&self) -> impl Iterator<Item = &LiveOffer> + '_ {
-        let all = self.registry.sees_all();
-        self.offers.iter().filter(move |live| all || self.registry.sees_offer(live))
-    }
-
-    /// All outstanding offers, to be summed up. Of those that may not be known, nobody may be told whose they are.
-    pub(crate) fn all_offers(&self) -> &[LiveOffer] {
-        &self.offers
-    }
-}
-
 /// An immutable snapshot of the replicated state only, for what the master itself does. Whoever reads it for a caller uses
 /// [`Handle::seen`].
 #[derive(Clone, Debug)]
@@ -112,16 +51,6 @@ pub struct State {
     pub registry: Registry,
     /// The leader's epoch.
     pub epoch: Epoch,
-}
-
-/// What the allocator says of a framework.
-#[derive(Clone, Debug, Default)]
-pub struct Verdicts {
-    pub standings: Vec<Standing>,
-    /// For each of its roles on each agent, ordered by agent.
-    pub on_agents: Vec<(AgentId, Role, Verdict)>,
-    /// The agent to continue after, if there are more.
-    pub more: Option<AgentId>,
 }
 
 /// A request to the driver.

@@ -539,7 +539,7 @@ impl Driver {
         let (offers, connected) = (glance.offers.clone(), glance.connected.clone());
         Some(View {
             registry: Seen::new(self.replica.registry().clone(), Sight::master()),
-            offers,
+            unfiltered_offers: offers,
             connected,
             masters: Arc::new(self.masters()),
             leader_id: self.settings.id,

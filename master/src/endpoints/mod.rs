@@ -3,35 +3,14 @@
 mod publish;
 mod table;
 
-use proffer_registry::Registry;
-use proffer_types::discovery::{self, DOMAIN, Endpoint};
-use proffer_types::{Agent, FrameworkId, Task};
+use proffer_reads::endpoints::has_ports;
+use proffer_types::discovery::DOMAIN;
+use proffer_types::{FrameworkId, Task};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::to_proto;
 
 use crate::seen::Seen;
 pub(crate) use publish::{Publisher, Subscription};
-
-/// A framework's name, if its tasks have DNS names under it.
-pub(crate) fn domain(registry: &Registry, framework: FrameworkId) -> Option<&str> {
-    let name = &registry.framework(framework)?.info.name;
-    (discovery::is_domain(name) && registry.name_owner(name) == Some(framework)).then_some(name)
-}
-
-/// Where the ports of a task are reached.
-pub(crate) fn of_task(registry: &Registry, task: &Task) -> Vec<Endpoint> {
-    if !has_ports(task) {
-        return Vec::new();
-    }
-    let text =
-        |agent: &Agent| agent.info.address.map_or_else(|| agent.info.hostname.clone(), |ip| ip.to_string());
-    let address = registry.agent(task.agent).map(text).unwrap_or_default();
-    discovery::endpoints(task, &address, domain(registry, task.framework))
-}
-
-fn has_ports(task: &Task) -> bool {
-    task.resources.entries().iter().any(|entry| !entry.quantities.ports().is_empty())
-}
 
 /// The visible tasks with ports that are not terminal, by launch id and after `after`. `dns` is one of their names, or empty.
 pub(crate) fn tasks_after<'a>(

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::workspace;
 
 /// Each package with the workspace's packages that it may depend on. Tests may depend on everything.
-const ARROWS: [(&str, &[&str]); 31] = [
+const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-types", &[]),
     ("proffer-wal", &[]),
     ("proffer-telemetry", &[]),
@@ -31,6 +31,7 @@ const ARROWS: [(&str, &[&str]); 31] = [
     ("proffer-client", &["types", "wire", "identity"]),
     ("proffer-view", &["types", "wire"]),
     ("proffer-pages", &["types", "view", "marathon"]),
+    ("proffer-reads", &["types", "wire", "registry", "broker", "view", "pages"]),
     ("proffer-edge", &["types", "wire", "client", "marathon"]),
     (
         "proffer-services",
@@ -56,6 +57,7 @@ const ARROWS: [(&str, &[&str]); 31] = [
             "telemetry",
             "client",
             "view",
+            "reads",
             "pages",
             "marathon",
         ],

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 const KEPT_MAX: usize = 32_768;
 /// After so many events that a reader may not see, he is told how far he is: what he was told last would be kept no more at
 /// some time.
-pub(crate) const HIDDEN_MAX: usize = 4_096;
+pub const HIDDEN_MAX: usize = 4_096;
 
 /// A place in the order of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ pub struct Cursor {
 
 impl Cursor {
     /// Reads `INDEX.ORDINAL`, or `INDEX` for the end of what became true at that index.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (index, ordinal) = text.split_once('.').unwrap_or((text, ""));
         let ordinal = if ordinal.is_empty() { u32::MAX } else { ordinal.parse().ok()? };
         Some(Self { index: index.parse().ok()?, ordinal })
@@ -116,7 +116,7 @@ impl Whose {
 }
 
 /// Whether no event is hidden from somebody.
-pub(crate) fn are_all_seen(sight: &Sight) -> bool {
+pub fn are_all_seen(sight: &Sight) -> bool {
     sight.sees_all() && sight.may(Action::ChangeAccess, Object::Cluster)
 }
 
@@ -177,7 +177,7 @@ pub fn of(registry: &Registry, index: u64, entry: &Entry, changes: Vec<Change>) 
 }
 
 /// The event for the empty entry with which a leader starts its term; `None` for the election that forms the cluster.
-pub(crate) fn elected(
+pub fn elected(
     registry: &Registry,
     index: u64,
     term: u64,
@@ -330,7 +330,7 @@ impl Event {
     }
 
     /// The group of kinds that the dashboard filters by.
-    pub(crate) fn topic(&self) -> &'static str {
+    pub fn topic(&self) -> &'static str {
         match self.kind().split('_').next() {
             Some("TASK" | "EXECUTOR") => "tasks",
             Some("AGENT") => "agents",
@@ -346,7 +346,7 @@ impl Event {
     }
 
     /// The launch that it is about.
-    pub(crate) fn launch(&self) -> Option<LaunchId> {
+    pub fn launch(&self) -> Option<LaunchId> {
         match &self.fact {
             Fact::Changed(change) => launch_of(change),
             Fact::Elected { .. } => None,
@@ -526,7 +526,7 @@ impl Default for Feed {
 
 impl Feed {
     /// Takes what became true, in order; `applied` is the index that the master has come to.
-    pub(crate) fn push(&self, applied: u64, cluster: Option<proffer_types::ClusterId>, events: Vec<Event>) {
+    pub fn push(&self, applied: u64, cluster: Option<proffer_types::ClusterId>, events: Vec<Event>) {
         let mut ring = self.lock();
         for event in events {
             if ring.events.len() == KEPT_MAX
@@ -543,12 +543,12 @@ impl Feed {
     }
 
     /// Changes whenever entries were applied.
-    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+    pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
     /// The state was replaced by one that includes `index`: what happened up to there is not known.
-    pub(crate) fn restored(&self, index: u64, cluster: Option<proffer_types::ClusterId>) {
+    pub fn restored(&self, index: u64, cluster: Option<proffer_types::ClusterId>) {
         let mut ring = self.lock();
         ring.events = VecDeque::new();
         ring.floor = Cursor { index, ordinal: u32::MAX };
@@ -600,7 +600,7 @@ impl Feed {
 
     /// At most `max` events before `before`, the newest first, that may be seen and that `wanted` lets through; whether
     /// there are more; and the cluster.
-    pub(crate) fn latest(
+    pub fn latest(
         &self,
         sight: &Sight,
         before: Option<Cursor>,

@@ -15,14 +15,14 @@ use proffer_types::{
 };
 use proffer_view::{Cause, Explanation, meaning, text};
 
-use crate::driver::{Verdicts, View};
 use crate::rows;
+use crate::{Verdicts, View};
 
 /// A framework that wants offers and has got none for so long waits (milliseconds).
 const STARVES_MS: u64 = 30_000;
 
 /// The label in which a framework may say what the smallest of its tasks needs, as in `cpus:4;mem:8GiB`.
-pub(crate) const WANTS: &str = "wants";
+pub const WANTS: &str = "wants";
 
 /// Why nothing of an agent is offered to a framework, or that something is. In the order in which they matter if they
 /// hold for equally many agents.
@@ -72,12 +72,7 @@ struct Tally {
 }
 
 /// Why a framework gets the offers that it gets, or none.
-pub(crate) fn framework(
-    view: &View,
-    framework: &Framework,
-    verdicts: &Verdicts,
-    wall_ms: u64,
-) -> Explanation {
+pub fn framework(view: &View, framework: &Framework, verdicts: &Verdicts, wall_ms: u64) -> Explanation {
     if let Some(explanation) = not_offered_at_all(view, framework, verdicts, wall_ms) {
         return explanation;
     }
@@ -137,7 +132,7 @@ pub(crate) fn framework(
 }
 
 /// The same in few words, without a look at each agent.
-pub(crate) fn standing(view: &View, framework: &Framework, standings: &[Standing]) -> Explanation {
+pub fn standing(view: &View, framework: &Framework, standings: &[Standing]) -> Explanation {
     let verdicts = Verdicts { standings: standings.to_vec(), ..Verdicts::default() };
     if let Some(explanation) = not_offered_at_all(view, framework, &verdicts, text::now_ms()) {
         return explanation;
@@ -153,7 +148,7 @@ pub(crate) fn standing(view: &View, framework: &Framework, standings: &[Standing
 }
 
 /// Whether a framework wants offers and has not had one lately that it could use.
-pub(crate) fn starves(view: &View, framework: &Framework, standings: &[Standing]) -> bool {
+pub fn starves(view: &View, framework: &Framework, standings: &[Standing]) -> bool {
     let mut wanting = standings.iter().filter(|standing| standing.active).peekable();
     if wanting.peek().is_none() || framework.live_tasks > 0 {
         return false;
@@ -397,7 +392,7 @@ fn advice(kind: Kind, wants: Option<&Resources>, view: &View) -> Option<String> 
 
 /// Why an agent's resources are offered to nobody, or to whom. `verdicts`: of each framework in each of its roles on
 /// this agent.
-pub(crate) fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict)]) -> Explanation {
+pub fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict)]) -> Explanation {
     let mut explanation = offers_of_agent(view, agent, verdicts);
     let Some(AttributeValue::Text(chains)) = agent.info.attributes.get(firewall::ATTRIBUTE) else {
         return explanation;
@@ -553,7 +548,7 @@ fn out_of_service(agent: &Agent) -> String {
 }
 
 /// Why a task is in its state.
-pub(crate) fn task(view: &View, task: &Task) -> Explanation {
+pub fn task(view: &View, task: &Task) -> Explanation {
     let status = &task.status;
     let name = text::clean(task.task_id.as_str());
     let host =

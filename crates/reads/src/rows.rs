@@ -16,11 +16,11 @@ use proffer_wire::rows::{
     TaskRow, WindowRow,
 };
 
-use crate::driver::View;
+use crate::View;
 use crate::seen::Seen;
 
 /// The tasks that a filter lets through, live and finished ones, by launch, and whether each is retired.
-pub(crate) fn tasks_after<'a>(
+pub fn tasks_after<'a>(
     view: &'a View,
     filter: &'a TaskFilter,
     after: Option<PageToken>,
@@ -55,7 +55,7 @@ pub(crate) fn tasks_after<'a>(
 }
 
 /// A framework's task of this name: the retained one, or the last finished one.
-pub(crate) fn find_task<'a>(
+pub fn find_task<'a>(
     view: &'a View,
     framework: FrameworkId,
     name: &TaskId,
@@ -72,7 +72,7 @@ pub(crate) fn find_task<'a>(
     }
 }
 
-pub(crate) fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
+pub fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
     let unverified = task.spec.container.downloads.iter().filter(|download| download.sha256.is_none());
     TaskRow {
         task_id: task.task_id.clone(),
@@ -102,11 +102,11 @@ pub(crate) fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
     }
 }
 
-pub(crate) fn hostname(view: &View, agent: AgentId) -> String {
+pub fn hostname(view: &View, agent: AgentId) -> String {
     view.registry.agent(agent).map(|agent| agent.info.hostname.clone()).unwrap_or_default()
 }
 
-pub(crate) fn executor_row(view: &View, executor: &Task) -> ExecutorRow {
+pub fn executor_row(view: &View, executor: &Task) -> ExecutorRow {
     let own = LaunchKind::TaskOf(executor.launch_id);
     ExecutorRow {
         executor: executor.task_id.to_string(),
@@ -127,7 +127,7 @@ pub(crate) fn executor_row(view: &View, executor: &Task) -> ExecutorRow {
     }
 }
 
-pub(crate) fn offered_by_agent(view: &View) -> BTreeMap<AgentId, Resources> {
+pub fn offered_by_agent(view: &View) -> BTreeMap<AgentId, Resources> {
     let mut offered: BTreeMap<AgentId, Resources> = BTreeMap::new();
     for live in view.all_offers() {
         let sum = offered.entry(live.offer.agent).or_default();
@@ -137,7 +137,7 @@ pub(crate) fn offered_by_agent(view: &View) -> BTreeMap<AgentId, Resources> {
     offered
 }
 
-pub(crate) fn agent_row(view: &View, agent: &Agent, offered: &BTreeMap<AgentId, Resources>) -> AgentRow {
+pub fn agent_row(view: &View, agent: &Agent, offered: &BTreeMap<AgentId, Resources>) -> AgentRow {
     AgentRow {
         id: agent.id,
         hostname: agent.info.hostname.clone(),
@@ -177,12 +177,12 @@ fn window_row(window: &Window) -> WindowRow {
 }
 
 /// How many agents take tasks.
-pub(crate) fn agents_active(registry: &Seen) -> u32 {
+pub fn agents_active(registry: &Seen) -> u32 {
     registry.agents().map(|agent| u32::from(agent.takes_tasks())).sum()
 }
 
 /// How many agents are deactivated, draining and drained.
-pub(crate) fn agents_out(registry: &Seen) -> [u32; 3] {
+pub fn agents_out(registry: &Seen) -> [u32; 3] {
     let mut out = [0; 3];
     for agent in registry.agents() {
         match agent.service {
@@ -195,7 +195,7 @@ pub(crate) fn agents_out(registry: &Seen) -> [u32; 3] {
     out
 }
 
-pub(crate) fn framework_state(framework: &Framework) -> &'static str {
+pub fn framework_state(framework: &Framework) -> &'static str {
     match framework.state {
         FrameworkState::Connected => "CONNECTED",
         FrameworkState::Disconnected { .. } => "DISCONNECTED",
@@ -204,7 +204,7 @@ pub(crate) fn framework_state(framework: &Framework) -> &'static str {
 }
 
 /// The outstanding offers.
-pub(crate) fn offer_rows(view: &View) -> impl Iterator<Item = OfferRow> + '_ {
+pub fn offer_rows(view: &View) -> impl Iterator<Item = OfferRow> + '_ {
     let tag = view.registry.cluster().unwrap_or_default().tag();
     view.offers().map(move |live| OfferRow {
         id: live.offer.id.text(tag),
@@ -216,7 +216,7 @@ pub(crate) fn offer_rows(view: &View) -> impl Iterator<Item = OfferRow> + '_ {
     })
 }
 
-pub(crate) fn framework_row(view: &View, framework: &Framework) -> FrameworkRow {
+pub fn framework_row(view: &View, framework: &Framework) -> FrameworkRow {
     let mut used = Totals::default();
     for task in view.registry.tasks_of_framework(framework.id).filter(|task| !task.is_terminal()) {
         used.add(&task.resources);
@@ -248,8 +248,8 @@ pub(crate) fn framework_row(view: &View, framework: &Framework) -> FrameworkRow 
     }
 }
 
-pub(crate) fn master_rows(view: &View) -> Vec<MasterRow> {
-    let row = |master: &crate::driver::MasterView| MasterRow {
+pub fn master_rows(view: &View) -> Vec<MasterRow> {
+    let row = |master: &crate::MasterView| MasterRow {
         id: MasterId(master.id),
         addr: master.address.clone(),
         role: match master.leads {
@@ -265,7 +265,7 @@ pub(crate) fn master_rows(view: &View) -> Vec<MasterRow> {
     view.masters.iter().map(row).collect()
 }
 
-pub(crate) fn summary(view: &View) -> StatusSummary {
+pub fn summary(view: &View) -> StatusSummary {
     let mut summary = StatusSummary {
         leader: view.leader.clone(),
         leader_id: MasterId(view.leader_id),
@@ -297,12 +297,12 @@ pub(crate) fn summary(view: &View) -> StatusSummary {
 }
 
 /// What all reachable agents have, what tasks hold of it, and what is in these offers.
-pub(crate) fn pool(registry: &Seen, offers: &[LiveOffer]) -> (Resources, Resources, Resources) {
+pub fn pool(registry: &Seen, offers: &[LiveOffer]) -> (Resources, Resources, Resources) {
     let (total, used, offered) = sums(registry, offers);
     (total.resources(), used.resources(), offered.resources())
 }
 
-pub(crate) fn sums(registry: &Seen, offers: &[LiveOffer]) -> (Totals, Totals, Totals) {
+pub fn sums(registry: &Seen, offers: &[LiveOffer]) -> (Totals, Totals, Totals) {
     let (mut total, mut used, mut offered) = (Totals::default(), Totals::default(), Totals::default());
     for agent in registry.agents().filter(|agent| agent.is_reachable()) {
         total.add(&agent.info.resources);
@@ -314,13 +314,13 @@ pub(crate) fn sums(registry: &Seen, offers: &[LiveOffer]) -> (Totals, Totals, To
 
 /// Sums over many agents. Only amounts have one: the same port of two agents is two ports, not one.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Totals {
-    pub(crate) scalars: [u64; 4],
-    pub(crate) custom: BTreeMap<String, u64>,
+pub struct Totals {
+    pub scalars: [u64; 4],
+    pub custom: BTreeMap<String, u64>,
 }
 
 impl Totals {
-    pub(crate) fn add(&mut self, resources: &Resources) {
+    pub fn add(&mut self, resources: &Resources) {
         for kind in ScalarKind::ALL {
             let sum = &mut self.scalars[kind as usize];
             *sum = sum.saturating_add(resources.scalar(kind)).min(AMOUNT_MAX);
@@ -333,7 +333,7 @@ impl Totals {
         }
     }
 
-    pub(crate) fn less(mut self, other: &Self) -> Self {
+    pub fn less(mut self, other: &Self) -> Self {
         for (have, taken) in self.scalars.iter_mut().zip(other.scalars) {
             *have = have.saturating_sub(taken);
         }
@@ -351,7 +351,7 @@ impl Totals {
 }
 
 /// The largest part of any one resource that each framework's tasks hold, in thousandths of the cluster.
-pub(crate) fn shares(view: &View) -> BTreeMap<FrameworkId, u64> {
+pub fn shares(view: &View) -> BTreeMap<FrameworkId, u64> {
     let mut total = Totals::default();
     view.registry.agents().for_each(|agent| total.add(&agent.info.resources));
     let mut used: BTreeMap<FrameworkId, Totals> = BTreeMap::new();

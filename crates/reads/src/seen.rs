@@ -22,21 +22,21 @@ pub struct Seen {
 }
 
 impl Seen {
-    pub(crate) fn new(registry: Registry, sight: Sight) -> Self {
+    pub fn new(registry: Registry, sight: Sight) -> Self {
         Self { registry, sight }
     }
 
     /// The state itself, for whoever sees all of it.
-    pub(crate) fn whole(&self) -> Option<&Registry> {
+    pub fn whole(&self) -> Option<&Registry> {
         self.sees_all().then_some(&self.registry)
     }
 
     /// Whether nothing is hidden.
-    pub(crate) fn sees_all(&self) -> bool {
+    pub fn sees_all(&self) -> bool {
         self.sight.sees_all()
     }
 
-    pub(crate) fn sight(&self) -> &Sight {
+    pub fn sight(&self) -> &Sight {
         &self.sight
     }
 
@@ -45,7 +45,7 @@ impl Seen {
     }
 
     /// Whether something may be done to a task that is there.
-    pub(crate) fn check_task(&self, action: Action, task: &Task) -> Result<(), Denied> {
+    pub fn check_task(&self, action: Action, task: &Task) -> Result<(), Denied> {
         self.sight.check_task(action, task, self.registry.framework(task.framework))
     }
 
@@ -56,62 +56,62 @@ impl Seen {
 
     // What belongs to nobody.
 
-    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+    pub fn cluster(&self) -> Option<ClusterId> {
         self.registry.cluster()
     }
 
-    pub(crate) fn applied(&self) -> u64 {
+    pub fn applied(&self) -> u64 {
         self.registry.applied()
     }
 
-    pub(crate) fn masters(&self) -> &[Master] {
+    pub fn masters(&self) -> &[Master] {
         self.registry.masters()
     }
 
     /// Accounts, tokens and keys, of which their service shows each administrator his own.
-    pub(crate) fn access(&self) -> &Access {
+    pub fn access(&self) -> &Access {
         self.registry.access()
     }
 
-    pub(crate) fn agent(&self, id: AgentId) -> Option<&Agent> {
+    pub fn agent(&self, id: AgentId) -> Option<&Agent> {
         self.registry.agent(id)
     }
 
-    pub(crate) fn agents(&self) -> impl Iterator<Item = &Agent> + '_ {
+    pub fn agents(&self) -> impl Iterator<Item = &Agent> + '_ {
         self.registry.agents()
     }
 
-    pub(crate) fn agents_len(&self) -> usize {
+    pub fn agents_len(&self) -> usize {
         self.registry.agents_len()
     }
 
-    pub(crate) fn gone_agent(&self, id: AgentId) -> Option<&GoneAgent> {
+    pub fn gone_agent(&self, id: AgentId) -> Option<&GoneAgent> {
         self.registry.gone_agent(id)
     }
 
     /// Where the ports of a task are reached.
-    pub(crate) fn endpoints(&self, task: &Task) -> Vec<Endpoint> {
+    pub fn endpoints(&self, task: &Task) -> Vec<Endpoint> {
         crate::endpoints::of_task(&self.registry, task)
     }
 
     /// The name of a task's framework, if the task's DNS names are under it.
-    pub(crate) fn domain(&self, task: &Task) -> Option<&str> {
+    pub fn domain(&self, task: &Task) -> Option<&str> {
         crate::endpoints::domain(&self.registry, task.framework)
     }
 
     // Frameworks.
 
-    pub(crate) fn framework(&self, id: FrameworkId) -> Option<&Framework> {
+    pub fn framework(&self, id: FrameworkId) -> Option<&Framework> {
         self.registry.framework(id).filter(|framework| self.sight.sees_framework(framework))
     }
 
-    pub(crate) fn frameworks(&self) -> impl Iterator<Item = &Framework> + '_ {
+    pub fn frameworks(&self) -> impl Iterator<Item = &Framework> + '_ {
         let all = self.sees_all();
         self.registry.frameworks().filter(move |framework| all || self.sight.sees_framework(framework))
     }
 
     /// A framework's stored state, which only its owner may read.
-    pub(crate) fn store(&self, id: FrameworkId) -> Result<Store, Refused> {
+    pub fn store(&self, id: FrameworkId) -> Result<Store, Refused> {
         let framework = self.registry.framework(id).ok_or(Refused::Rejected(Rejection::UnknownFramework))?;
         let completed = framework.is_completed().then_some(Rejection::FrameworkCompleted);
         if let Some(rejection) = framework.refusal(self.sight.caller()).or(completed) {
@@ -122,13 +122,13 @@ impl Seen {
     }
 
     /// The roles of a framework that may be known.
-    pub(crate) fn roles_of<'a>(&'a self, framework: &'a Framework) -> impl Iterator<Item = &'a Role> + 'a {
+    pub fn roles_of<'a>(&'a self, framework: &'a Framework) -> impl Iterator<Item = &'a Role> + 'a {
         let all = self.sees_all();
         framework.info.roles.iter().filter(move |role| all || self.sight.sees_role(role, framework))
     }
 
     /// How many tasks of a framework have not ended.
-    pub(crate) fn live_tasks(&self, framework: &Framework) -> u64 {
+    pub fn live_tasks(&self, framework: &Framework) -> u64 {
         if self.sees_all() {
             return framework.live_tasks;
         }
@@ -137,48 +137,48 @@ impl Seen {
 
     // Tasks and executors.
 
-    pub(crate) fn task(&self, launch: LaunchId) -> Option<&Task> {
+    pub fn task(&self, launch: LaunchId) -> Option<&Task> {
         self.registry.task(launch).filter(|task| self.sees(task))
     }
 
-    pub(crate) fn tasks(&self) -> impl Iterator<Item = &Task> + '_ {
+    pub fn tasks(&self) -> impl Iterator<Item = &Task> + '_ {
         self.only(self.registry.tasks())
     }
 
-    pub(crate) fn history(&self) -> impl Iterator<Item = &Task> + '_ {
+    pub fn history(&self) -> impl Iterator<Item = &Task> + '_ {
         self.only(self.registry.history())
     }
 
-    pub(crate) fn launches(&self) -> impl Iterator<Item = &Task> + '_ {
+    pub fn launches(&self) -> impl Iterator<Item = &Task> + '_ {
         self.only(self.registry.launches())
     }
 
-    pub(crate) fn executors(&self) -> impl Iterator<Item = &Task> + '_ {
+    pub fn executors(&self) -> impl Iterator<Item = &Task> + '_ {
         self.only(self.registry.executors())
     }
 
-    pub(crate) fn executor_history(&self) -> impl Iterator<Item = &Task> + '_ {
+    pub fn executor_history(&self) -> impl Iterator<Item = &Task> + '_ {
         self.only(self.registry.executor_history())
     }
 
-    pub(crate) fn tasks_of_framework(&self, framework: FrameworkId) -> impl Iterator<Item = &Task> + '_ {
+    pub fn tasks_of_framework(&self, framework: FrameworkId) -> impl Iterator<Item = &Task> + '_ {
         self.only(self.registry.tasks_of_framework(framework))
     }
 
-    pub(crate) fn history_of_framework(&self, framework: FrameworkId) -> impl Iterator<Item = &Task> + '_ {
+    pub fn history_of_framework(&self, framework: FrameworkId) -> impl Iterator<Item = &Task> + '_ {
         self.only(self.registry.history_of_framework(framework))
     }
 
-    pub(crate) fn tasks_on_agent(&self, agent: AgentId) -> impl Iterator<Item = &Task> + '_ {
+    pub fn tasks_on_agent(&self, agent: AgentId) -> impl Iterator<Item = &Task> + '_ {
         self.only(self.registry.tasks_on_agent(agent))
     }
 
-    pub(crate) fn task_by_name(&self, framework: FrameworkId, name: &TaskId) -> Option<&Task> {
+    pub fn task_by_name(&self, framework: FrameworkId, name: &TaskId) -> Option<&Task> {
         self.registry.task_by_name(framework, name).filter(|task| self.sees(task))
     }
 
     /// What all tasks that have not ended hold, hidden ones too, to be summed up.
-    pub(crate) fn held(&self) -> impl Iterator<Item = (FrameworkId, &Resources)> + '_ {
+    pub fn held(&self) -> impl Iterator<Item = (FrameworkId, &Resources)> + '_ {
         let live = self.registry.tasks().filter(|task| !task.is_terminal());
         live.map(|task| (task.framework, &task.resources))
     }
@@ -186,7 +186,7 @@ impl Seen {
     // Offers.
 
     /// Whether an offer may be known.
-    pub(crate) fn sees_offer(&self, live: &LiveOffer) -> bool {
+    pub fn sees_offer(&self, live: &LiveOffer) -> bool {
         let is_own = || {
             let framework = self.registry.framework(live.offer.framework);
             framework.is_some_and(|framework| framework.owner.is(self.sight.caller()))
