@@ -17,6 +17,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-probes", &[]),
     ("proffer-xtask", &[]),
     ("proffer-marathon", &[]),
+    ("proffer-catalog", &[]),
     ("proffer-dns", &["types"]),
     ("proffer-planner", &["marathon"]),
     ("proffer-images", &["launcher"]),
@@ -165,7 +166,7 @@ mod tests {
         let place = |name: &str| {
             ARROWS.iter().position(|(package, _)| package.strip_prefix("proffer-") == Some(name))
         };
-        for (package, allowed) in ARROWS {
+        for &(package, allowed) in ARROWS {
             let own = place(package.trim_start_matches("proffer-"));
             assert!(allowed.iter().all(|name| place(name).is_some() && place(name) < own), "{package}");
         }
