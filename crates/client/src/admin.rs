@@ -15,6 +15,7 @@ use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
 use proffer_wire::admin::v1::change_masters_request::Change as MastersChange;
 use proffer_wire::malformed::Malformed;
 pub use proffer_wire::messages::DrainOptions;
+use proffer_wire::operations::{self, Order};
 use proffer_wire::rows::{
     AgentRow, ExecutorRow, FrameworkRow, MasterRow, OfferRow, ReadOptions, StatusSummary, TaskFilter,
     TaskRow, ViewStamp,
@@ -366,58 +367,47 @@ impl AdminClient {
         task: &TaskId,
         grace: Option<Duration>,
     ) -> Result<(), Error> {
-        let what = "kill a task";
         let grace_ms = grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX));
-        let request = to_proto::kill_task(self.new_call().await?, framework, task, grace_ms);
-        let answer =
-            self.ask_change(what, async |c| admin_service(c).kill_task(request.clone()).await).await?;
-        self.seen_in(what, answer.view)
+        let (framework_id, task_id) = (framework.0, task.to_string());
+        self.order(pb::KillTaskRequest { call: None, framework_id, task_id, grace_ms }).await
     }
 
     /// Ends a framework and kills all its tasks. Returns when that is committed.
     pub async fn teardown(&self, framework: FrameworkId) -> Result<(), Error> {
-        let what = "tear down a framework";
-        let request = to_proto::teardown_framework(self.new_call().await?, framework);
-        let answer = self
-            .ask_change(what, async |c| admin_service(c).teardown_framework(request.clone()).await)
-            .await?;
-        self.seen_in(what, answer.view)
+        self.order(pb::TeardownFrameworkRequest { call: None, framework_id: framework.0 }).await
     }
 
     /// Has an agent's tasks leave, now or at a planned time. Returns when that is committed; its tasks leave later.
     pub async fn drain_agent(&self, agent: AgentId, drain: &DrainOptions) -> Result<(), Error> {
-        let what = "drain an agent";
-        let request = to_proto::drain_agent(self.new_call().await?, agent, drain);
-        let answer =
-            self.ask_change(what, async |c| admin_service(c).drain_agent(request.clone()).await).await?;
-        self.seen_in(what, answer.view)
+        let DrainOptions { deadline_ms, grace_max_ms, remove, window } = *drain;
+        let window =
+            window.map(|(begins_ms, length_ms)| pb::drain_agent_request::Window { begins_ms, length_ms });
+        let agent_id = agent.0;
+        self.order(pb::DrainAgentRequest { call: None, agent_id, deadline_ms, grace_max_ms, remove, window })
+            .await
     }
 
     /// Gives an agent no more tasks. Those that it has go on.
     pub async fn deactivate_agent(&self, agent: AgentId) -> Result<(), Error> {
-        let what = "deactivate an agent";
-        let request = to_proto::deactivate_agent(self.new_call().await?, agent);
-        let answer =
-            self.ask_change(what, async |c| admin_service(c).deactivate_agent(request.clone()).await).await?;
-        self.seen_in(what, answer.view)
+        self.order(pb::DeactivateAgentRequest { call: None, agent_id: agent.0 }).await
     }
 
     /// Gives an agent tasks again, which ends a drain. With `windows`, planned times are cancelled too.
     pub async fn reactivate_agent(&self, agent: AgentId, windows: bool) -> Result<(), Error> {
-        let what = "reactivate an agent";
-        let request = to_proto::reactivate_agent(self.new_call().await?, agent, windows);
-        let answer =
-            self.ask_change(what, async |c| admin_service(c).reactivate_agent(request.clone()).await).await?;
-        self.seen_in(what, answer.view)
+        self.order(pb::ReactivateAgentRequest { call: None, agent_id: agent.0, windows }).await
     }
 
     /// Removes an agent whose node will not return. With `with_tasks`, even if tasks may still run there.
     pub async fn remove_agent(&self, agent: AgentId, with_tasks: bool) -> Result<(), Error> {
-        let what = "remove an agent";
-        let request = to_proto::remove_agent(self.new_call().await?, agent, with_tasks);
-        let answer =
-            self.ask_change(what, async |c| admin_service(c).remove_agent(request.clone()).await).await?;
-        self.seen_in(what, answer.view)
+        self.order(pb::RemoveAgentRequest { call: None, agent_id: agent.0, with_tasks }).await
+    }
+
+    /// Sends any of the [`orders`](crate::orders), and returns when it is committed. Its `call` is filled in, so that it is
+    /// executed at most once.
+    pub async fn order<O: Order>(&self, order: O) -> Result<(), Error> {
+        let request = order.encode_with(to_proto::admin_call(self.new_call().await?));
+        let send = |channel| operations::send(channel, O::RPC, tonic::Request::new(request.clone()));
+        self.seen_in(O::WHAT, self.ask_change(O::WHAT, send).await?.view)
     }
 
     /// Opens a stream of a task's output, which is not reopened when it breaks. See [`LogReader`](crate::LogReader).

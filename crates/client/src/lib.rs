@@ -68,6 +68,7 @@ pub use logs::{LogReader, LogRequest};
 pub use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Vip};
 pub use proffer_types::store::{Expect, StateEntry, StatePage, StateWrite};
 pub use proffer_wire::messages::{LogChunk, LogStream};
+pub use proffer_wire::operations::orders;
 pub use proffer_wire::rows;
 pub use scheduler::{ConnectError, EventStream, Handle, Identity, Options, Scheduler};
 pub use store::{StateChanges, StateWatcher};

@@ -18,6 +18,7 @@ pub mod journal;
 pub mod log;
 pub mod malformed;
 pub mod messages;
+pub mod operations;
 mod principal;
 pub mod record;
 pub mod rows;

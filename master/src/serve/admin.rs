@@ -3,13 +3,14 @@
 use proffer_types::command::Rejection;
 use proffer_types::event::DataAction;
 use proffer_types::{
-    Action, Agent, AgentId, Framework, FrameworkId, LaunchId, MasterId, Object, Sight, Task,
+    Action, Agent, AgentId, Framework, FrameworkId, LaunchId, MasterId, Object, Sight, Task, level,
 };
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::admin_service_server::AdminService;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use proffer_wire::agent::v1::data_request::Ask;
 use proffer_wire::malformed::{InvalidField, Malformed};
+use proffer_wire::operations::Order;
 use proffer_wire::rows::{PageRequest, PageToken, ReadOptions, ViewStamp};
 use proffer_wire::{from_proto, status, to_proto};
 use prost::Message;
@@ -66,16 +67,17 @@ impl Admin {
         self.view(sight, read).await
     }
 
-    /// Makes a call that was parsed; the answer is the state after it.
-    async fn ask<T>(
-        &self,
-        request: Request<T>,
-        parse: impl FnOnce(T) -> Result<proffer_types::call::Call, Malformed>,
-    ) -> Result<pb::View, Status> {
+    /// Executes an order, and returns the state after it.
+    async fn order<O: Order>(&self, request: Request<O>) -> Result<pb::View, Status> {
         let sight = connection(&request)?.sight();
-        let call = parsed(parse(request.into_inner()))?;
+        let call = parsed(request.into_inner().parse())?;
+        let refused = |refused| status::refused(&refused);
+        if O::SINCE > level::FIRST && self.handle.state().await.map_err(refused)?.registry.level() < O::SINCE
+        {
+            return Err(status::rejected(Rejection::UpgradeUnfinished));
+        }
         let reply = self.handle.call(sight.clone(), call).await;
-        let min_index = settle(reply.map_err(|refused| status::refused(&refused))?)?.index();
+        let min_index = settle(reply.map_err(refused)?)?.index();
         let view = self.view(sight, ReadOptions { min_index, linearizable: false }).await?;
         Ok(stamp(&view))
     }
@@ -117,6 +119,8 @@ impl AdminService for Admin {
     type WatchUsageStream = Answers<pb::WatchUsageResponse>;
     type WatchLeaderStream = watch::Leaders;
     type SaveSnapshotStream = Answers<pb::SaveSnapshotResponse>;
+
+    proffer_wire::order_handlers!();
 
     async fn get_status(
         &self,
@@ -358,54 +362,6 @@ impl AdminService for Admin {
             None => return Err(missing("subject")),
         };
         Ok(Response::new(explanation.into()))
-    }
-
-    async fn kill_task(
-        &self,
-        request: Request<pb::KillTaskRequest>,
-    ) -> Result<Response<pb::KillTaskResponse>, Status> {
-        let view = self.ask(request, from_proto::kill_task).await?;
-        Ok(Response::new(pb::KillTaskResponse { view: Some(view) }))
-    }
-
-    async fn teardown_framework(
-        &self,
-        request: Request<pb::TeardownFrameworkRequest>,
-    ) -> Result<Response<pb::TeardownFrameworkResponse>, Status> {
-        let view = self.ask(request, from_proto::teardown_framework).await?;
-        Ok(Response::new(pb::TeardownFrameworkResponse { view: Some(view) }))
-    }
-
-    async fn drain_agent(
-        &self,
-        request: Request<pb::DrainAgentRequest>,
-    ) -> Result<Response<pb::DrainAgentResponse>, Status> {
-        let view = self.ask(request, from_proto::drain_agent).await?;
-        Ok(Response::new(pb::DrainAgentResponse { view: Some(view) }))
-    }
-
-    async fn deactivate_agent(
-        &self,
-        request: Request<pb::DeactivateAgentRequest>,
-    ) -> Result<Response<pb::DeactivateAgentResponse>, Status> {
-        let view = self.ask(request, from_proto::deactivate_agent).await?;
-        Ok(Response::new(pb::DeactivateAgentResponse { view: Some(view) }))
-    }
-
-    async fn reactivate_agent(
-        &self,
-        request: Request<pb::ReactivateAgentRequest>,
-    ) -> Result<Response<pb::ReactivateAgentResponse>, Status> {
-        let view = self.ask(request, from_proto::reactivate_agent).await?;
-        Ok(Response::new(pb::ReactivateAgentResponse { view: Some(view) }))
-    }
-
-    async fn remove_agent(
-        &self,
-        request: Request<pb::RemoveAgentRequest>,
-    ) -> Result<Response<pb::RemoveAgentResponse>, Status> {
-        let view = self.ask(request, from_proto::remove_agent).await?;
-        Ok(Response::new(pb::RemoveAgentResponse { view: Some(view) }))
     }
 
     async fn read_logs(

@@ -14,7 +14,7 @@ use proffer_wire::status;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
-use super::rpc::Rpc;
+use super::Rpc;
 
 /// How long a message may take to arrive.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,7 +12,8 @@ mod listing;
 pub(crate) mod pack;
 pub(crate) mod proxy;
 mod relay;
-mod rpc;
+#[cfg(test)]
+mod rpc_tests;
 mod scheduler;
 mod store;
 #[cfg(test)]
@@ -57,7 +58,7 @@ pub(crate) use admin::Admin;
 pub(crate) use body::Held;
 use body::{Budget, Limited};
 pub(crate) use gate::Gate;
-pub use rpc::{Class, Rpc};
+pub use proffer_wire::operations::{Class, Rpc};
 
 use until::Until;
 

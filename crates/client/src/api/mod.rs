@@ -26,7 +26,7 @@ pub use call::BodyReader;
 pub use serve::{ApiServer, BodyWriter, Closed, Responder};
 
 /// The largest body of a request.
-pub const BODY_BYTES_MAX: usize = 16 << 20;
+pub const BODY_BYTES_MAX: usize = proffer_wire::operations::API_BODY_BYTES_MAX;
 
 /// An HTTP request.
 #[derive(Clone, Debug, Default)]

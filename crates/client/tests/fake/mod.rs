@@ -445,6 +445,23 @@ impl SchedulerService for Fake {
     }
 }
 
+impl Fake {
+    async fn order(
+        &self,
+        request: Request<impl proffer_wire::operations::Order>,
+    ) -> Result<admin::View, Status> {
+        let mut state = self.state();
+        state.lead()?;
+        let Ok(proffer_types::call::Call::AdminKill { call, .. }) = request.into_inner().parse() else {
+            return Err(status::unsupported("this order"));
+        };
+        assert_eq!(call.time.0, 5);
+        state.admin_requests.insert(call.request.0.to_be_bytes().to_vec(), ());
+        let view = state.view().expect("a view");
+        state.answer(view).map(Response::into_inner)
+    }
+}
+
 #[tonic::async_trait]
 impl AdminService for Fake {
     type ReadLogsStream = Stream<admin::ReadLogsResponse>;
@@ -527,15 +544,7 @@ impl AdminService for Fake {
         state.answer(admin::ListMastersResponse { view, ..admin::ListMastersResponse::default() })
     }
 
-    async fn kill_task(&self, request: Request<admin::KillTaskRequest>) -> Answer<admin::KillTaskResponse> {
-        let mut state = self.state();
-        state.lead()?;
-        let call = request.into_inner().call.expect("the client always sends one");
-        assert_eq!(call.cluster_time_ms, 5);
-        state.admin_requests.insert(call.request_id.to_vec(), ());
-        let view = state.view();
-        state.answer(admin::KillTaskResponse { view })
-    }
+    proffer_wire::order_handlers!();
 
     async fn save_snapshot(
         &self,
@@ -551,48 +560,6 @@ impl AdminService for Fake {
         let mut state = self.state();
         let view = state.view();
         state.answer(admin::ChangeMastersResponse { view, ..admin::ChangeMastersResponse::default() })
-    }
-
-    async fn drain_agent(&self, _: Request<admin::DrainAgentRequest>) -> Answer<admin::DrainAgentResponse> {
-        let mut state = self.state();
-        let view = state.view();
-        state.answer(admin::DrainAgentResponse { view })
-    }
-
-    async fn deactivate_agent(
-        &self,
-        _: Request<admin::DeactivateAgentRequest>,
-    ) -> Answer<admin::DeactivateAgentResponse> {
-        let mut state = self.state();
-        let view = state.view();
-        state.answer(admin::DeactivateAgentResponse { view })
-    }
-
-    async fn reactivate_agent(
-        &self,
-        _: Request<admin::ReactivateAgentRequest>,
-    ) -> Answer<admin::ReactivateAgentResponse> {
-        let mut state = self.state();
-        let view = state.view();
-        state.answer(admin::ReactivateAgentResponse { view })
-    }
-
-    async fn remove_agent(
-        &self,
-        _: Request<admin::RemoveAgentRequest>,
-    ) -> Answer<admin::RemoveAgentResponse> {
-        let mut state = self.state();
-        let view = state.view();
-        state.answer(admin::RemoveAgentResponse { view })
-    }
-
-    async fn teardown_framework(
-        &self,
-        _: Request<admin::TeardownFrameworkRequest>,
-    ) -> Answer<admin::TeardownFrameworkResponse> {
-        let mut state = self.state();
-        let view = state.view();
-        state.answer(admin::TeardownFrameworkResponse { view })
     }
 
     async fn list_endpoints(

@@ -28,12 +28,7 @@ use proffer_types::{BootId, ClusterId, Epoch, RequestId, Role, names};
 use crate::common::v1 as pb;
 use crate::malformed::{Path, Problems};
 
-pub use admin::{
-    admin_call, admin_view, agent_row, deactivate_agent, drain_agent, executor_row, framework_row, given_id,
-    kill_task, list_agents, list_executors, list_frameworks, list_tasks, master_row, named_task, offer_row,
-    page, reactivate_agent, read_logs, read_options, remove_agent, status_summary, task_row,
-    teardown_framework,
-};
+pub use admin::*;
 pub use agents::{agent_message, data_chunk, data_request, master_message};
 pub use calls::{
     accept, acknowledge, check_spec, decline, kill, reconcile, revive, send_message, shutdown_executor,

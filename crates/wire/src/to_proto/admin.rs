@@ -2,13 +2,13 @@
 
 use proffer_types::command::AdminId;
 use proffer_types::ports::PortMapping;
-use proffer_types::{AgentId, FrameworkId, TaskId};
+use proffer_types::{FrameworkId, TaskId};
 
 use super::agents::attributes;
 use super::tasks::{status, task_state};
 use super::{framework_info, resources, sixteen};
 use crate::admin::v1 as pb;
-use crate::messages::{DrainOptions, LogRange};
+use crate::messages::LogRange;
 use crate::rows::{
     AgentRow, ExecutorRow, FrameworkRow, MasterRow, OfferRow, PageRequest, ReadOptions, StatusSummary,
     TaskFilter, TaskRow, ViewStamp, WindowRow,
@@ -39,55 +39,6 @@ pub fn list_tasks(read: ReadOptions, token: &str, filter: &TaskFilter) -> pb::Li
 /// The header of an operator's change.
 pub fn admin_call(call: AdminId) -> pb::AdminCall {
     pb::AdminCall { request_id: sixteen(call.request.0), cluster_time_ms: call.time.0 }
-}
-
-/// Asks for the end of a task.
-pub fn kill_task(
-    call: AdminId,
-    framework: FrameworkId,
-    task: &TaskId,
-    grace_ms: Option<u64>,
-) -> pb::KillTaskRequest {
-    pb::KillTaskRequest {
-        call: Some(admin_call(call)),
-        framework_id: framework.0,
-        task_id: task.as_str().into(),
-        grace_ms,
-    }
-}
-
-/// Asks for the end of a framework.
-pub fn teardown_framework(call: AdminId, framework: FrameworkId) -> pb::TeardownFrameworkRequest {
-    pb::TeardownFrameworkRequest { call: Some(admin_call(call)), framework_id: framework.0 }
-}
-
-/// Asks for an agent's tasks to leave.
-pub fn drain_agent(call: AdminId, agent: AgentId, drain: &DrainOptions) -> pb::DrainAgentRequest {
-    pb::DrainAgentRequest {
-        call: Some(admin_call(call)),
-        agent_id: agent.0,
-        deadline_ms: drain.deadline_ms,
-        grace_max_ms: drain.grace_max_ms,
-        remove: drain.remove,
-        window: drain
-            .window
-            .map(|(begins_ms, length_ms)| pb::drain_agent_request::Window { begins_ms, length_ms }),
-    }
-}
-
-/// Asks for an agent to get no more tasks.
-pub fn deactivate_agent(call: AdminId, agent: AgentId) -> pb::DeactivateAgentRequest {
-    pb::DeactivateAgentRequest { call: Some(admin_call(call)), agent_id: agent.0 }
-}
-
-/// Asks for an agent to get tasks again; with `windows`, what is planned for it is cancelled too.
-pub fn reactivate_agent(call: AdminId, agent: AgentId, windows: bool) -> pb::ReactivateAgentRequest {
-    pb::ReactivateAgentRequest { call: Some(admin_call(call)), agent_id: agent.0, windows }
-}
-
-/// Asks for an agent to be removed, because its node will not return.
-pub fn remove_agent(call: AdminId, agent: AgentId, with_tasks: bool) -> pb::RemoveAgentRequest {
-    pb::RemoveAgentRequest { call: Some(admin_call(call)), agent_id: agent.0, with_tasks }
 }
 
 /// Asks for a task's output.

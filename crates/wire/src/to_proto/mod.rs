@@ -22,11 +22,7 @@ use proffer_types::{ClusterId, Epoch};
 
 use crate::common::v1 as pb;
 
-pub use admin::{
-    admin_call, admin_view, agent_row, deactivate_agent, drain_agent, executor_row, framework_row, kill_task,
-    list_tasks, master_row, offer_row, page, reactivate_agent, read_logs, read_options, remove_agent,
-    status_summary, task_row, teardown_framework,
-};
+pub use admin::*;
 pub use agents::{agent_message, agent_order, agent_report, data_chunk, data_request, master_message};
 pub use calls::{
     accept, acknowledge, call_header, decline, kill, reconcile, revive, send_message, shutdown_executor,

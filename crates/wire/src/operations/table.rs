@@ -1,0 +1,141 @@
+//! The table. A method without a row does not exist for clients.
+
+use proffer_types::level::FIRST;
+
+use super::Kind::{Boolean, Integer, Time};
+use super::rpcs;
+use crate::admin::v1 as pb;
+use crate::from_proto;
+
+/// How long an agent's tasks have to leave unless a REST request specifies it (milliseconds).
+const DRAIN_DEADLINE_MS: u64 = 600_000;
+
+rpcs! {
+    // `Rpc: permission, class, flags`, with `= Method` after a name that is not the method's.
+    methods {
+        "proffer.scheduler.v1.SchedulerService" {
+            Subscribe: RunFramework, Vital, gives_stream, mutates;
+            SubscribeByName: RunFramework, Vital, gives_stream, mutates;
+            KeepAlive: RunFramework, Vital;
+            PutState: RunFramework, Write, mutates;
+            GetState: RunFramework, Read;
+            WatchState: RunFramework, Read, gives_stream;
+            Accept: RunFramework, Write, mutates;
+            Decline: RunFramework, Vital, mutates;
+            Suppress: RunFramework, Vital, mutates;
+            Revive: RunFramework, Vital, mutates;
+            Kill: RunFramework, Vital, mutates;
+            Acknowledge: RunFramework, Vital, mutates;
+            Reconcile: RunFramework, Vital;
+            ShutdownExecutor: RunFramework, Vital, mutates;
+            SendMessage: RunFramework, Write, mutates;
+            UpdateFramework: RunFramework, Write, mutates;
+            Teardown: RunFramework, Vital, mutates;
+        }
+        "proffer.agent.v1.AgentService" {
+            Session: ActAsAgent, Vital, takes_stream, gives_stream;
+            Data: ActAsAgent, Vital, takes_stream, gives_stream;
+            GetSecrets: ActAsAgent, Vital;
+        }
+        "proffer.access.v1.AccessService" {
+            Join: Join, Write, mutates;
+            ChangeAccess: ChangeAccess, Write, mutates;
+            GetAccess: ChangeAccess, Read;
+            CheckAccess: Reflect, Read;
+            PrepareKeys: ActAsMaster, Vital;
+        }
+        "proffer.admin.v1.AdminService" {
+            GetStatus: ViewCluster, Read;
+            ListTasks: ViewTasks, Read;
+            GetTask: ViewTasks, Read;
+            ListAgents: ViewAgents, Read;
+            GetAgent: ViewAgents, Read;
+            ListFrameworks: ViewFrameworks, Read;
+            GetFramework: ViewFrameworks, Read;
+            ListOffers: ViewFrameworks, Read;
+            ListEndpoints: ViewTasks, Read;
+            ListExecutors: ViewTasks, Read;
+            ListMasters: ViewCluster, Read;
+            // An operator may need it most when the cluster is overloaded.
+            ChangeMasters: ChangeMasters, Vital, mutates;
+            SaveSnapshot: ChangeMasters, Read, gives_stream;
+            Explain: ViewTasks, Read;
+            ReadLogs: ReadOutput, Read, gives_stream;
+            WatchEvents: ViewTasks, Read, gives_stream;
+            Exec: EnterTask, Read, takes_stream, gives_stream;
+            Attach: EnterTask, Read, takes_stream, gives_stream;
+            ListFiles: ReadOutput, Read;
+            ReadFiles: ReadOutput, Read, gives_stream;
+            WriteFiles: EnterTask, Carried, takes_stream, mutates;
+            WatchUsage: ViewAgents, Read, gives_stream;
+            ListImages: ViewAgents, Read;
+            PullImage: ChangeAgents, Read, gives_stream, mutates;
+            PruneImages: ChangeAgents, Read, mutates;
+            WatchLeader: Reflect, Vital, gives_stream;
+        }
+        "proffer.proxy.v1.ProxyService" {
+            ServeApi = Serve: RunFramework, Carried, takes_stream, gives_stream, mutates;
+            CallApi = Call: CallFramework, Carried, gives_stream, mutates;
+            GetService: CallFramework, Read;
+        }
+        "grpc.health.v1.Health" {
+            HealthCheck = Check: Ask, Vital;
+            HealthWatch = Watch: Ask, Vital, gives_stream;
+        }
+        "grpc.reflection.v1.ServerReflection" {
+            Reflection = ServerReflectionInfo: Reflect, Vital, takes_stream, gives_stream;
+        }
+        "grpc.reflection.v1alpha.ServerReflection" {
+            ReflectionAlpha = ServerReflectionInfo: Reflect, Vital, takes_stream, gives_stream;
+        }
+    }
+
+    // `Rpc(request, response) = parser and handler: permission, class, cluster version, name in errors`; then the REST
+    // route with its operation ID and summary, the fields of its body, and the request that they stand for.
+    orders {
+        KillTask(KillTaskRequest, KillTaskResponse) = kill_task: KillTask, Vital, FIRST, "kill a task";
+        "/api/v1/tasks/{framework}/{task}/kill" "killTask" "Kill a task" {
+            grace_ms: Integer "Grace period between SIGTERM and SIGKILL; overrides the task's own",
+        } => |given| {
+            framework_id: given.need("framework")?, task_id: given.need("task")?, grace_ms: given.get("grace_ms"),
+        }
+
+        TeardownFramework(TeardownFrameworkRequest, TeardownFrameworkResponse) = teardown_framework:
+            EndFramework, Write, FIRST, "tear down a framework";
+        "/api/v1/frameworks/{framework}/teardown" "teardownFramework" "Tear down a framework and kill its tasks" {
+        } => |given| { framework_id: given.need("framework")?, }
+
+        DrainAgent(DrainAgentRequest, DrainAgentResponse) = drain_agent: ChangeAgents, Write, 2, "drain an agent";
+        "/api/v1/agents/{agent}/drain" "drainAgent" "Drain an agent, now or for a maintenance window" {
+            deadline_ms: Integer "Time until the remaining tasks are killed. With `begins_at`: how long before that time \
+                the drain starts [default: 600000]",
+            grace_max_ms: Integer "Maximum grace period between SIGTERM and SIGKILL; tasks with a shorter one keep theirs",
+            remove: Boolean "Decommission the node: remove the agent once it is drained and disconnected",
+            begins_at: Time "Start of the maintenance window, in RFC 3339 [default: the deadline]",
+            length_ms: Integer "Length of the maintenance window, after which the agent is reactivated",
+        } => |given| {
+            agent_id: given.need("agent")?,
+            deadline_ms: given.get("deadline_ms").unwrap_or(DRAIN_DEADLINE_MS),
+            grace_max_ms: given.get("grace_max_ms"),
+            remove: given.or_default("remove"),
+            window: given.both("begins_at", "length_ms")?
+                .map(|(begins_ms, length_ms)| pb::drain_agent_request::Window { begins_ms, length_ms }),
+        }
+
+        DeactivateAgent(DeactivateAgentRequest, DeactivateAgentResponse) = deactivate_agent:
+            ChangeAgents, Write, 2, "deactivate an agent";
+        "/api/v1/agents/{agent}/deactivate" "deactivateAgent" "Stop scheduling new tasks on an agent" {
+        } => |given| { agent_id: given.need("agent")?, }
+
+        ReactivateAgent(ReactivateAgentRequest, ReactivateAgentResponse) = reactivate_agent:
+            ChangeAgents, Write, 2, "reactivate an agent";
+        "/api/v1/agents/{agent}/reactivate" "reactivateAgent" "Return an agent to service" {
+            windows: Boolean "Also cancel maintenance windows",
+        } => |given| { agent_id: given.need("agent")?, windows: given.or_default("windows"), }
+
+        RemoveAgent(RemoveAgentRequest, RemoveAgentResponse) = remove_agent: ChangeAgents, Write, 2, "remove an agent";
+        "/api/v1/agents/{agent}/gone" "removeAgent" "Remove an agent whose node will not return" {
+            with_tasks: Boolean "Remove it even if tasks may still be running on it",
+        } => |given| { agent_id: given.need("agent")?, with_tasks: given.or_default("with_tasks"), }
+    }
+}
