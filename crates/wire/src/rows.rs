@@ -1,6 +1,8 @@
 //! What operators see: rows of lists and the cluster at a glance. The master makes them of its records, the tools of
 //! what they receive.
 
+mod convert;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_types::discovery::Endpoint;
@@ -10,6 +12,10 @@ use proffer_types::{
     AgentId, AttributeValue, ClusterId, ClusterTime, FrameworkId, FrameworkInfo, LaunchId, MasterId,
     Resources, Role, Status, TaskId, TaskState,
 };
+
+use crate::admin::v1 as pb;
+use crate::malformed::Problems;
+use convert::{Field, rows};
 
 /// The state that an answer was read from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,54 +84,186 @@ pub struct TaskFilter {
     pub task_id: Option<TaskId>,
 }
 
-/// A task.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TaskRow {
-    /// The framework's name for it.
-    pub task_id: TaskId,
-    pub framework: FrameworkId,
-    pub agent: AgentId,
-    /// For display.
-    pub name: String,
-    pub role: Role,
-    /// Its newest status.
-    pub status: Status,
-    /// What it holds, or held.
-    pub resources: Resources,
-    /// Wall time of the acceptance (milliseconds since 1970).
-    pub created_ms: u64,
-    /// Wall time of the first RUNNING.
-    pub started_ms: Option<u64>,
-    /// Wall time of the end.
-    pub finished_ms: Option<u64>,
-    /// Unique for ever.
-    pub launch: LaunchId,
-    /// The program and its arguments.
-    pub argv: Vec<String>,
-    /// The image that it asked for; empty for the node's files.
-    pub image: String,
-    /// How many of its downloads have no SHA-256.
-    pub unverified_downloads: u32,
-    /// Where its ports are reached, in the order of `PORT0`, `PORT1` and so on.
-    pub endpoints: Vec<Endpoint>,
-    /// Whether it has a kill order. A command stays RUNNING until it has exited.
-    pub kill_ordered: bool,
-    /// The Unix user it was asked to run as; empty for `nobody`.
-    pub user: String,
-    /// The agent's host.
-    pub hostname: String,
-    /// The agent's advertised address, if it has one.
-    pub agent_address: Option<std::net::IpAddr>,
-    /// Whether it is terminal and acknowledged.
-    pub retired: bool,
-    /// The group it starts and ends with.
-    pub group: Option<Group>,
-    /// The executor that runs it; empty if it is a command.
-    pub executor: String,
-    /// Whether it has a terminal.
-    pub terminal: bool,
-    /// How its ports on `hostname` map to ports of its container; empty unless it uses the bridge network.
-    pub published: Vec<PortMapping>,
+rows! {
+    /// A task.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct TaskRow = Task, task_row {
+        /// The framework's name for it.
+        pub task_id: TaskId,
+        pub framework: FrameworkId = framework_id,
+        pub agent: AgentId = agent_id,
+        /// For display.
+        pub name: String,
+        pub role: Role,
+        /// Its newest status.
+        pub status: Status,
+        /// What it holds, or held.
+        pub resources: Resources,
+        /// Wall time of the acceptance (milliseconds since 1970).
+        pub created_ms: u64,
+        /// Wall time of the first RUNNING.
+        pub started_ms: Option<u64>,
+        /// Wall time of the end.
+        pub finished_ms: Option<u64>,
+        /// Unique for ever.
+        pub launch: LaunchId = launch_id,
+        /// The program and its arguments.
+        pub argv: Vec<String>,
+        /// The image that it asked for; empty for the node's files.
+        pub image: String,
+        /// How many of its downloads have no SHA-256.
+        pub unverified_downloads: u32,
+        /// Where its ports are reached, in the order of `PORT0`, `PORT1` and so on.
+        pub endpoints: Vec<Endpoint>,
+        /// Whether it has a kill order. A command stays RUNNING until it has exited.
+        pub kill_ordered: bool,
+        /// The Unix user it was asked to run as; empty for `nobody`.
+        pub user: String,
+        /// The agent's host.
+        pub hostname: String,
+        /// The agent's advertised address, if it has one.
+        pub agent_address: Option<std::net::IpAddr>,
+        /// Whether it is terminal and acknowledged.
+        pub retired: bool,
+        /// The group it starts and ends with.
+        pub group: Option<Group> = group_first group_size,
+        /// The executor that runs it; empty if it is a command.
+        pub executor: String = executor_id,
+        /// Whether it has a terminal.
+        pub terminal: bool,
+        /// How its ports on `hostname` map to ports of its container; empty unless it uses the bridge network.
+        pub published: Vec<PortMapping> = published_ports,
+    }
+
+    /// An executor of a framework on an agent.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct ExecutorRow = Executor, executor_row {
+        /// The framework's name for it.
+        pub executor: String = executor_id,
+        pub framework: FrameworkId = framework_id,
+        pub agent: AgentId = agent_id,
+        /// Unique for ever.
+        pub launch: LaunchId = launch_id,
+        pub role: Role,
+        /// Its newest status.
+        pub status: Status,
+        /// What it holds, or held, besides its tasks.
+        pub resources: Resources,
+        /// Wall time of the acceptance (milliseconds since 1970).
+        pub created_ms: u64,
+        /// Wall time of the first RUNNING.
+        pub started_ms: Option<u64>,
+        /// Wall time of the end.
+        pub finished_ms: Option<u64>,
+        /// The program and its arguments.
+        pub argv: Vec<String>,
+        /// The Unix user it was asked to run as; empty for `nobody`.
+        pub user: String,
+        /// The agent's host.
+        pub hostname: String,
+        /// Its tasks that are not terminal.
+        pub live_tasks: u64,
+    }
+
+    /// An agent.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct AgentRow = Agent, agent_row {
+        pub id: AgentId = agent_id,
+        /// Its host.
+        pub hostname: String,
+        /// The address at which its tasks are reached. `None` before version 0.3 of the agent or the cluster.
+        pub address: Option<std::net::IpAddr>,
+        /// `REACHABLE` or `UNREACHABLE`.
+        pub state: String,
+        /// Whether it has a session with the leader.
+        pub connected: bool,
+        /// Everything it has.
+        pub total: Resources,
+        /// What tasks hold.
+        pub used: Resources,
+        /// What is held out in offers.
+        pub offered: Resources,
+        /// Facts about it.
+        pub attributes: BTreeMap<String, AttributeValue>,
+        /// The isolation it gives.
+        pub isolation: String,
+        /// The program's version.
+        pub version: String,
+        /// Wall time of its registration (milliseconds since 1970).
+        pub registered_ms: u64,
+        /// Its tasks that are not terminal.
+        pub live_tasks: u64,
+        /// Features it understands.
+        pub features: BTreeSet<String>,
+        /// Whether it takes tasks: `ACTIVE`, `DEACTIVATED`, `DRAINING` or `DRAINED`.
+        pub service: String,
+        /// Its drain, if it is one of the last two.
+        pub drain: Option<DrainRow>,
+        /// Times for which it will be out of service, the next one first.
+        pub windows: Vec<WindowRow>,
+    }
+
+    /// How an agent is emptied. Wall times are in milliseconds since 1970.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct DrainRow = Drain {
+        /// When it began.
+        pub since_ms: u64,
+        /// When no task may be left.
+        pub deadline_ms: u64,
+        /// How long until then (milliseconds).
+        pub remaining_ms: u64,
+        /// When the agent takes tasks again by itself.
+        pub returns_ms: Option<u64>,
+        /// Whether it is removed when it is drained and out of contact.
+        pub remove: bool,
+    }
+
+    /// A time for which an agent will be out of service.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct WindowRow = Window {
+        /// Wall time (milliseconds since 1970).
+        pub begins_ms: u64,
+        pub length_ms: u64,
+        /// How long before its beginning the drain begins (milliseconds).
+        pub notice_ms: u64,
+    }
+
+    /// A framework.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct FrameworkRow = Framework, framework_row {
+        pub id: FrameworkId = framework_id,
+        /// What it says of itself.
+        pub info: FrameworkInfo,
+        /// `CONNECTED`, `DISCONNECTED` or `COMPLETED`.
+        pub state: String,
+        /// Who registered it.
+        pub principal: String,
+        /// Its tasks that are not terminal.
+        pub live_tasks: u64,
+        /// What they hold.
+        pub used: Resources,
+        /// What is held out to it.
+        pub offered: Resources,
+        /// Wall time of its registration (milliseconds since 1970).
+        pub registered_ms: u64,
+        /// If disconnected: how long until it is completed (milliseconds of cluster time).
+        pub remaining_ms: Option<u64>,
+        /// If completed: why.
+        pub completion_reason: String,
+    }
+
+    /// An outstanding offer.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct OfferRow = Offer, offer_row {
+        /// Its id, as text.
+        pub id: String = offer_id,
+        pub framework: FrameworkId = framework_id,
+        pub agent: AgentId = agent_id,
+        pub role: Role,
+        pub resources: Resources,
+        /// How long it has been out (milliseconds).
+        pub age_ms: u64,
+    }
 }
 
 /// An endpoint with its task.
@@ -136,136 +274,6 @@ pub struct EndpointRow {
     pub agent: AgentId,
     pub role: String,
     pub endpoint: Endpoint,
-}
-
-/// An executor of a framework on an agent.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExecutorRow {
-    /// The framework's name for it.
-    pub executor: String,
-    pub framework: FrameworkId,
-    pub agent: AgentId,
-    /// Unique for ever.
-    pub launch: LaunchId,
-    pub role: Role,
-    /// Its newest status.
-    pub status: Status,
-    /// What it holds, or held, besides its tasks.
-    pub resources: Resources,
-    /// Wall time of the acceptance (milliseconds since 1970).
-    pub created_ms: u64,
-    /// Wall time of the first RUNNING.
-    pub started_ms: Option<u64>,
-    /// Wall time of the end.
-    pub finished_ms: Option<u64>,
-    /// The program and its arguments.
-    pub argv: Vec<String>,
-    /// The Unix user it was asked to run as; empty for `nobody`.
-    pub user: String,
-    /// The agent's host.
-    pub hostname: String,
-    /// Its tasks that are not terminal.
-    pub live_tasks: u64,
-}
-
-/// An agent.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AgentRow {
-    pub id: AgentId,
-    /// Its host.
-    pub hostname: String,
-    /// The address at which its tasks are reached. `None` before version 0.3 of the agent or the cluster.
-    pub address: Option<std::net::IpAddr>,
-    /// `REACHABLE` or `UNREACHABLE`.
-    pub state: String,
-    /// Whether it has a session with the leader.
-    pub connected: bool,
-    /// Everything it has.
-    pub total: Resources,
-    /// What tasks hold.
-    pub used: Resources,
-    /// What is held out in offers.
-    pub offered: Resources,
-    /// Facts about it.
-    pub attributes: BTreeMap<String, AttributeValue>,
-    /// The isolation it gives.
-    pub isolation: String,
-    /// The program's version.
-    pub version: String,
-    /// Wall time of its registration (milliseconds since 1970).
-    pub registered_ms: u64,
-    /// Its tasks that are not terminal.
-    pub live_tasks: u64,
-    /// Features it understands.
-    pub features: BTreeSet<String>,
-    /// Whether it takes tasks: `ACTIVE`, `DEACTIVATED`, `DRAINING` or `DRAINED`.
-    pub service: String,
-    /// Its drain, if it is one of the last two.
-    pub drain: Option<DrainRow>,
-    /// Times for which it will be out of service, the next one first.
-    pub windows: Vec<WindowRow>,
-}
-
-/// How an agent is emptied. Wall times are in milliseconds since 1970.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DrainRow {
-    /// When it began.
-    pub since_ms: u64,
-    /// When no task may be left.
-    pub deadline_ms: u64,
-    /// How long until then (milliseconds).
-    pub remaining_ms: u64,
-    /// When the agent takes tasks again by itself.
-    pub returns_ms: Option<u64>,
-    /// Whether it is removed when it is drained and out of contact.
-    pub remove: bool,
-}
-
-/// A time for which an agent will be out of service.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WindowRow {
-    /// Wall time (milliseconds since 1970).
-    pub begins_ms: u64,
-    pub length_ms: u64,
-    /// How long before its beginning the drain begins (milliseconds).
-    pub notice_ms: u64,
-}
-
-/// A framework.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FrameworkRow {
-    pub id: FrameworkId,
-    /// What it says of itself.
-    pub info: FrameworkInfo,
-    /// `CONNECTED`, `DISCONNECTED` or `COMPLETED`.
-    pub state: String,
-    /// Who registered it.
-    pub principal: String,
-    /// Its tasks that are not terminal.
-    pub live_tasks: u64,
-    /// What they hold.
-    pub used: Resources,
-    /// What is held out to it.
-    pub offered: Resources,
-    /// Wall time of its registration (milliseconds since 1970).
-    pub registered_ms: u64,
-    /// If disconnected: how long until it is completed (milliseconds of cluster time).
-    pub remaining_ms: Option<u64>,
-    /// If completed: why.
-    pub completion_reason: String,
-}
-
-/// An outstanding offer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OfferRow {
-    /// Its id, as text.
-    pub id: String,
-    pub framework: FrameworkId,
-    pub agent: AgentId,
-    pub role: Role,
-    pub resources: Resources,
-    /// How long it has been out (milliseconds).
-    pub age_ms: u64,
 }
 
 /// A master.

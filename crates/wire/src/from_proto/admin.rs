@@ -4,25 +4,21 @@ use std::collections::BTreeMap;
 
 use proffer_types::call::Call;
 use proffer_types::command::AdminId;
-use proffer_types::event::Group;
 use proffer_types::limits::{DURATION_MAX_MS, PAGE_ROWS_MAX};
 use proffer_types::maintenance::ServiceOrder;
-use proffer_types::ports::PortMapping;
 use proffer_types::resources::Resources;
-use proffer_types::{AgentId, AgentService, ClusterTime, FrameworkId, LaunchId, MasterId, TaskId};
+use proffer_types::{AgentId, AgentService, ClusterTime, FrameworkId, MasterId, TaskId};
 
-use super::agents::attributes;
-use super::frameworks::framework_info;
 use super::resources::{Attributions, resources};
-use super::tasks::{kill_grace, status, task_id, task_state};
-use super::{cluster_id, id, request_id, role};
+use super::tasks::{kill_grace, task_id, task_state};
+use super::{cluster_id, id, request_id};
 use crate::admin::v1 as pb;
 use crate::common::v1 as common;
 use crate::malformed::{Malformed, Path, Problems, parse};
 use crate::messages::{LogRange, LogStream};
+pub use crate::rows::from_messages::{executor_row, framework_row, offer_row, task_row};
 use crate::rows::{
-    AgentRow, DrainRow, ExecutorRow, FrameworkRow, MasterRow, OfferRow, PageRequest, PageToken, ReadOptions,
-    StatusSummary, TaskFilter, TaskRow, ViewStamp, WindowRow,
+    AgentRow, MasterRow, PageRequest, PageToken, ReadOptions, StatusSummary, TaskFilter, ViewStamp,
 };
 
 const ROOT: Path<'static> = Path::Root;
@@ -249,44 +245,6 @@ fn amounts(list: Vec<common::Resource>, name: &'static str, problems: &mut Probl
     resources(list, &ROOT, name, Attributions::Allowed, problems)
 }
 
-/// A task.
-pub fn task_row(task: pb::Task) -> Result<TaskRow, Malformed> {
-    parse(|problems| {
-        Some(TaskRow {
-            task_id: task_id(&task.task_id, ROOT.field("task_id"), problems)?,
-            framework: FrameworkId(task.framework_id),
-            agent: AgentId(task.agent_id),
-            name: task.name,
-            role: role(&task.role, ROOT.field("role"), problems)?,
-            status: status(task.status, &ROOT.field("status"), problems)?,
-            resources: amounts(task.resources, "resources", problems)?,
-            created_ms: task.created_ms,
-            started_ms: (task.started_ms > 0).then_some(task.started_ms),
-            finished_ms: (task.finished_ms > 0).then_some(task.finished_ms),
-            launch: LaunchId(task.launch_id),
-            argv: task.argv,
-            image: task.image,
-            unverified_downloads: task.unverified_downloads,
-            endpoints: task.endpoints.into_iter().map(super::discovery::endpoint).collect(),
-            kill_ordered: task.kill_ordered,
-            user: task.user,
-            hostname: task.hostname,
-            agent_address: task.agent_address.parse().ok(),
-            retired: task.retired,
-            group: (task.group_first > 0)
-                .then_some(Group { first: LaunchId(task.group_first), size: task.group_size }),
-            executor: task.executor_id,
-            terminal: task.terminal,
-            published: task.published_ports.iter().filter_map(published_port).collect(),
-        })
-    })
-}
-
-fn published_port(port: &pb::PublishedPort) -> Option<PortMapping> {
-    let (host, container) = (port.host_port.try_into().ok()?, port.container_port.try_into().ok()?);
-    Some(PortMapping { host, container, udp: port.udp })
-}
-
 /// A list of executors that is asked for: of which framework, and whether ended ones are wanted.
 pub fn list_executors(
     request: pb::ListExecutorsRequest,
@@ -295,98 +253,13 @@ pub fn list_executors(
     Ok((read_options(request.read), page(request.page)?, framework, request.ended))
 }
 
-/// An executor.
-pub fn executor_row(executor: pb::Executor) -> Result<ExecutorRow, Malformed> {
-    parse(|problems| {
-        Some(ExecutorRow {
-            executor: executor.executor_id,
-            framework: FrameworkId(executor.framework_id),
-            agent: AgentId(executor.agent_id),
-            launch: LaunchId(executor.launch_id),
-            role: role(&executor.role, ROOT.field("role"), problems)?,
-            status: status(executor.status, &ROOT.field("status"), problems)?,
-            resources: amounts(executor.resources, "resources", problems)?,
-            created_ms: executor.created_ms,
-            started_ms: (executor.started_ms > 0).then_some(executor.started_ms),
-            finished_ms: (executor.finished_ms > 0).then_some(executor.finished_ms),
-            argv: executor.argv,
-            user: executor.user,
-            hostname: executor.hostname,
-            live_tasks: executor.live_tasks,
-        })
-    })
-}
-
 /// An agent.
-pub fn agent_row(agent: pb::Agent) -> Result<AgentRow, Malformed> {
-    parse(|problems| {
-        Some(AgentRow {
-            id: AgentId(agent.agent_id),
-            hostname: agent.hostname,
-            address: agent.address.parse().ok(),
-            state: agent.state,
-            connected: agent.connected,
-            total: amounts(agent.total, "total", problems)?,
-            used: amounts(agent.used, "used", problems)?,
-            offered: amounts(agent.offered, "offered", problems)?,
-            attributes: attributes(agent.attributes, &ROOT, problems)?,
-            isolation: agent.isolation,
-            version: agent.version,
-            registered_ms: agent.registered_ms,
-            live_tasks: agent.live_tasks,
-            features: agent.features.into_iter().collect(),
-            // Masters before agents could be drained do not say it.
-            service: if agent.service.is_empty() {
-                AgentService::Active.name().to_owned()
-            } else {
-                agent.service
-            },
-            drain: agent.drain.map(|drain| DrainRow {
-                since_ms: drain.since_ms,
-                deadline_ms: drain.deadline_ms,
-                remaining_ms: drain.remaining_ms,
-                returns_ms: (drain.returns_ms > 0).then_some(drain.returns_ms),
-                remove: drain.remove,
-            }),
-            windows: agent.windows.into_iter().map(window).collect(),
-        })
-    })
-}
-
-fn window(given: pb::Window) -> WindowRow {
-    WindowRow { begins_ms: given.begins_ms, length_ms: given.length_ms, notice_ms: given.notice_ms }
-}
-
-/// A framework.
-pub fn framework_row(framework: pb::Framework) -> Result<FrameworkRow, Malformed> {
-    parse(|problems| {
-        Some(FrameworkRow {
-            id: FrameworkId(framework.framework_id),
-            info: framework_info(framework.info, &ROOT.field("info"), problems)?,
-            state: framework.state,
-            principal: framework.principal,
-            live_tasks: framework.live_tasks,
-            used: amounts(framework.used, "used", problems)?,
-            offered: amounts(framework.offered, "offered", problems)?,
-            registered_ms: framework.registered_ms,
-            remaining_ms: framework.remaining_ms,
-            completion_reason: framework.completion_reason,
-        })
-    })
-}
-
-/// An outstanding offer.
-pub fn offer_row(offer: pb::Offer) -> Result<OfferRow, Malformed> {
-    parse(|problems| {
-        Some(OfferRow {
-            id: offer.offer_id,
-            framework: FrameworkId(offer.framework_id),
-            agent: AgentId(offer.agent_id),
-            role: role(&offer.role, ROOT.field("role"), problems)?,
-            resources: amounts(offer.resources, "resources", problems)?,
-            age_ms: offer.age_ms,
-        })
-    })
+pub fn agent_row(mut agent: pb::Agent) -> Result<AgentRow, Malformed> {
+    // Masters from before drains do not send it.
+    if agent.service.is_empty() {
+        agent.service = AgentService::Active.name().to_owned();
+    }
+    crate::rows::from_messages::agent_row(agent)
 }
 
 /// A master.

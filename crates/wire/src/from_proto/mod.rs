@@ -7,7 +7,7 @@ pub(crate) mod agents;
 pub(crate) mod calls;
 pub(crate) mod commands;
 pub(crate) mod container;
-mod discovery;
+pub(crate) mod discovery;
 pub(crate) mod events;
 mod executors;
 pub(crate) mod frameworks;

@@ -2,7 +2,7 @@
 
 mod access;
 mod admin;
-mod agents;
+pub(crate) mod agents;
 mod calls;
 pub(crate) mod commands;
 pub(crate) mod container;
