@@ -11,11 +11,11 @@ mod endpoints;
 mod history;
 pub mod listen;
 mod meter;
+mod metrics;
 pub mod recovery;
 pub mod replica;
 pub mod security;
 pub mod serve;
 mod stopwatch;
-mod web;
 
 use proffer_reads::{events, explain, rows, seen};

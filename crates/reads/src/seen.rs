@@ -60,6 +60,10 @@ impl Seen {
         self.registry.cluster()
     }
 
+    pub fn time(&self) -> proffer_types::ClusterTime {
+        self.registry.time()
+    }
+
     pub fn applied(&self) -> u64 {
         self.registry.applied()
     }

@@ -20,6 +20,7 @@ mod store;
 mod tests;
 mod until;
 mod watch;
+mod web;
 mod why;
 
 use std::convert::Infallible;
@@ -35,6 +36,7 @@ use hyper::body::Incoming;
 use proffer_types::access::TokenId;
 use proffer_types::event::Refused;
 use proffer_types::{Action, Caller, Denied, Object, Rights, Sight};
+use proffer_web::{FORWARDED, Web};
 use proffer_wire::access::v1::access_service_server::AccessServiceServer;
 use proffer_wire::admin::v1::admin_service_server::AdminServiceServer;
 use proffer_wire::agent::v1::agent_service_server::AgentServiceServer;
@@ -53,9 +55,7 @@ use tower::ServiceExt;
 use crate::audit::Audit;
 use crate::driver::{Handle, Leader};
 use crate::security::{self, Keeper, Party, Proof, Security, Stranger, Used};
-use crate::web::{FORWARDED, Web, service};
 pub(crate) use admin::Admin;
-pub(crate) use body::Held;
 use body::{Budget, Limited};
 pub(crate) use gate::Gate;
 pub use proffer_wire::operations::{Class, Rpc};
@@ -118,21 +118,6 @@ impl Connection {
         self.from
     }
 
-    /// The same call from another address.
-    pub(crate) fn at(&self, from: IpAddr) -> Self {
-        Self { from, ..self.clone() }
-    }
-
-    /// Counts a request's body towards the memory limits of this connection and of the server.
-    pub(crate) fn held(&self) -> Held {
-        Held::new(self.budget.clone())
-    }
-
-    /// The token by which an account has proved itself.
-    pub(crate) fn token(&self) -> Option<TokenId> {
-        self.token
-    }
-
     /// Who has made calls on it.
     pub(crate) fn used(&self) -> Used {
         self.used.clone()
@@ -174,6 +159,7 @@ pub struct Server {
     budget: Budget,
     gate: Gate,
     web: Web,
+    backend: Arc<web::Backend>,
     security: Security,
     leader: Receiver<Leader>,
     audit: Option<Audit>,
@@ -204,8 +190,15 @@ impl Server {
         let admin = Admin::new(handle.clone(), audit.clone());
         let gate = Gate::new();
         let proxy = proxy::Proxy::new(handle.clone(), audit.clone());
-        let web =
-            Web::new(handle, security.clone(), admin.clone(), proxy.clone(), gate.clone(), hosts, masters);
+        let metrics = Default::default();
+        let backend = web::Backend {
+            handle,
+            security: security.clone(),
+            gate: gate.clone(),
+            proxy: proxy.clone(),
+            metrics,
+        };
+        let backend = Arc::new(backend);
         let most = Rpc::ALL.iter().map(|rpc| rpc.bytes_max()).max().unwrap_or_default();
         let routes = Routes::new(health().await)
             .add_service(SchedulerServiceServer::new(scheduler).max_decoding_message_size(most))
@@ -215,8 +208,18 @@ impl Server {
             .add_service(ProxyServiceServer::new(proxy).max_decoding_message_size(most))
             .add_service(reflection().build_v1().expect("our descriptors are valid"))
             .add_service(reflection().build_v1alpha().expect("our descriptors are valid"))
-            .into_axum_router();
-        Self { routes: routes.with_state(()), budget: Budget::new(), gate, web, security, leader, audit }
+            .prepare();
+        let web = Web::new(backend.clone(), routes.clone(), hosts, masters);
+        Self {
+            routes: routes.into_axum_router(),
+            budget: Budget::new(),
+            gate,
+            web,
+            backend,
+            security,
+            leader,
+            audit,
+        }
     }
 
     /// Notes that a call was refused because of who made it. On a cluster that asks nobody, nobody is.
@@ -258,8 +261,7 @@ impl Server {
         headers: &HeaderMap,
         connection: &Connection,
     ) -> Result<Connection, Status> {
-        let token = service::Route::of(path).and_then(|_| service::marathon_token(headers));
-        let token = token.or_else(|| shown_token(headers));
+        let token = proffer_web::token(path, headers);
         let party = self.security.identify(&connection.proof, token.as_deref(), connection.from);
         if party.as_ref().is_ok_and(|party| party.rights == Rights::Tolerated) {
             self.security.note_plain(connection.from, path);
@@ -297,7 +299,8 @@ impl Server {
         let identified = self.identify(request.uri().path(), request.headers(), &connection);
         // A browser sends other types without asking first, whatever website tells it to.
         if !is_grpc(request.headers()) {
-            let web = self.web.clone();
+            let (web, connection) = (self.web.clone(), self.backend.client(connection));
+            let identified = identified.map(|identified| self.backend.client(identified));
             return Box::pin(async move { Ok(web.serve(request, &connection, identified).await) });
         }
         if is_of_browser(request.headers()) {
@@ -326,7 +329,7 @@ impl Server {
             let failed = Status::from_header_map(response.headers()).filter(|s| s.code() != Code::Ok);
             if let Some(failed) = failed {
                 server.note_refusal(&connection, rpc, &failed);
-                server.web.meter().call_refused(&status::reason(&failed));
+                server.backend.handle.meter().call_refused(&status::reason(&failed));
             }
             Ok(response)
         })
@@ -383,22 +386,6 @@ fn late(rpc: Rpc, patience: Duration) -> Status {
         return status::status(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", text, &[]);
     }
     status::deadline(text)
-}
-
-/// The name of the cookie of those who have signed in. With this prefix browsers take it only over TLS, and send it to no other
-/// host.
-pub(crate) const COOKIE: &str = "__Host-proffer";
-
-/// The token that a caller shows.
-pub(crate) fn shown_token(headers: &HeaderMap) -> Option<String> {
-    if let Some(value) = headers.get(header::AUTHORIZATION) {
-        let text = value.to_str().unwrap_or_default();
-        let (scheme, token) = text.split_once(' ').unwrap_or(("", text));
-        return Some(if scheme.eq_ignore_ascii_case("bearer") { token.trim() } else { text }.to_owned());
-    }
-    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

@@ -33,6 +33,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-view", &["types", "wire"]),
     ("proffer-pages", &["types", "view", "marathon"]),
     ("proffer-reads", &["types", "wire", "registry", "broker", "view", "pages"]),
+    (
+        "proffer-web",
+        &["types", "wire", "identity", "broker", "client", "telemetry", "view", "pages", "marathon", "reads"],
+    ),
     ("proffer-edge", &["types", "wire", "client", "marathon"]),
     (
         "proffer-services",
@@ -59,8 +63,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "client",
             "view",
             "reads",
-            "pages",
-            "marathon",
+            "web",
         ],
     ),
     ("proffer-manual", &["cli", "master", "agent", "executor", "services"]),

@@ -3,13 +3,12 @@
 
 use http::HeaderName;
 use proffer_client::api::BODY_BYTES_MAX;
+use proffer_web::proxy::METHODS;
 use proffer_wire::malformed::{InvalidField, Malformed};
 use proffer_wire::proxy::v1 as pb;
 use proffer_wire::status;
 use tonic::Status;
 
-/// The methods that frameworks receive.
-pub(crate) const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"];
 const REQUEST_HEADERS: [&str; 6] =
     ["accept", "content-type", "if-match", "if-none-match", "last-event-id", "user-agent"];
 const RESPONSE_HEADERS: [&str; 4] = ["allow", "etag", "location", "retry-after"];

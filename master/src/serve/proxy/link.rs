@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use proffer_types::SessionId;
+use proffer_web::proxy::STALL;
 use proffer_wire::proxy::v1 as pb;
 use proffer_wire::proxy::v1::serve_request::Message as Up;
 use proffer_wire::proxy::v1::serve_response::Message as Down;
@@ -28,8 +28,6 @@ const PIECE_BYTES: usize = 64 << 10;
 const BODY_PIECE_BYTES: usize = 512 << 10;
 /// Messages that wait for the framework: several for each request that can be open.
 const QUEUE_MAX: usize = 8 * super::REQUESTS_MAX;
-/// A framework or a client that reads nothing for this long is disconnected.
-pub(crate) const STALL: Duration = Duration::from_secs(10);
 
 pub(super) enum Queued {
     Request(u64, Arc<Pending>),

@@ -14,6 +14,7 @@ use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
 use proffer_types::text::quoted;
 use proffer_types::{Action, Caller, CallerKind, FrameworkId, Object, Rights, SessionId, Sight};
+use proffer_web::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, HEAD_TIMEOUT, MARATHON, STALL};
 use proffer_wire::common::v1 as common;
 use proffer_wire::proxy::v1 as pb;
 use proffer_wire::proxy::v1::proxy_service_server::ProxyService;
@@ -31,8 +32,6 @@ use super::{Connection, connection};
 use crate::audit::Audit;
 use crate::driver::Handle;
 use crate::security::{Known, Proof};
-pub(crate) use filter::METHODS;
-pub(crate) use link::STALL;
 use link::{Broken, Exchange, Link, WINDOW_BYTES, lock};
 
 /// Open requests, streams included. Each holds at most its window and a few pieces of its response.
@@ -41,18 +40,11 @@ const REQUESTS_OF_ACCOUNT_MAX: usize = REQUESTS_MAX / 4;
 /// The bodies of all requests that wait for a response.
 const BODY_BYTES_TOTAL: usize = 128 << 20;
 const RETRY_MS: u64 = 500;
-/// How long a request waits for a framework to reconnect, or for its standby to take over.
-pub(crate) const FAILOVER_WAIT: Duration = Duration::from_secs(6);
 /// How long it waits for a framework that has never subscribed, as in a cluster that has just started.
 const FIRST_START_WAIT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(50);
-/// How long a framework may take to begin its response.
-pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a stream's session is checked. Each request checks it too.
 const FENCE_PERIOD: Duration = Duration::from_millis(500);
-
-/// The name of the framework that runs services. Its API is also served at Marathon's own paths.
-pub(crate) const MARATHON: &str = "marathon";
 
 /// Connects clients and frameworks. Cheap to clone.
 #[derive(Clone)]
@@ -64,26 +56,6 @@ pub(crate) struct Proxy {
     /// The places of each account that has open requests.
     accounts: Arc<Mutex<BTreeMap<Arc<str>, Weak<Semaphore>>>>,
     body_bytes: Arc<Semaphore>,
-}
-
-/// The URL by which a client has reached a framework's API.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Base {
-    pub(crate) https: bool,
-    pub(crate) host: String,
-    pub(crate) prefix: String,
-}
-
-/// A framework's response.
-pub(crate) struct Answer {
-    pub(crate) head: pb::ResponseHead,
-    pub(crate) body: AnswerBody,
-}
-
-pub(crate) enum AnswerBody {
-    Whole(Bytes),
-    /// Ends with an error if the body is incomplete.
-    Streamed(Answers<Bytes>),
 }
 
 /// A request's share of the limits on open requests.

@@ -2,14 +2,13 @@
 
 use proffer_view::text;
 use proffer_wire::admin::v1 as pb;
-use proffer_wire::admin::v1::admin_service_server::AdminService;
 use serde_json::{Map, Value};
 
+use super::Connection;
 use super::problem::Problem;
 use super::query::invalid;
 use super::routes::Op;
 use super::{Fault, Web, api};
-use crate::serve::Connection;
 
 /// How long an agent's tasks have to leave unless the request says otherwise (milliseconds).
 pub(super) const DEADLINE_MS: u64 = 600_000;
@@ -23,7 +22,7 @@ impl Web {
         request: Option<[u8; 16]>,
     ) -> Result<(), Fault> {
         let call = Some(self.call(request).await?);
-        self.admin.drain_agent(api::request(pb::DrainAgentRequest { call, ..drain }, connection)).await?;
+        self.admin().drain_agent(api::request(pb::DrainAgentRequest { call, ..drain }, connection)).await?;
         Ok(())
     }
 
@@ -36,7 +35,7 @@ impl Web {
     ) -> Result<(), Fault> {
         let call = Some(self.call(request).await?);
         let deactivate = pb::DeactivateAgentRequest { call, agent_id };
-        self.admin.deactivate_agent(api::request(deactivate, connection)).await?;
+        self.admin().deactivate_agent(api::request(deactivate, connection)).await?;
         Ok(())
     }
 
@@ -50,7 +49,7 @@ impl Web {
     ) -> Result<(), Fault> {
         let call = Some(self.call(request).await?);
         let reactivate = pb::ReactivateAgentRequest { call, agent_id, windows };
-        self.admin.reactivate_agent(api::request(reactivate, connection)).await?;
+        self.admin().reactivate_agent(api::request(reactivate, connection)).await?;
         Ok(())
     }
 
@@ -70,7 +69,7 @@ impl Web {
                 let call = Some(self.call(None).await?);
                 let with_tasks = yes(fields, "with_tasks")?;
                 let remove = pb::RemoveAgentRequest { call, agent_id, with_tasks };
-                self.admin.remove_agent(api::request(remove, connection)).await?;
+                self.admin().remove_agent(api::request(remove, connection)).await?;
                 Ok(())
             }
         }

@@ -2,7 +2,7 @@
 
 use http::Method;
 
-use crate::serve::Rpc;
+use proffer_wire::operations::Rpc;
 
 /// What a route does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

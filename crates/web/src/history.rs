@@ -9,8 +9,9 @@ use proffer_types::Sight;
 use proffer_view::text::now_ms;
 use proffer_wire::rows::StatusSummary;
 
-use crate::driver::{Handle, View};
-use crate::rows;
+use super::Master;
+use proffer_reads::View;
+use proffer_reads::rows;
 
 /// The time between two samples.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -22,7 +23,7 @@ pub(super) struct History(Arc<Mutex<VecDeque<Sample>>>);
 
 impl History {
     /// Begins to sample; ends with the driver.
-    pub(super) fn start(handle: Handle) -> Self {
+    pub(super) fn start(master: Arc<dyn Master>) -> Self {
         let history = Self::default();
         let kept = history.clone();
         tokio::spawn(async move {
@@ -31,9 +32,9 @@ impl History {
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
             loop {
                 ticks.tick().await;
-                let Some(registry) = handle.registry(Sight::master()).await else { return };
+                let Some(registry) = master.replica().await else { return };
                 // Only the leader knows what is offered.
-                let view = handle.view(Sight::master(), false, 0).await.ok();
+                let view = master.view(Sight::master()).await.ok();
                 let offers = view.as_ref().map(View::all_offers).unwrap_or_default();
                 let (total, used, offered) = rows::pool(&registry, offers);
                 kept.push(Sample {

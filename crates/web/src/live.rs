@@ -11,18 +11,17 @@ use proffer_pages::{OutputHtml, Page, differs, event_item};
 use proffer_types::{Action, Caller, Object, Sight};
 use proffer_view::text::{now_ms, size, time};
 use proffer_wire::admin::v1 as pb;
-use proffer_wire::admin::v1::admin_service_server::AdminService;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::StreamExt;
 
+use super::Connection;
 use super::events::{cell, event_stream, record, send};
 use super::problem::Problem;
 use super::query::{Query, invalid};
 use super::routes::{Kind, Param};
 use super::{Fault, Web, api, background, ids, pages};
-use crate::events::{Cursor, Feed, are_all_seen};
-use crate::serve::Connection;
+use proffer_reads::events::{Cursor, Feed, are_all_seen};
 
 /// The shortest time between two looks at a page.
 const PERIOD: Duration = Duration::from_millis(400);
@@ -162,7 +161,7 @@ impl Reader {
 
     /// Sends what changes on the page, and new events to the pages that list them.
     async fn parts(&self, first: Rendered) -> Option<()> {
-        let feed = self.web.handle.feed().clone();
+        let feed = self.web.master.feed().clone();
         let mut changed = feed.watch();
         let mut news = News::new(&self.address, self.from.as_deref(), self.connection.sight());
         let mut sent: BTreeMap<String, String> = BTreeMap::new();
@@ -224,7 +223,7 @@ impl Reader {
         std::future::pending().await
     }
 
-    async fn follow(&self) -> Option<<crate::serve::Admin as AdminService>::ReadLogsStream> {
+    async fn follow(&self) -> Option<tonic::Streaming<pb::ReadLogsResponse>> {
         let path = self.address.split('?').next()?;
         let mut parts = self.task.as_deref().or_else(|| path.strip_prefix("/ui/tasks/"))?.split('/');
         let decoded =
@@ -239,7 +238,7 @@ impl Reader {
             limit: 0,
             follow: true,
         };
-        Some(self.web.admin.read_logs(api::request(request, &self.connection)).await.ok()?.into_inner())
+        Some(self.web.admin().read_logs(api::request(request, &self.connection)).await.ok()?.into_inner())
     }
 }
 

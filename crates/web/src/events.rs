@@ -17,12 +17,12 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::Connection;
 use super::api::json_response;
 use super::problem::Problem;
 use super::query::{Query, invalid};
 use super::{Fault, Web};
-use crate::events::{Batch, Cursor, Feed, HIDDEN_MAX, Lost};
-use crate::serve::Connection;
+use proffer_reads::events::{Batch, Cursor, Feed, HIDDEN_MAX, Lost};
 
 /// The most events in one answer.
 const EVENTS_MAX: u64 = 1_000;
@@ -38,7 +38,7 @@ pub(super) async fn serve(
     parts: &Parts,
     query: &Query,
 ) -> Result<Response, Fault> {
-    let feed = web.handle.feed().clone();
+    let feed = web.master.feed().clone();
     let after = start(&parts.headers, query)?;
     let streams = query.yes("follow") || accepts(&parts.headers, "text/event-stream");
     let most = query.count("limit")?.unwrap_or(EVENTS_MAX).min(EVENTS_MAX) as usize;
@@ -156,7 +156,7 @@ pub(super) fn cell(batch: &Batch) -> CellTag {
     batch.cluster.unwrap_or_default().tag()
 }
 
-pub(super) fn record(event: &crate::events::Event, cell: CellTag) -> Event {
+pub(super) fn record(event: &proffer_reads::events::Event, cell: CellTag) -> Event {
     Event::new(from_proto::event_row(event.told()), cell)
 }
 

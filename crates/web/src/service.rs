@@ -1,5 +1,6 @@
 //! The APIs of frameworks: `/service/NAME/…`, and Marathon's own paths for the framework `marathon`.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -20,10 +21,9 @@ use tonic::Status;
 
 use super::forward::{self, FORWARDED, Forwarded};
 use super::problem::Problem;
+use super::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, HEAD_TIMEOUT, MARATHON, METHODS};
+use super::{Budget, Connection};
 use super::{Fault, NO_LEADER, Web, guard};
-use crate::security::Proof;
-use crate::serve::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, HEAD_TIMEOUT, MARATHON, METHODS};
-use crate::serve::{Connection, Held};
 
 /// The scheme and host that the client of a forwarded request used.
 const RELAYED_ORIGIN: HeaderName = HeaderName::from_static("proffer-relayed-origin");
@@ -100,15 +100,15 @@ pub(super) async fn serve(
     loop {
         let leader = match caller {
             Some(caller) => {
-                let (caller, request) = (client(caller, parts), request(route, parts, body.clone()));
-                let answer = web.proxy.request(&caller, &name, request, base.clone(), FAILOVER_WAIT).await;
+                let (from, request) = (client_address(caller, parts), request(route, parts, body.clone()));
+                let answer = caller.call_framework(from, &name, request, base.clone(), FAILOVER_WAIT).await;
                 match answer.map_err(Fault::from) {
                     Ok(answer) => return Ok(response(answer)),
                     Err(Fault::Problem(problem)) => return Err(gateway_problem(problem, &parts.method)),
                     Err(Fault::NotLeader(leader)) => leader,
                 }
             }
-            None => forward::known(&web.handle).await,
+            None => forward::known(&*web.master).await,
         };
         if let Some(leader) = leader.filter(|_| !is_forwarded) {
             let (parts, patience) = (with_origin(parts, &base), 2 * FAILOVER_WAIT + HEAD_TIMEOUT);
@@ -155,13 +155,13 @@ fn check(parts: &Parts) -> Result<(), Problem> {
     Ok(())
 }
 
-async fn read_body(mut body: Incoming, connection: &Connection) -> Result<(Bytes, Held), Problem> {
+async fn read_body(mut body: Incoming, connection: &Connection) -> Result<(Bytes, Budget), Problem> {
     let too_large =
         || Problem::new(413, "TOO_LARGE", format!("the body is larger than {} MiB", BODY_BYTES_MAX >> 20));
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());
     }
-    let (mut bytes, mut held) = (BytesMut::new(), connection.held());
+    let (mut bytes, mut held) = (BytesMut::new(), connection.budget());
     let read = async {
         while let Some(frame) = body.frame().await {
             let frame = frame
@@ -170,7 +170,7 @@ async fn read_body(mut body: Incoming, connection: &Connection) -> Result<(Bytes
             if bytes.len() + data.len() > BODY_BYTES_MAX {
                 return Err(too_large());
             }
-            held.add(data.len())?;
+            held(data.len())?;
             bytes.extend_from_slice(&data);
         }
         Ok(())
@@ -188,7 +188,7 @@ pub(super) fn base(parts: &Parts, connection: &Connection, prefix: &str) -> Base
     let relayed = relayed.and_then(|origin| origin.to_str().ok()?.split_once("://"));
     let (https, host) = match relayed {
         Some((scheme, host)) => (scheme == "https", host),
-        None => (!matches!(connection.proof(), Proof::Plain), guard::host(parts).unwrap_or_default()),
+        None => (connection.is_encrypted(), guard::host(parts).unwrap_or_default()),
     };
     let host = Some(host).filter(|host| host.len() <= 300 && host.parse::<Authority>().is_ok());
     Base { https, host: host.unwrap_or_default().to_owned(), prefix: prefix.to_owned() }
@@ -203,12 +203,11 @@ fn with_origin(parts: &Parts, base: &Base) -> Parts {
     parts
 }
 
-/// The caller with their own address. On an insecure cluster a master cannot prove that it forwards a request, but the
+/// The caller's own address. On an insecure cluster a master cannot prove that it forwards a request, but the
 /// address decides nothing there.
-fn client(caller: &Connection, parts: &Parts) -> Connection {
-    let relayed = parts.headers.get(FORWARDED).filter(|_| *caller.rights() == Rights::Open);
-    caller
-        .at(relayed.and_then(|address| address.to_str().ok()?.parse().ok()).unwrap_or_else(|| caller.from()))
+fn client_address(caller: &Connection, parts: &Parts) -> IpAddr {
+    let relayed = parts.headers.get(FORWARDED).filter(|_| *caller.sight().rights() == Rights::Open);
+    relayed.and_then(|address| address.to_str().ok()?.parse().ok()).unwrap_or_else(|| caller.from())
 }
 
 fn request(route: &Route<'_>, parts: &Parts, body: Bytes) -> pb::HttpRequest {

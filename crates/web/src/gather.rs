@@ -16,8 +16,8 @@ use proffer_view::{AgentCounts, Event, Explanation, Status};
 use proffer_wire::rows::StatusSummary;
 
 use super::sort;
-use crate::driver::View;
-use crate::rows;
+use proffer_reads::View;
+use proffer_reads::rows;
 
 /// Rows on a page of a list.
 pub(super) const PAGE_ROWS: usize = 200;

@@ -11,7 +11,6 @@ use http::{HeaderValue, StatusCode, header};
 use proffer_types::{CellTag, TaskState};
 use proffer_view as view;
 use proffer_wire::admin::v1 as pb;
-use proffer_wire::admin::v1::admin_service_server::AdminService;
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::from_proto;
 use proffer_wire::malformed::Malformed;
@@ -22,12 +21,12 @@ use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
+use super::Connection;
 use super::problem::Problem;
 use super::query::{Query, invalid};
 use super::routes::{Found, Op, Route, find};
 use super::{Fault, Web, events, ids, openapi, run};
-use crate::seen::Seen;
-use crate::serve::Connection;
+use proffer_reads::seen::Seen;
 
 /// Where the document is that describes all others.
 const DOCUMENT: &str = "/api/v1/openapi.json";
@@ -66,7 +65,7 @@ pub(super) async fn serve(
         }
     };
     let query = Query::parse(parts.uri.query().unwrap_or_default(), route.query)?;
-    let _place = web.gate.admit(route.rpc, connection)?;
+    let _place = connection.admit(route.rpc)?;
     if route.op == Op::Events {
         // Every master has them.
         return events::serve(web, connection, parts, &query).await;
@@ -80,7 +79,7 @@ impl Asked<'_> {
         match route.op {
             Op::Status => {
                 let request = pb::GetStatusRequest { read: None };
-                let answer = self.web.admin.get_status(self.request(request)).await?.into_inner();
+                let answer = self.web.admin().get_status(self.request(request)).await?.into_inner();
                 let (stamp, summary) = parsed(from_proto::status_summary(answer))?;
                 Ok(json_response(&view::Status::new(stamp.cluster, summary)))
             }
@@ -88,7 +87,7 @@ impl Asked<'_> {
             Op::GetTask => {
                 let (framework_id, task_id) = self.task()?;
                 let request = pb::GetTaskRequest { read: None, framework_id, task_id };
-                let answer = self.web.admin.get_task(self.request(request)).await?.into_inner();
+                let answer = self.web.admin().get_task(self.request(request)).await?.into_inner();
                 let row = parsed(from_proto::task_row(answer.task.unwrap_or_default()))?;
                 Ok(json_response(&view::Task::new(row, self.cell())))
             }
@@ -120,14 +119,14 @@ impl Asked<'_> {
             }
             Op::ListAgents => {
                 let request = pb::ListAgentsRequest { read: None, page: self.page()? };
-                let answer = self.web.admin.list_agents(self.request(request)).await?.into_inner();
+                let answer = self.web.admin().list_agents(self.request(request)).await?.into_inner();
                 let rows = rows(answer.agents, from_proto::agent_row)?;
                 let agents = rows.into_iter().map(|row| view::Agent::new(row, self.cell()));
                 Ok(list("agents", agents, &answer.next, answer.view))
             }
             Op::GetAgent => {
                 let request = pb::GetAgentRequest { read: None, agent_id: self.agent()? };
-                let answer = self.web.admin.get_agent(self.request(request)).await?.into_inner();
+                let answer = self.web.admin().get_agent(self.request(request)).await?.into_inner();
                 let row = parsed(from_proto::agent_row(answer.agent.unwrap_or_default()))?;
                 Ok(json_response(&view::Agent::new(row, self.cell())))
             }
@@ -143,14 +142,14 @@ impl Asked<'_> {
             Op::ListFrameworks => {
                 let completed = self.query.yes("completed");
                 let request = pb::ListFrameworksRequest { read: None, page: self.page()?, completed };
-                let answer = self.web.admin.list_frameworks(self.request(request)).await?.into_inner();
+                let answer = self.web.admin().list_frameworks(self.request(request)).await?.into_inner();
                 let rows = rows(answer.frameworks, from_proto::framework_row)?;
                 let frameworks = rows.into_iter().map(|row| view::Framework::new(row, self.cell()));
                 Ok(list("frameworks", frameworks, &answer.next, answer.view))
             }
             Op::GetFramework => {
                 let request = pb::GetFrameworkRequest { read: None, framework_id: self.framework()? };
-                let answer = self.web.admin.get_framework(self.request(request)).await?.into_inner();
+                let answer = self.web.admin().get_framework(self.request(request)).await?.into_inner();
                 let row = parsed(from_proto::framework_row(answer.framework.unwrap_or_default()))?;
                 Ok(json_response(&view::Framework::new(row, self.cell())))
             }
@@ -167,7 +166,7 @@ impl Asked<'_> {
                     framework_id: self.filter("framework", ids::framework)?.map_or(0, |id| id.0),
                     dns: self.query.text("dns").unwrap_or_default().to_owned(),
                 };
-                let answer = self.web.admin.list_endpoints(self.request(request)).await?.into_inner();
+                let answer = self.web.admin().list_endpoints(self.request(request)).await?.into_inner();
                 let rows = answer.tasks.into_iter().flat_map(from_proto::endpoint_rows);
                 let endpoints = rows.map(|row| view::TaskEndpoint::new(row, self.cell()));
                 Ok(list("endpoints", endpoints, &answer.next, answer.view))
@@ -179,14 +178,14 @@ impl Asked<'_> {
                     framework_id: self.filter("framework", ids::framework)?.map_or(0, |id| id.0),
                     ended: self.query.yes("ended"),
                 };
-                let answer = self.web.admin.list_executors(self.request(request)).await?.into_inner();
+                let answer = self.web.admin().list_executors(self.request(request)).await?.into_inner();
                 let rows = rows(answer.executors, from_proto::executor_row)?;
                 let executors = rows.into_iter().map(|row| view::Executor::new(row, self.cell()));
                 Ok(list("executors", executors, &answer.next, answer.view))
             }
             Op::ListOffers => {
                 let answer =
-                    self.web.admin.list_offers(self.request(pb::ListOffersRequest {})).await?.into_inner();
+                    self.web.admin().list_offers(self.request(pb::ListOffersRequest {})).await?.into_inner();
                 let rows = rows(answer.offers, from_proto::offer_row)?;
                 Ok(list(
                     "offers",
@@ -197,7 +196,7 @@ impl Asked<'_> {
             }
             Op::ListMasters => {
                 let request = self.request(pb::ListMastersRequest {});
-                let answer = self.web.admin.list_masters(request).await?.into_inner();
+                let answer = self.web.admin().list_masters(request).await?.into_inner();
                 let masters = answer.masters.into_iter().map(from_proto::master_row).map(view::Master::from);
                 Ok(list("masters", masters, "", answer.view))
             }
@@ -265,7 +264,7 @@ impl Asked<'_> {
         let mut request = proffer_wire::to_proto::list_tasks(Default::default(), "", &filter);
         request.page = self.page()?;
         request.task_id = self.query.text("task_id").unwrap_or_default().to_owned();
-        let answer = self.web.admin.list_tasks(self.request(request)).await?.into_inner();
+        let answer = self.web.admin().list_tasks(self.request(request)).await?.into_inner();
         let rows = rows(answer.tasks, from_proto::task_row)?;
         let tasks = rows.into_iter().map(|row| view::Task::new(row, self.cell()));
         Ok(list("tasks", tasks, &answer.next, answer.view))
@@ -281,7 +280,7 @@ impl Asked<'_> {
             limit: self.query.count("limit")?.unwrap_or(0),
             follow: self.query.yes("follow"),
         };
-        let answer = self.web.admin.read_logs(self.request(request)).await?.into_inner();
+        let answer = self.web.admin().read_logs(self.request(request)).await?.into_inner();
         stream("text/plain; charset=utf-8", None, answer.map(|piece| piece.map(|piece| piece.data))).await
     }
 
@@ -295,7 +294,7 @@ impl Asked<'_> {
             size: u32::try_from(size).map_err(|_| invalid("page_size", "must be at most 1000"))?,
             token: token_bytes(self.query.text("page_token").unwrap_or_default())?.into(),
         };
-        let answer = self.web.admin.list_files(self.request(request)).await?.into_inner();
+        let answer = self.web.admin().list_files(self.request(request)).await?.into_inner();
         let next: String = answer.next.iter().map(|byte| format!("{byte:02x}")).collect();
         Ok(list("files", answer.entries.into_iter().map(view::File::from), &next, None))
     }
@@ -307,7 +306,7 @@ impl Asked<'_> {
             return Err(invalid("path", "is required").into());
         }
         let request = pb::ReadFilesRequest { framework_id, task_id, path: path.to_owned().into() };
-        let answer = self.web.admin.read_files(self.request(request)).await?.into_inner();
+        let answer = self.web.admin().read_files(self.request(request)).await?.into_inner();
         let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
         let mut is_directory = false;
         let pieces = answer.map(move |piece| {
@@ -338,7 +337,7 @@ impl Asked<'_> {
 /// A call of this process to itself, on behalf of a client.
 pub(super) fn request<T>(message: T, connection: &Connection) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.extensions_mut().insert(connection.clone());
+    connection.identify(request.extensions_mut());
     request
 }
 

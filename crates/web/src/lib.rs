@@ -1,6 +1,7 @@
-//! What browsers and HTTP clients are answered: the REST interface, the dashboard and health.
+//! The masters' HTTP interface: REST, the dashboard, health and metrics.
 //!
-//! Any master answers. What only the leader knows is fetched from it.
+//! Every master serves it, and forwards to the leader what only the leader knows. [`Master`], [`Client`] and the gRPC admin
+//! service are all that this crate sees of the master.
 
 mod api;
 mod background;
@@ -12,15 +13,15 @@ mod history;
 mod ids;
 mod live;
 mod maintenance;
-mod metrics;
-mod metrics_state;
+mod master;
 mod openapi;
 mod pages;
 mod problem;
+pub mod proxy;
 mod query;
 mod routes;
 mod run;
-pub(crate) mod service;
+mod service;
 mod service_pages;
 mod session;
 mod sort;
@@ -30,33 +31,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use proffer_types::event::Refused;
-use proffer_types::{Action, AgentId, Object};
+use proffer_types::{Action, AgentId, Object, Sight};
 use proffer_view::{NodeUsage, TaskUsage, Usage};
 use proffer_wire::admin::v1 as pb;
-use proffer_wire::admin::v1::admin_service_server::AdminService;
 use proffer_wire::status::{self, Problem as Cause};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::Status;
 
-use crate::driver::Handle;
-use crate::meter::Meter;
-use crate::security::{Proof, Security};
-use crate::seen::Seen;
-use crate::serve::proxy::Proxy;
-use crate::serve::{Admin, Connection, Gate};
-pub(crate) use forward::FORWARDED;
+use proffer_reads::seen::Seen;
+use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
+use tonic::service::Routes;
+
+pub use forward::FORWARDED;
 use forward::Forwarded;
 use guard::Hosts;
 use history::History;
+pub use master::{Budget, Client, Connection, Master, SignedIn};
 use problem::Problem;
+pub use session::token;
 use token::Tokens;
 
 /// The reason given while there is no leader.
@@ -78,19 +78,15 @@ const USAGE_MS: u64 = 500;
 
 /// Answers HTTP requests. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Web {
-    handle: Handle,
-    security: Security,
-    admin: Admin,
-    proxy: Proxy,
-    gate: Gate,
+pub struct Web {
+    master: Arc<dyn Master>,
+    grpc: Routes,
     hosts: Arc<Hosts>,
     /// As configured.
     masters: Arc<[(u64, String)]>,
     tokens: Tokens,
     history: History,
     open: live::Open,
-    metrics: metrics::Page,
 }
 
 /// Why a request is not answered as asked.
@@ -122,40 +118,26 @@ impl From<Refused> for Fault {
 }
 
 impl Web {
-    /// `hosts` are the addresses and names under which browsers may reach this master.
-    pub(crate) fn new(
-        handle: Handle,
-        security: Security,
-        admin: Admin,
-        proxy: Proxy,
-        gate: Gate,
-        hosts: &[String],
-        masters: &[(u64, String)],
-    ) -> Self {
-        let hosts = Arc::new(Hosts::new(hosts.iter().map(String::as_str)));
-        let history = History::start(handle.clone());
+    /// `grpc` has the admin service. `hosts` are the addresses and names under which browsers may reach this master.
+    pub fn new(master: Arc<dyn Master>, grpc: Routes, hosts: &[String], masters: &[(u64, String)]) -> Self {
         Self {
-            handle,
-            security,
-            admin,
-            proxy,
-            gate,
-            hosts,
+            history: History::start(master.clone()),
+            master,
+            grpc,
+            hosts: Arc::new(Hosts::new(hosts.iter().map(String::as_str))),
             masters: masters.into(),
             tokens: Tokens::new(),
-            history,
             open: live::Open::default(),
-            metrics: metrics::Page::default(),
         }
     }
 
-    /// What is counted while this master works.
-    pub(crate) fn meter(&self) -> Arc<Meter> {
-        self.handle.meter().clone()
+    /// A client of the admin service in this process.
+    fn admin(&self) -> AdminServiceClient<Routes> {
+        AdminServiceClient::new(self.grpc.clone()).max_decoding_message_size(usize::MAX)
     }
 
     /// Answers a request that is not gRPC. It came on `connection`; `identified` says whose it is.
-    pub(crate) async fn serve(
+    pub async fn serve(
         self,
         request: Request<Incoming>,
         connection: &Connection,
@@ -208,7 +190,7 @@ impl Web {
             "/readyz" => return Ok(self.readiness().await),
             _ => {}
         }
-        self.hosts.check(parts, !matches!(connection.proof(), Proof::Plain))?;
+        self.hosts.check(parts, connection.is_encrypted())?;
         if identified.as_ref().is_err_and(|stranger| status::reason(stranger) == TLS_REQUIRED) {
             let (host, path) = (guard::host(parts).unwrap_or_default(), parts.uri.path());
             let detail = format!("this cluster requires TLS: use https://{host}{path}");
@@ -264,7 +246,7 @@ impl Web {
                         Problem::new(503, "OUTCOME_UNKNOWN", "the leader was lost before it responded");
                     return Err(problem.advice("check whether the request took effect before you retry"));
                 }
-                Forwarded::NotSent | Forwarded::Unanswered => leader = forward::known(&self.handle).await,
+                Forwarded::NotSent | Forwarded::Unanswered => leader = forward::known(&*self.master).await,
             }
         }
         let problem = Problem::new(503, NO_LEADER, "the cluster has no leader");
@@ -279,7 +261,11 @@ impl Web {
         }
         if path == "/metrics" {
             connection.may(Action::ViewCluster, Object::Any)?;
-            return self.metrics.serve(&self.handle, connection.sight()).await;
+            let text = self.master.metrics(connection.sight()).await;
+            let text = text.ok_or_else(|| Problem::new(503, "STOPPING", "this master is shutting down"))?;
+            return Ok(
+                ([(header::CONTENT_TYPE, proffer_telemetry::metrics::CONTENT_TYPE)], text).into_response()
+            );
         }
         if path == "/" {
             let mut response = plain(StatusCode::SEE_OTHER, "the dashboard is at /ui\n");
@@ -296,7 +282,7 @@ impl Web {
     /// What is around a page with an error; `None` on a follower, which knows too little, and for those who may see no page.
     async fn frame(&self, reader: Option<&Connection>) -> Option<proffer_pages::data::Frame> {
         let reader = reader.filter(|reader| reader.may(Action::ViewTasks, Object::Any).is_ok())?;
-        let view = self.handle.view(reader.sight(), false, 0).await.ok()?;
+        let view = self.master.view(reader.sight()).await.ok()?;
         let frame = gather::frame(&view, self.tokens.mint(), String::new());
         Some(proffer_pages::data::Frame { user: session::user(reader), ..frame })
     }
@@ -309,7 +295,7 @@ impl Web {
 
     /// Whether this master can answer anything, itself or by way of the leader.
     async fn readiness(&self) -> Response {
-        match self.handle.state().await {
+        match self.master.seen(Sight::master()).await {
             Ok(_) => plain(StatusCode::OK, "ready: this master is the leader\n"),
             Err(Refused::NotLeader { leader: Some(leader) }) => {
                 plain(StatusCode::OK, &format!("ready: the leader is {leader}\n"))
@@ -320,7 +306,7 @@ impl Web {
 
     /// What somebody sees of the replicated state.
     async fn seen(&self, connection: &Connection) -> Result<Seen, Fault> {
-        Ok(self.handle.seen(connection.sight()).await?)
+        Ok(self.master.seen(connection.sight()).await?)
     }
 
     /// Kills a task. A repetition with the same `request` is answered and not executed again.
@@ -334,7 +320,7 @@ impl Web {
     ) -> Result<(), Fault> {
         let call = Some(self.call(request).await?);
         let kill = pb::KillTaskRequest { call, framework_id, task_id, grace_ms };
-        self.admin.kill_task(api::request(kill, connection)).await?;
+        self.admin().kill_task(api::request(kill, connection)).await?;
         Ok(())
     }
 
@@ -347,7 +333,7 @@ impl Web {
     ) -> Result<(), Fault> {
         let call = Some(self.call(request).await?);
         let teardown = pb::TeardownFrameworkRequest { call, framework_id };
-        self.admin.teardown_framework(api::request(teardown, connection)).await?;
+        self.admin().teardown_framework(api::request(teardown, connection)).await?;
         Ok(())
     }
 
@@ -356,14 +342,14 @@ impl Web {
         if request.is_none() {
             getrandom::fill(&mut id).map_err(|error| Problem::new(500, "", error.to_string()))?;
         }
-        let cluster_time_ms = self.handle.state().await?.registry.time().0;
+        let cluster_time_ms = self.master.seen(Sight::master()).await?.time().0;
         Ok(pb::AdminCall { request_id: id.to_vec().into(), cluster_time_ms })
     }
 
     /// What an agent and its tasks use, measured over half a second.
     async fn usage(&self, connection: &Connection, registry: &Seen, agent_id: u64) -> Result<Usage, Fault> {
         let request = pb::WatchUsageRequest { agent_id, interval_ms: USAGE_MS };
-        let mut parts = self.admin.watch_usage(api::request(request, connection)).await?.into_inner();
+        let mut parts = self.admin().watch_usage(api::request(request, connection)).await?.into_inner();
         let (mut before, mut tasks) = (None, Vec::new());
         let cell = registry.cluster().unwrap_or_default().tag();
         let id = AgentId(agent_id);

@@ -21,12 +21,12 @@ use proffer_types::{Action, AgentId, FrameworkId, FrameworkState, LaunchId, Obje
 use proffer_view as view;
 use proffer_view::Explanation;
 use proffer_wire::admin::v1 as pb;
-use proffer_wire::admin::v1::admin_service_server::AdminService;
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::status;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
+use super::Connection;
 use super::gather::AgentQuery;
 use super::problem::Problem;
 use super::query::{Query, invalid};
@@ -34,11 +34,11 @@ use super::routes::{Kind, Param};
 use super::{
     Fault, Web, api, background, events, gather, ids, live, maintenance, service_pages, session, sort,
 };
-use crate::driver::View;
-use crate::events::Cursor;
-use crate::explain;
-use crate::rows;
-use crate::serve::{Connection, Rpc};
+use proffer_reads::View;
+use proffer_reads::events::Cursor;
+use proffer_reads::explain;
+use proffer_reads::rows;
+use proffer_wire::operations::Rpc;
 
 /// Events on the overview, and on a page of them.
 const EVENTS_SHORT: usize = 11;
@@ -192,8 +192,8 @@ pub(super) async fn render(
         Some("" | "masters") | None => Rpc::GetStatus,
         Some(_) => Rpc::ListTasks,
     };
-    let _place = web.gate.admit(rpc, connection)?;
-    let view = web.handle.view(connection.sight(), false, 0).await?;
+    let _place = connection.admit(rpc)?;
+    let view = web.master.view(connection.sight()).await?;
     let stream = format!("/ui/stream?page={}", utf8_percent_encode(address, NON_ALPHANUMERIC));
     let is_list = matches!(path.trim_end_matches('/'), "/ui" | "/ui/events");
     let from = if is_list { format!("&from={}", view.registry.applied()) } else { String::new() };
@@ -260,7 +260,7 @@ pub(super) async fn render(
         ["frameworks"] => {
             let mut why = std::collections::BTreeMap::new();
             for framework in view.registry.frameworks().filter(|f| !f.is_completed()).take(EXPLAINED_MAX) {
-                let standings = web.handle.standings(framework.id).await?;
+                let standings = web.master.standings(framework.id).await?;
                 why.insert(framework.id, explain::standing(&view, framework, &standings));
             }
             let explained = move |framework: &proffer_types::Framework| {
@@ -281,7 +281,7 @@ pub(super) async fn render(
                 .map(|before| Cursor::parse(before).ok_or_else(|| invalid("before", "must be a log index")));
             let at = at.transpose()?;
             let (found, more, cluster) =
-                web.handle.feed().latest(view.registry.sight(), at, EVENTS_LONG, |event| {
+                web.master.feed().latest(view.registry.sight(), at, EVENTS_LONG, |event| {
                     kind.is_empty() || event.topic() == kind
                 });
             let cell = cluster.unwrap_or_default().tag();
@@ -305,7 +305,7 @@ pub(super) async fn render(
 const EXPLAINED_MAX: usize = 200;
 
 async fn overview(web: &Web, connection: &Connection, frame: Frame, view: View) -> Result<Page, Fault> {
-    let (latest, _, cluster) = web.handle.feed().latest(view.registry.sight(), None, EVENTS_SHORT, |_| true);
+    let (latest, _, cluster) = web.master.feed().latest(view.registry.sight(), None, EVENTS_SHORT, |_| true);
     let cell = cluster.unwrap_or_default().tag();
     let events = latest.iter().map(|event| events::record(event, cell)).collect();
     let idle = view.registry.frameworks().filter(|framework| {
@@ -314,7 +314,7 @@ async fn overview(web: &Web, connection: &Connection, frame: Frame, view: View) 
     });
     let mut wanting = Vec::new();
     for framework in idle.take(EXPLAINED_MAX) {
-        wanting.push((framework.id, web.handle.standings(framework.id).await?));
+        wanting.push((framework.id, web.master.standings(framework.id).await?));
     }
     let judged = view.clone();
     let waits = move |(id, standings): &(FrameworkId, Vec<Standing>)| {
@@ -457,7 +457,7 @@ async fn task(
         })
     });
     let (mut events, _, _) = web
-        .handle
+        .master
         .feed()
         .latest(view.registry.sight(), None, EVENTS_LONG, |event| event.launch() == Some(task.launch_id));
     events.reverse();
@@ -505,7 +505,7 @@ impl Web {
         subject: Subject,
     ) -> Result<Explanation, Fault> {
         let request = pb::ExplainRequest { subject: Some(subject) };
-        Ok(self.admin.explain(api::request(request, connection)).await?.into_inner().into())
+        Ok(self.admin().explain(api::request(request, connection)).await?.into_inner().into())
     }
 
     /// What a node and its tasks use now, if it answers in time.
@@ -521,7 +521,7 @@ impl Web {
         let measure = async || {
             let request = pb::WatchUsageRequest { agent_id: agent.0, interval_ms: 0 };
             let mut parts =
-                self.admin.watch_usage(api::request(request, connection)).await.ok()?.into_inner();
+                self.admin().watch_usage(api::request(request, connection)).await.ok()?.into_inner();
             let (mut tasks, mut node) = (Vec::new(), None);
             while let Some(Ok(part)) = parts.next().await {
                 tasks.extend(part.tasks);
@@ -562,7 +562,7 @@ impl Web {
             follow: false,
         };
         let read = async {
-            let mut pieces = self.admin.read_logs(api::request(request, connection)).await?.into_inner();
+            let mut pieces = self.admin().read_logs(api::request(request, connection)).await?.into_inner();
             let (mut bytes, mut end) = (Vec::new(), 0);
             while let Some(piece) = pieces.next().await {
                 let piece = piece?;
@@ -594,8 +594,8 @@ impl Web {
     }
 
     async fn cell_text(&self, framework: FrameworkId) -> String {
-        let registry = self.handle.state().await.map(|state| state.registry).unwrap_or_default();
-        framework.text(registry.cluster().unwrap_or_default().tag())
+        let cluster = self.master.replica().await.and_then(|registry| registry.cluster());
+        framework.text(cluster.unwrap_or_default().tag())
     }
 
     /// The files of a directory below a task's sandbox, directories first.
@@ -612,7 +612,8 @@ impl Web {
             size: FILES_MAX,
             token: Bytes::new(),
         };
-        let listed = timeout(AGENT_PATIENCE, self.admin.list_files(api::request(request, connection))).await;
+        let listed =
+            timeout(AGENT_PATIENCE, self.admin().list_files(api::request(request, connection))).await;
         let listed = listed.map_err(|_| "the agent is not responding".to_owned())?;
         let entries = listed.map_err(|error| error.message().to_owned())?.into_inner().entries;
         let id = self.cell_text(task.framework).await;
@@ -659,7 +660,7 @@ async fn act(web: &Web, connection: &Connection, path: &str, body: &Bytes) -> Re
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let back = match parts.as_slice() {
         ["tasks", framework, task, "kill"] => {
-            let _place = web.gate.admit(Rpc::KillTask, connection)?;
+            let _place = connection.admit(Rpc::KillTask)?;
             let id = ids::framework(&registry, framework)?;
             let grace = Some(field("grace")).filter(|grace| !grace.is_empty());
             let grace = grace.map(parse_duration_ms).transpose().map_err(|why| invalid("grace", &why))?;
@@ -667,7 +668,7 @@ async fn act(web: &Web, connection: &Connection, path: &str, body: &Bytes) -> Re
             path.strip_suffix("/kill").unwrap_or(path).to_owned()
         }
         ["agents", agent, order @ ("drain" | "deactivate" | "reactivate")] => {
-            let _place = web.gate.admit(Rpc::DrainAgent, connection)?;
+            let _place = connection.admit(Rpc::DrainAgent)?;
             let agent_id = ids::agent(&registry, agent)?.0;
             let time = |name: &str| {
                 let given = Some(field(name)).filter(|text| !text.is_empty());
@@ -694,7 +695,7 @@ async fn act(web: &Web, connection: &Connection, path: &str, body: &Bytes) -> Re
                 .await?
         }
         ["frameworks", framework, "teardown"] => {
-            let _place = web.gate.admit(Rpc::TeardownFramework, connection)?;
+            let _place = connection.admit(Rpc::TeardownFramework)?;
             let id = ids::framework(&registry, framework)?;
             let record = registry
                 .framework(id)

@@ -3,7 +3,7 @@
 use proffer_types::{AgentId, FrameworkId};
 
 use super::problem::Problem;
-use crate::seen::Seen;
+use proffer_reads::seen::Seen;
 
 /// The framework with this id or name.
 pub(super) fn framework(registry: &Seen, given: &str) -> Result<FrameworkId, Problem> {

@@ -20,13 +20,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
 
+use super::Connection;
 use super::problem::Problem;
 use super::query::invalid;
+use super::session::shown_token;
 use super::{Fault, Web, gather};
-use crate::rows;
-use crate::security::Proof;
-use crate::seen::Seen;
-use crate::serve::{Connection, shown_token};
+use proffer_reads::rows;
+use proffer_reads::seen::Seen;
 
 /// How long the request waits for offers.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -94,7 +94,7 @@ pub(super) async fn run(
         });
     }
     // The tasks exist, so nothing may fail from here on.
-    let view = web.handle.view(connection.sight(), false, 0).await.ok();
+    let view = web.master.view(connection.sight()).await.ok();
     let framework_id = framework.text(cell);
     let launched = |task: &TaskId| {
         let record = view.as_ref().and_then(|view| {
@@ -173,10 +173,9 @@ fn unavailable(error: &dyn std::fmt::Display) -> Problem {
 
 /// The framework belongs to the caller: this master passes on their token and address.
 fn credentials(web: &Web, connection: &Connection, parts: &Parts) -> Option<Credentials> {
-    let security = web.security.current();
-    let tls = security.tls.as_ref().filter(|_| !matches!(connection.proof(), Proof::Plain))?;
+    let (trust, node) = web.master.tls().filter(|_| connection.is_encrypted())?;
     let token = shown_token(&parts.headers)?;
-    Credentials::relaying(tls.trust.clone(), &tls.credentials, &token, connection.from()).ok()
+    Credentials::relaying(trust, &node, &token, connection.from()).ok()
 }
 
 /// The scheduler of one request.

@@ -2,41 +2,50 @@
 //! address and ends by itself. It is in a cookie that scripts cannot read and that no other website can make a browser
 //! send.
 
-use std::net::IpAddr;
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::request::Parts;
-use http::{HeaderValue, Method, StatusCode, header};
-use proffer_identity::token::{Kind, Pin, Token};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use proffer_pages as html;
 use proffer_pages::data::SignIn;
-use proffer_types::access::{AccessOrder, AccountToken, Network};
-use proffer_types::maintenance::Moment;
-use proffer_types::{CallerKind, Sight};
-use tokio::time::timeout;
+use proffer_types::CallerKind;
 
 use super::forward::FORWARDED;
 use super::pages::page_response;
-use super::problem::Problem;
+use super::{Connection, SignedIn, service};
 use super::{Fault, Web};
-use crate::security::Proof;
-use crate::serve::{COOKIE, Connection};
 
 pub(super) const SIGN_IN: &str = "/ui/sign-in";
 pub(super) const SIGN_OUT: &str = "/ui/sign-out";
-/// How long a browser stays signed in.
-const SESSION_MS: u64 = 12 * 60 * 60 * 1_000;
 /// What a cookie needs so that browsers take its name, and keep it from scripts and from other websites.
 const COOKIE_RULES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
-/// How long this master may take to use what it has in its log.
-const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The name of the cookie of those who have signed in. With this prefix browsers take it only over TLS, and send it to no other
+/// host.
+const COOKIE: &str = "__Host-proffer";
+
+/// The token that a caller shows.
+pub(super) fn shown_token(headers: &HeaderMap) -> Option<String> {
+    if let Some(value) = headers.get(header::AUTHORIZATION) {
+        let text = value.to_str().unwrap_or_default();
+        let (scheme, token) = text.split_once(' ').unwrap_or(("", text));
+        return Some(if scheme.eq_ignore_ascii_case("bearer") { token.trim() } else { text }.to_owned());
+    }
+    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
+    let mut pairs = cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    pairs.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
+}
+
+/// The token of a request for this path. The APIs of frameworks also accept the forms that Marathon's tools use.
+pub fn token(path: &str, headers: &HeaderMap) -> Option<String> {
+    service::Route::of(path).and_then(|_| service::marathon_token(headers)).or_else(|| shown_token(headers))
+}
 
 /// Who has signed in; empty where nobody has to.
 pub(super) fn user(connection: &Connection) -> String {
-    let caller = connection.caller();
+    let sight = connection.sight();
+    let caller = sight.caller();
     if caller.kind == CallerKind::Account { caller.principal.to_string() } else { String::new() }
 }
 
@@ -78,40 +87,17 @@ pub(super) async fn sign_in(
     body: &Bytes,
 ) -> Result<Response, Fault> {
     // Before the token is judged: only the leader surely knows it.
-    web.handle.state().await?;
+    web.seen(connection).await?;
     let to = landing(&field(body, "to"));
-    if matches!(connection.proof(), Proof::Plain) {
+    if !connection.is_encrypted() {
         // Nobody is asked there, and browsers would not take the cookie.
         return Ok(lead_to(&to));
     }
-    let from = connection.from();
-    let party = match web.security.identify(&Proof::Encrypted, Some(&field(body, "token")), from) {
-        Ok(party) => party,
-        Err(stranger) => {
-            let problem = html::statement(&stranger.to_string());
-            return Ok(page(StatusCode::UNAUTHORIZED, parts, to, problem));
-        }
-    };
-    if party.is_services() {
-        // A session would outlive the master that the token belongs to.
-        let problem = html::statement("the token of proffer-services cannot sign in: use your own");
-        return Ok(page(StatusCode::UNAUTHORIZED, parts, to, problem));
-    }
-    let Some((_, until)) = party.token() else { return Ok(lead_to(&to)) };
-    let current = web.security.current();
-    let authority = current.known.access.authorities().last();
-    let pin = authority.and_then(|authority| Pin::of(&authority.certificate.as_slice().into()));
-    let pin =
-        pin.ok_or_else(|| Problem::new(503, "KEYS", "this master has not loaded the cluster's keys yet"))?;
-    let token = Token::new(Kind::Account, pin);
-    let (account, id) = (party.caller.principal.clone(), token.id());
-    let session = session(&token, until, from, current.known.now());
-    let sight = Sight::new(party.caller, party.rights);
-    web.security.check_audit().await?;
-    web.handle.change_access(sight, AccessOrder::AddToken { account, token: session }).await?;
-    let is_known = web.security.until(move |access| access.account_of_token(id).is_some());
-    let _ = timeout(PATIENCE, is_known).await;
-    Ok(with_cookie(lead_to(&to), &format!("{COOKIE}={}; {COOKIE_RULES}", token.text())))
+    Ok(match web.master.sign_in(&field(body, "token"), connection.from()).await? {
+        SignedIn::Session(token) => with_cookie(lead_to(&to), &format!("{COOKIE}={token}; {COOKIE_RULES}")),
+        SignedIn::Unneeded => lead_to(&to),
+        SignedIn::Rejected(why) => page(StatusCode::UNAUTHORIZED, parts, to, html::statement(&why)),
+    })
 }
 
 /// Ends the session.
@@ -121,34 +107,10 @@ pub(super) async fn sign_out(
     parts: &Parts,
     body: &Bytes,
 ) -> Result<Response, Fault> {
-    let registry = web.handle.state().await?.registry;
+    web.seen(connection).await?;
     web.tokens.check(&field(body, "token"), parts.uri.path())?;
-    // Somebody may have put another token into the cookie by hand. That stays good for what else uses it.
-    let shown = connection.token().and_then(|id| registry.access().account_of_token(id));
-    if let Some((_, token)) = shown.filter(|(_, token)| token.browser) {
-        let id = token.id;
-        web.handle.change_access(connection.sight(), AccessOrder::RevokeToken { token: id }).await?;
-        let is_gone = web.security.until(move |access| access.account_of_token(id).is_none());
-        let _ = timeout(PATIENCE, is_gone).await;
-    }
+    connection.sign_out().await?;
     Ok(with_cookie(lead_to("/ui"), &format!("{COOKIE}=; Max-Age=0; {COOKIE_RULES}")))
-}
-
-/// What the log has of a session. It ends no later than the token with which it was begun.
-fn session(token: &Token, until: Option<Moment>, from: IpAddr, now: Moment) -> AccountToken {
-    let longest = now.plus_ms(SESSION_MS);
-    let until = until.map_or(longest, |end| Moment {
-        at: end.at.min(longest.at),
-        wall_ms: end.wall_ms.min(longest.wall_ms),
-    });
-    let bits = if from.to_canonical().is_ipv4() { 32 } else { 128 };
-    AccountToken {
-        id: token.id(),
-        secret: token.secret_hash(),
-        until: Some(until),
-        from: Network::new(from, bits).into_iter().collect(),
-        browser: true,
-    }
 }
 
 /// The page that a request is about.
@@ -201,7 +163,6 @@ fn with_cookie(mut response: Response, cookie: &str) -> Response {
 #[cfg(test)]
 mod tests {
     use http::Request;
-    use proffer_types::ClusterTime;
 
     use super::*;
 
@@ -239,21 +200,5 @@ mod tests {
         assert_eq!(wanted(Method::POST, "/ui/tasks/fw_1/a/kill"), "/ui/tasks/fw_1/a");
         assert_eq!(wanted(Method::GET, &form_url("/ui/tasks?q=a&state=b")), "/ui/tasks?q=a&state=b");
         assert_eq!(wanted(Method::GET, "/ui/sign-in?to=//evil.example"), "/ui");
-    }
-
-    #[test]
-    fn a_session_ends_after_hours_or_with_its_token() {
-        let token = Token::new(Kind::Account, Pin([0; 16]));
-        let now = Moment { at: ClusterTime(1_000), wall_ms: 5_000 };
-        let from: IpAddr = "10.0.0.7".parse().unwrap();
-        let lasting = session(&token, None, from, now);
-        assert_eq!(lasting.until, Some(now.plus_ms(12 * 60 * 60 * 1_000)));
-        assert!(lasting.browser && token.has_secret(&lasting.secret));
-        let counts = |address: &str| lasting.from.iter().any(|net| net.contains(address.parse().unwrap()));
-        assert!(counts("10.0.0.7") && !counts("10.0.0.8") && lasting.from.len() == 1);
-        let end = now.plus_ms(60_000);
-        assert_eq!(session(&token, Some(end), from, now).until, Some(end));
-        let v6 = session(&token, None, "fd00::7".parse().unwrap(), now);
-        assert!(!v6.from[0].contains("fd00::8".parse().unwrap()));
     }
 }

@@ -16,7 +16,6 @@ use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use proffer_client::credentials::RELAYED_FROM;
 use proffer_identity::client::Client;
-use proffer_types::access::Protection;
 use proffer_types::event::Refused;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -25,16 +24,16 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tracing::debug;
 
+use super::Connection;
+use super::Master;
 use super::Web;
+use super::proxy::STALL;
 use super::service::Route;
-use crate::driver::Handle;
-use crate::security::{Proof, Tls};
-use crate::serve::Connection;
-use crate::serve::proxy::STALL;
+use proffer_types::Sight;
 
 /// Marks a request that another master has sent on, and has the address from which it came. It is never sent on again: two
 /// masters may each take the other for the leader.
-pub(crate) const FORWARDED: HeaderName = HeaderName::from_static(RELAYED_FROM);
+pub const FORWARDED: HeaderName = HeaderName::from_static(RELAYED_FROM);
 /// How long the leader may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often it is looked whether the leader has changed.
@@ -73,15 +72,13 @@ pub(super) async fn to_leader(
     body: Bytes,
     patience: Duration,
 ) -> Forwarded {
-    let handle = &web.handle;
-    let security = web.security.current();
-    let is_plain = matches!(caller.proof(), Proof::Plain);
-    let mut sender = match &security.tls {
-        Some(tls) => connect(leader, Some(tls)).await,
+    let is_plain = !caller.is_encrypted();
+    let mut sender = match web.master.tls() {
+        Some((trust, credentials)) => connect(leader, Some(Client::node(trust, &credentials).http1())).await,
         None => None,
     };
     // What came in plaintext may go on so, while the cluster allows it: the leader may have no keys yet.
-    if sender.is_none() && is_plain && security.protection != Protection::Required {
+    if sender.is_none() && is_plain && !web.master.requires_tls() {
         sender = connect(leader, None).await;
     }
     let Some(mut sender) = sender else { return Forwarded::NotSent };
@@ -98,7 +95,7 @@ pub(super) async fn to_leader(
     let Ok(forwarded) = forwarded.body(Full::new(body)) else { return Forwarded::NotSent };
     let answer = tokio::select! {
         answer = timeout(patience, sender.send_request(forwarded)) => answer,
-        () = has_changed(handle, leader) => return Forwarded::Unanswered,
+        () = has_changed(&*web.master, leader) => return Forwarded::Unanswered,
     };
     let Ok(Ok(response)) = answer else { return Forwarded::Unanswered };
     let (mut parts, mut body) = response.into_parts();
@@ -112,7 +109,7 @@ pub(super) async fn to_leader(
         }
     }
     let (pieces, stream) = mpsc::channel(4);
-    let (handle, leader, hang_up) = (handle.clone(), leader.to_owned(), caller.hang_up());
+    let (master, leader, hang_up) = (web.master.clone(), leader.to_owned(), caller.hang_up());
     // As on the leader, a client of a framework's API is cut off if it stops reading.
     let stall = if Route::of(request.uri.path()).is_some() { STALL } else { Duration::MAX };
     tokio::spawn(async move {
@@ -132,7 +129,7 @@ pub(super) async fn to_leader(
             () = copy => {}
             () = pieces.closed() => {}
             // Whoever follows a stream connects again, and gets to the new leader.
-            () = has_changed(&handle, &leader) => drop(pieces.send(Err(io::ErrorKind::ConnectionAborted.into())).await),
+            () = has_changed(&*master, &leader) => drop(pieces.send(Err(io::ErrorKind::ConnectionAborted.into())).await),
         }
     });
     Forwarded::Answered(Response::from_parts(
@@ -141,11 +138,10 @@ pub(super) async fn to_leader(
     ))
 }
 
-async fn connect(leader: &str, tls: Option<&Tls>) -> Option<SendRequest<Full<Bytes>>> {
+async fn connect(leader: &str, tls: Option<Client>) -> Option<SendRequest<Full<Bytes>>> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(leader)).await.ok()?.ok()?;
     let _ = stream.set_nodelay(true);
-    let Some(tls) = tls else { return speak(stream).await };
-    let client = Client::node(tls.trust.clone(), &tls.credentials).http1();
+    let Some(client) = tls else { return speak(stream).await };
     match timeout(CONNECT_TIMEOUT, client.connect(stream)).await.ok()? {
         Ok(stream) => speak(stream).await,
         Err(error) => {
@@ -166,18 +162,18 @@ where
 }
 
 /// Waits until this master knows another leader, or none.
-async fn has_changed(handle: &Handle, leader: &str) {
+async fn has_changed(master: &dyn Master, leader: &str) {
     loop {
         sleep(LOOK).await;
-        if known(handle).await.as_deref() != Some(leader) {
+        if known(master).await.as_deref() != Some(leader) {
             return;
         }
     }
 }
 
 /// The leader, if it is another master.
-pub(super) async fn known(handle: &Handle) -> Option<String> {
-    match handle.state().await {
+pub(super) async fn known(master: &dyn Master) -> Option<String> {
+    match master.seen(Sight::master()).await {
         Err(Refused::NotLeader { leader }) => leader,
         _ => None,
     }

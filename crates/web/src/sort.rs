@@ -9,8 +9,8 @@ use proffer_types::{Agent, Framework, Task};
 
 use super::problem::Problem;
 use super::query::invalid;
-use crate::driver::View;
-use crate::rows;
+use proffer_reads::View;
+use proffer_reads::rows;
 
 /// The columns of all tables. A table that lacks the column keeps its default order.
 const KEYS: [&str; 12] = [

@@ -17,14 +17,14 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
+use super::Connection;
 use super::pages::{TaskAddress, choose, page_response};
 use super::problem::Problem;
+use super::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, MARATHON};
 use super::query::invalid;
 use super::session::{field, lead_to};
 use super::{Fault, Web, background, gather, ids, service, session, sort};
-use crate::seen::Seen;
-use crate::serve::Connection;
-use crate::serve::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, MARATHON};
+use proffer_reads::seen::Seen;
 
 /// Where the editor's form is sent.
 pub(super) const SAVE: &str = "/ui/service-editor/save";
@@ -95,10 +95,10 @@ async fn send(web: &Web, connection: &Connection, mut request: Request) -> Resul
     let wait = if method == Method::GET { Duration::ZERO } else { FAILOVER_WAIT };
     request.path.insert_str(0, "/proffer/v1");
     let exchange = async {
-        let host = web.handle.leader().borrow().address.clone();
+        let host = web.master.leader();
         let base = Base { host, ..Base::default() };
         let Answer { head, body } =
-            web.proxy.request(connection, MARATHON, request.into(), base, wait).await?;
+            connection.call_framework(connection.from(), MARATHON, request.into(), base, wait).await?;
         let status = head.status as u16;
         let mut pieces = match body {
             AnswerBody::Whole(body) => return Ok(Reply { status, body }),
@@ -158,7 +158,7 @@ async fn detail(web: &Web, connection: &Connection, id: &str) -> Result<ServiceD
 fn may_act(connection: &Connection, role: Option<&str>) -> bool {
     let role = role.and_then(|role| Role::new(role).ok());
     let object = role.as_ref().map_or(Object::Any, |role| Object::Role { role, own: true, user: None });
-    connection.rights().allow(Action::Launch, object)
+    connection.sight().rights().allow(Action::Launch, object)
 }
 
 /// A problem as whole sentences.
@@ -303,7 +303,7 @@ pub(super) async fn editor(
 /// Deploys the editor's text. Unless that succeeds without a warning, the editor is shown again with the same text.
 pub(super) async fn save(web: &Web, connection: &Connection, form: &Bytes) -> Result<Response, Fault> {
     // Before the token is checked: only the leader knows it.
-    let view = web.handle.view(connection.sight(), false, 0).await?;
+    let view = web.master.view(connection.sight()).await?;
     // Not trimmed, so that the line numbers of errors are right.
     let text =
         form_urlencoded::parse(form).find(|(name, _)| name == "json").map(|(_, text)| text.into_owned());
