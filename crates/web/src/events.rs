@@ -6,7 +6,6 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
-use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use proffer_types::{CellTag, Sight};
 use proffer_view::Event;
@@ -17,11 +16,11 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::Connection;
-use super::api::json_response;
+use super::Fault;
 use super::problem::Problem;
 use super::query::{Query, invalid};
-use super::{Fault, Web};
+use super::reply::{Events, json_response};
+use super::routes::Call;
 use proffer_reads::events::{Batch, Cursor, Feed, HIDDEN_MAX, Lost};
 
 /// The most events in one answer.
@@ -32,14 +31,9 @@ const HEARTBEAT: Duration = Duration::from_secs(15);
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Answers `/api/v1/events`.
-pub(super) async fn serve(
-    web: &Web,
-    connection: &Connection,
-    parts: &Parts,
-    query: &Query,
-) -> Result<Response, Fault> {
+pub(super) async fn serve(Call { web, connection, parts, .. }: Call, query: Query) -> Result<Events, Fault> {
     let feed = web.master.feed().clone();
-    let after = start(&parts.headers, query)?;
+    let after = start(&parts.headers, &query)?;
     let streams = query.yes("follow") || accepts(&parts.headers, "text/event-stream");
     let most = query.count("limit")?.unwrap_or(EVENTS_MAX).min(EVENTS_MAX) as usize;
     if most == 0 {
@@ -55,7 +49,7 @@ pub(super) async fn serve(
         };
         let cell = cell(&batch);
         let events: Vec<Event> = batch.events.iter().map(|event| record(event, cell)).collect();
-        return Ok(json_response(&json!({ "events": events, "next": next.to_string() })));
+        return Ok(Events(json_response(&json!({ "events": events, "next": next.to_string() }))));
     }
     let (sender, pieces) = mpsc::channel(1);
     let hang_up = connection.hang_up();
@@ -64,7 +58,7 @@ pub(super) async fn serve(
             hang_up.notify_one();
         }
     });
-    Ok(event_stream(pieces))
+    Ok(Events(event_stream(pieces)))
 }
 
 /// A response that sends these pieces as they come.

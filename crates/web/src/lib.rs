@@ -6,19 +6,21 @@
 mod api;
 mod background;
 mod events;
+mod forms;
 mod forward;
 mod gather;
 mod guard;
 mod history;
 mod ids;
 mod live;
-mod maintenance;
 mod master;
 mod openapi;
+mod orders;
 mod pages;
 mod problem;
 pub mod proxy;
 mod query;
+mod reply;
 mod routes;
 mod run;
 mod service;
@@ -30,9 +32,8 @@ mod token;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::Extension;
 use axum::response::{IntoResponse, Response};
-use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
@@ -56,6 +57,7 @@ use guard::Hosts;
 use history::History;
 pub use master::{Budget, Client, Connection, Master, SignedIn};
 use problem::Problem;
+use routes::Call;
 pub use session::token;
 use token::Tokens;
 
@@ -90,6 +92,7 @@ pub struct Web {
 }
 
 /// Why a request is not answered as asked.
+#[derive(Clone)]
 enum Fault {
     /// Only the leader can answer.
     NotLeader(Option<String>),
@@ -228,7 +231,15 @@ impl Web {
         let body = body.to_bytes();
         let routed = match caller {
             Ok(caller) if signs_in => session::sign_in(self, caller, parts, &body).await,
-            Ok(caller) => self.route(parts, &body, caller).await,
+            Ok(caller) => {
+                routes::serve(Call {
+                    web: self.clone(),
+                    connection: caller.clone(),
+                    parts: parts.clone(),
+                    body: body.clone(),
+                })
+                .await
+            }
             Err(fault) => Err(fault),
         };
         let mut leader = match routed {
@@ -252,31 +263,6 @@ impl Web {
         let problem = Problem::new(503, NO_LEADER, "the cluster has no leader");
         Err(problem
             .advice("retry: an election takes less than a second if a majority of the masters is running"))
-    }
-
-    async fn route(&self, parts: &Parts, body: &Bytes, connection: &Connection) -> Result<Response, Fault> {
-        let path = parts.uri.path();
-        if path == "/api" || path.starts_with("/api/") {
-            return api::serve(self, connection, parts, body).await;
-        }
-        if path == "/metrics" {
-            connection.may(Action::ViewCluster, Object::Any)?;
-            let text = self.master.metrics(connection.sight()).await;
-            let text = text.ok_or_else(|| Problem::new(503, "STOPPING", "this master is shutting down"))?;
-            return Ok(
-                ([(header::CONTENT_TYPE, proffer_telemetry::metrics::CONTENT_TYPE)], text).into_response()
-            );
-        }
-        if path == "/" {
-            let mut response = plain(StatusCode::SEE_OTHER, "the dashboard is at /ui\n");
-            response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("/ui"));
-            return Ok(response);
-        }
-        if path == "/ui" || path.starts_with("/ui/") {
-            return pages::serve(self, connection, parts, body).await;
-        }
-        let problem = Problem::new(404, "UNKNOWN_ROUTE", "there is no such route");
-        Err(problem.advice("see /api/v1/openapi.json; anything else on this port is gRPC").into())
     }
 
     /// What is around a page with an error; `None` on a follower, which knows too little, and for those who may see no page.
@@ -309,43 +295,6 @@ impl Web {
         Ok(self.master.seen(connection.sight()).await?)
     }
 
-    /// Kills a task. A repetition with the same `request` is answered and not executed again.
-    async fn kill(
-        &self,
-        connection: &Connection,
-        framework_id: u64,
-        task_id: String,
-        grace_ms: Option<u64>,
-        request: Option<[u8; 16]>,
-    ) -> Result<(), Fault> {
-        let call = Some(self.call(request).await?);
-        let kill = pb::KillTaskRequest { call, framework_id, task_id, grace_ms };
-        self.admin().kill_task(api::request(kill, connection)).await?;
-        Ok(())
-    }
-
-    /// Ends a framework and its tasks.
-    async fn teardown(
-        &self,
-        connection: &Connection,
-        framework_id: u64,
-        request: Option<[u8; 16]>,
-    ) -> Result<(), Fault> {
-        let call = Some(self.call(request).await?);
-        let teardown = pb::TeardownFrameworkRequest { call, framework_id };
-        self.admin().teardown_framework(api::request(teardown, connection)).await?;
-        Ok(())
-    }
-
-    async fn call(&self, request: Option<[u8; 16]>) -> Result<pb::AdminCall, Fault> {
-        let mut id = request.unwrap_or_default();
-        if request.is_none() {
-            getrandom::fill(&mut id).map_err(|error| Problem::new(500, "", error.to_string()))?;
-        }
-        let cluster_time_ms = self.master.seen(Sight::master()).await?.time().0;
-        Ok(pb::AdminCall { request_id: id.to_vec().into(), cluster_time_ms })
-    }
-
     /// What an agent and its tasks use, measured over half a second.
     async fn usage(&self, connection: &Connection, registry: &Seen, agent_id: u64) -> Result<Usage, Fault> {
         let request = pb::WatchUsageRequest { agent_id, interval_ms: USAGE_MS };
@@ -374,11 +323,17 @@ impl Web {
     }
 }
 
+async fn metrics(Extension(Call { web, connection, .. }): Extension<Call>) -> Result<Response, Fault> {
+    connection.may(Action::ViewCluster, Object::Any)?;
+    let text = web.master.metrics(connection.sight()).await;
+    let text = text.ok_or_else(|| Problem::new(503, "STOPPING", "this master is shutting down"))?;
+    Ok(([(header::CONTENT_TYPE, proffer_telemetry::metrics::CONTENT_TYPE)], text).into_response())
+}
+
+async fn start() -> impl IntoResponse {
+    (StatusCode::SEE_OTHER, [(header::LOCATION, "/ui")], "the dashboard is at /ui\n")
+}
+
 fn plain(status: StatusCode, text: &str) -> Response {
-    let mut response = Response::new(Body::from(text.to_owned()));
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    response
+    (status, text.to_owned()).into_response()
 }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use axum::Extension;
 use axum::response::Response;
 use bytes::Bytes;
-use http::request::Parts;
 use proffer_pages::{OutputHtml, Page, differs, event_item};
 use proffer_types::{Action, Caller, Object, Sight};
 use proffer_view::text::{now_ms, size, time};
@@ -18,8 +18,8 @@ use tokio_stream::StreamExt;
 use super::Connection;
 use super::events::{cell, event_stream, record, send};
 use super::problem::Problem;
-use super::query::{Query, invalid};
-use super::routes::{Kind, Param};
+use super::query::{Kind, Param, Query, invalid};
+use super::routes::Call;
 use super::{Fault, Web, api, background, ids, pages};
 use proffer_reads::events::{Cursor, Feed, are_all_seen};
 
@@ -83,7 +83,9 @@ pub(super) fn leaderless() -> Response {
 
 /// Answers `/ui/stream?page=ADDRESS`. `from` is where the reader's list of events, or the task's output, ends; `log` is the
 /// output stream that the page shows, and `task` is its `FRAMEWORK/TASK` unless the address names it.
-pub(super) async fn serve(web: &Web, connection: &Connection, parts: &Parts) -> Result<Response, Fault> {
+pub(super) async fn serve(
+    Extension(Call { web, connection, parts, .. }): Extension<Call>,
+) -> Result<Response, Fault> {
     let query = Query::parse(parts.uri.query().unwrap_or_default(), PARAMS)?;
     let address = query.text("page").ok_or_else(|| invalid("page", "is required"))?.to_owned();
     if !address.starts_with("/ui") || address.starts_with(STREAM) {

@@ -1,155 +1,149 @@
-//! The OpenAPI document of the REST interface, made of its routes and of the records that it answers with.
+//! The OpenAPI document. A route's response is described by the type that its handler returns.
 
-use proffer_view as view;
-use serde_json::{Map, Value, json};
-use utoipa::ToSchema;
-use utoipa::openapi::{RefOr, schema::Schema};
+use axum::response::Response;
+use bytes::Bytes;
+use proffer_wire::operations::{self, Field, Rpc};
+use utoipa::openapi::path::{OperationBuilder, ParameterBuilder, ParameterIn};
+use utoipa::openapi::request_body::RequestBodyBuilder;
+use utoipa::openapi::schema::AdditionalProperties;
+use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
+use utoipa::openapi::{
+    Content, HttpMethod, KnownFormat, ObjectBuilder, Paths, Ref, RefOr, Required, ResponseBuilder, Schema,
+    SchemaFormat, Type,
+};
+use utoipa::{OpenApi, ToSchema};
 
 use super::problem::Problem;
-use super::routes::{Answer, Kind, Param, ROUTES, Route};
+use super::query::{Kind, Param};
 
-/// The document.
-pub(super) fn document() -> Value {
-    let mut paths = Map::new();
-    for route in ROUTES {
-        let item = paths.entry(route.path).or_insert_with(|| json!({}));
-        item[route.method().as_str().to_lowercase()] = operation(route);
-    }
-    json!({
-        "openapi": "3.1.0",
-        "info": {
-            "title": "proffer",
-            "version": env!("CARGO_PKG_VERSION"),
-            "description": "Every master serves this API. Errors are RFC 9457 problem details with a machine-readable `reason`.",
-            "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
-        },
-        "servers": [{ "url": "/" }],
-        "paths": paths,
-        // A cluster without keys asks nobody for a token.
-        "security": [{ "token": [] }, {}],
-        "components": {
-            "schemas": schemas(),
-            "securitySchemes": { "token": {
-                "type": "http",
-                "scheme": "bearer",
-                "description": "An account token from `proffer auth token create`. Insecure clusters need none.",
-            } },
-        },
-    })
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "proffer",
+        description = "Every master serves this API. Errors are RFC 9457 problem details with a machine-readable `reason`.",
+    ),
+    servers((url = "/")),
+    // An insecure cluster needs no token.
+    security(("token" = []), ()),
+)]
+struct Head;
+
+/// What the document says about a route.
+pub(super) struct Route {
+    pub(super) path: &'static str,
+    /// The equivalent gRPC method.
+    pub(super) rpc: Rpc,
+    pub(super) id: &'static str,
+    pub(super) summary: &'static str,
+    pub(super) query: Vec<Param>,
+    pub(super) body: Option<RefOr<Schema>>,
 }
 
-fn operation(route: &Route) -> Value {
-    let in_path = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let mut parameters: Vec<Value> = in_path
-        .map(|name| {
+impl Route {
+    pub(super) fn query(self, query: impl Into<Vec<Param>>) -> Self {
+        Self { query: query.into(), ..self }
+    }
+
+    /// The key under which a list has its rows: the last segment of the path.
+    pub(super) fn key(&self) -> &'static str {
+        self.path.rsplit('/').next().unwrap_or_default()
+    }
+}
+
+/// What a handler returns. `key` is [`Route::key`].
+pub(super) trait Reply: Send {
+    const MEDIA_TYPE: &'static str = "application/json";
+    fn schema(document: &mut Document, key: &str) -> RefOr<Schema>;
+    fn response(self, key: &'static str) -> Response;
+}
+
+/// The routes so far, and the records that they refer to.
+#[derive(Default)]
+pub(super) struct Document {
+    paths: Paths,
+    schemas: Vec<(String, RefOr<Schema>)>,
+}
+
+impl Document {
+    /// Adds a record and those within it.
+    pub(super) fn reference<T: ToSchema>(&mut self) -> RefOr<Schema> {
+        self.schemas.push((T::name().into_owned(), T::schema()));
+        T::schemas(&mut self.schemas);
+        Ref::from_schema_name(T::name()).into()
+    }
+
+    pub(super) fn add<R: Reply>(&mut self, method: HttpMethod, route: Route) {
+        let parameter = |name: &str, text: &str, kind| {
+            ParameterBuilder::new().name(name).description(Some(text)).schema(Some(schema(kind)))
+        };
+        let in_path = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+        let in_path = in_path.map(|name| {
             let text = match name {
                 "framework" => "The framework's ID, or its name if that is unique",
                 "agent" => "The agent's ID or host name",
                 _ => "The task's ID within its framework",
             };
-            json!({ "name": name, "in": "path", "required": true, "description": text, "schema": { "type": "string" } })
-        })
-        .collect();
-    parameters.extend(route.query.iter().map(|param| {
-        json!({ "name": param.name, "in": "query", "description": param.text, "schema": schema_of(param) })
-    }));
-    let content = match route.answer {
-        Answer::One(name) => json!({ "application/json": { "schema": reference(name) } }),
-        Answer::List(key, name) => json!({ "application/json": { "schema": {
-            "type": "object",
-            "required": [key],
-            "properties": {
-                key: { "type": "array", "items": reference(name) },
-                "next": { "type": "string", "description": "The token of the next page; absent if this is the last one" },
-                "index": { "type": "integer", "format": "int64", "description": "The log index of the state that was read" },
-            },
-        } } }),
-        Answer::Bytes => {
-            json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } })
-        }
-        Answer::Done => json!({ "application/json": { "schema": { "type": "object" } } }),
-    };
-    let mut operation = json!({
-        "operationId": route.id,
-        "summary": route.text,
-        "parameters": parameters,
-        "responses": {
-            "200": { "description": "Success", "content": content },
-            "default": {
-                "description": "An error",
-                "content": { "application/problem+json": { "schema": reference("Problem") } },
-            },
-        },
-    });
-    if route.changes {
-        let fields: Map<String, Value> =
-            route.body.iter().map(|p| (p.name.to_owned(), schema_of(p))).collect();
-        let schema = match route.record {
-            Some(name) => reference(name),
-            None => json!({ "type": "object", "properties": fields, "additionalProperties": false }),
+            parameter(name, text, Kind::Text).parameter_in(ParameterIn::Path).required(Required::True)
+        });
+        let in_query = route.query.iter().map(|param| {
+            parameter(param.name, param.text, param.kind)
+                .parameter_in(ParameterIn::Query)
+                .required(Required::False)
+        });
+        let response = |text: &str, media: &str, schema: RefOr<Schema>| {
+            ResponseBuilder::new().description(text).content(media, Content::new(Some(schema))).build()
         };
-        operation["requestBody"] =
-            json!({ "required": true, "content": { "application/json": { "schema": schema } } });
+        let body = route.body.clone().map(|schema| {
+            let body = RequestBodyBuilder::new().required(Some(Required::True));
+            body.content("application/json", Content::new(Some(schema))).build()
+        });
+        let operation = OperationBuilder::new()
+            .operation_id(Some(route.id))
+            .summary(Some(route.summary))
+            .parameters(Some(in_path.chain(in_query)))
+            .request_body(body)
+            .response("200", response("Success", R::MEDIA_TYPE, R::schema(self, route.key())))
+            .response(
+                "default",
+                response("An error", "application/problem+json", self.reference::<Problem>()),
+            );
+        self.paths.add_path_operation(route.path, vec![method], operation);
     }
-    operation
-}
 
-fn schema_of(param: &Param) -> Value {
-    match param.kind {
-        Kind::Text => json!({ "type": "string" }),
-        Kind::Integer => json!({ "type": "integer", "format": "int64" }),
-        Kind::Boolean => json!({ "type": "boolean" }),
+    pub(super) fn json(self) -> Bytes {
+        let mut document = Head::openapi();
+        document.paths = self.paths;
+        let components = document.components.get_or_insert_default();
+        components.schemas.extend(self.schemas);
+        let text = "An account token from `proffer auth token create`. Insecure clusters need none.";
+        let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(text)).build();
+        components.add_security_scheme("token", SecurityScheme::Http(token));
+        document.to_json().expect("the document has text keys").into()
     }
 }
 
-fn reference(name: &str) -> Value {
-    json!({ "$ref": format!("#/components/schemas/{name}") })
-}
-
-fn schemas() -> Map<String, Value> {
-    let mut found: Vec<(String, RefOr<Schema>)> = Vec::new();
-    fn add<T: ToSchema>(found: &mut Vec<(String, RefOr<Schema>)>) {
-        found.push((T::name().into_owned(), T::schema()));
-        T::schemas(found);
-    }
-    add::<view::Status>(&mut found);
-    add::<view::Task>(&mut found);
-    add::<view::TaskEndpoint>(&mut found);
-    add::<view::Agent>(&mut found);
-    add::<view::Framework>(&mut found);
-    add::<view::Executor>(&mut found);
-    add::<view::Offer>(&mut found);
-    add::<view::Master>(&mut found);
-    add::<view::Event>(&mut found);
-    add::<view::File>(&mut found);
-    add::<view::Usage>(&mut found);
-    add::<view::Explanation>(&mut found);
-    add::<view::NewTask>(&mut found);
-    add::<view::Launched>(&mut found);
-    add::<Problem>(&mut found);
-    let json = |schema| serde_json::to_value(schema).expect("a schema is JSON");
-    found.into_iter().map(|(name, schema)| (name, json(schema))).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Every reference must lead somewhere, or generated clients do not compile.
-    #[test]
-    fn the_document_is_whole() {
-        let document = document();
-        let text = document.to_string();
-        for part in text.split("#/components/schemas/").skip(1) {
-            let name = part.split('"').next().unwrap();
-            assert!(document["components"]["schemas"][name].is_object(), "{name}");
+pub(super) fn schema(kind: Kind) -> ObjectBuilder {
+    let object = ObjectBuilder::new();
+    match kind {
+        Kind::Text => object.schema_type(Type::String),
+        Kind::Integer => {
+            object.schema_type(Type::Integer).format(Some(SchemaFormat::KnownFormat(KnownFormat::Int64)))
         }
-        assert!(document["components"]["schemas"]["Task"]["properties"]["exit_code"].is_object());
-        assert!(document["components"]["schemas"]["Task"]["properties"]["row"].is_null());
-        for demanded in document["security"].as_array().unwrap() {
-            for scheme in demanded.as_object().unwrap().keys() {
-                assert_eq!(document["components"]["securitySchemes"][scheme]["scheme"], "bearer");
-            }
-        }
+        Kind::Boolean => object.schema_type(Type::Boolean),
     }
+}
+
+/// The JSON body of an order.
+pub(super) fn body(fields: &[Field]) -> RefOr<Schema> {
+    let closed = ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(false)));
+    let add = |object: ObjectBuilder, field: &Field| {
+        let value = match field.kind {
+            operations::Kind::Integer => schema(Kind::Integer),
+            operations::Kind::Boolean => schema(Kind::Boolean),
+            operations::Kind::Labels => ObjectBuilder::new().additional_properties(Some(schema(Kind::Text))),
+            _ => schema(Kind::Text),
+        };
+        object.property(field.name, value)
+    };
+    fields.iter().fold(closed, add).into()
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use http::request::Parts;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use proffer_broker::Standing;
 use proffer_pages as html;
@@ -15,8 +15,6 @@ use proffer_pages::data::{
     AgentPage, Events, FILES_MAX, File, Frame, FrameworkPage, Output, Problem as Shown, TaskFilter, TaskPage,
     Usage,
 };
-use proffer_types::event::Refused;
-use proffer_types::text::parse_duration_ms;
 use proffer_types::{Action, AgentId, FrameworkId, FrameworkState, LaunchId, Object, TaskId, TaskState};
 use proffer_view as view;
 use proffer_view::Explanation;
@@ -29,11 +27,9 @@ use tokio_stream::StreamExt;
 use super::Connection;
 use super::gather::AgentQuery;
 use super::problem::Problem;
-use super::query::{Query, invalid};
-use super::routes::{Kind, Param};
-use super::{
-    Fault, Web, api, background, events, gather, ids, live, maintenance, service_pages, session, sort,
-};
+use super::query::{Kind, Param, Query, invalid};
+use super::routes::Call;
+use super::{Fault, Web, api, background, events, gather, ids, service_pages, session, sort};
 use proffer_reads::View;
 use proffer_reads::events::Cursor;
 use proffer_reads::explain;
@@ -75,36 +71,10 @@ const PARAMS: &[Param] = &[
     Param { name: "page", kind: Kind::Integer, text: "" },
 ];
 
-/// Answers a request for `/ui` or below it.
-pub(super) async fn serve(
-    web: &Web,
-    connection: &Connection,
-    parts: &Parts,
-    body: &Bytes,
-) -> Result<Response, Fault> {
+/// Serves a page.
+pub(super) async fn serve(Extension(call): Extension<Call>) -> Result<Response, Fault> {
+    let Call { web, connection, parts, .. } = &call;
     let path = parts.uri.path();
-    if path == session::SIGN_IN {
-        return Ok(session::ask(connection, parts));
-    }
-    if path == live::STREAM {
-        return live::serve(web, connection, parts).await;
-    }
-    if path == session::SIGN_OUT && parts.method == Method::POST {
-        return session::sign_out(web, connection, parts, body).await;
-    }
-    if path == service_pages::SAVE {
-        // A GET is a reload of the result, or a return from signing in.
-        return match parts.method {
-            Method::POST => service_pages::save(web, connection, body).await,
-            _ => Ok(session::lead_to(html::EDITOR)),
-        };
-    }
-    if parts.method == Method::POST {
-        return act(web, connection, path, body).await;
-    }
-    if !matches!(parts.method, Method::GET | Method::HEAD) {
-        return Err(Problem::new(405, "METHOD", "pages only accept GET").into());
-    }
     if path.trim_end_matches('/') == "/ui" && connection.may(Action::ViewCluster, Object::Any).is_err() {
         // The start page for accounts that see only their own tasks.
         return Ok(session::lead_to("/ui/tasks"));
@@ -640,80 +610,4 @@ impl Web {
         files.sort_by(|a, b| b.is_directory.cmp(&a.is_directory).then_with(|| a.name.cmp(&b.name)));
         Ok(files)
     }
-}
-
-/// Carries out a form, and leads back to a page.
-async fn act(web: &Web, connection: &Connection, path: &str, body: &Bytes) -> Result<Response, Fault> {
-    // Before the token is judged: only the leader knows it.
-    let registry = web.seen(connection).await?;
-    let fields: Vec<(String, String)> =
-        form_urlencoded::parse(body).map(|(name, value)| (name.into(), value.into())).collect();
-    let field = |name: &str| {
-        fields.iter().find(|(n, _)| n == name).map(|(_, value)| value.trim()).unwrap_or_default()
-    };
-    let request = web.tokens.check(field("token"), path)?;
-    let parts: Vec<String> = path
-        .split('/')
-        .skip(2)
-        .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned())
-        .collect();
-    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-    let back = match parts.as_slice() {
-        ["tasks", framework, task, "kill"] => {
-            let _place = connection.admit(Rpc::KillTask)?;
-            let id = ids::framework(&registry, framework)?;
-            let grace = Some(field("grace")).filter(|grace| !grace.is_empty());
-            let grace = grace.map(parse_duration_ms).transpose().map_err(|why| invalid("grace", &why))?;
-            web.kill(connection, id.0, (*task).to_owned(), grace, Some(request)).await?;
-            path.strip_suffix("/kill").unwrap_or(path).to_owned()
-        }
-        ["agents", agent, order @ ("drain" | "deactivate" | "reactivate")] => {
-            let _place = connection.admit(Rpc::DrainAgent)?;
-            let agent_id = ids::agent(&registry, agent)?.0;
-            let time = |name: &str| {
-                let given = Some(field(name)).filter(|text| !text.is_empty());
-                given.map(parse_duration_ms).transpose().map_err(|why| invalid(name, &why))
-            };
-            match *order {
-                "drain" => {
-                    let drain = pb::DrainAgentRequest {
-                        agent_id,
-                        deadline_ms: time("deadline")?.unwrap_or(maintenance::DEADLINE_MS),
-                        grace_max_ms: time("grace")?,
-                        remove: !field("gone").is_empty(),
-                        ..Default::default()
-                    };
-                    web.drain(connection, drain, Some(request)).await?;
-                }
-                "deactivate" => web.deactivate(connection, agent_id, Some(request)).await?,
-                _ => web.reactivate(connection, agent_id, false, Some(request)).await?,
-            }
-            path.rsplit_once('/').map_or(path, |(page, _)| page).to_owned()
-        }
-        ["services", _, _, ..] => {
-            service_pages::act(web, connection, path.strip_prefix("/ui/services").unwrap_or(path), body)
-                .await?
-        }
-        ["frameworks", framework, "teardown"] => {
-            let _place = connection.admit(Rpc::TeardownFramework)?;
-            let id = ids::framework(&registry, framework)?;
-            let record = registry
-                .framework(id)
-                .ok_or(Refused::Rejected(proffer_types::command::Rejection::UnknownFramework))?;
-            let expected = if record.info.name.is_empty() { framework } else { record.info.name.as_str() };
-            if registry.live_tasks(record) > 0 && field("name") != expected.trim() {
-                return Err(
-                    invalid("name", "does not match the framework's name, so nothing was torn down").into()
-                );
-            }
-            web.teardown(connection, id.0, Some(request)).await?;
-            path.strip_suffix("/teardown").unwrap_or(path).to_owned()
-        }
-        _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
-    };
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SEE_OTHER;
-    let location = HeaderValue::try_from(back).unwrap_or(HeaderValue::from_static("/ui"));
-    response.headers_mut().insert(header::LOCATION, location);
-    Ok(response)
 }

@@ -1,7 +1,21 @@
 //! The query of a request, read by the parameters that its route takes.
 
 use super::problem::Problem;
-use super::routes::{Kind, Param};
+
+/// A parameter of the query.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Param {
+    pub(super) name: &'static str,
+    pub(super) kind: Kind,
+    pub(super) text: &'static str,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Text,
+    Integer,
+    Boolean,
+}
 
 /// Parameters with their values, each at most once.
 #[derive(Debug, Default)]

@@ -1,500 +1,270 @@
-//! The routes of the REST interface. This table is also what its OpenAPI document is made of.
+//! Which handler serves which request. The REST routes also make the OpenAPI document.
 
-use http::Method;
+use std::sync::{Arc, LazyLock};
 
-use proffer_wire::operations::Rpc;
+use axum::body::Body;
+use axum::extract::RawPathParams;
+use axum::extract::rejection::RawPathParamsRejection;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, MethodRouter, any, get, on, post};
+use axum::{Extension, Router};
+use bytes::Bytes;
+use http::request::Parts;
+use http::{Request, header};
+use proffer_view::NewTask;
+use proffer_wire::operations::{ORDERS, Rpc};
+use tower::ServiceExt;
+use utoipa::openapi::HttpMethod;
 
-/// What a route does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Op {
-    Status,
-    ListTasks,
-    GetTask,
-    Run,
-    KillTask,
-    Output,
-    ListFiles,
-    ReadFile,
-    ExplainTask,
-    ListAgents,
-    GetAgent,
-    DrainAgent,
-    DeactivateAgent,
-    ReactivateAgent,
-    RemoveAgent,
-    Usage,
-    ExplainAgent,
-    ListFrameworks,
-    GetFramework,
-    Teardown,
-    ExplainFramework,
-    ListEndpoints,
-    ListExecutors,
-    ListOffers,
-    ListMasters,
-    Events,
+use super::api::{self, Asked};
+use super::openapi::{self, Document, Reply, Route};
+use super::problem::Problem;
+use super::query::{Kind, Param, Query};
+use super::{Connection, Fault, Web, events, forms, live, orders, pages, service_pages, session};
+
+const DOCUMENT: &str = "/api/v1/openapi.json";
+
+const fn text(name: &'static str, text: &'static str) -> Param {
+    Param { name, kind: Kind::Text, text }
 }
 
-/// A parameter of the query.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Param {
-    pub(super) name: &'static str,
-    pub(super) kind: Kind,
-    pub(super) text: &'static str,
+const fn integer(name: &'static str, text: &'static str) -> Param {
+    Param { name, kind: Kind::Integer, text }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Text,
-    Integer,
-    Boolean,
+const fn boolean(name: &'static str, text: &'static str) -> Param {
+    Param { name, kind: Kind::Boolean, text }
 }
 
-/// What a route answers with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
-    /// A record, by the name of its schema.
-    One(&'static str),
-    /// An object with a list under this key, and `index`; `next` is the token of the next page.
-    List(&'static str, &'static str),
-    /// Bytes.
-    Bytes,
-    /// An empty object once the order is committed.
-    Done,
-}
+const PAGE_SIZE: Param = integer("page_size", "Maximum number of rows, at most 1000 [default: 1000]");
+const PAGE_TOKEN: Param = text("page_token", "`next` from the previous page");
+const FRAMEWORK: Param = text("framework", "Filter by framework: its ID, or its name if that is unique");
+const AGENT: Param = text("agent", "Filter by agent: its ID or host name");
 
-pub(super) struct Route {
-    /// Whether it changes something, by POST; otherwise it is read with GET.
-    pub(super) changes: bool,
-    /// Parts in braces stand for one part of the path.
-    pub(super) path: &'static str,
-    pub(super) op: Op,
-    /// The call of the gRPC interface that does the same: whoever may call that may use this.
-    pub(super) rpc: Rpc,
-    pub(super) id: &'static str,
-    pub(super) text: &'static str,
-    pub(super) query: &'static [Param],
-    /// Fields of the request's JSON body.
-    pub(super) body: &'static [Param],
-    /// Or the record that it is, by the name of its schema.
-    pub(super) record: Option<&'static str>,
-    pub(super) answer: Answer,
-}
+/// Every REST route. Its RPC decides who may use it.
+fn rest() -> Api {
+    let mut api = Api::default();
+    let route = |path, rpc, id, summary| Route { path, rpc, id, summary, query: Vec::new(), body: None };
 
-impl Route {
-    pub(super) fn method(&self) -> Method {
-        if self.changes { Method::POST } else { Method::GET }
-    }
-}
+    api.add(api::status, route("/api/v1/status", Rpc::GetStatus, "getStatus", "Cluster summary"));
+    api.add(api::masters, route("/api/v1/masters", Rpc::ListMasters, "listMasters", "Masters"));
+    api.add(api::offers, route("/api/v1/offers", Rpc::ListOffers, "listOffers", "Outstanding offers"));
 
-const fn param(name: &'static str, kind: Kind, text: &'static str) -> Param {
-    Param { name, kind, text }
-}
+    let tasks = route("/api/v1/tasks", Rpc::ListTasks, "listTasks", "Tasks, ordered by launch");
+    let state = text("state", "Filter by comma-separated states, such as RUNNING");
+    let id = text("task_id", "Filter by task ID");
+    api.add(api::tasks, tasks.query([FRAMEWORK, AGENT, state, id, PAGE_SIZE, PAGE_TOKEN]));
+    let body = Some(api.document.reference::<NewTask>());
+    let run = route("/api/v1/tasks", Rpc::Subscribe, "runTask", "Run a task or an array of tasks");
+    api.add(api::run, Route { body, ..run });
+    api.add(api::task, route("/api/v1/tasks/{framework}/{task}", Rpc::GetTask, "getTask", "A task"));
+    let path = "/api/v1/tasks/{framework}/{task}/output";
+    let output = route(path, Rpc::ReadLogs, "readOutput", "A task's output").query([
+        text("stream", "`stdout` or `stderr` [default: stdout]"),
+        integer("offset", "Offset of the first byte; a negative value counts from the end [default: 0]"),
+        integer("limit", "Maximum number of bytes [default: no limit]"),
+        boolean("follow", "Keep streaming new output [default: false]"),
+    ]);
+    api.add(api::output, output);
+    let path = "/api/v1/tasks/{framework}/{task}/files";
+    let files = route(path, Rpc::ListFiles, "listFiles", "Files in a task's sandbox");
+    let directory = text("path", "A directory relative to the sandbox [default: the sandbox]");
+    api.add(api::files, files.query([directory, PAGE_SIZE, PAGE_TOKEN]));
+    let path = "/api/v1/tasks/{framework}/{task}/file";
+    let file = route(path, Rpc::ReadFiles, "readFile", "The contents of a file");
+    api.add(api::file, file.query([text("path", "The file, relative to the sandbox")]));
+    let path = "/api/v1/tasks/{framework}/{task}/explain";
+    api.add(api::explain, route(path, Rpc::GetTask, "explainTask", "Why a task is in its state"));
 
-const PAGE_SIZE: Param =
-    param("page_size", Kind::Integer, "Maximum number of rows, at most 1000 [default: 1000]");
-const PAGE_TOKEN: Param = param("page_token", Kind::Text, "`next` from the previous page");
-const FRAMEWORK: Param =
-    param("framework", Kind::Text, "Filter by framework: its ID, or its name if that is unique");
-const AGENT: Param = param("agent", Kind::Text, "Filter by agent: its ID or host name");
-const STREAM: Param = param("stream", Kind::Text, "`stdout` or `stderr` [default: stdout]");
-const FOLLOW: Param = param("follow", Kind::Boolean, "Keep streaming new output [default: false]");
+    let agents = route("/api/v1/agents", Rpc::ListAgents, "listAgents", "Agents, ordered by id");
+    api.add(api::agents, agents.query([PAGE_SIZE, PAGE_TOKEN]));
+    api.add(api::agent, route("/api/v1/agents/{agent}", Rpc::GetAgent, "getAgent", "An agent"));
+    let summary = "Resource usage of an agent and its tasks, measured over half a second";
+    api.add(api::usage, route("/api/v1/agents/{agent}/usage", Rpc::WatchUsage, "getUsage", summary));
+    let summary = "Why an agent's resources are not offered, or to whom";
+    api.add(api::explain, route("/api/v1/agents/{agent}/explain", Rpc::GetAgent, "explainAgent", summary));
 
-const fn get(
-    path: &'static str,
-    op: Op,
-    rpc: Rpc,
-    id: &'static str,
-    text: &'static str,
-    answer: Answer,
-) -> Route {
-    Route { changes: false, path, op, rpc, id, text, query: &[], body: &[], record: None, answer }
-}
+    let all = route("/api/v1/frameworks", Rpc::ListFrameworks, "listFrameworks", "Frameworks, ordered by id");
+    let completed = boolean("completed", "Include completed frameworks [default: false]");
+    api.add(api::frameworks, all.query([completed, PAGE_SIZE, PAGE_TOKEN]));
+    let path = "/api/v1/frameworks/{framework}";
+    api.add(api::framework, route(path, Rpc::GetFramework, "getFramework", "A framework"));
+    let (path, summary) =
+        ("/api/v1/frameworks/{framework}/explain", "Why a framework gets no offers, or which");
+    api.add(api::explain, route(path, Rpc::GetFramework, "explainFramework", summary));
 
-/// Every route.
-pub(super) static ROUTES: &[Route] = &[
-    get("/api/v1/status", Op::Status, Rpc::GetStatus, "getStatus", "Cluster summary", Answer::One("Status")),
-    Route {
-        query: &[
-            FRAMEWORK,
-            AGENT,
-            param("state", Kind::Text, "Filter by comma-separated states, such as RUNNING"),
-            param("task_id", Kind::Text, "Filter by task ID"),
-            PAGE_SIZE,
-            PAGE_TOKEN,
-        ],
-        ..get(
-            "/api/v1/tasks",
-            Op::ListTasks,
-            Rpc::ListTasks,
-            "listTasks",
-            "Tasks, ordered by launch",
-            Answer::List("tasks", "Task"),
-        )
-    },
-    Route {
-        changes: true,
-        record: Some("NewTask"),
-        ..get(
-            "/api/v1/tasks",
-            Op::Run,
-            Rpc::Subscribe,
-            "runTask",
-            "Run a task or an array of tasks",
-            Answer::One("Launched"),
-        )
-    },
-    get(
-        "/api/v1/tasks/{framework}/{task}",
-        Op::GetTask,
-        Rpc::GetTask,
-        "getTask",
-        "A task",
-        Answer::One("Task"),
-    ),
-    Route {
-        changes: true,
-        body: &[param(
-            "grace_ms",
-            Kind::Integer,
-            "Grace period between SIGTERM and SIGKILL; overrides the task's own",
-        )],
-        ..get(
-            "/api/v1/tasks/{framework}/{task}/kill",
-            Op::KillTask,
-            Rpc::KillTask,
-            "killTask",
-            "Kill a task",
-            Answer::Done,
-        )
-    },
-    Route {
-        query: &[
-            STREAM,
-            param(
-                "offset",
-                Kind::Integer,
-                "Offset of the first byte; a negative value counts from the end [default: 0]",
-            ),
-            param("limit", Kind::Integer, "Maximum number of bytes [default: no limit]"),
-            FOLLOW,
-        ],
-        ..get(
-            "/api/v1/tasks/{framework}/{task}/output",
-            Op::Output,
-            Rpc::ReadLogs,
-            "readOutput",
-            "A task's output",
-            Answer::Bytes,
-        )
-    },
-    Route {
-        query: &[
-            param("path", Kind::Text, "A directory relative to the sandbox [default: the sandbox]"),
-            PAGE_SIZE,
-            PAGE_TOKEN,
-        ],
-        ..get(
-            "/api/v1/tasks/{framework}/{task}/files",
-            Op::ListFiles,
-            Rpc::ListFiles,
-            "listFiles",
-            "Files in a task's sandbox",
-            Answer::List("files", "File"),
-        )
-    },
-    Route {
-        query: &[param("path", Kind::Text, "The file, relative to the sandbox")],
-        ..get(
-            "/api/v1/tasks/{framework}/{task}/file",
-            Op::ReadFile,
-            Rpc::ReadFiles,
-            "readFile",
-            "The contents of a file",
-            Answer::Bytes,
-        )
-    },
-    get(
-        "/api/v1/tasks/{framework}/{task}/explain",
-        Op::ExplainTask,
-        Rpc::GetTask,
-        "explainTask",
-        "Why a task is in its state",
-        Answer::One("Explanation"),
-    ),
-    Route {
-        query: &[PAGE_SIZE, PAGE_TOKEN],
-        ..get(
-            "/api/v1/agents",
-            Op::ListAgents,
-            Rpc::ListAgents,
-            "listAgents",
-            "Agents, ordered by id",
-            Answer::List("agents", "Agent"),
-        )
-    },
-    get("/api/v1/agents/{agent}", Op::GetAgent, Rpc::GetAgent, "getAgent", "An agent", Answer::One("Agent")),
-    Route {
-        changes: true,
-        body: &[
-            param(
-                "deadline_ms",
-                Kind::Integer,
-                "Time until the remaining tasks are killed. With `begins_at`: how long before that time the drain starts [default: 600000]",
-            ),
-            param(
-                "grace_max_ms",
-                Kind::Integer,
-                "Maximum grace period between SIGTERM and SIGKILL; tasks with a shorter one keep theirs",
-            ),
-            param(
-                "remove",
-                Kind::Boolean,
-                "Decommission the node: remove the agent once it is drained and disconnected",
-            ),
-            param(
-                "begins_at",
-                Kind::Text,
-                "Start of the maintenance window, in RFC 3339 [default: the deadline]",
-            ),
-            param(
-                "length_ms",
-                Kind::Integer,
-                "Length of the maintenance window, after which the agent is reactivated",
-            ),
-        ],
-        ..get(
-            "/api/v1/agents/{agent}/drain",
-            Op::DrainAgent,
-            Rpc::DrainAgent,
-            "drainAgent",
-            "Drain an agent, now or for a maintenance window",
-            Answer::Done,
-        )
-    },
-    Route {
-        changes: true,
-        ..get(
-            "/api/v1/agents/{agent}/deactivate",
-            Op::DeactivateAgent,
-            Rpc::DeactivateAgent,
-            "deactivateAgent",
-            "Stop scheduling new tasks on an agent",
-            Answer::Done,
-        )
-    },
-    Route {
-        changes: true,
-        body: &[param("windows", Kind::Boolean, "Also cancel maintenance windows")],
-        ..get(
-            "/api/v1/agents/{agent}/reactivate",
-            Op::ReactivateAgent,
-            Rpc::ReactivateAgent,
-            "reactivateAgent",
-            "Return an agent to service",
-            Answer::Done,
-        )
-    },
-    Route {
-        changes: true,
-        body: &[param("with_tasks", Kind::Boolean, "Remove it even if tasks may still be running on it")],
-        ..get(
-            "/api/v1/agents/{agent}/gone",
-            Op::RemoveAgent,
-            Rpc::RemoveAgent,
-            "removeAgent",
-            "Remove an agent whose node will not return",
-            Answer::Done,
-        )
-    },
-    get(
-        "/api/v1/agents/{agent}/usage",
-        Op::Usage,
-        Rpc::WatchUsage,
-        "getUsage",
-        "Resource usage of an agent and its tasks, measured over half a second",
-        Answer::One("Usage"),
-    ),
-    get(
-        "/api/v1/agents/{agent}/explain",
-        Op::ExplainAgent,
-        Rpc::GetAgent,
-        "explainAgent",
-        "Why an agent's resources are not offered, or to whom",
-        Answer::One("Explanation"),
-    ),
-    Route {
-        query: &[
-            param("completed", Kind::Boolean, "Include completed frameworks [default: false]"),
-            PAGE_SIZE,
-            PAGE_TOKEN,
-        ],
-        ..get(
-            "/api/v1/frameworks",
-            Op::ListFrameworks,
-            Rpc::ListFrameworks,
-            "listFrameworks",
-            "Frameworks, ordered by id",
-            Answer::List("frameworks", "Framework"),
-        )
-    },
-    get(
-        "/api/v1/frameworks/{framework}",
-        Op::GetFramework,
-        Rpc::GetFramework,
-        "getFramework",
-        "A framework",
-        Answer::One("Framework"),
-    ),
-    Route {
-        changes: true,
-        ..get(
-            "/api/v1/frameworks/{framework}/teardown",
-            Op::Teardown,
-            Rpc::TeardownFramework,
-            "teardownFramework",
-            "Tear down a framework and kill its tasks",
-            Answer::Done,
-        )
-    },
-    get(
-        "/api/v1/frameworks/{framework}/explain",
-        Op::ExplainFramework,
-        Rpc::GetFramework,
-        "explainFramework",
-        "Why a framework gets no offers, or which",
-        Answer::One("Explanation"),
-    ),
-    Route {
-        query: &[
-            FRAMEWORK,
-            param("dns", Kind::Text, "Only of tasks with this DNS name, such as web.marathon.mesos"),
-            PAGE_SIZE,
-            PAGE_TOKEN,
-        ],
-        ..get(
-            "/api/v1/endpoints",
-            Op::ListEndpoints,
-            Rpc::ListEndpoints,
-            "listEndpoints",
-            "The ports of tasks that are not terminal, by task and then in the order of PORT0, PORT1 and so on",
-            Answer::List("endpoints", "TaskEndpoint"),
-        )
-    },
-    Route {
-        query: &[
-            FRAMEWORK,
-            param("ended", Kind::Boolean, "Include terminated executors [default: false]"),
-            PAGE_SIZE,
-            PAGE_TOKEN,
-        ],
-        ..get(
-            "/api/v1/executors",
-            Op::ListExecutors,
-            Rpc::ListExecutors,
-            "listExecutors",
-            "Executors of frameworks, ordered by launch",
-            Answer::List("executors", "Executor"),
-        )
-    },
-    get(
-        "/api/v1/offers",
-        Op::ListOffers,
-        Rpc::ListOffers,
-        "listOffers",
-        "Outstanding offers",
-        Answer::List("offers", "Offer"),
-    ),
-    get(
-        "/api/v1/masters",
-        Op::ListMasters,
-        Rpc::ListMasters,
-        "listMasters",
-        "Masters",
-        Answer::List("masters", "Master"),
-    ),
-    Route {
-        query: &[
-            param(
+    let summary =
+        "The ports of tasks that are not terminal, by task and then in the order of PORT0, PORT1 and so on";
+    let endpoints = route("/api/v1/endpoints", Rpc::ListEndpoints, "listEndpoints", summary);
+    let dns = text("dns", "Only of tasks with this DNS name, such as web.marathon.mesos");
+    api.add(api::endpoints, endpoints.query([FRAMEWORK, dns, PAGE_SIZE, PAGE_TOKEN]));
+    let summary = "Executors of frameworks, ordered by launch";
+    let executors = route("/api/v1/executors", Rpc::ListExecutors, "listExecutors", summary);
+    let ended = boolean("ended", "Include terminated executors [default: false]");
+    api.add(api::executors, executors.query([FRAMEWORK, ended, PAGE_SIZE, PAGE_TOKEN]));
+
+    let events = route("/api/v1/events", Rpc::WatchEvents, "listEvents", "State changes, in log order")
+        .query([
+            text(
                 "after",
-                Kind::Text,
                 "Return events after this position: a log index, or `next` or `id` from an earlier response",
             ),
-            param("limit", Kind::Integer, "Maximum number of events, at most 1000 [default: 1000]"),
-            param(
+            integer("limit", "Maximum number of events, at most 1000 [default: 1000]"),
+            boolean(
                 "follow",
-                Kind::Boolean,
                 "Stream server-sent events, as does `Accept: text/event-stream` [default: false]",
             ),
-        ],
-        ..get(
-            "/api/v1/events",
-            Op::Events,
-            Rpc::WatchEvents,
-            "listEvents",
-            "State changes, in log order",
-            Answer::List("events", "Event"),
-        )
-    },
-];
+        ]);
+    // Followers have the events too.
+    api.add_local(|call, query, _| events::serve(call, query), events);
 
-/// What a path names.
-pub(super) enum Found {
-    /// With the parts of the path that are in braces, decoded.
-    Route(&'static Route, Vec<String>),
-    /// There is such a path, for other methods only.
-    OtherMethod(String),
-    Nothing,
-}
-
-pub(super) fn find(method: &Method, path: &str) -> Found {
-    let mut others: Vec<&str> = Vec::new();
-    for route in ROUTES {
-        let Some(parts) = parts(route.path, path) else { continue };
-        if route.method() == *method || (*method == Method::HEAD && !route.changes) {
-            return Found::Route(route, parts);
-        }
-        others.push(if route.changes { "POST" } else { "GET" });
+    for order in ORDERS {
+        let body = Some(openapi::body(order.fields));
+        let route = Route { body, ..route(order.path, order.rpc, order.id, order.summary) };
+        api.add(move |asked| orders::serve(asked, order), route);
     }
-    if others.is_empty() { Found::Nothing } else { Found::OtherMethod(others.join(", ")) }
+    api
 }
 
-fn parts(template: &str, path: &str) -> Option<Vec<String>> {
-    let mut parts = Vec::new();
-    let (mut wanted, mut given) = (template.split('/'), path.split('/'));
-    loop {
-        match (wanted.next(), given.next()) {
-            (None, None) => return Some(parts),
-            (Some(name), Some(part)) if name.starts_with('{') && !part.is_empty() => {
-                parts.push(percent_encoding::percent_decode_str(part).decode_utf8().ok()?.into_owned());
-            }
-            (Some(name), Some(part)) if name == part => {}
-            _ => return None,
-        }
+/// An authenticated request, with its whole body.
+#[derive(Clone)]
+pub(super) struct Call {
+    pub(super) web: Web,
+    pub(super) connection: Connection,
+    pub(super) parts: Parts,
+    pub(super) body: Bytes,
+}
+
+/// The parts of a path that are in braces, by name and decoded.
+pub(super) type Path = Vec<(String, String)>;
+
+#[derive(Default)]
+struct Api {
+    routes: std::collections::BTreeMap<&'static str, (MethodRouter, Vec<&'static str>)>,
+    document: Document,
+}
+
+impl Api {
+    /// Adds a route that only the leader serves.
+    fn add<R: Reply, F: Future<Output = Result<R, Fault>> + Send>(
+        &mut self,
+        handler: impl Fn(Asked) -> F + Copy + Send + Sync + 'static,
+        route: Route,
+    ) {
+        let on_leader = move |Call { web, connection, parts, body }, query, path| async move {
+            let registry = web.seen(&connection).await?;
+            handler(Asked { web, connection, parts, body, registry, query, path }).await
+        };
+        self.add_local(on_leader, route);
+    }
+
+    /// Adds a route that every master serves itself: a POST if it has a body, otherwise a GET.
+    fn add_local<R: Reply, F: Future<Output = Result<R, Fault>> + Send>(
+        &mut self,
+        handler: impl Fn(Call, Query, Path) -> F + Copy + Send + Sync + 'static,
+        route: Route,
+    ) {
+        let (filter, method, name) = match route.body {
+            Some(_) => (MethodFilter::POST, HttpMethod::Post, "POST"),
+            None => (MethodFilter::GET, HttpMethod::Get, "GET"),
+        };
+        let (rpc, key, params) = (route.rpc, route.key(), Arc::<[Param]>::from(route.query.as_slice()));
+        let serve = move |Extension(call): Extension<Call>,
+                          path: Result<RawPathParams, RawPathParamsRejection>| async move {
+            let path = path.ok().filter(|path| path.iter().all(|(_, part)| !part.is_empty()));
+            let path = path.ok_or_else(|| unknown(&call.parts))?;
+            let path = path.iter().map(|(name, part)| (name.to_owned(), part.to_owned())).collect();
+            let query = Query::parse(call.parts.uri.query().unwrap_or_default(), &params)?;
+            let _place = call.connection.admit(rpc)?;
+            Ok::<_, Fault>(handler(call, query, path).await?.response(key))
+        };
+        let (methods, names) = self.routes.entry(route.path).or_default();
+        *methods = std::mem::take(methods).merge(on(filter, serve));
+        names.push(name);
+        self.document.add::<R>(method, route);
+    }
+}
+
+fn unknown(parts: &Parts) -> Fault {
+    let problem = Problem::new(404, "UNKNOWN_ROUTE", "there is no such route");
+    Fault::Problem(match parts.uri.path().split('/').nth(1) {
+        Some("api") => problem.advice(format!("{DOCUMENT} lists all routes")),
+        _ => problem.advice(format!("see {DOCUMENT}; anything else on this port is gRPC")),
+    })
+}
+
+fn router() -> Router {
+    let Api { routes, document } = rest();
+    let wrong_method =
+        |detail: String| move || async move { Fault::from(Problem::new(405, "METHOD", detail)) };
+    let document = document.json();
+    let page = || get(pages::serve).post(forms::act).fallback(wrong_method("pages only accept GET".into()));
+    let router = routes.into_iter().fold(Router::new(), |router, (path, (methods, names))| {
+        let detail = format!("this route only accepts {}", names.join(", "));
+        router.route(path, methods.fallback(wrong_method(detail)))
+    });
+    router
+        .route(DOCUMENT, any(move || async move { ([(header::CONTENT_TYPE, "application/json")], document) }))
+        .route("/metrics", any(super::metrics))
+        .route("/", any(super::start))
+        .route(session::SIGN_IN, any(session::ask))
+        .route(session::SIGN_OUT, post(session::sign_out).fallback(pages::serve))
+        .route(live::STREAM, any(live::serve))
+        // A GET is a reload of the result, or a return from signing in.
+        .route(
+            service_pages::SAVE,
+            post(service_pages::save).fallback(|| async { session::lead_to(proffer_pages::EDITOR) }),
+        )
+        .route("/ui", page())
+        .route("/ui/", page())
+        .route("/ui/{*page}", page())
+        .fallback(|parts: Parts| async move { unknown(&parts) })
+}
+
+/// Passes a request to its handler.
+pub(super) async fn serve(call: Call) -> Result<Response, Fault> {
+    static ROUTER: LazyLock<Router> = LazyLock::new(router);
+    let mut request = Request::new(Body::empty());
+    (*request.method_mut(), *request.uri_mut()) = (call.parts.method.clone(), call.parts.uri.clone());
+    request.extensions_mut().insert(call);
+    let Ok(mut response) = ROUTER.clone().oneshot(request).await;
+    response.extensions_mut().remove::<Fault>().map_or(Ok(response), Err)
+}
+
+/// A fault passes through the router as it is: it may lead to the leader, and pages show it differently from REST.
+impl IntoResponse for Fault {
+    fn into_response(self) -> Response {
+        Extension(self).into_response()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::Value;
+
     use super::*;
 
+    /// Every reference must lead somewhere, or generated clients do not compile.
     #[test]
-    fn paths_are_found_with_their_parts() {
-        let found = |method, path: &str| match find(&method, path) {
-            Found::Route(route, parts) => (route.id.to_owned(), parts),
-            Found::OtherMethod(methods) => (methods, Vec::new()),
-            Found::Nothing => Default::default(),
-        };
-        let (id, parts) = found(Method::GET, "/api/v1/tasks/fw_1_2/a%20b%2Fc");
-        assert_eq!((id.as_str(), parts), ("getTask", vec!["fw_1_2".into(), "a b/c".into()]));
-        assert_eq!(found(Method::POST, "/api/v1/tasks/a/b/kill").0, "killTask");
-        assert_eq!(found(Method::DELETE, "/api/v1/tasks/a/b").0, "GET");
-        for path in ["/api/v1/tasks/", "/api/v1/tasks/a", "/api/v1/tasks/a/%ff", "/api/v1", "/api/v2/tasks"] {
-            assert_eq!(found(Method::GET, path).0, "", "{path}");
+    fn the_document_is_whole() {
+        let document: Value = serde_json::from_slice(&rest().document.json()).unwrap();
+        let text = document.to_string();
+        for part in text.split("#/components/schemas/").skip(1) {
+            let name = part.split('"').next().unwrap();
+            assert!(document["components"]["schemas"][name].is_object(), "{name}");
         }
-        let mut ids: Vec<_> = ROUTES.iter().map(|route| route.id).collect();
-        ids.sort_unstable();
-        ids.dedup();
-        assert_eq!(ids.len(), ROUTES.len());
+        assert!(document["components"]["schemas"]["Task"]["properties"]["exit_code"].is_object());
+        assert!(document["components"]["schemas"]["Task"]["properties"]["row"].is_null());
+        for demanded in document["security"].as_array().unwrap() {
+            for scheme in demanded.as_object().unwrap().keys() {
+                assert_eq!(document["components"]["securitySchemes"][scheme]["scheme"], "bearer");
+            }
+        }
+        let ids: Vec<_> = text.split("\"operationId\":\"").skip(1).map(|id| id.split('"').next()).collect();
+        assert_eq!(ids.len(), ids.iter().collect::<BTreeSet<_>>().len());
+        // axum panics on conflicting routes.
+        drop(router());
     }
 }

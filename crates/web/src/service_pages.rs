@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::Extension;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -22,6 +23,7 @@ use super::pages::{TaskAddress, choose, page_response};
 use super::problem::Problem;
 use super::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, MARATHON};
 use super::query::invalid;
+use super::routes::Call;
 use super::session::{field, lead_to};
 use super::{Fault, Web, background, gather, ids, service, session, sort};
 use proffer_reads::seen::Seen;
@@ -301,7 +303,8 @@ pub(super) async fn editor(
 }
 
 /// Deploys the editor's text. Unless that succeeds without a warning, the editor is shown again with the same text.
-pub(super) async fn save(web: &Web, connection: &Connection, form: &Bytes) -> Result<Response, Fault> {
+pub(super) async fn save(Extension(call): Extension<Call>) -> Result<Response, Fault> {
+    let Call { web, connection, body: form, .. } = &call;
     // Before the token is checked: only the leader knows it.
     let view = web.master.view(connection.sight()).await?;
     // Not trimmed, so that the line numbers of errors are right.

@@ -2,6 +2,7 @@
 //! address and ends by itself. It is in a cookie that scripts cannot read and that no other website can make a browser
 //! send.
 
+use axum::Extension;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use proffer_types::CallerKind;
 
 use super::forward::FORWARDED;
 use super::pages::page_response;
+use super::routes::Call;
 use super::{Connection, SignedIn, service};
 use super::{Fault, Web};
 
@@ -71,10 +73,10 @@ fn page(status: StatusCode, parts: &Parts, to: String, problem: String) -> Respo
 }
 
 /// Answers whoever asks for the sign-in page itself.
-pub(super) fn ask(connection: &Connection, parts: &Parts) -> Response {
-    let to = wanted(parts);
-    if !user(connection).is_empty() && parts.uri.query().is_none() {
-        return page(StatusCode::OK, parts, to, String::new());
+pub(super) async fn ask(Extension(Call { connection, parts, .. }): Extension<Call>) -> Response {
+    let to = wanted(&parts);
+    if !user(&connection).is_empty() && parts.uri.query().is_none() {
+        return page(StatusCode::OK, &parts, to, String::new());
     }
     lead_to(&to)
 }
@@ -102,13 +104,10 @@ pub(super) async fn sign_in(
 
 /// Ends the session.
 pub(super) async fn sign_out(
-    web: &Web,
-    connection: &Connection,
-    parts: &Parts,
-    body: &Bytes,
+    Extension(Call { web, connection, parts, body }): Extension<Call>,
 ) -> Result<Response, Fault> {
-    web.seen(connection).await?;
-    web.tokens.check(&field(body, "token"), parts.uri.path())?;
+    web.seen(&connection).await?;
+    web.tokens.check(&field(&body, "token"), parts.uri.path())?;
     connection.sign_out().await?;
     Ok(with_cookie(lead_to("/ui"), &format!("{COOKIE}=; Max-Age=0; {COOKIE_RULES}")))
 }

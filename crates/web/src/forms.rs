@@ -1,0 +1,65 @@
+//! The dashboard's forms.
+
+use axum::Extension;
+use axum::response::Response;
+use percent_encoding::percent_decode_str;
+use proffer_types::command::Rejection;
+use proffer_types::event::Refused;
+use proffer_types::text::parse_duration_ms;
+use proffer_wire::operations::{Rpc, Value};
+
+use super::problem::Problem;
+use super::query::invalid;
+use super::routes::Call;
+use super::session::{field, lead_to};
+use super::{Fault, ids, orders, service_pages};
+
+/// Performs a form's action, and redirects to a page. Each form is one level below its page.
+pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fault> {
+    let (Call { web, connection, body, .. }, path) = (&call, call.parts.uri.path());
+    // Before the token is checked: only the leader knows it.
+    let registry = web.seen(connection).await?;
+    let request = web.tokens.check(&field(body, "token"), path)?;
+    let parts: Vec<_> =
+        path.split('/').skip(2).map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
+    let parts: Vec<&str> = parts.iter().map(|part| &**part).collect();
+    // With the form's durations, by their names in the form and in the order.
+    let (rpc, durations): (Rpc, &[(&str, &'static str)]) = match parts.as_slice() {
+        ["tasks", _, _, "kill"] => (Rpc::KillTask, &[("grace", "grace_ms")]),
+        ["agents", _, "drain"] => {
+            (Rpc::DrainAgent, &[("deadline", "deadline_ms"), ("grace", "grace_max_ms")])
+        }
+        ["agents", _, "deactivate"] => (Rpc::DeactivateAgent, &[]),
+        ["agents", _, "reactivate"] => (Rpc::ReactivateAgent, &[]),
+        ["frameworks", _, "teardown"] => (Rpc::TeardownFramework, &[]),
+        ["services", _, _, ..] => {
+            let action = path.strip_prefix("/ui/services").unwrap_or(path);
+            return Ok(lead_to(&service_pages::act(web, connection, action, body).await?));
+        }
+        _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
+    };
+    let (_place, order) = (connection.admit(rpc)?, orders::of(rpc));
+    let mut given = orders::subject(&registry, order, parts[1..].to_vec())?;
+    for (name, key) in durations {
+        let text = field(body, name);
+        if !text.is_empty() {
+            given.0.insert(key, Value::Integer(parse_duration_ms(&text).map_err(|why| invalid(name, &why))?));
+        }
+    }
+    match rpc {
+        Rpc::DrainAgent => drop(given.0.insert("remove", Value::Boolean(!field(body, "gone").is_empty()))),
+        Rpc::TeardownFramework => {
+            let record = registry.framework(ids::framework(&registry, parts[1])?);
+            let record = record.ok_or(Refused::Rejected(Rejection::UnknownFramework))?;
+            let expected = if record.info.name.is_empty() { parts[1] } else { record.info.name.as_str() };
+            if registry.live_tasks(record) > 0 && field(body, "name") != expected.trim() {
+                return Err(
+                    invalid("name", "does not match the framework's name, so nothing was torn down").into()
+                );
+            }
+        }
+        _ => {}
+    }
+    web.order(connection, order, &given, Some(request)).await?;
+    Ok(lead_to(path.rsplit_once('/').map_or(path, |(page, _)| page)))
+}
