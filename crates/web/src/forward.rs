@@ -11,13 +11,11 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderName, Request, header};
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1::SendRequest;
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt;
 use proffer_client::credentials::RELAYED_FROM;
+use proffer_http::Stream;
 use proffer_identity::client::Client;
 use proffer_types::event::Refused;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -73,15 +71,15 @@ pub(super) async fn to_leader(
     patience: Duration,
 ) -> Forwarded {
     let is_plain = !caller.is_encrypted();
-    let mut sender = match web.master.tls() {
+    let mut stream = match web.master.tls() {
         Some((trust, credentials)) => connect(leader, Some(Client::node(trust, &credentials).http1())).await,
         None => None,
     };
     // What came in plaintext may go on so, while the cluster allows it: the leader may have no keys yet.
-    if sender.is_none() && is_plain && !web.master.requires_tls() {
-        sender = connect(leader, None).await;
+    if stream.is_none() && is_plain && !web.master.requires_tls() {
+        stream = connect(leader, None).await;
     }
-    let Some(mut sender) = sender else { return Forwarded::NotSent };
+    let Some(stream) = stream else { return Forwarded::NotSent };
     let path = request.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
     let mut forwarded = Request::builder().method(request.method.clone()).uri(path);
     for (name, value) in &request.headers {
@@ -92,9 +90,9 @@ pub(super) async fn to_leader(
         }
     }
     let forwarded = forwarded.header(header::HOST, leader).header(FORWARDED, caller.from().to_string());
-    let Ok(forwarded) = forwarded.body(Full::new(body)) else { return Forwarded::NotSent };
+    let Ok(forwarded) = forwarded.body(body) else { return Forwarded::NotSent };
     let answer = tokio::select! {
-        answer = timeout(patience, sender.send_request(forwarded)) => answer,
+        answer = timeout(patience, proffer_http::send(stream, forwarded)) => answer,
         () = has_changed(&*web.master, leader) => return Forwarded::Unanswered,
     };
     let Ok(Ok(response)) = answer else { return Forwarded::Unanswered };
@@ -138,27 +136,17 @@ pub(super) async fn to_leader(
     ))
 }
 
-async fn connect(leader: &str, tls: Option<Client>) -> Option<SendRequest<Full<Bytes>>> {
+async fn connect(leader: &str, tls: Option<Client>) -> Option<Box<dyn Stream>> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(leader)).await.ok()?.ok()?;
     let _ = stream.set_nodelay(true);
-    let Some(client) = tls else { return speak(stream).await };
+    let Some(client) = tls else { return Some(Box::new(stream)) };
     match timeout(CONNECT_TIMEOUT, client.connect(stream)).await.ok()? {
-        Ok(stream) => speak(stream).await,
+        Ok(stream) => Some(Box::new(stream)),
         Err(error) => {
             debug!(leader, %error, "cannot connect to the leader over TLS");
             None
         }
     }
-}
-
-async fn speak<S>(stream: S) -> Option<SendRequest<Full<Bytes>>>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
-    // Ends with the response, which the caller may stop reading at any time.
-    tokio::spawn(connection);
-    Some(sender)
 }
 
 /// Waits until this master knows another leader, or none.

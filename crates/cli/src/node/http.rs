@@ -2,24 +2,22 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use jiff::Timestamp;
+use http::{Request, Response, header};
+use http_body_util::{BodyExt, Limited};
 use jiff::fmt::rfc2822::DateTimeParser;
 use proffer_identity::Trust;
 use proffer_identity::client::Client;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 /// How long an answer may take.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How long a master on another machine may take. Two packets lost on the way there cost 3 seconds.
 const PATIENCE_AFAR: Duration = Duration::from_secs(15);
 /// Answers to these questions are small.
-const ANSWER_BYTES_MAX: u64 = 16 << 10;
+const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 /// How an agent is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,12 +42,11 @@ pub(crate) async fn health(agent: SocketAddr) -> Health {
     }
 }
 
-fn judge(answer: &str) -> Health {
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((answer, ""));
-    if head.split(' ').nth(1) == Some("200") {
+fn judge(answer: &Response<Vec<u8>>) -> Health {
+    if answer.status() == 200 {
         return Health::In;
     }
-    let body: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
+    let body: serde_json::Value = serde_json::from_slice(answer.body()).unwrap_or_default();
     let reason = body["reason"].as_str().unwrap_or("it gives no reason").to_owned();
     // What the agent says when it is connected and something on its machine is wrong.
     if reason.starts_with("no task can be started") { Health::Troubled(reason) } else { Health::Out(reason) }
@@ -74,34 +71,21 @@ pub(crate) async fn glimpse(master: &str, trust: Trust) -> io::Result<Glimpse> {
     let looked = async {
         let socket = TcpStream::connect(master).await?;
         let from = socket.local_addr()?.ip().to_canonical();
-        let client = Client::new(trust);
-        let mut config = (*client.config).clone();
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let stream = TlsConnector::from(Arc::new(config)).connect(client.server_name, socket).await?;
-        let answer = get(stream, "/healthz").await?;
+        let answer = get(Client::new(trust).http1().connect(socket).await?, "/healthz").await?;
         Ok(Glimpse { from, clock: date(&answer) })
     };
     timeout(PATIENCE_AFAR, looked).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-fn date(answer: &str) -> Option<SystemTime> {
-    let (head, _) = answer.split_once("\r\n\r\n")?;
-    let headers = head.lines().filter_map(|line| line.split_once(':'));
-    let (_, date) = headers.into_iter().find(|(name, _)| name.eq_ignore_ascii_case("date"))?;
-    let date: Timestamp = DateTimeParser::new().parse_timestamp(date.trim()).ok()?;
-    Some(date.into())
+fn date(answer: &Response<Vec<u8>>) -> Option<SystemTime> {
+    Some(DateTimeParser::new().parse_timestamp(answer.headers().get(header::DATE)?.as_bytes()).ok()?.into())
 }
 
-async fn get(mut stream: impl AsyncRead + AsyncWrite + Unpin, path: &str) -> io::Result<String> {
-    let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    match stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await {
-        // Not everybody says goodbye before closing an encrypted connection.
-        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
-        _ => {}
-    }
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+async fn get(stream: impl proffer_http::Stream, path: &str) -> io::Result<Response<Vec<u8>>> {
+    let request = Request::get(path).header(header::HOST, "localhost").body(Default::default());
+    let (head, body) = proffer_http::send(stream, request.map_err(io::Error::other)?).await?.into_parts();
+    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?;
+    Ok(Response::from_parts(head, body.to_bytes().into()))
 }
 
 #[cfg(test)]
@@ -111,21 +95,25 @@ mod tests {
     #[test]
     fn an_agent_is_in_once_it_has_a_session() {
         let answer = |code: &str, reason: &str| {
-            judge(&format!("HTTP/1.1 {code} X\r\na: b\r\n\r\n{{\"ready\":false,\"reason\":\"{reason}\"}}\n"))
+            let body = format!("{{\"ready\":false,\"reason\":\"{reason}\"}}\n");
+            judge(&Response::builder().status(code).body(body.into()).expect("a response"))
         };
         assert_eq!(answer("200", ""), Health::In);
         let none = "no session with a master is open";
         assert_eq!(answer("503", none), Health::Out(none.into()));
         let full = "no task can be started: the disk is full";
         assert_eq!(answer("503", full), Health::Troubled(full.into()));
-        assert!(matches!(judge(""), Health::Out(_)));
+        assert!(matches!(
+            judge(&Response::builder().status(404).body(Vec::new()).expect("a response")),
+            Health::Out(_)
+        ));
     }
 
     #[test]
     fn a_master_s_clock_is_in_its_answer() {
-        let clock =
-            date("HTTP/1.1 400 Bad Request\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\n\r\nx").expect("a date");
+        let dated = Response::builder().status(400).header("Date", "Sun, 06 Nov 1994 08:49:37 GMT");
+        let clock = date(&dated.body(Vec::new()).expect("a response")).expect("a date");
         assert_eq!(clock, SystemTime::UNIX_EPOCH + Duration::from_secs(784_111_777));
-        assert_eq!(date("HTTP/1.1 200 OK\r\n\r\ndate: x"), None);
+        assert_eq!(date(&Response::new("date: x".into())), None);
     }
 }

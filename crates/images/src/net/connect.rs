@@ -12,10 +12,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::Request;
 use http::header::{HOST, PROXY_AUTHORIZATION, USER_AGENT};
-use http_body_util::Empty;
-use hyper_util::rt::TokioIo;
+use proffer_http::Stream;
 use rustls::pki_types::{CertificateDer, ServerName};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -50,10 +48,6 @@ impl Network for HostNetwork {
         Box::pin(TcpStream::connect(address))
     }
 }
-
-/// A byte stream, with TLS or without.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// An open connection.
 pub(super) struct Opened {
@@ -241,29 +235,16 @@ async fn tunnel(
     host: &str,
     port: u16,
 ) -> Result<Box<dyn Stream>, Error> {
-    let broken = |source: hyper::Error| Error::unreachable(&proxy.name(), io::Error::other(source));
+    let broken = |source| Error::unreachable(&proxy.name(), source);
     let target = format!("{host}:{port}");
     let mut request = Request::connect(&target).header(HOST, &target).header(USER_AGENT, PRODUCT);
     if let Some(authorization) = &proxy.authorization {
         request = request.header(PROXY_AUTHORIZATION, authorization);
     }
-    let request = request.body(Empty::<Bytes>::new()).expect("parts of a valid URL");
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    let upgraded = async {
-        let response = sender.send_request(request).await.map_err(broken)?;
-        if !response.status().is_success() {
-            return Err(proxy.refusal(response.status().as_u16(), host));
-        }
-        hyper::upgrade::on(response).await.map_err(broken)
-    };
-    let driven = async {
-        // Its error is also the request's.
-        let _ = connection.with_upgrades().await;
-        std::future::pending::<std::convert::Infallible>().await
-    };
-    tokio::select! {
-        upgraded = upgraded => Ok(Box::new(TokioIo::new(upgraded?))),
-        never = driven => match never {},
+    let request = request.body(Bytes::new()).expect("parts of a valid URL");
+    let response = proffer_http::send(stream, request).await.map_err(broken)?;
+    if !response.status().is_success() {
+        return Err(proxy.refusal(response.status().as_u16(), host));
     }
+    Ok(Box::new(proffer_http::tunnel(response).await.map_err(broken)?))
 }

@@ -11,10 +11,8 @@ use http::header::{
 };
 use http::response::Parts;
 use http::{Method, Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
-use tokio::task::AbortHandle;
 
 use super::connect::{Connector, Opened};
 use super::location::join;
@@ -71,16 +69,6 @@ pub(crate) struct Answer {
     body: Incoming,
     host: String,
     silence: Duration,
-    _connection: Connection,
-}
-
-/// The task that moves a connection's bytes; it ends with the last user of the connection.
-struct Connection(AbortHandle);
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 impl Client {
@@ -125,21 +113,11 @@ impl Client {
         let (tls, host, port) = origin(&ask.url)
             .ok_or_else(|| Error::Redirect { host: ask.url.to_string(), why: "to an invalid HTTP URL" })?;
         let Opened { stream, forwarder } = self.connector.open(tls, host, port, reach).await?;
-        let broken = |source: hyper::Error| Error::unreachable(host, io::Error::other(source));
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = handshake.map_err(broken)?;
-        let connection = Connection(
-            tokio::spawn(async move {
-                // Its error is also the request's.
-                let _ = connection.await;
-            })
-            .abort_handle(),
-        );
-
-        let request = request(ask, forwarder.as_ref());
-        let answer = tokio::time::timeout(self.silence, sender.send_request(request)).await;
+        let sent = proffer_http::send(stream, request(ask, forwarder.as_ref()));
+        let answer = tokio::time::timeout(self.silence, sent).await;
         let silent = |_| Error::Silent { host: host.to_owned(), after: self.silence };
-        let (head, body) = answer.map_err(silent)?.map_err(broken)?.into_parts();
+        let (head, body) =
+            answer.map_err(silent)?.map_err(|source| Error::unreachable(host, source))?.into_parts();
         if let Some(proxy) = forwarder.filter(|_| head.status == StatusCode::PROXY_AUTHENTICATION_REQUIRED) {
             return Err(proxy.refusal(head.status.as_u16(), host));
         }
@@ -150,17 +128,16 @@ impl Client {
             body,
             host: host.to_owned(),
             silence: self.silence,
-            _connection: connection,
         })
     }
 }
 
-fn request(ask: &Ask, forwarder: Option<&Proxy>) -> Request<Full<Bytes>> {
+fn request(ask: &Ask, forwarder: Option<&Proxy>) -> Request<Bytes> {
     let authority = ask.url.authority().expect("an address with an origin has an authority");
     let host = authority.as_str().rsplit('@').next().unwrap_or_default();
     let origin = if forwarder.is_some() { format!("http://{host}") } else { String::new() };
     let query = ask.url.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let body = Full::new(ask.form.clone().unwrap_or_default().into());
+    let body = Bytes::from(ask.form.clone().unwrap_or_default());
     let request = Request::builder().method(&ask.method).uri(format!("{origin}{}{query}", ask.url.path()));
     let mut request = request.body(body).expect("parts of a valid address");
     let headers = request.headers_mut();

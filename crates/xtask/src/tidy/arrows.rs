@@ -8,6 +8,7 @@ use crate::workspace;
 /// Each package with the workspace's packages that it may depend on. Tests may depend on everything.
 const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-types", &[]),
+    ("proffer-http", &[]),
     ("proffer-wal", &[]),
     ("proffer-telemetry", &[]),
     ("proffer-settings", &[]),
@@ -20,7 +21,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-catalog", &[]),
     ("proffer-dns", &["types"]),
     ("proffer-planner", &["marathon"]),
-    ("proffer-images", &["launcher"]),
+    ("proffer-images", &["http", "launcher"]),
     ("proffer-raft", &["wal"]),
     ("proffer-wire", &["types"]),
     ("proffer-identity", &["types"]),
@@ -35,14 +36,26 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-reads", &["types", "wire", "registry", "broker", "view", "pages"]),
     (
         "proffer-web",
-        &["types", "wire", "identity", "broker", "client", "telemetry", "view", "pages", "marathon", "reads"],
+        &[
+            "types",
+            "http",
+            "wire",
+            "identity",
+            "broker",
+            "client",
+            "telemetry",
+            "view",
+            "pages",
+            "marathon",
+            "reads",
+        ],
     ),
     ("proffer-edge", &["types", "wire", "client", "marathon"]),
     (
         "proffer-services",
         &["types", "wire", "client", "view", "marathon", "planner", "edge", "settings", "telemetry"],
     ),
-    ("proffer-cli", &["types", "identity", "client", "view", "marathon"]),
+    ("proffer-cli", &["types", "http", "identity", "client", "view", "marathon"]),
     ("proffer-executor", &["wire", "launcher"]),
     (
         "proffer-agent",
