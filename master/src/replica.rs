@@ -428,6 +428,7 @@ fn connection_of(call: &Call) -> Option<ConnectionId> {
         | Call::AgentListing { connection, .. }
         | Call::AgentStatuses { connection, .. }
         | Call::AgentAlive { connection, .. }
+        | Call::AgentVolumes { connection, .. }
         | Call::AgentCleaned { connection, .. }
         | Call::AgentMessage { connection, .. }
         | Call::SubscribeByName { connection, .. }

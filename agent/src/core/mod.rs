@@ -689,6 +689,7 @@ impl Core {
                 self.on_kill(launch, KillOrder { grace_ms, agent_seq, reason });
             }
             AgentOrder::Confirm { launch, task_seq } => self.on_confirm(launch, task_seq),
+            AgentOrder::Volumes(_) => {}
             AgentOrder::Forget { launch } => self.on_forget(launch),
             AgentOrder::OpenData { ticket, principal, action, launch, expires_ms } => {
                 self.effects.push(Effect::OpenData { ticket, principal, action, launch, expires_ms });

@@ -195,6 +195,7 @@ fn short(effect: &Effect) -> String {
             Record::Condemned { launch, reason } => format!("write condemned {} {reason}", launch.0),
         },
         Effect::Send(report) => match report {
+            AgentReport::Volumes(volumes) => format!("volumes {}", volumes.len()),
             AgentReport::Hello(hello) => {
                 format!("hello {:?} seen {}", hello.agent.map(|a| a.0), hello.last_seq)
             }

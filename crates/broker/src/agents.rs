@@ -1,16 +1,18 @@
 //! Sessions of agents.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use proffer_allocator::Event;
 use proffer_registry::{Change, Order, Registry};
 use proffer_types::access::KeyId;
 use proffer_types::call::ConnectionId;
 use proffer_types::command::{Attach, Command, Held};
+use proffer_types::container::ExecutorSpec;
 use proffer_types::event::{
     ALL_SEEN, AgentOrder, AgentRefusal, FrameworkEvent, Hello, LaunchOrder, StreamEnd, grouped,
 };
-use proffer_types::{AgentId, Caller, ClusterTime, FrameworkId, LaunchId, Task};
+use proffer_types::{AgentId, Caller, ClusterTime, FrameworkId, LaunchId, Task, TaskSpec};
 
 use crate::timers::Timer;
 use crate::{Broker, Effect, Peer, Then, Waiting};
@@ -354,7 +356,7 @@ impl Broker {
     ) {
         if !self.agents.contains_key(&agent) {
             if let Some(record) = registry.agent(agent) {
-                let total = record.info.resources.clone();
+                let total = record.total().into_owned();
                 self.tell(Event::AgentAdded { agent, total });
                 self.tell(Event::AgentPaused { agent });
             }
@@ -391,7 +393,7 @@ impl Broker {
         self.tell(Event::AgentPaused { agent });
         if what.info_changed {
             self.rescind_of_agent(agent);
-            self.tell(Event::AgentChanged { agent, total: record.info.resources.clone() });
+            self.tell(Event::AgentChanged { agent, total: record.total().into_owned() });
         }
         let Some(session) = self.agents.get_mut(&agent) else { return };
         let Some(connection) = connection.filter(|c| session.connection == Some(*c)) else { return };
@@ -404,6 +406,7 @@ impl Broker {
         session.cleaning = what.forget.iter().copied().collect();
         let seen = hello.last_seq;
         self.welcome(registry, agent, connection, seen);
+        self.send_volumes(registry, agent);
         for launch in what.forget {
             self.effects.push(Effect::ToAgent { connection, order: AgentOrder::Forget { launch: *launch } });
         }
@@ -508,6 +511,7 @@ impl Broker {
             }
         }
         self.tell(Event::AgentRemoved { agent });
+        self.reported.remove(&agent);
         if let Some(connection) = self.agents.remove(&agent).and_then(|session| session.connection) {
             self.peers.remove(&connection);
             self.greeting.remove(&connection);
@@ -563,14 +567,25 @@ fn launch_order(registry: &Registry, task: &Task) -> Option<AgentOrder> {
         framework: task.framework,
         task_id: task.task_id.clone(),
         role: task.role.clone(),
-        spec: task.spec.clone(),
+        spec: as_declared(&task.spec),
         framework_user,
-        resources: task.resources.clone(),
+        resources: task.resources.without_claims(),
         env: task.env.clone(),
         array: task.array,
         group: task.group,
         kind: task.kind.clone(),
     })))
+}
+
+/// Agents know only the resources that they declared. Older ones cannot even read dynamic reservations.
+fn as_declared(spec: &Arc<TaskSpec>) -> Arc<TaskSpec> {
+    let executor = spec.executor.as_ref();
+    if !spec.resources.is_dynamic() && executor.is_none_or(|executor| !executor.spec.resources.is_dynamic()) {
+        return spec.clone();
+    }
+    let executor =
+        executor.map(|given| ExecutorSpec { id: given.id.clone(), spec: as_declared(&given.spec) });
+    Arc::new(TaskSpec { resources: spec.resources.as_declared(), executor, ..TaskSpec::clone(spec) })
 }
 
 fn kill_order(task: &Task) -> Option<AgentOrder> {

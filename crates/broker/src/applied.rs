@@ -1,6 +1,6 @@
 //! What the leader does when a command has been applied, or is lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_allocator::Event;
 use proffer_registry::{AccessChange, Change, MastersChange, Registry};
@@ -39,10 +39,22 @@ impl Broker {
     ) {
         self.advance(now);
         self.last_applied_ms = self.now;
-        let waiting = tag.and_then(|tag| self.take_waiting(tag));
+        let mut waiting = tag.and_then(|tag| self.take_waiting(tag));
+        let converted: BTreeSet<AgentId> = (changes.iter())
+            .filter_map(
+                |change| if let Change::ClaimsChanged { agent } = change { Some(*agent) } else { None },
+            )
+            .collect();
+        if let Some(Waiting { then: Then::Accept { offers, filter_ms, .. }, .. }) = &mut waiting
+            && !converted.is_empty()
+        {
+            let is_converted = |live: &mut LiveOffer| converted.contains(&live.offer.agent);
+            let taken = offers.iter_mut().flat_map(|part| part.extract_if(.., is_converted)).collect();
+            self.return_converted(registry, taken, *filter_ms);
+        }
         let then = waiting.as_ref().map(|w| &w.then);
         let agent_connection = match then {
-            Some(Then::Agent { connection }) => Some(*connection),
+            Some(Then::Agent { connection } | Then::Report { connection }) => Some(*connection),
             _ => None,
         };
         for change in changes {
@@ -75,6 +87,13 @@ impl Broker {
                         }
                     }
                 }
+                // The offers are returned already, because they do not have what the Accept made of them.
+                Change::TaskLaunched { launch, framework, role, agent, resources }
+                    if converted.contains(agent) =>
+                {
+                    self.tell(Event::Used(grant(*framework, role, *agent, resources)));
+                    self.send_launch(registry, *agent, *launch);
+                }
                 other => self.on_change(registry, other, changes),
             }
         }
@@ -88,7 +107,7 @@ impl Broker {
         let Some(waiting) = self.take_waiting(tag) else { return };
         match waiting.then {
             Then::Accept { offers, .. } => self.give_back(offers.into_iter().flatten()),
-            Then::Agent { connection } => self.send_away(registry, connection),
+            Then::Agent { connection } | Then::Report { connection } => self.send_away(registry, connection),
             Then::Own { again } => self.at(self.now + AGAIN_MS, again),
             Then::Answer | Then::Call { .. } | Then::Subscribe { .. } => {}
         }
@@ -115,7 +134,12 @@ impl Broker {
             Change::AgentRemoved { agent } => self.agent_removed(*agent, all),
             Change::ServiceChanged { agent, .. } => self.service_changed(registry, *agent),
             Change::Access(AccessChange::NodeRevoked { key }) => self.part_with(registry, *key),
-            Change::Masters(MastersChange::Upgraded { .. }) => self.reattach_held_back(registry),
+            Change::Masters(MastersChange::Upgraded { .. }) => {
+                self.reattach_held_back(registry);
+                let agents: Vec<AgentId> = self.reported.keys().copied().collect();
+                agents.into_iter().for_each(|agent| self.propose_report(registry, agent));
+            }
+            Change::ClaimsChanged { agent } => self.claims_changed(registry, *agent),
             Change::AgentDueDone { agent } => self.arm_service(registry, *agent),
             Change::FrameworkAdded { framework } => {
                 let roles = registry.framework(*framework).map(|f| f.info.roles.clone()).unwrap_or_default();
@@ -167,6 +191,7 @@ impl Broker {
             Change::TaskRetired { launch, .. } => self.disarm_retry(*launch),
             Change::Rejected { .. }
             | Change::Formed
+            | Change::VolumeChanged { .. }
             | Change::Masters(_)
             | Change::Access(_)
             | Change::AgentRegistered { .. }
@@ -199,6 +224,7 @@ impl Broker {
                     None => {}
                 }
             }
+            Then::Report { connection } => self.report_applied(registry, connection),
             Then::Answer | Then::Call { .. } | Then::Agent { .. } | Then::Own { .. } => {}
         }
         for reply in waiting.replies {

@@ -3,7 +3,7 @@
 use proffer_allocator::Event;
 use proffer_registry::Registry;
 use proffer_types::call::{AcceptCallPart, Call, ReplyId};
-use proffer_types::command::{AcceptPart, AdminId, Answer, CallId, Command, Refusal, Rejection};
+use proffer_types::command::{AcceptPart, AdminId, Answer, CallId, Command, Operation, Refusal, Rejection};
 use proffer_types::event::{Refused, Reply};
 use proffer_types::store::StateWrite;
 use proffer_types::{Caller, ClusterTime, FrameworkId, OfferId, Resources, Sight, TaskId, level};
@@ -149,6 +149,14 @@ impl Broker {
             Call::ChangeAccess { call, order } => {
                 self.propose_admin(registry, caller, reply, call, Command::ChangeAccess { call, order });
             }
+            Call::Claim { call, order } => {
+                let result = self.order_claim(registry, sight, reply, call, order);
+                self.answer_refusal(reply, result);
+            }
+            Call::AgentVolumes { connection, volumes } => {
+                self.heard(connection);
+                self.agent_volumes(registry, caller, connection, volumes);
+            }
             Call::AgentHello { connection, hello } => self.agent_hello(registry, caller, connection, hello),
             Call::AgentListing { connection, mut held } => {
                 rights::hold_back_images(registry.level(), held.iter_mut().map(|held| &mut held.status));
@@ -266,6 +274,13 @@ impl Broker {
         self.check_session(registry, call.framework, call.session)?;
         self.note_answer(call.framework, parts.iter().flat_map(|part| part.offers.iter().copied()));
         self.check_room()?;
+        let converts = parts
+            .iter()
+            .flat_map(|part| &part.operations)
+            .any(|given| matches!(given, Operation::Convert(_)));
+        if converts && registry.level() < level::V0_3 {
+            return Err(Refused::Rejected(Rejection::UpgradeUnfinished));
+        }
         self.check_offers(call.framework, &parts)?;
         let user = registry.framework(call.framework).map_or("", |framework| framework.info.user.as_str());
         let mut offers = Vec::with_capacity(parts.len());
@@ -444,6 +459,10 @@ impl Broker {
 /// The reply for a stored answer.
 pub fn reply_of(answer: &Answer) -> Result<Reply, Refused> {
     match answer.rejected {
+        Some(Rejection::ClaimRefused) => Err(match answer.outcomes[..] {
+            [Some(refusal)] => Refused::Claim { refusal, message: refusal.text().to_owned() },
+            _ => Refused::Rejected(Rejection::ClaimRefused),
+        }),
         Some(rejection) => Err(atomic(answer).unwrap_or(Refused::Rejected(rejection))),
         None => Ok(Reply::Accepted(answer.clone())),
     }

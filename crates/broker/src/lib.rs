@@ -9,6 +9,7 @@ mod agents;
 mod answers;
 mod applied;
 mod calls;
+mod claims;
 mod effect;
 mod executors;
 mod frameworks;
@@ -120,6 +121,8 @@ enum Then {
     },
     /// Part of an agent's session. If it is rejected or lost, the agent must connect again.
     Agent { connection: ConnectionId },
+    /// An agent's report of its volumes. If it is rejected or lost, the agent must connect again.
+    Report { connection: ConnectionId },
     /// A proposal of the leader itself. If it is lost, this timer runs again and decides anew.
     Own { again: Timer },
 }
@@ -147,6 +150,7 @@ pub struct Broker {
     leases: BTreeMap<FrameworkId, standby::Lease>,
     role_calls: BTreeMap<FrameworkId, RoleCalls>,
     agents: BTreeMap<AgentId, AgentSession>,
+    reported: BTreeMap<AgentId, claims::Reported>,
     peers: BTreeMap<ConnectionId, Peer>,
     /// Agents whose Hello is not applied yet.
     greeting: BTreeMap<ConnectionId, Box<proffer_types::event::Hello>>,
@@ -188,6 +192,7 @@ impl Broker {
             leases: BTreeMap::new(),
             role_calls: BTreeMap::new(),
             agents: BTreeMap::new(),
+            reported: BTreeMap::new(),
             peers: BTreeMap::new(),
             greeting: BTreeMap::new(),
             held_back: BTreeSet::new(),
@@ -211,7 +216,7 @@ impl Broker {
     /// Loads the allocator and the timers from the registry.
     fn load(&mut self, registry: &Registry) {
         for agent in registry.agents() {
-            self.tell(Event::AgentAdded { agent: agent.id, total: agent.info.resources.clone() });
+            self.tell(Event::AgentAdded { agent: agent.id, total: agent.total().into_owned() });
         }
         for framework in registry.frameworks().filter(|f| !f.is_completed()) {
             let roles = framework.info.roles.clone();
@@ -313,7 +318,10 @@ impl Broker {
             return Err(format!("offers {by_agent:?} are found as {:?}", self.offers_of_agents));
         }
         let mut held: BTreeMap<AgentId, proffer_types::Resources> = BTreeMap::new();
-        for offer in self.offers.values().chain(self.in_flight()) {
+        let outdated: BTreeSet<AgentId> =
+            self.in_flight().filter(|live| live.is_outdated).map(|live| live.offer.agent).collect();
+        let all = self.offers.values().chain(self.in_flight());
+        for offer in all.filter(|live| !outdated.contains(&live.offer.agent)) {
             let sum = held.entry(offer.offer.agent).or_default();
             sum.add(&offer.offer.resources).map_err(|e| format!("offers of {:?}: {e}", offer.offer.agent))?;
         }
@@ -322,14 +330,15 @@ impl Broker {
             let sum = record.used.checked_add(offered).map_err(|e| format!("{agent:?}: {e}"))?;
             // An Accept that the registry has applied and the broker has not handled yet would count twice. Callers
             // check only when the broker has handled everything.
-            if !record.info.resources.contains(&sum) {
+            if !record.total().contains(&sum) {
                 return Err(format!(
                     "{agent:?}: used {} + offered {offered} > {}",
-                    record.used, record.info.resources
+                    record.used,
+                    record.total()
                 ));
             }
         }
-        for agent in registry.agents() {
+        for agent in registry.agents().filter(|agent| !outdated.contains(&agent.id)) {
             let free =
                 self.allocator.free(agent.id).ok_or_else(|| format!("allocator lacks {:?}", agent.id))?;
             let offered = held.get(&agent.id).cloned().unwrap_or_default();
@@ -337,7 +346,7 @@ impl Broker {
                 .checked_add(&offered)
                 .and_then(|s| s.checked_add(&agent.used))
                 .map_err(|e| e.to_string())?;
-            if all != agent.info.resources && agent.free().is_some_and(|f| f.contains(&offered)) {
+            if all != *agent.total() && agent.free().is_some_and(|f| f.contains(&offered)) {
                 return Err(format!(
                     "{:?}: free {free} + offered {offered} + used {} != total",
                     agent.id, agent.used

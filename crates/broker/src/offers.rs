@@ -19,6 +19,8 @@ pub struct LiveOffer {
     pub(crate) is_part: bool,
     /// When to look at it again.
     pub(crate) due_at: u64,
+    /// Its agent's reservations or volumes changed while its Accept was not applied yet, and it no longer fits.
+    pub(crate) is_outdated: bool,
 }
 
 /// How an offer ended.
@@ -82,7 +84,10 @@ impl Broker {
             };
             events.entry(offer.framework).or_default().push(offer.clone());
             self.offers_of_agents.insert((offer.agent, id));
-            self.offers.insert(id, LiveOffer { offer, made_at: self.now, is_part, due_at: self.now });
+            self.offers.insert(
+                id,
+                LiveOffer { offer, made_at: self.now, is_part, due_at: self.now, is_outdated: false },
+            );
             self.watch_offer(id);
         }
         for (framework, offers) in events {
@@ -105,7 +110,7 @@ impl Broker {
         self.rescind_all(ids);
     }
 
-    fn rescind_all(&mut self, ids: Vec<OfferId>) {
+    pub(crate) fn rescind_all(&mut self, ids: Vec<OfferId>) {
         let mut events: BTreeMap<FrameworkId, Vec<OfferId>> = BTreeMap::new();
         for id in ids {
             if let Some(live) = self.remove_offer(id) {
@@ -119,10 +124,13 @@ impl Broker {
         }
     }
 
-    pub(crate) fn rescind_of_agent(&mut self, agent: AgentId) {
+    pub(crate) fn offers_of_agent(&self, agent: AgentId) -> Vec<OfferId> {
         let offers = self.offers_of_agents.range((agent, OfferId::default())..);
-        let ids = offers.take_while(|(of, _)| *of == agent).map(|(_, id)| *id).collect();
-        self.rescind_all(ids);
+        offers.take_while(|(of, _)| *of == agent).map(|(_, id)| *id).collect()
+    }
+
+    pub(crate) fn rescind_of_agent(&mut self, agent: AgentId) {
+        self.rescind_all(self.offers_of_agent(agent));
     }
 
     pub(crate) fn rescind_of_framework(&mut self, framework: FrameworkId) {
@@ -140,7 +148,8 @@ impl Broker {
     pub(crate) fn reopen(&mut self, registry: &Registry, offers: impl IntoIterator<Item = LiveOffer>) {
         for live in offers {
             let (id, agent, framework) = (live.offer.id, live.offer.agent, live.offer.framework);
-            let stands = self.agent_connection(agent).is_some()
+            let stands = !live.is_outdated
+                && self.agent_connection(agent).is_some()
                 && registry.agent(agent).is_some_and(|record| record.takes_tasks())
                 && self.subscribers.contains_key(&framework);
             if stands {

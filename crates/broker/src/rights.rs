@@ -9,7 +9,8 @@ use proffer_types::command::{Operation, Refusal, Rejection};
 use proffer_types::event::Refused;
 use proffer_types::framework::SERVICES_NAME;
 use proffer_types::{
-    Action, AgentInfo, AttributeValue, FrameworkId, Role, Sight, Status, TaskId, TaskLaunch, TaskSpec, level,
+    Action, AgentInfo, AttributeValue, Attribution, FrameworkId, Role, Sight, Status, TaskId, TaskLaunch,
+    TaskSpec, level,
 };
 
 /// Checks a call of a framework. Only its owner speaks for it, and only while it has rights in all of its roles.
@@ -74,13 +75,14 @@ pub(crate) fn hold_back(level: u32, operations: &mut [Operation]) {
     let refuse = |spec: &mut Arc<TaskSpec>,
                   tasks: &mut dyn Iterator<Item = &mut Result<TaskLaunch, Refusal>>| {
         if spec.level() > level {
-            *spec = Arc::new(TaskSpec { resources: spec.resources.clone(), ..TaskSpec::default() });
+            *spec = Arc::new(TaskSpec { resources: spec.resources.as_declared(), ..TaskSpec::default() });
             tasks.filter(|task| task.is_ok()).for_each(|task| *task = Err(Refusal::FeatureUnknown));
         }
     };
     for operation in operations {
         match operation {
             Operation::Launch(launch) => refuse(&mut launch.spec, &mut launch.tasks.iter_mut()),
+            Operation::Convert(_) => {}
             Operation::LaunchGroup(members) => {
                 members
                     .iter_mut()
@@ -96,6 +98,7 @@ pub(crate) fn hold_back_agent(level: u32, info: &mut AgentInfo) -> bool {
         return false;
     }
     info.address = None;
+    info.resources = info.resources.filter(Attribution::is_static);
     if info.resources.has_reservations() {
         info.resources = info.resources.filter(|attribution| attribution.role().is_none());
         let why = "reserved resources are not offered until `proffer admin finish-upgrade`";
@@ -124,7 +127,7 @@ pub(crate) fn refuse_launches(sight: &Sight, role: &Role, user: &str, operations
             Operation::Launch(launch) if !sight.may_launch(role, &launch.spec, user) => {
                 launch.tasks.iter_mut().for_each(refuse);
             }
-            Operation::Launch(_) => {}
+            Operation::Launch(_) | Operation::Convert(_) => {}
             Operation::LaunchGroup(members) => {
                 let refused = members.iter_mut().filter(|member| !sight.may_launch(role, &member.spec, user));
                 refused.for_each(|member| refuse(&mut member.task));

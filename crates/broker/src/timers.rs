@@ -227,7 +227,9 @@ impl Broker {
         if let Some(AgentService::Drained(Drain { then: AfterDrain::Remove, .. })) = service {
             return Some(0);
         }
-        Some(self.settings.agent_expiry_ms).filter(|ms| *ms > 0)
+        // No timeout gives up a volume.
+        let has_volumes = registry.volumes_on(agent).next().is_some();
+        Some(self.settings.agent_expiry_ms).filter(|ms| *ms > 0 && !has_volumes)
     }
 
     fn remove_expired(&mut self, registry: &Registry, agent: AgentId) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use proffer_types::access::{Grant, KeyId, Protection, TokenId};
 use proffer_types::command::{Answer, CompletionReason, Rejection};
+use proffer_types::volume::{VolumeName, VolumeState};
 use proffer_types::{
     Action, AgentId, AgentService, ExecutorId, FrameworkId, LaunchId, MasterId, RequestId, Resources, Role,
     SessionId, Status, TaskState,
@@ -171,6 +172,10 @@ pub enum Change {
     },
     /// What was due for an agent is done. Something else may be due later.
     AgentDueDone { agent: AgentId },
+    /// An agent's reservations or volumes have changed. Comes before the tasks that the same entry launches.
+    ClaimsChanged { agent: AgentId },
+    /// A volume's record is new, or has another state or size. `state` is `None` if the record was removed.
+    VolumeChanged { name: VolumeName, uid: u64, agent: AgentId, state: Option<VolumeState> },
     /// A framework was registered, by its first session.
     FrameworkAdded { framework: FrameworkId },
     /// A framework's session was opened, or the Subscribe that opened it was repeated. Older sessions are fenced.

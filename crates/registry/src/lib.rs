@@ -11,6 +11,7 @@ mod access;
 mod apply;
 mod change;
 mod check;
+mod claims;
 mod names;
 mod recovery;
 mod snapshot;

@@ -47,6 +47,8 @@ impl Registry {
     ///
     /// What was revoked after this state would be valid again, so nothing short-lived survives: join tokens, and the tokens
     /// of browsers. The keys of all other masters are revoked.
+    ///
+    /// Volumes that were created after this state are forgotten, so none is created until the agents have reported theirs.
     #[must_use]
     pub fn recovered(mut self, generation: u16, master: Master) -> Self {
         self.meta.last_id = u64::from(generation) << GENERATION_SHIFT;
@@ -60,6 +62,12 @@ impl Registry {
         self.access.end_short_lived(self.meta.applied);
         self.meta.masters = vec![master];
         self.meta.level = level::KNOWN;
+        self.meta.recovered_at = Some(self.meta.time);
+        for agent in self.agents().map(|agent| agent.id).collect::<Vec<_>>() {
+            if let Some(record) = self.agents.get_mut(&agent) {
+                Arc::make_mut(&mut record.claims).unreported = true;
+            }
+        }
         self
     }
 }

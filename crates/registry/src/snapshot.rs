@@ -9,7 +9,7 @@ use proffer_types::snapshot::{
     AccessMeta, AdminAnswerImage, AnswerImage, FinishedImage, Segment, SessionImage, SpecImage, TaskImage,
 };
 use proffer_types::store::StateEntry;
-use proffer_types::{FrameworkId, LaunchId, RequestId, SessionId, SpecDigest, Task, TaskSpec, level};
+use proffer_types::{Agent, FrameworkId, LaunchId, RequestId, SessionId, SpecDigest, Task, TaskSpec, level};
 use sha2::{Digest, Sha256};
 
 use crate::access::Access;
@@ -19,6 +19,8 @@ use crate::table::Table;
 
 /// Most records in a segment. A task takes about 200 bytes, so a segment stays well below the message limit.
 const SEGMENT_RECORDS: usize = 1_000;
+/// As how many records a reservation or a volume counts, because of its labels.
+const CLAIM_RECORDS: usize = 4;
 /// Most task outcomes in a segment of answers. The answer to one Accept has up to 10,000.
 const SEGMENT_OUTCOMES: usize = 100_000;
 /// Most encoded bytes of the specs, secrets or stored state in one segment.
@@ -50,7 +52,12 @@ pub enum Error {
 impl Registry {
     /// The state as segments, created lazily. Call this on a clone to keep changing the original.
     pub fn image(&self) -> impl Iterator<Item = Segment> + '_ {
-        let agents = chunks(self.agents.values().cloned(), SEGMENT_RECORDS, one).map(Segment::Agents);
+        let weight = |agent: &Agent| {
+            1 + CLAIM_RECORDS * (agent.claims.reservations.len() + agent.claims.volumes.len())
+        };
+        let lost =
+            chunks(self.lost.values().cloned(), SEGMENT_RECORDS, |_| CLAIM_RECORDS).map(Segment::LostVolumes);
+        let agents = chunks(self.agents.values().cloned(), SEGMENT_RECORDS, weight).map(Segment::Agents);
         let frameworks =
             chunks(self.frameworks.values().cloned(), SEGMENT_RECORDS, one).map(Segment::Frameworks);
         let sessions = self.sessions.iter().map(|(session, s)| session_image(*session, s));
@@ -101,6 +108,7 @@ impl Registry {
             .chain(gone)
             .chain(self.access.image())
             .chain(stored)
+            .chain(lost)
     }
 
     /// Restores the state from its segments, with the same hash.
@@ -128,6 +136,7 @@ impl Registry {
             Segment::Agents(agents) => {
                 for agent in agents {
                     once("agent", agent.id.0, self.index.instances.insert(agent.instance, agent.id))?;
+                    self.index_volumes(agent.id, &agent.claims);
                     once("agent", agent.id.0, self.agents.insert(agent.id, agent))?;
                 }
             }
@@ -181,6 +190,11 @@ impl Registry {
                     let mut store = self.stores.remove(&framework).unwrap_or_default();
                     once("state key of framework", framework.0, store.insert(entry))?;
                     self.stores.insert(framework, store);
+                }
+            }
+            Segment::LostVolumes(volumes) => {
+                for volume in volumes {
+                    once("lost volume", volume.info.uid, self.lost.insert(volume.info.name.clone(), volume))?;
                 }
             }
             Segment::GoneAgents(agents) => {
@@ -243,6 +257,9 @@ impl Registry {
                 (key, (revision, value.len() as u64)).encode(out);
                 out.put(value);
             }
+        }
+        if self.lost.len() > 0 {
+            list(out, "lost volumes", self.lost.len(), self.lost.values());
         }
         out.clone().finalize().into()
     }

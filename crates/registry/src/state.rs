@@ -10,6 +10,7 @@ use proffer_types::event::Group;
 use proffer_types::level;
 use proffer_types::maintenance::{AfterDrain, GoneAgent, Window};
 use proffer_types::snapshot::Meta;
+use proffer_types::volume::{PersistentVolume, VolumeName};
 use proffer_types::{
     Agent, AgentId, AgentService, Caller, ClusterId, ClusterTime, ExecutorId, Framework, FrameworkId,
     LaunchId, Master, MasterId, RequestId, SessionId, SpecDigest, Task, TaskId, TaskSpec,
@@ -44,6 +45,8 @@ pub struct Registry {
     pub(crate) finished: Table<u64, Task>,
     /// Agents that operators have removed.
     pub(crate) gone: Table<AgentId, GoneAgent>,
+    /// Volumes whose agents were removed.
+    pub(crate) lost: Table<VolumeName, PersistentVolume>,
     pub(crate) access: Access,
     pub(crate) index: Index,
 }
@@ -96,6 +99,8 @@ pub(crate) struct Index {
     /// Completed frameworks without tasks, oldest first.
     pub(crate) settled: Keys<(ClusterTime, FrameworkId)>,
     pub(crate) admin_until: Keys<(ClusterTime, RequestId)>,
+    /// The agents that have a volume with a name, in any state.
+    pub(crate) volumes: Keys<(VolumeName, AgentId)>,
 }
 
 /// Numbers of records of one framework.
@@ -160,6 +165,7 @@ impl Default for Registry {
             tasks: Table::default(),
             finished: Table::default(),
             gone: Table::default(),
+            lost: Table::default(),
             access: Access::default(),
             index: Index::default(),
         }

@@ -4,7 +4,9 @@ pub mod firewall;
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use crate::claim::Claims;
 use crate::maintenance::Window;
 use crate::resources::milli;
 use crate::text::parse_milli;
@@ -70,7 +72,11 @@ pub struct AgentInfo {
 impl AgentInfo {
     /// The lowest level of a log that may have it.
     pub fn level(&self) -> u32 {
-        if self.address.is_some() || self.resources.has_reservations() { level::V0_3 } else { level::FIRST }
+        if self.address.is_some() || self.resources.has_reservations() || !self.resources.is_static() {
+            level::V0_3
+        } else {
+            level::FIRST
+        }
     }
 }
 
@@ -116,6 +122,8 @@ pub struct Agent {
     pub service: AgentService,
     /// What they have planned: windows that do not overlap, the next one first.
     pub windows: Vec<Window>,
+    /// Its dynamic reservations and volumes.
+    pub claims: Arc<Claims>,
 }
 
 impl Agent {
@@ -126,7 +134,7 @@ impl Agent {
 
     /// What is neither used nor, as the record knows, promised; `None` if more is used than there is.
     pub fn free(&self) -> Option<Resources> {
-        self.info.resources.checked_sub(&self.used).ok()
+        self.total().checked_sub(&self.used).ok()
     }
 }
 

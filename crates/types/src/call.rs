@@ -1,10 +1,12 @@
 //! Requests to the leader from frameworks, agents and operators, after the protocol has been parsed.
 
 use crate::access::AccessOrder;
+use crate::claim::ClaimOrder;
 use crate::command::{Ack, AdminId, CallId, Held, Operation};
 use crate::event::Hello;
 use crate::maintenance::ServiceOrder;
 use crate::store::StateWrite;
+use crate::volume::VolumeReport;
 use crate::{
     AgentId, ExecutorId, FrameworkId, FrameworkInfo, LaunchId, MasterId, OfferId, RequestId, Role, SessionId,
     Status, TaskId,
@@ -132,6 +134,10 @@ pub enum Call {
     OrderService { call: AdminId, agent: AgentId, order: ServiceOrder },
     /// Somebody changes who may come in, or joins.
     ChangeAccess { call: AdminId, order: AccessOrder },
+    /// An operator changes reservations or volumes.
+    Claim { call: AdminId, order: ClaimOrder },
+    /// An agent lists all volumes that it holds.
+    AgentVolumes { connection: ConnectionId, volumes: Vec<VolumeReport> },
     /// An agent opens its session: registers if it has no id, attaches if it has.
     AgentHello {
         /// The stream.
@@ -208,6 +214,8 @@ impl Call {
             | Self::MasterNews(_)
             | Self::OrderService { .. }
             | Self::ChangeAccess { .. }
+            | Self::Claim { .. }
+            | Self::AgentVolumes { .. }
             | Self::AgentHello { .. }
             | Self::AgentListing { .. }
             | Self::AgentStatuses { .. }

@@ -233,6 +233,7 @@ as_number!(
     Source,
     Refusal,
     Rejection,
+    crate::volume::VolumeState,
     crate::container::UserNamespace,
     crate::container::Network,
     crate::container::Rlimit
@@ -269,7 +270,11 @@ in_order! {
     GoneAgent { id, hostname, since }
     FrameworkInfo { name, user, roles, failover_timeout_ms, ends_with_tasks, hostname, labels }
     Answer { index, content, first_launch, outcomes, rejected }
-    AttributionParts { reservation, volume, disk, revocable, shared }
+    crate::volume::Mount { volume, path, writable }
+    crate::volume::VolumeInfo { name, uid, bytes, disk, shared, labels }
+    crate::volume::PersistentVolume { info, agent, state, reservation, owns_reservation, creator, created_wall_ms }
+    crate::claim::Reservation { quantities, creator }
+    crate::claim::Claims { reservations, volumes, unreported }
     crate::resources::Volume { id, container_path }
     crate::resources::Disk { kind, id }
     crate::resources::Entry { attribution, quantities, copies }
@@ -324,6 +329,9 @@ impl Canonical for Container {
         if self.has_service_settings() {
             (120u8, (&self.shm_bytes, &self.dual_ports)).encode(out);
             (&self.pull_secret, (&self.group_network, &self.group_volumes)).encode(out);
+        }
+        if !self.persistent.is_empty() {
+            (160u8, &self.persistent).encode(out);
         }
     }
 }
@@ -485,6 +493,9 @@ impl Canonical for Agent {
         if let Some(address) = info.address {
             (140u8, address.to_string()).encode(out);
         }
+        if self.claims != Arc::default() {
+            (160u8, &self.claims).encode(out);
+        }
     }
 }
 
@@ -524,6 +535,23 @@ impl Canonical for FrameworkState {
             Self::Connected => 0u8.encode(out),
             Self::Disconnected { deadline } => (1u8, deadline).encode(out),
             Self::Completed { at } => (2u8, at).encode(out),
+        }
+    }
+}
+
+impl Canonical for crate::VolumeName {
+    fn encode(&self, out: &mut dyn Sink) {
+        (self.role(), self.name()).encode(out);
+    }
+}
+
+impl Canonical for AttributionParts {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { reservation, volume, disk, revocable, shared, dynamic } = self;
+        (reservation, (volume, disk)).encode(out);
+        (revocable, shared).encode(out);
+        if !dynamic.is_empty() {
+            (160u8, dynamic).encode(out);
         }
     }
 }

@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use crate::access::AccessOrder;
 use crate::caller::Caller;
+use crate::claim::{ClaimOrder, Conversion};
 use crate::maintenance::ServiceOrder;
 use crate::store::StateWrite;
+use crate::volume::{VolumeCondition, VolumeInfo};
 use crate::{
     AgentId, AgentInfo, BootId, ClusterId, ClusterTime, ExecutorId, FrameworkId, FrameworkInfo, LaunchId,
     MasterId, Reason, RequestId, Resources, Role, SessionId, Status, TaskId, TaskLaunch, TaskSpec,
@@ -72,14 +74,22 @@ pub enum Operation {
     Launch(Launch),
     /// Launch tasks that start together or not at all, and end together.
     LaunchGroup(Vec<Member>),
+    /// Change reservations or volumes.
+    Convert(Conversion),
 }
 
 impl Operation {
+    /// How many outcomes it has in an [`Answer`]: one per task, or one for a conversion.
+    pub fn outcomes(&self) -> usize {
+        if matches!(self, Self::Convert(_)) { 1 } else { self.tasks().count() }
+    }
+
     /// What the tasks run.
     pub fn specs(&self) -> impl Iterator<Item = &Arc<TaskSpec>> + '_ {
         let (launch, members) = match self {
             Self::Launch(launch) => (Some(launch), &[][..]),
             Self::LaunchGroup(members) => (None, members.as_slice()),
+            Self::Convert(_) => (None, &[][..]),
         };
         launch.into_iter().map(|launch| &launch.spec).chain(members.iter().map(|member| &member.spec))
     }
@@ -89,6 +99,7 @@ impl Operation {
         let (launch, members) = match self {
             Self::Launch(launch) => (Some(launch), &[][..]),
             Self::LaunchGroup(members) => (None, members.as_slice()),
+            Self::Convert(_) => (None, &[][..]),
         };
         let alone = launch.into_iter().flat_map(|l| l.tasks.iter().map(move |task| (&l.spec, task)));
         alone.chain(members.iter().map(|member| (&member.spec, &member.task)))
@@ -113,7 +124,7 @@ pub struct Member {
     pub task: Result<TaskLaunch, Refusal>,
 }
 
-/// Why one task of an Accept was refused. A refused task leaves no record and no update.
+/// Why a task of an Accept, or a change of reservations or volumes, was refused. It leaves no record and no update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Refusal {
@@ -139,11 +150,33 @@ pub enum Refusal {
     ExecutorDiffers = 10,
     /// The framework's account may not launch it in this role, or as this Unix user.
     Denied = 11,
+    /// The amounts, size, labels or role of a reservation or volume are not allowed.
+    InvalidOperation = 12,
+    /// A volume with this name exists, or is still being destroyed.
+    VolumeExists = 13,
+    /// An agent holds a volume with this name that the masters do not claim.
+    VolumeUnclaimed = 14,
+    /// No volume has this name.
+    UnknownVolume = 15,
+    /// A task uses the volume or the reservation.
+    InUse = 16,
+    /// The volume is missing, lost, unclaimed, or being restored or destroyed.
+    VolumeUnavailable = 17,
+    /// The volume or reservation belongs to another role.
+    OtherRole = 18,
+    /// Not enough is free.
+    NoRoom = 19,
+    /// Agents may hold volumes that the masters have forgotten in a disaster recovery.
+    Recovering = 20,
+    /// The agent has as many reservations or volumes as it may.
+    TooManyClaims = 21,
+    /// There is no such dynamic reservation, or it is smaller.
+    NotReserved = 22,
 }
 
 impl Refusal {
     /// Every refusal.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 22] = [
         Self::InvalidTaskId,
         Self::TaskIdInUse,
         Self::InvalidSpec,
@@ -155,6 +188,17 @@ impl Refusal {
         Self::Group,
         Self::ExecutorDiffers,
         Self::Denied,
+        Self::InvalidOperation,
+        Self::VolumeExists,
+        Self::VolumeUnclaimed,
+        Self::UnknownVolume,
+        Self::InUse,
+        Self::VolumeUnavailable,
+        Self::OtherRole,
+        Self::NoRoom,
+        Self::Recovering,
+        Self::TooManyClaims,
+        Self::NotReserved,
     ];
 
     /// The number in the protocol and in the log; never reused.
@@ -184,6 +228,25 @@ impl Refusal {
             }
             Self::Denied => {
                 "the framework's account may not launch it in this role, as this Unix user, or with these secrets"
+            }
+            Self::InvalidOperation => "the amounts, size, labels or role are not valid for this operation",
+            Self::VolumeExists => "a volume with this name exists, or is still being destroyed",
+            Self::VolumeUnclaimed => {
+                "an agent holds an unclaimed volume with this name: keep it with `proffer volume adopt`, or delete it with `proffer volume destroy`"
+            }
+            Self::UnknownVolume => "no such volume: `proffer volume list` shows them",
+            Self::InUse => "a task is using the volume or reservation: stop it first",
+            Self::VolumeUnavailable => "the volume is not ready: `proffer volume show` says why",
+            Self::OtherRole => "the volume or reservation belongs to another role",
+            Self::NoRoom => "not enough resources are free",
+            Self::Recovering => {
+                "the masters were restored, and not all agents have reported their volumes yet: try again later"
+            }
+            Self::TooManyClaims => {
+                "the agent has reached its limit of 256 volumes, 256 reservations, or 256 KiB of their names and labels"
+            }
+            Self::NotReserved => {
+                "there is no dynamic reservation with this role, these labels and these amounts: `proffer reservation list` shows them"
             }
         }
     }
@@ -386,6 +449,15 @@ pub enum Command {
     AgentDue { agent: AgentId },
     /// Somebody changes who may come in, or joins.
     ChangeAccess { call: AdminId, order: AccessOrder },
+    /// An operator changes reservations or volumes.
+    Claim { call: AdminId, order: ClaimOrder },
+    /// All volumes that an agent holds.
+    ReportVolumes {
+        agent: AgentId,
+        /// Its attachment; a report of an older one is void.
+        attachment: u64,
+        volumes: Vec<(VolumeInfo, VolumeCondition)>,
+    },
     /// Statuses from an agent.
     Statuses {
         agent: AgentId,
@@ -405,7 +477,8 @@ pub struct Answer {
     pub content: u64,
     /// The first launch id that an Accept minted for a task; they follow one another.
     pub first_launch: LaunchId,
-    /// For an Accept: per task in order of parts, operations and tasks, `None` if launched. For other calls: empty.
+    /// For an Accept: per task or conversion, in order, `None` if it succeeded. For a refused [`Command::Claim`]: why.
+    /// Otherwise empty.
     pub outcomes: Vec<Option<Refusal>>,
     /// Why the call as a whole was refused.
     pub rejected: Option<Rejection>,
@@ -531,11 +604,13 @@ pub enum Rejection {
     StateConflict = 101,
     /// The framework's state would exceed a limit.
     StateFull = 102,
+    /// An operator's change of reservations or volumes was refused; the answer's outcome says why.
+    ClaimRefused = 160,
 }
 
 impl Rejection {
     /// Every rejection.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 59] = [
         Self::WrongTerm,
         Self::UnknownFramework,
         Self::FrameworkCompleted,
@@ -594,6 +669,7 @@ impl Rejection {
         Self::FrameworkActive,
         Self::StateConflict,
         Self::StateFull,
+        Self::ClaimRefused,
     ];
 
     /// The number in snapshots; never reused.
@@ -698,6 +774,7 @@ impl std::fmt::Display for Rejection {
             Self::StateConflict => {
                 "a key does not have the expected revision, so nothing was written: read the state again"
             }
+            Self::ClaimRefused => "the change of reservations or volumes was refused",
             Self::StateFull => {
                 "the framework's state would exceed 200,000 keys or 256 MiB, so nothing was written: delete some keys"
             }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::names::ExecutorId;
+use crate::volume::Mount;
 use crate::{Ranges, Role, TaskSpec};
 
 /// Where a container finds its secrets.
@@ -73,6 +74,8 @@ pub struct Container {
     pub group_network: bool,
     /// Directories that it shares with members of its task group.
     pub group_volumes: Vec<GroupVolume>,
+    /// Persistent volumes of the task's role. They must be in the offer.
+    pub persistent: Vec<Mount>,
 }
 
 impl Container {
@@ -95,7 +98,10 @@ impl Container {
 
     /// Whether it uses a field that needs cluster version [`V0_3`](crate::level::V0_3).
     pub fn has_v0_3_settings(&self) -> bool {
-        self.no_init || !self.secret_env.is_empty() || self.has_service_settings()
+        self.no_init
+            || !self.secret_env.is_empty()
+            || self.has_service_settings()
+            || !self.persistent.is_empty()
     }
 
     /// Whether it uses a field that was added for services.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::command::{Answer, Held, Refusal, Rejection};
+use crate::volume::{VolumeRecord, VolumeReport};
 use crate::{
     AgentId, AgentInfo, BootId, ClusterId, Denied, Epoch, ExecutorId, FrameworkId, LaunchId, Offer, OfferId,
     Reason, RequestId, Resources, Role, SessionId, Status, TaskId, TaskSpec, TaskState, Unavailability,
@@ -167,6 +168,8 @@ pub enum AgentOrder {
         /// Void after this (milliseconds).
         expires_ms: u64,
     },
+    /// All records of the agent's volumes. They come after the Welcome and each change, before launches that need them.
+    Volumes(Vec<VolumeRecord>),
     /// The session is refused.
     Refused(AgentRefusal),
 }
@@ -309,6 +312,8 @@ pub enum AgentReport {
         /// The ping's number.
         n: u64,
     },
+    /// All volumes that it holds: once in every session, and after each change.
+    Volumes(Vec<VolumeReport>),
     /// Launches it was told to forget, of which nothing is left.
     Cleaned(Vec<LaunchId>),
     /// Bytes from an executor for its framework; may be lost.
@@ -415,6 +420,9 @@ pub enum Refused {
         /// How many others were.
         more: usize,
     },
+    /// An operator's change of reservations or volumes is not possible.
+    #[error("{message}")]
+    Claim { refusal: Refusal, message: String },
     /// The caller may not.
     #[error(transparent)]
     Denied(#[from] Denied),

@@ -48,3 +48,5 @@ pub const LOW_PORTS: &str = "low_ports";
 pub const USER_GROUP: &str = "user_group";
 /// Running a command in a task as another user. No spec implies it.
 pub const EXEC_USER: &str = "exec_user";
+/// Persistent volumes.
+pub const PERSISTENT_VOLUMES: &str = "persistent_volumes";

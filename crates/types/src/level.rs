@@ -33,8 +33,11 @@ impl Command {
     pub fn level(&self) -> u32 {
         match self {
             Self::Accept { parts, .. } => {
-                let specs = parts.iter().flat_map(|part| &part.operations).flat_map(Operation::specs);
-                specs.map(|spec| spec.level()).max().unwrap_or(FIRST)
+                let operations = || parts.iter().flat_map(|part| &part.operations);
+                if operations().any(|operation| matches!(operation, Operation::Convert(_))) {
+                    return V0_3;
+                }
+                operations().flat_map(Operation::specs).map(|spec| spec.level()).max().unwrap_or(FIRST)
             }
             Self::RegisterAgent { info, .. } => info.level(),
             Self::AttachAgent(attach) => attach.info.level(),
@@ -47,10 +50,17 @@ impl Command {
                 {
                     V0_3
                 }
-                AccessOrder::Audited { action: Action::CallFramework, .. } => V0_3,
+                AccessOrder::Audited {
+                    action:
+                        Action::CallFramework | Action::ViewVolumes | Action::ChangeVolumes | Action::ReadVolume,
+                    ..
+                } => V0_3,
                 _ => ACCESS,
             },
-            Self::ClaimName { .. } | Self::PutState { .. } => V0_3,
+            Self::ClaimName { .. }
+            | Self::PutState { .. }
+            | Self::Claim { .. }
+            | Self::ReportVolumes { .. } => V0_3,
             // Proposed only when every master has said that it knows the new level.
             Self::Upgrade { .. }
             | Self::AddMaster { .. }

@@ -10,6 +10,7 @@ pub mod call;
 pub mod caller;
 pub mod canonical;
 pub mod checks;
+pub mod claim;
 pub mod command;
 pub mod container;
 pub mod discovery;
@@ -32,6 +33,7 @@ pub mod store;
 pub mod task;
 pub mod text;
 pub mod time;
+pub mod volume;
 
 /// The former name of [`snapshot`].
 pub mod image {
@@ -57,3 +59,4 @@ pub use offer::Offer;
 pub use resources::{Attribution, Quantities, Ranges, ResourceError, Resources};
 pub use task::{Reason, Source, Status, Task, TaskLaunch, TaskSpec, TaskState};
 pub use time::ClusterTime;
+pub use volume::VolumeName;

@@ -161,3 +161,22 @@ pub const SEAL_BYTES_MAX: usize = 64;
 pub const SECRETS_MAX: usize = 10_000;
 /// Most bytes of all secrets together, as they are sealed.
 pub const SECRETS_BYTES_MAX: usize = 64 << 20;
+/// Longest name of a persistent volume without its role, or of an extra disk, in bytes.
+pub const VOLUME_NAME_BYTES_MAX: usize = 200;
+/// Smallest persistent volume, in bytes.
+pub const VOLUME_BYTES_MIN: u64 = 1 << 20;
+/// Most persistent volumes on one agent, and most dynamic reservations.
+pub const CLAIMS_MAX: usize = 256;
+/// Most bytes of roles, names and labels in an agent's reservations and volumes. They must fit into one offer.
+pub const CLAIMS_BYTES_MAX: usize = 256 << 10;
+/// Most volumes in an agent's report, including unclaimed ones.
+pub const REPORTED_VOLUMES_MAX: usize = 512;
+/// Most labels of a reservation or a volume.
+pub const LABELS_MAX: usize = 16;
+/// Most bytes of the labels of a reservation or a volume.
+pub const LABELS_BYTES_MAX: usize = 1 << 10;
+/// Most operations on reservations and volumes in one Accept.
+pub const ACCEPT_CONVERSIONS_MAX: usize = 1_000;
+/// How long after a disaster recovery no volume is created, so that agents that the backup does not know can register
+/// and report theirs (milliseconds).
+pub const RECOVERY_VOLUMES_MS: u64 = 30_000;

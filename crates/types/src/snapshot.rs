@@ -14,6 +14,7 @@ use crate::event::{Group, LaunchKind};
 use crate::maintenance::GoneAgent;
 use crate::store::StateEntry;
 use crate::task::KillOrder;
+use crate::volume::PersistentVolume;
 use crate::{
     Agent, AgentId, ClusterId, ClusterTime, Framework, FrameworkId, LaunchId, Master, MasterId, RequestId,
     Resources, Role, SessionId, SpecDigest, Status, Task, TaskId, TaskSpec,
@@ -56,6 +57,8 @@ pub enum Segment {
     Secrets(Vec<Secret>),
     /// Keys of frameworks' stored state, by framework and key.
     StateEntries(Vec<(FrameworkId, StateEntry)>),
+    /// Volumes whose agents were removed, by name.
+    LostVolumes(Vec<PersistentVolume>),
 }
 
 /// What there is once.
@@ -75,6 +78,8 @@ pub struct Meta {
     pub last_id: u64,
     /// The number of the last finished task.
     pub last_finished: u64,
+    /// When the last disaster recovery took place.
+    pub recovered_at: Option<ClusterTime>,
 }
 
 /// What there is once of the rules for who may come in.
@@ -242,7 +247,7 @@ in_order! {
 
 impl Canonical for Meta {
     fn encode(&self, out: &mut dyn Sink) {
-        let Self { level, cluster, masters, time, applied, last_id, last_finished } = self;
+        let Self { level, cluster, masters, time, applied, last_id, last_finished, recovered_at } = self;
         let addresses: Vec<(MasterId, String)> = masters.iter().map(|m| (m.id, m.address.clone())).collect();
         (level, cluster).encode(out);
         (addresses, time).encode(out);
@@ -253,6 +258,9 @@ impl Canonical for Meta {
                 (4u8, id).encode(out);
                 (nonce.map(u128::from_be_bytes), leaves).encode(out);
             }
+        }
+        if let Some(at) = recovered_at {
+            (160u8, at).encode(out);
         }
     }
 }

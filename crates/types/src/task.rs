@@ -84,7 +84,7 @@ impl TaskSpec {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
             container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
-            _ if !self.discovery.is_empty() => level::V0_3,
+            _ if !self.discovery.is_empty() || self.resources.is_dynamic() => level::V0_3,
             _ if self.has_passive_checks() || self.has_https_checks() => level::V0_3,
             // By its needs, because the log has always been able to store such paths.
             _ if self.needs.iter().any(|need| need == features::MOUNTS) => level::V0_3,
@@ -150,6 +150,7 @@ impl TaskSpec {
             (self.container.pull_secret.is_some(), features::PULL_SECRET),
             (self.container.group_network, features::GROUP_NETWORK),
             (!self.container.group_volumes.is_empty(), features::GROUP_VOLUMES),
+            (!self.container.persistent.is_empty(), features::PERSISTENT_VOLUMES),
             (self.has_passive_checks(), features::CHECK_RESULTS),
             (self.has_https_checks(), features::HTTPS_CHECKS),
             (self.has_group(), features::USER_GROUP),
@@ -425,7 +426,7 @@ pub struct Task {
     pub env: BTreeMap<String, String>,
     /// Its place in an array, from 1, and the array's size.
     pub array: Option<(u32, u32)>,
-    /// Its resources: the spec's amounts, with the ports that it was given.
+    /// Its resources: the spec's amounts, with the ports that it was given, and its exclusive volumes.
     pub resources: Resources,
     /// Number of its launch in the agent's sequence of orders.
     pub agent_seq: u64,

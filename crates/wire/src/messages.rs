@@ -182,6 +182,17 @@ pub fn refusal_code(refusal: Refusal) -> &'static str {
         Refusal::Group => "GROUP",
         Refusal::ExecutorDiffers => "EXECUTOR_DIFFERS",
         Refusal::Denied => "DENIED",
+        Refusal::InvalidOperation => "INVALID_OPERATION",
+        Refusal::VolumeExists => "VOLUME_EXISTS",
+        Refusal::VolumeUnclaimed => "VOLUME_UNCLAIMED",
+        Refusal::UnknownVolume => "UNKNOWN_VOLUME",
+        Refusal::InUse => "IN_USE",
+        Refusal::VolumeUnavailable => "VOLUME_UNAVAILABLE",
+        Refusal::OtherRole => "OTHER_ROLE",
+        Refusal::NoRoom => "NO_ROOM",
+        Refusal::Recovering => "RECOVERING",
+        Refusal::TooManyClaims => "TOO_MANY_CLAIMS",
+        Refusal::NotReserved => "NOT_RESERVED",
     }
 }
 

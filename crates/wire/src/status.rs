@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use proffer_types::Denied;
-use proffer_types::command::Rejection;
+use proffer_types::command::{Refusal, Rejection};
 use proffer_types::event::{Refused, StreamEnd};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
@@ -68,6 +68,15 @@ pub fn refused(refused: &Refused) -> Status {
             let metadata = [("task", task.to_string()), ("refused", refusal_code(*refusal).to_owned())];
             let metadata = metadata.each_ref().map(|(key, value)| (*key, value.as_str()));
             status(Code::FailedPrecondition, "ATOMIC", text, &metadata)
+        }
+        Refused::Claim { refusal, .. } => {
+            let code = match refusal {
+                Refusal::InvalidOperation => Code::InvalidArgument,
+                Refusal::UnknownVolume | Refusal::NotReserved => Code::NotFound,
+                Refusal::VolumeExists | Refusal::VolumeUnclaimed => Code::AlreadyExists,
+                _ => Code::FailedPrecondition,
+            };
+            status(code, refusal_code(*refusal), text, &[])
         }
         Refused::Denied(denied) => self::denied(denied),
         Refused::TaskNotRunning { .. } => status(Code::FailedPrecondition, "TASK_NOT_RUNNING", text, &[]),
@@ -145,6 +154,7 @@ pub fn rejected(rejection: Rejection) -> Status {
         Rejection::FrameworkActive => (Code::FailedPrecondition, "FRAMEWORK_ACTIVE"),
         Rejection::StateConflict => (Code::Aborted, "STATE_CONFLICT"),
         Rejection::StateFull => (Code::FailedPrecondition, "STATE_FULL"),
+        Rejection::ClaimRefused => (Code::FailedPrecondition, "CLAIM_REFUSED"),
     };
     status(code, reason, text, &[])
 }

@@ -106,6 +106,7 @@ fn whole_spec() -> TaskSpec {
                 path: "in/sandbox".into(),
                 writable: true,
             }],
+            persistent: Vec::new(),
         },
         burst: Burst { cpus_milli: Some(0), memory_bytes: Some(64 << 20) },
         health: Some(HealthCheck { check: check(http), grace_ms: 5, failures: 1 }),

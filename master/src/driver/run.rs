@@ -469,6 +469,7 @@ impl Driver {
             | Call::AgentStatuses { connection, .. }
             | Call::AgentAlive { connection, .. }
             | Call::AgentMessage { connection, .. }
+            | Call::AgentVolumes { connection, .. }
             | Call::AgentCleaned { connection, .. } => !self.agents.contains_key(connection),
             _ => false,
         }

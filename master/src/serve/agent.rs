@@ -261,6 +261,7 @@ impl Listener {
                     Call::AgentListing { connection, held: self.listing.end(rest)? }
                 }
                 AgentReport::Pong { n } => Call::AgentAlive { connection, ping: n },
+                AgentReport::Volumes(volumes) => Call::AgentVolumes { connection, volumes },
                 AgentReport::Cleaned(launches) => Call::AgentCleaned { connection, launches },
                 AgentReport::Message { launch, data } => Call::AgentMessage { connection, launch, data },
             };

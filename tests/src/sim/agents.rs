@@ -376,6 +376,7 @@ impl World {
                 AgentReport::Listing(held) => Call::AgentListing { connection, held },
                 AgentReport::ListingPart(_) => unreachable!("only the daemon's shell divides a listing"),
                 AgentReport::Pong { n } => Call::AgentAlive { connection, ping: n },
+                AgentReport::Volumes(volumes) => Call::AgentVolumes { connection, volumes },
                 AgentReport::Cleaned(launches) => Call::AgentCleaned { connection, launches },
                 AgentReport::Message { launch, data } => Call::AgentMessage { connection, launch, data },
             };

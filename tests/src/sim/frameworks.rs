@@ -680,6 +680,7 @@ fn failure(refused: Refused) -> Failure {
         }
         Refused::InvalidOffer { .. } => (RefusedKind::Precondition, "INVALID_OFFER"),
         Refused::Atomic { .. }
+        | Refused::Claim { .. }
         | Refused::TaskNotRunning { .. }
         | Refused::NotNow { .. }
         | Refused::AgentUnreachable { .. }

@@ -311,6 +311,7 @@ impl SchedulerService for Fake {
         let resources =
             to_proto::resources(&proffer_types::Resources::parse("cpus:4;mem:1GiB").expect("valid"));
         let offer = pb::Offer {
+            claimed: Vec::new(),
             id: Some(id),
             agent_id: 5,
             role: "*".into(),
@@ -343,7 +344,8 @@ impl SchedulerService for Fake {
                 tasks.push(pb::TaskOutcome { launch_id: id, ..pb::TaskOutcome::default() });
             }
         }
-        let parts = vec![pb::PartOutcome { operations: vec![pb::OperationOutcome { tasks }] }];
+        let parts =
+            vec![pb::PartOutcome { operations: vec![pb::OperationOutcome { tasks, ..Default::default() }] }];
         let answer = pb::AcceptResponse { index: state.launches, parts };
         state.answers.insert((call.session, call.seq), answer.clone());
         state.answer(answer)

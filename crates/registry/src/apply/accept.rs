@@ -1,4 +1,4 @@
-//! Accept: creates tasks and the executors that they need.
+//! Accept: changes reservations and volumes, and creates tasks and the executors that they need.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use super::Step;
 use super::calls::Reply;
 use super::plan::{Batch, Made, Measured, Placed, Plan, Runner};
 use crate::Change;
+use crate::claims::Draft;
 use crate::state::SpecUse;
 
 /// What all tasks of one batch share.
@@ -28,27 +29,33 @@ impl Step<'_> {
     /// changed since.
     pub(super) fn accept(&mut self, call: &CallId, atomic: bool, parts: &[AcceptPart]) -> Reply {
         let framework = call.framework;
-        let mut plan = Plan::new(self.state, framework, parts);
+        let draft = Draft::new(self.state, Some(framework), self.now(), self.entry.wall_ms);
+        let mut plan = Plan::new(self.state, framework, parts, draft);
+        let mut outcomes = Vec::new();
         let mut placed = Vec::new();
         let mut operations = Vec::new();
         for part in parts {
             let mut remaining = part.offered.clone();
             for operation in &part.operations {
                 let batches = Batch::all(operation);
+                let before = placed.len();
                 match operation {
+                    Operation::Convert(conversion) => {
+                        outcomes.push(plan.convert(part, &mut remaining, conversion).err())
+                    }
                     Operation::Launch(_) => plan.place_each(part, &mut remaining, &batches, &mut placed),
                     Operation::LaunchGroup(_) => plan.place_all(part, &mut remaining, &batches, &mut placed),
                 }
+                outcomes.extend(placed[before..].iter().map(|placed| placed.as_ref().err().copied()));
                 operations.push((part, operation, batches));
             }
         }
-        let made = plan.made;
-        let outcomes: Vec<Option<Refusal>> =
-            placed.iter().map(|placed| placed.as_ref().err().copied()).collect();
+        let (made, edits) = (plan.made, plan.draft.edits);
         if atomic && outcomes.iter().any(Option::is_some) {
             let outcomes = outcomes.into_iter().map(|outcome| outcome.or(Some(Refusal::Atomic))).collect();
             return Reply { first_launch: LaunchId(0), outcomes, rejected: Some(Rejection::Atomic) };
         }
+        self.commit(edits);
         // Executors come first, so that they exist before their tasks and the launch ids of the tasks are consecutive.
         let made: Vec<Option<LaunchId>> =
             made.iter().map(|made| self.launch_executor(framework, made)).collect();
@@ -57,7 +64,7 @@ impl Step<'_> {
         for (part, operation, batches) in &operations {
             let first = LaunchId(self.state.meta.last_id + 1);
             let group = match operation {
-                Operation::Launch(_) => None,
+                Operation::Launch(_) | Operation::Convert(_) => None,
                 Operation::LaunchGroup(members) => Some(Group { first, size: members.len() as u32 }),
             };
             for batch in batches {

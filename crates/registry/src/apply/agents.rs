@@ -41,6 +41,7 @@ impl Step<'_> {
             registered_wall_ms: self.entry.wall_ms,
             service: AgentService::Active,
             windows: Vec::new(),
+            claims: Default::default(),
         };
         self.state.agents.insert(id, agent);
         self.state.index.instances.insert(instance, id);
@@ -63,13 +64,16 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Removes an agent that is still unreachable. One that has returned stays.
+    /// Removes an agent that is still unreachable. One that has returned stays, and one with volumes never expires.
     pub(super) fn remove_agent(&mut self, agent: AgentId) -> Result<(), Rejection> {
         let record = self.state.agent(agent).ok_or(Rejection::UnknownAgent)?;
         if record.is_reachable() {
             return Err(Rejection::Stale);
         }
         let asked = record.service.drain().is_some_and(|drain| drain.then == AfterDrain::Remove);
+        if !asked && !record.claims.volumes.is_empty() {
+            return Err(Rejection::Stale);
+        }
         if asked {
             self.remove_for_good(agent, Reason::AgentExpired);
         } else {

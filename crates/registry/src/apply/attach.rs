@@ -1,9 +1,10 @@
 //! Reconciles an agent with its record when it opens a session.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use proffer_types::command::{Attach, Rejection};
-use proffer_types::{AgentState, LaunchId, Reason, Status, Task, TaskState};
+use proffer_types::{AgentState, LaunchId, Reason, Status, Task, TaskState, features};
 
 use super::Step;
 use super::tasks::is_news;
@@ -63,6 +64,10 @@ impl Step<'_> {
         record.boot_id = attach.boot_id;
         record.state = AgentState::Reachable;
         record.attachment += 1;
+        // Such an agent never reports volumes.
+        if record.claims.unreported && !record.info.features.contains(features::PERSISTENT_VOLUMES) {
+            Arc::make_mut(&mut record.claims).unreported = false;
+        }
         let (agent, attachment) = (record.id, record.attachment);
         self.bind_agent(agent);
         let Resolution { fates, forget, confirm } = resolution;

@@ -162,32 +162,33 @@ impl Step<'_> {
     }
 
     /// Executes an operator's call once. The answer is kept until a repeated call would be too old to be taken.
-    pub(super) fn admin_call(
+    pub(super) fn admin_call<R: Into<Reply>>(
         &mut self,
         call: &AdminId,
-        execute: impl FnOnce(&mut Self) -> Result<(), Rejection>,
+        execute: impl FnOnce(&mut Self) -> R,
     ) {
         let protected = call.request != RequestId::default();
         if let Some(answer) = self.state.admin_answer(call.request).filter(|_| protected).cloned() {
             return self.tell(Change::Answered { answer, repeated: true });
         }
         let now = self.now();
-        let result = match protected {
-            true if call.time.plus_ms(ADMIN_ANSWER_MS) < now => Err(Rejection::TooOld),
+        let answer = match protected {
+            true if call.time.plus_ms(ADMIN_ANSWER_MS) < now => self.answer(0, Err(Rejection::TooOld).into()),
             // The time is later than any that this cluster has ever reported.
-            true if now.plus_ms(ADMIN_ANSWER_MS) < call.time => Err(Rejection::Stale),
+            true if now.plus_ms(ADMIN_ANSWER_MS) < call.time => self.answer(0, Err(Rejection::Stale).into()),
             _ => {
-                let result = execute(self);
+                let reply = execute(self).into();
+                let answer = self.answer(0, reply);
                 if protected {
-                    let answer = self.answer(0, result.into());
                     let until = now.max(call.time).plus_ms(ADMIN_ANSWER_MS);
                     self.state.index.admin_until.insert((until, call.request));
-                    self.state.admin_answers.insert(call.request, AdminAnswer { until, answer });
+                    self.state
+                        .admin_answers
+                        .insert(call.request, AdminAnswer { until, answer: answer.clone() });
                 }
-                result
+                answer
             }
         };
-        let answer = self.answer(0, result.into());
         self.tell(Change::Answered { answer, repeated: false });
     }
 

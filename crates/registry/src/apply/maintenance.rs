@@ -171,7 +171,9 @@ impl Step<'_> {
         for launch in self.live_on(agent) {
             self.master_status(launch, TaskState::GoneByOperator, reason);
         }
-        self.state.agents.remove(&agent);
+        if let Some(record) = self.state.agents.remove(&agent) {
+            self.lose_volumes(&record.claims);
+        }
         self.state.index.instances.remove(&instance);
         self.tell(Change::AgentRemoved { agent });
         self.unbind_agent(agent);

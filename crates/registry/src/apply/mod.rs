@@ -5,6 +5,7 @@ mod access;
 mod agents;
 mod attach;
 mod calls;
+mod claims;
 mod frameworks;
 mod maintenance;
 mod masters;
@@ -112,6 +113,10 @@ impl Step<'_> {
             }
             Command::ChangeAccess { call, order } => {
                 self.admin_call(call, |step| step.change_access(order));
+            }
+            Command::Claim { call, order } => self.admin_call(call, |step| step.order_claim(order)),
+            Command::ReportVolumes { agent, attachment, volumes } => {
+                self.report_volumes(*agent, *attachment, volumes)?
             }
             Command::AgentDue { agent } => self.agent_due(*agent)?,
             Command::AdminTeardown { call, framework } => {

@@ -1,16 +1,19 @@
-//! Decides which tasks of an Accept have room, before anything is changed.
+//! Decides which tasks and conversions of an Accept are possible, before anything is changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use proffer_types::claim::Conversion;
 use proffer_types::command::{AcceptPart, Operation, Refusal};
 use proffer_types::limits::{LIVE_TASKS_PER_FRAMEWORK, SPEC_BYTES_MAX, SPEC_BYTES_PER_FRAMEWORK};
+use proffer_types::resources::Entry;
 use proffer_types::{
-    AgentId, ExecutorId, FrameworkId, LaunchId, Resources, Role, SpecDigest, Task, TaskId, TaskLaunch,
-    TaskSpec, TaskState, features,
+    Agent, AgentId, ExecutorId, FrameworkId, LaunchId, Resources, Role, SpecDigest, Task, TaskId, TaskLaunch,
+    TaskSpec, TaskState, VolumeName, features,
 };
 
 use crate::Registry;
+use crate::claims::Draft;
 use crate::state::SpecUse;
 
 /// A spec with its digest and encoded size.
@@ -50,6 +53,7 @@ impl<'a> Batch<'a> {
     pub(super) fn all(operation: &'a Operation) -> Vec<Self> {
         match operation {
             Operation::Launch(launch) => vec![Self::of(&launch.spec, &launch.tasks)],
+            Operation::Convert(_) => Vec::new(),
             Operation::LaunchGroup(members) => {
                 let one = std::slice::from_ref;
                 members.iter().map(|member| Self::of(&member.spec, one(&member.task))).collect()
@@ -72,7 +76,8 @@ pub(super) enum Runner {
 /// A task for which there is room.
 pub(super) struct Placed {
     pub(super) runner: Runner,
-    /// What it gets of the offer: the amounts of its spec, with the reservations that they come from.
+    /// What it gets of the offer: the amounts of its spec, with the reservations that they come from, and its
+    /// exclusive volumes.
     pub(super) resources: Resources,
 }
 
@@ -98,10 +103,18 @@ pub(super) struct Plan<'s, 'a> {
     spec_bytes: u64,
     executors: BTreeMap<(AgentId, &'a ExecutorId), usize>,
     pub(super) made: Vec<Made<'a>>,
+    pub(super) draft: Draft<'s>,
+    /// The volumes of the tasks that were placed.
+    mounted: BTreeSet<VolumeName>,
 }
 
 impl<'s, 'a> Plan<'s, 'a> {
-    pub(super) fn new(state: &'s Registry, framework: FrameworkId, parts: &[AcceptPart]) -> Self {
+    pub(super) fn new(
+        state: &'s Registry,
+        framework: FrameworkId,
+        parts: &[AcceptPart],
+        draft: Draft<'s>,
+    ) -> Self {
         let agents =
             parts.iter().filter_map(|part| state.agent(part.agent)).filter(|agent| agent.takes_tasks());
         Self {
@@ -116,7 +129,31 @@ impl<'s, 'a> Plan<'s, 'a> {
             spec_bytes: state.framework(framework).map_or(0, |f| f.spec_bytes),
             executors: BTreeMap::new(),
             made: Vec::new(),
+            draft,
+            mounted: BTreeSet::new(),
         }
+    }
+
+    /// Changes reservations or volumes. What that produces is left for the operations after it.
+    pub(super) fn convert(
+        &mut self,
+        part: &AcceptPart,
+        remaining: &mut Resources,
+        conversion: &Conversion,
+    ) -> Result<(), Refusal> {
+        let agent = self.state.agent(part.agent).ok_or(Refusal::AgentUnavailable)?;
+        let edit = self.draft.convert(agent, (&part.role, remaining), &self.mounted, conversion)?;
+        let left = remaining.checked_sub(&edit.from).and_then(|left| left.checked_add(&edit.to));
+        let left = left.map_err(|_| Refusal::NotOffered)?;
+        let room = self.agents.get_mut(&part.agent).filter(|(free, _)| free.contains(&edit.from));
+        let (free, used) = room.ok_or(Refusal::AgentUnavailable)?;
+        let claims = self.draft.preview(agent, &edit)?;
+        // Not simply `to` for `from`: an agent that declares less than is reserved has only a part of each.
+        *free =
+            claims.total(&agent.info.resources).checked_sub(used).map_err(|_| Refusal::AgentUnavailable)?;
+        *remaining = left;
+        self.draft.keep(agent.id, edit, claims);
+        Ok(())
     }
 
     /// Places each task that has room, independently of the others.
@@ -147,6 +184,7 @@ impl<'s, 'a> Plan<'s, 'a> {
     ) {
         let before = (remaining.clone(), self.agents.get(&part.agent).cloned(), self.tasks, self.spec_bytes);
         let made = self.made.len();
+        let mounted = self.mounted.clone();
         let knows_groups =
             self.state.agent(part.agent).is_none_or(|agent| knows(agent, features::TASK_GROUP));
         let mut group: Vec<Result<Placed, Refusal>> = Vec::with_capacity(batches.len());
@@ -169,6 +207,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         if group.iter().any(Result::is_err) {
             let (remaining_before, agent, tasks, spec_bytes) = before;
             *remaining = remaining_before;
+            self.mounted = mounted;
             if let Some(agent) = agent {
                 self.agents.insert(part.agent, agent);
             }
@@ -198,7 +237,9 @@ impl<'s, 'a> Plan<'s, 'a> {
         task: &'a TaskLaunch,
     ) -> Result<Placed, Refusal> {
         let spec = &batch.spec;
-        if spec.spec.resources.is_empty() || spec.is_too_large {
+        // An executor's tasks run in its container, so they cannot mount anything.
+        let mounts_in_vain = batch.executor.is_some() && !spec.spec.container.persistent.is_empty();
+        if spec.spec.resources.is_empty() || spec.is_too_large || mounts_in_vain {
             return Err(Refusal::InvalidSpec);
         }
         let in_use = self.state.task_by_name(self.framework, &task.task_id).is_some();
@@ -214,7 +255,11 @@ impl<'s, 'a> Plan<'s, 'a> {
         let (free, used) = self.agents.get(&part.agent).ok_or(Refusal::AgentUnavailable)?;
         let (mut left, mut free, mut used) = (remaining.clone(), free.clone(), used.clone());
         let mut take = |spec: &Measured<'_>| {
-            let drawn = left.draw(&spec.spec.resources).ok_or(Refusal::NotOffered)?;
+            let volumes = self.volumes(agent, &part.role, spec.spec, &left)?;
+            let mut drawn = left.draw(&spec.spec.resources).ok_or(Refusal::NotOffered)?;
+            if !volumes.is_empty() {
+                drawn.add(&volumes).map_err(|_| Refusal::InvalidSpec)?;
+            }
             left.sub(&drawn).map_err(|_| Refusal::NotOffered)?;
             free.sub(&drawn).map_err(|_| Refusal::AgentUnavailable)?;
             used.add(&drawn).map_err(|_| Refusal::AgentUnavailable)?;
@@ -228,6 +273,8 @@ impl<'s, 'a> Plan<'s, 'a> {
             return Err(Refusal::LimitReached);
         }
         self.specs.extend(specs().map(|measured| measured.digest));
+        let mounts = specs().flat_map(|measured| &measured.spec.container.persistent);
+        self.mounted.extend(mounts.map(|mount| mount.volume.clone()));
         *remaining = left;
         self.agents.insert(part.agent, (free, used));
         self.names.insert(&task.task_id);
@@ -237,6 +284,41 @@ impl<'s, 'a> Plan<'s, 'a> {
             self.made.push(Made { resources, ..made });
         }
         Ok(Placed { runner, resources })
+    }
+
+    /// Checks the volumes that a spec mounts, and returns the exclusive ones. Shared ones are not used up.
+    fn volumes(
+        &self,
+        agent: &Agent,
+        role: &Role,
+        spec: &TaskSpec,
+        offered: &Resources,
+    ) -> Result<Resources, Refusal> {
+        let names_disk =
+            |entry: &Entry| entry.attribution.is_volume() || !entry.attribution.disk_name().is_empty();
+        if spec.resources.entries().iter().any(names_disk) {
+            return Err(Refusal::InvalidSpec);
+        }
+        let mut exclusive = Resources::new();
+        for name in spec.container.persistent.iter().map(|mount| &mount.volume) {
+            if name.role() != role {
+                return Err(Refusal::OtherRole);
+            }
+            let volume = self.draft.claims(agent).volume(name).ok_or_else(|| self.draft.why_absent(name))?;
+            let resources = volume.resources();
+            let is_used = || self.mounted.contains(name) || self.state.volume_users(volume).next().is_some();
+            match () {
+                () if !volume.is_usable() => return Err(Refusal::VolumeUnavailable),
+                () if !knows(agent, features::PERSISTENT_VOLUMES) => return Err(Refusal::FeatureUnknown),
+                () if !offered.contains(&resources) && !volume.info.shared && is_used() => {
+                    return Err(Refusal::InUse);
+                }
+                () if !offered.contains(&resources) => return Err(Refusal::NotOffered),
+                () if volume.info.shared || exclusive.contains(&resources) => {}
+                () => exclusive.add(&resources).map_err(|_| Refusal::InvalidSpec)?,
+            }
+        }
+        Ok(exclusive)
     }
 
     /// Who will run the task, and what is to be made for it.
@@ -270,6 +352,6 @@ impl<'s, 'a> Plan<'s, 'a> {
     }
 }
 
-fn knows(agent: &proffer_types::Agent, feature: &str) -> bool {
+fn knows(agent: &Agent, feature: &str) -> bool {
     agent.info.features.contains(feature)
 }

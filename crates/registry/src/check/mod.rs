@@ -2,6 +2,7 @@
 //! counters that they check.
 
 mod access;
+mod claims;
 mod state;
 mod step;
 

@@ -45,6 +45,7 @@ impl Registry {
             && self.gone.values().all(|gone| self.agent(gone.id).is_none());
         ensure("a removed agent has no record", gone, String::new)?;
         self.check_access()?;
+        self.check_claims()?;
         self.check_history()?;
         self.check_index()
     }
@@ -75,10 +76,12 @@ impl Registry {
         ensure("a task has a framework", self.frameworks.contains(&task.framework), || {
             format!("{id:?} of {:?}", task.framework)
         })?;
-        let drawn = task.resources.draw(&task.spec.resources);
-        ensure("a task holds what its spec says", drawn.as_ref() == Some(&task.resources), || {
-            format!("{id:?}")
-        })?;
+        let held = task.resources.filter(|attribution| !attribution.is_volume());
+        ensure(
+            "a task holds what its spec says",
+            held.draw(&task.spec.resources).as_ref() == Some(&held),
+            || format!("{id:?}"),
+        )?;
         ensure(
             "a kill comes after its launch",
             task.kill.is_none_or(|kill| kill.agent_seq > task.agent_seq),
@@ -235,6 +238,7 @@ impl Registry {
     fn check_index(&self) -> Result<(), Violation> {
         let mut anew = Self { index: Index::default(), ..self.clone() };
         for agent in self.agents() {
+            anew.index_volumes(agent.id, &agent.claims);
             let first = anew.index.instances.insert(agent.instance, agent.id);
             ensure("an instance number is of one agent", first, || format!("{:?}", agent.id))?;
         }
@@ -253,6 +257,7 @@ impl Registry {
         let some = |counts: &Counts| *counts != Counts::default();
         let same = [
             ("instances", a.instances.iter().eq(b.instances.iter())),
+            ("volumes", a.volumes.iter().eq(b.volumes.iter())),
             ("origins", a.origins.iter().eq(b.origins.iter())),
             ("named", a.named.iter().eq(b.named.iter())),
             ("names", a.names.iter().eq(b.names.iter())),

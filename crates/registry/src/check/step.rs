@@ -127,7 +127,7 @@ fn agent_step(a: &Agent, b: &Agent) -> Result<(), Violation> {
     let over = b.free().is_none();
     let came_back = a.attachment != b.attachment;
     ensure("no command uses more than there is", !over || came_back || a.used.contains(&b.used), || {
-        format!("{id:?}: {} of {}", b.used, b.info.resources)
+        format!("{id:?}: {} of {}", b.used, b.total())
     })
 }
 

@@ -517,6 +517,8 @@ fn kind(change: &Change) -> &'static str {
         Change::AgentRemoved { .. } => "agent removed",
         Change::ServiceChanged { .. } => "service changed",
         Change::AgentDueDone { .. } => "agent due",
+        Change::ClaimsChanged { .. } => "claims changed",
+        Change::VolumeChanged { .. } => "volume changed",
         Change::FrameworkAdded { .. } => "framework added",
         Change::SessionOpened { .. } => "session opened",
         Change::FrameworkReconnected { .. } => "framework reconnected",

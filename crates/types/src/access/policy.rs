@@ -68,6 +68,12 @@ actions! {
     ActAsMaster = 21 "master.run",
     /// Send a request to a framework's API. The framework decides what the caller may do there.
     CallFramework = 22 "framework.call",
+    /// See persistent volumes and reservations.
+    ViewVolumes = 23 "volume.view",
+    /// Create, grow, adopt and destroy persistent volumes; reserve and unreserve.
+    ChangeVolumes = 24 "volume.change",
+    /// Read a persistent volume's data, for a backup.
+    ReadVolume = 25 "volume.read",
 }
 
 /// How far a policy goes with an action.
@@ -88,7 +94,7 @@ impl Policy {
         match (action, self) {
             // Larger grants do not allow to speak for somebody else's framework.
             (A::RunFramework, Framework | Operator | Admin) => Reach::Own,
-            (A::Launch | A::UseSecret, Framework | Operator | Admin) => Reach::All,
+            (A::Launch | A::UseSecret | A::ChangeVolumes, Framework | Operator | Admin) => Reach::All,
             (A::ViewTasks | A::ViewFrameworks | A::ReadOutput | A::EnterTask, Framework) => Reach::Own,
             (A::KillTask | A::EndFramework, Framework) => Reach::Own,
             (
@@ -97,12 +103,14 @@ impl Policy {
             ) => Reach::All,
             (A::ReadOutput, Logs) => Reach::All,
             (A::ReadOutput | A::EnterTask | A::KillTask | A::EndFramework, Operator | Admin) => Reach::All,
-            (A::ChangeSecret | A::ChangeAgents, Operator | Admin) => Reach::All,
+            (A::ChangeSecret | A::ChangeAgents | A::ReadVolume, Operator | Admin) => Reach::All,
             (A::ChangeMasters | A::ChangeAccess, Admin) => Reach::All,
-            (A::Ask | A::Reflect | A::Join | A::CallFramework, _) => Reach::All,
+            (A::Ask | A::Reflect | A::Join | A::CallFramework | A::ViewVolumes, _) => Reach::All,
             (
                 A::RunFramework
                 | A::Launch
+                | A::ChangeVolumes
+                | A::ReadVolume
                 | A::UseSecret
                 | A::ViewCluster
                 | A::ViewAgents

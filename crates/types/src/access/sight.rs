@@ -72,6 +72,11 @@ impl Sight {
         self.sees(Action::ViewTasks, &task.role, || framework().is_some_and(|f| f.owner.is(&self.caller)))
     }
 
+    /// Whether this caller may see a role's volumes and reservations.
+    pub fn sees_volumes(&self, role: &Role) -> bool {
+        self.sees(Action::ViewVolumes, role, || false)
+    }
+
     /// Whether this caller may see something in a role. `is_own` tells whether it belongs to a framework of the caller.
     pub fn sees(&self, action: Action, role: &Role, is_own: impl FnOnce() -> bool) -> bool {
         let may = |own| self.may(action, Object::Role { role, own, user: None });

@@ -4,13 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::Role;
+use crate::volume::Labels;
 
 /// A persistent volume.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Volume {
-    /// Unique per role and agent.
+    /// Its name without the role, which is that of its reservation.
     pub id: String,
-    /// Where it appears in the container.
+    /// Unused: a container says where it mounts a volume.
     pub container_path: String,
 }
 
@@ -39,7 +40,7 @@ pub struct Disk {
 /// The parts of an attribution; the default is "unreserved".
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttributionParts {
-    /// The reservation stack: each role a strict sub-role of the one before; empty for unreserved.
+    /// The reservation stack: each role within the one before; empty for unreserved.
     pub reservation: Vec<Role>,
     /// The persistent volume this is.
     pub volume: Option<Volume>,
@@ -49,6 +50,8 @@ pub struct AttributionParts {
     pub revocable: bool,
     /// A volume that several tasks may hold at once.
     pub shared: bool,
+    /// The labels of the last reservations of the stack, which are dynamic. One before them is static.
+    pub dynamic: Vec<Labels>,
 }
 
 /// Identity of an amount for arithmetic: amounts merge only if all parts are equal. Cheap to clone and compare.
@@ -116,6 +119,7 @@ impl fmt::Display for Attribution {
         if let Some(role) = parts.reservation.last() {
             words.push(format!("reserved to {role}"));
         }
+        words.extend(self.labels().into_iter().flatten().map(|(key, value)| format!("{key}={value}")));
         if let Some(volume) = &parts.volume {
             words.push(format!("volume {}", volume.id));
         }

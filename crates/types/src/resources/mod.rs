@@ -5,6 +5,7 @@
 //! wraps: an operation that cannot be exact returns a [`ResourceError`].
 
 mod attribution;
+mod dynamic;
 mod parse;
 mod quantities;
 mod ranges;

@@ -9,7 +9,8 @@ use crate::Role;
 const FIRST_TASK_PORT: u64 = 31_000;
 
 impl Resources {
-    /// The same amounts, all unreserved. Volumes, dedicated disks and revocable resources are left out.
+    /// The same amounts, all unreserved. What must be asked for by name is left out: volumes, extra disks,
+    /// labelled reservations and revocable resources.
     pub fn flattened(&self) -> Self {
         let entries = self.entries.iter().filter(|entry| entry.attribution.is_interchangeable());
         entries.fold(Quantities::default(), |sum, entry| sum.saturating_add(&entry.quantities)).into()
@@ -23,7 +24,7 @@ impl Resources {
 
     /// What may be offered in `role`: unreserved resources, and those reserved for the role or one above it.
     pub fn available_to(&self, role: &Role) -> Self {
-        self.filter(|attribution| attribution.role().is_none_or(|owner| role.is_within(owner)))
+        self.filter(|attribution| attribution.is_available_to(role))
     }
 
     /// Whether any of it is reserved.
@@ -35,7 +36,9 @@ impl Resources {
     pub fn reservations(&self) -> Vec<(Role, Self)> {
         let roles: BTreeSet<&Role> =
             self.entries.iter().filter_map(|entry| entry.attribution.role()).collect();
-        let of = |role: &Role| (role.clone(), self.filter(|given| given.role() == Some(role)).flattened());
+        let of = |role: &Role| {
+            (role.clone(), self.filter(|given| given.role() == Some(role)).as_declared().flattened())
+        };
         roles.into_iter().map(of).collect()
     }
 
@@ -51,7 +54,9 @@ impl Resources {
     pub fn any_ports(&self, count: u64) -> Option<Ranges> {
         let public = self.filter(|attribution| attribution.role().is_some_and(Role::is_public)).ports();
         let edge = public.intersection(&Ranges::new("ports", [(0, FIRST_TASK_PORT - 1)]).ok()?);
-        let usual = self.ports().without(&edge);
+        let open = self.filter(Attribution::is_interchangeable).ports();
+        let edge = edge.intersection(&open);
+        let usual = open.without(&edge);
         usual.take_first(count).or_else(|| {
             let kept = edge.count().checked_sub(count - usual.count())?;
             Some(usual.union(&edge.without(&edge.take_first(kept)?)))
@@ -100,9 +105,12 @@ impl Resources {
 }
 
 impl Attribution {
-    /// Whether it differs from unreserved resources by a reservation at most.
-    fn is_interchangeable(&self) -> bool {
-        self.parts().is_none_or(|parts| parts.volume.is_none() && parts.disk.is_none() && !parts.revocable)
+    /// Whether it differs from unreserved resources by an unlabelled reservation at most.
+    pub fn is_interchangeable(&self) -> bool {
+        self.labels().is_none()
+            && self
+                .parts()
+                .is_none_or(|parts| parts.volume.is_none() && parts.disk.is_none() && !parts.revocable)
     }
 }
 

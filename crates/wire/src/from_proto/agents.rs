@@ -58,6 +58,9 @@ fn report(
             let (launch, status) = task_status(given, &at.field("status"), problems)?;
             Some(AgentReport::Status { launch, status })
         }
+        Some(Item::Volumes(given)) => {
+            super::volumes::reports(given, &at.field("volumes"), problems).map(AgentReport::Volumes)
+        }
         Some(Item::Pong(pong)) => Some(AgentReport::Pong { n: pong.n }),
         Some(Item::Cleaned(cleaned)) => {
             Some(AgentReport::Cleaned(cleaned.launch_ids.into_iter().map(LaunchId).collect()))
@@ -111,7 +114,7 @@ fn agent_info(info: Option<pb::AgentInfo>, at: &Path<'_>, problems: &mut Problem
         return problems.invalid(*at, format_args!("has {bytes} bytes, the limit is {SPEC_BYTES_MAX}"));
     }
     let hostname = display_name(info.hostname, at.field("hostname"), problems);
-    let resources = resources(info.resources, at, "resources", Attributions::Refused, problems);
+    let resources = resources(info.resources, at, "resources", Attributions::Declared, problems);
     let attributes = attributes(info.attributes, at, problems);
     let features = features(info.features, at, "features", problems);
     let isolation = display_name(info.isolation, at.field("isolation"), problems);
@@ -228,6 +231,9 @@ fn order(item: pb::MasterItem, at: &Path<'_>, problems: &mut Problems) -> Option
         Some(Item::Message(given)) => {
             let (launch, data) = message(given.launch_id, given.data, &at.field("message"), problems)?;
             AgentOrder::Message { launch, data }
+        }
+        Some(Item::Volumes(given)) => {
+            AgentOrder::Volumes(super::volumes::records(given, &at.field("volumes"), problems)?)
         }
         Some(Item::Ping(ping)) => AgentOrder::Ping { n: ping.n },
         Some(Item::OpenData(open)) => {

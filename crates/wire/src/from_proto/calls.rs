@@ -7,8 +7,8 @@ use std::sync::Arc;
 use proffer_types::call::{AcceptCallPart, Call, ConnectionId};
 use proffer_types::command::{Ack, CallId, Launch, Member, Operation};
 use proffer_types::limits::{
-    ACCEPT_TASKS_MAX, EXECUTOR_MESSAGE_BYTES_MAX, FILTER_DEFAULT_MS, FILTER_MAX_MS, GROUP_BYTES_MAX,
-    GROUP_TASKS_MAX, SPEC_BYTES_MAX,
+    ACCEPT_CONVERSIONS_MAX, ACCEPT_TASKS_MAX, EXECUTOR_MESSAGE_BYTES_MAX, FILTER_DEFAULT_MS, FILTER_MAX_MS,
+    GROUP_BYTES_MAX, GROUP_TASKS_MAX, SPEC_BYTES_MAX,
 };
 use proffer_types::{AgentId, FrameworkId, LaunchId, SessionId, TaskSpec};
 
@@ -67,11 +67,19 @@ pub fn accept(mut request: pb::AcceptRequest) -> Result<Call, Malformed> {
             problems.invalid::<()>(ROOT.field("parts"), "must not be empty");
         }
         let operations = request.parts.iter().flat_map(|part| &part.operations);
+        let conversions =
+            operations.clone().filter(|given| matches!(given.operation, Some(Given::Convert(_))));
+        if conversions.count() > ACCEPT_CONVERSIONS_MAX {
+            let text = format_args!(
+                "contain more than {ACCEPT_CONVERSIONS_MAX} operations on reservations and volumes"
+            );
+            return problems.invalid(ROOT.field("parts"), text);
+        }
         let tasks: usize = operations
             .map(|operation| match &operation.operation {
                 Some(Given::Launch(launch)) => launch.tasks.len(),
                 Some(Given::LaunchGroup(group)) => group.members.len(),
-                None => 0,
+                Some(Given::Convert(_)) | None => 0,
             })
             .sum();
         if tasks > ACCEPT_TASKS_MAX {
@@ -103,9 +111,12 @@ fn part(
             // Protobuf drops an operation that this version does not know.
             None => problems.unsupported(
                 at,
-                "this operation is not supported by this version; supported: launch, launch_group",
+                "this operation is not supported by this version; supported: launch, launch_group, convert",
             ),
             Some(Given::Launch(given)) => launch(given, &at.field("launch"), problems).map(Operation::Launch),
+            Some(Given::Convert(given)) => {
+                super::volumes::conversion(given, &at.field("convert"), problems).map(Operation::Convert)
+            }
             Some(Given::LaunchGroup(given)) => {
                 group(given, &at.field("launch_group"), problems).map(Operation::LaunchGroup)
             }

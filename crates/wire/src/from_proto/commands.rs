@@ -13,12 +13,12 @@ use proffer_types::{
 };
 use prost::Message;
 
-use super::access;
 use super::records::{
     admin_id, agent_info, boot, call_id, caller, cluster, each, framework_info, launch_status, masters,
     request, resources, task_spec, there,
 };
 use super::tasks::{executor_id, task_id};
+use super::{access, volumes};
 use super::{role, sixteen};
 use crate::log::v1 as pb;
 use crate::malformed::{Path, Problems, parse};
@@ -176,6 +176,15 @@ fn command(body: Body, problems: &mut Problems) -> Option<Command> {
             agent: AgentId(given.agent),
             order: service_order(there(given.order, ROOT.field("order"), problems)?),
         },
+        Body::Claim(given) => Command::Claim {
+            call: admin_id(given.call, ROOT.field("call"), problems)?,
+            order: volumes::claim_order(given.order, &ROOT.field("order"), problems)?,
+        },
+        Body::ReportVolumes(given) => Command::ReportVolumes {
+            agent: AgentId(given.agent),
+            attachment: given.attachment,
+            volumes: each(given.volumes, &ROOT, "volumes", problems, volumes::held)?,
+        },
         Body::AgentDue(given) => Command::AgentDue { agent: AgentId(given.agent) },
         Body::ChangeAccess(given) => Command::ChangeAccess {
             call: admin_id(given.call, ROOT.field("call"), problems)?,
@@ -257,6 +266,14 @@ fn operations(
     let mut given = given.into_iter().enumerate();
     while let Some((i, first)) = given.next() {
         let at_first = at.item("launches", i);
+        if let Some(given) = first.convert {
+            operations.push(Operation::Convert(volumes::conversion(
+                given,
+                &at_first.field("convert"),
+                problems,
+            )?));
+            continue;
+        }
         let size = first.group_size as usize;
         let (spec, tasks) = launch(first, &at_first, problems)?;
         if size == 0 {

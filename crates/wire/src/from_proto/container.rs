@@ -133,6 +133,13 @@ pub(crate) fn container(
         pull_secret,
         group_network: given.group_network,
         group_volumes: group_volumes.collect(),
+        persistent: super::records::each(
+            given.persistent,
+            at,
+            "persistent",
+            problems,
+            super::volumes::mount,
+        )?,
     })
 }
 
@@ -478,9 +485,11 @@ pub(crate) fn nothing_hidden(given: &Container, at: &Path<'_>, problems: &mut Pr
     let volumes = given.volumes.iter().enumerate().map(|(i, volume)| ("volumes", i, "path", &*volume.path));
     let shared =
         given.group_volumes.iter().enumerate().map(|(i, volume)| ("group_volumes", i, "path", &*volume.path));
+    let persistent =
+        given.persistent.iter().enumerate().map(|(i, mount)| ("persistent", i, "path", &*mount.path));
     let secrets = given.secrets.iter().enumerate().filter(|(_, secret)| !secret.is_named());
     let secrets = secrets.map(|(i, secret)| ("secrets", i, "file", &*secret.file));
-    let fields: Vec<_> = volumes.chain(shared).chain(secrets).collect();
+    let fields: Vec<_> = volumes.chain(shared).chain(persistent).chain(secrets).collect();
     let paths = fields.iter().map(|(.., path)| *path).chain(has_dir.then_some(SECRETS_DIR));
     let mounts: Vec<(&str, PathBuf)> = paths.map(|path| (path, absolute(path))).collect();
     let mut good = Some(());
@@ -521,7 +530,7 @@ fn permitted_volumes(given: &Container, at: &Path<'_>, problems: &mut Problems) 
             good = problems.invalid(at.field("executable"), "an archive's files have their own permissions");
         }
     }
-    if given.volumes.len() + given.group_volumes.len() > VOLUMES_MAX {
+    if given.volumes.len() + given.group_volumes.len() + given.persistent.len() > VOLUMES_MAX {
         good = problems.invalid(at.field("volumes"), format_args!("are more than {VOLUMES_MAX}"));
     }
     for (i, volume) in given.volumes.iter().enumerate() {
@@ -580,6 +589,9 @@ fn permitted_sharing(given: &Container, at: &Path<'_>, problems: &mut Problems) 
     }
     if given.group_network && given.network != Network::Bridge {
         good = problems.invalid(at.field("group_network"), "requires the network `bridge`");
+    }
+    if let Some(i) = given.persistent.iter().position(|mount| !is_mount_point(&mount.path)) {
+        good = problems.invalid(at.item("persistent", i).field("path"), NOT_A_MOUNT_POINT);
     }
     for (i, volume) in given.group_volumes.iter().enumerate() {
         let at = at.item("group_volumes", i);

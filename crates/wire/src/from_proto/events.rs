@@ -136,7 +136,10 @@ pub fn accept_response(response: pb::AcceptResponse) -> Accepted {
         "" => Ok(LaunchId(task.launch_id)),
         _ => Err(TaskRefused { code: task.refused, message: task.message }),
     };
-    let operation = |operation: pb::OperationOutcome| operation.tasks.into_iter().map(task).collect();
+    let operation = |operation: pb::OperationOutcome| match operation.refused.as_str() {
+        "" => operation.tasks.into_iter().map(task).collect(),
+        _ => vec![Err(TaskRefused { code: operation.refused, message: operation.message })],
+    };
     let part = |part: pb::PartOutcome| part.operations.into_iter().map(operation).collect();
     Accepted { index: response.index, parts: response.parts.into_iter().map(part).collect() }
 }

@@ -19,6 +19,7 @@ mod runnable;
 pub(crate) mod snapshot;
 mod store;
 pub(crate) mod tasks;
+pub(crate) mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 

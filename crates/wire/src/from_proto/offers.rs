@@ -41,11 +41,12 @@ pub(crate) fn offer_ids(
 }
 
 pub(crate) fn host_offer(offer: pb::Offer, at: &Path<'_>, problems: &mut Problems) -> Option<HostOffer> {
+    let all = [offer.resources, offer.claimed].concat();
     Some(HostOffer {
         id: offer_id(offer.id, at.field("id"), problems)?,
         agent: AgentId(id(offer.agent_id, at.field("agent_id"), problems)?),
         role: role(&offer.role, at.field("role"), problems)?,
-        resources: resources(offer.resources, at, "resources", Attributions::Allowed, problems)?,
+        resources: resources(all, at, "resources", Attributions::Allowed, problems)?,
         hostname: offer.hostname,
         address: offer.address.parse().ok(),
         attributes: attributes(offer.attributes, at, problems)?,

@@ -102,7 +102,7 @@ pub(crate) fn resources(
     }
 }
 
-fn entry(given: pb::resources::Entry, at: &Path<'_>, problems: &mut Problems) -> Option<Entry> {
+pub(super) fn entry(given: pb::resources::Entry, at: &Path<'_>, problems: &mut Problems) -> Option<Entry> {
     let attribution = match given.attribution {
         None => Attribution::unreserved(),
         Some(given) => attribution(given, at.field("attribution"), problems)?,
@@ -126,7 +126,11 @@ fn entry(given: pb::resources::Entry, at: &Path<'_>, problems: &mut Problems) ->
     Some(Entry { attribution, quantities, copies: given.copies.max(1) })
 }
 
-fn attribution(given: pb::Attribution, at: Path<'_>, problems: &mut Problems) -> Option<Attribution> {
+pub(super) fn attribution(
+    given: pb::Attribution,
+    at: Path<'_>,
+    problems: &mut Problems,
+) -> Option<Attribution> {
     let reservation = each(given.reservation, &at, "reservation", problems, |path, at, problems| {
         role(&path, *at, problems)
     })?;
@@ -146,9 +150,17 @@ fn attribution(given: pb::Attribution, at: Path<'_>, problems: &mut Problems) ->
         }
     };
     let volume = given.volume.map(|v| Volume { id: v.id, container_path: v.container_path });
+    let dynamic = given.dynamic.into_iter().map(|dynamic| dynamic.labels).collect();
     Some(
-        AttributionParts { reservation, volume, disk, revocable: given.revocable, shared: given.shared }
-            .into(),
+        AttributionParts {
+            reservation,
+            volume,
+            disk,
+            revocable: given.revocable,
+            shared: given.shared,
+            dynamic,
+        }
+        .into(),
     )
 }
 

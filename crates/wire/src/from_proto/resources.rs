@@ -6,6 +6,7 @@ use proffer_types::resources::{
     AMOUNT_MAX, Attribution, AttributionParts, Custom, Disk, DiskKind, Quantities, Ranges, Resources,
     ScalarKind, Volume,
 };
+use proffer_types::volume::{Labels, check_component, check_labels};
 use proffer_types::{Role, names};
 
 use super::role;
@@ -20,6 +21,8 @@ const PORT_MAX: u64 = 65_535;
 pub(crate) enum Attributions {
     /// Only reservations: volumes, disks, revocable and shared resources are refused by name.
     Refused,
+    /// What an agent may declare: static reservations and extra disks.
+    Declared,
     /// Anything.
     Allowed,
 }
@@ -49,7 +52,7 @@ pub(crate) fn resources(
         }
     }
     match total.check_disjoint() {
-        Err(error) if allowed == Attributions::Refused => problems.invalid(at.field(name), error),
+        Err(error) if allowed != Attributions::Allowed => problems.invalid(at.field(name), error),
         _ => Some(total),
     }
 }
@@ -166,12 +169,20 @@ fn items(set: pb::Set, at: &Path<'_>, problems: &mut Problems) -> Option<BTreeSe
     Some(items)
 }
 
-fn attribution(
+pub(super) fn attribution(
     given: pb::Attribution,
     at: &Path<'_>,
     allowed: Attributions,
     problems: &mut Problems,
 ) -> Option<Attribution> {
+    // The number of static reservations.
+    let Some(fixed) = given.reservation.len().checked_sub(given.dynamic.len()) else {
+        return problems.invalid(at.field("dynamic"), "must not be more than the roles of `reservation`");
+    };
+    let dynamic: Vec<Labels> = given.dynamic.into_iter().map(|dynamic| dynamic.labels).collect();
+    if let Err(why) = dynamic.iter().try_for_each(check_labels) {
+        return problems.invalid(at.field("dynamic"), why);
+    }
     let mut reservation: Vec<Role> = Vec::with_capacity(given.reservation.len());
     for (i, path) in given.reservation.iter().enumerate() {
         let at = at.item("reservation", i);
@@ -179,7 +190,8 @@ fn attribution(
         if role == Role::star() {
             return problems.invalid(at, "nothing can be reserved for `*`: omit the reservation");
         }
-        if reservation.last().is_some_and(|above| &role == above || !role.is_within(above)) {
+        let has_labels = i.checked_sub(fixed).is_some_and(|i| !dynamic[i].is_empty());
+        if reservation.last().is_some_and(|above| (&role == above && !has_labels) || !role.is_within(above)) {
             return problems.invalid(at, "must be a sub-role of the previous one");
         }
         reservation.push(role);
@@ -195,12 +207,34 @@ fn attribution(
     if given.shared && volume.is_none() {
         return problems.invalid(at.field("shared"), "only a volume can be shared");
     }
-    let parts =
-        AttributionParts { reservation, volume, disk, revocable: given.revocable, shared: given.shared };
-    if allowed == Attributions::Refused {
+    let parts = AttributionParts {
+        reservation,
+        volume,
+        disk,
+        revocable: given.revocable,
+        shared: given.shared,
+        dynamic,
+    };
+    if allowed != Attributions::Allowed {
+        let declares = allowed == Attributions::Declared;
+        let is_extra =
+            |disk: &Disk| declares && disk.kind == DiskKind::Path && check_component(&disk.id).is_ok();
         let what = [
-            (parts.volume.is_some(), "volume", "volumes are not supported by this version"),
-            (parts.disk.is_some(), "disk", "dedicated disks are not supported by this version"),
+            (
+                parts.volume.is_some(),
+                "volume",
+                "volumes as resources are not supported by this version: name them in container.persistent",
+            ),
+            (
+                declares && !parts.dynamic.is_empty(),
+                "dynamic",
+                "an agent cannot declare dynamic reservations",
+            ),
+            (
+                !parts.disk.as_ref().is_none_or(is_extra),
+                "disk",
+                "dedicated disks are not supported by this version, except as extra disks for volumes",
+            ),
             (parts.revocable, "revocable", "revocable resources are not supported by this version"),
         ];
         if let Some((_, field, text)) = what.into_iter().find(|(there, ..)| *there) {
@@ -214,7 +248,7 @@ fn volume(volume: pb::attribution::Volume, at: &Path<'_>, problems: &mut Problem
     if let Err(error) = names::check_name(&volume.id) {
         return problems.invalid(at.field("id"), error);
     }
-    if volume.container_path.is_empty() || volume.container_path.contains('\0') {
+    if volume.container_path.contains('\0') {
         return problems.invalid(at.field("container_path"), "must be a path");
     }
     Some(Volume { id: volume.id, container_path: volume.container_path })

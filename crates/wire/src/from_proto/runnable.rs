@@ -52,6 +52,9 @@ pub(super) fn check(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> 
             refuse(at.field("image"), image(name));
         }
     }
+    for (i, mount) in given.persistent.iter().enumerate() {
+        refuse(inside.item("persistent", i).field("path"), place(given, &mount.path));
+    }
     for (i, volume) in given.group_volumes.iter().enumerate() {
         refuse(inside.item("group_volumes", i).field("path"), place(given, &volume.path));
     }

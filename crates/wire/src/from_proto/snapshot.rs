@@ -1,5 +1,6 @@
 //! Segments of snapshots.
 
+use proffer_types::claim::Claims;
 use proffer_types::command::{Answer, Rejection};
 use proffer_types::event::{Group, LaunchKind};
 use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
@@ -14,13 +15,13 @@ use proffer_types::{
 };
 use prost::Message;
 
-use super::access;
 use super::commands::refusal;
 use super::records::{
     agent_info, boot, caller, cluster, each, framework_info, reason, request, resources, status, task_spec,
     there,
 };
 use super::tasks::{executor_id, task_id};
+use super::{access, volumes};
 use super::{role, sixteen};
 use crate::log::v1 as pb;
 use crate::malformed::{Path, Problems, parse};
@@ -81,6 +82,9 @@ fn records(body: Body, problems: &mut Problems) -> Option<Segment> {
                 Some(GoneAgent { id: AgentId(given.id), hostname: given.hostname, since })
             })?)
         }
+        Body::LostVolumes(given) => {
+            Segment::LostVolumes(each(given.records, &ROOT, NAME, problems, volumes::stored)?)
+        }
         Body::Access(given) => Segment::Access(access::meta(given, ROOT, problems)?),
         Body::Nodes(given) => Segment::Nodes(each(given.records, &ROOT, NAME, problems, access::node)?),
         Body::AgentKeys(given) => {
@@ -111,6 +115,7 @@ fn meta(given: pb::Meta, problems: &mut Problems) -> Option<Meta> {
         applied: given.applied,
         last_id: given.last_id,
         last_finished: given.last_finished,
+        recovered_at: given.recovered_at_ms.map(ClusterTime),
     })
 }
 
@@ -123,7 +128,14 @@ fn master(given: pb::Master, at: &Path<'_>, problems: &mut Problems) -> Option<M
 }
 
 fn agent(given: pb::Agent, at: &Path<'_>, problems: &mut Problems) -> Option<Agent> {
+    let reservations = each(given.reservations, at, "reservations", problems, volumes::reservation)?;
+    let claims = Claims {
+        reservations: reservations.into_iter().collect(),
+        volumes: each(given.volumes, at, "volumes", problems, volumes::stored)?,
+        unreported: given.unreported,
+    };
     Some(Agent {
+        claims: claims.into(),
         id: AgentId(given.id),
         info: agent_info(given.info, at.field("info"), problems)?,
         instance: request(&given.instance, at.field("instance"), problems)?,

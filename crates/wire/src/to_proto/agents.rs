@@ -36,6 +36,7 @@ pub fn agent_report(report: &AgentReport) -> pb::AgentItem {
             AgentReport::Listing(held) => Item::Listing(listing(held)),
             AgentReport::ListingPart(held) => Item::ListingPart(listing(held)),
             AgentReport::Status { launch, status } => Item::Status(task_status(*launch, status)),
+            AgentReport::Volumes(reports) => Item::Volumes(super::volumes::reports(reports)),
             AgentReport::Pong { n } => Item::Pong(pb::Pong { n: *n, figures: None }),
             AgentReport::Cleaned(launches) => {
                 Item::Cleaned(pb::Cleaned { launch_ids: launches.iter().map(|launch| launch.0).collect() })
@@ -130,6 +131,7 @@ pub fn agent_order(order: &AgentOrder) -> Vec<pb::MasterItem> {
         AgentOrder::Message { launch, data } => {
             Item::Message(pb::Message { launch_id: launch.0, data: Bytes::copy_from_slice(data) })
         }
+        AgentOrder::Volumes(records) => Item::Volumes(super::volumes::records(records)),
         AgentOrder::Ping { n } => Item::Ping(pb::Ping { n: *n }),
         AgentOrder::OpenData { ticket, principal, action, launch, expires_ms } => {
             Item::OpenData(pb::OpenData {

@@ -57,6 +57,7 @@ pub fn accept(
                 spec: Some(task_spec(&launch.spec)),
                 tasks: launch.tasks.iter().flatten().map(task_launch).collect(),
             }),
+            Operation::Convert(conversion) => Given::Convert(super::volumes::conversion(conversion)),
             Operation::LaunchGroup(members) => Given::LaunchGroup(pb::LaunchGroup {
                 members: members
                     .iter()

@@ -8,11 +8,11 @@ use proffer_types::store::StateWrite;
 use proffer_types::{TaskLaunch, TaskSpec};
 use prost::Message;
 
-use super::access;
 use super::records::{
     agent_info, call_id, caller, framework_info, launch_status, resources, sixteen, spec_version,
     status_version, task_spec,
 };
+use super::{access, volumes};
 use crate::log::v1 as pb;
 use pb::entry::Body;
 
@@ -68,17 +68,19 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::ChangeAccess(_) => 50,
         Body::ClaimName(_) => 100,
         Body::PutState(_) => 101,
+        Body::Claim(_) => 160,
+        Body::ReportVolumes(_) => 161,
     }
 }
 
 /// The last version of each kind; `None` for a kind that does not exist.
 pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
-        ACCEPT => Some(5),
+        ACCEPT => Some(6),
         ATTACH_AGENT => Some(4),
         STATUSES => Some(3),
         REGISTER_AGENT => Some(2),
-        16..=39 | 45..=46 | 50 | 100..=101 => Some(1),
+        16..=39 | 45..=46 | 50 | 100..=101 | 160..=161 => Some(1),
         _ => None,
     }
 }
@@ -88,6 +90,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
 pub(crate) fn version(command: &Command) -> u32 {
     let newer = |newer: bool| if newer { 2 } else { 1 };
     match command {
+        Command::Accept { parts, .. } if parts.iter().any(has_claims) => 6,
         Command::Accept { parts, .. } => {
             let operations = parts.iter().flat_map(|part| &part.operations);
             let versions = operations.flat_map(|operation| {
@@ -106,6 +109,11 @@ pub(crate) fn version(command: &Command) -> u32 {
         }
         _ => 1,
     }
+}
+
+fn has_claims(part: &AcceptPart) -> bool {
+    part.offered.is_dynamic()
+        || part.operations.iter().any(|operation| matches!(operation, Operation::Convert(_)))
 }
 
 fn body(command: &Command) -> Body {
@@ -226,6 +234,14 @@ fn body(command: &Command) -> Body {
             agent: agent.0,
             order: Some(service_order(order)),
         }),
+        Command::Claim { call, order } => {
+            Body::Claim(pb::Claim { call: Some(admin_id(call)), order: Some(volumes::claim_order(order)) })
+        }
+        Command::ReportVolumes { agent, attachment, volumes } => Body::ReportVolumes(pb::ReportVolumes {
+            agent: agent.0,
+            attachment: *attachment,
+            volumes: volumes.iter().map(volumes::held).collect(),
+        }),
         Command::AgentDue { agent } => Body::AgentDue(pb::AgentDue { agent: agent.0 }),
         Command::ChangeAccess { call, order } => Body::ChangeAccess(pb::ChangeAccess {
             call: Some(admin_id(call)),
@@ -297,8 +313,12 @@ fn launches(operation: &Operation) -> Vec<pb::accept::Launch> {
         spec: Some(task_spec(spec)),
         tasks,
         group_size,
+        convert: None,
     };
     match operation {
+        Operation::Convert(conversion) => {
+            vec![pb::accept::Launch { convert: Some(volumes::conversion(conversion)), ..Default::default() }]
+        }
         Operation::Launch(launch) => {
             vec![one(&launch.spec, launch.tasks.iter().map(task).collect(), 0)]
         }

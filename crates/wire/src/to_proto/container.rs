@@ -72,6 +72,7 @@ pub(crate) fn container(given: &Container) -> Option<pb::Container> {
             .map(|secret| pb::PullSecret { role: secret.role.as_str().into(), name: secret.name.clone() }),
         group_network: given.group_network,
         group_volumes: given.group_volumes.iter().map(group_volume).collect(),
+        persistent: given.persistent.iter().map(super::volumes::mount).collect(),
     })
 }
 

@@ -2,8 +2,9 @@
 //! host.
 
 use proffer_types::call::AcceptCallPart;
-use proffer_types::command::{Answer, Operation};
+use proffer_types::command::{Answer, Operation, Refusal};
 use proffer_types::event::{StreamEnd, Update};
+use proffer_types::resources::Attribution;
 use proffer_types::{AgentId, AgentInfo, ExecutorId, LaunchId, Offer, OfferId, Status, Task, Unavailability};
 
 use super::agents::attributes;
@@ -38,7 +39,7 @@ pub fn snapshot_task(task: &Task) -> SnapshotTask {
         task_id: task.task_id.as_str().into(),
         agent_id: task.agent.0,
         role: task.role.as_str().into(),
-        resources: resources(&task.resources),
+        resources: resources(&task.resources.without_claims()),
         status: Some(status(&task.status)),
         unacknowledged: !task.pending.is_empty(),
     }
@@ -60,7 +61,8 @@ pub fn offers<'a>(offers: impl IntoIterator<Item = (&'a Offer, &'a AgentInfo)>) 
         id: Some(offer_id(offer.id)),
         agent_id: offer.agent.0,
         role: offer.role.as_str().into(),
-        resources: resources(&offer.resources),
+        resources: resources(&offer.resources.filter(Attribution::is_static)),
+        claimed: resources(&offer.resources.filter(|attribution| !attribution.is_static())),
         hostname: info.hostname.clone(),
         address: super::ip_address(info.address),
         attributes: attributes(&info.attributes),
@@ -145,6 +147,7 @@ pub fn heartbeat(index: u64) -> pb::Event {
 }
 
 /// How many tasks each operation of each part has: an [`Answer`] tells its outcomes in this order, without gaps.
+/// 0 stands for a conversion, which has one outcome.
 pub fn shape(parts: &[AcceptCallPart]) -> Vec<Vec<usize>> {
     let tasks = |operation: &Operation| operation.tasks().count();
     parts.iter().map(|part| part.operations.iter().map(tasks).collect()).collect()
@@ -153,25 +156,28 @@ pub fn shape(parts: &[AcceptCallPart]) -> Vec<Vec<usize>> {
 /// What became of an Accept of this [`shape`].
 pub fn accept_response(answer: &Answer, shape: &[Vec<usize>]) -> pb::AcceptResponse {
     let mut next = answer.first_launch;
-    let mut outcomes = answer.outcomes.iter().map(|outcome| match outcome {
-        None => {
-            let launch_id = next.0;
-            next = LaunchId(launch_id + 1);
-            pb::TaskOutcome { launch_id, ..Default::default() }
+    let mut outcomes = answer.outcomes.iter();
+    let words = |refusal: Refusal| (refusal_code(refusal).to_owned(), refusal.text().to_owned());
+    let mut operation = |tasks: &usize| {
+        if *tasks == 0 {
+            let (refused, message) = outcomes.next().copied().flatten().map(words).unwrap_or_default();
+            return pb::OperationOutcome { tasks: Vec::new(), refused, message };
         }
-        Some(refusal) => pb::TaskOutcome {
-            launch_id: 0,
-            refused: refusal_code(*refusal).into(),
-            message: refusal.text().into(),
-        },
-    });
-    let mut parts = Vec::with_capacity(shape.len());
-    for counts in shape {
-        let mut operations = Vec::with_capacity(counts.len());
-        for tasks in counts {
-            operations.push(pb::OperationOutcome { tasks: outcomes.by_ref().take(*tasks).collect() });
+        let task = |outcome: &Option<Refusal>| match outcome.map(words) {
+            Some((refused, message)) => pb::TaskOutcome { launch_id: 0, refused, message },
+            None => {
+                let launch_id = next.0;
+                next = LaunchId(launch_id + 1);
+                pb::TaskOutcome { launch_id, ..Default::default() }
+            }
+        };
+        pb::OperationOutcome {
+            tasks: outcomes.by_ref().take(*tasks).map(task).collect(),
+            ..Default::default()
         }
-        parts.push(pb::PartOutcome { operations });
-    }
+    };
+    let part =
+        |counts: &Vec<usize>| pb::PartOutcome { operations: counts.iter().map(&mut operation).collect() };
+    let parts = shape.iter().map(part).collect();
     pb::AcceptResponse { index: answer.index, parts }
 }

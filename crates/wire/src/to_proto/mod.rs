@@ -16,6 +16,7 @@ mod resources;
 pub(crate) mod snapshot;
 mod store;
 mod tasks;
+pub(crate) mod volumes;
 
 use bytes::Bytes;
 use proffer_types::{ClusterId, Epoch};
@@ -41,6 +42,7 @@ pub use resources::resources;
 pub use snapshot::segment;
 pub use store::{put_state, state_entry};
 pub use tasks::{status, task_launch, task_spec, task_state, unknown_status};
+pub use volumes::claim_order;
 
 /// A leadership.
 pub fn epoch(epoch: Epoch) -> pb::Epoch {

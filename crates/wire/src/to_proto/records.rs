@@ -61,7 +61,7 @@ pub(crate) fn resources(resources: &Resources) -> pb::Resources {
     pb::Resources { entries: resources.entries().iter().map(entry).collect() }
 }
 
-fn attribution(attribution: &Attribution) -> Option<pb::Attribution> {
+pub(super) fn attribution(attribution: &Attribution) -> Option<pb::Attribution> {
     use pb::attribution::{Disk, Volume};
     let parts = attribution.parts()?;
     Some(pb::Attribution {
@@ -81,6 +81,7 @@ fn attribution(attribution: &Attribution) -> Option<pb::Attribution> {
         }),
         revocable: parts.revocable,
         shared: parts.shared,
+        dynamic: super::resources::dynamic(parts),
     })
 }
 
@@ -118,6 +119,10 @@ pub(crate) fn status_version(status: &Status) -> u32 {
 
 /// The first version of the log that had all the fields that it uses.
 pub(crate) fn spec_version(spec: &TaskSpec) -> u32 {
+    let claims = |spec: &TaskSpec| spec.resources.is_dynamic() || !spec.container.persistent.is_empty();
+    if claims(spec) || spec.executor.as_ref().is_some_and(|executor| claims(&executor.spec)) {
+        return 6;
+    }
     match spec.level() {
         level::V0_3.. => return 5,
         level::VOLUMES..=level::LARGE_FILES => return 4,

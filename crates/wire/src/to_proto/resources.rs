@@ -1,6 +1,6 @@
 //! Resources.
 
-use proffer_types::resources::{Attribution, DiskKind, Ranges, Resources, ScalarKind};
+use proffer_types::resources::{Attribution, AttributionParts, DiskKind, Ranges, Resources, ScalarKind};
 
 use crate::common::v1 as pb;
 use pb::resource::Value;
@@ -41,7 +41,11 @@ fn ranges(ranges: &Ranges) -> pb::Ranges {
     pb::Ranges { ranges: ranges.iter().map(|(first, last)| pb::Range { first, last }).collect() }
 }
 
-fn attribution(attribution: &Attribution) -> Option<pb::Attribution> {
+pub(super) fn dynamic(parts: &AttributionParts) -> Vec<pb::attribution::Dynamic> {
+    parts.dynamic.iter().map(|labels| pb::attribution::Dynamic { labels: labels.clone() }).collect()
+}
+
+pub(super) fn attribution(attribution: &Attribution) -> Option<pb::Attribution> {
     use pb::attribution::{Disk, DiskKind as Kind, Volume};
     let parts = attribution.parts()?;
     Some(pb::Attribution {
@@ -62,5 +66,6 @@ fn attribution(attribution: &Attribution) -> Option<pb::Attribution> {
         }),
         revocable: parts.revocable,
         shared: parts.shared,
+        dynamic: dynamic(parts),
     })
 }

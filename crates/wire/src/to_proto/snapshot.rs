@@ -1,6 +1,7 @@
 //! Segments of snapshots.
 
 use bytes::Bytes;
+use proffer_types::claim::Claims;
 use proffer_types::command::Answer;
 use proffer_types::event::LaunchKind;
 use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
@@ -10,10 +11,10 @@ use proffer_types::task::KillOrder;
 use proffer_types::{Agent, AgentService, AgentState, Framework, FrameworkId, FrameworkState, Master};
 use prost::Message;
 
-use super::access;
 use super::records::{
     agent_info, caller, framework_info, resources, sixteen, spec_version, status, status_version, task_spec,
 };
+use super::{access, volumes};
 use crate::log::v1 as pb;
 use pb::segment::Body;
 
@@ -50,17 +51,17 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::Accounts(_) => 54,
         Body::Secrets(_) => 55,
         Body::StateEntries(_) => 100,
+        Body::LostVolumes(_) => 160,
     }
 }
 
 /// The last version of each kind; `None` for a kind that does not exist.
 pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
-        SPECS => Some(5),
-        TASKS | FINISHED => Some(3),
-        AGENTS | FRAMEWORKS => Some(3),
-        META => Some(2),
-        16..=24 | 45 | 50..=55 | 100 => Some(1),
+        SPECS => Some(6),
+        TASKS | FINISHED | AGENTS => Some(4),
+        META | FRAMEWORKS => Some(3),
+        16..=24 | 45 | 50..=55 | 100 | 160 => Some(1),
         _ => None,
     }
 }
@@ -68,6 +69,8 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
 /// The version that a segment needs: the lowest that has all it uses, as with the log's entries.
 pub(crate) fn version(segment: &Segment) -> u32 {
     let newer = match segment {
+        Segment::Meta(meta) if meta.recovered_at.is_some() => return 3,
+        Segment::Agents(agents) if agents.iter().any(|agent| *agent.claims != Claims::default()) => return 4,
         Segment::Meta(meta) => meta.masters.iter().any(|master| master.nonce.is_some() || master.leaves),
         Segment::Agents(agents) if agents.iter().any(|agent| agent.info.address.is_some()) => return 3,
         Segment::Agents(agents) => {
@@ -97,6 +100,9 @@ fn master(master: &Master) -> pb::Master {
 }
 
 fn task_version(task: &TaskImage) -> u32 {
+    if task.resources.is_dynamic() {
+        return 4;
+    }
     let statuses = task.agent_status.iter().chain(&task.pending).chain([&task.status]);
     let own = if task.group.is_some() || task.kind != LaunchKind::Task { 2 } else { 1 };
     statuses.map(status_version).chain([own]).max().unwrap_or(1)
@@ -112,6 +118,7 @@ fn body(segment: &Segment) -> Body {
             applied: meta.applied,
             last_id: meta.last_id,
             last_finished: meta.last_finished,
+            recovered_at_ms: meta.recovered_at.map(|at| at.0),
         }),
         Segment::Agents(agents) => Body::Agents(pb::Agents { records: agents.iter().map(agent).collect() }),
         Segment::Frameworks(frameworks) => {
@@ -171,6 +178,9 @@ fn body(segment: &Segment) -> Body {
             };
             Body::GoneAgents(pb::GoneAgents { records: agents.iter().map(gone).collect() })
         }
+        Segment::LostVolumes(lost) => {
+            Body::LostVolumes(pb::LostVolumes { records: lost.iter().map(volumes::stored).collect() })
+        }
         Segment::Access(meta) => Body::Access(access::meta(meta)),
         Segment::Nodes(nodes) => Body::Nodes(pb::Nodes { records: nodes.iter().map(access::node).collect() }),
         Segment::AgentKeys(keys) => {
@@ -218,6 +228,9 @@ fn agent(agent: &Agent) -> pb::Agent {
         },
         drain: agent.service.drain().map(drain),
         windows: agent.windows.iter().map(window).collect(),
+        reservations: agent.claims.reservations.iter().map(volumes::reservation).collect(),
+        volumes: agent.claims.volumes.iter().map(volumes::stored).collect(),
+        unreported: agent.claims.unreported,
     }
 }
 

@@ -597,6 +597,7 @@ impl Dice {
             registered_wall_ms: self.number(),
             service: if self.version < 3 { AgentService::Active } else { self.service() },
             windows: if self.version < 3 { Vec::new() } else { self.some(3, Self::window) },
+            claims: Default::default(),
         }
     }
 
@@ -698,6 +699,7 @@ impl Dice {
                 applied: self.number(),
                 last_id: self.number(),
                 last_finished: self.number(),
+                recovered_at: None,
             }),
             1 => Segment::Agents(self.some(3, Self::agent)),
             2 => Segment::Frameworks(self.some(3, Self::framework)),

@@ -1,0 +1,99 @@
+//! Commits changes of reservations and volumes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proffer_types::AgentId;
+use proffer_types::claim::{ClaimOrder, Claims};
+use proffer_types::command::Rejection;
+use proffer_types::volume::{PersistentVolume, VolumeCondition, VolumeInfo, VolumeState};
+
+use super::Step;
+use super::calls::Reply;
+use crate::Change;
+use crate::claims::{Draft, Edits, after_report};
+
+impl Step<'_> {
+    pub(super) fn order_claim(&mut self, order: &ClaimOrder) -> Reply {
+        let mut draft = Draft::new(self.state, None, self.now(), self.entry.wall_ms);
+        if let Err(refusal) = draft.order(order) {
+            return Reply { outcomes: vec![Some(refusal)], ..Err(Rejection::ClaimRefused).into() };
+        }
+        let edits = draft.edits;
+        self.commit(edits);
+        Reply::default()
+    }
+
+    pub(super) fn report_volumes(
+        &mut self,
+        agent: AgentId,
+        attachment: u64,
+        held: &[(VolumeInfo, VolumeCondition)],
+    ) -> Result<(), Rejection> {
+        let record = self.state.agent(agent).ok_or(Rejection::UnknownAgent)?;
+        if record.attachment != attachment || self.check_agent_key(agent).is_err() {
+            return Err(Rejection::Stale);
+        }
+        self.set_claims(agent, after_report(record, held, self.entry.wall_ms));
+        Ok(())
+    }
+
+    pub(super) fn commit(&mut self, edits: Edits) {
+        self.state.meta.last_id += edits.minted;
+        if let Some(volume) = edits.forgotten.and_then(|name| self.state.lost.remove(&name)) {
+            self.tell_volume(&volume, None);
+        }
+        for (agent, claims) in edits.claims {
+            self.set_claims(agent, claims);
+        }
+    }
+
+    fn set_claims(&mut self, agent: AgentId, claims: Claims) {
+        let Some(record) = self.state.agents.get_mut(&agent).filter(|record| *record.claims != claims) else {
+            return;
+        };
+        let claims = Arc::new(claims);
+        let before = std::mem::replace(&mut record.claims, claims.clone());
+        self.unindex_volumes(&before);
+        self.state.index_volumes(agent, &claims);
+        self.tell(Change::ClaimsChanged { agent });
+        let mut old: BTreeMap<_, _> =
+            before.volumes.iter().map(|volume| (volume.info.key(), volume)).collect();
+        for volume in &claims.volumes {
+            if old.remove(&volume.info.key()) != Some(volume) {
+                self.tell_volume(volume, Some(volume.state));
+            }
+        }
+        old.into_values().for_each(|volume| self.tell_volume(volume, None));
+    }
+
+    /// Keeps the records of a removed agent's volumes, so that no empty volume takes their names unnoticed.
+    pub(super) fn lose_volumes(&mut self, claims: &Claims) {
+        self.unindex_volumes(claims);
+        let (claimed, others): (Vec<_>, Vec<_>) =
+            claims.volumes.iter().partition(|volume| volume.state.holds_disk());
+        for volume in claimed.into_iter().chain(others) {
+            let name = &volume.info.name;
+            let is_only =
+                volume.state == VolumeState::Unclaimed && self.state.volumes_named(name).next().is_none();
+            let is_kept = volume.state.holds_disk() || is_only;
+            if is_kept {
+                self.state
+                    .lost
+                    .insert(name.clone(), PersistentVolume { state: VolumeState::Lost, ..volume.clone() });
+            }
+            self.tell_volume(volume, is_kept.then_some(VolumeState::Lost));
+        }
+    }
+
+    fn unindex_volumes(&mut self, claims: &Claims) {
+        for volume in &claims.volumes {
+            self.state.index.volumes.remove(&(volume.info.name.clone(), volume.agent));
+        }
+    }
+
+    fn tell_volume(&mut self, volume: &PersistentVolume, state: Option<VolumeState>) {
+        let VolumeInfo { name, uid, .. } = &volume.info;
+        self.tell(Change::VolumeChanged { name: name.clone(), uid: *uid, agent: volume.agent, state });
+    }
+}
