@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::HeaderMap;
+use http::header::{ACCEPT, CONTENT_TYPE};
 use proffer_types::{CellTag, Sight};
 use proffer_view::Event;
 use proffer_wire::from_proto;
@@ -29,6 +29,8 @@ const EVENTS_MAX: u64 = 1_000;
 const HEARTBEAT: Duration = Duration::from_secs(15);
 /// A client that takes nothing for so long loses its connection.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Tells reverse proxies to pass each piece on at once. By default, nginx waits until its buffer is full.
+pub(super) const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
 
 /// Answers `/api/v1/events`.
 pub(super) async fn serve(Call { web, connection, parts, .. }: Call, query: Query) -> Result<Events, Fault> {
@@ -64,26 +66,12 @@ pub(super) async fn serve(Call { web, connection, parts, .. }: Call, query: Quer
 /// A response that sends these pieces as they come.
 pub(super) fn event_stream(pieces: mpsc::Receiver<Bytes>) -> Response {
     let pieces = ReceiverStream::new(pieces).map(Ok::<_, std::convert::Infallible>);
-    let mut response = Response::new(Body::from_stream(pieces));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    unbuffered(response)
-}
-
-/// Tells reverse proxies to pass each piece on at once. By default, nginx waits until its buffer is full.
-pub(super) fn unbuffered(mut response: Response) -> Response {
-    response
-        .headers_mut()
-        .insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
-    response
+    ([(CONTENT_TYPE, "text/event-stream")], UNBUFFERED, Body::from_stream(pieces)).into_response()
 }
 
 /// Sends a piece. `Some(false)` if the client is gone; `None` if it is there and does not read.
 pub(super) async fn send(sender: &mpsc::Sender<Bytes>, piece: String) -> Option<bool> {
-    match timeout(PATIENCE, sender.send(piece.into())).await {
-        Ok(sent) => Some(sent.is_ok()),
-        Err(_) => None,
-    }
+    timeout(PATIENCE, sender.send(piece.into())).await.ok().map(|sent| sent.is_ok())
 }
 
 /// Sends events until the client is gone. `None` if it does not read.

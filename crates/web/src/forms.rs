@@ -2,7 +2,6 @@
 
 use axum::Extension;
 use axum::response::Response;
-use percent_encoding::percent_decode_str;
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
 use proffer_types::text::parse_duration_ms;
@@ -12,7 +11,7 @@ use super::problem::Problem;
 use super::query::invalid;
 use super::routes::Call;
 use super::session::{field, lead_to};
-use super::{Fault, ids, orders, service_pages};
+use super::{Fault, ids, orders, pages, service_pages};
 
 /// Performs a form's action, and redirects to a page. Each form is one level below its page.
 pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fault> {
@@ -20,8 +19,7 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
     // Before the token is checked: only the leader knows it.
     let registry = web.seen(connection).await?;
     let request = web.tokens.check(&field(body, "token"), path)?;
-    let parts: Vec<_> =
-        path.split('/').skip(2).map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
+    let parts = pages::segments(path);
     let parts: Vec<&str> = parts.iter().map(|part| &**part).collect();
     // With the form's durations, by their names in the form and in the order.
     let (rpc, durations): (Rpc, &[(&str, &'static str)]) = match parts.as_slice() {

@@ -39,13 +39,12 @@ use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use proffer_types::event::Refused;
-use proffer_types::{Action, AgentId, Object, Sight};
+use proffer_types::{Action, AgentId, CellTag, Object, Sight};
 use proffer_view::{NodeUsage, TaskUsage, Usage};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::status::{self, Problem as Cause};
 use tokio::time::timeout;
-use tokio_stream::StreamExt;
-use tonic::Status;
+use tonic::{Status, Streaming};
 
 use proffer_reads::seen::Seen;
 use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
@@ -299,28 +298,38 @@ impl Web {
     async fn usage(&self, connection: &Connection, registry: &Seen, agent_id: u64) -> Result<Usage, Fault> {
         let request = pb::WatchUsageRequest { agent_id, interval_ms: USAGE_MS };
         let mut parts = self.admin().watch_usage(api::request(request, connection)).await?.into_inner();
-        let (mut before, mut tasks) = (None, Vec::new());
-        let cell = registry.cluster().unwrap_or_default().tag();
-        let id = AgentId(agent_id);
+        let (id, cell) = (AgentId(agent_id), registry.cluster().unwrap_or_default().tag());
         let hostname = registry.agent(id).map(|agent| agent.info.hostname.clone()).unwrap_or_default();
-        while let Some(part) = parts.next().await {
-            let part = part?;
-            tasks.extend(part.tasks);
-            let Some(node) = part.node.filter(|_| !part.more) else { continue };
-            let measured = (std::mem::take(&mut tasks), node);
-            let Some((tasks_before, node_before)) = before.replace(measured) else { continue };
-            let Some((tasks_now, node)) = before else { break };
-            let used = |now: &pb::TaskUsage| {
-                let earlier: Option<&pb::TaskUsage> =
-                    tasks_before.iter().find(|task: &&pb::TaskUsage| task.launch_id == now.launch_id);
-                TaskUsage::between(earlier.unwrap_or(now), now, id.text(cell), cell)
-            };
-            let tasks: Vec<TaskUsage> = tasks_now.iter().map(used).collect();
-            let node = NodeUsage::between(&node_before, &node, id.text(cell), tasks.len());
+        if let (Some(before), Some(now)) = (sample(&mut parts).await?, sample(&mut parts).await?) {
+            let (node, tasks) = usage_between(&before, &now, &id.text(cell), cell);
             return Ok(Usage { agents: vec![NodeUsage { hostname, ..node }], tasks });
         }
         Err(Problem::new(503, "AGENT_LOST", "the agent stopped reporting usage").into())
     }
+}
+
+/// One measurement of a node and its tasks.
+type Sample = (pb::NodeUsage, Vec<pb::TaskUsage>);
+
+/// The next measurement, which may come in several messages.
+async fn sample(parts: &mut Streaming<pb::WatchUsageResponse>) -> Result<Option<Sample>, Status> {
+    let mut tasks = Vec::new();
+    while let Some(part) = parts.message().await? {
+        tasks.extend(part.tasks);
+        if let Some(node) = part.node.filter(|_| !part.more) {
+            return Ok(Some((node, tasks)));
+        }
+    }
+    Ok(None)
+}
+
+/// The usage of the node and of each task in `now`.
+fn usage_between(before: &Sample, now: &Sample, agent: &str, cell: CellTag) -> (NodeUsage, Vec<TaskUsage>) {
+    let used = |task: &pb::TaskUsage| {
+        let earlier = before.1.iter().find(|earlier| earlier.launch_id == task.launch_id);
+        TaskUsage::between(earlier.unwrap_or(task), task, agent.to_owned(), cell)
+    };
+    (NodeUsage::between(&before.0, &now.0, agent.to_owned(), now.1.len()), now.1.iter().map(used).collect())
 }
 
 async fn metrics(Extension(Call { web, connection, .. }): Extension<Call>) -> Result<Response, Fault> {

@@ -18,7 +18,7 @@ use tokio_stream::StreamExt;
 use super::Connection;
 use super::events::{cell, event_stream, record, send};
 use super::problem::Problem;
-use super::query::{Kind, Param, Query, invalid};
+use super::query::{Query, invalid, text};
 use super::routes::Call;
 use super::{Fault, Web, api, background, ids, pages};
 use proffer_reads::events::{Cursor, Feed, are_all_seen};
@@ -36,12 +36,6 @@ const SERVICES: Duration = Duration::from_secs(1);
 const BEAT: Duration = Duration::from_secs(5);
 /// New events that are sent at once.
 const EVENTS_MAX: usize = 500;
-const PARAMS: &[Param] = &[
-    Param { name: "page", kind: Kind::Text, text: "" },
-    Param { name: "from", kind: Kind::Text, text: "" },
-    Param { name: "log", kind: Kind::Text, text: "" },
-    Param { name: "task", kind: Kind::Text, text: "" },
-];
 /// The path of the stream.
 pub(super) const STREAM: &str = "/ui/stream";
 
@@ -86,7 +80,10 @@ pub(super) fn leaderless() -> Response {
 pub(super) async fn serve(
     Extension(Call { web, connection, parts, .. }): Extension<Call>,
 ) -> Result<Response, Fault> {
-    let query = Query::parse(parts.uri.query().unwrap_or_default(), PARAMS)?;
+    let query = Query::parse(
+        parts.uri.query().unwrap_or_default(),
+        &["page", "from", "log", "task"].map(|name| text(name, "")),
+    )?;
     let address = query.text("page").ok_or_else(|| invalid("page", "is required"))?.to_owned();
     if !address.starts_with("/ui") || address.starts_with(STREAM) {
         return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such page").into());
@@ -256,10 +253,7 @@ impl News {
     /// `from` is the last event on the page, or the log index that it shows.
     fn new(address: &str, from: Option<&str>, sight: Sight) -> Self {
         let (path, query) = address.split_once('?').unwrap_or((address, ""));
-        let given = |name: &str| {
-            let found = form_urlencoded::parse(query.as_bytes()).find(|(known, _)| known == name);
-            found.map(|(_, value)| value.into_owned()).unwrap_or_default()
-        };
+        let given = |name| super::session::field(query.as_bytes(), name);
         // A page of older events stays as it is.
         let topic = match path.trim_end_matches('/') {
             "/ui" => Some(String::new()),

@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use bytes::Bytes;
-use proffer_wire::operations::{self, Field, Rpc};
+use proffer_wire::operations::{Field, Kind, Rpc};
 use utoipa::openapi::path::{OperationBuilder, ParameterBuilder, ParameterIn};
 use utoipa::openapi::request_body::RequestBodyBuilder;
 use utoipa::openapi::schema::AdditionalProperties;
@@ -14,7 +14,6 @@ use utoipa::openapi::{
 use utoipa::{OpenApi, ToSchema};
 
 use super::problem::Problem;
-use super::query::{Kind, Param};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -35,12 +34,12 @@ pub(super) struct Route {
     pub(super) rpc: Rpc,
     pub(super) id: &'static str,
     pub(super) summary: &'static str,
-    pub(super) query: Vec<Param>,
+    pub(super) query: Vec<Field>,
     pub(super) body: Option<RefOr<Schema>>,
 }
 
 impl Route {
-    pub(super) fn query(self, query: impl Into<Vec<Param>>) -> Self {
+    pub(super) fn query(self, query: impl Into<Vec<Field>>) -> Self {
         Self { query: query.into(), ..self }
     }
 
@@ -125,7 +124,8 @@ impl Document {
 pub(super) fn schema(kind: Kind) -> ObjectBuilder {
     let object = ObjectBuilder::new();
     match kind {
-        Kind::Text => object.schema_type(Type::String),
+        Kind::Text | Kind::Time | Kind::Agent => object.schema_type(Type::String),
+        Kind::Labels => object.additional_properties(Some(schema(Kind::Text))),
         Kind::Integer => {
             object.schema_type(Type::Integer).format(Some(SchemaFormat::KnownFormat(KnownFormat::Int64)))
         }
@@ -136,14 +136,5 @@ pub(super) fn schema(kind: Kind) -> ObjectBuilder {
 /// The JSON body of an order.
 pub(super) fn body(fields: &[Field]) -> RefOr<Schema> {
     let closed = ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(false)));
-    let add = |object: ObjectBuilder, field: &Field| {
-        let value = match field.kind {
-            operations::Kind::Integer => schema(Kind::Integer),
-            operations::Kind::Boolean => schema(Kind::Boolean),
-            operations::Kind::Labels => ObjectBuilder::new().additional_properties(Some(schema(Kind::Text))),
-            _ => schema(Kind::Text),
-        };
-        object.property(field.name, value)
-    };
-    fields.iter().fold(closed, add).into()
+    fields.iter().fold(closed, |object, field| object.property(field.name, schema(field.kind))).into()
 }

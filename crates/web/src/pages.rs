@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use axum::Extension;
-use axum::body::Body;
-use axum::response::Response;
+use axum::response::{Html, IntoResponse, Response};
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode, header};
+use http::{StatusCode, header};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use proffer_broker::Standing;
 use proffer_pages as html;
@@ -27,7 +26,7 @@ use tokio_stream::StreamExt;
 use super::Connection;
 use super::gather::AgentQuery;
 use super::problem::Problem;
-use super::query::{Kind, Param, Query, invalid};
+use super::query::{Query, integer, invalid, text};
 use super::routes::Call;
 use super::{Fault, Web, api, background, events, gather, ids, service_pages, session, sort};
 use proffer_reads::View;
@@ -48,27 +47,22 @@ const AGENT_PATIENCE: Duration = Duration::from_millis(1_500);
 /// Time between two measurements of use, where a page cannot wait longer.
 const MEASURED_OVER: Duration = Duration::from_millis(100);
 
-const fn text(name: &'static str) -> Param {
-    Param { name, kind: Kind::Text, text: "" }
-}
-
-/// Every parameter that a page may have.
-const PARAMS: &[Param] = &[
-    text("q"),
-    text("framework"),
-    text("role"),
-    text("agent"),
-    text("state"),
-    text("group"),
-    text("view"),
-    text("kind"),
-    text("before"),
-    text("log"),
-    text("path"),
-    text("service"),
-    text("task"),
-    text("sort"),
-    Param { name: "page", kind: Kind::Integer, text: "" },
+/// Every parameter that a page may have, besides `page`.
+const PARAMS: [&str; 14] = [
+    "q",
+    "framework",
+    "role",
+    "agent",
+    "state",
+    "group",
+    "view",
+    "kind",
+    "before",
+    "log",
+    "path",
+    "service",
+    "task",
+    "sort",
 ];
 
 /// Serves a page.
@@ -85,12 +79,7 @@ pub(super) async fn serve(Extension(call): Extension<Call>) -> Result<Response, 
 }
 
 pub(super) fn page_response(status: StatusCode, html: String) -> Response {
-    let mut response = Response::new(Body::from(html));
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(html::POLICY));
-    response
+    (status, [(header::CONTENT_SECURITY_POLICY, html::POLICY)], Html(html)).into_response()
 }
 
 /// What pages are made with, the sign-in page too.
@@ -98,11 +87,8 @@ pub(super) fn asset(name: &str) -> Result<Response, Problem> {
     let Some((_, kind, bytes)) = html::ASSETS.iter().find(|(known, ..)| *known == name) else {
         return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such file"));
     };
-    let mut response = Response::new(Body::from(*bytes));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    // It changes with the program only, but an upgraded master has the same address.
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("max-age=60"));
-    Ok(response)
+    // It changes only with the binary, but an upgraded master has the same address.
+    Ok(([(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "max-age=60")], *bytes).into_response())
 }
 
 /// An error as a page.
@@ -122,6 +108,11 @@ pub(super) fn problem_page(problem: &Problem, frame: Option<&Frame>) -> Response
     };
     let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     page_response(status, html::problem(frame, &shown))
+}
+
+/// The decoded segments of a path, after `/ui`.
+pub(super) fn segments(path: &str) -> Vec<String> {
+    path.split('/').skip(2).map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned()).collect()
 }
 
 /// The address of another page of the same list.
@@ -168,18 +159,14 @@ pub(super) async fn render(
     let is_list = matches!(path.trim_end_matches('/'), "/ui" | "/ui/events");
     let from = if is_list { format!("&from={}", view.registry.applied()) } else { String::new() };
     let frame = gather::frame(&view, web.tokens.mint(), stream + &from);
-    let asked = Query::parse(query, PARAMS)?;
+    let asked =
+        Query::parse(query, &[&PARAMS.map(|name| text(name, ""))[..], &[integer("page", "")]].concat())?;
     let given = |name: &str| asked.text(name).unwrap_or_default().to_owned();
     let sort = sort::parse(&given("sort"), unsorted(path, query))?;
     let frame = Frame { user: session::user(connection), sort, ..frame };
     let page = asked.integer("page").and_then(|page| usize::try_from(page).ok()).unwrap_or(1);
     let link = page_link(path, query);
-    let parts: Vec<String> = path
-        .trim_end_matches('/')
-        .split('/')
-        .skip(2)
-        .map(|part| percent_decode_str(part).decode_utf8_lossy().into_owned())
-        .collect();
+    let parts = segments(path.trim_end_matches('/'));
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     match parts.as_slice() {
         [] => overview(web, connection, frame, view).await,
@@ -490,30 +477,17 @@ impl Web {
         }
         let measure = async || {
             let request = pb::WatchUsageRequest { agent_id: agent.0, interval_ms: 0 };
-            let mut parts =
-                self.admin().watch_usage(api::request(request, connection)).await.ok()?.into_inner();
-            let (mut tasks, mut node) = (Vec::new(), None);
-            while let Some(Ok(part)) = parts.next().await {
-                tasks.extend(part.tasks);
-                node = part.node.or(node);
-            }
-            Some((tasks, node?))
+            let parts = self.admin().watch_usage(api::request(request, connection)).await.ok()?;
+            super::sample(&mut parts.into_inner()).await.ok()?
         };
         let both = async {
             let before = measure().await?;
             tokio::time::sleep(MEASURED_OVER).await;
             Some((before, measure().await?))
         };
-        let ((tasks_before, node_before), (tasks, node)) = timeout(AGENT_PATIENCE, both).await.ok()??;
-        let used = |now: &pb::TaskUsage| {
-            let before: Option<&pb::TaskUsage> =
-                tasks_before.iter().find(|task: &&pb::TaskUsage| task.launch_id == now.launch_id);
-            let used =
-                view::TaskUsage::between(before.unwrap_or(now), now, String::new(), Default::default());
-            (LaunchId(now.launch_id), used)
-        };
-        let tasks: Vec<_> = tasks.iter().map(used).collect();
-        Some((view::NodeUsage::between(&node_before, &node, String::new(), tasks.len()), tasks))
+        let (before, now) = timeout(AGENT_PATIENCE, both).await.ok()??;
+        let (node, tasks) = super::usage_between(&before, &now, "", Default::default());
+        Some((node, now.1.iter().map(|task| LaunchId(task.launch_id)).zip(tasks).collect()))
     }
 
     /// The end of a task's output.

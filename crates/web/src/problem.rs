@@ -1,8 +1,7 @@
 //! Errors in HTTP, as in RFC 9457.
 
-use axum::body::Body;
-use axum::response::Response;
-use http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, header};
 use proffer_wire::status::Problem as Cause;
 use serde::Serialize;
 use tonic::{Code, Status};
@@ -47,18 +46,10 @@ impl Problem {
 
     pub(crate) fn response(&self) -> Response {
         let body = serde_json::to_vec(self).expect("text and numbers");
-        let mut response = Response::new(Body::from(body));
-        *response.status_mut() =
-            StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-        if self.status == 401 {
-            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-        }
-        if let Some(ms) = self.retry_after_ms {
-            headers.insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1_000)));
-        }
-        response
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let challenge = (self.status == 401).then_some([(header::WWW_AUTHENTICATE, "Bearer")]);
+        let retry = self.retry_after_ms.map(|ms| [(header::RETRY_AFTER, ms.div_ceil(1_000))]);
+        (status, [(header::CONTENT_TYPE, "application/problem+json")], challenge, retry, body).into_response()
     }
 }
 

@@ -1,20 +1,19 @@
 //! The query of a request, read by the parameters that its route takes.
 
+use proffer_wire::operations::{Field, Kind};
+
 use super::problem::Problem;
 
-/// A parameter of the query.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Param {
-    pub(super) name: &'static str,
-    pub(super) kind: Kind,
-    pub(super) text: &'static str,
+pub(super) const fn text(name: &'static str, text: &'static str) -> Field {
+    Field { name, kind: Kind::Text, text }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Text,
-    Integer,
-    Boolean,
+pub(super) const fn integer(name: &'static str, text: &'static str) -> Field {
+    Field { name, kind: Kind::Integer, text }
+}
+
+pub(super) const fn boolean(name: &'static str, text: &'static str) -> Field {
+    Field { name, kind: Kind::Boolean, text }
 }
 
 /// Parameters with their values, each at most once.
@@ -23,7 +22,7 @@ pub(super) struct Query(Vec<(&'static str, String)>);
 
 impl Query {
     /// Refuses unknown and repeated parameters, and values that are not of their kind.
-    pub(super) fn parse(query: &str, params: &[Param]) -> Result<Self, Problem> {
+    pub(super) fn parse(query: &str, params: &[Field]) -> Result<Self, Problem> {
         let mut found = Self::default();
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             let Some(param) = params.iter().find(|param| param.name == name) else {
@@ -41,14 +40,14 @@ impl Query {
             if value.is_empty() {
                 continue;
             }
-            let fits = match param.kind {
-                Kind::Text => true,
-                Kind::Integer => value.parse::<i64>().is_ok(),
-                Kind::Boolean => matches!(&*value, "true" | "false"),
-            };
-            if !fits {
-                let kind = if param.kind == Kind::Integer { "an integer" } else { "true or false" };
-                return Err(invalid(param.name, &format!("must be {kind}")));
+            match param.kind {
+                Kind::Integer if value.parse::<i64>().is_err() => {
+                    return Err(invalid(param.name, "must be an integer"));
+                }
+                Kind::Boolean if value.parse::<bool>().is_err() => {
+                    return Err(invalid(param.name, "must be true or false"));
+                }
+                _ => {}
             }
             found.0.push((param.name, value.into_owned()));
         }
@@ -82,11 +81,7 @@ pub(super) fn invalid(name: &str, why: &str) -> Problem {
 mod tests {
     use super::*;
 
-    const PARAMS: &[Param] = &[
-        Param { name: "n", kind: Kind::Integer, text: "" },
-        Param { name: "t", kind: Kind::Text, text: "" },
-        Param { name: "b", kind: Kind::Boolean, text: "" },
-    ];
+    const PARAMS: &[Field] = &[integer("n", ""), text("t", ""), boolean("b", "")];
 
     #[test]
     fn a_query_is_read_or_refused_by_name() {

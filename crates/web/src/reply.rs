@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::{HeaderValue, header};
+use http::header;
 use proffer_wire::admin::v1 as pb;
+use proffer_wire::operations::Kind;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use tokio::time::timeout;
@@ -15,18 +16,16 @@ use tonic::Status;
 use utoipa::ToSchema;
 use utoipa::openapi::{ArrayBuilder, KnownFormat, ObjectBuilder, RefOr, Schema, SchemaFormat};
 
+use super::Fault;
+use super::events::UNBUFFERED;
 use super::openapi::{Document, Reply, schema};
-use super::query::Kind;
-use super::{Fault, events};
 
 /// How long the first bytes of a stream are awaited: a task may print nothing for hours.
 const FIRST_PIECE: Duration = Duration::from_millis(500);
 
 pub(super) fn json_response(value: &impl Serialize) -> Response {
     let body = serde_json::to_vec(value).expect("records have text keys and finite numbers only");
-    let mut response = Response::new(Body::from(body));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    ([(header::CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 /// One record.
@@ -139,14 +138,11 @@ pub(super) async fn stream(
 ) -> Result<Download, Fault> {
     let first = timeout(FIRST_PIECE, pieces.next()).await.unwrap_or_default().transpose()?;
     let rest = tokio_stream::iter(first.map(Ok)).chain(pieces);
-    let mut response = Response::new(Body::from_stream(rest));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    if let Some(file) = file {
+    let attachment = file.map(|file| {
         let name = percent_encoding::utf8_percent_encode(file, percent_encoding::NON_ALPHANUMERIC);
-        if let Ok(value) = HeaderValue::try_from(format!("attachment; filename*=UTF-8''{name}")) {
-            headers.insert(header::CONTENT_DISPOSITION, value);
-        }
-    }
-    Ok(Download(events::unbuffered(response)))
+        [(header::CONTENT_DISPOSITION, format!("attachment; filename*=UTF-8''{name}"))]
+    });
+    Ok(Download(
+        ([(header::CONTENT_TYPE, kind)], UNBUFFERED, attachment, Body::from_stream(rest)).into_response(),
+    ))
 }

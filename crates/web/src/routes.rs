@@ -12,34 +12,22 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, header};
 use proffer_view::NewTask;
-use proffer_wire::operations::{ORDERS, Rpc};
+use proffer_wire::operations::{Field, ORDERS, Rpc};
 use tower::ServiceExt;
 use utoipa::openapi::HttpMethod;
 
 use super::api::{self, Asked};
 use super::openapi::{self, Document, Reply, Route};
 use super::problem::Problem;
-use super::query::{Kind, Param, Query};
+use super::query::{Query, boolean, integer, text};
 use super::{Connection, Fault, Web, events, forms, live, orders, pages, service_pages, session};
 
 const DOCUMENT: &str = "/api/v1/openapi.json";
 
-const fn text(name: &'static str, text: &'static str) -> Param {
-    Param { name, kind: Kind::Text, text }
-}
-
-const fn integer(name: &'static str, text: &'static str) -> Param {
-    Param { name, kind: Kind::Integer, text }
-}
-
-const fn boolean(name: &'static str, text: &'static str) -> Param {
-    Param { name, kind: Kind::Boolean, text }
-}
-
-const PAGE_SIZE: Param = integer("page_size", "Maximum number of rows, at most 1000 [default: 1000]");
-const PAGE_TOKEN: Param = text("page_token", "`next` from the previous page");
-const FRAMEWORK: Param = text("framework", "Filter by framework: its ID, or its name if that is unique");
-const AGENT: Param = text("agent", "Filter by agent: its ID or host name");
+const PAGE_SIZE: Field = integer("page_size", "Maximum number of rows, at most 1000 [default: 1000]");
+const PAGE_TOKEN: Field = text("page_token", "`next` from the previous page");
+const FRAMEWORK: Field = text("framework", "Filter by framework: its ID, or its name if that is unique");
+const AGENT: Field = text("agent", "Filter by agent: its ID or host name");
 
 /// Every REST route. Its RPC decides who may use it.
 fn rest() -> Api {
@@ -168,7 +156,7 @@ impl Api {
             Some(_) => (MethodFilter::POST, HttpMethod::Post, "POST"),
             None => (MethodFilter::GET, HttpMethod::Get, "GET"),
         };
-        let (rpc, key, params) = (route.rpc, route.key(), Arc::<[Param]>::from(route.query.as_slice()));
+        let (rpc, key, params) = (route.rpc, route.key(), Arc::<[Field]>::from(route.query.as_slice()));
         let serve = move |Extension(call): Extension<Call>,
                           path: Result<RawPathParams, RawPathParamsRejection>| async move {
             let path = path.ok().filter(|path| path.iter().all(|(_, part)| !part.is_empty()));

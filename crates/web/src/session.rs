@@ -3,8 +3,7 @@
 //! send.
 
 use axum::Extension;
-use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -145,11 +144,8 @@ pub(super) fn field(form: &[u8], name: &str) -> String {
 }
 
 pub(super) fn lead_to(to: &str) -> Response {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::SEE_OTHER;
     let location = HeaderValue::try_from(to).unwrap_or(HeaderValue::from_static("/ui"));
-    response.headers_mut().insert(header::LOCATION, location);
-    response
+    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
 fn with_cookie(mut response: Response, cookie: &str) -> Response {
