@@ -157,11 +157,8 @@ impl Api {
             None => (MethodFilter::GET, HttpMethod::Get, "GET"),
         };
         let (rpc, key, params) = (route.rpc, route.key(), Arc::<[Field]>::from(route.query.as_slice()));
-        let serve = move |Extension(call): Extension<Call>,
-                          path: Result<RawPathParams, RawPathParamsRejection>| async move {
-            let path = path.ok().filter(|path| path.iter().all(|(_, part)| !part.is_empty()));
-            let path = path.ok_or_else(|| unknown(&call.parts))?;
-            let path = path.iter().map(|(name, part)| (name.to_owned(), part.to_owned())).collect();
+        let serve = move |Extension(call): Extension<Call>, path| async move {
+            let path = decoded(&call.parts, path)?;
             let query = Query::parse(call.parts.uri.query().unwrap_or_default(), &params)?;
             let _place = call.connection.admit(rpc)?;
             Ok::<_, Fault>(handler(call, query, path).await?.response(key))
@@ -171,6 +168,15 @@ impl Api {
         names.push(name);
         self.document.add::<R>(method, route);
     }
+}
+
+/// A path with an empty part, or one that is not UTF-8, names no route.
+fn decoded(parts: &Parts, path: Result<RawPathParams, RawPathParamsRejection>) -> Result<Path, Fault> {
+    let path = path
+        .ok()
+        .filter(|path| path.iter().all(|(_, part)| !part.is_empty()))
+        .ok_or_else(|| unknown(parts))?;
+    Ok(path.iter().map(|(name, part)| (name.to_owned(), part.to_owned())).collect())
 }
 
 fn unknown(parts: &Parts) -> Fault {
@@ -183,29 +189,31 @@ fn unknown(parts: &Parts) -> Fault {
 
 fn router() -> Router {
     let Api { routes, document } = rest();
-    let wrong_method =
-        |detail: String| move || async move { Fault::from(Problem::new(405, "METHOD", detail)) };
+    let wrong_method = |detail: &str| Fault::from(Problem::new(405, "METHOD", detail));
     let document = document.json();
-    let page = || get(pages::serve).post(forms::act).fallback(wrong_method("pages only accept GET".into()));
+    let page = || get(pages::serve).fallback(move || async move { wrong_method("pages only accept GET") });
     let router = routes.into_iter().fold(Router::new(), |router, (path, (methods, names))| {
         let detail = format!("this route only accepts {}", names.join(", "));
-        router.route(path, methods.fallback(wrong_method(detail)))
+        let other = move |parts: Parts, path| async move {
+            decoded(&parts, path).err().unwrap_or_else(|| wrong_method(&detail))
+        };
+        router.route(path, methods.fallback(other))
     });
     router
         .route(DOCUMENT, any(move || async move { ([(header::CONTENT_TYPE, "application/json")], document) }))
         .route("/metrics", any(super::metrics))
         .route("/", any(super::start))
         .route(session::SIGN_IN, any(session::ask))
-        .route(session::SIGN_OUT, post(session::sign_out).fallback(pages::serve))
+        .route(session::SIGN_OUT, page().post(session::sign_out))
         .route(live::STREAM, any(live::serve))
         // A GET is a reload of the result, or a return from signing in.
         .route(
             service_pages::SAVE,
             post(service_pages::save).fallback(|| async { session::lead_to(proffer_pages::EDITOR) }),
         )
-        .route("/ui", page())
-        .route("/ui/", page())
-        .route("/ui/{*page}", page())
+        .route("/ui", page().post(forms::act))
+        .route("/ui/", page().post(forms::act))
+        .route("/ui/{*page}", page().post(forms::act))
         .fallback(|parts: Parts| async move { unknown(&parts) })
 }
 
