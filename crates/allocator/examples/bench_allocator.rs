@@ -2,6 +2,9 @@
 //!
 //! `bench_allocator [ITERATIONS] [AGENTS_MAX]`: 5 iterations and 50,000 agents unless told otherwise. Each agent has
 //! 2 cpus, 1 GiB of memory, 4 GiB of disk and some ports; each framework is in one role.
+//!
+//! `full_cycle_reserved` compares two clusters in alternating runs. In one, every third agent has half of its CPUs,
+//! memory and disk reserved for one of the frameworks' roles, with a volume.
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -12,6 +15,7 @@
 use std::time::{Duration, Instant};
 
 use proffer_allocator::{Allocator, Event, Grant, Policy};
+use proffer_types::resources::{Attribution, AttributionParts, Volume};
 use proffer_types::{AgentId, FrameworkId, Resources, Role};
 use serde_json::json;
 
@@ -25,6 +29,8 @@ const SIZES: [(u64, u64, u64, u64); 4] = [
 /// The longest that one event with its round may take, at any size (microseconds).
 const EVENT_MUST_US: u64 = 20;
 const EVENT_REACH_US: u64 = 2;
+/// The cost of a cycle with reservations on a third of the agents, relative to one without.
+const RESERVED_RATIO_MUST: u64 = 2;
 /// Events timed one by one.
 const EVENTS: usize = 2_000;
 /// Rounds in which everybody declines.
@@ -50,6 +56,9 @@ fn main() {
                 apply(engine, 0, Event::Suppressed { framework: FrameworkId(n), roles });
             }
         });
+        for roles in [10, frameworks] {
+            size.full_cycle_reserved(roles, must_us, reach_us);
+        }
         size.one_freed_agent();
         size.decline_rounds(must_us, reach_us);
     }
@@ -67,17 +76,21 @@ fn apply(engine: &mut Allocator, now_ms: u64, event: Event) {
 
 impl Size {
     fn cluster(&self) -> Allocator {
+        self.cluster_of(|_| plain_total(), |_| Role::star())
+    }
+
+    /// The arguments give each agent's total and each framework's role, by their numbers.
+    fn cluster_of(&self, total: impl Fn(u64) -> Resources, role: impl Fn(u64) -> Role) -> Allocator {
         let mut engine = Allocator::new(Policy::default());
-        let total = Resources::parse("cpus:2;mem:1GiB;disk:4GiB;ports:[31000-32000]").expect("constant");
         for n in 0..self.agents {
-            apply(&mut engine, 0, Event::AgentAdded { agent: AgentId(n), total: total.clone() });
+            apply(&mut engine, 0, Event::AgentAdded { agent: AgentId(n), total: total(n) });
         }
         for n in 0..self.frameworks {
             let framework = FrameworkId(n);
             apply(
                 &mut engine,
                 0,
-                Event::FrameworkAdded { framework, roles: vec![Role::star()], suppressed: vec![] },
+                Event::FrameworkAdded { framework, roles: vec![role(n)], suppressed: vec![] },
             );
             apply(&mut engine, 0, Event::FrameworkActivated { framework });
         }
@@ -97,6 +110,35 @@ impl Size {
         });
         let times: Vec<Duration> = times.collect();
         self.print(figure, times, must_us, reach_us, json!({ "grants": grants }));
+    }
+
+    /// A full cycle with and without reservations, with the frameworks spread over `roles` roles.
+    fn full_cycle_reserved(&self, roles: u64, must_us: u64, reach_us: u64) {
+        let role = |n: u64| Role::new(&format!("role{}", n % roles)).expect("a role");
+        let total = |n: u64| if n.is_multiple_of(3) { reserved_total(role(n / 3), n) } else { plain_total() };
+        let clusters = [self.cluster_of(|_| plain_total(), role), self.cluster_of(total, role)];
+        let (mut times, mut grants) = ([Vec::new(), Vec::new()], 0);
+        for seed in 0..self.iterations {
+            for (cluster, times) in clusters.iter().zip(&mut times) {
+                let mut engine = cluster.clone();
+                let start = Instant::now();
+                grants = engine.next(1, seed, usize::MAX).len();
+                times.push(start.elapsed());
+            }
+        }
+        let [plain_us, reserved_us] = times.each_mut().map(|times| {
+            times.sort_unstable();
+            times[times.len() / 2].as_secs_f64() * 1e6
+        });
+        let parameters = json!({
+            "roles": roles,
+            "grants": grants,
+            "unreserved_median_us": plain_us,
+            "ratio": reserved_us / plain_us,
+            "ratio_must": RESERVED_RATIO_MUST,
+        });
+        let [_, reserved] = times;
+        self.print("full_cycle_reserved", reserved, must_us, reach_us, parameters);
     }
 
     /// Everything is in use; one agent's share returns and is granted again.
@@ -169,6 +211,25 @@ impl Size {
         });
         println!("{line}");
     }
+}
+
+fn plain_total() -> Resources {
+    Resources::parse("cpus:2;mem:1GiB;disk:4GiB;ports:[31000-32000]").expect("constant")
+}
+
+/// The same amounts, with a reservation and a volume of `role`.
+fn reserved_total(role: Role, agent: u64) -> Resources {
+    let of = |attribution, text| {
+        let plain = Resources::parse(text).expect("constant");
+        Resources::of(attribution, plain.part(&Attribution::unreserved()))
+    };
+    let labels = [("instance".to_owned(), agent.to_string())].into();
+    let reserved = AttributionParts { reservation: vec![role], dynamic: vec![labels], ..Default::default() };
+    let volume = Some(Volume { id: format!("data-{agent}"), container_path: String::new() });
+    let mut total = of(Attribution::unreserved(), "cpus:1;mem:512MiB;disk:2GiB;ports:[31001-32000]");
+    total.add(&of(reserved.clone().into(), "cpus:1;mem:512MiB;ports:[31000]")).expect("disjoint");
+    total.add(&of(AttributionParts { volume, ..reserved }.into(), "disk:2GiB")).expect("disjoint");
+    total
 }
 
 fn decline(grant: Grant) -> Event {

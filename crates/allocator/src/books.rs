@@ -1,9 +1,10 @@
 //! Keeping the books: what each event changes.
 
+use proffer_types::resources::Attribution;
 use proffer_types::{AgentId, FrameworkId, ResourceError, Resources, Role};
 
 use crate::filters::{Floors, refusal_ends_ms};
-use crate::{Agent, Allocator, Client, Event, Framework, Grant, Holding, Policy, Reach, Refused, Service};
+use crate::{Agent, Allocator, Client, Event, Framework, Grant, Holding, Reach, Refused, Service};
 
 /// Which of a client's two columns on an agent.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,9 +103,11 @@ impl Allocator {
             return Ok(());
         }
         if counted {
-            self.sorter.shrink_total(&old);
-            self.sorter.grow_total(total);
+            self.sorter.replace_total(&old, total);
         }
+        self.lift_filters(at, total, |attribution| {
+            attribution.role().is_some() && !old.contains(&total.filter(|given| given == attribution))
+        });
         self.refit(at);
         Ok(())
     }
@@ -400,6 +403,19 @@ impl Allocator {
         }
     }
 
+    /// Lets the parts of `resources` that `which` selects pass all filters on an agent: a framework that declined them
+    /// earlier may be waiting for them now.
+    fn lift_filters(&mut self, at: u32, resources: &Resources, which: impl Fn(&Attribution) -> bool) {
+        let agent = self.agents[at as usize].as_mut().expect("its number is known");
+        let attributions = resources.entries().iter().map(|entry| &entry.attribution);
+        for attribution in attributions.filter(|attribution| which(attribution)) {
+            self.demand += 1;
+            agent.layers.lift(attribution, |client| {
+                self.clients[client as usize].as_mut().expect("layers are of live clients").filters -= 1;
+            });
+        }
+    }
+
     // Who holds what.
 
     /// From free to offered.
@@ -459,6 +475,9 @@ impl Allocator {
             self.count_offer_out(client);
         }
         self.settle_holding(at, client);
+        if column == Column::Used {
+            self.lift_filters(at, &grant.resources, Attribution::is_volume);
+        }
         if column == Column::Offered || self.agent(at).reach != Reach::Lost {
             self.sorter.discharge(client, &grant.resources);
         }
@@ -588,12 +607,5 @@ impl Holding {
             Column::Offered => &mut self.offered,
             Column::Used => &mut self.used,
         }
-    }
-}
-
-impl Policy {
-    /// Whether this much is worth an offer.
-    pub(crate) fn is_enough(&self, resources: &Resources) -> bool {
-        resources.cpus_milli() >= self.min_cpus_milli || resources.memory_bytes() >= self.min_memory_bytes
     }
 }

@@ -49,8 +49,9 @@ pub enum Event {
         /// Everything it has.
         total: Resources,
     },
-    /// An agent came back with other totals. Offers of it should have been rescinded before. If less is there than is
-    /// in use, nothing of it is offered until enough has been returned.
+    /// An agent came back with other totals, or its reservations or volumes have changed. Offers of what it no longer
+    /// has should have been rescinded before: while less is there than is held, nothing of it is offered. Filters no
+    /// longer apply to reservations and volumes that are new or have grown.
     AgentChanged {
         agent: AgentId,
         /// Everything it has now.
@@ -112,7 +113,7 @@ pub enum Event {
     /// Live tasks use this (told once at the start, or for tasks that an agent restates): from free to used. The
     /// framework need not be known: tasks of a completed one still hold resources.
     Used(Grant),
-    /// A task ended: from used to free, offerable at once.
+    /// A task ended: from used to free, offerable at once. Filters no longer apply to its volumes.
     Returned(Grant),
     /// Part of an offer, or all of it, was refused: from offered to free. For `filter_ms` nothing that is contained in
     /// the refused amount is offered to this framework in this role from this agent; at least the re-offer floor

@@ -174,7 +174,7 @@ impl Allocator {
         match self.decide(&order, agent, now_ms, &mut Bits::default()) {
             Decision::All(first) | Decision::Save(first, _) if first != client => behind(first),
             Decision::All(_) | Decision::Save(..) | Decision::Unwanted => Verdict::Next(offer),
-            Decision::Parts(parts) => match parts.iter().find(|(who, _)| *who == client) {
+            Decision::Parts(parts, _) => match parts.iter().find(|(who, _)| *who == client) {
                 Some((_, part)) => Verdict::Next(part.clone()),
                 None => behind(parts[0].0),
             },

@@ -8,6 +8,7 @@
 //! client and shape, not per agent, so that a client which refuses a thousand like agents does not raise it a thousand
 //! times: at most once per period of its own length. What is held back is the refused agent only.
 
+use proffer_types::resources::Attribution;
 use proffer_types::{Quantities, Resources, limits};
 use smallvec::SmallVec;
 
@@ -74,6 +75,21 @@ impl Layers {
         });
     }
 
+    /// Stops holding back anything that includes this attribution; `ended` is told of each client and emptied layer.
+    pub(crate) fn lift(&mut self, lifted: &Attribution, mut ended: impl FnMut(u32)) {
+        self.0.retain_mut(|layer| {
+            layer.shape = layer.shape.filter(|attribution| attribution != lifted);
+            if layer.shape.is_empty() {
+                layer.who.for_each(&mut ended);
+            }
+            !layer.shape.is_empty()
+        });
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Forgets a client; returns from how many layers.
     pub(crate) fn forget(&mut self, client: u32) -> u64 {
         let mut from = 0;
@@ -109,7 +125,12 @@ impl Layers {
         mine.max_by_key(|layer| layer.until_ms)
     }
 
-    fn holding<'a>(&'a self, candidate: &'a Resources, now_ms: u64) -> impl Iterator<Item = &'a Layer> {
+    /// The layers that hold `candidate` back from their clients.
+    pub(crate) fn holding<'a>(
+        &'a self,
+        candidate: &Resources,
+        now_ms: u64,
+    ) -> impl Iterator<Item = &'a Layer> {
         self.0.iter().filter(move |layer| now_ms < layer.until_ms && layer.shape.contains(candidate))
     }
 

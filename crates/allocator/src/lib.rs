@@ -8,6 +8,7 @@
 //! | file | decides |
 //! |---|---|
 //! | `round.rs` | which agents are considered, and who gets their free resources |
+//! | `parts.rs` | who gets what if resources are reserved, or a client may get only a part |
 //! | `sorter.rs`, `amounts.rs` | the order of clients: role tree, shares, ties |
 //! | `limit.rs` | how much is offered to frameworks that answer slowly or not at all |
 //! | `filters.rs` | which offers are withheld because they were declined |
@@ -22,6 +23,7 @@ mod event;
 mod explain;
 mod filters;
 mod limit;
+mod parts;
 mod policy;
 mod round;
 mod sorter;

@@ -7,6 +7,7 @@ use proffer_types::resources::{Custom, Quantities, Ranges};
 use proffer_types::{AgentId, FrameworkId, Resources};
 
 use crate::bits::Bits;
+use crate::policy::is_claimed;
 use crate::{Agent, Allocator, Policy, Saving, Service};
 
 impl Allocator {
@@ -88,9 +89,9 @@ impl Allocator {
         let part = part_of(&self.policy, &agent.total, free, parts);
         let whole = part_of(&self.policy, &agent.total, &agent.total, parts);
         let lacks = |has: u64, least: u64, all: u64| has < least.min(all);
-        if lacks(part.cpus_milli(), self.policy.min_cpus_milli, whole.cpus_milli())
-            || lacks(part.memory_bytes(), self.policy.min_memory_bytes, whole.memory_bytes())
-        {
+        let runs_nothing = lacks(part.cpus_milli(), self.policy.min_cpus_milli, whole.cpus_milli())
+            || lacks(part.memory_bytes(), self.policy.min_memory_bytes, whole.memory_bytes());
+        if runs_nothing && !part.entries().iter().any(|entry| is_claimed(&entry.attribution)) {
             return Turn::Useless;
         }
         let complete = Saving {
@@ -140,10 +141,16 @@ impl Service {
 }
 
 /// As much of `free` as is one of `parts` equal parts of `total`: in whole units, rounded up, and at least the smallest
-/// offer. Of less that is free this never gives more, so that a round need not look at a client twice.
+/// offer. Volumes and labelled reservations are not divided.
+/// Of less that is free this never gives more, so that a round need not look at a client twice.
 pub(crate) fn part_of(policy: &Policy, total: &Resources, free: &Resources, parts: u64) -> Resources {
     let mut part = Resources::new();
     for entry in free.entries() {
+        if entry.attribution.is_indivisible() || entry.attribution.labels().is_some() {
+            part.add(&Resources::of(entry.attribution.clone(), entry.quantities.clone()))
+                .expect("it is free");
+            continue;
+        }
         let all = total.entries().iter().find(|of| of.attribution == entry.attribution).unwrap_or(entry);
         let quantities = part_of_quantities(policy, &all.quantities, &entry.quantities, parts);
         part.add(&Resources::of(entry.attribution.clone(), quantities)).expect("parts of what adds up");

@@ -5,11 +5,10 @@
 //! agent go to the first client in the order that may have them and has not declined them. The order changes only
 //! between agents: the next agent sees the shares after this one's grants.
 
-use proffer_types::{AgentId, Resources, Role};
+use proffer_types::{AgentId, Resources};
 
 use crate::bits::Bits;
-use crate::limit::Turn;
-use crate::sorter::{Sorter, Step, Then};
+use crate::sorter::Sorter;
 use crate::{Agent, Allocator, Grant, Saving};
 
 /// The decision for one agent.
@@ -18,8 +17,9 @@ pub(crate) enum Decision {
     Unwanted,
     /// All free resources go to this client.
     All(u32),
-    /// Several clients get parts, because of reservations or because a client may get only a part.
-    Parts(Vec<(u32, Resources)>),
+    /// Several clients get parts, because of reservations or because a client may get only a part. The second
+    /// field is what stays free.
+    Parts(Vec<(u32, Resources)>, Resources),
     /// A slow client is next, and there may soon be more for it.
     Save(u32, Saving),
 }
@@ -106,9 +106,9 @@ impl Allocator {
                     let all = std::mem::take(&mut self.agent_mut(at).free);
                     grants.push(self.grant(at, client, all));
                 }
-                Decision::Parts(parts) => {
+                Decision::Parts(parts, left) => {
+                    self.agent_mut(at).free = left;
                     for (client, part) in parts {
-                        self.agent_mut(at).free.sub(&part).expect("parts are of what is free");
                         grants.push(self.grant(at, client, part));
                     }
                 }
@@ -147,15 +147,7 @@ impl Allocator {
         let next = if few * few <= 4 * self.active_count {
             row.iter().min_by(|a, b| order.compare(*a, *b))
         } else {
-            let mut next = None;
-            order.walk(&mut |step| match step {
-                Step::Client(client) if row.contains(client) => {
-                    next = Some(client);
-                    Then::Stop
-                }
-                _ => Then::On,
-            });
-            next
+            order.find_within(None, &mut |client| row.contains(client).then_some(client))
         };
         match next {
             None => Decision::Unwanted,
@@ -185,60 +177,7 @@ impl Allocator {
                 parts.push((next, offer));
             }
         }
-        if parts.is_empty() { Decision::Unwanted } else { Decision::Parts(parts) }
-    }
-
-    /// As [`Self::decide`], if some resources are reserved or a client may get only a part.
-    fn decide_parts(&self, order: &Sorter, agent: &Agent, now_ms: u64) -> Decision {
-        let mut left = agent.free.clone();
-        let mut parts = Vec::new();
-        let mut save = None;
-        // The resources that the last considered role may have.
-        let mut candidate: Option<(Role, Resources)> = None;
-        order.walk(&mut |step| {
-            let client = match step {
-                Step::Role(role) => return if self.concerns(role, &left) { Then::On } else { Then::Skip },
-                Step::Client(client) => client,
-            };
-            let role = &self.client(client).role;
-            if candidate.as_ref().is_none_or(|(of, _)| of != role) {
-                candidate = Some((role.clone(), left.available_to(role)));
-            }
-            let (_, all) = candidate.as_ref().expect("just computed");
-            if !self.policy.is_enough(all) || self.must_answer(client) {
-                return Then::On;
-            }
-            let (part, saving) = match self.is_limited(client).then(|| self.turn_of(client, agent, all)) {
-                None => (None, None),
-                Some(Turn::Useless) => return Then::On,
-                Some(Turn::Take(part)) => (Some(part), None),
-                Some(Turn::Save(part, saving)) => (Some(part), Some(saving)),
-            };
-            let offer = part.as_ref().unwrap_or(all);
-            if agent.layers.longest(client, offer, now_ms).is_some() {
-                return Then::On;
-            }
-            if let Some(saving) = saving {
-                save = Some((client, saving));
-                return Then::Stop;
-            }
-            left.sub(offer).expect("an offer is part of what is left");
-            let all = candidate.take().map(|(_, all)| all);
-            parts.extend(part.or(all).map(|offer| (client, offer)));
-            if self.policy.is_enough(&left) { Then::On } else { Then::Stop }
-        });
-        match save {
-            // Clients earlier in the order take their resources first.
-            _ if !parts.is_empty() => Decision::Parts(parts),
-            Some((client, saving)) => Decision::Save(client, saving),
-            None => Decision::Unwanted,
-        }
-    }
-
-    /// Whether enough is left for the role or one below it.
-    fn concerns(&self, role: &Role, left: &Resources) -> bool {
-        let related = |owner: &Role| role.is_within(owner) || owner.is_within(role);
-        self.policy.is_enough(&left.filter(|attribution| attribution.role().is_none_or(related)))
+        if parts.is_empty() { Decision::Unwanted } else { Decision::Parts(parts, left) }
     }
 }
 

@@ -10,7 +10,6 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use proffer_types::{FrameworkId, Resources, Role};
@@ -58,25 +57,6 @@ struct Node {
     stale: bool,
 }
 
-/// A node that a walk has reached.
-pub(crate) enum Step<'a> {
-    /// A role. The nodes below it follow, unless they are skipped.
-    Role(&'a Role),
-    /// A client, by its number.
-    Client(u32),
-}
-
-/// How a walk continues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Then {
-    /// Go on, for a role with the nodes below it.
-    On,
-    /// Skip the nodes below this role.
-    Skip,
-    /// End the walk.
-    Stop,
-}
-
 /// The tree.
 #[derive(Clone, Debug)]
 pub(crate) struct Sorter {
@@ -84,6 +64,8 @@ pub(crate) struct Sorter {
     vacant: Vec<u32>,
     /// The leaf of each client; `u32::MAX` where there is no such client.
     leaves: Vec<u32>,
+    /// The node of each role.
+    roles: BTreeMap<Role, u32>,
     weights: BTreeMap<Role, u32>,
     total: Amounts,
     /// Whether all keys are outdated.
@@ -99,6 +81,7 @@ impl Default for Sorter {
             nodes: vec![Some(root)],
             vacant: Vec::new(),
             leaves: Vec::new(),
+            roles: BTreeMap::new(),
             weights: BTreeMap::new(),
             total: Amounts::default(),
             all_stale: false,
@@ -133,6 +116,9 @@ impl Sorter {
         while at != ROOT && self.node(at).children.is_empty() {
             let gone = self.nodes[at as usize].take().expect("a child exists");
             self.vacant.push(at);
+            if let Some(role) = &gone.role {
+                self.roles.remove(role);
+            }
             at = gone.parent;
             self.node_mut(at).children.remove(&gone.name);
         }
@@ -178,10 +164,7 @@ impl Sorter {
 
     pub(crate) fn set_weight(&mut self, role: &Role, weight_milli: u32) {
         self.weights.insert(role.clone(), weight_milli);
-        let found = role.components().try_fold(ROOT, |at, component| {
-            self.node(at).children.get(&Name::Component(component.into())).copied()
-        });
-        if let Some(at) = found {
+        if let Some(&at) = self.roles.get(role) {
             self.node_mut(at).weight_milli = weight_milli;
             self.rekey(at);
         }
@@ -195,6 +178,14 @@ impl Sorter {
     pub(crate) fn shrink_total(&mut self, resources: &Resources) {
         self.total.sub(resources);
         self.all_stale = true;
+    }
+
+    /// Replaces one agent's total. Reserving does not change the amounts, and so keeps the keys valid.
+    pub(crate) fn replace_total(&mut self, old: &Resources, new: &Resources) {
+        let before = self.total.clone();
+        self.total.sub(old);
+        self.total.add(new);
+        self.all_stale |= self.total != before;
     }
 
     /// Whether everything is up to date.
@@ -230,9 +221,17 @@ impl Sorter {
         at.client
     }
 
-    /// Walks through roles and active clients in order.
-    pub(crate) fn walk<'a>(&'a self, visit: &mut impl FnMut(Step<'a>) -> Then) {
-        let _ = self.walk_below(ROOT, visit);
+    /// The first result of `visit` for the active clients in order: those within `role`, or all.
+    pub(crate) fn find_within<T>(
+        &self,
+        role: Option<&Role>,
+        visit: &mut impl FnMut(u32) -> Option<T>,
+    ) -> Option<T> {
+        let at = match role {
+            Some(role) => *self.roles.get(role)?,
+            None => ROOT,
+        };
+        self.find_below(at, visit)
     }
 
     /// The order of two active clients.
@@ -284,7 +283,7 @@ impl Sorter {
 
     fn insert(&mut self, parent: u32, name: Name, role: Option<Role>, client: Option<u32>) -> u32 {
         let weight_milli = role.as_ref().and_then(|r| self.weights.get(r)).copied().unwrap_or(WEIGHT_MILLI);
-        let node = Some(Node::new(parent, name.clone(), role, client, weight_milli));
+        let node = Some(Node::new(parent, name.clone(), role.clone(), client, weight_milli));
         let at = match self.vacant.pop() {
             Some(at) => {
                 self.nodes[at as usize] = node;
@@ -296,6 +295,7 @@ impl Sorter {
             }
         };
         self.node_mut(parent).children.insert(name, at);
+        self.roles.extend(role.map(|role| (role, at)));
         at
     }
 
@@ -372,21 +372,11 @@ impl Sorter {
         node.order = order.into_iter().collect();
     }
 
-    fn walk_below<'a>(&'a self, at: u32, visit: &mut impl FnMut(Step<'a>) -> Then) -> ControlFlow<()> {
-        for (_, child) in &self.node(at).order {
-            let node = self.node(*child);
-            let then = match (&node.role, node.client) {
-                (Some(role), _) => visit(Step::Role(role)),
-                (None, Some(client)) => visit(Step::Client(client)),
-                (None, None) => Then::On,
-            };
-            match then {
-                Then::On => self.walk_below(*child, visit)?,
-                Then::Skip => {}
-                Then::Stop => return ControlFlow::Break(()),
-            }
-        }
-        ControlFlow::Continue(())
+    fn find_below<T>(&self, at: u32, visit: &mut impl FnMut(u32) -> Option<T>) -> Option<T> {
+        self.node(at).order.iter().find_map(|(_, child)| match self.node(*child).client {
+            Some(client) => visit(client),
+            None => self.find_below(*child, visit),
+        })
     }
 }
 
@@ -484,14 +474,8 @@ mod tests {
         let mut given = Vec::new();
         loop {
             sorter.settle();
-            let mut winner = None;
-            sorter.walk(&mut |step| match step {
-                Step::Client(client) if free.contains(&tasks[client as usize]) => {
-                    winner = Some(client);
-                    Then::Stop
-                }
-                _ => Then::On,
-            });
+            let winner = sorter
+                .find_within(None, &mut |client| free.contains(&tasks[client as usize]).then_some(client));
             let Some(client) = winner else { return given };
             free.sub(&tasks[client as usize]).expect("it fits");
             sorter.charge(client, &tasks[client as usize], true);
@@ -550,11 +534,9 @@ mod tests {
         let order = |sorter: &mut Sorter| {
             sorter.settle();
             let mut order = Vec::new();
-            sorter.walk(&mut |step| {
-                if let Step::Client(client) = step {
-                    order.push(client);
-                }
-                Then::On
+            sorter.find_within(None, &mut |client| {
+                order.push(client);
+                None::<()>
             });
             let mut sorted = order.clone();
             sorted.sort_by(|a, b| sorter.compare(*a, *b));

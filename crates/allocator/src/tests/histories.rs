@@ -3,6 +3,7 @@
 use proffer_types::resources::{Attribution, Custom, Quantities};
 use proffer_types::{AgentId, FrameworkId, Resources, Role};
 
+use super::conversions::operation;
 use super::reference::Reference;
 use super::{Dice, agent, framework, r, role};
 use crate::{Allocator, Event, Grant, Policy, Service};
@@ -20,6 +21,9 @@ struct Dealer {
     agents: u64,
     /// Mostly refuses.
     picky: bool,
+    /// Often reserves and makes volumes.
+    converts: bool,
+    volumes: u64,
 }
 
 impl Dealer {
@@ -31,6 +35,8 @@ impl Dealer {
             uses: Vec::new(),
             agents: if seed % 4 == 1 { 2 } else { AGENTS },
             picky: seed.is_multiple_of(3),
+            converts: seed % 5 < 2,
+            volumes: 0,
         }
     }
 
@@ -65,6 +71,10 @@ impl Dealer {
             let amount = amount.unreserved_part().unwrap().clone();
             total.add(&Resources::of(reserved, amount)).unwrap();
         }
+        if self.converts {
+            total.add(&r("disk:8GiB")).unwrap();
+            total.add(&Resources::extra_disk("ssd", self.dice.throw(2) << 32)).unwrap();
+        }
         total
     }
 
@@ -76,6 +86,10 @@ impl Dealer {
         let mut part = Resources::new();
         for entry in whole.entries() {
             let quarters = self.dice.throw(5);
+            if entry.attribution.is_indivisible() {
+                part.add(&whole.filter(|given| *given == entry.attribution && quarters > 1)).unwrap();
+                continue;
+            }
             let [cpus, mem, disk, gpus] = entry.quantities.scalar_array().map(|all| all / 4 * quarters);
             let ports = entry.quantities.ports();
             let ports = ports.take_first(ports.count() * quarters / 4).unwrap();
@@ -114,6 +128,25 @@ impl Dealer {
         part
     }
 
+    /// An operation on what is free, or sometimes on what is offered. Then the agent has less than is held until the
+    /// offer comes back.
+    fn conversion(&mut self, engine: &Allocator) -> Option<Event> {
+        self.volumes += 1;
+        let (agent, name) = (self.some_agent(), format!("v{}", self.volumes));
+        let record = engine.agent(*engine.agent_numbers.get(&agent)?);
+        let offer = self.offers.iter().find(|offer| offer.agent == agent).filter(|_| self.dice.throw(6) == 0);
+        let available = offer.map_or(&record.free, |offer| &offer.resources).clone();
+        let role = self.some_role();
+        let (from, into) = operation(&mut self.dice, &available, &role, &name)?;
+        let total = record.total.checked_sub(&from).ok()?.checked_add(&into).ok()?;
+        Some(Event::AgentChanged { agent, total })
+    }
+
+    fn next(&mut self, engine: &Allocator) -> Event {
+        let converts = self.converts && self.dice.throw(5) < 2;
+        converts.then(|| self.conversion(engine)).flatten().unwrap_or_else(|| self.event())
+    }
+
     fn event(&mut self) -> Event {
         let refuse = self.picky && self.dice.throw(2) == 0;
         if let Some(grant) = refuse.then(|| self.offered()).flatten() {
@@ -148,7 +181,13 @@ impl Dealer {
             46..=48 => Event::Suppressed { framework: self.some_framework(), roles: self.some_roles(1) },
             49..=53 => Event::Revived { framework: self.some_framework(), roles: self.some_roles(1) },
             54..=65 => {
-                let Some(grant) = self.offered() else { return self.event() };
+                let Some(mut grant) = self.offered() else { return self.event() };
+                // Using a shared volume does not consume it.
+                let shared = grant.resources.filter(Attribution::is_shared);
+                if !shared.is_empty() {
+                    grant.resources.sub(&shared).unwrap();
+                    self.offers.push(Grant { resources: shared, ..grant.clone() });
+                }
                 self.uses.push(grant.clone());
                 Event::Launched(grant)
             }
@@ -205,7 +244,7 @@ impl Dealer {
     }
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Seen {
     grants: u64,
     held_back: u64,
@@ -214,6 +253,10 @@ struct Seen {
     savings: u64,
     last: u64,
     wanted: u64,
+    conversions: u64,
+    volumes: u64,
+    shared: u64,
+    refined: u64,
 }
 
 fn history(seed: u64, steps: usize) -> Seen {
@@ -224,7 +267,7 @@ fn history(seed: u64, steps: usize) -> Seen {
     for step in 0..steps {
         for _ in 0..=dealer.dice.throw(3) {
             dealer.pass_time();
-            let event = dealer.event();
+            let event = dealer.next(&engine);
             let at = format!("seed {seed}, step {step}, {event:?}");
             let before = (step % 8 == 0).then(|| books(&engine));
             let answer = engine.apply(dealer.now_ms, &event);
@@ -234,6 +277,8 @@ fn history(seed: u64, steps: usize) -> Seen {
                 seen.refused += 1;
                 assert!(before.is_none_or(|before| before == books(&engine)), "{at}: refused but changed");
             }
+            seen.conversions +=
+                u64::from(matches!(event, Event::AgentChanged { .. }) && answer.is_ok() && dealer.converts);
             dealer.note(&event, answer.is_ok());
         }
         dealer.pass_time();
@@ -253,6 +298,12 @@ fn history(seed: u64, steps: usize) -> Seen {
             seen.wanted += u64::from(wanted);
         }
         seen.grants += grants.len() as u64;
+        for entry in grants.iter().flat_map(|grant| grant.resources.entries()) {
+            seen.volumes += u64::from(entry.attribution.is_volume());
+            seen.shared += u64::from(entry.attribution.is_shared());
+            seen.refined +=
+                u64::from(entry.attribution.parts().is_some_and(|parts| parts.reservation.len() > 1));
+        }
         dealer.offers.extend(grants);
     }
     seen.savings = reference.savings;
@@ -290,7 +341,12 @@ fn the_engine_agrees_with_the_reference() {
         all.savings += seen.savings;
         all.last += seen.last;
         all.wanted += seen.wanted;
+        all.conversions += seen.conversions;
+        all.volumes += seen.volumes;
+        all.shared += seen.shared;
+        all.refined += seen.refined;
     }
+    println!("{all:?}");
     // What never happens is not tested.
     assert!(all.grants > 15_000, "{} grants", all.grants);
     assert!(all.held_back > 8_000, "{} held back", all.held_back);
@@ -299,6 +355,10 @@ fn the_engine_agrees_with_the_reference() {
     assert!(all.savings > 300, "{} savings", all.savings);
     assert!(all.last > 300, "{} grants to those served last", all.last);
     assert!(all.wanted > 1_000, "{} offers wanted by others", all.wanted);
+    assert!(all.conversions > 3_000, "{} conversions", all.conversions);
+    assert!(all.volumes > 300, "{} grants of volumes", all.volumes);
+    assert!(all.shared > 20, "{} grants of shared volumes", all.shared);
+    assert!(all.refined > 20, "{} grants of refined reservations", all.refined);
 }
 
 /// With few layers filters are merged, so somebody may be offered what they refused; nothing else may break.
@@ -309,7 +369,7 @@ fn merged_filters_break_nothing() {
         let mut dealer = Dealer::new(seed);
         for step in 0..80 {
             dealer.pass_time();
-            let event = dealer.event();
+            let event = dealer.next(&engine);
             let taken = engine.apply(dealer.now_ms, &event).is_ok();
             dealer.note(&event, taken);
             let grants = engine.next(dealer.now_ms, step, usize::MAX);

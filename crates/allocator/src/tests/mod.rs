@@ -1,9 +1,11 @@
 //! Tests of the engine as a whole; parts of it have theirs beside them.
 
+mod conversions;
 mod histories;
 mod reference;
 mod stories;
 
+use proffer_types::resources::{AttributionParts, Volume};
 use proffer_types::{AgentId, FrameworkId, Resources, Role};
 
 use crate::{Allocator, Event, Grant};
@@ -14,6 +16,14 @@ fn r(text: &str) -> Resources {
 
 fn role(path: &str) -> Role {
     Role::new(path).expect(path)
+}
+
+/// A volume made of `space`, which is reserved disk.
+fn volume(space: &Resources, name: &str, shared: bool) -> Resources {
+    let [space] = space.entries() else { panic!("{space} is not on one disk") };
+    let volume = Some(Volume { id: name.into(), container_path: String::new() });
+    let parts = AttributionParts { volume, shared, ..space.attribution.parts().unwrap().clone() };
+    Resources::of(parts.into(), space.quantities.clone())
 }
 
 fn agent(n: u64) -> AgentId {

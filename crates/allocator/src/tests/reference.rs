@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_types::resources::ScalarKind;
+use proffer_types::resources::{Attribution, Entry, ScalarKind};
 use proffer_types::{AgentId, FrameworkId, Resources, Role};
 
 use crate::filters::refusal_ends_ms;
@@ -91,6 +91,19 @@ impl Agent {
     }
 }
 
+/// Reservations are also for sub-roles, unless they have labels or are volumes.
+fn for_role(resources: &Resources, role: &Role) -> Resources {
+    resources.filter(|given| match given.role() {
+        None => true,
+        Some(owner) if given.is_volume() || given.labels().is_some() => role == owner,
+        Some(owner) => role.is_within(owner),
+    })
+}
+
+fn has_claims(resources: &Resources) -> bool {
+    resources.entries().iter().any(|entry| entry.attribution.is_volume() || entry.attribution.is_dynamic())
+}
+
 /// Of how many agents a client holds offers.
 fn offers_of(agents: &BTreeMap<AgentId, Agent>, client: &Client) -> usize {
     agents.values().filter(|agent| agent.offered.contains_key(client)).count()
@@ -152,9 +165,7 @@ impl Reference {
                 };
                 !self.agents.contains_key(agent) && self.agents.insert(*agent, new).is_none()
             }
-            Event::AgentChanged { agent, total } => {
-                self.agents.get_mut(agent).map(|a| a.total = total.clone()).is_some()
-            }
+            Event::AgentChanged { agent, total } => self.set_total(*agent, total),
             Event::AgentPaused { agent } => self.set_reach(agent, Reach::Paused),
             Event::AgentLost { agent } => self.set_reach(agent, Reach::Lost),
             Event::AgentResumed { agent } => self.set_reach(agent, Reach::Ready),
@@ -192,7 +203,13 @@ impl Reference {
             }
             Event::Launched(grant) => self.launch(grant),
             Event::Used(grant) => self.use_free(grant),
-            Event::Returned(grant) => self.release(grant, true),
+            Event::Returned(grant) => {
+                let taken = self.release(grant, true);
+                for (_, volume) in grant.resources.volumes().filter(|_| taken) {
+                    self.lift(grant.agent, &volume.attribution);
+                }
+                taken
+            }
             Event::Rescinded(grant) => self.release(grant, false),
             Event::Expired(grant) => self.release(grant, false) && self.refuse(grant, 0),
             Event::Declined { grant, filter_ms } => {
@@ -208,6 +225,31 @@ impl Reference {
                 }
             }
         }
+    }
+
+    fn set_total(&mut self, id: AgentId, total: &Resources) -> bool {
+        let Some(agent) = self.agents.get_mut(&id) else { return false };
+        let old = std::mem::replace(&mut agent.total, total.clone());
+        for Entry { attribution, quantities, .. } in total.entries() {
+            if attribution.role().is_some()
+                && !old.contains(&Resources::of(attribution.clone(), quantities.clone()))
+            {
+                self.lift(id, attribution);
+            }
+        }
+        true
+    }
+
+    fn lift(&mut self, agent: AgentId, attribution: &Attribution) {
+        for filter in self.filters.iter_mut().filter(|filter| filter.agent == agent) {
+            filter.refused = filter.refused.filter(|given| given != attribution);
+        }
+    }
+
+    fn is_enough(&self, offer: &Resources) -> bool {
+        offer.cpus_milli() >= self.policy.min_cpus_milli
+            || offer.memory_bytes() >= self.policy.min_memory_bytes
+            || has_claims(offer)
     }
 
     fn set_reach(&mut self, agent: &AgentId, reach: Reach) -> bool {
@@ -373,11 +415,7 @@ impl Reference {
         if self.agents[&id].reach != Reach::Ready {
             return grants;
         }
-        let enough = |free: Resources| {
-            free.cpus_milli() >= self.policy.min_cpus_milli
-                || free.memory_bytes() >= self.policy.min_memory_bytes
-        };
-        if !self.agents[&id].free().is_some_and(enough) {
+        if !self.agents[&id].free().is_some_and(|free| self.is_enough(&free)) {
             return grants;
         }
         let (free, now_ms) = (self.agents[&id].free().unwrap(), self.now_ms);
@@ -391,11 +429,8 @@ impl Reference {
         let answers = self.somebody_answers();
         for client in if answers { self.order() } else { self.order_of_last() } {
             let left = self.agents[&id].free().unwrap();
-            let mine = |owner: &Role| client.1 == *owner || client.1.is_within(owner);
-            let offer = left.filter(|attribution| attribution.role().is_none_or(mine));
-            let enough = offer.cpus_milli() >= self.policy.min_cpus_milli
-                || offer.memory_bytes() >= self.policy.min_memory_bytes;
-            if !enough {
+            let offer = for_role(&left, &client.1);
+            if !self.is_enough(&offer) {
                 continue;
             }
             let Some(part) = self.limit(&client, id, &offer) else { continue };
@@ -407,6 +442,7 @@ impl Reference {
             let whole = self.limit(&client, id, &total).unwrap();
             let lacks = |has: u64, least: u64, all: u64| has < least.min(all);
             if limited
+                && !has_claims(&offer)
                 && (lacks(offer.cpus_milli(), self.policy.min_cpus_milli, whole.cpus_milli())
                     || lacks(offer.memory_bytes(), self.policy.min_memory_bytes, whole.memory_bytes()))
             {
@@ -498,16 +534,14 @@ impl Reference {
         let mut all = agent.free().unwrap_or_default();
         agent.offered.values().for_each(|offered| all.add(offered).unwrap());
         self.order().into_iter().any(|client| {
-            let mine = |owner: &Role| client.1 == *owner || client.1.is_within(owner);
-            let offer = all.filter(|attribution| attribution.role().is_none_or(mine));
+            let offer = for_role(&all, &client.1);
             let refused = |f: &Filter| {
                 f.client == client && f.agent == id && self.now_ms < f.until_ms && f.refused.contains(&all)
             };
             Some(client.0) != except
                 && !self.pending.contains(&client)
                 && !self.filters.iter().any(refused)
-                && (offer.cpus_milli() >= self.policy.min_cpus_milli
-                    || offer.memory_bytes() >= self.policy.min_memory_bytes)
+                && self.is_enough(&offer)
         })
     }
 

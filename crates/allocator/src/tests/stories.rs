@@ -7,7 +7,7 @@ use super::{Expect, agent, framework, held, r, role};
 use crate::{Allocator, Event, Grant, Policy, Refused, Verdict};
 
 /// Agents with the same total, and connected frameworks, each in one role; numbered from 0.
-fn cluster(agents: u64, total: &str, roles: &[&str]) -> Allocator {
+pub(super) fn cluster(agents: u64, total: &str, roles: &[&str]) -> Allocator {
     let mut engine = Allocator::new(Policy::default());
     for n in 0..agents {
         engine.tell(0, Event::AgentAdded { agent: agent(n), total: r(total) });
@@ -28,12 +28,12 @@ fn grant(framework_n: u64, path: &str, agent_n: u64, text: &str) -> Grant {
     Grant { framework: framework(framework_n), role: role(path), agent: agent(agent_n), resources: r(text) }
 }
 
-fn decline(grant: &Grant, filter_ms: u64) -> Event {
+pub(super) fn decline(grant: &Grant, filter_ms: u64) -> Event {
     Event::Declined { grant: grant.clone(), filter_ms }
 }
 
 /// To whom, by number.
-fn to(grants: &[Grant]) -> Vec<u64> {
+pub(super) fn to(grants: &[Grant]) -> Vec<u64> {
     grants.iter().map(|g| g.framework.0).collect()
 }
 

@@ -94,7 +94,8 @@ impl Attribution {
         self.parts().is_some_and(|p| p.revocable)
     }
 
-    pub(super) fn is_indivisible(&self) -> bool {
+    /// Whether it exists once and is taken whole, as a volume does.
+    pub fn is_indivisible(&self) -> bool {
         self.parts().is_some_and(|p| {
             p.volume.is_some()
                 || p.disk.as_ref().is_some_and(|d| match d.kind {
