@@ -6,8 +6,8 @@ use proffer_types::event::StreamEnd;
 use proffer_wire::messages;
 
 use crate::core::{
-    Accepted, Failure, Header, Heard, Member, Offer, Operation, Part, Refused, RefusedKind, RefusedTask,
-    SnapshotTask, TaskView, Update,
+    Accepted, Failure, Header, Heard, Member, Offer, Operation, Part, Plan, Refused, RefusedKind,
+    RefusedTask, SnapshotTask, Step, TaskView, Update,
 };
 use crate::failure::COMPLETED;
 
@@ -98,17 +98,6 @@ pub(crate) fn call_id(header: Header) -> CallId {
 
 /// The protocol's parts.
 pub(crate) fn parts(parts: &[Part]) -> Vec<AcceptCallPart> {
-    let member =
-        |member: &Member| command::Member { spec: member.spec.clone(), task: Ok(member.task.clone()) };
-    let operation = |operation: &Operation| match operation {
-        Operation::Launch(launch) => command::Operation::Launch(command::Launch {
-            spec: launch.spec.clone(),
-            tasks: launch.tasks.iter().cloned().map(Ok).collect(),
-        }),
-        Operation::LaunchGroup(members) => {
-            command::Operation::LaunchGroup(members.iter().map(member).collect())
-        }
-    };
     let part = |part: &Part| AcceptCallPart {
         offers: part.offers.clone(),
         operations: part.operations.iter().map(operation).collect(),
@@ -116,12 +105,46 @@ pub(crate) fn parts(parts: &[Part]) -> Vec<AcceptCallPart> {
     parts.iter().map(part).collect()
 }
 
-/// What became of an Accept.
-pub(crate) fn accepted(told: messages::Accepted) -> Accepted {
+/// The same for plans.
+pub(crate) fn plans(plans: &[Plan]) -> Vec<AcceptCallPart> {
+    let step = |step: &Step| match step {
+        Step::Run(run) => operation(run),
+        Step::Convert(conversion) => command::Operation::Convert(conversion.clone()),
+    };
+    let part = |plan: &Plan| AcceptCallPart {
+        offers: plan.offers.clone(),
+        operations: plan.steps.iter().map(step).collect(),
+    };
+    plans.iter().map(part).collect()
+}
+
+fn operation(operation: &Operation) -> command::Operation {
+    let member =
+        |member: &Member| command::Member { spec: member.spec.clone(), task: Ok(member.task.clone()) };
+    match operation {
+        Operation::Launch(launch) => command::Operation::Launch(command::Launch {
+            spec: launch.spec.clone(),
+            tasks: launch.tasks.iter().cloned().map(Ok).collect(),
+        }),
+        Operation::LaunchGroup(members) => {
+            command::Operation::LaunchGroup(members.iter().map(member).collect())
+        }
+    }
+}
+
+/// What became of an Accept. `plans` say which of its operations were conversions.
+pub(crate) fn accepted(told: messages::Accepted, plans: &[Plan]) -> Accepted {
     let task = |outcome: Result<_, messages::TaskRefused>| {
         outcome.map_err(|refused| RefusedTask { reason: refused.code, message: refused.message })
     };
     let launch = |launch: Vec<_>| launch.into_iter().map(task).collect();
     let part = |part: Vec<_>| part.into_iter().map(launch).collect();
-    Accepted { index: told.index, parts: told.parts.into_iter().map(part).collect() }
+    let mut parts: Vec<Vec<Vec<_>>> = told.parts.into_iter().map(part).collect();
+    let steps = plans.iter().zip(&mut parts).flat_map(|(plan, part)| plan.steps.iter().zip(part));
+    // A conversion has no outcome if it succeeded, and one error if it was refused.
+    let conversions = steps
+        .filter(|(step, _)| matches!(step, Step::Convert(_)))
+        .map(|(_, outcomes)| outcomes.pop().map_or(Ok(()), |refused| refused.map(drop)))
+        .collect();
+    Accepted { index: told.index, parts, conversions }
 }

@@ -333,7 +333,12 @@ async fn call(channel: Channel, header: Header, request: &Request) -> Result<Rep
         Request::Accept { parts, atomic, filter_ms } => {
             let request = to_proto::accept(&id, *atomic, &convert::parts(parts), *filter_ms);
             let response = client.accept(request).await?.into_inner();
-            Reply::Accepted(convert::accepted(from_proto::accept_response(response)))
+            Reply::Accepted(convert::accepted(from_proto::accept_response(response), &[]))
+        }
+        Request::AcceptPlans { plans, atomic, filter_ms } => {
+            let request = to_proto::accept(&id, *atomic, &convert::plans(plans), *filter_ms);
+            let response = client.accept(request).await?.into_inner();
+            Reply::Accepted(convert::accepted(from_proto::accept_response(response), plans))
         }
         Request::Decline { offers, filter_ms } => {
             client.decline(to_proto::decline(&id, offers, *filter_ms)).await.map(|_| unlogged)?

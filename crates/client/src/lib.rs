@@ -60,13 +60,15 @@ pub mod hands {
 
 pub use admin::AdminClient;
 pub use core::{
-    Accepted, CallError, Ended, Event, Launch, Member, Offer, Operation, Part, Refused, RefusedKind,
-    RefusedTask, TaskView, Unavailability,
+    Accepted, CallError, Ended, Event, Launch, Member, Offer, Operation, Part, Plan, Refused, RefusedKind,
+    RefusedTask, Step, TaskView, Unavailability,
 };
 pub use events::EventReader;
 pub use logs::{LogReader, LogRequest};
+pub use proffer_types::claim::Conversion;
 pub use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Vip};
 pub use proffer_types::store::{Expect, StateEntry, StatePage, StateWrite};
+pub use proffer_types::volume::{Labels, Mount, NewVolume, VolumeName};
 pub use proffer_wire::messages::{LogChunk, LogStream};
 pub use proffer_wire::operations::orders;
 pub use proffer_wire::rows;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use proffer_types::command::Ack;
 use proffer_types::limits::OPEN_CALLS_MAX;
+use proffer_types::resources::Attribution;
 use proffer_types::{
     AgentId, ClusterId, ExecutorId, FrameworkId, FrameworkInfo, OfferId, RequestId, Role, SessionId, TaskId,
 };
@@ -12,8 +13,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::admin::AdminClient;
 use crate::core::{
-    Accepted, CallError, Config, Core, Ended, Event, Launch, Member, Offer, Operation, Part, Reply, Request,
-    TaskView,
+    Accepted, CallError, Config, Core, Ended, Event, Launch, Member, Offer, Operation, Part, Plan, Reply,
+    Request, TaskView,
 };
 use crate::credentials::{self, Credentials};
 use crate::driver::{Command, Delivered, Driver};
@@ -32,11 +33,19 @@ pub struct Options {
     pub suppressed: BTreeSet<Role>,
     /// How long [`Scheduler::connect`] tries to find a leader. Default 10 seconds.
     pub connect_timeout: Duration,
+    /// Whether offers show persistent volumes, labelled reservations and extra disks. Ordinary tasks cannot use these,
+    /// so they are hidden by default, and the sum of an offer is what such tasks can get.
+    pub volumes: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { framework: None, suppressed: BTreeSet::new(), connect_timeout: Duration::from_secs(10) }
+        Self {
+            framework: None,
+            suppressed: BTreeSet::new(),
+            connect_timeout: Duration::from_secs(10),
+            volumes: false,
+        }
     }
 }
 
@@ -162,7 +171,14 @@ impl Scheduler {
 
         let handle =
             Handle { commands: commands.clone(), identity: identity.clone(), leader, admin, addresses };
-        let stream = EventStream { events, commands, waiting: None, tasks: BTreeMap::new(), ended: None };
+        let stream = EventStream {
+            events,
+            commands,
+            waiting: None,
+            tasks: BTreeMap::new(),
+            ended: None,
+            volumes: options.volumes,
+        };
         let known = async { identity.wait_for(Option::is_some).await.is_ok() };
         match tokio::time::timeout(timeout, known).await {
             Ok(true) => Ok((handle, stream)),
@@ -205,9 +221,25 @@ impl Handle {
         atomic: bool,
         filter: Option<Duration>,
     ) -> Result<Accepted, CallError> {
-        match self.call(Request::Accept { parts, atomic, filter_ms: filter.map(milliseconds) }).await? {
+        self.call_accept(Request::Accept { parts, atomic, filter_ms: filter.map(milliseconds) }).await
+    }
+
+    /// Like [`Handle::accept`], but can also reserve and unreserve resources, and create, grow and destroy volumes. Each
+    /// step succeeds or is refused on its own, unless `atomic` is set. Set [`Options::volumes`] to find the results in
+    /// later offers.
+    pub async fn accept_plans(
+        &self,
+        plans: Vec<Plan>,
+        atomic: bool,
+        filter: Option<Duration>,
+    ) -> Result<Accepted, CallError> {
+        self.call_accept(Request::AcceptPlans { plans, atomic, filter_ms: filter.map(milliseconds) }).await
+    }
+
+    async fn call_accept(&self, request: Request) -> Result<Accepted, CallError> {
+        match self.call(request).await? {
             Reply::Accepted(accepted) => Ok(accepted),
-            Reply::Done { index } => Ok(Accepted { index, parts: Vec::new() }),
+            Reply::Done { index } => Ok(Accepted { index, ..Accepted::default() }),
             Reply::State(_) => Err(CallError::Lost),
         }
     }
@@ -321,6 +353,8 @@ pub struct EventStream {
     waiting: Option<(Option<Ack>, Option<TaskId>)>,
     tasks: BTreeMap<TaskId, TaskView>,
     ended: Option<Ended>,
+    /// [`Options::volumes`].
+    volumes: bool,
 }
 
 impl EventStream {
@@ -335,7 +369,12 @@ impl EventStream {
             return Err(ended.clone());
         }
         match self.events.recv().await {
-            Some(Delivered::Event { event, ack }) => {
+            Some(Delivered::Event { mut event, ack }) => {
+                if let (Event::Offers(offers), false) = (&mut event, self.volumes) {
+                    for offer in offers {
+                        offer.resources = offer.resources.filter(Attribution::is_interchangeable);
+                    }
+                }
                 let ended_task = self.learn(&event);
                 self.waiting = Some((ack, ended_task));
                 Ok(event)

@@ -411,7 +411,7 @@ mod tests {
     fn only_a_refusal_that_would_repeat_is_a_failure() {
         let task: planner::TaskId = "a.instance-00000000-07d0-7000-8000-000000000001.b.1".parse().unwrap();
         let outcome = |result| refusal(&result, 0, vec![task.clone()], 4);
-        let accepted = |tasks| Ok(Accepted { index: 1, parts: vec![vec![tasks]] });
+        let accepted = |tasks| Ok(Accepted { index: 1, parts: vec![vec![tasks]], ..Accepted::default() });
         let refused =
             |reason: &str| Err(RefusedTask { reason: reason.into(), message: reason.to_lowercase() });
         assert!(outcome(accepted(vec![Ok(LaunchId(1))])).is_none());

@@ -624,6 +624,7 @@ fn call_of(header: &Header, request: &Request) -> Call {
                 .collect(),
             filter_ms: filter_ms.unwrap_or(limits::FILTER_DEFAULT_MS),
         },
+        Request::AcceptPlans { .. } => unreachable!("no author makes plans"),
         Request::Decline { offers, filter_ms } => Call::Decline {
             framework,
             session,
@@ -706,7 +707,7 @@ fn sdk_reply(reply: Reply, shape: &[Vec<usize>]) -> SdkReply {
     };
     let parts =
         shape.iter().map(|part| part.iter().map(|count| (0..*count).map(|_| next()).collect()).collect());
-    SdkReply::Accepted(Accepted { index: answer.index, parts: parts.collect() })
+    SdkReply::Accepted(Accepted { index: answer.index, parts: parts.collect(), ..Accepted::default() })
 }
 
 /// What the protocol makes of an event, on its way to the SDK.

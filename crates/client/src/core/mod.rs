@@ -9,6 +9,7 @@
 //! clock), and performs its [`Output`]s in order. Calls of the framework are kept until a leader has decided them. If
 //! the leader is lost, they are repeated at the next one, in the same order and with the same sequence numbers.
 
+mod plan;
 mod seek;
 #[cfg(test)]
 mod seek_tests;
@@ -27,6 +28,7 @@ use proffer_types::{
     TaskState, limits,
 };
 
+pub use plan::{Plan, Step};
 use seek::Seek;
 use tasks::Tasks;
 pub use value::*;
@@ -554,13 +556,8 @@ impl Core {
         }
         let seq = if request.is_protected() { self.next_seq } else { 0 };
         self.next_seq += u64::from(seq > 0);
-        let places = match &request {
-            Request::Accept { parts, .. } => parts
-                .iter()
-                .map(|part| part.offers.first().and_then(|id| self.offers.get(id)).cloned())
-                .collect(),
-            _ => Vec::new(),
-        };
+        let place = |(offers, _): (&[OfferId], _)| offers.first().and_then(|id| self.offers.get(id)).cloned();
+        let places = request.accepts().into_iter().map(place).collect();
         self.acking |= own && request != Request::KeepAlive;
         self.open
             .insert(ticket, OpenCall { seq, request: Arc::new(request), stage: Stage::Parked, own, places });
@@ -605,8 +602,9 @@ impl Core {
         let malformed =
             matches!(&result, Err(CallError::Refused(refused)) if refused.kind == RefusedKind::Invalid);
         match &*call.request {
-            Request::Accept { parts, .. } if !malformed => {
-                parts.iter().flat_map(|part| &part.offers).for_each(|id| drop(self.offers.remove(id)));
+            Request::Accept { .. } | Request::AcceptPlans { .. } if !malformed => {
+                let offers = call.request.accepts().into_iter().flat_map(|(offers, _)| offers);
+                offers.for_each(|id| drop(self.offers.remove(id)));
             }
             Request::Decline { offers, .. } if !malformed => {
                 offers.iter().for_each(|id| drop(self.offers.remove(id)));
@@ -638,10 +636,11 @@ impl Core {
     }
 
     fn on_accepted(&mut self, call: &OpenCall, accepted: &Accepted) {
-        let Request::Accept { parts, .. } = &*call.request else { return };
-        for ((part, place), outcomes) in parts.iter().zip(&call.places).zip(&accepted.parts) {
+        let parts = call.request.accepts();
+        for (((_, operations), place), outcomes) in parts.iter().zip(&call.places).zip(&accepted.parts) {
             let Some((agent, role)) = place else { continue };
-            for (operation, outcomes) in part.operations.iter().zip(outcomes) {
+            for (operation, outcomes) in operations.iter().zip(outcomes) {
+                let Some(operation) = operation else { continue };
                 for ((spec, task), outcome) in operation.tasks().zip(outcomes) {
                     let Ok(id) = outcome else { continue };
                     let view = TaskView {

@@ -353,7 +353,7 @@ fn an_older_snapshot_says_nothing_about_a_newer_launch() {
     let dial = dials(&out)["a"];
     core.on_heard(3, dial, subscribed(2));
     let parts = vec![vec![vec![Ok(LaunchId(7))]]];
-    core.on_reply(3, dial, ticket, Ok(Reply::Accepted(Accepted { index: 60, parts })));
+    core.on_reply(3, dial, ticket, Ok(Reply::Accepted(Accepted { index: 60, parts, ..Accepted::default() })));
     core.on_heard(3, dial, Heard::SnapshotEnd { index: 59 });
     assert_eq!(core.tasks().len(), 1, "launched after the snapshot was taken");
     assert_eq!(core.tasks().values().next().unwrap().agent, AgentId(5));
@@ -476,7 +476,7 @@ impl Model {
             self.tasks.insert(launch, ModelTask { view, pending: Vec::new() });
             outcomes.push(Ok(launch));
         }
-        Reply::Accepted(Accepted { index: self.index, parts: vec![vec![outcomes]] })
+        Reply::Accepted(Accepted { index: self.index, parts: vec![vec![outcomes]], ..Accepted::default() })
     }
 
     /// One more status for some live task; the update if there was one.

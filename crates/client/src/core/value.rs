@@ -11,6 +11,8 @@ use proffer_types::{
 };
 pub use proffer_wire::messages::Unavailability;
 
+use super::Plan;
+
 /// Identifies an event stream, or an attempt to open one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DialId(pub u64);
@@ -111,6 +113,8 @@ pub enum Request {
         /// How long the unused resources are not offered again (milliseconds); `None` for the master's default.
         filter_ms: Option<u64>,
     },
+    /// An Accept that can also reserve resources and manage volumes. The other fields are those of [`Request::Accept`].
+    AcceptPlans { plans: Vec<Plan>, atomic: bool, filter_ms: Option<u64> },
     /// Decline offers.
     Decline {
         offers: Vec<OfferId>,
@@ -162,6 +166,7 @@ impl Request {
     pub(super) fn is_protected(&self) -> bool {
         match self {
             Self::Accept { .. }
+            | Self::AcceptPlans { .. }
             | Self::Kill { .. }
             | Self::ShutdownExecutor { .. }
             | Self::UpdateFramework(_)
@@ -198,8 +203,10 @@ pub enum Reply {
 pub struct Accepted {
     /// The log index at which it took effect.
     pub index: u64,
-    /// The outcomes by part, operation and task, in the order of the call.
+    /// The outcomes by part, operation and task, in the order of the call. A conversion has no tasks.
     pub parts: Vec<Vec<Vec<Result<LaunchId, RefusedTask>>>>,
+    /// The outcome of each conversion, in the order of the call.
+    pub conversions: Vec<Result<(), RefusedTask>>,
 }
 
 impl Accepted {
@@ -207,9 +214,15 @@ impl Accepted {
     pub fn tasks(&self) -> impl Iterator<Item = &Result<LaunchId, RefusedTask>> {
         self.parts.iter().flatten().flatten()
     }
+
+    /// Everything that was refused: conversions first, as tasks often depend on them.
+    pub fn refusals(&self) -> impl Iterator<Item = &RefusedTask> {
+        let conversions = self.conversions.iter().filter_map(|outcome| outcome.as_ref().err());
+        conversions.chain(self.tasks().filter_map(|outcome| outcome.as_ref().err()))
+    }
 }
 
-/// Why a task was refused. It does not exist then, and no status follows.
+/// Why a task or a conversion was refused. A refused task does not exist, and no status follows.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}: {message}")]
 pub struct RefusedTask {
@@ -392,7 +405,8 @@ pub struct Offer {
     pub agent: AgentId,
     /// The role in which they are offered.
     pub role: Role,
-    /// The offered resources.
+    /// The offered resources. They include volumes, labelled reservations and extra disks only with
+    /// [`Options::volumes`](crate::Options::volumes).
     pub resources: Resources,
     /// The agent's host name.
     pub hostname: String,
