@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use proffer_registry::{Change, Registry};
 use proffer_types::access::{AccessOrder, Action};
 use proffer_types::call::Call;
+use proffer_types::claim::ClaimOrder;
 use proffer_types::command::{Command, Entry};
 use proffer_types::{AgentId, Caller, CallerKind, CellTag};
 use proffer_view::AuditLine;
@@ -48,6 +49,12 @@ pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change])
         Command::OrderService { agent, order, .. } => {
             (Action::ChangeAgents, format!("{} {order:?}", agent.text(cell)))
         }
+        Command::Claim { order, .. } => match order {
+            ClaimOrder::Reserve { agent, .. } | ClaimOrder::Unreserve { agent, .. } => {
+                (Action::ChangeVolumes, format!("{order} on {}", agent.text(cell)))
+            }
+            _ => (Action::ChangeVolumes, order.to_string()),
+        },
         Command::Upgrade { level, .. } => (Action::ChangeMasters, format!("level {level}")),
         Command::AddMaster { master, address, .. } => {
             (Action::ChangeMasters, format!("add {} at {address}", master.0))

@@ -429,7 +429,7 @@ impl AdminClient {
         Ok(AdminId { request, time: self.known(|known| known.time).unwrap_or_default() })
     }
 
-    async fn pages<T>(
+    pub(crate) async fn pages<T>(
         &self,
         what: &'static str,
         fetch: impl AsyncFn(String) -> Result<(Option<pb::View>, Vec<T>, String), Error>,

@@ -51,6 +51,7 @@ pub mod logs;
 pub mod node;
 pub mod scheduler;
 mod store;
+pub mod volumes;
 
 /// The former name of [`interactive`].
 #[deprecated(note = "renamed to `interactive`")]

@@ -91,6 +91,8 @@ enum Whose {
         owner: Caller,
         role: Role,
     },
+    /// Of those who may view the volumes of this role.
+    Volumes(Role),
     /// Of those who administer these parts of the role tree: seeing everything else is not enough.
     Administrators(Vec<Subtree>),
     /// Nobody knows. Only those are told who see everything.
@@ -110,6 +112,7 @@ impl Whose {
                 roles.iter().any(sees)
             }
             Self::Launch { owner, role } => sight.sees(Action::ViewTasks, role, || owner.is(sight.caller())),
+            Self::Volumes(role) => sight.sees_volumes(role),
             Self::Unknown => false,
         }
     }
@@ -202,6 +205,7 @@ fn whose<'a>(registry: &Registry, change: &Change, role: impl FnOnce() -> Option
     let record = record.and_then(|id| registry.framework(id));
     let owner = || record.map(|framework| framework.owner.clone()).unwrap_or_default();
     match change {
+        Change::VolumeChanged { name, .. } => Whose::Volumes(name.role().clone()),
         _ if launch.is_some() => role().map_or(Whose::Unknown, |role| {
             let role = role.clone();
             Whose::Launch { owner: owner(), role }
@@ -233,6 +237,8 @@ fn kind(change: &Change, subject: Option<&Subject>) -> Option<&'static str> {
         Change::AgentUnreachable { .. } => "AGENT_UNREACHABLE",
         Change::AgentRemoved { .. } => "AGENT_REMOVED",
         Change::ServiceChanged { .. } => "AGENT_SERVICE",
+        Change::VolumeChanged { state: Some(_), .. } => "VOLUME_CHANGED",
+        Change::VolumeChanged { state: None, .. } => "VOLUME_REMOVED",
         Change::FrameworkAdded { .. } => "FRAMEWORK_REGISTERED",
         Change::SessionOpened { .. } => "FRAMEWORK_SESSION",
         Change::FrameworkReconnected { .. } => "FRAMEWORK_CONNECTED",
@@ -265,6 +271,7 @@ fn agent_of(change: &Change) -> Option<AgentId> {
         | Change::AgentUnreachable { agent }
         | Change::AgentRemoved { agent }
         | Change::ServiceChanged { agent, .. }
+        | Change::VolumeChanged { agent, .. }
         | Change::TaskLaunched { agent, .. }
         | Change::KillOrdered { agent, .. }
         | Change::StatusChanged { agent, .. } => Some(*agent),
@@ -306,6 +313,7 @@ fn name_of(registry: &Registry, change: &Change) -> String {
         | Change::AgentUnreachable { agent }
         | Change::TaskLaunched { agent, .. }
         | Change::KillOrdered { agent, .. }
+        | Change::VolumeChanged { agent, .. }
         | Change::ServiceChanged { agent, .. } => {
             registry.agent(*agent).map(|agent| agent.info.hostname.clone()).unwrap_or_default()
         }
@@ -333,7 +341,7 @@ impl Event {
     pub fn topic(&self) -> &'static str {
         match self.kind().split('_').next() {
             Some("TASK" | "EXECUTOR") => "tasks",
-            Some("AGENT") => "agents",
+            Some("AGENT" | "VOLUME") => "agents",
             Some("FRAMEWORK") => "frameworks",
             Some("ACCESS") => "access",
             _ => "masters",
@@ -377,6 +385,7 @@ impl Event {
             Change::FrameworkCompleted { reason, .. } => {
                 (event.state, event.reason) = ("COMPLETED".into(), reason.name().into());
             }
+            Change::VolumeChanged { state: Some(state), .. } => event.state = state.name().into(),
             Change::TaskLaunched { .. } => event.state = "STAGING".into(),
             Change::ServiceChanged { service, .. } => event.state = service.name().into(),
             _ => {}
@@ -433,6 +442,10 @@ impl Event {
                 };
                 format!("agent {agent} {what}{planned}")
             }
+            Change::VolumeChanged { name, state: Some(state), .. } => {
+                format!("volume {name} is {} on agent {agent}", state.name())
+            }
+            Change::VolumeChanged { name, .. } => format!("volume {name} was removed from agent {agent}"),
             Change::FrameworkAdded { .. } => format!("framework {framework} registered"),
             Change::SessionOpened { .. } => format!("framework {framework} opened a session"),
             Change::FrameworkReconnected { .. } => format!("framework {framework} reconnected"),

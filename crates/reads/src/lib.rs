@@ -6,11 +6,13 @@ pub mod events;
 pub mod explain;
 pub mod rows;
 pub mod seen;
+pub mod storage;
 
 use std::sync::Arc;
 
 use proffer_broker::{LiveOffer, Standing, Verdict};
 use proffer_registry::Registry;
+use proffer_types::volume::VolumeReport;
 use proffer_types::{AgentId, ClusterTime, Epoch, Role, Sight};
 
 use seen::Seen;
@@ -31,6 +33,9 @@ pub struct MasterView {
     pub index: u64,
 }
 
+/// What each agent last reported of its volumes.
+pub type VolumeReports = Arc<std::collections::BTreeMap<AgentId, Arc<[VolumeReport]>>>;
+
 /// An immutable snapshot of the state as somebody sees it, with what only the leader knows. Nothing is copied.
 #[derive(Clone, Debug)]
 pub struct View {
@@ -40,6 +45,7 @@ pub struct View {
     pub unfiltered_offers: Arc<Vec<LiveOffer>>,
     /// Agents with an open session.
     pub connected: Arc<std::collections::BTreeSet<AgentId>>,
+    pub volume_reports: VolumeReports,
     pub masters: Arc<Vec<MasterView>>,
     pub leader_id: u64,
     /// The leader's address.
@@ -56,6 +62,7 @@ impl View {
             registry: Seen::new(registry, Sight::master()),
             unfiltered_offers: Arc::default(),
             connected: Arc::default(),
+            volume_reports: Arc::default(),
             masters: Arc::default(),
             leader_id: 1,
             leader: "127.0.0.1:5050".into(),

@@ -1,4 +1,6 @@
 //! Rows of lists, made of a [`View`] of the leader's state.
+//!
+//! Their resources are in the form that agents declare, because clients of version 0.2 reject dynamic reservations and volumes.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +83,7 @@ pub fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
         name: if task.name.is_empty() { task.task_id.as_str().to_owned() } else { task.name.clone() },
         role: task.role.clone(),
         status: task.status.clone(),
-        resources: task.resources.clone(),
+        resources: task.resources.without_claims(),
         created_ms: task.created_wall_ms,
         started_ms: task.started_wall_ms,
         finished_ms: task.finished_wall_ms,
@@ -115,7 +117,7 @@ pub fn executor_row(view: &View, executor: &Task) -> ExecutorRow {
         launch: executor.launch_id,
         role: executor.role.clone(),
         status: executor.status.clone(),
-        resources: executor.resources.clone(),
+        resources: executor.resources.without_claims(),
         created_ms: executor.created_wall_ms,
         started_ms: executor.started_wall_ms,
         finished_ms: executor.finished_wall_ms,
@@ -132,7 +134,7 @@ pub fn offered_by_agent(view: &View) -> BTreeMap<AgentId, Resources> {
     for live in view.all_offers() {
         let sum = offered.entry(live.offer.agent).or_default();
         // Offers of one agent are parts of what it has: their sum exists.
-        let _ = sum.add(&live.offer.resources);
+        let _ = sum.add(&live.offer.resources.as_declared());
     }
     offered
 }
@@ -149,7 +151,7 @@ pub fn agent_row(view: &View, agent: &Agent, offered: &BTreeMap<AgentId, Resourc
         .into(),
         connected: view.connected.contains(&agent.id),
         total: agent.info.resources.clone(),
-        used: agent.used.clone(),
+        used: agent.used.as_declared(),
         offered: offered.get(&agent.id).cloned().unwrap_or_default(),
         attributes: agent.info.attributes.clone(),
         isolation: agent.info.isolation.clone(),
@@ -211,7 +213,7 @@ pub fn offer_rows(view: &View) -> impl Iterator<Item = OfferRow> + '_ {
         framework: live.offer.framework,
         agent: live.offer.agent,
         role: live.offer.role.clone(),
-        resources: live.offer.resources.clone(),
+        resources: live.offer.resources.as_declared(),
         age_ms: view.time.0.saturating_sub(live.made_at),
     })
 }

@@ -9,6 +9,7 @@ use proffer_types::command::Rejection;
 use proffer_types::discovery::Endpoint;
 use proffer_types::event::Refused;
 use proffer_types::maintenance::GoneAgent;
+use proffer_types::volume::{PersistentVolume, VolumeName};
 use proffer_types::{
     Action, Agent, AgentId, ClusterId, Denied, Framework, FrameworkId, LaunchId, Master, Resources, Role,
     Sight, Task, TaskId,
@@ -185,6 +186,32 @@ impl Seen {
     pub fn held(&self) -> impl Iterator<Item = (FrameworkId, &Resources)> + '_ {
         let live = self.registry.tasks().filter(|task| !task.is_terminal());
         live.map(|task| (task.framework, &task.resources))
+    }
+
+    // Volumes.
+
+    /// The volume with this name, if it may be viewed.
+    pub fn volume(&self, name: &VolumeName) -> Option<&PersistentVolume> {
+        self.registry.volume(name).filter(|_| self.sight.sees_volumes(name.role()))
+    }
+
+    /// The volumes that may be viewed, by name.
+    pub fn volumes(&self) -> impl Iterator<Item = &PersistentVolume> + '_ {
+        self.registry.volumes().filter(|volume| self.sight.sees_volumes(volume.info.name.role()))
+    }
+
+    /// Whether any task uses a volume, and those of them that may be viewed.
+    pub fn volume_users<'a>(
+        &'a self,
+        volume: &'a PersistentVolume,
+    ) -> (bool, impl Iterator<Item = &'a Task> + 'a) {
+        let mut users = self.registry.volume_users(volume).peekable();
+        (users.peek().is_some(), self.only(users))
+    }
+
+    /// Whether the framework that created a volume or reservation is completed.
+    pub fn is_orphan(&self, creator: Option<FrameworkId>) -> bool {
+        self.registry.is_orphan(creator)
     }
 
     // Offers.

@@ -25,6 +25,7 @@ pub fn advice(reason: &str) -> &'static str {
         "WINDOW_OVERLAPS" | "TOO_MANY_WINDOWS" => {
             "`proffer agent show` lists the maintenance windows; `proffer agent reactivate --windows` cancels all of them"
         }
+        "UNKNOWN_VOLUME" => "`proffer volume list` shows the volumes that you may view",
         _ => "",
     }
 }

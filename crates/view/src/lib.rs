@@ -18,6 +18,7 @@ pub mod run;
 mod task;
 pub mod text;
 mod usage;
+mod volume;
 
 pub use advice::advice;
 pub use amounts::Amounts;
@@ -34,6 +35,7 @@ pub use node::{Agent, Drain, Window};
 pub use reason::{meaning, outcome};
 pub use task::{CheckResult, Executor, PublishedPort, Task};
 pub use usage::{NodeUsage, TaskUsage, Usage};
+pub use volume::{Loss, Reservation, Volume, VolumeUser, affected};
 
 fn optional(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())

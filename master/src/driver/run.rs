@@ -71,6 +71,7 @@ struct Ticket {
 struct Glance {
     offers: Arc<Vec<LiveOffer>>,
     connected: Arc<BTreeSet<AgentId>>,
+    volume_reports: proffer_reads::VolumeReports,
 }
 
 /// A read that waits until `min_index` is applied.
@@ -536,12 +537,17 @@ impl Driver {
         let glance = self.glance.get_or_insert_with(|| Glance {
             offers: Arc::new(broker.offers().cloned().collect()),
             connected: Arc::new(broker.connected_agents().collect()),
+            volume_reports: Arc::new(
+                broker.volume_reports().map(|(agent, all)| (agent, all.clone())).collect(),
+            ),
         });
+        let volume_reports = glance.volume_reports.clone();
         let (offers, connected) = (glance.offers.clone(), glance.connected.clone());
         Some(View {
             registry: Seen::new(self.replica.registry().clone(), Sight::master()),
             unfiltered_offers: offers,
             connected,
+            volume_reports,
             masters: Arc::new(self.masters()),
             leader_id: self.settings.id,
             leader: self.settings.advertise.clone(),

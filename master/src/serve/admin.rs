@@ -1,5 +1,6 @@
 //! What operators ask. Everything is read from one view of the leader's state, which never changes under the reader.
 
+use proffer_reads::storage;
 use proffer_types::command::Rejection;
 use proffer_types::event::DataAction;
 use proffer_types::{
@@ -16,7 +17,7 @@ use proffer_wire::{from_proto, status, to_proto};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::pack::Outlet;
 use super::relay::{self, Answers, Relay};
@@ -277,6 +278,62 @@ impl AdminService for Admin {
             let row = |executor: &Task| to_proto::executor_row(&rows::executor_row(&view, executor));
             let (executors, next) = cut(&view, &page, found.into_iter(), |e| e.launch_id.0, row);
             pb::ListExecutorsResponse { view: Some(stamp(&view)), executors, next }
+        });
+        Ok(Response::new(response.await?))
+    }
+
+    async fn list_volumes(
+        &self,
+        request: Request<pb::ListVolumesRequest>,
+    ) -> Result<Response<pb::ListVolumesResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let pb::ListVolumesRequest { read: options, page, role, agent_id, framework_id } =
+            request.into_inner();
+        let (page, filter) = storage_filter(page, &role, agent_id, framework_id)?;
+        let view = self.page_view(sight, from_proto::read_options(options), &page).await?;
+        let response = read(move || {
+            let (volumes, next) =
+                cut_by_agent(&view, &page, storage::volumes_by_agent(&view, &filter), |row| row.agent_id);
+            pb::ListVolumesResponse { view: Some(stamp(&view)), volumes, next }
+        });
+        Ok(Response::new(response.await?))
+    }
+
+    async fn get_volume(
+        &self,
+        request: Request<pb::GetVolumeRequest>,
+    ) -> Result<Response<pb::GetVolumeResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let request = request.into_inner();
+        let name = parsed(from_proto::named_volume(&request.name))?;
+        let view = self.view(sight, from_proto::read_options(request.read)).await?;
+        let Some(volume) = view.registry.volume(&name) else {
+            return Err(status::status(
+                Code::NotFound,
+                "UNKNOWN_VOLUME",
+                format!("there is no volume {name}"),
+                &[],
+            ));
+        };
+        Ok(Response::new(pb::GetVolumeResponse {
+            view: Some(stamp(&view)),
+            volume: Some(storage::volume(&view, volume)),
+        }))
+    }
+
+    async fn list_reservations(
+        &self,
+        request: Request<pb::ListReservationsRequest>,
+    ) -> Result<Response<pb::ListReservationsResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let pb::ListReservationsRequest { read: options, page, role, agent_id, framework_id } =
+            request.into_inner();
+        let (page, filter) = storage_filter(page, &role, agent_id, framework_id)?;
+        let view = self.page_view(sight, from_proto::read_options(options), &page).await?;
+        let response = read(move || {
+            let rows = storage::reservations_by_agent(&view, &filter);
+            let (reservations, next) = cut_by_agent(&view, &page, rows, |row| row.agent_id);
+            pb::ListReservationsResponse { view: Some(stamp(&view)), reservations, next }
         });
         Ok(Response::new(response.await?))
     }
@@ -559,6 +616,42 @@ fn cut<T: Copy, M: Message>(
         }
         messages.push(next);
         last = key(row);
+    }
+    (messages, String::new())
+}
+
+fn storage_filter(
+    page: Option<pb::Page>,
+    role: &str,
+    agent: u64,
+    framework: u64,
+) -> Result<(PageRequest, storage::Filter), Status> {
+    let page = parsed(from_proto::page(page))?;
+    let filter = storage::Filter {
+        role: parsed(from_proto::role_filter(role))?,
+        agent: (agent > 0).then_some(AgentId(agent)),
+        framework: (framework > 0).then_some(FrameworkId(framework)),
+        after: AgentId(page.after.map_or(0, |token| token.last)),
+    };
+    Ok((page, filter))
+}
+
+/// Like [`cut`], for rows without a number of their own: a page ends only between two agents.
+fn cut_by_agent<M: Message>(
+    view: &View,
+    page: &PageRequest,
+    rows: impl Iterator<Item = M>,
+    agent: fn(&M) -> u64,
+) -> (Vec<M>, String) {
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    for row in rows {
+        let last = messages.last().map_or(0, agent);
+        // The other half is for the rest of the last agent's rows.
+        if (messages.len() >= page.size || bytes > PAGE_BYTES / 2) && agent(&row) != last {
+            return (messages, PageToken { index: view.registry.applied(), last }.text());
+        }
+        bytes += row.encoded_len() + ROW_HEAD_BYTES;
+        messages.push(row);
     }
     (messages, String::new())
 }

@@ -564,6 +564,24 @@ impl AdminService for Fake {
         state.answer(admin::ChangeMastersResponse { view, ..admin::ChangeMastersResponse::default() })
     }
 
+    async fn list_volumes(
+        &self,
+        _: Request<admin::ListVolumesRequest>,
+    ) -> Answer<admin::ListVolumesResponse> {
+        Err(status::unsupported("ListVolumes"))
+    }
+
+    async fn get_volume(&self, _: Request<admin::GetVolumeRequest>) -> Answer<admin::GetVolumeResponse> {
+        Err(status::unsupported("GetVolume"))
+    }
+
+    async fn list_reservations(
+        &self,
+        _: Request<admin::ListReservationsRequest>,
+    ) -> Answer<admin::ListReservationsResponse> {
+        Err(status::unsupported("ListReservations"))
+    }
+
     async fn list_endpoints(
         &self,
         _: Request<admin::ListEndpointsRequest>,

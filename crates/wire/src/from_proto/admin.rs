@@ -204,7 +204,7 @@ fn duration(ms: u64, at: Path<'_>, problems: &mut Problems) -> Option<u64> {
     Some(ms)
 }
 
-fn admin_id(call: Option<pb::AdminCall>, problems: &mut Problems) -> Option<AdminId> {
+pub(super) fn admin_id(call: Option<pb::AdminCall>, problems: &mut Problems) -> Option<AdminId> {
     let at = ROOT.field("call");
     let Some(call) = call else { return problems.invalid(at, "must be given") };
     let request = request_id(&call.request_id, at.field("request_id"), problems)?;

@@ -5,6 +5,7 @@ mod access;
 pub(crate) mod admin;
 pub(crate) mod agents;
 pub(crate) mod calls;
+mod claim_orders;
 pub(crate) mod commands;
 pub(crate) mod container;
 pub(crate) mod discovery;
@@ -35,6 +36,7 @@ pub use calls::{
     accept, acknowledge, check_spec, decline, kill, reconcile, revive, send_message, shutdown_executor,
     subscribe, suppress, teardown, update_framework,
 };
+pub use claim_orders::*;
 pub use commands::entry;
 pub use discovery::{endpoint_record, endpoint_rows};
 pub use events::{accept_response, events};

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use proffer_types::Resources;
+
 use super::{Encoded, Rpc};
 use crate::InvalidField;
 use crate::admin::v1 as pb;
+use crate::common::v1::Resource;
 
 /// The POST route of an order.
 #[derive(Debug)]
@@ -87,6 +90,17 @@ impl Given {
 
     pub(super) fn need<T: FromValue>(&self, name: &str) -> Result<T, InvalidField> {
         self.get(name).ok_or_else(|| InvalidField { path: name.into(), reason: "is required".into() })
+    }
+
+    /// Amounts in their text form; none if the field is absent.
+    pub(super) fn resources(&self, name: &str) -> Result<Vec<Resource>, InvalidField> {
+        let Some(text) = self.get::<String>(name) else { return Ok(Vec::new()) };
+        let reason = match Resources::parse(&text) {
+            Ok(resources) if !resources.is_empty() => return Ok(crate::to_proto::resources(&resources)),
+            Ok(_) => "names no amounts".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        Err(InvalidField { path: name.into(), reason })
     }
 
     /// Two fields that make sense only together.

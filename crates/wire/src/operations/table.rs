@@ -1,8 +1,8 @@
 //! The table. A method without a row does not exist for clients.
 
-use proffer_types::level::FIRST;
+use proffer_types::level::{FIRST, V0_3};
 
-use super::Kind::{Boolean, Integer, Time};
+use super::Kind::{Agent, Boolean, Integer, Labels, Text, Time};
 use super::rpcs;
 use crate::admin::v1 as pb;
 use crate::from_proto;
@@ -55,6 +55,9 @@ rpcs! {
             ListOffers: ViewFrameworks, Read;
             ListEndpoints: ViewTasks, Read;
             ListExecutors: ViewTasks, Read;
+            ListVolumes: ViewVolumes, Read;
+            GetVolume: ViewVolumes, Read;
+            ListReservations: ViewVolumes, Read;
             ListMasters: ViewCluster, Read;
             // An operator may need it most when the cluster is overloaded.
             ChangeMasters: ChangeMasters, Vital, mutates;
@@ -137,5 +140,58 @@ rpcs! {
         "/api/v1/agents/{agent}/gone" "removeAgent" "Remove an agent whose node will not return" {
             with_tasks: Boolean "Remove it even if tasks may still be running on it",
         } => |given| { agent_id: given.need("agent")?, with_tasks: given.or_default("with_tasks"), }
+
+        CreateVolume(CreateVolumeRequest, CreateVolumeResponse) = create_volume:
+            ChangeVolumes, Write, V0_3, "create a volume";
+        "/api/v1/volumes" "createVolume" "Create a persistent volume" {
+            name: Text "ROLE/NAME. Required",
+            size_bytes: Integer "Its size, at least 1 MiB. Required",
+            agent: Agent "The agent's ID or host name [default: the one with the most free disk space]",
+            disk: Text "An extra disk of the agent, or empty for the disk of its work directory [default: any]",
+            shared: Boolean "Let several tasks use it at once",
+            labels: Labels "Its labels",
+        } => |given| {
+            name: given.need("name")?, size_bytes: given.need("size_bytes")?, agent_id: given.or_default("agent"),
+            disk: given.get("disk"), shared: given.or_default("shared"), labels: given.or_default("labels"),
+            restore: false,
+        }
+
+        GrowVolume(GrowVolumeRequest, GrowVolumeResponse) = grow_volume: ChangeVolumes, Write, V0_3, "grow a volume";
+        "/api/v1/volumes/{volume}/grow" "growVolume" "Increase the size of a volume" {
+            size_bytes: Integer "Its new size. Required",
+        } => |given| { name: given.need("volume")?, size_bytes: given.need("size_bytes")?, }
+
+        AdoptVolume(AdoptVolumeRequest, AdoptVolumeResponse) = adopt_volume: ChangeVolumes, Write, V0_3, "adopt a volume";
+        "/api/v1/volumes/{volume}/adopt" "adoptVolume" "Make an unclaimed volume usable" {
+            agent: Agent "Its agent, if several have a volume with this name",
+        } => |given| { name: given.need("volume")?, agent_id: given.or_default("agent"), }
+
+        DestroyVolume(DestroyVolumeRequest, DestroyVolumeResponse) = destroy_volume:
+            ChangeVolumes, Write, V0_3, "destroy a volume";
+        "/api/v1/volumes/{volume}/destroy" "destroyVolume" "Delete a volume and all its data" {
+            agent: Agent "Its agent, if several have a volume with this name",
+        } => |given| { name: given.need("volume")?, agent_id: given.or_default("agent"), }
+
+        AddReservation(AddReservationRequest, AddReservationResponse) = add_reservation:
+            ChangeVolumes, Write, V0_3, "add a reservation";
+        "/api/v1/agents/{agent}/reserve" "addReservation" "Reserve free resources of an agent for a role" {
+            role: Text "The role. Required",
+            resources: Text "The amounts, such as `cpus:2;mem:4GiB`. Required",
+            labels: Labels "Its labels. A reservation with labels is used only by tasks that name them",
+        } => |given| {
+            agent_id: given.need("agent")?, role: given.need("role")?, labels: given.or_default("labels"),
+            resources: given.resources("resources")?,
+        }
+
+        RemoveReservation(RemoveReservationRequest, RemoveReservationResponse) = remove_reservation:
+            ChangeVolumes, Write, V0_3, "remove a reservation";
+        "/api/v1/agents/{agent}/unreserve" "removeReservation" "Unreserve a dynamic reservation, or part of it" {
+            role: Text "The role. Required",
+            resources: Text "The amounts, such as `cpus:2;mem:4GiB` [default: all]",
+            labels: Labels "Exactly the labels of the reservation",
+        } => |given| {
+            agent_id: given.need("agent")?, role: given.need("role")?, labels: given.or_default("labels"),
+            resources: given.resources("resources")?,
+        }
     }
 }
