@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod reset;
 pub(crate) mod run;
 pub(crate) mod service;
+pub(crate) mod volume;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -154,6 +155,12 @@ pub(crate) enum Verb {
     /// List offers: resources that frameworks may use now.
     #[command(subcommand)]
     Offer(OfferVerb),
+    /// Create, inspect and destroy persistent volumes: directories that outlive their tasks.
+    #[command(subcommand)]
+    Volume(volume::VolumeVerb),
+    /// List, add and remove reservations: resources of an agent that only one role may use.
+    #[command(subcommand)]
+    Reservation(volume::ReservationVerb),
     /// List, pull and remove the images cached on agents.
     #[command(subcommand)]
     Image(ImageVerb),
@@ -514,12 +521,12 @@ pub(crate) enum AgentVerb {
     },
     /// Remove an agent whose node will never return. Its tasks become GONE_BY_OPERATOR.
     ///
-    /// Without this, an agent is removed after 14 days out of contact.
+    /// Without this, an agent is removed after 14 days out of contact, unless it has persistent volumes.
     Gone {
         /// Its id; may be shortened to its number.
         #[arg(value_parser = parse::id)]
         agent: String,
-        /// Remove it even if tasks may still run there.
+        /// Remove it even if tasks may still run there, and do not ask about its volumes.
         #[arg(short, long)]
         yes: bool,
         /// The machine is lost or stolen: also revoke its key and the tokens that it joined with.

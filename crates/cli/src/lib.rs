@@ -85,6 +85,8 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
         Verb::Framework(verb) => cmd::framework::framework(&cluster, verb, out).await?,
         Verb::Executor(verb) => cmd::executor::executor(&cluster, verb, out).await?,
         Verb::Offer(args::OfferVerb::List) => cmd::offers(&cluster, out).await?,
+        Verb::Volume(verb) => cmd::volume::volume(&cluster, verb, out).await?,
+        Verb::Reservation(verb) => cmd::volume::reservation(&cluster, verb, out).await?,
         Verb::Image(verb) => cmd::image::image(&cluster, verb, out).await?,
         Verb::Master(verb) => cmd::master::master(&cluster, verb, out).await?,
         Verb::Admin(verb) => cmd::admin::admin(&cluster, verb, out).await?,

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use proffer_types::text::{parse_addresses, parse_duration_ms};
 pub(crate) use proffer_view::run::parse::{
-    Published, cpus, download, network, publish, role, secret_file, secret_variable, signal, size, volume,
+    Mounted, Published, cpus, download, mounted, network, publish, role, secret_file, secret_variable,
+    signal, size,
 };
 
 use crate::ids::TaskName;

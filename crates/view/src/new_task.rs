@@ -31,7 +31,7 @@ pub struct NewTask {
     pub memory_bytes: Option<u64>,
     /// Disk per task.
     pub disk_bytes: Option<u64>,
-    /// The role whose resources are used. Default: `*`.
+    /// The role whose resources are used. Default: that of its persistent volumes, or `*`.
     pub role: Option<String>,
     /// The Unix user; with an image also `UID:GID`. Default: the image's, or `nobody`.
     pub user: Option<String>,
@@ -53,7 +53,8 @@ pub struct NewTask {
     pub secrets: Vec<String>,
     /// Secrets to set as environment variables: `VARIABLE=ROLE/NAME`.
     pub secret_env: Vec<String>,
-    /// Volumes: `/data=/srv/data`, `/srv/data:/data:ro`, `/opt/spark=image:spark:4` or `/cache=memory:64MiB`.
+    /// Volumes: `/data=/srv/data`, `/srv/data:/data:ro`, `/opt/spark=image:spark:4`, `/cache=memory:64MiB`, or
+    /// `/data=volume:ROLE/NAME` for a persistent volume.
     pub volumes: Vec<String>,
     /// Files to download into the sandbox: `URL#sha256=DIGEST` or `URL#unverified`, optionally followed by `,unpack`,
     /// `,executable` or `,path=PATH`.
@@ -95,6 +96,8 @@ impl NewTask {
     pub fn request(&self) -> Result<Request, String> {
         self.check()?;
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
+        let (volumes, persistent) =
+            parse::Mounted::split(&each("volumes", &self.volumes, |text| parse::mounted(text))?);
         let container = Container {
             terminal: self.tty,
             image: text(&self.image),
@@ -106,13 +109,14 @@ impl NewTask {
             files: each("files", &self.files, NewFile::file)?,
             secrets: each("secrets", &self.secrets, |text| parse::secret_file(text))?,
             secret_env: each("secret_env", &self.secret_env, |text| parse::secret_variable(text))?,
-            volumes: each("volumes", &self.volumes, |text| parse::volume(text))?,
+            volumes,
+            persistent,
             downloads: each("downloads", &self.downloads, |text| parse::download(text))?,
             ..Container::default()
         };
         // Rounded first, because a computed number such as 0.1 + 0.2 is not exact.
         let cpus = (self.cpus.unwrap_or(CPUS) * 1_000.0).round() / 1_000.0;
-        Ok(Request {
+        let request = Request {
             name: self.name.clone(),
             role: parse::role(self.role.as_deref().unwrap_or("*")).map_err(|why| format!("role: {why}"))?,
             command: self.command.clone(),
@@ -125,7 +129,8 @@ impl NewTask {
             network: one("network", self.network.as_deref(), parse::network)?,
             publish: each("publish", &self.publish, |text| parse::publish(text))?,
             container,
-        })
+        };
+        request.in_role_of_volumes().map_err(|wrong| format!("volumes: {}", wrong.why))
     }
 
     /// The rules that the command line's parser enforces for `proffer run`.

@@ -12,8 +12,8 @@ use proffer_types::{
     Action, FrameworkId, FrameworkInfo, Object, Quantities, Ranges, Status, TaskId, TaskSpec,
 };
 use proffer_view::run::plan::{IMAGE_TRIES, Plan, Step, has_tag, share};
-use proffer_view::run::{Invalid, Request};
-use proffer_view::{Launched, LaunchedTask, NewTask, Task};
+use proffer_view::run::{Invalid, Request, persistent};
+use proffer_view::{Launched, LaunchedTask, NewTask, Task, Volume};
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::from_proto;
 use tokio::sync::Semaphore;
@@ -25,8 +25,8 @@ use super::problem::Problem;
 use super::query::invalid;
 use super::session::shown_token;
 use super::{Fault, Web, gather};
-use proffer_reads::rows;
 use proffer_reads::seen::Seen;
+use proffer_reads::{rows, storage};
 
 /// How long the request waits for offers.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -46,14 +46,16 @@ pub(super) async fn run(
 ) -> Result<Launched, Fault> {
     let (request, info, spec) = checked(&task)?;
     authorize(connection, &request, &spec)?;
+    check_volumes(web, connection, &spec).await?;
     check_features(&web.seen(connection).await?, &spec)?;
     let place = task.array.map(|_| ARRAYS.try_acquire()).transpose().map_err(|_| {
         let problem = Problem::new(429, "BUSY", "too many arrays are waiting for resources");
         problem.advice("retry later, or use `proffer run --array`")
     })?;
-    let plan = Plan::new(&info.name, task.array, has_tag(&spec));
+    let plan = Plan::new(&info.name, task.array, has_tag(&spec)).with_volumes_of(&spec);
     let masters: Vec<String> = web.masters.iter().map(|(_, address)| address.clone()).collect();
-    let options = Options { connect_timeout: PATIENCE, ..Options::default() };
+    let volumes = !spec.container.persistent.is_empty();
+    let options = Options { connect_timeout: PATIENCE, volumes, ..Options::default() };
     let connected = Scheduler::connect_as(credentials(web, connection, parts), &masters, info, options).await;
     let (handle, events) = connected.map_err(|error| unavailable(&error))?;
     let framework = handle.identity().framework;
@@ -146,6 +148,21 @@ fn authorize(connection: &Connection, request: &Request, spec: &TaskSpec) -> Res
         connection.may(Action::Launch, Object::Role { role, own: true, user: Some(user) })?;
     }
     Ok(())
+}
+
+/// Refuses a task whose persistent volumes will not be offered, however long it waits.
+async fn check_volumes(web: &Web, connection: &Connection, spec: &TaskSpec) -> Result<(), Fault> {
+    if spec.container.persistent.is_empty() {
+        return Ok(());
+    }
+    let view = web.master.view(connection.sight()).await?;
+    let mut volumes = Vec::new();
+    for name in spec.container.persistent.iter().map(|mount| &mount.volume) {
+        let unknown = || Problem::new(404, "UNKNOWN_VOLUME", format!("there is no volume {name}"));
+        let found = view.registry.volume(name).ok_or_else(unknown)?;
+        volumes.push(Volume::new(storage::volume(&view, found), gather::cell(&view)));
+    }
+    Ok(persistent::check(&volumes).map_err(|why| Problem::new(409, "VOLUME_UNAVAILABLE", why))?)
 }
 
 /// Refuses a task that no agent can run. Without any agent yet, one that registers later may.
@@ -287,7 +304,8 @@ impl Launcher {
             let problem = |status| Problem::new(status, refused.reason.as_str(), refused.to_string());
             match refused.reason.as_str() {
                 "DENIED" => return Err(problem(403)),
-                "INVALID_SPEC" | "INVALID_TASK_ID" => return Err(problem(400)),
+                "INVALID_SPEC" | "INVALID_TASK_ID" | "OTHER_ROLE" => return Err(problem(400)),
+                "VOLUME_UNAVAILABLE" => return Err(problem(409)),
                 "FEATURE_UNKNOWN" => {
                     self.refusal = Some(problem(400));
                     self.plan.pass_over(offer.agent);

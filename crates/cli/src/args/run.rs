@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use proffer_types::Role;
-use proffer_types::container::{Download, Network, SecretFile, SecretVariable, Volume};
+use proffer_types::container::{Download, Network, SecretFile, SecretVariable};
 
 use crate::parse;
 
@@ -60,9 +60,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "VAR=SECRET", value_parser = parse::secret_variable)]
     pub(crate) secret_env: Vec<SecretVariable>,
     /// Mount a directory of the node (/data=/srv/data, or /srv/data:/data as with Docker), another image
-    /// (/opt/spark=image:spark:4) or memory (/cache=memory:64MiB). Append `:ro` for read-only. May be repeated.
-    #[arg(short, long, value_name = "PATH=SOURCE", value_parser = parse::volume)]
-    pub(crate) volume: Vec<Volume>,
+    /// (/opt/spark=image:spark:4), memory (/cache=memory:64MiB) or a persistent volume (/data=volume:ROLE/NAME), which
+    /// selects the task's agent and role. Append `:ro` for read-only. May be repeated.
+    #[arg(short, long, value_name = "PATH=SOURCE", value_parser = parse::mounted)]
+    pub(crate) volume: Vec<parse::Mounted>,
     /// Size of /dev/shm, as in 256MiB. What is stored there counts as the task's memory.
     #[arg(long, value_name = "SIZE", value_parser = parse::size)]
     pub(crate) shm_size: Option<u64>,

@@ -6,7 +6,9 @@ use std::time::Duration;
 use proffer_client::admin::{DrainOptions, Error};
 use proffer_client::explain::ExplainSubject;
 use proffer_client::rows::{AgentRow, TaskFilter};
+use proffer_client::volumes::VolumeFilter;
 use proffer_types::{AgentId, TaskState};
+use proffer_view::Loss;
 
 use super::Cluster;
 use crate::args::{AgentVerb, DrainArgs};
@@ -55,9 +57,14 @@ pub(crate) async fn agent(cluster: &Cluster, verb: AgentVerb, out: &Out) -> Resu
         }
         AgentVerb::Gone { agent, yes, revoke } => {
             let id = if revoke {
+                // It may be removed already, and only its key is left to revoke.
+                if let Ok(id) = ids::agent(cluster, &agent, Use::Change).await {
+                    warn(cluster, id, Loss::Gone, !yes).await?;
+                }
                 super::auth::machines::revoke_agent(cluster, &agent, yes).await?
             } else {
                 let id = ids::agent(cluster, &agent, Use::Change).await?;
+                warn(cluster, id, Loss::Gone, !yes).await?;
                 cluster.admin.remove_agent(id, yes).await.map_err(|error| refused(cluster, id, error))?;
                 id
             };
@@ -69,6 +76,11 @@ pub(crate) async fn agent(cluster: &Cluster, verb: AgentVerb, out: &Out) -> Resu
     }
 }
 
+async fn warn(cluster: &Cluster, agent: AgentId, loss: Loss, ask: bool) -> Result<(), Failure> {
+    super::volume::warn(cluster, VolumeFilter { agent: Some(agent), ..VolumeFilter::default() }, loss, ask)
+        .await
+}
+
 async fn drain(cluster: &Cluster, args: DrainArgs, out: &Out) -> Result<(), Failure> {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let id = ids::agent(cluster, &args.agent, Use::Change).await?;
@@ -78,6 +90,7 @@ async fn drain(cluster: &Cluster, args: DrainArgs, out: &Out) -> Result<(), Fail
         remove: args.gone,
         window: args.at.zip(args.length.map(ms)),
     };
+    warn(cluster, id, if args.gone { Loss::Gone } else { Loss::Drain }, false).await?;
     let done = cluster.admin.drain_agent(id, &options).await;
     done.map_err(|error| refused(cluster, id, error))?;
     if args.wait {

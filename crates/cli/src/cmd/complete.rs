@@ -245,6 +245,20 @@ async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
                 };
                 deployments.iter().map(|one| (one.id.clone(), first(one).unwrap_or_default())).collect()
             }
+            "volume" => {
+                // The flag of `run` has the same name.
+                let before = match place.word.split_once("=volume:") {
+                    _ if place.verb.starts_with("volume ") => String::new(),
+                    Some((path, _)) => format!("{path}=volume:"),
+                    None => return Vec::new(),
+                };
+                let rows = cluster.admin.volumes(&Default::default()).await.unwrap_or_default();
+                let rows =
+                    rows.into_iter().filter(|row| place.verb != "volume adopt" || row.state == "UNCLAIMED");
+                rows.filter(|row| is_plain(&row.name))
+                    .map(|row| (format!("{before}{}", row.name), row.state))
+                    .collect()
+            }
             "executor" => {
                 let rows = cluster.admin.executors(None, true).await.unwrap_or_default();
                 rows.into_iter().map(|row| (row.launch.text(cluster.cell()), row.executor)).collect()
@@ -278,11 +292,13 @@ async fn tasks(cluster: &Cluster, place: &Place<'_>) -> Vec<(String, String)> {
             let value = if whole || (rows.len() <= 1_000 && same(id) > 1) { full } else { id.to_owned() };
             (value, row.status.state.name().to_owned())
         })
-        // Names that a shell would split or expand are left out.
-        .filter(|(value, _)| {
-            value.chars().all(|c| c.is_ascii_graphic() && !"'\"\\$`&|;<>(){}*?!#~".contains(c))
-        })
+        .filter(|(value, _)| is_plain(value))
         .collect()
+}
+
+/// Whether a shell neither splits nor expands it.
+fn is_plain(value: &str) -> bool {
+    value.chars().all(|c| c.is_ascii_graphic() && !"'\"\\$`&|;<>(){}*?!#~".contains(c))
 }
 
 /// An argument of `cp`: tasks, and after a colon the files in their sandbox. The shell completes local files.

@@ -2,6 +2,8 @@
 
 use proffer_client::access::{self, GiveFramework, Order};
 use proffer_client::explain::ExplainSubject;
+use proffer_client::volumes::VolumeFilter;
+use proffer_view::Loss;
 
 use super::Cluster;
 use crate::args::FrameworkVerb;
@@ -35,6 +37,13 @@ pub(crate) async fn framework(cluster: &Cluster, verb: FrameworkVerb, out: &Out)
         }
         FrameworkVerb::Teardown { framework } => {
             let id = ids::framework(cluster, &framework, Use::Change).await?;
+            let created = VolumeFilter { framework: Some(id), ..VolumeFilter::default() };
+            super::volume::warn(cluster, created.clone(), Loss::Teardown, false).await?;
+            if !out.is_quiet()
+                && cluster.admin.reservations(&created).await.is_ok_and(|found| !found.is_empty())
+            {
+                tell!("Its reservations are kept: `proffer reservation list --orphans` lists them.");
+            }
             cluster.admin.teardown(id).await?;
             if !out.is_quiet() {
                 tell!("framework {} was torn down; its tasks are being killed", id.text(cluster.cell()));

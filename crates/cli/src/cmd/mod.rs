@@ -21,12 +21,15 @@ pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod task;
 pub(crate) mod top;
+pub(crate) mod volume;
+
+use std::io::{BufRead, IsTerminal};
 
 use proffer_client::AdminClient;
 use proffer_types::CellTag;
 
-use crate::fail::Failure;
-use crate::render::{Offer, Out, Status};
+use crate::fail::{Code, Failure};
+use crate::render::{Offer, Out, Status, tell};
 
 /// The cluster that verbs speak to.
 #[derive(Clone)]
@@ -45,6 +48,19 @@ impl Cluster {
     /// The tag in this cluster's ids, known after the first answer.
     pub(crate) fn cell(&self) -> CellTag {
         self.admin.cell()
+    }
+}
+
+/// Asks the person at the terminal to confirm `what`. Fails without a terminal.
+pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::new(Code::Usage, what).next("nothing was changed: add --yes to confirm"));
+    }
+    tell!("{what}\nThis cannot be undone. Continue? [y/N]");
+    let answer = std::io::stdin().lock().lines().next().and_then(Result::ok).unwrap_or_default();
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new(Code::Failed, "cancelled: nothing was changed")),
     }
 }
 

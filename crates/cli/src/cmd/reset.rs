@@ -3,7 +3,6 @@
 mod files;
 mod membership;
 
-use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -14,7 +13,7 @@ use crate::node::service::{beside, uses_unit};
 use crate::node::settings::{Agent, DATA_DIR, File, Master, RUNTIME_DIR, WORK_DIR, keys_beside};
 use crate::node::stop::{self, Invocation};
 use crate::node::{self, with_progress};
-use crate::render::{Out, tell};
+use crate::render::Out;
 
 /// A master's files on this machine.
 #[derive(Debug)]
@@ -45,7 +44,7 @@ pub(crate) async fn reset(args: ResetArgs, named: Option<Vec<String>>, out: &Out
     let plan = [master.as_ref().map(LocalMaster::plan), agent.as_ref().map(LocalAgent::plan)];
     let plan: Vec<String> = plan.into_iter().flatten().collect();
     if !plan.is_empty() && !args.yes {
-        confirm(&plan)?;
+        super::confirm(&format!("`proffer reset` will\n  - {}", plan.join("\n  - ")))?;
     }
     let (mut daemons, mut kept) = (Vec::new(), Vec::new());
     if let Some(agent) = &agent {
@@ -100,19 +99,6 @@ fn agree(flag: &str, given: Option<&PathBuf>, set: &Path, settings: &Path) -> Re
     let what = format!("{flag} is {}, but {} has {}", given.display(), settings.display(), set.display());
     Err(Failure::new(Code::Usage, what)
         .next(format!("omit {flag}, or select other settings with --config-dir")))
-}
-
-fn confirm(plan: &[String]) -> Result<(), Failure> {
-    let what = format!("`proffer reset` will\n  - {}", plan.join("\n  - "));
-    if !std::io::stdin().is_terminal() {
-        return Err(Failure::new(Code::Usage, what).next("nothing was changed: add --yes to confirm"));
-    }
-    tell!("{what}\nThis cannot be undone. Continue? [y/N]");
-    let answer = std::io::stdin().lock().lines().next().and_then(Result::ok).unwrap_or_default();
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Code::Failed, "cancelled: nothing was changed")),
-    }
 }
 
 impl LocalMaster {

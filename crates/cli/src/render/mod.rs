@@ -4,6 +4,7 @@ mod record;
 mod rows;
 pub(crate) mod service;
 mod table;
+mod volume;
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};

@@ -1,6 +1,7 @@
 //! What `proffer run` and `POST /api/v1/tasks` share: how options become a task spec, and which tasks an offer is used for.
 
 pub mod parse;
+pub mod persistent;
 pub mod plan;
 mod request;
 mod volume;

@@ -5,7 +5,7 @@ use proffer_types::Role;
 use proffer_types::container::{ContainerPort, Download, Network, SecretFile, SecretVariable};
 use proffer_types::text::{parse_bytes, parse_cpus, unhex};
 
-pub use super::volume::volume;
+pub use super::volume::{Mounted, mounted, volume};
 
 /// Cpus, in thousandths.
 pub fn cpus(text: &str) -> Result<u64, String> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use proffer_types::text::hex;
+use proffer_types::volume::VolumeName;
 use proffer_types::{
     AgentId, Quantities, Reason, Resources, Status, TaskId, TaskLaunch, TaskSpec, TaskState,
 };
@@ -89,6 +90,8 @@ pub struct Plan {
     retries: u32,
     /// Agents that failed to start a task and have started none since; each with whether its next offer is to be declined.
     broken: BTreeMap<AgentId, bool>,
+    /// Persistent volumes that an offer must have.
+    volumes: Vec<VolumeName>,
 }
 
 impl Plan {
@@ -108,12 +111,18 @@ impl Plan {
             image_failures: 0,
             retries: 0,
             broken: BTreeMap::new(),
+            volumes: Vec::new(),
         }
     }
 
     /// Launches each task again up to `retries` times if it fails or is lost.
     pub fn with_retries(self, retries: u32) -> Self {
         Self { retries, ..self }
+    }
+
+    /// Uses only offers with the persistent volumes that `spec` mounts.
+    pub fn with_volumes_of(self, spec: &TaskSpec) -> Self {
+        Self { volumes: spec.container.persistent.iter().map(|mount| mount.volume.clone()).collect(), ..self }
     }
 
     /// How often a failed task is launched again.
@@ -177,11 +186,18 @@ impl Plan {
             self.is_broken(agent) && self.given.values().any(|given| !self.is_broken(given.agent));
         let mut left = offered.clone();
         let mut taken = Vec::new();
+        let by_volume = |name| match offered.volume(name) {
+            None => 0,
+            Some(entry) if entry.attribution.parts().is_some_and(|parts| parts.shared) => LAUNCH_MAX,
+            Some(_) => 1,
+        };
+        let by_volumes = self.volumes.iter().map(by_volume).min().unwrap_or(LAUNCH_MAX);
         let launch_max = match ports {
             _ if self.waits_for_image => 1_usize.saturating_sub(self.given.len()),
             0 => LAUNCH_MAX,
             _ => SPECS_MAX,
         };
+        let launch_max = launch_max.min(by_volumes);
         while !self.stopping && taken.len() < launch_max && self.unsettled() + taken.len() < UNGATHERED_MAX {
             let Some(held) = share(&left, each, ports) else { break };
             let Some(copy) = self.waiting.front().copied() else { break };

@@ -67,6 +67,30 @@ impl Request {
         Ok(program.filter(|program| check(program).is_ok()).unwrap_or("task").to_owned())
     }
 
+    /// Takes the role from the persistent volumes, unless one is given: a volume is offered only in its own role.
+    ///
+    /// # Errors
+    /// A volume belongs to another role.
+    pub fn in_role_of_volumes(mut self) -> Result<Self, Invalid> {
+        for name in self.container.persistent.iter().map(|mount| &mount.volume) {
+            if self.role == Role::star() {
+                self.role = name.role().clone();
+            } else if self.role != *name.role() {
+                let why = format!(
+                    "{name} can be mounted only in role {}, and the task's role is {}",
+                    name.role(),
+                    self.role
+                );
+                return Err(Invalid {
+                    option: "volume",
+                    why,
+                    advice: "use volumes of one role, and do not specify another",
+                });
+            }
+        }
+        Ok(self)
+    }
+
     /// The spec of each task, without the [`free_ports`](Self::free_ports).
     ///
     /// # Errors
@@ -105,9 +129,15 @@ impl Request {
 
     /// The framework that launches tasks of `spec`. A detached one completes with its last task.
     pub fn framework(&self, name: &str, spec: &TaskSpec, detached: bool) -> FrameworkInfo {
+        // What `proffer framework explain` compares agents with.
+        let mut labels = BTreeMap::from([("wants".to_owned(), spec.resources.to_string())]);
+        let volumes: Vec<String> =
+            spec.container.persistent.iter().map(|mount| mount.volume.to_string()).collect();
+        if !volumes.is_empty() {
+            labels.insert("wants_volumes".into(), volumes.join(","));
+        }
         FrameworkInfo {
-            // What `proffer framework explain` compares agents with.
-            labels: [("wants".to_owned(), spec.resources.to_string())].into(),
+            labels,
             name: name.to_owned(),
             roles: vec![self.role.clone()],
             failover_timeout_ms: FAILOVER_TIMEOUT_MS,

@@ -1,6 +1,7 @@
 //! The value of `--volume`.
 
 use proffer_types::container::{Volume, VolumeSource};
+use proffer_types::volume::Mount;
 
 /// Docker's options that ask for what every volume has, or that have no effect here: tasks have no SELinux label, and the
 /// consistency options are for macOS.
@@ -18,6 +19,48 @@ const HARMLESS: [&str; 11] = [
     "nodev",
 ];
 const PROPAGATING: [&str; 4] = ["shared", "rshared", "slave", "rslave"];
+
+/// What `--volume` mounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mounted {
+    /// A directory of the node, an image or memory.
+    Plain(Volume),
+    /// A persistent volume.
+    Persistent(Mount),
+}
+
+impl Mounted {
+    /// Separates the two kinds, which a container has different fields for.
+    pub fn split(all: &[Self]) -> (Vec<Volume>, Vec<Mount>) {
+        let (mut plain, mut persistent) = (Vec::new(), Vec::new());
+        for one in all.iter().cloned() {
+            match one {
+                Self::Plain(volume) => plain.push(volume),
+                Self::Persistent(mount) => persistent.push(mount),
+            }
+        }
+        (plain, persistent)
+    }
+}
+
+/// `PATH=volume:ROLE/NAME[:OPTIONS]`, or what [`volume`] takes.
+pub fn mounted(text: &str) -> Result<Mounted, String> {
+    let Some((path, source)) = text.split_once("=volume:").filter(|(path, _)| !path.contains([':', '=']))
+    else {
+        return volume(text).map(Mounted::Plain);
+    };
+    // A role may contain a colon, but the name after it cannot.
+    let split = source.rsplit_once(':').filter(|(_, options)| !options.contains('/'));
+    let (name, options) = split.map_or((source, None), |(name, options)| (name, Some(options)));
+    let volume = name.parse().map_err(|why| format!("the volume `{name}` {why}"))?;
+    if path.is_empty() || path.split('/').any(|part| part == "..") {
+        return Err(format!(
+            "`{path}` must be an absolute path, or one relative to the sandbox, without `..`"
+        ));
+    }
+    let writable = options.map(mode).transpose()?.flatten().unwrap_or(true);
+    Ok(Mounted::Persistent(Mount { volume, path: path.into(), writable }))
+}
 
 /// `PATH=SOURCE[:OPTIONS]`, or Docker's `DIR:PATH[:OPTIONS]`. A source is a directory of the node, `image:NAME` or
 /// `memory:SIZE`.
@@ -85,8 +128,8 @@ fn dockers(text: &str) -> Result<(&str, VolumeSource, Option<&str>), String> {
     };
     if !dir.starts_with('/') {
         return Err(format!(
-            "`{dir}` is not the absolute path of a directory on the node; named volumes and relative paths are not \
-             supported. To send a small local file, use --file"
+            "`{dir}` is not the absolute path of a directory on the node; relative paths are not supported, and named \
+             volumes are written PATH=volume:ROLE/NAME. To send a small local file, use --file"
         ));
     }
     Ok((path, VolumeSource::Host(dir.into()), options))
@@ -143,6 +186,24 @@ mod tests {
             ("/cache=memory:64MiB", "/cache", VolumeSource::Memory(64 << 20), true),
         ] {
             assert_eq!(volume(text), Ok(Volume { path: path.into(), source, writable }), "{text}");
+        }
+    }
+
+    #[test]
+    fn persistent_volumes_are_named_with_their_role() {
+        for (text, path, name, writable) in [
+            ("/data=volume:db/pg", "/data", "db/pg", true),
+            ("data=volume:eng/db/pg:ro", "data", "eng/db/pg", false),
+            ("/data=volume:db/pg:z,rw", "/data", "db/pg", true),
+        ] {
+            let mount = Mount { volume: name.parse().unwrap(), path: path.into(), writable };
+            assert_eq!(mounted(text), Ok(Mounted::Persistent(mount)), "{text}");
+        }
+        assert!(matches!(mounted("/a=/srv/x=volume:ro"), Ok(Mounted::Plain(_))));
+        for wrong in
+            ["/a=volume:pg", "/a=volume:db/..", "/a/..=volume:db/pg", "=volume:db/pg", "/a=volume:db/pg:RO"]
+        {
+            assert!(mounted(wrong).is_err(), "{wrong}");
         }
     }
 

@@ -7,6 +7,7 @@ use proffer_client::access::{self, CheckAccessRequest};
 use proffer_types::access::{Action, Grant, Subtree};
 
 use crate::args::access::{AuthVerb, SecretVerb, TokenVerb};
+use crate::args::volume::{ReservationVerb, VolumeVerb};
 use crate::args::{AdminVerb, AgentVerb, FrameworkVerb, ImageVerb, MasterVerb, Verb};
 use crate::cmd::Cluster;
 use crate::fail::{Code, Failure};
@@ -15,6 +16,7 @@ use crate::render::text::clean;
 /// The permissions that a command needs, as far as its arguments tell.
 pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
     let everywhere = |action| vec![(action, Subtree::All)];
+    let in_role = |role: &proffer_types::Role| vec![(Action::ChangeVolumes, Subtree::Below(role.clone()))];
     let to_grant = |grant: &Grant, users: &[String]| {
         let is_plain = users.iter().all(|user| user == "nobody");
         (Action::ChangeAccess, if is_plain { grant.roles.clone() } else { Subtree::All })
@@ -44,6 +46,13 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
         Verb::Secret(SecretVerb::Put { secret } | SecretVerb::Delete { secret }) => {
             vec![(Action::ChangeSecret, Subtree::Below(secret.role.clone()))]
         }
+        Verb::Volume(VolumeVerb::Create { name, .. }) => in_role(name.role()),
+        Verb::Volume(VolumeVerb::Adopt(copy) | VolumeVerb::Destroy { copy, .. }) => {
+            in_role(copy.volume.role())
+        }
+        Verb::Reservation(
+            ReservationVerb::Add { reservation, .. } | ReservationVerb::Remove { reservation, .. },
+        ) => in_role(&reservation.role),
         _ => Vec::new(),
     }
 }

@@ -17,6 +17,8 @@ use proffer_client::{
     LogStream, Offer, Operation, Options, Part, RefusedKind, Scheduler, Unavailability,
 };
 use proffer_types::{AgentId, FrameworkInfo, Status, TaskId, TaskSpec};
+use proffer_view::Volume;
+use proffer_view::run::persistent;
 use proffer_view::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;
@@ -119,8 +121,12 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     let role = info.roles.first().cloned().unwrap_or_default();
     // Before anything is launched, so that no Ctrl-C is missed.
     let mut signals = Signals::new()?;
+    let connecting = async {
+        mounted_volumes(cluster, &spec).await?;
+        connect(cluster, info, !spec.container.persistent.is_empty()).await
+    };
     let (handle, events) = tokio::select! {
-        connected = connect(cluster, info) => connected?,
+        connected = connecting => connected?,
         code = signals.next() => return Ok(code),
     };
     let identity = handle.identity();
@@ -132,7 +138,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     let run = Run {
         cluster,
         handle,
-        plan: Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries),
+        plan: Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries).with_volumes_of(&spec),
         spec,
         ports: request.free_ports(),
         role,
@@ -160,9 +166,29 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     run.finish(events, signals, done).await
 }
 
+/// Reads the persistent volumes that the tasks mount. Fails if waiting for them is pointless.
+async fn mounted_volumes(cluster: &Cluster, spec: &TaskSpec) -> Result<Vec<Volume>, Failure> {
+    let mut volumes = Vec::new();
+    for name in spec.container.persistent.iter().map(|mount| &mount.volume) {
+        volumes.push(super::volume::read(cluster, name).await.map_err(|failure| {
+            match failure.code {
+                Code::NotFound => Failure::new(Code::NotStarted, format!("there is no volume {name}"))
+                    .next(format!("create it with `proffer volume create {name} --size SIZE`")),
+                _ => failure,
+            }
+        })?);
+    }
+    persistent::check(&volumes).map_err(|why| Failure::new(Code::NotStarted, text::clean(&why)))?;
+    Ok(volumes)
+}
+
 /// Subscribes; says so if that takes long.
-async fn connect(cluster: &Cluster, info: FrameworkInfo) -> Result<(Handle, EventStream), Failure> {
-    let connecting = Scheduler::connect(&cluster.masters, info, Options::default());
+async fn connect(
+    cluster: &Cluster,
+    info: FrameworkInfo,
+    volumes: bool,
+) -> Result<(Handle, EventStream), Failure> {
+    let connecting = Scheduler::connect(&cluster.masters, info, Options { volumes, ..Options::default() });
     tokio::pin!(connecting);
     match tokio::time::timeout(PATIENCE, &mut connecting).await {
         Ok(connected) => Ok(connected?),
@@ -364,7 +390,11 @@ impl Run<'_> {
                         Err(refused) => {
                             let hopeless = matches!(
                                 refused.reason.as_str(),
-                                "INVALID_SPEC" | "INVALID_TASK_ID" | "DENIED"
+                                "INVALID_SPEC"
+                                    | "INVALID_TASK_ID"
+                                    | "DENIED"
+                                    | "VOLUME_UNAVAILABLE"
+                                    | "OTHER_ROLE"
                             );
                             self.plan.refused(copy, refused.reason == "TASK_ID_IN_USE");
                             if refused.reason == "FEATURE_UNKNOWN" {
@@ -540,7 +570,8 @@ impl Run<'_> {
     fn has_notice(&self) -> bool {
         let starves = self.explain_at.is_some() && self.stop == Stop::No;
         let lost = self.lost_since.is_some() && !self.lost_told;
-        !self.out.is_quiet() && (starves || lost)
+        // A volume can be destroyed meanwhile, which a quiet run must notice too.
+        (!self.out.is_quiet() || !self.spec.container.persistent.is_empty()) && (starves || lost)
     }
 
     fn next_notice(&self) -> Instant {
@@ -558,10 +589,22 @@ impl Run<'_> {
         }
         if self.explain_at.is_some_and(|at| at <= Instant::now()) {
             self.explain_at = Some(Instant::now() + EXPLAIN_EVERY);
+            let volumes = match mounted_volumes(self.cluster, &self.spec).await {
+                Err(failure) if failure.code == Code::NotStarted => return self.fail(failure),
+                other => other.unwrap_or_default(),
+            };
+            if let Some(why) = persistent::waits_for(&volumes) {
+                return self.explain(text::clean(&why));
+            }
             // Without an answer nothing is known of agents; that no leader answers is said above.
             let Ok(mut agents) = self.cluster.admin.clone().with_deadline(PATIENCE).agents().await else {
                 return;
             };
+            if let Some(volume) = volumes.first() {
+                let agent = agents.iter().find(|agent| agent.id.0 == volume.row.agent_id);
+                let why = wait::on_agent_of(volume, &self.spec.resources, self.ports, &self.role, agent);
+                return self.explain(text::clean(&why));
+            }
             if agents.iter().any(|agent| self.can_run_on(agent)) {
                 agents.retain(|agent| self.can_run_on(agent));
             }

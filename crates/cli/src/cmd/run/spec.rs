@@ -23,7 +23,7 @@ pub(crate) fn request(args: &RunArgs) -> Result<Request, Failure> {
     {
         env.entry("TERM".into()).or_insert(term);
     }
-    Ok(Request {
+    let request = Request {
         name: args.name.clone(),
         role: args.role.clone(),
         command: args.command.clone(),
@@ -36,7 +36,8 @@ pub(crate) fn request(args: &RunArgs) -> Result<Request, Failure> {
         network: args.network,
         publish: args.publish.clone(),
         container: container(args)?,
-    })
+    };
+    Ok(request.in_role_of_volumes()?)
 }
 
 impl From<Invalid> for Failure {
@@ -53,6 +54,7 @@ fn container(args: &RunArgs) -> Result<Container, Failure> {
         let is_program = from.metadata().is_ok_and(|found| found.mode() & 0o100 != 0);
         Ok(File { path: path.clone(), content, mode: if is_program { 0o755 } else { 0o644 }, owner: None })
     };
+    let (volumes, persistent) = crate::parse::Mounted::split(&args.volume);
     Ok(Container {
         terminal: args.tty,
         image: args.image.clone().unwrap_or_default(),
@@ -64,7 +66,8 @@ fn container(args: &RunArgs) -> Result<Container, Failure> {
         stop_signal: args.stop_signal.unwrap_or(0),
         shm_bytes: args.shm_size.unwrap_or(0),
         secrets: args.secret.clone(),
-        volumes: args.volume.clone(),
+        volumes,
+        persistent,
         downloads: args.download.clone(),
         files: args.file.iter().map(file).collect::<Result<_, Failure>>()?,
         ..Container::default()

@@ -4,6 +4,7 @@ use proffer_client::rows::AgentRow;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
 use proffer_types::{AgentService, Resources, Role};
+use proffer_view::Volume;
 use proffer_view::run::plan;
 
 /// Why `want` and so many ports wait for an offer: what is missing, how much of it, and the nearest that there is.
@@ -52,8 +53,32 @@ pub(super) fn explain(want: &Resources, ports: u16, role: &Role, agents: &[Agent
             format!("{wait}; no agent has {missing} (see `proffer ps`)")
         }
         None => {
-            format!("{wait}; there is room, but it is offered to others first (see `proffer offer list`)")
+            format!(
+                "{wait}; there is room, but it is offered to others first, or reserved (see `proffer offer list` and `proffer reservation list`)"
+            )
         }
+    }
+}
+
+/// Why a task waits although its volume is free: it can run only on that volume's agent.
+pub(super) fn on_agent_of(
+    volume: &Volume,
+    want: &Resources,
+    ports: u16,
+    role: &Role,
+    agent: Option<&AgentRow>,
+) -> String {
+    let wait = format!("waiting for agent {}, which has volume {}", volume.place(), volume.name);
+    let Some(agent) = agent else { return wait };
+    if agent.service != AgentService::Active.name() {
+        return format!("{wait}; it is {} (see `proffer agent reactivate`)", agent.service);
+    }
+    let free = agent.total.checked_sub(&agent.used).unwrap_or_default().available_to(role);
+    match plan::share(&free, want, ports) {
+        None => format!("{wait}; the task needs {want}, and it has {free} free (see `proffer ps`)"),
+        Some(_) => format!(
+            "{wait}; the rest of it is reserved, or offered to others (see `proffer reservation list` and `proffer offer list`)"
+        ),
     }
 }
 

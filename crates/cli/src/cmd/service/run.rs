@@ -15,7 +15,8 @@ fn mib(bytes: u64) -> f64 {
 
 fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
     let needs_image = |given: bool| given && run.image.is_none();
-    let in_memory = || run.volume.iter().filter(|volume| matches!(volume.source, VolumeSource::Memory(_)));
+    let (volumes, persistent) = crate::parse::Mounted::split(&run.volume);
+    let in_memory = || volumes.iter().filter(|volume| matches!(volume.source, VolumeSource::Memory(_)));
     let refusals = [
         (run.name.is_some(), "--name", "the service's id is the first argument"),
         (run.array.is_some(), "--array", "use --instances"),
@@ -30,9 +31,14 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
             "Marathon's JSON has no checksums: use URL#unverified",
         ),
         (
-            run.volume.iter().any(|volume| matches!(volume.source, VolumeSource::Image(_))),
+            volumes.iter().any(|volume| matches!(volume.source, VolumeSource::Image(_))),
             "--volume with an image",
             "add the files to the service's image",
+        ),
+        (
+            !persistent.is_empty(),
+            "--volume with volume:ROLE/NAME",
+            "give its definition a `persistent` volume, and use `proffer service add`",
         ),
         (in_memory().any(|volume| !volume.writable), "a read-only memory volume", "remove :ro"),
         (
@@ -93,7 +99,7 @@ pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
     let signal = run.stop_signal.map(|signal| signal.to_string());
     let mut parameters =
         vec![("workdir", run.workdir.clone()), ("hostname", run.hostname.clone()), ("stop-signal", signal)];
-    for volume in &run.volume {
+    for volume in &request.container.volumes {
         match &volume.source {
             VolumeSource::Host(host) => {
                 volumes.push(json!({"containerPath": volume.path, "hostPath": host, "mode": if volume.writable { "RW" } else { "RO" }}));
