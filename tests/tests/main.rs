@@ -46,6 +46,7 @@ mod start;
 mod state_store;
 mod systemd;
 mod traps;
+mod volumes;
 mod walk;
 
 use std::time::Duration;
