@@ -1,0 +1,272 @@
+//! What the cluster reports, and what this instance remembers of failures and hooks. None of it is stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use proffer_types::Quantities;
+
+use crate::format::HookKind;
+use crate::{Installation, PodId};
+
+/// The first restart is immediate. The delay then doubles between these.
+const BACKOFF_MS: (u64, u64) = (500, 30_000);
+/// A task that ran this long does not continue a series of failures.
+const STABLE_MS: u64 = 60_000;
+
+/// Whether an agent takes tasks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AgentState {
+    /// It does.
+    #[default]
+    Open,
+    /// It keeps its tasks, but takes no new ones.
+    Closed,
+    /// Its tasks have to leave.
+    Draining,
+    /// It is not connected.
+    Away,
+}
+
+/// An agent that has not been removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Agent {
+    /// Its host name.
+    pub host: String,
+    /// Where its tasks are reached.
+    pub address: String,
+    /// Whether it takes tasks.
+    pub state: AgentState,
+    /// What it can run.
+    pub features: BTreeSet<String>,
+    /// What is neither reserved nor used.
+    pub free: Quantities,
+    /// The reservations of pods, without volumes, by `ROLE/CLAIM`.
+    pub reserved: BTreeMap<String, Quantities>,
+}
+
+/// Whether a volume can be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VolumeState {
+    /// It can.
+    Ready,
+    /// Its agent has not confirmed the deletion yet.
+    Destroying,
+    /// It needs an operator, for this reason.
+    Unusable(String),
+}
+
+/// A persistent volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Volume {
+    /// The agent that has it.
+    pub agent: u64,
+    /// Its size.
+    pub bytes: u64,
+    /// Whether it can be used.
+    pub state: VolumeState,
+}
+
+/// The id of a pod's task. It says everything that the engine needs to know about the task, so a launch needs no write.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TaskName {
+    /// The installation's name.
+    pub package: String,
+    /// The pod.
+    pub pod: PodId,
+    pub(crate) epoch: u64,
+    /// Covers what requires a restart when other pods change.
+    pub(crate) fingerprint: u64,
+    /// Tells the launches of one epoch apart.
+    pub nonce: u64,
+}
+
+impl TaskName {
+    /// `None` for tasks that are not pods of packages.
+    pub fn parse(text: &str) -> Option<Self> {
+        let parts: Vec<&str> = text.strip_prefix("package.")?.split('.').collect();
+        let [package, pod, epoch, fingerprint, nonce] = parts[..] else { return None };
+        let number = |text| u64::from_str_radix(text, 16).ok();
+        Some(Self {
+            package: package.to_owned(),
+            pod: pod.to_owned().try_into().ok()?,
+            epoch: number(epoch)?,
+            fingerprint: number(fingerprint)?,
+            nonce: number(nonce)?,
+        })
+    }
+}
+
+impl fmt::Display for TaskName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { package, pod, epoch, fingerprint, nonce } = self;
+        write!(f, "package.{package}.{pod}.{epoch:x}.{fingerprint:x}.{nonce:x}")
+    }
+}
+
+/// The state of a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TaskState {
+    /// Its program does not run yet.
+    Starting,
+    /// Its program runs.
+    Running {
+        /// The last result of its readiness check.
+        ready: Option<bool>,
+        /// The digest of its image, in hexadecimal.
+        image: Option<String>,
+    },
+    /// It has been told to end.
+    Killing,
+    /// It may still run.
+    Unreachable,
+    /// It has ended.
+    Ended {
+        /// Why.
+        message: String,
+        /// Whether the image could not be pulled.
+        image_failed: bool,
+    },
+}
+
+impl TaskState {
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Starting => "STARTING",
+            Self::Running { .. } => "RUNNING",
+            Self::Killing => "KILLING",
+            Self::Unreachable => "UNREACHABLE",
+            Self::Ended { .. } => "ENDED",
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Task {
+    pub agent: u64,
+    pub state: TaskState,
+    pub running_since_ms: Option<u64>,
+    pub kill_sent: bool,
+}
+
+/// A series of failures of a pod's tasks or of a hook.
+#[derive(Clone, Debug)]
+pub(crate) struct Failures {
+    pub count: u32,
+    pub message: String,
+    pub retry_ms: u64,
+}
+
+impl Failures {
+    fn after(earlier: u32, message: String, now: u64) -> Self {
+        let delay = if earlier == 0 { 0 } else { (BACKOFF_MS.0 << (earlier - 1).min(16)).min(BACKOFF_MS.1) };
+        Self { count: earlier.saturating_add(1), message, retry_ms: now + delay }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Crash {
+    pub task: TaskName,
+    pub image_failed: bool,
+    pub failures: Failures,
+}
+
+/// One hook in one task.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HookId {
+    /// Where it runs.
+    pub task: TaskName,
+    pub(crate) kind: HookKind,
+    /// The epoch of the pod that it is about.
+    pub(crate) epoch: u64,
+}
+
+impl HookId {
+    /// Its key in `plan.toml`.
+    pub fn name(&self) -> &'static str {
+        self.kind.name()
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HookState {
+    pub running: bool,
+    pub succeeded: bool,
+    pub failures: Option<Failures>,
+}
+
+/// The cluster as the engine sees it. Agents and volumes must have been read after the last operation on them.
+#[derive(Clone, Debug, Default)]
+pub struct Actual {
+    pub(crate) agents: Arc<BTreeMap<u64, Agent>>,
+    pub(crate) away_since_ms: BTreeMap<u64, u64>,
+    pub(crate) volumes: Arc<BTreeMap<String, Volume>>,
+    pub(crate) tasks: BTreeMap<TaskName, Task>,
+    pub(crate) crashes: BTreeMap<(String, PodId), Crash>,
+    pub(crate) hooks: BTreeMap<HookId, HookState>,
+    pub(crate) refusals: BTreeMap<String, Failures>,
+}
+
+impl Actual {
+    /// Takes complete lists of the agents by id, and of the volumes by `ROLE/NAME`.
+    pub fn observe(&mut self, agents: BTreeMap<u64, Agent>, volumes: BTreeMap<String, Volume>, now: u64) {
+        let away = agents.iter().filter(|(_, agent)| agent.state == AgentState::Away);
+        self.away_since_ms = away.map(|(id, _)| (*id, *self.away_since_ms.get(id).unwrap_or(&now))).collect();
+        (self.agents, self.volumes) = (Arc::new(agents), Arc::new(volumes));
+    }
+
+    /// Takes the newest state of a task.
+    pub fn report(&mut self, name: TaskName, agent: u64, state: TaskState, now: u64) {
+        let known = self.tasks.remove(&name);
+        let since = known.as_ref().and_then(|task| task.running_since_ms);
+        let TaskState::Ended { message, image_failed } = state else {
+            let running_since_ms =
+                since.or_else(|| matches!(state, TaskState::Running { .. }).then_some(now));
+            let kill_sent = known.is_some_and(|task| task.kill_sent);
+            self.tasks.insert(name, Task { agent, state, running_since_ms, kill_sent });
+            return;
+        };
+        self.hooks.retain(|hook, _| hook.task != name);
+        if known.is_some_and(|task| !task.kill_sent) {
+            let key = (name.package.clone(), name.pod.clone());
+            let was_stable = since.is_some_and(|since| since + STABLE_MS <= now);
+            let series = self.crashes.get(&key).filter(|it| it.task.epoch == name.epoch && !was_stable);
+            let failures = Failures::after(series.map_or(0, |it| it.failures.count), message, now);
+            self.crashes.insert(key, Crash { task: name, image_failed, failures });
+        }
+    }
+
+    /// Notes that the masters have accepted the order to kill a task.
+    pub fn killed(&mut self, name: &TaskName) {
+        self.tasks.entry(name.clone()).and_modify(|task| task.kill_sent = true);
+    }
+
+    /// Notes that a hook has been started.
+    pub fn hook_started(&mut self, id: HookId) {
+        self.hooks.entry(id).or_default().running = true;
+    }
+
+    /// Takes the result of a hook.
+    pub fn hook_ended(&mut self, id: &HookId, result: Result<(), String>, now: u64) {
+        let Some(hook) = self.hooks.get_mut(id) else { return };
+        let earlier = hook.failures.as_ref().map_or(0, |failures| failures.count);
+        let failures = result.err().map(|message| Failures::after(earlier, message, now));
+        *hook = HookState { running: false, succeeded: failures.is_none(), failures };
+    }
+
+    /// Takes the result of an operation on a reservation or volume.
+    pub fn operated(&mut self, claim: &str, result: Result<(), String>, now: u64) {
+        let earlier = self.refusals.remove(claim).map_or(1, |failures| failures.count);
+        self.refusals.extend(result.err().map(|why| (claim.to_owned(), Failures::after(earlier, why, now))));
+    }
+
+    /// Forgets the failures of an installation that no longer exists.
+    pub fn forget(&mut self, gone: &Installation) {
+        self.crashes.retain(|(name, _), _| *name != gone.name);
+        self.refusals.retain(|claim, _| !gone.owns(claim));
+    }
+
+    pub(crate) fn host(&self, agent: u64) -> &str {
+        self.agents.get(&agent).map_or("an agent that is gone", |agent| &agent.host)
+    }
+}

@@ -1,0 +1,99 @@
+//! What templates see.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use proffer_types::container::absolute;
+use proffer_types::text::hex;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::format::{Generated, HookKind};
+use crate::installation::Pod;
+use crate::{Installation, PodId, Release};
+
+const ALPHANUMERIC: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+
+impl Installation {
+    /// The context of a release without `pod` and `secret`. Only hooks get `ready` and `leaving`, which would restart tasks.
+    pub(crate) fn context(&self, release: &Release, ready: Option<&dyn Fn(&PodId) -> bool>) -> Value {
+        let mut context = release.options.clone();
+        context["resource"] = release.package.resource().clone();
+        context["package"] =
+            json!({"name": self.name, "role": self.role, "version": release.package.about().version});
+        context["generated"] = self.generate("", &release.plan.generate, false);
+        for kind in release.plan.pod.keys() {
+            let mut pods = Vec::new();
+            for (id, pod) in self.of_kind(kind).filter(|(_, pod)| pod.is_member() || pod.runs()) {
+                let Some(mut entry) = self.entry(release, id, pod) else { continue };
+                if let Some(ready) = ready {
+                    (entry["ready"], entry["leaving"]) = (ready(id).into(), (!pod.is_member()).into());
+                }
+                pods.push(entry);
+            }
+            if let Some(leader) = pods.iter().find(|pod| pod["leads"] == true) {
+                context["leader"][kind] = leader.clone();
+            }
+            context["count"][kind] = pods.len().into();
+            context["pods"][kind] = pods.into();
+        }
+        context
+    }
+
+    /// A pod as templates see it; `None` without a place. While it is being replaced it has its old one.
+    pub(crate) fn entry(&self, release: &Release, id: &PodId, pod: &Pod) -> Option<Value> {
+        let (place, definition) =
+            (pod.place.as_ref().or(pod.replaces.as_ref())?, release.plan.pod.get(&id.kind)?);
+        let leads =
+            definition.hook(HookKind::Lead).is_some() && self.leader_index(&id.kind) == Some(id.index);
+        Some(json!({
+            "name": id.to_string(),
+            "type": id.kind,
+            "index": id.index,
+            "first": id.index == 0,
+            "host": place.address,
+            "ports": place.ports,
+            "dns": self.dns(id),
+            "generated": self.generate(&self.claim(id, pod.incarnation), &definition.generate, false),
+            "volume": definition.volume.as_ref().map(|it| absolute(&it.path).to_string_lossy().into_owned()),
+            "leads": leads,
+            "replaces": pod.replaces.as_ref().map(|old| json!({"host": old.address, "ports": old.ports})),
+        }))
+    }
+
+    /// The pod that leads or led last, or else the first one.
+    pub(crate) fn leader_index(&self, kind: &str) -> Option<u32> {
+        let known = self.leaders.get(kind).map(|leader| leader.index);
+        let candidates = self.of_kind(kind).filter(|(_, pod)| pod.is_member() || pod.runs());
+        candidates.min_by_key(|(id, pod)| (Some(id.index) != known, !pod.runs())).map(|(id, _)| id.index)
+    }
+
+    pub(crate) fn passwords(&self, release: &Release) -> Value {
+        self.generate("", &release.plan.generate, true)
+    }
+
+    fn generate(&self, scope: &str, kinds: &BTreeMap<String, Generated>, passwords: bool) -> Value {
+        let value = |name: &str, kind: Generated| {
+            let input = format!("{scope}\0{name}\0{}", kind as u8);
+            let mut bytes: [u8; 32] =
+                Sha256::new().chain_update(self.seed).chain_update(input).finalize().into();
+            match kind {
+                Generated::Password => {
+                    bytes.iter().map(|byte| char::from(ALPHANUMERIC[usize::from(*byte) % 62])).collect()
+                }
+                Generated::Id => {
+                    // The first character is then a letter, so that no program takes the id for an option.
+                    bytes[0] &= 0x7f;
+                    URL_SAFE_NO_PAD.encode(&bytes[..16])
+                }
+                Generated::Uuid => {
+                    (bytes[6], bytes[8]) = (bytes[6] & 0x0f | 0x40, bytes[8] & 0x3f | 0x80);
+                    [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| hex(&bytes[part])).join("-")
+                }
+            }
+        };
+        let wanted = kinds.iter().filter(|(_, kind)| (**kind == Generated::Password) == passwords);
+        Value::Object(wanted.map(|(name, kind)| (name.clone(), value(name, *kind).into())).collect())
+    }
+}

@@ -1,0 +1,261 @@
+//! The syntax of `plan.toml`, and the rules that do not depend on options.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proffer_catalog::Package;
+use serde::Deserialize;
+
+const TYPES_MAX: usize = 16;
+const PORTS_MAX: usize = 64;
+const SERIAL: &str = ":serial";
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Plan {
+    #[serde(default)]
+    phases: Vec<String>,
+    pub idle_without: Option<String>,
+    #[serde(default)]
+    pub generate: BTreeMap<String, Generated>,
+    pub pod: BTreeMap<String, PodType>,
+    #[serde(default)]
+    pub endpoints: BTreeMap<String, Endpoint>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Generated {
+    Id,
+    Uuid,
+    Password,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct PodType {
+    pub count: Option<Scalar>,
+    pub min: u32,
+    pub max: Option<u32>,
+    pub cpus: Option<Scalar>,
+    pub mem: Option<Scalar>,
+    pub image: String,
+    pub user: String,
+    pub workdir: String,
+    pub argv: Vec<Argument>,
+    pub env: BTreeMap<String, String>,
+    pub ports: Vec<String>,
+    pub volume: Option<Volume>,
+    pub auto_replace: bool,
+    pub unique: Option<Scalar>,
+    pub generate: BTreeMap<String, Generated>,
+    pub once: Vec<Argument>,
+    pub ready: Option<Check>,
+    pub health: Option<Check>,
+    pub stop: Stop,
+    pub open_files: Option<u64>,
+    pub secrets: BTreeMap<String, String>,
+    pub downloads: Vec<Download>,
+    pub mounts: BTreeMap<String, String>,
+    pub files: BTreeMap<String, File>,
+    after_ready: Option<Command>,
+    before_stop: Option<Command>,
+    before_remove: Option<Command>,
+    after_remove: Option<Command>,
+    lead: Option<Command>,
+}
+
+/// A value, or a template that gives one.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(untagged, expecting = "expected a number, a boolean or a template")]
+pub(crate) enum Scalar {
+    Number(f64),
+    Boolean(bool),
+    Template(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a string or { list = \"OPTION\" }")]
+pub(crate) enum Argument {
+    One(String),
+    List { list: String },
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Volume {
+    pub path: String,
+    pub size: Scalar,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Check {
+    pub tcp: Option<String>,
+    pub http: Option<String>,
+    pub path: Option<String>,
+    pub command: Vec<Argument>,
+    pub every: Option<f64>,
+    pub timeout: Option<f64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Stop {
+    pub signal: Option<Signal>,
+    pub grace: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub(crate) enum Signal {
+    Hup = 1,
+    Int = 2,
+    Quit = 3,
+    Usr1 = 10,
+    Usr2 = 12,
+    Term = 15,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Download {
+    pub url: String,
+    pub sha256: String,
+    pub path: String,
+    pub unpack: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a path or { from, restart, raw }")]
+pub(crate) enum File {
+    Path(String),
+    Table {
+        from: String,
+        #[serde(default)]
+        restart: bool,
+        #[serde(default)]
+        raw: bool,
+    },
+}
+
+impl File {
+    pub(crate) fn source(&self) -> &str {
+        let (Self::Path(from) | Self::Table { from, .. }) = self;
+        from
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Command {
+    pub command: Vec<Argument>,
+    pub timeout: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum HookKind {
+    AfterReady,
+    BeforeStop,
+    BeforeRemove,
+    AfterRemove,
+    Lead,
+}
+
+impl HookKind {
+    pub(crate) const ALL: [Self; 5] =
+        [Self::AfterReady, Self::BeforeStop, Self::BeforeRemove, Self::AfterRemove, Self::Lead];
+
+    pub(crate) fn name(self) -> &'static str {
+        ["after_ready", "before_stop", "before_remove", "after_remove", "lead"][self as usize]
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Endpoint {
+    pub pod: String,
+    pub port: String,
+    pub scheme: Option<String>,
+}
+
+impl Plan {
+    pub(crate) fn parse(package: &Package) -> Result<Self, String> {
+        let text = package.file("plan.toml").ok_or("the package has no such file")?;
+        let mut plan: Self = toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())?;
+        if !(1..=TYPES_MAX).contains(&plan.pod.len()) {
+            return Err(format!("expected 1 to {TYPES_MAX} tables [pod.TYPE]"));
+        }
+        if plan.phases.is_empty() && plan.pod.len() == 1 {
+            plan.phases = plan.pod.keys().cloned().collect();
+        }
+        let mut listed: Vec<&str> = plan.phases().map(|(kind, _)| kind).collect();
+        listed.sort_unstable();
+        if !plan.pod.keys().eq(listed) {
+            let kinds = Vec::from_iter(plan.pod.keys().map(String::as_str)).join(", ");
+            return Err(format!("`phases` must list each pod type once, as TYPE or TYPE{SERIAL}: {kinds}"));
+        }
+        for (kind, pod) in &plan.pod {
+            check_word(kind).and_then(|()| pod.check(package)).map_err(|why| format!("pod.{kind}: {why}"))?;
+        }
+        if let Some(kind) = plan.idle_without.as_ref().filter(|kind| !plan.pod.contains_key(*kind)) {
+            return Err(format!("idle_without: there is no pod type `{kind}`"));
+        }
+        for (name, Endpoint { pod, port, .. }) in &plan.endpoints {
+            if !plan.pod.get(pod).is_some_and(|pod| pod.ports.contains(port)) {
+                return Err(format!("endpoints.{name}: there is no pod type `{pod}` with a port `{port}`"));
+            }
+        }
+        Ok(plan)
+    }
+
+    /// The pod types in order, and whether their first starts are serial.
+    pub(crate) fn phases(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.phases.iter().map(|phase| phase.strip_suffix(SERIAL).map_or((&**phase, false), |it| (it, true)))
+    }
+}
+
+impl PodType {
+    pub(crate) fn hook(&self, kind: HookKind) -> Option<&Command> {
+        let Self { after_ready, before_stop, before_remove, after_remove, lead, .. } = self;
+        [after_ready, before_stop, before_remove, after_remove, lead][kind as usize].as_ref()
+    }
+
+    pub(crate) fn most(&self) -> u32 {
+        self.max.unwrap_or(u32::MAX).min(crate::PODS_MAX)
+    }
+
+    fn check(&self, package: &Package) -> Result<(), String> {
+        self.ports.iter().try_for_each(|port| check_word(port)).map_err(|why| format!("ports: {why}"))?;
+        if self.ports.len() > PORTS_MAX || BTreeSet::from_iter(&self.ports).len() < self.ports.len() {
+            return Err(format!("ports: expected at most {PORTS_MAX} different names"));
+        }
+        if self.volume.is_none() && (!self.once.is_empty() || self.auto_replace) {
+            return Err("`once` and `auto_replace` need a `volume`".into());
+        }
+        if self.generate.values().any(|kind| *kind == Generated::Password) {
+            return Err("generate: passwords belong in the top-level [generate]".into());
+        }
+        if let Some(file) = self.files.values().find(|file| package.file(file.source()).is_none()) {
+            return Err(format!("files: the package has no file `{}`", file.source()));
+        }
+        for (key, check) in [("ready", &self.ready), ("health", &self.health)] {
+            let Some(check) = check else { continue };
+            let probes = [check.tcp.is_some(), check.http.is_some(), !check.command.is_empty()];
+            if probes.iter().filter(|given| **given).count() != 1 || (check.path.is_some() && !probes[1]) {
+                return Err(format!("{key}: expected one of `tcp`, `http` with `path`, and `command`"));
+            }
+            if let Some(port) = check.tcp.iter().chain(&check.http).find(|port| !self.ports.contains(port)) {
+                return Err(format!("{key}: `{port}` is not one of the pod's `ports`"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// These names become parts of task ids, DNS names and variables.
+fn check_word(name: &str) -> Result<(), String> {
+    let is_word = name.len() <= 24
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+    if is_word { Ok(()) } else { Err(format!("{name:?} must be a letter and up to 23 more of a-z and 0-9")) }
+}

@@ -1,0 +1,51 @@
+//! The plan engine: runs the pods that a package's `plan.toml` describes. No I/O, clock or randomness.
+//!
+//! An [`Installation`] holds facts, and is stored. [`Actual`] is what the cluster reports, and is rebuilt after a
+//! failover. A [`Survey`] of both gives the facts that follow ([`Survey::settle`]) and, once those are stored, what to do
+//! ([`Survey::act`]). No step is remembered. See `docs/plans.md`.
+
+mod act;
+mod actual;
+mod context;
+mod describe;
+mod format;
+mod installation;
+mod place;
+mod preview;
+pub mod records;
+mod release;
+mod render;
+mod settle;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use act::{Actions, Hook, Launch, Operation, Step};
+pub use actual::{Actual, Agent, AgentState, HookId, TaskName, TaskState, Volume, VolumeState};
+pub use installation::{Installation, PodId, Verb};
+pub use preview::check;
+pub use release::Release;
+pub use survey::Survey;
+
+/// The most pods of one type.
+pub const PODS_MAX: u32 = 100;
+
+/// Why a request is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The package, its options or the request are wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The request does not apply in the current state.
+    #[error("{0}")]
+    Conflict(String),
+    /// There is no such pod.
+    #[error("{0}")]
+    Missing(String),
+}
+
+impl From<proffer_catalog::Error> for Error {
+    fn from(error: proffer_catalog::Error) -> Self {
+        Self::Invalid(error.message)
+    }
+}

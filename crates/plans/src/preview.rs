@@ -1,0 +1,184 @@
+//! What an install or a change would use and do, before it is stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proffer_catalog::Package;
+use proffer_types::TaskSpec;
+use proffer_types::text::size;
+use serde_json::Value;
+
+use crate::format::HookKind;
+use crate::installation::{Goal, Place, Pod};
+use crate::place::Placer;
+use crate::records::{Change, PodNeeds, Preview};
+use crate::render::{Rendered, Renderer};
+use crate::{Actual, Error, Installation, PodId, Release, Survey};
+
+/// How many pods without room are named.
+const MISSING_MAX: usize = 5;
+/// An address and ports for pods that have none yet. The address is reserved for documentation.
+const SAMPLE: (&str, u16) = ("192.0.2.1", 31_000);
+
+/// Validates a package with these options, as an install would, and says what it would use.
+///
+/// # Errors
+/// The options or the plan are invalid, or a template cannot be rendered.
+pub fn check(package: &Package, given: &Value) -> Result<Preview, Error> {
+    let release = Release::new(package.clone(), given.clone())?;
+    let name = proffer_types::discovery::label(&package.about().name);
+    Ok(Installation::new((&name, "services"), release, None, [0; 32], 0)?.needs())
+}
+
+impl Installation {
+    /// One task for each pod of the target release, and for one pod of each type that has none. They have the users,
+    /// images and secrets that the real ones will have.
+    ///
+    /// # Errors
+    /// A template cannot be rendered.
+    pub fn samples(&self) -> Result<Vec<(PodId, TaskSpec)>, Error> {
+        let release = self.release();
+        let mut sample = self.clone();
+        sample.pods.clear();
+        for (kind, shape) in &release.shapes {
+            for index in 0..shape.count.max(1) {
+                sample
+                    .pods
+                    .insert(PodId { kind: kind.clone(), index }, Pod { goal: Goal::Run, ..Pod::default() });
+            }
+        }
+        let sample = sample.with_places(release);
+        let (mut tasks, mut hooks) =
+            (Renderer::new(&sample, release, None), Renderer::new(&sample, release, Some(&|_| true)));
+        let one = |id: &PodId| {
+            HookKind::ALL.into_iter().try_for_each(|kind| hooks.hook(id, kind).map(drop))?;
+            Ok((id.clone(), tasks.task(id)?.launched()))
+        };
+        sample.pods.keys().map(one).collect::<Result<_, String>>().map_err(Error::Invalid)
+    }
+
+    /// The features that agents must have for the target release, by pod type.
+    pub(crate) fn features(&self) -> BTreeSet<(String, &'static str)> {
+        let samples = self.samples().unwrap_or_default();
+        samples.iter().flat_map(|(id, spec)| spec.implied_needs().map(|it| (id.kind.clone(), it))).collect()
+    }
+
+    /// Fills in the places and ports that are not known yet.
+    fn with_places(mut self, release: &Release) -> Self {
+        for (id, pod) in self.pods.iter_mut().filter(|(_, pod)| pod.runs() || pod.place.is_some()) {
+            let place =
+                pod.place.get_or_insert_with(|| Place { address: SAMPLE.0.into(), ..Place::default() });
+            for (name, number) in
+                release.plan.pod.get(&id.kind).iter().flat_map(|it| &it.ports).zip(SAMPLE.1..)
+            {
+                place.ports.entry(name.clone()).or_insert(number);
+            }
+        }
+        self
+    }
+
+    fn needs(&self) -> Preview {
+        let release = self.release();
+        let needs = |(kind, _): (&str, bool)| {
+            let shape = &release.shapes[kind];
+            PodNeeds {
+                kind: kind.to_owned(),
+                count: self.of_kind(kind).filter(|(_, pod)| pod.goal == Goal::Run).count() as u32,
+                cpus_milli: shape.cpus_milli,
+                mem_bytes: shape.mem_bytes,
+                disk_bytes: shape.disk_bytes,
+                ports: release.plan.pod[kind].ports.len() as u32,
+                image: shape.image.clone(),
+            }
+        };
+        let pods = Vec::from_iter(release.plan.phases().map(needs));
+        let sum = |of: fn(&PodNeeds) -> u64| pods.iter().map(|pod| of(pod) * u64::from(pod.count)).sum();
+        Preview {
+            name: self.name.clone(),
+            role: self.role.clone(),
+            cpus_milli: sum(|pod| pod.cpus_milli),
+            mem_bytes: sum(|pod| pod.mem_bytes),
+            disk_bytes: sum(|pod| pod.disk_bytes),
+            fits: true,
+            pods,
+            ..Preview::default()
+        }
+    }
+
+    /// What this installation would use, and how it differs from `before`. Pods that lacked room before do not count
+    /// against it, so that they cannot block the change that helps them.
+    pub fn preview(&self, before: Option<&Self>, actual: &Actual, now: u64) -> Preview {
+        let known = before.map(|before| before.missing(actual, now)).unwrap_or_default();
+        let mut missing = self.missing(actual, now);
+        missing.retain(|id, _| !known.contains_key(id));
+        let mut sentences =
+            Vec::from_iter(missing.iter().take(MISSING_MAX).map(|(id, why)| format!("{id}: {why}")));
+        if missing.len() > MISSING_MAX {
+            sentences.push(format!("{} more pods have no room", missing.len() - MISSING_MAX));
+        }
+        let changes = before.filter(|it| !it.is_uninstalled()).map(|it| self.changes(it)).unwrap_or_default();
+        Preview { fits: missing.is_empty(), missing: sentences, changes, ..self.needs() }
+    }
+
+    fn missing(&self, actual: &Actual, now: u64) -> BTreeMap<PodId, String> {
+        let Some(settled) = Survey::new(self, actual, now).settle() else { return BTreeMap::new() };
+        let survey = Survey::new(&settled, actual, now);
+        let placements = Placer::new(&survey).place_all();
+        placements.into_iter().filter_map(|(id, placement)| Some((id.clone(), placement.err()?))).collect()
+    }
+
+    fn changes(&self, before: &Self) -> Vec<Change> {
+        let (old, new) = (before.release(), self.release());
+        let placed = self.clone().with_places(old).with_places(new);
+        let (mut old, mut new) = (Renderer::new(&placed, old, None), Renderer::new(&placed, new, None));
+        let mut changes = Vec::new();
+        for (id, pod) in &placed.pods {
+            let change =
+                |part: &str| Change { pod: id.to_string(), part: part.to_owned(), ..Change::default() };
+            match (before.pods.get(id).is_some_and(Pod::is_member), pod.is_member()) {
+                (false, true) => changes.push(change("added")),
+                (true, false) => changes.push(change("removed")),
+                (true, true) => {
+                    let (Ok(old), Ok(new)) = (old.task(id), new.task(id)) else { continue };
+                    let (old, new) = (parts(&old), parts(&new));
+                    for part in BTreeSet::from_iter(old.keys().chain(new.keys())) {
+                        let [before, after] =
+                            [&old, &new].map(|parts| parts.get(part).cloned().unwrap_or_default());
+                        changes.extend((before != after).then(|| Change { before, after, ..change(part) }));
+                    }
+                }
+                (false, false) => {}
+            }
+        }
+        changes
+    }
+}
+
+/// A task as texts that people can compare.
+fn parts(rendered: &Rendered) -> BTreeMap<String, String> {
+    let (spec, container) = (&rendered.spec, &rendered.spec.container);
+    let volume = container
+        .persistent
+        .first()
+        .map(|it| format!(";volume:{} at {}", size(rendered.disk_bytes), it.path));
+    let settings = [
+        format!("user: {}", spec.user),
+        format!("workdir: {}", container.working_directory),
+        format!("stop: signal {}, {} ms", container.stop_signal, spec.kill_grace_ms),
+        format!("ready: {:?}", spec.readiness),
+        format!("health: {:?}", spec.health),
+        format!("limits: {:?}", container.rlimits),
+        format!("secrets: {:?}", container.secrets),
+        format!("mounts: {:?}", container.volumes),
+        format!("downloads: {:?}", container.downloads),
+    ];
+    let named = [
+        ("argv", spec.argv.join("\n")),
+        ("env", Vec::from_iter(spec.env.iter().map(|(name, value)| format!("{name}={value}"))).join("\n")),
+        ("image", container.image.clone()),
+        ("resources", format!("{}{}", spec.resources, volume.unwrap_or_default())),
+        ("settings", settings.join("\n")),
+    ];
+    let files =
+        container.files.iter().map(|it| (it.path.clone(), String::from_utf8_lossy(&it.content).into_owned()));
+    named.into_iter().map(|(part, text)| (part.to_owned(), text)).chain(files).collect()
+}

@@ -1,0 +1,220 @@
+//! The facts that follow from what the cluster reports.
+
+use std::collections::BTreeSet;
+
+use crate::format::HookKind;
+use crate::installation::{Goal, Leader, Place, Pod};
+use crate::place::Placer;
+use crate::records::State;
+use crate::{AgentState, Installation, PodId, Survey, TaskState, VolumeState};
+
+/// A pod without a volume leaves an agent that has been away this long.
+pub(crate) const AWAY_MS: u64 = 60_000;
+/// Each round takes at least one pod to its next state, and few can follow without an action in the cluster.
+const ROUNDS_MAX: usize = 16;
+
+impl Survey<'_> {
+    /// The installation with all facts that follow; `None` once nothing is left of it. Store it before acting on it.
+    pub fn settle(&self) -> Option<Installation> {
+        let mut next = self.round();
+        let mut is_changing = next != *self.installation;
+        for _ in 0..ROUNDS_MAX {
+            if !is_changing {
+                break;
+            }
+            let after = Survey::new(&next, self.actual, self.now).round();
+            (is_changing, next) = (after != next, after);
+        }
+        (!next.is_uninstalled() || !next.pods.is_empty()).then_some(next)
+    }
+
+    /// Each part reads the surveyed installation, so the round ends with the first one that changes it.
+    fn round(&self) -> Installation {
+        let mut next = self.installation.clone();
+        for part in [Self::removals, Self::places, Self::leaders, Self::progress, Self::turns, Self::releases]
+        {
+            part(self, &mut next);
+            if next != *self.installation {
+                break;
+            }
+        }
+        next
+    }
+
+    fn removals(&self, next: &mut Installation) {
+        let (installation, volumes) = (self.installation, &self.actual.volumes);
+        for (id, pod) in &mut next.pods {
+            let has_ended = self.tasks(id).is_empty();
+            match pod.goal {
+                Goal::Gone => {}
+                _ if installation.state != State::Installed => {
+                    pod.goal = if has_ended { Goal::Gone } else { pod.goal };
+                }
+                Goal::Empty if pod.place.is_none() && pod.replaces.is_none() => pod.goal = Goal::Remove,
+                Goal::Empty if self.is_done(id, HookKind::BeforeRemove, self.task(id).map(|it| it.0)) => {
+                    pod.emptied = self.command(id, HookKind::BeforeRemove) != Ok(None);
+                    pod.goal = Goal::Remove;
+                }
+                Goal::Remove if has_ended => {
+                    let is_last = installation.of_kind(&id.kind).all(|(_, other)| other.goal != Goal::Run);
+                    if !pod.started || is_last || self.is_done(id, HookKind::AfterRemove, self.heir(id)) {
+                        pod.goal = Goal::Gone;
+                    }
+                }
+                _ => {}
+            }
+            pod.doomed.retain(|incarnation| volumes.contains_key(&installation.claim(id, *incarnation)));
+            if pod.goal == Goal::Gone && self.volume(id).is_none() {
+                (pod.has_volume, pod.place) = (false, None);
+            }
+        }
+        next.pods.retain(|id, pod| pod.goal != Goal::Gone || self.volumes_of(id, pod).next().is_some());
+        if next.state == State::Uninstalling
+            && next.pods.values().all(|pod| pod.goal == Goal::Gone && pod.doomed.is_empty())
+            && self.all_tasks().next().is_none()
+            && self.reservations().next().is_none()
+        {
+            (next.state, next.stable, next.previous) = (State::Uninstalled, None, None);
+        }
+    }
+
+    /// Records the reservations and volumes that the masters have made, and gives up places that are lost.
+    fn places(&self, next: &mut Installation) {
+        let installed = self.installation.state == State::Installed;
+        for (id, old) in
+            self.installation.pods.iter().filter(|(_, pod)| installed && (pod.runs() || pod.is_member()))
+        {
+            let (claim, want, agents) = (self.claim(id), self.want(id), &self.actual.agents);
+            let volume =
+                self.volume(id).filter(|it| want.disk_bytes > 0 && it.state != VolumeState::Destroying);
+            let reserved =
+                || agents.iter().find(|(_, agent)| agent.reserved.contains_key(&claim)).map(|(id, _)| *id);
+            // The volume decides, because it may have been restored on another agent.
+            let home =
+                volume.map(|it| it.agent).or_else(|| old.place.as_ref().map(|it| it.agent)).or_else(reserved);
+            let Some(home) = home else { continue };
+            if self.must_leave(id, old, home) {
+                next.renew(id).reincarnate();
+                continue;
+            }
+            if old.place.as_ref().is_some_and(|place| place.agent != home) {
+                next.renew(id).place = None;
+            }
+            let pod = next.pods.entry(id.clone()).or_default();
+            pod.has_volume |= volume.is_some();
+            let place = pod.place.get_or_insert_with(|| Place { agent: home, ..Place::default() });
+            let Some(agent) = agents.get(&home) else { continue };
+            place.address.clone_from(&agent.address);
+            let held = agent.reserved.get(&claim).map(|it| it.ports().clone()).unwrap_or_default();
+            let available = held.union(agent.free.ports());
+            let is_available =
+                |port: u16| available.iter().any(|(first, last)| (first..=last).contains(&port.into()));
+            // Peers know the ports of a pod that has started, so it waits for those.
+            place
+                .ports
+                .retain(|name, port| want.ports.contains(&name) && (old.started || is_available(*port)));
+            let assigned = BTreeSet::from_iter(place.ports.values().copied());
+            let spare =
+                held.values().filter_map(|port| u16::try_from(port).ok()).filter(|it| !assigned.contains(it));
+            let names = Vec::from_iter(want.ports.iter().filter(|name| !place.ports.contains_key(**name)));
+            place.ports.extend(names.into_iter().map(|name| (*name).clone()).zip(spare));
+        }
+    }
+
+    fn must_leave(&self, id: &PodId, pod: &Pod, home: u64) -> bool {
+        let is_bound = self.want(id).disk_bytes > 0 && (pod.has_volume || self.volume(id).is_some());
+        let Some(agent) = self.actual.agents.get(&home) else {
+            return !is_bound || self.installation.definition(id).0.auto_replace;
+        };
+        let is_lost = self.actual.away_since_ms.get(&home).is_some_and(|since| since + AWAY_MS <= self.now);
+        let is_shut_out = agent.state == AgentState::Closed && pod.runs() && self.tasks(id).is_empty();
+        !is_bound
+            && (is_lost || is_shut_out || agent.state == AgentState::Draining)
+            && Placer::new(self).choose(id).is_ok()
+    }
+
+    fn leaders(&self, next: &mut Installation) {
+        let installation = self.installation;
+        for kind in installation.release().plan.pod.keys().filter(|_| installation.state == State::Installed)
+        {
+            if let Some((task, confirmed)) = self.leader(kind) {
+                let is_done = !confirmed
+                    && self.task(&task.pod).is_some()
+                    && self.is_done(&task.pod, HookKind::Lead, Some(task));
+                next.leaders.entry(kind.clone()).and_modify(|leader| leader.confirmed |= is_done);
+                continue;
+            }
+            let has_lead = |id: &PodId| installation.definition(id).0.hook(HookKind::Lead).is_some();
+            let first = installation.leader_index(kind);
+            // The others have been told who leads first, so they wait for it.
+            let may_lead = |id: &PodId| installation.leaders.contains_key(kind) || Some(id.index) == first;
+            let pods = installation
+                .of_kind(kind)
+                .filter(|(id, pod)| pod.goal == Goal::Run && has_lead(id) && may_lead(id));
+            let chosen =
+                pods.filter_map(|(id, _)| self.ready(id)).min_by_key(|task| Some(task.pod.index) != first);
+            if let Some(task) = chosen {
+                let leader = Leader { index: task.pod.index, task: task.to_string(), confirmed: false };
+                next.leaders.insert(kind.clone(), leader);
+            }
+        }
+    }
+
+    fn progress(&self, next: &mut Installation) {
+        for (id, pod) in next.pods.iter_mut().filter(|(_, pod)| pod.runs()) {
+            if let Some(task) = self.ready(id).filter(|_| !pod.proven) {
+                pod.proven = self.is_done(id, HookKind::AfterReady, Some(task));
+            }
+            let image = &self.installation.definition(id).1.image;
+            match self.task(id).map(|(_, task)| &task.state) {
+                Some(TaskState::Running { image: Some(digest), .. })
+                    if !image.contains('@') && !image.contains(":/") =>
+                {
+                    next.digests.entry(image.clone()).or_insert_with(|| digest.clone());
+                }
+                _ => {}
+            }
+        }
+        // The registry may have deleted the image, so the next launch resolves the tag again.
+        for (id, _) in self.installation.present().filter(|(id, _)| self.tasks(id).is_empty()) {
+            let image = &self.installation.definition(id).1.image;
+            let runs_it = |(other, _): (&PodId, &Pod)| {
+                self.task(other).is_some() && self.installation.definition(other).1.image == *image
+            };
+            if self.crash(id).is_some_and(|crash| crash.image_failed)
+                && !self.installation.present().any(runs_it)
+            {
+                next.digests.remove(image);
+            }
+        }
+    }
+
+    fn turns(&self, next: &mut Installation) {
+        if next.state != State::Installed {
+            return;
+        }
+        let (turn, target) = (self.turn(), next.target);
+        for (id, restart) in &turn.go {
+            if *restart {
+                next.renew(id);
+            }
+            next.pods.entry(PodId::clone(id)).and_modify(|pod| pod.release = target);
+        }
+        for id in turn.start.iter().copied() {
+            next.pods.entry(id.clone()).and_modify(|pod| (pod.release, pod.started) = (target, true));
+        }
+        if turn.blocker.is_none() && turn.go.is_empty() && next.stable != Some(target) {
+            next.previous = next.stable.replace(target);
+        }
+    }
+
+    /// Drops the releases that nothing runs and no rollback needs.
+    fn releases(&self, next: &mut Installation) {
+        let used = self.installation.present().map(|(_, pod)| pod.release);
+        let used = BTreeSet::from_iter(used.chain([next.target]).chain(next.stable).chain(next.previous));
+        next.releases.retain(|number, _| used.contains(number));
+        let images =
+            BTreeSet::from_iter(next.releases.values().flat_map(|it| it.shapes.values()).map(|it| &it.image));
+        next.digests.retain(|image, _| images.contains(image));
+    }
+}

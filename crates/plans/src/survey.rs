@@ -1,0 +1,260 @@
+//! Compares an installation with the cluster, and decides whose turn it is.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use proffer_types::Quantities;
+
+use crate::actual::{Crash, HookState, Task};
+use crate::format::HookKind;
+use crate::installation::{Goal, Pod};
+use crate::render::{Rendered, Renderer};
+use crate::{Actual, HookId, Installation, PodId, TaskName, TaskState, Volume};
+
+/// Without a readiness check, a task is ready after this time. A program that exits at once then stops an update.
+pub(crate) const UNCHECKED_MS: u64 = 1_000;
+
+/// One installation and the cluster at one moment.
+pub struct Survey<'a> {
+    pub(crate) installation: &'a Installation,
+    pub(crate) actual: &'a Actual,
+    pub(crate) now: u64,
+    tasks: BTreeMap<&'a PodId, Vec<(&'a TaskName, &'a Task)>>,
+    /// By release, and whether they are for hooks.
+    renderers: RefCell<BTreeMap<(u32, bool), Renderer<'a>>>,
+}
+
+/// How a pod differs from what the target release makes of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Drift {
+    None,
+    /// Only in the number of its release.
+    Silent,
+    Restart,
+    /// The target cannot be rendered.
+    Broken(String),
+}
+
+/// Who may start or be updated now.
+#[derive(Debug, Default)]
+pub(crate) struct Turn<'a> {
+    /// These move to the target release; `true` if they need a new task.
+    pub go: Vec<(&'a PodId, bool)>,
+    /// These start for the first time.
+    pub start: Vec<&'a PodId>,
+    /// The pod that all others wait for.
+    pub blocker: Option<&'a PodId>,
+    /// Empty until all pods are placed.
+    pub drifts: BTreeMap<&'a PodId, Drift>,
+}
+
+impl<'a> Survey<'a> {
+    /// Surveys `installation` at the time `now`.
+    pub fn new(installation: &'a Installation, actual: &'a Actual, now: u64) -> Self {
+        let mut tasks: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (name, task) in actual.tasks.iter().filter(|(name, _)| name.package == installation.name) {
+            tasks.entry(&name.pod).or_default().push((name, task));
+        }
+        Self { installation, actual, now, tasks, renderers: RefCell::default() }
+    }
+
+    pub(crate) fn all_tasks(&self) -> impl Iterator<Item = (&'a TaskName, &'a Task)> {
+        self.tasks.values().flatten().copied()
+    }
+
+    /// The pod's tasks of all epochs.
+    pub(crate) fn tasks(&self, id: &PodId) -> &[(&'a TaskName, &'a Task)] {
+        self.tasks.get(id).map_or(&[], Vec::as_slice)
+    }
+
+    /// The last failure of a task of the pod's current epoch.
+    pub(crate) fn crash(&self, id: &PodId) -> Option<&'a Crash> {
+        let crash = self.actual.crashes.get(&(self.installation.name.clone(), id.clone()))?;
+        (crash.task.epoch == self.installation.pods[id].epoch).then_some(crash)
+    }
+
+    /// The agent, name and amount of each reservation in the installation's role.
+    pub(crate) fn reservations(&self) -> impl Iterator<Item = (u64, &'a String, &'a Quantities)> {
+        let agents = self.actual.agents.iter();
+        let all =
+            agents.flat_map(|(id, agent)| agent.reserved.iter().map(|(claim, held)| (*id, claim, held)));
+        all.filter(|(_, claim, _)| self.installation.owns(claim))
+    }
+
+    /// The incarnation, name and state of each volume that the pod has had and that still exists.
+    pub(crate) fn volumes_of(
+        &self,
+        id: &PodId,
+        pod: &Pod,
+    ) -> impl Iterator<Item = (u32, &'a String, &'a Volume)> {
+        (0..=pod.incarnation).filter_map(move |incarnation| {
+            let (name, volume) =
+                self.actual.volumes.get_key_value(&self.installation.claim(id, incarnation))?;
+            Some((incarnation, name, volume))
+        })
+    }
+
+    /// The task that the pod should keep.
+    pub(crate) fn task(&self, id: &PodId) -> Option<(&'a TaskName, &'a Task)> {
+        let pod = self.installation.pods.get(id).filter(|pod| pod.runs())?;
+        self.tasks(id).iter().copied().find(|(name, _)| name.epoch == pod.epoch)
+    }
+
+    /// The pod's task, if it is ready.
+    pub(crate) fn ready(&self, id: &PodId) -> Option<&'a TaskName> {
+        let (name, task) = self.task(id)?;
+        let TaskState::Running { ready, .. } = task.state else { return None };
+        let has_lasted = task.running_since_ms.is_some_and(|since| since + UNCHECKED_MS <= self.now);
+        ready.unwrap_or(!self.is_checked(id) && has_lasted).then_some(name)
+    }
+
+    pub(crate) fn is_checked(&self, id: &PodId) -> bool {
+        let (definition, _) = self.installation.definition(id);
+        let has_once = || self.render(id, self.installation.pods[id].release).is_ok_and(|it| it.has_once());
+        definition.ready.is_some() || (!definition.once.is_empty() && has_once())
+    }
+
+    pub(crate) fn is_good(&self, id: &PodId) -> bool {
+        self.installation.pods[id].proven && self.ready(id).is_some()
+    }
+
+    pub(crate) fn render(&self, id: &PodId, release: u32) -> Result<Rendered, String> {
+        let new = || Renderer::new(self.installation, &self.installation.releases[&release], None);
+        self.renderers.borrow_mut().entry((release, false)).or_insert_with(new).task(id)
+    }
+
+    /// A hook's command and time limit, if the pod has it.
+    pub(crate) fn command(&self, id: &PodId, kind: HookKind) -> Result<Option<(Vec<String>, u64)>, String> {
+        if self.installation.definition(id).0.hook(kind).is_none() {
+            return Ok(None);
+        }
+        let key = (self.installation.pods[id].release, true);
+        // Finding out what is ready may render too.
+        let known = self.renderers.borrow_mut().remove(&key);
+        let ready = |id: &PodId| self.ready(id).is_some();
+        let mut renderer = known.unwrap_or_else(|| {
+            Renderer::new(self.installation, &self.installation.releases[&key.0], Some(&ready))
+        });
+        let command = renderer.hook(id, kind);
+        self.renderers.borrow_mut().insert(key, renderer);
+        command
+    }
+
+    pub(crate) fn hook(
+        &self,
+        id: &PodId,
+        kind: HookKind,
+        task: &TaskName,
+    ) -> (HookId, Option<&'a HookState>) {
+        let epoch = if task.pod == *id { task.epoch } else { self.installation.pods[id].epoch };
+        let hook = HookId { task: task.clone(), kind, epoch };
+        let state = self.actual.hooks.get(&hook);
+        (hook, state)
+    }
+
+    /// Whether the pod has no such hook, or it has succeeded in `task`.
+    pub(crate) fn is_done(&self, id: &PodId, kind: HookKind, task: Option<&TaskName>) -> bool {
+        let state = task.and_then(|task| self.hook(id, kind, task).1);
+        state.is_some_and(|state| state.succeeded) || self.command(id, kind) == Ok(None)
+    }
+
+    /// Where the `after_remove` of a pod runs.
+    pub(crate) fn heir(&self, id: &PodId) -> Option<&'a TaskName> {
+        let others = self.installation.of_kind(&id.kind).filter(|(_, pod)| pod.goal == Goal::Run);
+        let ready = others.filter_map(|(other, _)| self.ready(other));
+        // It stays where it has begun, even if a pod with a lower index becomes ready.
+        ready.min_by_key(|task| self.hook(id, HookKind::AfterRemove, task).1.is_none())
+    }
+
+    /// The pod whose task is chosen to lead and has not ended, and whether `lead` has succeeded.
+    pub(crate) fn leader(&self, kind: &str) -> Option<(&'a TaskName, bool)> {
+        let leader = self.installation.leaders.get(kind)?;
+        let tasks = self.tasks(&PodId { kind: kind.to_owned(), index: leader.index });
+        tasks
+            .iter()
+            .find(|(name, _)| name.to_string() == leader.task)
+            .map(|(name, _)| (*name, leader.confirmed))
+    }
+
+    fn drift(&self, id: &PodId, pod: &Pod) -> Drift {
+        let (target, task) = (self.installation.target, self.task(id));
+        if pod.place.is_none() && pod.release != target {
+            return Drift::Restart;
+        } else if pod.release == target && task.is_none() {
+            return Drift::None;
+        }
+        let new = match self.render(id, target) {
+            Ok(new) => new,
+            Err(_) if !pod.runs() => return Drift::Restart,
+            Err(why) => return Drift::Broken(why),
+        };
+        if task.is_some_and(|(name, _)| name.fingerprint != new.fingerprint) {
+            Drift::Restart
+        } else if pod.release == target {
+            Drift::None
+        } else if self.render(id, pod.release).is_ok_and(|old| old.is_same(&new)) {
+            Drift::Silent
+        } else {
+            Drift::Restart
+        }
+    }
+
+    pub(crate) fn turn(&self) -> Turn<'a> {
+        let installation = self.installation;
+        let members = || installation.pods.iter().filter(|(_, pod)| pod.is_member());
+        // Files name the addresses of other pods, so nothing starts or changes until all are known.
+        let unplaced = members().find(|(id, pod)| pod.runs() && !self.has_addresses(id, pod));
+        let mut turn = Turn { blocker: unplaced.map(|(id, _)| id), ..Turn::default() };
+        if turn.blocker.is_some() {
+            return turn;
+        }
+        for (id, pod) in members() {
+            let drift = self.drift(id, pod);
+            match drift {
+                Drift::Silent => turn.go.push((id, false)),
+                // It has not served in this epoch, so nothing is lost; and it may need its peers to become ready.
+                Drift::Restart if !pod.runs() || (!pod.proven && self.has_room(id)) => {
+                    turn.go.push((id, true))
+                }
+                _ => {}
+            }
+            turn.drifts.insert(id, drift);
+        }
+        let mut phases = installation.release().plan.phases();
+        turn.blocker = phases.find_map(|(kind, serial)| self.phase(kind, serial, &mut turn));
+        turn
+    }
+
+    /// Returns the pod that keeps the phase from being complete.
+    fn phase(&self, kind: &str, serial: bool, turn: &mut Turn<'a>) -> Option<&'a PodId> {
+        let pods = Vec::from_iter(self.installation.of_kind(kind).filter(|(_, pod)| pod.goal == Goal::Run));
+        let (started, fresh): (Vec<_>, Vec<_>) = pods.into_iter().partition(|(_, pod)| pod.started);
+        let is_due = |id: &PodId| matches!(turn.drifts[id], Drift::Restart | Drift::Broken(_));
+        let is_busy = |id: &PodId, pod: &Pod| !pod.proven || !(is_due(id) || self.is_good(id));
+        let busy = started.iter().find(|(id, pod)| is_busy(id, pod)).map(|(id, _)| *id);
+        let leader = self.leader(kind);
+        let leads = |id: &PodId| leader.is_some_and(|(task, _)| task.pod == *id);
+        // One that is down anyway goes first, and the leader last, so that it changes only once.
+        let due = started.iter().map(|(id, _)| *id).filter(|id| is_due(id));
+        let next = due.min_by_key(|id| (self.is_good(id), leads(id)));
+
+        let starts = if serial { usize::from(busy.is_none()) } else { fresh.len() };
+        turn.start.extend(fresh.iter().take(starts).map(|(id, _)| *id));
+        if let Some(blocker) = busy.or_else(|| fresh.first().map(|(id, _)| *id)) {
+            return Some(blocker);
+        }
+        let unled = started.iter().map(|(id, _)| *id).filter(|id| {
+            let has_lead = self.installation.definition(id).0.hook(HookKind::Lead).is_some();
+            has_lead && leader.is_none_or(|(_, confirmed)| !confirmed)
+        });
+        let unled = unled.min_by_key(|id| !leads(id));
+        // A `lead` that fails must not hold up the update that repairs it.
+        let is_failing = |(task, _): (&TaskName, bool)| {
+            self.hook(&task.pod, HookKind::Lead, task).1.is_some_and(|it| it.failures.is_some())
+        };
+        let may_go = |id: &PodId| unled.is_none() || !self.is_good(id) || leader.is_some_and(is_failing);
+        let go = next.filter(|id| turn.drifts[id] == Drift::Restart && self.has_room(id) && may_go(id));
+        turn.go.extend(go.map(|id| (id, true)));
+        unled.or(next)
+    }
+}

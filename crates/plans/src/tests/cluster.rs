@@ -1,0 +1,325 @@
+//! A model of a cluster and of the engine's shell. It takes one event at a time, and checks the invariants at each.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proffer_types::{Quantities, Ranges, TaskSpec};
+use serde_json::Value;
+
+use super::{id, release};
+use crate::records::{self, Detail};
+use crate::{
+    Actual, Agent, AgentState, Error, Hook, Installation, Operation, Step, Survey, TaskName, TaskState, Verb,
+    Volume, VolumeState,
+};
+
+#[derive(Clone)]
+pub(super) struct Task {
+    pub agent: u64,
+    pub claim: String,
+    pub spec: TaskSpec,
+    pub state: TaskState,
+    has_led: bool,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Cluster {
+    pub agents: BTreeMap<u64, Agent>,
+    pub volumes: BTreeMap<String, Volume>,
+    pub tasks: BTreeMap<TaskName, Task>,
+    pub stored: Option<Installation>,
+    /// What has happened, such as `launch broker-0`.
+    pub log: Vec<String>,
+    /// Hooks with these programs fail.
+    pub failing: BTreeSet<&'static str>,
+    /// The engine is killed before the event with this number.
+    pub kill_at: Option<usize>,
+    pub events: usize,
+    /// The fewest ready brokers since this was last set.
+    pub fewest_ready: usize,
+    pub now: u64,
+    actual: Actual,
+    hooks: Vec<Hook>,
+    launches: u64,
+}
+
+fn disk(bytes: u64) -> Quantities {
+    Quantities::scalars(0, 0, bytes, 0)
+}
+
+impl Cluster {
+    /// Agents n1, n2… with 4 CPUs, 2 GiB of memory and 1 GiB of disk.
+    pub(super) fn new(agents: u64) -> Self {
+        let features = ["containment", "images", "checks", "mounts", "persistent_volumes", "more_checks"];
+        let agent = |n: u64| Agent {
+            host: format!("n{n}"),
+            address: format!("10.0.0.{n}"),
+            features: features.map(str::to_owned).into(),
+            free: Self::total(),
+            ..Agent::default()
+        };
+        Self { agents: (1..=agents).map(|n| (n, agent(n))).collect(), ..Self::default() }
+    }
+
+    pub(super) fn total() -> Quantities {
+        Quantities::scalars(4_000, 2 << 30, 1 << 30, 0)
+            .with_ports(Ranges::new("ports", [(31_000, 31_999)]).unwrap())
+    }
+
+    pub(super) fn candidate(&self, plan: &str, options: Value) -> Result<Installation, Error> {
+        let seed = [self.events as u8; 32];
+        Installation::new(("log", "services"), release(plan, options)?, self.stored.as_ref(), seed, self.now)
+    }
+
+    pub(super) fn install(&mut self, plan: &str, options: Value) -> &mut Self {
+        self.stored = Some(self.candidate(plan, options).unwrap());
+        self.run()
+    }
+
+    pub(super) fn installed(&self) -> &Installation {
+        self.stored.as_ref().unwrap()
+    }
+
+    pub(super) fn updated(&self, over: &Value) -> Installation {
+        let old = self.installed().release();
+        let mut options = old.given.clone();
+        proffer_catalog::merge(&mut options, over);
+        self.installed()
+            .update(crate::Release::new(old.package.clone(), options).unwrap(), false, self.now)
+            .unwrap()
+    }
+
+    pub(super) fn update(&mut self, over: Value) -> &mut Self {
+        self.stored = Some(self.updated(&over));
+        self.run()
+    }
+
+    pub(super) fn change(&mut self, change: impl FnOnce(&Installation) -> Installation) -> &mut Self {
+        self.stored = Some(change(self.installed()));
+        self.run()
+    }
+
+    pub(super) fn order(&mut self, pod: &str, verb: Verb) -> &mut Self {
+        self.change(|it| it.order(&id(pod), verb, 0).unwrap())
+    }
+
+    pub(super) fn observed(&mut self) -> Actual {
+        self.actual.observe(self.agents.clone(), self.volumes.clone(), self.now);
+        self.actual.clone()
+    }
+
+    pub(super) fn detail(&self) -> Detail {
+        Survey::new(self.installed(), &self.actual, self.now).describe(&|agent| agent.to_string())
+    }
+
+    pub(super) fn pod(&self, name: &str) -> records::Pod {
+        self.detail().pods.into_iter().find(|pod| pod.name == name).unwrap()
+    }
+
+    pub(super) fn task(&self, pod: &str) -> (&TaskName, &Task) {
+        self.tasks.iter().rfind(|(name, _)| name.pod == id(pod)).unwrap()
+    }
+
+    /// Takes the entries of the log that start with one of these words.
+    pub(super) fn took(&mut self, words: &[&str]) -> Vec<String> {
+        let log = std::mem::take(&mut self.log).into_iter();
+        log.filter(|entry| words.iter().any(|word| entry.starts_with(word))).collect()
+    }
+
+    pub(super) fn crash(&mut self, pod: &str) -> &mut Self {
+        self.set(&self.task(pod).0.clone(), ended("terminated by signal 9"));
+        self
+    }
+
+    pub(super) fn disconnect(&mut self, agent: u64, away: bool) -> &mut Self {
+        self.agents.get_mut(&agent).unwrap().state = if away { AgentState::Away } else { AgentState::Open };
+        let state = if away { TaskState::Unreachable } else { running(Some(true)) };
+        self.on(agent).iter().for_each(|name| self.set(name, state.clone()));
+        // The masters send the kills that were ordered meanwhile.
+        let killed = self.on(agent).into_iter().filter(|name| !away && self.actual.tasks[name].kill_sent);
+        Vec::from_iter(killed).iter().for_each(|name| self.set(name, TaskState::Killing));
+        self.run()
+    }
+
+    pub(super) fn remove_agent(&mut self, agent: u64) -> &mut Self {
+        self.agents.remove(&agent);
+        for volume in self.volumes.values_mut().filter(|volume| volume.agent == agent) {
+            volume.state = VolumeState::Unusable("is lost".into());
+        }
+        self.on(agent).iter().for_each(|name| self.set(name, ended("the agent is gone")));
+        self.run()
+    }
+
+    fn on(&self, agent: u64) -> Vec<TaskName> {
+        self.tasks.iter().filter(|(_, task)| task.agent == agent).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Runs until nothing more happens, or for two minutes of retries.
+    pub(super) fn run(&mut self) -> &mut Self {
+        let (end_ms, most) = (self.now + 120_000, self.events + 2_000);
+        while self.now < end_ms {
+            if self.kill_at == Some(self.events) {
+                self.fail_over();
+            }
+            self.events += 1;
+            assert!(self.events < most, "the engine does not come to rest: {:?}", self.log);
+            let is_ready = |task: &Task| matches!(task.state, TaskState::Running { ready: Some(true), .. });
+            let ready = self.tasks.iter().filter(|(name, task)| name.pod.kind == "broker" && is_ready(task));
+            self.fewest_ready = self.fewest_ready.min(ready.count());
+            if !self.event() {
+                break;
+            }
+        }
+        self
+    }
+
+    /// The new instance has only what is stored and what the masters report. Running hooks are hung up on.
+    fn fail_over(&mut self) {
+        self.stored = serde_json::from_str(&serde_json::to_string(&self.stored).unwrap()).unwrap();
+        (self.actual, self.hooks) = Default::default();
+        for (name, task) in &self.tasks {
+            self.actual.report(name.clone(), task.agent, task.state.clone(), self.now);
+        }
+    }
+
+    fn event(&mut self) -> bool {
+        let (actual, Some(stored)) = (self.observed(), self.stored.clone()) else { return false };
+        let survey = Survey::new(&stored, &actual, self.now);
+        self.stored = survey.settle();
+        if self.stored.as_ref() != Some(&stored) {
+            return true;
+        }
+        let mut actions = survey.act();
+        if let Some(name) = actions.kill.pop() {
+            self.log.push(format!("kill {}", name.pod));
+            self.actual.killed(&name);
+            if self.tasks[&name].state != TaskState::Unreachable {
+                self.set(&name, TaskState::Killing);
+            }
+        } else if let Some(hook) = actions.hooks.pop() {
+            self.start(hook);
+        } else if let Some((agent, claim, amount)) = actions.unreserve.pop() {
+            self.unreserve(agent, &claim, &amount);
+        } else if let Some((agent, name)) = actions.destroy.pop() {
+            assert!(self.tasks.values().all(|task| task.claim != name), "{name} is in use");
+            self.log.push(format!("destroy {name}"));
+            let bytes = self.volumes.remove(&name).unwrap().bytes;
+            self.agents.entry(agent).and_modify(|agent| agent.free = agent.free.saturating_add(&disk(bytes)));
+        } else if !actions.steps.is_empty() {
+            self.perform(actions.steps.swap_remove(0));
+        } else if let Some(hook) = self.hooks.pop() {
+            let result =
+                if self.failing.contains(&*hook.argv[0]) { Err("exited with 1".into()) } else { Ok(()) };
+            self.actual.hook_ended(&hook.id, result, self.now);
+        } else if let Some((name, state)) =
+            self.tasks.iter().find_map(|(name, task)| Some((name.clone(), next(task)?)))
+        {
+            self.set(&name, state);
+        } else {
+            self.now = actions.wake_ms.unwrap_or(self.now);
+            return actions.wake_ms.is_some();
+        }
+        true
+    }
+
+    fn set(&mut self, name: &TaskName, state: TaskState) {
+        let task = self.tasks.get_mut(name).unwrap();
+        self.actual.report(name.clone(), task.agent, state.clone(), self.now);
+        match &state {
+            TaskState::Ended { .. } => return drop(self.tasks.remove(name)),
+            TaskState::Running { ready: Some(true), .. } => self.log.push(format!("ready {}", name.pod)),
+            _ => {}
+        }
+        task.state = state;
+    }
+
+    fn start(&mut self, hook: Hook) {
+        assert!(matches!(self.tasks[&hook.id.task].state, TaskState::Running { .. }), "{hook:?}");
+        if hook.argv[0] == "lead" {
+            assert!(
+                self.tasks.iter().all(|(name, task)| !task.has_led || *name == hook.id.task),
+                "two leaders"
+            );
+            self.tasks.get_mut(&hook.id.task).unwrap().has_led = true;
+        }
+        self.log.push(hook.argv.join(" "));
+        self.actual.hook_started(hook.id.clone());
+        self.hooks.push(hook);
+    }
+
+    fn unreserve(&mut self, number: u64, claim: &str, amount: &Quantities) {
+        let agent = self.agents.get_mut(&number).unwrap();
+        assert!(agent.reserved[claim].contains(amount));
+        let rest = agent.reserved.remove(claim).unwrap().without(amount);
+        for task in self.tasks.values().filter(|task| task.claim == claim && task.agent == number) {
+            assert!(rest.contains(task.spec.resources.unreserved_part().unwrap()), "{claim} is in use");
+        }
+        agent.reserved.extend((!rest.is_empty()).then(|| (claim.to_owned(), rest)));
+        agent.free = agent.free.saturating_add(amount);
+    }
+
+    fn perform(&mut self, Step { agent: number, claim, operation }: Step) {
+        let agent = self.agents.get_mut(&number).unwrap();
+        assert_eq!(agent.state, AgentState::Open, "only these are offered");
+        let is_used = self.tasks.values().any(|task| task.claim == claim);
+        let mut take = |amount: &Quantities| {
+            assert!(agent.free.contains(amount), "{amount} is not offered");
+            agent.free = agent.free.without(amount);
+        };
+        match operation {
+            Operation::Reserve { amount, create } => {
+                take(&amount.saturating_add(&disk(create.unwrap_or(0))));
+                let held = agent.reserved.entry(claim.clone()).or_default();
+                *held = held.saturating_add(&amount);
+                self.log.push(format!("reserve {claim}"));
+                if let Some(bytes) = create {
+                    self.log.push(format!("create {claim}"));
+                    let volume = Volume { agent: number, bytes, state: VolumeState::Ready };
+                    assert!(self.volumes.insert(claim, volume).is_none(), "created twice");
+                }
+            }
+            Operation::Grow(bytes) => {
+                assert!(!is_used, "{claim} is in use");
+                take(&disk(
+                    bytes - std::mem::replace(&mut self.volumes.get_mut(&claim).unwrap().bytes, bytes),
+                ));
+            }
+            Operation::Launch(launch) => {
+                assert!(!is_used, "{claim} has two tasks");
+                assert!(agent.reserved[&claim].contains(launch.spec.resources.unreserved_part().unwrap()));
+                assert!(launch.spec.container.persistent.is_empty() || self.volumes[&claim].agent == number);
+                self.launches += 1;
+                let (name, state) = (TaskName { nonce: self.launches, ..launch.task }, TaskState::Starting);
+                assert_eq!(TaskName::parse(&name.to_string()).as_ref(), Some(&name));
+                self.log.push(format!("launch {}", name.pod));
+                self.actual.report(name.clone(), number, state.clone(), self.now);
+                self.tasks
+                    .insert(name, Task { agent: number, claim, spec: launch.spec, state, has_led: false });
+            }
+        }
+    }
+}
+
+fn running(ready: Option<bool>) -> TaskState {
+    TaskState::Running { ready, image: None }
+}
+
+fn ended(message: &str) -> TaskState {
+    TaskState::Ended { message: message.into(), image_failed: false }
+}
+
+/// What a task does next by itself. The argument `crashing` makes it exit, and `stuck` keeps it from becoming ready.
+fn next(task: &Task) -> Option<TaskState> {
+    let has = |word: &str| task.spec.argv.iter().any(|argument| argument == word);
+    match &task.state {
+        TaskState::Starting => {
+            let image = (!task.spec.container.image.is_empty()).then(|| "d1".to_owned());
+            Some(TaskState::Running { ready: None, image })
+        }
+        TaskState::Running { .. } if has("crashing") => Some(ended("exited with code 1")),
+        TaskState::Running { ready: None, .. } if task.spec.readiness.is_some() => {
+            Some(running(Some(!has("stuck"))))
+        }
+        TaskState::Killing => Some(ended("killed")),
+        _ => None,
+    }
+}
