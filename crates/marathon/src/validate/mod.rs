@@ -1,4 +1,7 @@
-//! The rules for one app or pod in canonical form, including what proffer cannot run.
+//! The rules for one app or pod in canonical form, including what proffer cannot run. This file has those of both.
+
+mod app;
+mod pod;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,11 +13,12 @@ use crate::invalid::{printable, quote};
 use crate::lenient::{Warnings, nearest};
 use crate::parse::NAMED_NETWORK;
 use crate::{
-    App, Artifact, Backoff, Command, CommandCheck, Constraint, ContainerResources, Decimal, DeployPolicy,
-    DockerOptions, EndpointCheck, Env, EnvValue, HealthProtocol, Invalid, InvalidKind, IpcMode, Labels,
-    Limit, LinuxInfo, Network, NetworkMode, Operator, PathId, Pod, PodContainer, Port, PortCheck, Problem,
-    PullConfig, ResourceLimits, Secrets, UnreachableStrategy, UpgradeStrategy, limits,
+    Artifact, Backoff, Command, CommandCheck, Constraint, ContainerResources, Decimal, DeployPolicy, Env,
+    EnvValue, Invalid, InvalidKind, Labels, Limit, LinuxInfo, Network, NetworkMode, Operator, PathId, Port,
+    Problem, PullConfig, ResourceLimits, Secrets, UnreachableStrategy, UpgradeStrategy, limits,
 };
+
+pub(crate) use {app::app, pod::pod};
 
 const DAY: u32 = 86_400;
 const YEAR: u32 = 365 * DAY;
@@ -43,98 +47,6 @@ pub(crate) fn vips<'a>(port: &Port<'a>) -> impl Iterator<Item = (&'a String, Str
             (key, name.replace('/', "").to_ascii_lowercase(), port.parse().ok())
         },
     )
-}
-
-/// Paths are relative to the app. `prefix` is its place in the document, for warnings.
-pub(crate) fn app(app: &App, prefix: &str, warnings: &Warnings) -> Result<(), Invalid> {
-    let mut rules = Rules::new(app, &app.secrets, prefix, warnings)?;
-    rules.service(&app.id, &app.labels, &app.networks);
-    rules.instances("/instances", app.instances, &app.labels);
-    let has_args = !app.args.is_empty();
-    rules.require(app.cmd.is_none() || !has_args, "/cmd", "cannot be combined with args");
-    rules.require(
-        app.cmd.is_some() || has_args || app.docker().is_some(),
-        "/cmd",
-        "one of cmd, args and container.docker.image is required",
-    );
-    rules.require(matches!(&*app.executor, "" | "//cmd"), "/executor", "custom executors are not supported");
-    rules.user("/user", app.user.as_deref());
-    rules.env("/env", &app.env);
-    let request = ContainerResources { cpus: app.cpus, mem: app.mem, disk: app.disk, gpus: app.gpus };
-    rules.resources("", request, "/resourceLimits", app.resource_limits);
-    rules.constraints("/constraints", &app.constraints, "(2)");
-    rules.artifacts("/fetch", &app.fetch);
-    rules.upgrade("/upgradeStrategy", app.upgrade_strategy, &app.labels);
-    rules.unreachable("/unreachableStrategy", app.unreachable_strategy);
-    rules.backoff(
-        ["/backoffSeconds", "/backoffFactor", "/maxLaunchDelaySeconds"],
-        Backoff {
-            backoff: app.backoff_seconds,
-            backoff_factor: app.backoff_factor,
-            max_launch_delay: app.max_launch_delay_seconds,
-        },
-    );
-    rules.range("/taskKillGracePeriodSeconds", app.task_kill_grace_period_seconds.unwrap_or(0), 0, DAY);
-    rules.app_container(app);
-    let list = if app.port_definitions.is_some() { "/portDefinitions" } else { "/container/portMappings" };
-    let keys = if app.port_definitions.is_some() { ["port", "port"] } else { ["hostPort", "servicePort"] };
-    rules.ports(list, &app.ports(), keys, |index| format!("{list}({index})"));
-    rules.app_checks(app);
-    rules.finish()
-}
-
-/// As [`app`].
-pub(crate) fn pod(pod: &Pod, prefix: &str, warnings: &Warnings) -> Result<(), Invalid> {
-    let mut rules = Rules::new(pod, &pod.secrets, prefix, warnings)?;
-    rules.service(&pod.id, &pod.labels, &pod.networks);
-    rules.instances("/scaling/instances", pod.scaling.instances, &pod.labels);
-    rules.user("/user", pod.user.as_deref());
-    rules.env("/environment", &pod.environment);
-    rules.linux("/linuxInfo", pod.linux_info.as_ref());
-    rules.require(
-        pod.legacy_shared_cgroups != Some(true),
-        "/legacySharedCgroups",
-        "is not supported: each container has its own limits",
-    );
-    let scheduling = &pod.scheduling;
-    rules.constraints("/scheduling/placement/constraints", &scheduling.placement.constraints, "/value");
-    rules.upgrade("/scheduling/upgrade", scheduling.upgrade, &pod.labels);
-    rules.unreachable("/scheduling/unreachableStrategy", scheduling.unreachable_strategy);
-    rules.backoff(
-        [
-            "/scheduling/backoff/backoff",
-            "/scheduling/backoff/backoffFactor",
-            "/scheduling/backoff/maxLaunchDelay",
-        ],
-        scheduling.backoff,
-    );
-
-    let mut names = BTreeSet::new();
-    rules.count("/volumes", pod.volumes.len(), limits::VOLUMES);
-    for (index, volume) in pod.volumes.iter().enumerate() {
-        let at = format!("/volumes({index})");
-        rules.name(&format!("{at}/name"), &volume.name, &mut names);
-        rules.require(
-            volume.host.is_none() || volume.secret.is_none(),
-            &at,
-            "cannot have both host and secret",
-        );
-        rules.source(&format!("{at}/host"), volume.host.as_deref());
-        rules.secret(&format!("{at}/secret"), volume.secret.as_deref());
-    }
-
-    let mut names = BTreeSet::new();
-    let mut places = Vec::new();
-    rules.require(!pod.containers.is_empty(), "/containers", "a pod needs at least one container");
-    rules.count("/containers", pod.containers.len(), limits::CONTAINERS);
-    for (index, container) in pod.containers.iter().enumerate() {
-        let at = format!("/containers({index})");
-        rules.name(&format!("{at}/name"), &container.name, &mut names);
-        rules.pod_container(&at, pod, container);
-        places.extend((0..container.endpoints.len()).map(|number| format!("{at}/endpoints({number})")));
-    }
-    rules.ports("/containers", &pod.ports(), ["hostPort", ""], |index| places[index].clone());
-    rules.finish()
 }
 
 struct Rules<'a> {
@@ -468,54 +380,6 @@ impl<'a> Rules<'a> {
         }
     }
 
-    fn app_container(&mut self, app: &App) {
-        let Some(container) = &app.container else { return };
-        self.linux("/container/linuxInfo", container.linux_info.as_ref());
-        if let Some(docker) = &container.docker {
-            self.image(
-                "/container/docker/image",
-                &docker.image,
-                "/container/docker",
-                docker.pull_config.as_ref(),
-            );
-            self.require(
-                !docker.privileged,
-                "/container/docker/privileged",
-                "privileged containers are not supported",
-            );
-            for (index, parameter) in docker.parameters.iter().enumerate() {
-                let path = format!("/container/docker/parameters({index})");
-                let mut options = DockerOptions::default();
-                if let Err(message) = options.add(parameter) {
-                    self.refuse(&path, message);
-                }
-                self.user(&path, options.user.as_deref());
-            }
-        }
-        let mut targets = BTreeSet::new();
-        self.count("/container/volumes", container.volumes.len(), limits::VOLUMES);
-        for (index, volume) in container.volumes.iter().enumerate() {
-            let at = format!("/container/volumes({index})");
-            self.require(
-                volume.host_path.is_some() != volume.secret.is_some(),
-                &at,
-                "needs either hostPath or secret",
-            );
-            self.mount_point(&format!("{at}/containerPath"), &volume.container_path, &mut targets);
-            self.source(&format!("{at}/hostPath"), volume.host_path.as_deref());
-            self.secret(&format!("{at}/secret"), volume.secret.as_deref());
-        }
-        if app.networks.iter().all(|network| network.mode != NetworkMode::Container) {
-            for (index, mapping) in app.port_mappings().iter().enumerate() {
-                self.require(
-                    mapping.network_names.is_empty(),
-                    &format!("/container/portMappings({index})/networkNames"),
-                    NAMED_NETWORK,
-                );
-            }
-        }
-    }
-
     fn ports(
         &mut self,
         list: &str,
@@ -578,15 +442,6 @@ impl<'a> Rules<'a> {
         );
     }
 
-    fn port_index(&mut self, at: &str, index: Option<u16>, ports: usize) {
-        if let Some(index) = index.filter(|index| usize::from(*index) >= ports) {
-            self.refuse(
-                &format!("{at}/portIndex"),
-                format!("got {index}, expected an index below {ports}, the number of the app's ports"),
-            );
-        }
-    }
-
     fn command(&mut self, path: &str, command: &Command) {
         let empty = match command {
             Command::Shell(line) => line.is_empty(),
@@ -600,191 +455,6 @@ impl<'a> Rules<'a> {
         self.require(given == 1, at, "needs exactly one of http, tcp and exec");
         if let Some(exec) = exec {
             self.command(&format!("{at}/exec/command"), &exec.command);
-        }
-    }
-
-    fn app_checks(&mut self, app: &App) {
-        let ports = app.ports();
-        self.count("/healthChecks", app.health_checks.len(), limits::HEALTH_CHECKS);
-        for (index, check) in app.health_checks.iter().enumerate() {
-            let at = format!("/healthChecks({index})");
-            self.timing(
-                &at,
-                check.interval_seconds,
-                check.timeout_seconds,
-                check.delay_seconds,
-                check.grace_period_seconds,
-            );
-            self.http_path(&at, check.path.as_deref());
-            self.port_index(&at, check.port_index, ports.len());
-            let has_command = check.command.as_ref().is_some_and(|command| !command.value.is_empty());
-            self.require(
-                has_command || check.protocol != HealthProtocol::Command,
-                &format!("{at}/command"),
-                "is required with the protocol COMMAND",
-            );
-            let ipv4 =
-                check.ip_protocol.as_ref().is_none_or(|protocol| protocol.eq_ignore_ascii_case("IPv4"));
-            self.require(ipv4, &format!("{at}/ipProtocol"), "only IPv4 checks are supported");
-        }
-        if let Some(check) = &app.check {
-            self.timing("/check", check.interval_seconds, check.timeout_seconds, check.delay_seconds, 0);
-            self.one_probe("/check", check.http.is_some(), check.tcp.is_some(), check.exec.as_ref());
-            for (at, target) in [("/check/http", &check.http), ("/check/tcp", &check.tcp)] {
-                let Some(PortCheck { port, port_index, path, .. }) = target else { continue };
-                self.require(
-                    port.is_none() || port_index.is_none(),
-                    at,
-                    "cannot have both port and portIndex",
-                );
-                self.range(&format!("{at}/port"), port.unwrap_or(1), 1, u16::MAX);
-                self.port_index(at, *port_index, ports.len());
-                self.http_path(at, path.as_deref());
-            }
-        }
-        self.count("/readinessChecks", app.readiness_checks.len(), 1);
-        if let Some(check) = app.readiness_checks.first() {
-            let at = "/readinessChecks(0)";
-            self.timing(at, check.interval_seconds, check.timeout_seconds, 0, 0);
-            self.require(
-                check.timeout_seconds < check.interval_seconds,
-                &format!("{at}/timeoutSeconds"),
-                "must be less than intervalSeconds",
-            );
-            self.http_path(at, Some(&check.path));
-            let exists = ports.iter().any(|port| port.name == Some(&check.port_name));
-            self.expect(
-                exists,
-                &format!("{at}/portName"),
-                &check.port_name,
-                "the name of one of the app's ports",
-            );
-            let codes = &check.http_status_codes_for_ready;
-            let valid =
-                (1..=64).contains(&codes.len()) && codes.iter().all(|code| (100..=999).contains(code));
-            self.require(
-                valid,
-                &format!("{at}/httpStatusCodesForReady"),
-                "must list 1 to 64 codes from 100 to 999",
-            );
-            if check.preserve_last_response {
-                self.warnings.add(
-                    format!("{}{at}/preserveLastResponse", self.prefix),
-                    "has no effect: results have no response body",
-                );
-            }
-        }
-    }
-
-    fn pod_container(&mut self, at: &str, pod: &Pod, container: &PodContainer) {
-        // The task id is `SAFE_ID.instance-UUID.NAME.ATTEMPT`.
-        let task_id = pod.id.safe().len() + ".instance-".len() + 36 + container.name.len() + 2 + 10;
-        if task_id > limits::TASK_ID_BYTES {
-            let message = format!(
-                "with the pod's id, task ids would have {task_id} bytes; the limit is {}",
-                limits::TASK_ID_BYTES
-            );
-            self.refuse(&format!("{at}/name"), message);
-        }
-        self.require(
-            container.exec.is_some() || container.image.is_some(),
-            &format!("{at}/exec"),
-            "one of exec and image is required",
-        );
-        if let Some(exec) = &container.exec {
-            self.command(&format!("{at}/exec/command"), &exec.command);
-        }
-        if let Some(image) = &container.image {
-            self.image(
-                &format!("{at}/image/id"),
-                &image.id,
-                &format!("{at}/image"),
-                image.pull_config.as_ref(),
-            );
-        }
-        self.resources(
-            &format!("{at}/resources"),
-            container.resources,
-            &format!("{at}/resourceLimits"),
-            container.resource_limits,
-        );
-        self.user(&format!("{at}/user"), container.user.as_deref());
-        self.env(&format!("{at}/environment"), &container.environment);
-        self.artifacts(&format!("{at}/artifacts"), &container.artifacts);
-        self.linux(&format!("{at}/linuxInfo"), container.linux_info.as_ref());
-        let private = container
-            .linux_info
-            .as_ref()
-            .and_then(|info| info.ipc_info)
-            .is_some_and(|ipc| ipc.mode == IpcMode::Private);
-        let message =
-            "a private IPC namespace inside a pod is not supported; set linuxInfo.ipcInfo on the pod";
-        self.require(!private || pod.containers.len() == 1, &format!("{at}/linuxInfo/ipcInfo/mode"), message);
-        if let Some(grace) = container.lifecycle.and_then(|lifecycle| lifecycle.kill_grace_period_seconds) {
-            self.range(
-                &format!("{at}/lifecycle/killGracePeriodSeconds"),
-                grace,
-                Decimal::ZERO,
-                Decimal::whole(DAY),
-            );
-        }
-        if pod.networks.iter().all(|network| network.mode != NetworkMode::Container) {
-            for (index, endpoint) in container.endpoints.iter().enumerate() {
-                self.require(
-                    endpoint.network_names.is_empty(),
-                    &format!("{at}/endpoints({index})/networkNames"),
-                    NAMED_NETWORK,
-                );
-            }
-        }
-        for (index, endpoint) in container.endpoints.iter().enumerate() {
-            let sctp = endpoint.protocol.iter().any(|name| name.eq_ignore_ascii_case("sctp"));
-            self.require(!sctp, &format!("{at}/endpoints({index})/protocol"), "SCTP is not supported");
-        }
-        let mut targets = BTreeSet::new();
-        self.count(&format!("{at}/volumeMounts"), container.volume_mounts.len(), limits::VOLUMES);
-        for (index, mount) in container.volume_mounts.iter().enumerate().take(limits::VOLUMES) {
-            let at = format!("{at}/volumeMounts({index})");
-            let exists = pod.volumes.iter().any(|volume| volume.name == mount.name);
-            self.expect(exists, &format!("{at}/name"), &mount.name, "the name of one of the pod's volumes");
-            self.mount_point(&format!("{at}/mountPath"), &mount.mount_path, &mut targets);
-        }
-        if let Some(check) = &container.health_check {
-            let at = format!("{at}/healthCheck");
-            self.timing(
-                &at,
-                check.interval_seconds,
-                check.timeout_seconds,
-                check.delay_seconds,
-                check.grace_period_seconds,
-            );
-            self.pod_probe(&at, container, [&check.http, &check.tcp], check.exec.as_ref());
-        }
-        if let Some(check) = &container.check {
-            let at = format!("{at}/check");
-            self.timing(&at, check.interval_seconds, check.timeout_seconds, check.delay_seconds, 0);
-            self.pod_probe(&at, container, [&check.http, &check.tcp], check.exec.as_ref());
-        }
-    }
-
-    fn pod_probe(
-        &mut self,
-        at: &str,
-        container: &PodContainer,
-        [http, tcp]: [&Option<EndpointCheck>; 2],
-        exec: Option<&CommandCheck>,
-    ) {
-        self.one_probe(at, http.is_some(), tcp.is_some(), exec);
-        for (key, target) in [("http", http), ("tcp", tcp)] {
-            let Some(target) = target else { continue };
-            let exists = container.endpoints.iter().any(|endpoint| endpoint.name == target.endpoint);
-            self.expect(
-                exists,
-                &format!("{at}/{key}/endpoint"),
-                &target.endpoint,
-                "the name of one of the container's endpoints",
-            );
-            self.http_path(&format!("{at}/{key}"), target.path.as_deref());
         }
     }
 }
