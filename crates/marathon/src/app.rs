@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::resident::parts;
 use crate::{
     Artifact, CommandCheck, Constraint, Decimal, Env, ExecutorResources, KillSelection, Labels, LinuxInfo,
-    Network, NetworkMode, PathId, Protocol, PullConfig, ResourceLimits, Scheme, Secrets, UnreachableStrategy,
-    UpgradeStrategy,
+    Network, NetworkMode, PathId, Persistent, Protocol, PullConfig, ResourceLimits, Scheme, Secrets,
+    UnreachableStrategy, UpgradeStrategy,
 };
 
 /// A service whose instances are single containers. `Deserialize` reads stored JSON and validates nothing.
@@ -158,6 +159,20 @@ impl App {
         self.container.as_ref().map_or(&[], |container| &container.volumes)
     }
 
+    /// The persistent volume that `volume` is, or that its `hostPath` names.
+    pub fn claim<'a>(&'a self, volume: &'a Volume) -> Option<crate::Claim<'a>> {
+        let is_named = |other: &&Volume| {
+            let host = volume.host_path.as_deref().filter(|host| !host.starts_with('/'));
+            host.is_some_and(|host| parts(host).eq(parts(&other.container_path)))
+                && !other.container_path.starts_with('/')
+        };
+        let mut candidates = std::iter::once(volume)
+            .chain(self.volumes().iter().take(crate::limits::VOLUMES).filter(is_named));
+        candidates.find_map(|it| {
+            Some(crate::Claim { path: &it.container_path, persistent: it.persistent.as_ref()? })
+        })
+    }
+
     /// The port mappings; empty on the host's network.
     pub fn port_mappings(&self) -> &[PortMapping] {
         self.container.as_ref().and_then(|container| container.port_mappings.as_deref()).unwrap_or_default()
@@ -185,7 +200,7 @@ pub struct Container {
     /// The image and its options.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub docker: Option<Docker>,
-    /// Host directories and secret files.
+    /// Host directories, secret files and persistent volumes.
     pub volumes: Vec<Volume>,
     /// Ports on a bridge. `None` on the host's network.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -237,19 +252,22 @@ pub enum Mode {
     Rw,
 }
 
-/// A host directory or a secret file. Exactly one of `host_path` and `secret` is set.
+/// A host directory, a secret file or a persistent volume. Exactly one of `host_path`, `secret` and `persistent` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Volume {
     /// Absolute, or relative to the sandbox.
     pub container_path: String,
-    /// Absolute on the agent, or relative to the sandbox.
+    /// Absolute on the agent, or relative to the sandbox, where it may name a persistent volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_path: Option<String>,
     /// A key of the app's `secrets`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Set for host directories.
+    /// Storage that outlives the task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub persistent: Option<Persistent>,
+    /// Set for host directories and persistent volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
 }

@@ -221,7 +221,16 @@ impl Edit {
         let mut specs: Vec<Spec> = self.written.keys().filter_map(take).collect();
         for spec in &mut specs {
             self.assign_role(spec);
-            if let Some(message) = validate::too_many_instances(spec.instances(), spec.labels()) {
+            let bound = self.old.get(spec.id()).map(|old| Spec::changed_bindings(&old.spec, spec));
+            for path in bound.unwrap_or_default() {
+                let message = "cannot change in a service with persistent volumes; remove the service and add it \
+                               again, which keeps its volumes";
+                self.refuse(spec.id(), path, message);
+            }
+            let (count, most) = (spec.instances(), limits::RESIDENT_INSTANCES);
+            let too_many = (count > most && spec.is_resident())
+                .then(|| format!("got {count}, expected at most {most} because of the persistent volumes"));
+            if let Some(message) = too_many.or_else(|| validate::too_many_instances(count, spec.labels())) {
                 self.refuse(
                     spec.id(),
                     if spec.as_app().is_some() { "/instances" } else { "/scaling/instances" },

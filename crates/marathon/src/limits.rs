@@ -2,6 +2,8 @@
 
 /// Instances of one service.
 pub const INSTANCES: u32 = 10_000;
+/// Instances of one service with persistent volumes.
+pub const RESIDENT_INSTANCES: u32 = 1_000;
 /// Instances of all services together.
 pub const TOTAL_INSTANCES: u64 = 100_000;
 /// Apps and pods. The same limit applies to groups.
@@ -22,6 +24,8 @@ pub const PORTS: usize = 128;
 pub const HEALTH_CHECKS: usize = 16;
 /// Volumes of a container or pod.
 pub const VOLUMES: usize = 32;
+/// The name of a persistent volume, without its role.
+pub const VOLUME_NAME_BYTES: usize = 200;
 /// Downloads of a container.
 pub const DOWNLOADS: usize = 64;
 /// Problems, and warnings, that are reported for one document.

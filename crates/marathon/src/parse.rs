@@ -6,9 +6,9 @@ use serde_json::{Map, Value};
 
 use crate::lenient::{self, Warnings, mismatch};
 use crate::{
-    App, Artifact, Container, ContainerType, Decimal, HealthProtocol, Invalid, InvalidKind, Labels, Network,
-    NetworkMode, PathId, Pod, PortDefinition, PortMapping, Protocol, UpgradeStrategy, Version, Warning,
-    limits, validate,
+    App, Artifact, Container, ContainerType, Decimal, HealthProtocol, Invalid, InvalidKind, Labels, Mode,
+    Network, NetworkMode, PathId, Pod, PortDefinition, PortMapping, Protocol, UnreachableStrategy,
+    UpgradeStrategy, Version, Warning, limits, resident, validate,
 };
 
 /// Keys that only GET returns, or that have no effect in Marathon either.
@@ -162,18 +162,34 @@ impl<'a> Input<'a> {
         if is_empty(&self.remove(pointer)) { Ok(()) } else { self.refuse(pointer, message) }
     }
 
-    fn refuse_stateful_volumes(&self, pointer: &str) -> Result<(), Invalid> {
+    fn refuse_external_volumes(&self, pointer: &str) -> Result<(), Invalid> {
         for (index, volume) in
             self.value.pointer(pointer).and_then(Value::as_array).into_iter().flatten().enumerate()
         {
-            if let Some(kind) = ["persistent", "external"].into_iter().find(|kind| !volume[kind].is_null()) {
-                let message = format!(
-                    "{kind} volumes are not supported; use a host directory and a hostname constraint"
-                );
-                return self.refuse(&format!("{pointer}({index})/{kind}"), &message);
+            if !volume["external"].is_null() {
+                let message = "external volumes are not supported; use a persistent volume";
+                return self.refuse(&format!("{pointer}({index})/external"), message);
             }
         }
         Ok(())
+    }
+
+    /// Gives a service with persistent volumes their defaults, where the input has no value at the pointer.
+    fn fill_resident(
+        &self,
+        upgrade: (&str, &mut UpgradeStrategy),
+        unreachable: (&str, &mut UnreachableStrategy),
+    ) {
+        let is_missing = |pointer: &str| self.value.pointer(pointer).is_none_or(Value::is_null);
+        if is_missing(&format!("{}/minimumHealthCapacity", upgrade.0)) {
+            upgrade.1.minimum_health_capacity = resident::UPGRADE.minimum_health_capacity;
+        }
+        if is_missing(&format!("{}/maximumOverCapacity", upgrade.0)) {
+            upgrade.1.maximum_over_capacity = resident::UPGRADE.maximum_over_capacity;
+        }
+        if is_missing(unreachable.0) {
+            *unreachable.1 = UnreachableStrategy::Disabled;
+        }
     }
 
     /// Marathon and DC/OS write their own default role into every definition that they return.
@@ -237,7 +253,7 @@ pub(crate) fn app(value: &Value, path: &str, base: &PathId, warnings: &Warnings)
     let mut input = Input::new(value, &path, warnings)?;
     let id = id(&input.remove("/id"), &format!("{path}/id"), base)?;
     let wanted: Vec<String> = input.take("/dependencies")?.unwrap_or_default();
-    input.refuse_stateful_volumes("/container/volumes")?;
+    input.refuse_external_volumes("/container/volumes")?;
     input.refuse_key("/storeUrls", "the artifact store is not supported; use fetch")?;
     input.refuse_key("/container/appc", "AppC images are not supported; use container.docker.image")?;
     input.refuse_key(
@@ -262,6 +278,10 @@ pub(crate) fn app(value: &Value, path: &str, base: &PathId, warnings: &Warnings)
     translate_network(&mut app, &legacy, &input)?;
     translate_ports(&mut app, legacy, &input, &mut moves)?;
     fill_app(&mut app, &input);
+    if value.pointer("/residency/taskLostBehavior").is_some_and(|it| it == "RELAUNCH_AFTER_TIMEOUT") {
+        let message = "has no effect: an instance waits for its persistent volumes until it is wiped";
+        warnings.add(format!("{path}/residency/taskLostBehavior"), message);
+    }
     validate::app(&app, &path, warnings).map_err(|mut invalid| {
         for problem in &mut invalid.problems {
             if let Some((from, to)) = moves.iter().find(|(from, _)| problem.path.starts_with(from)) {
@@ -406,6 +426,12 @@ fn fill_app(app: &mut App, input: &Input) {
     unset_if_empty(&mut app.user);
     app.accepted_resource_roles.take_if(|roles| roles.is_empty());
     input.reset_foreign_role(&mut app.role);
+    if app.volumes().iter().any(|volume| volume.persistent.is_some()) {
+        input.fill_resident(
+            ("/upgradeStrategy", &mut app.upgrade_strategy),
+            ("/unreachableStrategy", &mut app.unreachable_strategy),
+        );
+    }
     if validate::is_single_instance(&app.labels) && input.value["upgradeStrategy"].is_null() {
         app.upgrade_strategy =
             UpgradeStrategy { minimum_health_capacity: Decimal::ZERO, maximum_over_capacity: Decimal::ZERO };
@@ -414,8 +440,13 @@ fn fill_app(app: &mut App, input: &Input) {
     app.port_definitions.iter_mut().flatten().for_each(|port| unset_if_empty(&mut port.name));
     if let Some(container) = &mut app.container {
         container.port_mappings.iter_mut().flatten().for_each(|port| unset_if_empty(&mut port.name));
-        for volume in container.volumes.iter_mut().filter(|volume| volume.host_path.is_some()) {
-            volume.mode.get_or_insert_default();
+        for volume in &mut container.volumes {
+            if volume.persistent.is_some() {
+                unset_if_empty(&mut volume.host_path);
+                volume.mode.get_or_insert(Mode::Rw);
+            } else if volume.host_path.is_some() {
+                volume.mode.get_or_insert_default();
+            }
         }
     }
     for (index, check) in app.health_checks.iter_mut().enumerate() {
@@ -447,13 +478,19 @@ pub(crate) fn pod(value: &Value, path: &str, base: &PathId, warnings: &Warnings)
     let (value, path) = unwrap(value, path, "spec");
     let mut input = Input::new(value, &path, warnings)?;
     let id = id(&input.remove("/id"), &format!("{path}/id"), base)?;
-    input.refuse_stateful_volumes("/volumes")?;
+    input.refuse_external_volumes("/volumes")?;
     let mut pod = Pod { id, ..lenient::read(&input.value, &path, warnings)? };
     if pod.networks.is_empty() {
         pod.networks = Pod::default().networks;
     }
     unset_if_empty(&mut pod.user);
     input.reset_foreign_role(&mut pod.role);
+    if pod.volumes.iter().any(|volume| volume.persistent.is_some()) {
+        input.fill_resident(
+            ("/scheduling/upgrade", &mut pod.scheduling.upgrade),
+            ("/scheduling/unreachableStrategy", &mut pod.scheduling.unreachable_strategy),
+        );
+    }
     let on_host = pod.networks[0].mode == NetworkMode::Host;
     for (index, container) in pod.containers.iter_mut().enumerate() {
         unset_if_empty(&mut container.user);

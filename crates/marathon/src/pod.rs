@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Artifact, Command, CommandCheck, Constraint, Decimal, Env, ExecutorResources, KillSelection, Labels,
-    LinuxInfo, Network, NetworkMode, PathId, PullConfig, ResourceLimits, Scheme, Secrets,
+    LinuxInfo, Network, NetworkMode, PathId, Persistent, PullConfig, ResourceLimits, Scheme, Secrets,
     UnreachableStrategy, UpgradeStrategy,
 };
 
@@ -149,7 +149,7 @@ pub struct Placement {
     pub accepted_resource_roles: Vec<String>,
 }
 
-/// A host directory, a secret file or, with neither, an empty directory that the containers share.
+/// A host directory, a secret file, a persistent volume or, with none of them, an empty directory that the containers share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PodVolume {
@@ -161,6 +161,9 @@ pub struct PodVolume {
     /// A key of the pod's `secrets`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
+    /// Storage that outlives the tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub persistent: Option<Persistent>,
 }
 
 /// One container of a pod.

@@ -73,6 +73,8 @@ pub enum Cause {
     Stopping,
     /// The agent of an instance is unreachable.
     AgentUnreachable,
+    /// A persistent volume cannot be used, or its agent has no room.
+    Volume,
     /// An agent has room, but its resources have not been offered.
     NoOffers,
     /// No agent has what an instance needs.
@@ -163,6 +165,8 @@ pub struct ServiceDetail {
     pub service: Service,
     /// Its tasks; a pod has one per container and instance.
     pub tasks: Vec<Task>,
+    /// Its persistent volumes, also those of instances that are scaled down.
+    pub volumes: Vec<Volume>,
     /// Where it is reached.
     pub endpoints: Vec<Endpoint>,
     /// The deployment that is changing it.
@@ -209,6 +213,26 @@ pub struct Task {
     pub current: bool,
     /// When it started.
     pub started_ms: Option<u64>,
+}
+
+/// A persistent volume of a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Volume {
+    /// `ROLE/NAME`, as in `proffer volume list`.
+    pub name: String,
+    /// The number of its instance.
+    pub instance: u16,
+    /// The `containerPath`, or the name in a pod. Empty if the definition no longer has it.
+    pub path: String,
+    /// Its size.
+    pub size_bytes: u64,
+    /// The agent's id, as text.
+    pub agent: String,
+    /// The agent's host name.
+    pub host: String,
+    /// `ATTACHED`, `DETACHED`, `WIPING`, or a state that prevents its use, such as `MISSING` or `UNCLAIMED`.
+    pub state: String,
 }
 
 /// An address at which a service is reached.
@@ -320,6 +344,8 @@ pub struct Changed {
     pub services: Vec<String>,
     /// Those of them that are new.
     pub created: Vec<String>,
+    /// The persistent volumes that it detaches. They keep their data and their disk space.
+    pub kept_volumes: Vec<String>,
     /// Ignored keys and labels, and services that can never fit.
     pub warnings: Vec<String>,
 }

@@ -26,8 +26,7 @@ fn apps() -> impl Strategy<Value = Value> {
         json!({"image": "nginx"}),
         json!({"network": ["HOST", "BRIDGE", null], "portMappings": mappings, "forcePullImage": ["true"]}),
     );
-    let volumes =
-        json!([[{"containerPath": "a", "hostPath": "/b"}, {"containerPath": "/pw", "secret": "pw"}]]);
+    let volumes = json!([[{"containerPath": "a", "hostPath": "/b"}, {"containerPath": "/pw", "secret": "pw"}], [{"containerPath": "a", "persistent": {"size": "8"}}]]);
     let container = objects(
         json!({}),
         json!({"type": ["mesos"], "portMappings": mappings, "volumes": volumes, "linuxInfo": [{"ipcInfo": {"shmSize": 8}}]}),

@@ -195,7 +195,6 @@ fn broken_rules_and_unsupported_features_are_refused_with_the_path() {
             docker(json!({"network": "BRIDGE", "portMappings": [{"name": "A"}]})),
             "/container/docker/portMappings(0)/name",
         ),
-        (volume(json!({"persistent": {"size": 1}})), "/container/volumes(0)/persistent"),
         (volume(json!({"external": {}})), "/container/volumes(0)/external"),
         (volume(json!({})), "/container/volumes(0)"),
         (
@@ -285,7 +284,7 @@ fn pods_sum_their_containers() {
 
     for (extra, container, path) in [
         (json!({"containers": []}), json!({}), "/containers"),
-        (json!({"volumes": [{"name": "v", "persistent": {}}]}), json!({}), "/volumes(0)/persistent"),
+        (json!({"volumes": [{"name": "v", "persistent": {"size": 1}}]}), json!({}), "/volumes(0)"),
         (json!({"id": "a".repeat(180)}), json!({"name": "b".repeat(30)}), "/containers(0)/name"),
         (json!({}), json!({"exec": null}), "/containers(0)/exec"),
         (

@@ -1,6 +1,7 @@
 mod canonical;
 mod definitions;
 mod edits;
+mod resident;
 mod values;
 
 use serde_json::{Value, json};

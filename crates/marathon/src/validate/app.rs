@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::{DAY, NAMED_NETWORK, Rules, Warnings};
+use crate::resident::parts;
 use crate::{
-    App, Backoff, ContainerResources, DockerOptions, HealthProtocol, Invalid, NetworkMode, PortCheck, limits,
+    App, Backoff, Claim, ContainerResources, DockerOptions, HealthProtocol, Invalid, NetworkMode, PortCheck,
+    Volume, limits,
 };
 
 /// Paths are relative to the app. `prefix` is its place in the document, for warnings.
@@ -38,6 +40,14 @@ pub(crate) fn app(app: &App, prefix: &str, warnings: &Warnings) -> Result<(), In
     );
     rules.range("/taskKillGracePeriodSeconds", app.task_kill_grace_period_seconds.unwrap_or(0), 0, DAY);
     rules.app_container(app);
+    if app.volumes().iter().any(|volume| volume.persistent.is_some()) {
+        rules.resident(
+            &app.labels,
+            ("/upgradeStrategy", app.upgrade_strategy),
+            ("/unreachableStrategy", app.unreachable_strategy),
+            ("/acceptedResourceRoles", app.accepted_resource_roles.as_deref().unwrap_or_default()),
+        );
+    }
     let list = if app.port_definitions.is_some() { "/portDefinitions" } else { "/container/portMappings" };
     let keys = if app.port_definitions.is_some() { ["port", "port"] } else { ["hostPort", "servicePort"] };
     rules.ports(list, &app.ports(), keys, |index| format!("{list}({index})"));
@@ -70,15 +80,25 @@ impl Rules<'_> {
                 self.user(&path, options.user.as_deref());
             }
         }
-        let mut targets = BTreeSet::new();
+        let (mut targets, mut names) = (BTreeSet::new(), BTreeSet::new());
         self.count("/container/volumes", container.volumes.len(), limits::VOLUMES);
-        for (index, volume) in container.volumes.iter().enumerate() {
+        for (index, volume) in container.volumes.iter().enumerate().take(limits::VOLUMES) {
             let at = format!("/container/volumes({index})");
-            self.require(
-                volume.host_path.is_some() != volume.secret.is_some(),
-                &at,
-                "needs either hostPath or secret",
-            );
+            let sources = [volume.host_path.is_some(), volume.secret.is_some(), volume.persistent.is_some()];
+            let given = sources.into_iter().filter(|given| *given).count();
+            self.require(given == 1, &at, "needs exactly one of hostPath, secret and persistent");
+            if let Some(persistent) = &volume.persistent {
+                self.persistent(&at, &app.id, Claim { path: &volume.container_path, persistent }, &mut names);
+            } else if let Some(host) = volume.host_path.as_deref().filter(|_| app.claim(volume).is_none()) {
+                // The agent would look in the sandbox, where the volume is not mounted yet, and the data would not persist.
+                let covers =
+                    |other: &Volume| other.persistent.is_some() && is_inside(host, &other.container_path);
+                self.require(
+                    !container.volumes.iter().take(limits::VOLUMES).any(covers),
+                    &format!("{at}/hostPath"),
+                    "can name a persistent volume, but not a directory in it",
+                );
+            }
             self.mount_point(&format!("{at}/containerPath"), &volume.container_path, &mut targets);
             self.source(&format!("{at}/hostPath"), volume.host_path.as_deref());
             self.secret(&format!("{at}/secret"), volume.secret.as_deref());
@@ -175,4 +195,12 @@ impl Rules<'_> {
             }
         }
     }
+}
+
+/// Whether both paths are in the sandbox, and the first is at or below the second.
+fn is_inside(path: &str, directory: &str) -> bool {
+    let mut own = parts(path);
+    !path.starts_with('/')
+        && !directory.starts_with('/')
+        && parts(directory).all(|part| own.next() == Some(part))
 }

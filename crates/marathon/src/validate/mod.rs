@@ -2,6 +2,7 @@
 
 mod app;
 mod pod;
+mod resident;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -364,7 +365,7 @@ impl<'a> Rules<'a> {
     }
 
     fn mount_point(&mut self, path: &str, target: &str, seen: &mut BTreeSet<String>) {
-        let parts: Vec<&str> = target.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
+        let parts: Vec<&str> = crate::resident::parts(target).collect();
         let absolute = target.starts_with('/');
         self.expect(
             !parts.is_empty() && !climbs(target),

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{DAY, NAMED_NETWORK, Rules, Warnings};
-use crate::{CommandCheck, Decimal, EndpointCheck, Invalid, IpcMode, NetworkMode, Pod, PodContainer, limits};
+use crate::{
+    Claim, CommandCheck, Decimal, EndpointCheck, Invalid, IpcMode, NetworkMode, Pod, PodContainer, limits,
+};
 
 /// As [`app`](super::app()).
 pub(crate) fn pod(pod: &Pod, prefix: &str, warnings: &Warnings) -> Result<(), Invalid> {
@@ -31,16 +33,28 @@ pub(crate) fn pod(pod: &Pod, prefix: &str, warnings: &Warnings) -> Result<(), In
         scheduling.backoff,
     );
 
+    if pod.volumes.iter().any(|volume| volume.persistent.is_some()) {
+        rules.resident(
+            &pod.labels,
+            ("/scheduling/upgrade", scheduling.upgrade),
+            ("/scheduling/unreachableStrategy", scheduling.unreachable_strategy),
+            ("/scheduling/placement/acceptedResourceRoles", &scheduling.placement.accepted_resource_roles),
+        );
+    }
+
     let mut names = BTreeSet::new();
     rules.count("/volumes", pod.volumes.len(), limits::VOLUMES);
     for (index, volume) in pod.volumes.iter().enumerate() {
         let at = format!("/volumes({index})");
         rules.name(&format!("{at}/name"), &volume.name, &mut names);
-        rules.require(
-            volume.host.is_none() || volume.secret.is_none(),
-            &at,
-            "cannot have both host and secret",
-        );
+        let sources = [volume.host.is_some(), volume.secret.is_some(), volume.persistent.is_some()];
+        let given = sources.into_iter().filter(|given| *given).count();
+        rules.require(given <= 1, &at, "can have only one of host, secret and persistent");
+        if let Some(persistent) = &volume.persistent {
+            rules.persistent(&at, &pod.id, Claim { path: &volume.name, persistent }, &mut BTreeSet::new());
+            let mut mounts = pod.containers.iter().flat_map(|container| &container.volume_mounts);
+            rules.require(mounts.any(|mount| mount.name == volume.name), &at, "no container mounts it");
+        }
         rules.source(&format!("{at}/host"), volume.host.as_deref());
         rules.secret(&format!("{at}/secret"), volume.secret.as_deref());
     }

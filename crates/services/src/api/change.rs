@@ -110,6 +110,7 @@ impl Outcome {
             version: self.deployment.version.to_string(),
             services: self.named.iter().map(PathId::to_string).collect(),
             created: created.map(PathId::to_string).collect(),
+            kept_volumes: Vec::new(),
             warnings: self.warnings,
         }
     }
