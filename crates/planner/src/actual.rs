@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proffer_marathon::{PathId, Version};
+use proffer_marathon::{Claim, PathId, Version};
 
 use crate::ids::scramble;
+use crate::volumes::{Volumes, by_owner};
 use crate::{
-    Failure, Instance, InstanceId, OfferStats, Plan, Pools, Report, Route, State, Stop, Task, TaskId,
+    Chore, Failure, Instance, InstanceId, OfferStats, Owner, Plan, Pools, Report, Route, State, Stop,
+    Storage, Task, TaskId, Volume,
 };
 
 /// The number of an agent's id.
@@ -28,6 +30,8 @@ pub struct Agent {
     pub total: Pools,
     /// What no task of any framework uses.
     pub free: Pools,
+    /// Its extra disks and idle reservations, which `free` does not include.
+    pub storage: Storage,
     /// Whether the masters have lost contact with it.
     pub unreachable: bool,
     /// Whether its instances are to be moved away.
@@ -83,6 +87,11 @@ pub struct Actual {
     instances: BTreeMap<PathId, Arc<BTreeMap<u128, Arc<Instance>>>>,
     pub(crate) agents: Arc<Agents>,
     pub(crate) draining: BTreeSet<AgentId>,
+    /// The agents that have idle reservations.
+    pub(crate) reserving: BTreeSet<AgentId>,
+    volumes: Arc<Volumes>,
+    /// Those of the last plan.
+    pub(crate) chores: BTreeSet<Chore>,
     pub(crate) waiting: BTreeMap<(PathId, Version), Arc<Waiting>>,
     needs: Arc<BTreeMap<(PathId, Version), Vec<String>>>,
     entropy: u128,
@@ -197,6 +206,7 @@ impl Actual {
                 instance.stop = Some(Stop::Killed);
             }
         }
+        self.chores.clone_from(&plan.chores);
         let mut before = std::mem::take(&mut self.waiting);
         for want in &plan.wants {
             let key = want.key();
@@ -221,10 +231,9 @@ impl Actual {
         if self.agent(agent.id).is_some_and(|known| **known == agent) {
             return;
         }
-        if agent.draining {
-            self.draining.insert(agent.id);
-        } else {
-            self.draining.remove(&agent.id);
+        let reserves = !agent.storage.reserved.is_empty();
+        for (set, is_member) in [(&mut self.draining, agent.draining), (&mut self.reserving, reserves)] {
+            _ = if is_member { set.insert(agent.id) } else { set.remove(&agent.id) };
         }
         Arc::make_mut(&mut self.agents).insert(agent.id, Arc::new(agent));
     }
@@ -232,7 +241,31 @@ impl Actual {
     /// Removes an agent. Its instances stay until their statuses arrive.
     pub fn remove_agent(&mut self, id: AgentId) {
         self.draining.remove(&id);
+        self.reserving.remove(&id);
         Arc::make_mut(&mut self.agents).remove(&id);
+    }
+
+    /// Takes the list of all volumes. Returns whether those of services have changed.
+    pub fn set_volumes(&mut self, all: impl IntoIterator<Item = Volume>) -> bool {
+        let volumes = Arc::new(by_owner(all));
+        std::mem::replace(&mut self.volumes, volumes) != self.volumes
+    }
+
+    /// The volumes of a service in all roles, whether or not it exists.
+    pub fn volumes<'a>(&'a self, id: &PathId) -> impl Iterator<Item = (&'a Owner, &'a Volume)> + use<'a> {
+        let (id, first) = (id.clone(), Owner { service: id.clone(), role: String::new(), number: 0 });
+        let own = self.volumes.range(first..).take_while(move |(owner, _)| owner.service == id);
+        own.flat_map(|(owner, volumes)| volumes.iter().map(move |volume| (owner, volume)))
+    }
+
+    pub(crate) fn volume(&self, owner: &Owner, claim: Claim) -> Option<&Volume> {
+        let name = owner.volume(claim);
+        self.volumes.get(owner)?.iter().find(|volume| volume.name == name)
+    }
+
+    /// Whether offers of an agent can be expected.
+    pub(crate) fn takes_tasks(&self, id: AgentId) -> bool {
+        self.agent(id).is_some_and(|agent| !(agent.unreachable || agent.draining || agent.closed))
     }
 
     /// Records the features that an agent needs to run a configuration.

@@ -6,6 +6,7 @@ use proffer_marathon::{DeployPolicy, PathId, Service, Spec, UnreachableStrategy,
 
 use crate::desired::Delay;
 use crate::instance::Fitness;
+use crate::resident::Residents;
 use crate::rolling::{Bounds, Counts, step};
 use crate::{Actual, Change, Deployment, Desired, Instance, Route, Stop, Want, victims};
 
@@ -89,8 +90,9 @@ pub(crate) struct Assessment<'a> {
     /// The UUIDs of newly chosen victims.
     pub victims: Vec<u128>,
     pub wake_ms: Option<u64>,
-    desired: &'a Desired,
-    actual: &'a Actual,
+    pub residents: Residents,
+    pub desired: &'a Desired,
+    pub actual: &'a Actual,
     now: u64,
 }
 
@@ -140,13 +142,15 @@ pub(crate) fn assess<'a>(
         delayed: Vec::new(),
         victims: Vec::new(),
         wake_ms: None,
+        residents: Residents::default(),
         desired,
         actual,
         now,
     };
     it.classify();
-    if let Some(target) = it.target {
-        it.decide(target);
+    match it.target {
+        Some(target) => it.decide(target),
+        None => it.number_instances(0),
     }
     it
 }
@@ -248,6 +252,10 @@ impl<'a> Assessment<'a> {
         let size = self.size();
         let bounds = |size| Bounds::new(size, target.spec.upgrade_strategy());
         if self.mode == Mode::Active {
+            self.number_instances(size);
+            if target.spec.is_resident() {
+                return self.converge_resident(target);
+            }
             let calm = |it: &Member| it.current && it.is_active() && !it.draining;
             if self.members.len() == size as usize && self.members.iter().all(calm) {
                 return;
@@ -255,13 +263,20 @@ impl<'a> Assessment<'a> {
             let pool = Pool { service: target, wanted: size, most: size, ceiling: bounds(size).ceiling };
             return self.converge(pool, |it| if it.current && !it.draining { Part::New } else { Part::Old });
         }
-        let stable = self.desired.stable(self.id).filter(|stable| stable.spec.instances() > 0);
+        // A service that was removed and added again may have had other volumes.
+        let stable = (self.desired.stable(self.id)).filter(|it| {
+            it.spec.instances() > 0 && Spec::changed_bindings(&it.spec, &target.spec).is_empty()
+        });
         let from = self.change.and_then(|(_, change)| self.desired.version(self.id, change.from?));
         let most = stable.into_iter().chain(from).map(|it| it.spec.instances()).fold(size, u32::max);
         let grows = self.desired.facts.get(self.id).is_some_and(|it| it.held.is_some() && !it.before_turn);
         let keep = if grows { size } else { stable.map_or(0, |it| it.spec.instances().min(size)) };
         let base =
             stable.filter(|it| it.last_config_change_at != target.last_config_change_at).unwrap_or(target);
+        self.number_instances(keep);
+        if target.spec.is_resident() {
+            return self.converge_resident(base);
+        }
         let part = |it: &Member| if it.draining { Part::Old } else { Part::New };
         let ceiling = bounds(most).ceiling;
         if let Mode::Canary(count) = self.mode {
@@ -288,18 +303,12 @@ impl<'a> Assessment<'a> {
                 Part::None => {}
                 Part::Room => room += 1,
                 _ if member.ending => counts.ending += 1,
-                Part::New => {
-                    counts.new_good += u32::from(member.is_good());
-                    new.push(member);
-                }
-                Part::Old => {
-                    counts.old_good += u32::from(member.is_good());
-                    counts.old_sick += u32::from(member.fitness < Fitness::Recent);
-                    old.push(member);
+                part => {
+                    counts.add(member, part == Part::New);
+                    if part == Part::New { &mut new } else { &mut old }.push(member);
                 }
             }
         }
-        (counts.new, counts.old) = (new.len() as u32, old.len() as u32);
         let ceiling = pool.ceiling.saturating_sub(room);
         // A drain replaces first and then stops, unless the ceiling leaves no room for that.
         let only_drains = self.mode != Mode::Active || old.iter().all(|member| member.current);
@@ -319,12 +328,17 @@ impl<'a> Assessment<'a> {
     }
 
     fn want(&mut self, service: &Arc<Service>, count: u32) {
-        let mut want = Want { service: service.clone(), count, placed: Vec::new(), others: Vec::new() };
+        let (placed, others, vacancies) = Default::default();
+        let mut want = Want { service: service.clone(), count, placed, others, vacancies };
         for member in self.members.iter().filter(|member| !member.lost && !member.draining) {
             let same = member.instance.id.config() == service.last_config_change_at;
             if same { &mut want.placed } else { &mut want.others }.push(member.instance.agent);
         }
-        match self.desired.delay(service) {
+        self.request(want);
+    }
+
+    pub(crate) fn request(&mut self, want: Want) {
+        match self.desired.delay(&want.service) {
             Some(delay) if !self.is_due(delay.until_ms) => self.delayed.push((want, delay)),
             _ => self.wants.push(want),
         }

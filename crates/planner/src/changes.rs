@@ -189,20 +189,22 @@ impl Desired {
 
     /// Stops these instances, and lowers the size of their services by as many.
     pub fn kill_and_scale(&self, instances: &[InstanceId], request: &Request) -> Submitted {
-        let mut counts: BTreeMap<&PathId, u32> = BTreeMap::new();
+        let mut by_service: BTreeMap<&PathId, Vec<&InstanceId>> = BTreeMap::new();
         for id in instances.iter().collect::<BTreeSet<_>>() {
             // One that is stopping already has been replaced or subtracted, so a retry changes nothing.
             if !self.facts.get(&id.service).is_some_and(|facts| facts.victims.contains(&id.uuid)) {
-                *counts.entry(&id.service).or_default() += 1;
+                by_service.entry(&id.service).or_default().push(id);
             }
         }
-        let mut edit = self.edit(request.now);
-        for (id, count) in counts {
+        let (mut edit, mut next) = (self.edit(request.now), self.kill(instances));
+        for (id, named) in by_service {
             if let Some(service) = self.tree.get(id) {
-                edit.scale(id, service.spec.instances().saturating_sub(count));
+                let size = service.spec.instances().saturating_sub(named.len() as u32);
+                edit.scale(id, size);
+                next.detach(id, &named, size as usize);
             }
         }
-        self.kill(instances).submit(edit.finish()?, request)
+        next.submit(edit.finish()?, request)
     }
 
     /// Cancels a deployment without a rollback. The services that it has not finished are held.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proffer_marathon::{Edit, Options, PathId, Service, Tree, Version};
 use serde::{Deserialize, Serialize};
 
+use crate::resident::Residency;
 use crate::{Change, Deployment, Ended, Failure, InstanceId};
 
 /// How many ended deployments are remembered.
@@ -14,7 +15,7 @@ const ENDED_MAX: usize = 200;
 /// A map that is copied when it is changed.
 pub(crate) type Shared<K, V> = Arc<BTreeMap<K, Arc<V>>>;
 
-/// What is stored about a service besides its definition. A service at rest has none of it.
+/// What is stored about a service besides its definition. A service at rest has none of it, unless it has volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Facts {
@@ -29,12 +30,15 @@ pub(crate) struct Facts {
     pub victims: BTreeSet<u128>,
     /// For the progress deadline.
     pub mark: Option<Mark>,
+    #[serde(skip_serializing_if = "Residency::is_empty")]
+    pub residency: Residency,
 }
 
 impl Facts {
     /// Forgets the last deployment.
     pub(crate) fn release(&mut self, stable: Option<Version>) {
-        *self = Self { stable, victims: std::mem::take(&mut self.victims), ..Self::default() };
+        let Self { victims, residency, .. } = std::mem::take(self);
+        *self = Self { stable, victims, residency, ..Self::default() };
     }
 }
 

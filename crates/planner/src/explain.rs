@@ -6,6 +6,7 @@ use proffer_marathon::{PathId, Spec, Version};
 use crate::assess::{Assessment, Member, Mode, assess, blockers, min_healthy_ms};
 use crate::changes::some_of;
 use crate::instance::Fitness;
+use crate::resident::Vacancy;
 use crate::shortfall::{ever_fits, survey};
 use crate::{Action, Actual, Desired, Route, Want};
 
@@ -41,6 +42,7 @@ pub(crate) fn explain_assessed(
 ) -> Explanation {
     let it = Explainer { desired, actual, service, now };
     let found = (it.deployment())
+        .or_else(|| it.volume())
         .or_else(|| it.backoff())
         .or_else(|| it.unfit())
         .or_else(|| service.wants.first().map(|want| it.placement(want)))
@@ -124,6 +126,16 @@ impl<'a> Explainer<'a> {
         }
     }
 
+    fn volume(&self) -> Option<Explanation> {
+        let (first, rest) = self.service.residents.obstacles.split_first()?;
+        let more = if rest.is_empty() {
+            String::new()
+        } else {
+            format!(" {} instances wait in all.", rest.len() + 1)
+        };
+        Some(because(first.cause, format!("{}{more}", first.message), None, first.help.clone()))
+    }
+
     fn backoff(&self) -> Option<Explanation> {
         let (_, delay) = self.service.delayed.first()?;
         let last = self.desired.last_failure(self.service.id)?;
@@ -203,6 +215,16 @@ impl<'a> Explainer<'a> {
                 return because(Cause::NoOffers, message, since, Some(help.into()));
             }
         };
+        if let Some(Vacancy { number, home: Some(home) }) = want.vacancies.first() {
+            let (agents, host) = (misses.listed().0, actual.host(*home));
+            let short = agents.first().map(|it| it.short.join("; ")).unwrap_or_default();
+            let message =
+                format!("Instance {number} does not fit on {host}, which has its volumes ({short}).");
+            return Explanation {
+                agents,
+                ..because(Cause::Volume, message, since, Some(misses.would_help()))
+            };
+        }
         let mut message = format!("No agent fits {wanted}. {}.", misses.closest());
         if let Some((subject, _)) = self.members(|it| it.draining && it.is_active()) {
             message += &format!(

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_marathon::{Constraint, Operator, Spec};
+use proffer_marathon::{Claim, Constraint, Operator, Spec};
 
 use crate::actual::Agents;
 use crate::resources::{Scalars, Usable, scalars};
@@ -24,6 +24,8 @@ pub(crate) enum Short<'a> {
     Scalar(usize),
     Port(u16),
     DynamicPorts,
+    /// No disk has room for a new volume.
+    Volume(Claim<'a>),
 }
 
 /// The instances per value of a constraint that counts them.

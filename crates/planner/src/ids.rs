@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct InstanceId {
     /// Its service.
     pub service: PathId,
-    /// A UUID in the layout of version 7, whose timestamp is the configuration's identity.
+    /// A UUID in the layout of version 7, whose timestamp is the configuration's identity. That of a resident instance
+    /// has version 8, and ends with the instance's number.
     pub uuid: u128,
 }
 
@@ -19,6 +20,16 @@ impl InstanceId {
     pub(crate) fn new(service: PathId, config: Version, entropy: u128) -> Self {
         let random = entropy & ((1 << 80) - 1);
         Self { service, uuid: with_version(u128::from(config.0) << 80 | random, 7) }
+    }
+
+    #[must_use]
+    pub(crate) fn numbered(self, number: u16) -> Self {
+        Self { uuid: with_version(self.uuid & !0xffff | u128::from(number), 8), ..self }
+    }
+
+    /// The number of an instance with persistent volumes.
+    pub fn number(&self) -> Option<u16> {
+        (self.uuid >> 76 & 0xf == 8).then_some(self.uuid as u16)
     }
 
     /// The configuration that it was started with.

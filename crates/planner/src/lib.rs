@@ -17,6 +17,8 @@ mod instance;
 mod place;
 mod plan;
 mod queue;
+mod reserve;
+mod resident;
 mod resources;
 mod rolling;
 mod shortfall;
@@ -24,6 +26,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod victims;
+mod volumes;
 
 pub use actual::{Actual, Agent, AgentId};
 pub use changes::{DEPLOYMENTS_MAX, Refusal, Request};
@@ -36,8 +39,11 @@ pub use instance::{Failure, Instance, Report, Route, State, Stop, Task};
 pub use place::{Launch, Offer, TaskLaunch, place, ports_in_order};
 pub use plan::{Plan, Want, plan};
 pub use queue::{OfferStats, Queued, Rejection, Unused, queue};
+pub use reserve::{Binding, NewVolume};
+pub use resident::volumes;
 pub use resources::{Amounts, Pools};
 pub use shortfall::can_ever_fit;
+pub use volumes::{Chore, Owner, Storage, Volume, VolumeState};
 
 /// The role for which the resources of public agents are reserved.
 const PUBLIC_ROLE: &str = "slave_public";

@@ -8,9 +8,12 @@ use proffer_marathon::{Resources, Service, Spec};
 
 use crate::actual::Agents;
 use crate::fit::Fit;
+use crate::reserve::{Room, room};
+use crate::resident::Vacancy;
 use crate::resources::{Usable, scalars, take, take_port};
 use crate::{
-    Actual, Agent, AgentId, Instance, InstanceId, PUBLIC_ROLE, Pools, Rejection, Route, Task, TaskId, Want,
+    Actual, Agent, AgentId, Binding, Instance, InstanceId, Owner, PUBLIC_ROLE, Pools, Rejection, Route,
+    Storage, Task, TaskId, Want,
 };
 
 /// How many instances one call places. Preparing more launches could take the caller so long that its offers expire.
@@ -27,6 +30,10 @@ pub struct Offer {
     pub role: String,
     /// The resources.
     pub resources: Pools,
+    /// Extra disks and the reservations of instances, which `resources` does not include.
+    pub storage: Storage,
+    /// The names of its volumes.
+    pub volumes: BTreeSet<String>,
 }
 
 /// An instance to launch.
@@ -40,6 +47,8 @@ pub struct Launch {
     pub service: Arc<Service>,
     /// One task for an app; one for each container of a pod, in order.
     pub tasks: Vec<TaskLaunch>,
+    /// Set if the service is resident.
+    pub binding: Option<Binding>,
 }
 
 /// A task to launch.
@@ -61,7 +70,8 @@ pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) ->
     let agents = actual.agents.clone();
     let slot = |(index, offer): (usize, &Offer)| {
         let agent = &**agents.get(&offer.agent)?;
-        Some(Slot { index, offer: Arc::new(offer.clone()), agent, free: offer.resources.clone() })
+        let (free, storage) = (offer.resources.clone(), offer.storage.clone());
+        Some(Slot { index, offer: Arc::new(offer.clone()), agent, free, storage })
     };
     let mut placer =
         Placer { slots: offers.iter().enumerate().filter_map(slot).collect(), next: 0, launches: Vec::new() };
@@ -76,6 +86,37 @@ struct Slot<'a> {
     offer: Arc<Offer>,
     agent: &'a Agent,
     free: Pools,
+    storage: Storage,
+}
+
+impl Slot<'_> {
+    /// Removes the first of `vacancies` that fits: one whose volumes are in the offer, or else a new one.
+    fn house(
+        &self,
+        fit: &Fit,
+        actual: &Actual,
+        vacancies: &mut Vec<Vacancy>,
+    ) -> Result<Room, Vec<Rejection>> {
+        let is_here = |vacancy: &Vacancy| {
+            let owner = Owner::new(fit.spec, vacancy.number);
+            let mut own = fit.spec.claims().filter_map(|claim| actual.volume(&owner, claim));
+            own.all(|volume| self.offer.volumes.contains(&volume.name))
+        };
+        let here = (0..vacancies.len())
+            .filter(|at| vacancies[*at].home == Some(self.agent.id) && is_here(&vacancies[*at]));
+        let new = vacancies.iter().position(|vacancy| vacancy.home.is_none());
+        let mut reasons = vec![Rejection::NoCorrespondingReservationFound];
+        for at in here.chain(new).collect::<Vec<_>>() {
+            match room(fit, actual, vacancies[at], self.agent, (&self.free, &self.storage)) {
+                Ok(room) => {
+                    vacancies.remove(at);
+                    return Ok(room);
+                }
+                Err(shorts) => reasons = Rejection::all_of(&shorts),
+            }
+        }
+        Err(reasons)
+    }
 }
 
 struct Placer<'a> {
@@ -101,6 +142,7 @@ impl<'a> Placer<'a> {
         let mut ranked = BinaryHeap::new();
         let mut used = BTreeSet::new();
         let mut missing = want.count;
+        let mut vacancies = want.vacancies.clone();
         while missing > 0 && self.launches.len() < LAUNCHES_MAX {
             let turn = unranked.next();
             let Some((rank, turn)) =
@@ -122,25 +164,37 @@ impl<'a> Placer<'a> {
                 // The same resources are offered in the service's own role.
                 continue;
             }
-            let reasons = match own || spec.accepts(PUBLIC_ROLE) {
-                true => Rejection::all_of(&fit.lacks(slot.agent, &slot.free)),
-                false => vec![Rejection::UnfulfilledRole],
+            let found = if !own && !spec.accepts(PUBLIC_ROLE) {
+                Err(vec![Rejection::UnfulfilledRole])
+            } else if want.vacancies.is_empty() {
+                let shorts = fit.lacks(slot.agent, &slot.free);
+                if shorts.is_empty() { Ok(None) } else { Err(Rejection::all_of(&shorts)) }
+            } else {
+                slot.house(&fit, actual, &mut vacancies).map(Some)
             };
-            if !reasons.is_empty() {
-                if let Some(stats) = stats.as_mut().filter(|_| !used.contains(&at)) {
-                    stats.refuse(&slot.offer, reasons, now);
+            let resident = match found {
+                Ok(resident) => resident,
+                Err(reasons) => {
+                    if let Some(stats) = stats.as_mut().filter(|_| !used.contains(&at)) {
+                        stats.refuse(&slot.offer, reasons, now);
+                    }
+                    continue;
                 }
-                continue;
-            }
+            };
             if used.insert(at)
                 && let Some(stats) = &mut stats
             {
                 stats.accept(slot.agent.id, now);
             }
-            self.launches.push(launch(&want.service, slot, actual, now));
-            fit.add(slot.agent);
-            loads.insert(slot.agent.id, load + 1);
-            ranked.push(Reverse(((rank.0, load + 1), turn)));
+            // An instance that has volumes is among those placed already.
+            let is_new =
+                resident.as_ref().is_none_or(|room| room.binding.create.len() == spec.claims().count());
+            self.launches.push(launch(&want.service, slot, resident, actual, now));
+            if is_new {
+                fit.add(slot.agent);
+                loads.insert(slot.agent.id, load + 1);
+            }
+            ranked.push(Reverse(((rank.0, load + u32::from(is_new)), turn)));
             self.next = at + 1;
             missing -= 1;
         }
@@ -156,9 +210,22 @@ impl<'a> Placer<'a> {
 }
 
 /// Takes the resources of one instance from `slot`, which has them.
-fn launch(service: &Arc<Service>, slot: &mut Slot, actual: &mut Actual, now: u64) -> Launch {
+fn launch(
+    service: &Arc<Service>,
+    slot: &mut Slot,
+    room: Option<Room>,
+    actual: &mut Actual,
+    now: u64,
+) -> Launch {
     let spec = &service.spec;
-    let instance = InstanceId::new(spec.id().clone(), service.last_config_change_at, actual.next_entropy());
+    let mut instance =
+        InstanceId::new(spec.id().clone(), service.last_config_change_at, actual.next_entropy());
+    let (mut binding, mut former) = (None, Vec::new());
+    if let Some(room) = room {
+        instance = instance.numbered(room.binding.owner.number);
+        (binding, slot.free, slot.storage, former) =
+            (Some(room.binding), room.free, room.storage, room.ports);
+    }
     let containers: Vec<(Option<String>, Resources)> = match spec {
         Spec::App(_) => vec![(None, spec.resources())],
         Spec::Pod(pod) => (pod.containers.iter())
@@ -177,22 +244,26 @@ fn launch(service: &Arc<Service>, slot: &mut Slot, actual: &mut Actual, now: u64
         let id = TaskId { instance: instance.clone(), container, attempt: 1 };
         tasks.push(TaskLaunch { id, ports: Vec::new(), resources });
     }
-    let mut ports = spec.ports();
+    let ports = spec.ports();
     // Fixed ports first, so that none is given away as a dynamic one.
-    ports.sort_by_key(|port| port.host_port == 0);
-    for port in ports {
-        let number = match port.host_port {
-            0 => Usable(spec, &slot.free)
-                .pick_port(actual.next_entropy() as u64)
-                .expect("the ports were counted"),
-            fixed => fixed,
-        };
-        let task = &mut tasks[port.container];
-        take_port(spec, &mut slot.free, number, &mut task.resources);
-        task.ports.push(number);
+    let (mut held, mut dynamic) = (Pools::new(), BTreeSet::new());
+    for port in ports.iter().filter(|port| port.host_port != 0) {
+        take_port(spec, &mut slot.free, port.host_port, &mut held);
     }
-    for task in &mut tasks {
-        task.ports = ports_in_order(spec, task.id.container.as_deref(), &task.ports);
+    for _ in ports.iter().filter(|port| port.host_port == 0) {
+        let usable = Usable(spec, &slot.free);
+        let number = (former.iter().copied().find(|port| usable.has_port(*port)))
+            .or_else(|| usable.pick_port(actual.next_entropy() as u64))
+            .expect("the ports were counted");
+        take_port(spec, &mut slot.free, number, &mut held);
+        dynamic.insert(number);
+    }
+    // In ascending order, so that each container of a resident pod gets the same ports again.
+    for port in ports {
+        let number = if port.host_port == 0 { dynamic.pop_first().unwrap_or(0) } else { port.host_port };
+        let task = &mut tasks[port.container];
+        take_port(spec, &mut held, number, &mut task.resources);
+        task.ports.push(number);
     }
     actual.insert(Instance {
         id: instance.clone(),
@@ -201,7 +272,7 @@ fn launch(service: &Arc<Service>, slot: &mut Slot, actual: &mut Actual, now: u64
         route: Route::default(),
         stop: None,
     });
-    Launch { offer: slot.index, instance, service: service.clone(), tasks }
+    Launch { offer: slot.index, instance, service: service.clone(), tasks, binding }
 }
 
 /// The host ports that a task holds, in the order of its definition: fixed ones in their places, the others ascending.

@@ -8,7 +8,8 @@ use proffer_marathon::{PathId, Service, Version};
 use crate::assess::{Assessment, Mode, assess, deadline_ms};
 use crate::desired::Mark;
 use crate::explain::duration;
-use crate::{Actual, AgentId, Desired, InstanceId, PUBLIC_ROLE, Route, State, Stop, TaskId};
+use crate::resident::Vacancy;
+use crate::{Actual, AgentId, Chore, Desired, InstanceId, Owner, PUBLIC_ROLE, Route, State, Stop, TaskId};
 
 /// Instances that should be launched.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub struct Want {
     pub(crate) placed: Vec<AgentId>,
     /// The agent of each instance with another configuration.
     pub(crate) others: Vec<AgentId>,
+    /// Which instances they are, if the service is resident.
+    pub(crate) vacancies: Vec<Vacancy>,
 }
 
 impl Want {
@@ -47,6 +50,8 @@ pub struct Plan {
     pub withdraw: Vec<InstanceId>,
     /// Tasks to kill.
     pub kill: Vec<TaskId>,
+    /// What to destroy and unreserve when it is offered.
+    pub chores: BTreeSet<Chore>,
     /// The roles in which offers are wanted.
     pub roles: BTreeSet<String>,
     /// The roles in which declined offers may have become useful.
@@ -66,10 +71,18 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
         busy: BTreeSet::new(),
         overdue: BTreeMap::new(),
     };
-    let removed: BTreeSet<&PathId> =
-        actual.services().chain(desired.facts.keys()).filter(|id| desired.tree.get(id).is_none()).collect();
+    let mut idle: BTreeMap<&PathId, Vec<(&Owner, AgentId)>> = BTreeMap::new();
+    for agent in actual.reserving.iter().filter_map(|id| actual.agent(*id)) {
+        for owner in agent.storage.reserved.keys() {
+            idle.entry(&owner.service).or_default().push((owner, agent.id));
+        }
+    }
+    let others = actual.services().chain(desired.facts.keys()).chain(idle.keys().copied());
+    let removed: BTreeSet<&PathId> = others.filter(|id| desired.tree.get(id).is_none()).collect();
     for id in desired.tree.services().keys().chain(removed) {
-        planner.service(assess(desired, actual, id, now));
+        let service = assess(desired, actual, id, now);
+        planner.storage(&service, idle.get(id).map_or(&[], Vec::as_slice));
+        planner.service(service);
     }
     planner.deployments();
     planner.forget_versions();
@@ -126,6 +139,32 @@ impl<'a> Planner<'a> {
                 }
             }
             self.plan.wants.push(want);
+        }
+    }
+
+    /// Stores the numbers of resident instances, destroys wiped volumes, and releases the `idle` reservations that no
+    /// instance needs. Nothing else ever destroys a volume.
+    fn storage(&mut self, service: &Assessment, idle: &[(&Owner, AgentId)]) {
+        let facts = &service.residents.facts;
+        if facts != self.desired.residency(service.id) {
+            self.next.change_facts(service.id, |stored| stored.residency = facts.clone());
+        }
+        if idle.is_empty() && facts.wiping.is_empty() {
+            return;
+        }
+        let unneeded = idle.iter().filter(|(owner, agent)| !service.needs(owner, *agent));
+        let runs =
+            |owner: &Owner| service.members.iter().any(|it| it.instance.id.number() == Some(owner.number));
+        let wiped = (self.actual.volumes(service.id))
+            .filter(|(owner, it)| facts.wiping.contains(&it.uid) && it.state.is_offered() && !runs(owner))
+            .map(|(owner, volume)| (owner, volume.agent, Some(volume.name.clone())));
+        for (owner, agent, destroy) in unneeded.map(|&(owner, agent)| (owner, agent, None)).chain(wiped) {
+            let chore = Chore { agent, owner: owner.clone(), destroy };
+            if self.actual.takes_tasks(agent) {
+                self.plan.roles.insert(owner.role.clone());
+                self.plan.revive.extend((!self.actual.chores.contains(&chore)).then(|| owner.role.clone()));
+                self.plan.chores.insert(chore);
+            }
         }
     }
 

@@ -63,7 +63,7 @@ impl Rejection {
             Short::Unreachable | Short::Maintenance => Self::AgentMaintenance,
             Short::Scalar(0) => Self::InsufficientCpus,
             Short::Scalar(1) => Self::InsufficientMemory,
-            Short::Scalar(_) => Self::InsufficientDisk,
+            Short::Scalar(_) | Short::Volume(_) => Self::InsufficientDisk,
             Short::Port(_) | Short::DynamicPorts => Self::InsufficientPorts,
         };
         let mut reasons: Vec<Self> = shorts.iter().map(reason).collect();

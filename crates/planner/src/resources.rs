@@ -36,6 +36,14 @@ impl Amounts {
         }
     }
 
+    /// Adds `other`, whose ports it does not have.
+    pub fn add(&mut self, other: &Self) {
+        self.milli_cpus = self.milli_cpus.saturating_add(other.milli_cpus);
+        self.mem_bytes = self.mem_bytes.saturating_add(other.mem_bytes);
+        self.disk_bytes = self.disk_bytes.saturating_add(other.disk_bytes);
+        other.ports.iter().for_each(|range| self.add_ports(*range));
+    }
+
     fn remove_port(&mut self, port: u16) -> bool {
         let Some(at) = self.ports.iter().position(|&(low, high)| (low..=high).contains(&port)) else {
             return false;
@@ -46,8 +54,8 @@ impl Amounts {
         true
     }
 
-    fn add_port(&mut self, port: u16) {
-        self.ports.insert(self.ports.partition_point(|range| range.0 < port), (port, port));
+    fn add_ports(&mut self, ports: (u16, u16)) {
+        self.ports.insert(self.ports.partition_point(|range| range.0 < ports.0), ports);
         self.ports.dedup_by(|next, kept| {
             let adjacent = kept.1.checked_add(1) == Some(next.0);
             if adjacent {
@@ -128,7 +136,7 @@ pub(crate) fn take(spec: &Spec, free: &mut Pools, mut wanted: Scalars, taken: &m
 pub(crate) fn take_port(spec: &Spec, free: &mut Pools, port: u16, taken: &mut Pools) {
     for (role, part) in free.iter_mut().filter(|(role, _)| spec.accepts(role)) {
         if part.remove_port(port) {
-            return taken.entry(role.clone()).or_default().add_port(port);
+            return taken.entry(role.clone()).or_default().add_ports((port, port));
         }
     }
 }

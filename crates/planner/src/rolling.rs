@@ -2,6 +2,9 @@
 
 use proffer_marathon::UpgradeStrategy;
 
+use crate::assess::Member;
+use crate::instance::Fitness;
+
 /// The limits between which instances are replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Bounds {
@@ -12,6 +15,14 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
+    /// An instance with volumes must stop before its successor starts, so the floor gives way and not the ceiling.
+    pub(crate) fn resident(instances: u32, strategy: UpgradeStrategy) -> Self {
+        Self {
+            floor: Self::new(instances, strategy).floor.min(instances.saturating_sub(1)),
+            ceiling: instances,
+        }
+    }
+
     pub(crate) fn new(instances: u32, strategy: UpgradeStrategy) -> Self {
         let n = u64::from(instances);
         let floor = strategy.minimum_health_capacity.mul_ceil(n).min(n) as u32;
@@ -31,6 +42,20 @@ pub(crate) struct Counts {
     /// Old ones that do not run or fail a check.
     pub old_sick: u32,
     pub ending: u32,
+}
+
+impl Counts {
+    /// Counts an instance that is not ending.
+    pub(crate) fn add(&mut self, member: &Member, is_new: bool) {
+        if is_new {
+            self.new += 1;
+            self.new_good += u32::from(member.is_good());
+        } else {
+            self.old += 1;
+            self.old_good += u32::from(member.is_good());
+            self.old_sick += u32::from(member.fitness < Fitness::Recent);
+        }
+    }
 }
 
 /// How many new instances to start and how many old ones to stop, on the way to `wanted` new ones.

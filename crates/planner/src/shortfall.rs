@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use proffer_marathon::status::Shortfall;
-use proffer_marathon::{Constraint, Decimal, Operator, Spec};
+use proffer_marathon::{Claim, Constraint, Decimal, DiskType, Operator, Spec};
 
 use crate::assess::{Assessment, Mode};
 use crate::fit::{Fit, Short, counts_instances};
+use crate::reserve::room;
 use crate::resources::{Usable, scalars};
 use crate::{Actual, Agent, Desired, Want};
 
@@ -21,6 +22,15 @@ fn amount(kind: usize, value: u64) -> String {
         if kind == 0 { (u128::from(value), "") } else { ((u128::from(value) * 1000) >> 20, " MiB") };
     let text = format!("{}.{:03}", milli / 1000, milli % 1000);
     format!("{}{unit}", text.trim_end_matches('0').trim_end_matches('.'))
+}
+
+fn space_for(claim: Claim) -> String {
+    let disk = match (claim.persistent.kind, claim.persistent.constraints.is_empty()) {
+        (DiskType::Root, _) => "the work directory's disk",
+        (_, true) => "an extra disk",
+        (_, false) => "a matching extra disk",
+    };
+    format!("{} free on {disk}", amount(2, claim.bytes()))
 }
 
 /// An agent on which an instance does not fit.
@@ -42,8 +52,15 @@ pub(crate) fn survey<'a>(want: &'a Want, actual: &'a Actual) -> Result<&'a Agent
     let features = actual.needs(spec.id(), want.service.last_config_change_at);
     let fit = Fit::new(spec, features, &actual.agents, &want.placed);
     let mut misses = Vec::new();
-    for agent in actual.agents() {
-        let shorts = fit.lacks(agent, &agent.free);
+    let vacancy = want.vacancies.first();
+    let home = vacancy.and_then(|vacancy| vacancy.home);
+    for agent in actual.agents().filter(|agent| home.is_none_or(|home| home == agent.id)) {
+        let shorts = match vacancy {
+            Some(it) => {
+                room(&fit, actual, *it, agent, (&agent.free, &agent.storage)).err().unwrap_or_default()
+            }
+            None => fit.lacks(agent, &agent.free),
+        };
         if shorts.is_empty() {
             return Ok(agent);
         }
@@ -119,6 +136,7 @@ impl<'a> Misses<'a> {
                 amount(kind, free.scalars()[kind]),
                 amount(kind, total.scalars()[kind])
             ),
+            Short::Volume(claim) => format!("volume {}: no {}", claim.path, space_for(claim)),
             Short::Port(port) if total.has_port(port) => format!("port {port}: in use"),
             Short::Port(port) => format!("port {port}: not among the agent's ports"),
             Short::DynamicPorts => format!(
@@ -169,6 +187,7 @@ impl<'a> Misses<'a> {
                     amount(kind, total.scalars()[kind])
                 )
             }
+            Short::Volume(claim) => format!("{} of {host}", space_for(claim)),
             Short::Port(port) if total.has_port(port) => format!("port {port} free on {host}"),
             Short::Port(port) => format!("port {port} in the --resources of {host}, or host port 0"),
             Short::DynamicPorts => {
@@ -236,7 +255,9 @@ pub(crate) fn ever_fits(spec: &Spec, features: &[String], actual: &Actual) -> Re
     if size == 0 {
         return Ok(());
     }
-    let fit = Fit::alone(spec, features);
+    let mut fit = Fit::alone(spec, features);
+    let on_root = spec.claims().filter(|claim| claim.allows(None));
+    fit.wanted[2] = on_root.fold(fit.wanted[2], |sum, claim| sum.saturating_add(claim.bytes()));
     let (mut rooms, mut misses) = (Vec::new(), Vec::new());
     for agent in actual.agents() {
         let mut shorts = fit.lacks(agent, &agent.total);

@@ -11,6 +11,7 @@ use proffer_marathon::status::{Cause, Explanation, Status};
 use proffer_marathon::{Edit, Options, Service, Spec};
 
 use super::path;
+use super::storage::Claims;
 use crate::assess::{Mode, assess};
 use crate::ids::scramble;
 use crate::*;
@@ -50,6 +51,7 @@ pub(super) struct Cluster {
     pub plan: Plan,
     pub agents: Vec<Agent>,
     pub tasks: BTreeMap<TaskId, Record>,
+    pub claims: Claims,
     pub store: BTreeMap<String, Vec<u8>>,
     pub launched: BTreeSet<TaskId>,
     pub notices: Vec<Notice>,
@@ -92,6 +94,7 @@ impl Cluster {
             plan: Plan::default(),
             agents,
             tasks: BTreeMap::new(),
+            claims: Claims::default(),
             store: BTreeMap::new(),
             launched: BTreeSet::new(),
             notices: Vec::new(),
@@ -182,9 +185,14 @@ impl Cluster {
 
     fn free(&self, agent: &Agent) -> Pools {
         let mut free = agent.total.clone();
-        for record in self.tasks.values().filter(|record| record.status.agent == agent.id) {
-            for (role, taken) in &record.resources {
+        let there = self.tasks.values().filter(|record| record.status.agent == agent.id);
+        let unreserved =
+            there.filter(|record| !record.service.spec.is_resident()).map(|record| &record.resources);
+        for resources in unreserved.chain(&self.claimed(agent.id)) {
+            for (role, taken) in resources {
                 let pool = free.get_mut(role).unwrap();
+                pool.disk_bytes =
+                    pool.disk_bytes.checked_sub(taken.disk_bytes).expect("a disk is overcommitted");
                 pool.milli_cpus =
                     pool.milli_cpus.checked_sub(taken.milli_cpus).expect("CPUs are overcommitted");
                 pool.mem_bytes =
@@ -210,8 +218,13 @@ impl Cluster {
     pub(super) fn cycle(&mut self) {
         for _ in 0..200 {
             for agent in &self.agents {
-                self.actual.set_agent(Agent { free: self.free(agent), ..agent.clone() });
+                self.actual.set_agent(Agent {
+                    free: self.free(agent),
+                    storage: self.idle(agent),
+                    ..agent.clone()
+                });
             }
+            self.actual.set_volumes(self.claims.volumes.clone());
             for (id, record) in &self.tasks {
                 let waits = self.actual.instance(&id.instance).is_some_and(|it| it.route == Route::NotRouted);
                 if waits && record.service.spec.labels().contains_key("ROUTED") {
@@ -228,7 +241,7 @@ impl Cluster {
     fn act(&mut self) -> bool {
         self.plan = plan(&self.desired, &self.actual, self.now);
         let plan = self.plan.clone();
-        assert_eq!(plan.wants.is_empty(), plan.roles.is_empty(), "property 8");
+        assert_eq!(plan.wants.is_empty() && plan.chores.is_empty(), plan.roles.is_empty(), "property 8");
         if let Some(desired) = &plan.desired {
             self.commit(desired.clone());
             if self.dies() {
@@ -261,11 +274,14 @@ impl Cluster {
                     agent: agent.id,
                     role: role.into(),
                     resources: agent.free.clone(),
+                    storage: agent.storage.clone(),
+                    volumes: self.offered(agent.id),
                 });
             }
         }
         let launches = place(&plan.wants, &offers, &mut self.actual, self.now);
         for launch in &launches {
+            self.bind(launch, offers[launch.offer].agent);
             for task in &launch.tasks {
                 assert!(self.launched.insert(task.id.clone()), "{} is launched twice", task.id);
                 let mut status =
@@ -282,7 +298,14 @@ impl Cluster {
                 return true;
             }
         }
-        plan.desired.is_some() || !(plan.kill.is_empty() && plan.withdraw.is_empty() && launches.is_empty())
+        for chore in &plan.chores {
+            self.perform(chore);
+            if self.dies() {
+                return true;
+            }
+        }
+        let is_calm = plan.kill.is_empty() && plan.withdraw.is_empty() && plan.chores.is_empty();
+        plan.desired.is_some() || !(is_calm && launches.is_empty())
     }
 
     fn is_good(&self, id: &InstanceId) -> bool {
@@ -304,8 +327,19 @@ impl Cluster {
 
     fn check_floor(&self, stopped: &InstanceId) {
         let Some((spec @ Spec::App(_), _, sizes)) = self.sizes(stopped) else { return };
-        let floor =
-            spec.upgrade_strategy().minimum_health_capacity.mul_ceil(sizes.into_iter().min().unwrap());
+        let size = sizes.into_iter().min().unwrap();
+        let mut floor = spec.upgrade_strategy().minimum_health_capacity.mul_ceil(size);
+        if let Some(number) = stopped.number() {
+            // Scaling down detaches by number, whichever instances are good.
+            let is_attached = self
+                .desired
+                .residency(&stopped.service)
+                .order
+                .iter()
+                .take(size as usize)
+                .any(|it| *it == number);
+            floor = if is_attached { floor.min(size - 1) } else { 0 };
+        }
         let good = self.tasks.iter().filter(|(task, record)| {
             let routed = record.service.spec.labels().contains_key("ROUTED");
             let leaving = self.actual.instance(&task.instance).is_some_and(|it| it.route == Route::Leaving);
@@ -323,6 +357,10 @@ impl Cluster {
 
     fn check_ceiling(&self, started: &InstanceId) {
         let Some((spec @ Spec::App(_), mode, sizes)) = self.sizes(started) else { return };
+        // `bind` has checked that it has no second task. Detached instances may still be stopping.
+        if spec.is_resident() {
+            return;
+        }
         let strategy = spec.upgrade_strategy();
         let ceiling = |n: u64| {
             (n + strategy.maximum_over_capacity.mul_floor(n))
@@ -449,7 +487,7 @@ impl Cluster {
                 _ => {}
             }
         }
-        let Some((task, event)) = self.pick(&due) else { return false };
+        let Some((task, event)) = self.pick(&due) else { return self.delete_volume() };
         self.now += 1;
         match event {
             Ok(change) => self.report(&task, change),

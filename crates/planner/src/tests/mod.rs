@@ -5,6 +5,8 @@ mod deployments;
 mod failures;
 mod placement;
 mod properties;
+mod resident;
+mod storage;
 mod vectors;
 
 use proffer_marathon::{PathId, Spec, parse_app};

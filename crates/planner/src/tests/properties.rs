@@ -163,7 +163,7 @@ fn random_histories_keep_the_properties() {
     let seeds = std::env::var("PROFFER_PLANNER_SEEDS").unwrap_or_else(|_| "30".into());
     let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        let run = std::panic::AssertUnwindSafe(|| history(seed));
+        let run = std::panic::AssertUnwindSafe(|| (history(seed), super::resident::history(seed)));
         assert!(std::panic::catch_unwind(run).is_ok(), "seed {seed}");
     }
     let (first, second) = (history(7), history(7));

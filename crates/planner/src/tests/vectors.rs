@@ -3,7 +3,7 @@
 use proffer_marathon::Spec;
 
 use super::{app, path, strategy};
-use crate::rolling::{Bounds, Counts, step};
+use crate::rolling::Bounds;
 use crate::*;
 
 const GOOD: (State, Option<bool>) = (State::Running, Some(true));
@@ -65,13 +65,6 @@ fn upgrade_vectors() {
         ((4, 8), (2, 0), 0),
         "SV-12"
     );
-}
-
-/// No service has a persistent volume, so only the move between such a service's bounds is checked.
-#[test]
-fn a_lowered_floor_stops_one_and_starts_none() {
-    let counts = Counts { old: 3, old_good: 3, ..Counts::default() };
-    assert_eq!(step(3, Bounds { floor: 2, ceiling: 3 }, counts), (0, 1), "SV-6");
 }
 
 #[test]
