@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use futures_util::FutureExt;
-use proffer_client::rows::{AgentRow, TaskFilter};
+use proffer_client::rows::TaskFilter;
 use proffer_client::{AdminClient, Event as ClusterEvent, EventStream, Handle};
 use proffer_marathon::Options;
 use proffer_planner::{Desired, Failure, InstanceId, Notice, TaskId};
@@ -15,7 +15,7 @@ use tokio::task::{JoinSet, coop::unconstrained};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::agents::{self, Agents};
+use crate::agents::{self, Agents, Listing};
 use crate::edge::{self, Edge, EdgeConfig};
 use crate::event::Event;
 use crate::handle::{Change, Error, Reply, Services, View};
@@ -52,9 +52,13 @@ pub(crate) struct Session {
 /// The result of work that was done outside the loop.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    Agents(Vec<AgentRow>),
+    Agents(Listing),
+    /// An Accept has changed reservations or volumes, or has tried to.
+    Converted,
     /// The offer was no longer valid.
     NotLaunched(InstanceId),
+    /// A volume of the instance was not as listed.
+    Outdated(InstanceId),
     /// The leader refused an instance, and would do so again.
     Refused {
         tasks: Vec<TaskId>,
@@ -173,15 +177,15 @@ impl Active {
         };
         let options = Options { enforce_new_groups: secured, ..Options::default() };
         let filter = TaskFilter { framework: Some(identity.framework), ..TaskFilter::default() };
-        let (loaded, task_rows, agent_rows) =
-            tokio::join!(Store::load(&handle, options), admin.tasks(&filter), admin.agents());
+        let (loaded, task_rows, listing) =
+            tokio::join!(Store::load(&handle, options), admin.tasks(&filter), agents::list(&admin));
         let (store, desired) = loaded?;
         let claims = edge::calls::load(&handle).await?;
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).map_err(|error| anyhow!("cannot generate a random number: {error}"))?;
         let (cell, now) = (identity.cluster.tag(), now_ms());
         let (mut tasks, mut agents) = (Tasks::new(u128::from_be_bytes(seed), cell), Agents::default());
-        agents.replace(&mut tasks.actual, &agent_rows?);
+        agents.replace(&mut tasks.actual, &listing?);
         tasks.restore(&desired, &views, &task_rows?, now);
         let edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
 
@@ -284,8 +288,13 @@ impl Active {
     /// Returns whether a new plan is needed.
     fn on_outcome(&mut self, outcome: Outcome) -> anyhow::Result<bool> {
         match outcome {
-            Outcome::Agents(rows) => return Ok(self.agents.replace(&mut self.tasks.actual, &rows)),
+            Outcome::Agents(listing) => return Ok(self.agents.replace(&mut self.tasks.actual, &listing)),
+            Outcome::Converted => self.agents.refresh.notify_one(),
             Outcome::NotLaunched(instance) => self.tasks.actual.forget(&instance),
+            Outcome::Outdated(instance) => {
+                self.tasks.actual.forget(&instance);
+                self.agents.refresh.notify_one();
+            }
             Outcome::Refused { tasks, agent, message } => {
                 self.tasks.refuse(&self.desired, &tasks, agent, &message, now_ms());
             }

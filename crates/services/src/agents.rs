@@ -1,23 +1,41 @@
-//! Keeps the planner's picture of the agents current.
+//! Keeps the planner's picture of the agents, their reservations and their volumes current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_client::rows::AgentRow;
+use proffer_client::volumes::{Reservation, Volume, VolumeFilter};
 use proffer_client::{AdminClient, Offer};
-use proffer_planner::{Actual, Agent, Amounts, Pools};
-use proffer_types::resources::{ScalarKind, milli};
-use proffer_types::{AttributeValue, Resources};
+use proffer_planner::{Actual, Agent, VolumeState};
+use proffer_types::resources::milli;
+use proffer_types::{AttributeValue, Quantities, Resources, Role};
+use proffer_wire::from_proto::reserved_amounts;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::active::Outcome;
+use crate::stock::{pools, storage};
 
 /// No event tells a framework what other frameworks use, or that an agent has joined.
 const PERIOD: Duration = Duration::from_secs(2);
 /// The shortest time between two lists.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// What the masters know about all agents.
+#[derive(Debug)]
+pub(crate) struct Listing {
+    agents: Vec<AgentRow>,
+    reservations: Vec<Reservation>,
+    volumes: Vec<Volume>,
+}
+
+pub(crate) async fn list(admin: &AdminClient) -> Result<Listing, proffer_client::admin::Error> {
+    let all = VolumeFilter::default();
+    let (agents, reservations, volumes) =
+        tokio::try_join!(admin.agents(), admin.reservations(&all), admin.volumes(&all))?;
+    Ok(Listing { agents, reservations, volumes })
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Agents {
@@ -31,14 +49,22 @@ pub(crate) struct Agents {
 
 impl Agents {
     /// Takes a complete list. Returns whether anything has changed.
-    pub(crate) fn replace(&mut self, actual: &mut Actual, rows: &[AgentRow]) -> bool {
+    pub(crate) fn replace(&mut self, actual: &mut Actual, listing: &Listing) -> bool {
+        let rows = &listing.agents;
+        let mut claims: BTreeMap<u64, (Vec<&Reservation>, Vec<&Volume>)> = BTreeMap::new();
+        for reservation in listing.reservations.iter().filter(|it| it.dynamic && it.disk.is_empty()) {
+            claims.entry(reservation.agent_id).or_default().0.push(reservation);
+        }
+        listing.volumes.iter().for_each(|volume| claims.entry(volume.agent_id).or_default().1.push(volume));
         let mut listed = std::mem::take(&mut self.recent);
         listed.extend(rows.iter().map(|row| row.id.0));
         let gone: Vec<u64> =
             actual.agents().map(|agent| agent.id).filter(|id| !listed.contains(id)).collect();
-        let mut changed = !gone.is_empty();
+        let mut changed = actual.set_volumes(listing.volumes.iter().map(volume)) || !gone.is_empty();
         gone.into_iter().for_each(|id| actual.remove_agent(id));
-        for agent in rows.iter().map(agent) {
+        for row in rows {
+            let (reservations, volumes) = claims.remove(&row.id.0).unwrap_or_default();
+            let agent = agent(row, &reservations, &volumes);
             if actual.agent(agent.id).is_none_or(|known| **known != agent) {
                 actual.set_agent(agent);
                 changed = true;
@@ -88,9 +114,9 @@ pub(crate) async fn poll(
         sleep(PAUSE.max(took)).await;
         drop(timeout((took * 20).clamp(PERIOD, PERIOD * 10), refresh.notified()).await);
         let began = Instant::now();
-        took = match admin.agents().await {
-            Ok(rows) => {
-                drop(outcomes.send(Outcome::Agents(rows)));
+        took = match list(&admin).await {
+            Ok(listing) => {
+                drop(outcomes.send(Outcome::Agents(listing)));
                 began.elapsed().min(PERIOD)
             }
             Err(error) if error.refused().is_some() => return error,
@@ -102,15 +128,51 @@ pub(crate) async fn poll(
     }
 }
 
-fn agent(row: &AgentRow) -> Agent {
+fn volume(row: &Volume) -> proffer_planner::Volume {
+    let (name, host, state) = (row.name.clone(), row.hostname.clone(), VolumeState::named(&row.state));
+    proffer_planner::Volume { name, uid: row.uid, agent: row.agent_id, host, bytes: row.size_bytes, state }
+}
+
+/// Reserves `amounts` of `resources` as the masters did. Nothing happens if the lists were read at different times
+/// and disagree.
+fn reserve(resources: &mut Resources, amounts: &Resources, reservation: &Reservation) -> Option<()> {
+    let role = Role::new(&reservation.role).ok()?;
+    let open = resources.filter(|attribution| attribution.reserve(&role, &reservation.labels).is_some());
+    let drawn = open.draw_reserved_first(amounts)?;
+    *resources =
+        resources.checked_sub(&drawn).ok()?.checked_add(&drawn.reserve(&role, &reservation.labels)?).ok()?;
+    Some(())
+}
+
+/// A row has its resources as the agent declared them. An offer has them as they are reserved.
+fn agent(row: &AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> Agent {
+    // An agent that cannot start tasks may advertise less than they hold.
+    let (mut total, mut free) = (row.total.clone(), row.total.checked_sub(&row.used).unwrap_or_default());
+    for reservation in reservations {
+        let [all, used] = [&reservation.resources, &reservation.used]
+            .map(|list| reserved_amounts(list.clone()).unwrap_or_default().flattened());
+        reserve(&mut free, &all.checked_sub(&used).unwrap_or_default(), reservation);
+        if reservation.labels.is_empty() {
+            reserve(&mut total, &all, reservation);
+        }
+    }
+    // A task holds an exclusive volume as one of its resources.
+    for volume in volumes.iter().filter(|volume| volume.shared || !volume.in_use) {
+        let space = Quantities::scalars(0, 0, volume.size_bytes, 0);
+        let role = Role::new(&volume.role).unwrap_or_else(|_| Role::star());
+        let unreserved = free.filter(|attribution| !attribution.is_dynamic());
+        if let Some(from) = unreserved.disk_for(&role, Some(&volume.disk), volume.size_bytes) {
+            free = free.checked_sub(&Resources::of(from, space)).unwrap_or_default();
+        }
+    }
     Agent {
         id: row.id.0,
         host: row.hostname.clone(),
         address: row.address.map_or_else(|| row.hostname.clone(), |address| address.to_string()),
         attributes: attributes(&row.attributes),
-        total: pools(&row.total),
-        // An agent that cannot start tasks may advertise less than they hold.
-        free: pools(&row.total.checked_sub(&row.used).unwrap_or_default()),
+        total: pools(&total),
+        free: pools(&free),
+        storage: storage(&free),
         unreachable: row.state == "UNREACHABLE",
         draining: row.drain.is_some(),
         closed: row.service == "DEACTIVATED",
@@ -126,19 +188,4 @@ fn attributes(attributes: &BTreeMap<String, AttributeValue>) -> BTreeMap<String,
         }
     };
     attributes.iter().map(|(name, value)| (name.clone(), text(value))).collect()
-}
-
-/// Resources by the role that they are reserved for.
-pub(crate) fn pools(resources: &Resources) -> Pools {
-    let pool = |entry: &proffer_types::resources::Entry| {
-        let port = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
-        let amounts = Amounts {
-            milli_cpus: entry.quantities.scalar(ScalarKind::Cpus),
-            mem_bytes: entry.quantities.scalar(ScalarKind::Memory),
-            disk_bytes: entry.quantities.scalar(ScalarKind::Disk),
-            ports: entry.quantities.ports().iter().map(|(first, last)| (port(first), port(last))).collect(),
-        };
-        (entry.attribution.role().map_or("*", |role| role.as_str()).to_owned(), amounts)
-    };
-    resources.entries().iter().map(pool).collect()
 }

@@ -133,7 +133,7 @@ async fn term(
         hostname: hostname.trim().to_owned(),
         ..FrameworkInfo::default()
     };
-    let options = Options { suppressed: [role].into(), ..Options::default() };
+    let options = Options { suppressed: [role].into(), volumes: true, ..Options::default() };
     let secured = credentials.is_some();
     if announce {
         info!(secured, "standing by");

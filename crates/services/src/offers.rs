@@ -5,20 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use proffer_client::{Accepted, CallError, Handle, Launch, Member, Offer, Operation, Part};
+use proffer_client::{Accepted, CallError, Handle, Launch, Member, Offer, Operation, Step};
 use proffer_marathon::{PathId, Spec, Version};
-use proffer_planner::{self as planner, Desired, InstanceId, Plan, Pools};
+use proffer_planner::{self as planner, Desired, InstanceId, Plan};
 use proffer_types::text::hex;
-use proffer_types::{
-    Attribution, FrameworkInfo, OfferId, Quantities, Ranges, Resources, Role, TaskId, TaskLaunch,
-};
+use proffer_types::{FrameworkInfo, OfferId, Resources, Role, TaskId, TaskLaunch};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::active::Outcome;
-use crate::agents::{Agents, pools};
+use crate::agents::Agents;
+use crate::stock::{self, Stock};
 use crate::task_spec;
 use crate::tasks::Tasks;
 
@@ -26,6 +25,8 @@ use crate::tasks::Tasks;
 const FILTER: Duration = Duration::from_secs(5);
 /// The specs of one Accept stay far below the limit of a call.
 const ACCEPT_BYTES_MAX: u64 = 4 << 20;
+/// For the launches of one Accept, and again for its chores. Together they stay below the limit of a call.
+const CONVERSIONS_MAX: usize = 400;
 /// The pause before a refused kill or change of roles is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 /// Above this, the framework leaves the roles that need no offers.
@@ -34,9 +35,9 @@ const IDLE_ROLES_MAX: usize = 64;
 /// A call to the leader.
 #[derive(Debug)]
 pub(crate) enum Job {
-    /// `instances` has the tasks of each operation; it is empty if the tasks are not instances of services.
+    /// `instances` has the tasks of each launch; it is empty if the tasks are not instances of services.
     Accept {
-        part: Part,
+        plan: proffer_client::Plan,
         agent: u64,
         instances: Vec<Vec<planner::TaskId>>,
         filter: Duration,
@@ -88,7 +89,9 @@ impl Offers {
                 id: format!("{}-{}", offer.id.epoch.term, offer.id.n),
                 agent: offer.agent.0,
                 role: offer.role.to_string(),
-                resources: pools(&offer.resources),
+                resources: stock::pools(&offer.resources),
+                storage: stock::storage(&offer.resources),
+                volumes: offer.resources.volumes().map(|(name, _)| name.to_string()).collect(),
             })
             .collect();
         let launches = if held.is_empty() {
@@ -100,7 +103,7 @@ impl Offers {
         launches.iter().for_each(|launch| by_offer[launch.offer].push(launch));
         let mut unused = Vec::new();
         for (offer, launches) in held.iter().zip(by_offer) {
-            match accept(offer, &launches, desired, tasks, agents, now) {
+            match accept(offer, &launches, plan, desired, tasks, agents, now) {
                 Some(job) => self.send(job),
                 None => unused.push(offer.id),
             }
@@ -127,34 +130,43 @@ impl Offers {
     }
 }
 
-/// The Accept of one offer; `None` if nothing can be launched on it.
+/// The Accept of one offer; `None` if it has no use.
 fn accept(
     offer: &Offer,
     launches: &[&planner::Launch],
+    plan: &Plan,
     desired: &Desired,
     tasks: &mut Tasks,
     agents: &Agents,
     now: u64,
 ) -> Option<Job> {
-    let (mut operations, mut instances, mut bytes, mut filter) = (Vec::new(), Vec::new(), 0, FILTER);
+    let (mut steps, mut instances, mut bytes, mut filter) = (Vec::new(), Vec::new(), 0, FILTER);
+    let mut stock = Stock { role: offer.role.clone(), free: offer.resources.clone() };
     for launch in launches {
-        if bytes > ACCEPT_BYTES_MAX {
+        if bytes > ACCEPT_BYTES_MAX || steps.len() - instances.len() > CONVERSIONS_MAX {
             tasks.actual.forget(&launch.instance);
             filter = Duration::ZERO;
             continue;
         }
         let ids: Vec<planner::TaskId> = launch.tasks.iter().map(|task| task.id.clone()).collect();
         // One invalid spec would make the leader refuse the whole call, with the launches of other services.
-        match operation(offer, launch, tasks, agents) {
-            Ok(operation) => {
+        let mut left = stock.clone();
+        let taken = left.launch(launch.binding.as_ref(), launch.tasks.iter().map(|task| &task.resources));
+        match taken
+            .and_then(|(resources, first)| Ok((first, operation(offer, launch, resources, tasks, agents)?)))
+        {
+            Ok((conversions, operation)) => {
+                stock = left;
                 bytes += operation.tasks().map(|(spec, _)| spec.plain_bytes()).sum::<u64>();
-                operations.push(operation);
+                steps.extend(conversions.into_iter().map(Step::from).chain([operation.into()]));
                 instances.push(ids);
             }
             Err(message) => tasks.refuse(desired, &ids, offer.agent.0, &message, now),
         }
     }
-    if operations.is_empty() {
+    let chores = plan.chores.iter().filter(|chore| chore.agent == offer.agent.0);
+    steps.extend(chores.filter_map(|chore| stock.tidy(chore)).take(CONVERSIONS_MAX).map(Step::from));
+    if steps.is_empty() {
         return None;
     }
     for ids in &instances {
@@ -162,23 +174,28 @@ fn accept(
             tasks.announce(desired, &instance);
         }
     }
-    let part = Part { offers: vec![offer.id], operations };
-    Some(Job::Accept { part, agent: offer.agent.0, instances, filter })
+    let mut plan = proffer_client::Plan::new(vec![offer.id]);
+    plan.steps = steps;
+    Some(Job::Accept { plan, agent: offer.agent.0, instances, filter })
 }
 
 fn operation(
     offer: &Offer,
     launch: &planner::Launch,
+    resources: Vec<Resources>,
     tasks: &Tasks,
     agents: &Agents,
 ) -> Result<Operation, String> {
     let ports: Vec<u16> = launch.tasks.iter().flat_map(|task| &task.ports).copied().collect();
-    let specs = task_spec::build(&launch.service, &ports, agents.is_contained(offer.agent.0));
+    let number = launch.instance.number().unwrap_or(0);
+    let specs = task_spec::build(&launch.service, number, &ports, agents.is_contained(offer.agent.0));
     let specs = specs.map_err(|invalid| invalid.to_string())?;
     let host = tasks.actual.agent(offer.agent.0).map_or(&offer.hostname, |agent| &agent.address);
     let mut members = Vec::new();
-    for (index, (mut spec, placed)) in specs.into_iter().zip(&launch.tasks).enumerate() {
-        spec.resources = resources(offer, &placed.resources)?;
+    for (index, ((mut spec, placed), resources)) in
+        specs.into_iter().zip(&launch.tasks).zip(resources).enumerate()
+    {
+        spec.resources = resources;
         if launch.service.spec.is_bridge() && spec.container.hostname.is_empty() {
             // With the node's name, the container could not resolve that name to the node.
             spec.container.hostname = format!("{:012x}", launch.instance.uuid & 0xffff_ffff_ffff);
@@ -217,22 +234,6 @@ fn always_pulls(spec: &Spec, container: usize) -> bool {
     }
 }
 
-/// The part of an offer that the planner has chosen.
-fn resources(offer: &Offer, chosen: &Pools) -> Result<Resources, String> {
-    let mut resources = Resources::new();
-    for (role, amounts) in chosen {
-        let mut attributions = offer.resources.entries().iter().map(|entry| &entry.attribution);
-        let reserved =
-            attributions.find(|attribution| attribution.role().is_some_and(|own| own.as_str() == role));
-        let ports = amounts.ports.iter().map(|&(first, last)| (u64::from(first), u64::from(last)));
-        let quantities = Quantities::scalars(amounts.milli_cpus, amounts.mem_bytes, amounts.disk_bytes, 0)
-            .with_ports(Ranges::new("ports", ports).map_err(|error| error.to_string())?);
-        let part = Resources::of(reserved.cloned().unwrap_or_else(Attribution::unreserved), quantities);
-        resources.add(&part).map_err(|error| error.to_string())?;
-    }
-    Ok(resources)
-}
-
 /// Makes the calls in rounds. A Kill must follow the Accept of its task, and a Revive the Decline whose filter it clears.
 pub(crate) async fn call(
     handle: Handle,
@@ -268,12 +269,20 @@ pub(crate) async fn call(
 
 async fn answer(handle: &Handle, job: Job, outcomes: &mpsc::UnboundedSender<Outcome>) {
     match job {
-        Job::Accept { part, agent, instances, filter } => {
-            let result = handle.accept(vec![part], false, Some(filter)).await;
-            for (index, tasks) in instances.into_iter().enumerate() {
-                if let Some(outcome) = refusal(&result, index, tasks, agent) {
+        Job::Accept { plan, agent, instances, filter } => {
+            let launches = plan.steps.iter().enumerate().filter(|(_, step)| matches!(step, Step::Run(_)));
+            let launches: Vec<usize> = launches.map(|(at, _)| at).collect();
+            let converts = launches.len() < plan.steps.len();
+            let result = handle.accept_plans(vec![plan], false, Some(filter)).await;
+            let mut first = 0;
+            for (earlier, (step, tasks)) in launches.into_iter().zip(instances).enumerate() {
+                let own = std::mem::replace(&mut first, step - earlier)..step - earlier;
+                if let Some(outcome) = refusal(&result, step, own, tasks, agent) {
                     drop(outcomes.send(outcome));
                 }
+            }
+            if converts {
+                drop(outcomes.send(Outcome::Converted));
             }
         }
         // An offer that cannot be declined is no longer held.
@@ -282,10 +291,12 @@ async fn answer(handle: &Handle, job: Job, outcomes: &mpsc::UnboundedSender<Outc
     }
 }
 
-/// What follows for the instance of one operation; `None` if it was launched, or the term is over.
+/// What follows for the instance of one operation; `None` if it was launched, or the term is over. `conversions` are
+/// those that it depends on.
 fn refusal(
     result: &Result<Accepted, CallError>,
     operation: usize,
+    conversions: std::ops::Range<usize>,
     tasks: Vec<planner::TaskId>,
     agent: u64,
 ) -> Option<Outcome> {
@@ -294,6 +305,8 @@ fn refusal(
             let outcomes = accepted.parts.first()?.get(operation)?;
             let refusals = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
             let cause = refusals.min_by_key(|refused| refused.reason == "GROUP")?;
+            let mut before = accepted.conversions.get(conversions).into_iter().flatten();
+            let cause = before.find_map(|outcome| outcome.as_ref().err()).unwrap_or(cause);
             (&cause.reason, &cause.message)
         }
         Err(CallError::Refused(refused)) => (&refused.reason, &refused.message),
@@ -303,6 +316,8 @@ fn refusal(
     debug!(%instance, reason, message, "launch refused");
     Some(match reason.as_str() {
         "INVALID_OFFER" | "AGENT_UNAVAILABLE" => Outcome::NotLaunched(instance),
+        // The list of volumes was not current. With the next one, the planner uses the volume or waits for it.
+        "VOLUME_EXISTS" | "VOLUME_UNCLAIMED" | "VOLUME_UNAVAILABLE" => Outcome::Outdated(instance),
         _ => Outcome::Refused { tasks, agent, message: format!("the launch was refused: {message}") },
     })
 }
@@ -398,8 +413,9 @@ mod tests {
         offers.held.push(offer.clone());
         offers.respond(&planner::plan(&desired, &tasks.actual, 2), &desired, &mut tasks, &agents, 2);
 
-        let Ok(Job::Accept { part, .. }) = jobs.try_recv() else { panic!("the offer is accepted") };
-        let launched: Vec<_> = part.operations.iter().flat_map(Operation::tasks).collect();
+        let Ok(Job::Accept { plan, .. }) = jobs.try_recv() else { panic!("the offer is accepted") };
+        let [Step::Run(operation)] = &plan.steps[..] else { panic!("one launch: {plan:?}") };
+        let launched: Vec<_> = operation.tasks().collect();
         let [(spec, task)] = launched[..] else { panic!("one task: {launched:?}") };
         assert_eq!((&*task.name, &*task.env["HOST"]), ("good", "10.0.0.4"));
         assert!(offer.resources.contains(&spec.resources) && spec.resources.cpus_milli() == 1_000);
@@ -410,8 +426,8 @@ mod tests {
     #[test]
     fn only_a_refusal_that_would_repeat_is_a_failure() {
         let task: planner::TaskId = "a.instance-00000000-07d0-7000-8000-000000000001.b.1".parse().unwrap();
-        let outcome = |result| refusal(&result, 0, vec![task.clone()], 4);
         let accepted = |tasks| Ok(Accepted { index: 1, parts: vec![vec![tasks]], ..Accepted::default() });
+        let outcome = |result| refusal(&result, 0, 0..0, vec![task.clone()], 4);
         let refused =
             |reason: &str| Err(RefusedTask { reason: reason.into(), message: reason.to_lowercase() });
         assert!(outcome(accepted(vec![Ok(LaunchId(1))])).is_none());

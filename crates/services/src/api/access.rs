@@ -62,6 +62,12 @@ impl Access {
         Ok(())
     }
 
+    pub(super) fn require_volumes(&self, role: &str) -> Result<(), Fault> {
+        self.require(role)?;
+        in_role(role, |object| authorise(&self.caller, &self.rights, Action::ChangeVolumes, object))?;
+        Ok(())
+    }
+
     pub(super) fn require_for_cluster(&self, action: Action) -> Result<(), Fault> {
         authorise(&self.caller, &self.rights, action, Object::Cluster)?;
         Ok(())
@@ -106,6 +112,9 @@ impl Access {
                 before.last_config_change_at != after.last_config_change_at
                     || before.spec.instances() < after.spec.instances()
             });
+            if launches && after.spec.is_resident() {
+                self.require_volumes(after.spec.role())?;
+            }
             if launches {
                 let name = |invalid| if changed.len() > 1 { naming(id, invalid) } else { invalid };
                 task_spec::needs(&after.spec).map_err(name)?.authorise(&self.caller, &self.rights)?;

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::access::Access;
 use super::call::{Call, Kind};
 use super::fault::{Fault, reply};
-use super::{events, names};
+use super::{events, names, volumes};
 use crate::View;
 
 /// Proxies and clients limit the size of headers.
@@ -77,6 +77,7 @@ pub(super) struct Outcome {
     pub old: Tree,
     pub new: Tree,
     named: BTreeSet<PathId>,
+    kept_volumes: Vec<String>,
     warnings: Vec<String>,
 }
 
@@ -110,7 +111,7 @@ impl Outcome {
             version: self.deployment.version.to_string(),
             services: self.named.iter().map(PathId::to_string).collect(),
             created: created.map(PathId::to_string).collect(),
-            kept_volumes: Vec::new(),
+            kept_volumes: self.kept_volumes,
             warnings: self.warnings,
         }
     }
@@ -202,7 +203,8 @@ impl Call {
             let (desired, deployment, named, warnings) = submit(view, now)?;
             let named = named.into_iter().chain(deployment.changes.keys().cloned()).collect();
             let (old, new) = (view.desired.tree().clone(), desired.tree().clone());
-            Ok::<_, Fault>((desired, Outcome { deployment, old, new, named, warnings }))
+            let kept_volumes = volumes::kept(view, &desired, deployment.changes.keys());
+            Ok::<_, Fault>((desired, Outcome { deployment, old, new, named, kept_volumes, warnings }))
         });
         let outcome = change.await??;
         events::announce(self, &outcome);

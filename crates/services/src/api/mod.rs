@@ -16,6 +16,7 @@ mod queue;
 mod records;
 mod services;
 mod tasks;
+mod volumes;
 
 use proffer_client::api::{ApiServer, Incoming, Responder, Response};
 use tokio::runtime::Handle;

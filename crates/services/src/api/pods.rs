@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::call::{Call, Kind, parse_version, split_verb};
 use super::fault::{Fault, Reply, ok, reply};
 use super::tasks::{self, time};
+use super::volumes;
 use crate::View;
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
@@ -63,7 +64,7 @@ async fn kill(call: &Call, id: &PathId, names: &[String]) -> Result<Vec<Value>, 
         found.map(|(_, instance)| instance).ok_or_else(|| Fault::missing("Instance", name))
     };
     let instances = names.iter().map(find).collect::<Result<Vec<_>, _>>()?;
-    call.services.kill(instances.iter().map(|instance| instance.id.clone()).collect()).await?;
+    volumes::kill(call, &instances, Vec::new()).await?;
     Ok(instances.iter().map(|instance| instance_status(&call.view, pod, instance)).collect())
 }
 
@@ -138,7 +139,7 @@ fn instance_status(view: &View, current: &Service, instance: &Instance) -> Value
         "networks": [{"addresses": Vec::from_iter(address)}],
         "containers": Value::from_iter(containers),
         "specReference": format!("/v2/pods{}::versions/{}", service.id(), service.version),
-        "localVolumes": [],
+        "localVolumes": volumes::local(service, instance),
         "role": service.spec.role(),
     });
     with_times(value, changed_ms(instance))

@@ -21,7 +21,7 @@ pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {
     ServiceDetail {
         service: summary(desired, actual, id, call.now).unwrap_or_default(),
         tasks: actual.instances(id).flat_map(|instance| tasks(view, service, instance)).collect(),
-        volumes: Vec::new(),
+        volumes: super::volumes::records(view, service),
         endpoints: endpoints(view, service),
         progress: deployment.map(|deployment| progress(desired, actual, deployment, call.now)),
         explanation: explanation(call, id),

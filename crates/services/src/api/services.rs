@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::call::{Call, Kind, parse_version, split_verb};
 use super::change::Outcome;
 use super::fault::{Fault, Reply, ok};
-use super::{deployments, groups, records};
+use super::{deployments, groups, records, volumes};
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let (mut id, mut verb) = split_verb(path)?;
@@ -26,6 +26,7 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
             return ok(&json!({"endpoints": records::endpoints(&call.view, shown(call, &id)?)}));
         }
         ("GET", _, ["versions"]) => return versions(call, &id).await,
+        ("POST", _, ["wipe"]) => return volumes::route(call, &id).await,
         ("POST", true, []) => add(call).await?,
         ("POST", _, ["scale"]) => scale(call, id).await?,
         ("POST", _, ["restart"]) => call.restart(Kind::Any, id).await?,

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::call::{Call, Kind};
 use super::fault::{Fault, Reply, ok, wrap};
+use super::volumes;
 use crate::View;
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
@@ -20,7 +21,7 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
             let ids = strings(&call.body()?["ids"], "/ids")?;
             // As in Marathon, a task that has ended meanwhile is no error.
             let found = ids.iter().filter_map(|id| find(call, id));
-            kill(call, found.collect(), false).await
+            kill(call, found.collect(), Vec::new(), false).await
         }
         _ => Err(call.no_route()),
     }
@@ -82,29 +83,42 @@ pub(super) async fn kill_of_app(call: &Call, id: &PathId, task: Option<&str>) ->
     let app = &**call.service(Kind::App, id)?;
     if let Some(task) = task {
         let found = find(call, task).filter(|(owner, _)| owner.id() == id);
-        return kill(call, vec![found.ok_or_else(|| Fault::missing("Task", task))?], true).await;
+        return kill(call, vec![found.ok_or_else(|| Fault::missing("Task", task))?], Vec::new(), true).await;
     }
     let wanted = call.parameter("host").filter(|host| *host != "*");
-    let instances = call.view.actual.instances(id).filter(|instance| {
-        let agent = call.view.actual.agent(instance.agent);
+    let is_wanted = |agent| {
+        let agent = call.view.actual.agent(agent);
         wanted.is_none_or(|wanted| agent.is_some_and(|agent| agent.host == wanted || agent.address == wanted))
-    });
-    kill(call, instances.map(|instance| (app, &**instance)).collect(), false).await
+    };
+    let instances = call.view.actual.instances(id).filter(|instance| is_wanted(instance.agent));
+    let volumes = call
+        .view
+        .actual
+        .volumes(id)
+        .filter(|(owner, it)| owner.role == app.spec.role() && is_wanted(it.agent));
+    let numbers = volumes.map(|(owner, _)| (id.clone(), owner.number)).collect();
+    kill(call, instances.map(|instance| (app, &**instance)).collect(), numbers, false).await
 }
 
-async fn kill(call: &Call, victims: Vec<(&Service, &Instance)>, single: bool) -> Reply {
+/// `others` are the instances, with or without a task, that `?wipe=true` also applies to.
+async fn kill(
+    call: &Call,
+    victims: Vec<(&Service, &Instance)>,
+    others: Vec<(PathId, u16)>,
+    single: bool,
+) -> Reply {
     let scale = call.flag("scale", false)?;
     if scale && call.flag("wipe", false)? {
         return Err(Fault::new(400, "You cannot use scale and wipe at the same time."));
     }
     victims.iter().try_for_each(|(service, _)| call.access.require(service.spec.role()))?;
-    let ids: Vec<InstanceId> = victims.iter().map(|(_, instance)| instance.id.clone()).collect();
     if scale {
+        let ids: Vec<InstanceId> = victims.iter().map(|(_, instance)| instance.id.clone()).collect();
         let force = call.flag("force", false)?;
         let outcome = call.derive(force, move |desired, request| Ok(desired.kill_and_scale(&ids, request)?));
         return Ok(outcome.await?.response(200));
     }
-    call.services.kill(ids).await?;
+    volumes::kill(call, &Vec::from_iter(victims.iter().map(|(_, instance)| *instance)), others).await?;
     let mut tasks = victims.iter().flat_map(|(app, instance)| render(&call.view, app, instance));
     ok(&if single { wrap("task", tasks.next()) } else { wrap("tasks", Value::from_iter(tasks)) })
 }
@@ -143,7 +157,7 @@ pub(super) fn render(view: &View, app: &Service, instance: &Instance) -> Vec<Val
             "servicePorts": service_ports,
             "stagedAt": time(task.staged_ms),
             "version": instance.id.config(),
-            "localVolumes": [],
+            "localVolumes": volumes::local(app, instance),
             "role": app.spec.role(),
             "healthCheckResults": health(view, task),
         });

@@ -22,6 +22,9 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
     for volume in app.volumes() {
         if let Some(secret) = &volume.secret {
             task.container.secrets.push(context.secret_file(secret, &volume.container_path)?);
+        } else if let Some(claim) = app.claim(volume) {
+            let mount = context.mount(claim, &volume.container_path, volume.mode == Some(Mode::Rw))?;
+            task.container.persistent.push(mount);
         } else if let Some(host) = &volume.host_path {
             let (path, source) = (volume.container_path.clone(), VolumeSource::Host(host.clone()));
             task.container.volumes.push(Volume { path, source, writable: volume.mode == Some(Mode::Rw) });

@@ -8,14 +8,15 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_marathon::{
-    self as marathon, Artifact, Command, Env, EnvValue, Invalid, Labels, Limit, LinuxInfo, PathId, Port,
-    PullConfig, ResourceLimits, Scheme, Secrets, Service, Spec, Version,
+    self as marathon, Artifact, Claim, Command, Env, EnvValue, Invalid, Labels, Limit, LinuxInfo, PathId,
+    Port, PullConfig, ResourceLimits, Scheme, Secrets, Service, Spec, Version,
 };
 use proffer_types::container::{
     Burst, Check, Container, ContainerPort, Download, Network, Probe, ProbePort, PullSecret, Rlimit,
     RlimitValue, SecretFile, SecretVariable, Volume, VolumeSource,
 };
 use proffer_types::discovery::{self, NamedPort, Vip};
+use proffer_types::volume::{Mount, VolumeName};
 use proffer_types::{
     Action, Caller, Denied, Object, Quantities, Ranges, Rights, Role, TaskSpec, authorise, features, names,
 };
@@ -85,8 +86,14 @@ pub(crate) fn features(spec: &Spec) -> Vec<String> {
 }
 
 /// One validated spec for each container. `ports` are the instance's host ports, in the order of [`Spec::ports`].
-pub(crate) fn build(service: &Service, ports: &[u16], contained: bool) -> Result<Vec<TaskSpec>, Invalid> {
-    instance(&service.spec, service.last_config_change_at, ports, contained)
+/// `number` is that of a resident instance.
+pub(crate) fn build(
+    service: &Service,
+    number: u16,
+    ports: &[u16],
+    contained: bool,
+) -> Result<Vec<TaskSpec>, Invalid> {
+    instance(&service.spec, service.last_config_change_at, number, ports, contained)
 }
 
 fn roles(spec: &Spec) -> Result<Vec<Role>, Invalid> {
@@ -101,10 +108,16 @@ fn sample(spec: &Spec) -> Result<Vec<TaskSpec>, Invalid> {
     let named: BTreeSet<u16> = ports.iter().flat_map(|port| [port.host_port, port.container_port]).collect();
     let mut free = (31_000..=u16::MAX).filter(|number| !named.contains(number));
     let number = |port: &Port<'_>| if port.host_port > 0 { port.host_port } else { free.next().unwrap_or(0) };
-    instance(spec, Version(0), &ports.iter().map(number).collect::<Vec<_>>(), true)
+    instance(spec, Version(0), 0, &ports.iter().map(number).collect::<Vec<_>>(), true)
 }
 
-fn instance(spec: &Spec, config: Version, hosts: &[u16], contained: bool) -> Result<Vec<TaskSpec>, Invalid> {
+fn instance(
+    spec: &Spec,
+    config: Version,
+    number: u16,
+    hosts: &[u16],
+    contained: bool,
+) -> Result<Vec<TaskSpec>, Invalid> {
     let bridge = spec.is_bridge();
     let bound = spec.ports().into_iter().zip(hosts).map(|(port, &host)| {
         let inside = if bridge && port.container_port > 0 { port.container_port } else { host };
@@ -115,6 +128,7 @@ fn instance(spec: &Spec, config: Version, hosts: &[u16], contained: bool) -> Res
         role: roles(spec)?.swap_remove(0),
         secrets: spec.secrets(),
         config,
+        number,
         bridge,
         contained,
         ports: bound.collect(),
@@ -146,6 +160,7 @@ struct Context<'a> {
     role: Role,
     secrets: &'a Secrets,
     config: Version,
+    number: u16,
     bridge: bool,
     /// Whether the agent's isolation mounts the sandbox at [`SANDBOX`].
     contained: bool,
@@ -233,6 +248,12 @@ impl Context<'_> {
         };
         names::check_name(name).map_err(wrong)?;
         Ok((role, name.to_owned()))
+    }
+
+    fn mount(&self, claim: Claim<'_>, path: &str, writable: bool) -> Result<Mount, Invalid> {
+        let volume = VolumeName::new(self.role.clone(), &claim.name(self.id, self.number));
+        let volume = volume.map_err(|error| Invalid::rule("/id", format!("invalid volume name: {error}")))?;
+        Ok(Mount { volume, path: path.to_owned(), writable })
     }
 
     fn secret_file(&self, key: &str, path: &str) -> Result<SecretFile, Invalid> {
@@ -378,7 +399,9 @@ fn expose_sandbox(task: &mut TaskSpec, starts_there: bool) {
     }
     let mounts = container.volumes.iter().map(|volume| &volume.path);
     let shared = container.group_volumes.iter().map(|volume| &volume.path);
-    let paths: Vec<&String> = mounts.chain(shared).chain(container.secrets.iter().map(|s| &s.file)).collect();
+    let kept = container.persistent.iter().map(|mount| &mount.path);
+    let paths: Vec<&String> =
+        mounts.chain(shared).chain(kept).chain(container.secrets.iter().map(|s| &s.file)).collect();
     let has_files = !container.downloads.is_empty() || paths.iter().any(|path| !path.starts_with('/'));
     let is_taken = paths.iter().any(|path| path.starts_with(MESOS_SANDBOX));
     let is_named = task.argv.iter().chain(task.env.values()).any(|text| text.contains(MESOS_SANDBOX));
@@ -386,6 +409,11 @@ fn expose_sandbox(task: &mut TaskSpec, starts_there: bool) {
         container.working_directory = ".".into();
     }
     if (is_named || !container.downloads.is_empty()) && !is_taken {
+        // A write through this path must not end up in the directory that the volume covers.
+        let inside = container.persistent.iter().filter(|mount| !mount.path.starts_with('/'));
+        let again =
+            inside.map(|mount| Mount { path: format!("{MESOS_SANDBOX}/{}", mount.path), ..mount.clone() });
+        container.persistent.extend(again.collect::<Vec<_>>());
         let source = VolumeSource::Host(".".into());
         container.volumes.push(Volume { path: MESOS_SANDBOX.into(), source, writable: true });
     }

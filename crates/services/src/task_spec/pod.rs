@@ -1,6 +1,8 @@
 //! The tasks of a pod.
 
-use proffer_marathon::{self as marathon, Command, CommandCheck, EndpointCheck, Invalid, Pod, PodContainer};
+use proffer_marathon::{
+    self as marathon, Claim, Command, CommandCheck, EndpointCheck, Invalid, Pod, PodContainer,
+};
 use proffer_types::TaskSpec;
 use proffer_types::container::{GroupVolume, HealthCheck, Probe, Volume, VolumeSource};
 use proffer_types::limits::GROUP_BYTES_MAX;
@@ -98,12 +100,19 @@ fn mounts(
             volume.ok_or_else(|| Invalid::rule(format!("/volumeMounts({index})/name"), "no such volume"))?;
         let (path, writable) = (mount.mount_path.clone(), mount.read_only != Some(true));
         let container = &mut task.container;
-        match (&volume.secret, &volume.host) {
-            (Some(secret), _) => container.secrets.push(context.secret_file(secret, &path)?),
-            (None, Some(host)) => {
+        match (&volume.secret, &volume.host, &volume.persistent) {
+            (.., Some(persistent)) => {
+                container.persistent.push(context.mount(
+                    Claim { path: &volume.name, persistent },
+                    &path,
+                    writable,
+                )?);
+            }
+            (Some(secret), ..) => container.secrets.push(context.secret_file(secret, &path)?),
+            (None, Some(host), _) => {
                 container.volumes.push(Volume { path, source: VolumeSource::Host(host.clone()), writable });
             }
-            (None, None) => {
+            (None, None, None) => {
                 container.group_volumes.push(GroupVolume { name: mount.name.clone(), path, writable })
             }
         }

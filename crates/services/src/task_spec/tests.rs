@@ -15,7 +15,7 @@ fn spec(mut value: Value) -> Spec {
 }
 
 fn tasks(value: Value, ports: &[u16]) -> Vec<TaskSpec> {
-    build(&Service::new(spec(value), Version(1_000)), ports, true).unwrap()
+    build(&Service::new(spec(value), Version(1_000)), 3, ports, true).unwrap()
 }
 
 #[track_caller]

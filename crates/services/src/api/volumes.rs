@@ -1,0 +1,98 @@
+//! The persistent volumes of services: how they are shown, and `wipe`.
+
+use std::collections::BTreeSet;
+
+use proffer_marathon::{PathId, Service, status};
+use proffer_planner::{Desired, Instance, Owner, volumes};
+use serde_json::{Value, json};
+
+use super::call::{Call, Kind};
+use super::fault::{Fault, Reply, ok};
+use crate::View;
+
+pub(super) fn records(view: &View, service: &Service) -> Vec<status::Volume> {
+    let spec = &service.spec;
+    let record = |(owner, volume, state): (&Owner, &proffer_planner::Volume, &str)| status::Volume {
+        name: volume.name.clone(),
+        instance: owner.number,
+        path: spec.claims().find(|it| owner.volume(*it) == volume.name).map_or("", |it| it.path).to_owned(),
+        size_bytes: volume.bytes,
+        agent: view.agent_text(volume.agent),
+        host: volume.host.clone(),
+        state: state.to_owned(),
+    };
+    volumes(&view.desired, &view.actual, spec.id(), spec.role()).into_iter().map(record).collect()
+}
+
+/// Marathon's `localVolumes` of an instance.
+pub(super) fn local(service: &Service, instance: &Instance) -> Value {
+    let (id, role) = (service.id(), service.spec.role());
+    let one = |(number, claim)| {
+        let name = Owner { service: id.clone(), role: role.into(), number }.volume(claim);
+        json!({"runSpecId": id, "containerPath": claim.path, "persistenceId": name})
+    };
+    service.spec.claims().filter_map(|claim| Some((instance.id.number()?, claim))).map(one).collect()
+}
+
+/// The volumes that the change from `view` to `next` detaches, and all those of the services that it removes.
+pub(super) fn kept<'a>(
+    view: &View,
+    next: &Desired,
+    changed: impl Iterator<Item = &'a PathId>,
+) -> Vec<String> {
+    let mut names = Vec::new();
+    for service in changed.filter_map(|id| view.desired.tree().get(id)) {
+        let states = |desired| volumes(desired, &view.actual, service.id(), service.spec.role());
+        let is_removed = next.tree().get(service.id()).is_none();
+        for ((_, volume, before), (.., after)) in states(&view.desired).into_iter().zip(states(next)) {
+            if (is_removed && after != "WIPING") || (before, after) == ("ATTACHED", "DETACHED") {
+                names.push(volume.name.clone());
+            }
+        }
+    }
+    names
+}
+
+/// Destroys the volumes of these instances, of all or of none. Tasks that use them are stopped first.
+pub(super) async fn wipe(call: &Call, instances: Vec<(PathId, u16)>) -> Result<(), Fault> {
+    let access = call.access.clone();
+    call.adjust(move |view, _| {
+        let mut desired = view.desired.clone();
+        for id in instances.iter().map(|(id, _)| id).collect::<BTreeSet<_>>() {
+            let role = access.find(view.desired.tree(), Kind::Any, id)?.spec.role();
+            access.require_volumes(role)?;
+            let numbers = instances.iter().filter(|(own, _)| own == id).map(|(_, number)| *number).collect();
+            desired = desired.wipe(&view.actual, id, role, &numbers).map_err(|why| Fault::new(409, why))?;
+        }
+        Ok(desired)
+    })
+    .await
+}
+
+/// Kills instances, and with `?wipe=true` destroys their volumes and those of `others`.
+pub(super) async fn kill(
+    call: &Call,
+    instances: &[&Instance],
+    others: Vec<(PathId, u16)>,
+) -> Result<(), Fault> {
+    let wipes = call.flag("wipe", false)?;
+    let (resident, plain): (Vec<_>, Vec<_>) =
+        instances.iter().map(|it| it.id.clone()).partition(|id| wipes && id.number().is_some());
+    let numbered = resident.into_iter().filter_map(|id| Some((id.service.clone(), id.number()?)));
+    let doomed: Vec<_> = numbered.chain(others).collect();
+    if wipes && !doomed.is_empty() {
+        wipe(call, doomed).await?;
+    }
+    Ok(call.services.kill(plain).await?)
+}
+
+/// `POST services/ID::wipe`. Responds with the volumes that are being destroyed.
+pub(super) async fn route(call: &Call, id: &PathId) -> Reply {
+    let service = call.service(Kind::Any, id)?;
+    let numbers = serde_json::from_value::<BTreeSet<u16>>(call.body()?["instances"].take());
+    let numbers = (numbers.ok().filter(|numbers| !numbers.is_empty()))
+        .ok_or_else(|| Fault::rule("/instances", "expected a list of instance numbers"))?;
+    wipe(call, numbers.iter().map(|number| (id.clone(), *number)).collect()).await?;
+    let wiped = records(&call.view, service).into_iter().filter(|it| numbers.contains(&it.instance));
+    ok(&json!({"volumes": Vec::from_iter(wiped.map(|it| status::Volume { state: "WIPING".into(), ..it }))}))
+}
