@@ -56,7 +56,19 @@ pub(crate) enum ServiceVerb {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Stop a service and delete its definition, even during a deployment.
+    /// Destroy the persistent volumes of instances. Those that run are stopped, and start again with empty ones.
+    #[command(after_help = "Example:\n  proffer service wipe db 2 --yes")]
+    Wipe {
+        #[command(flatten)]
+        id: ServiceId,
+        /// Instance numbers from `proffer service show`.
+        #[arg(value_name = "INSTANCE", required = true)]
+        instances: Vec<u16>,
+        /// Do not ask for confirmation. Required without a terminal.
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Stop a service and delete its definition, even during a deployment. Its persistent volumes are kept.
     #[command(alias = "rm")]
     Remove(RemoveArgs),
     /// List the stored versions of a service, newest first.
@@ -235,6 +247,9 @@ pub(crate) struct ServiceRunArgs {
     /// Number of instances.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) instances: u32,
+    /// Give each instance a persistent volume of its own, as in /data=10GiB. May be repeated.
+    #[arg(long = "persistent", value_name = "PATH=SIZE", value_parser = claim)]
+    pub(crate) claims: Vec<(String, u64)>,
     #[command(flatten)]
     pub(crate) change: ChangeArgs,
     #[command(flatten)]
@@ -244,6 +259,11 @@ pub(crate) struct ServiceRunArgs {
 fn service_id(text: &str) -> Result<PathId, String> {
     let id: PathId = text.parse()?;
     if id.is_root() { Err("it names no service: is a variable not set?".into()) } else { Ok(id) }
+}
+
+fn claim(text: &str) -> Result<(String, u64), String> {
+    let (path, size) = text.rsplit_once('=').ok_or("expected PATH=SIZE, as in /data=10GiB")?;
+    Ok((path.to_owned(), parse::size(size)?))
 }
 
 fn deployment_id(text: &str) -> Result<String, String> {

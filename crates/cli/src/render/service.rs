@@ -4,7 +4,7 @@ use comfy_table::Color;
 use proffer_marathon::Decimal;
 use proffer_marathon::status::{
     self, Cause, Deployment, DeploymentState, Endpoint, Explanation, Progress, Service, ServiceDetail,
-    Status, VersionInfo,
+    Status, VersionInfo, Volume,
 };
 
 use super::text::{self, clean, or_dash};
@@ -111,6 +111,31 @@ impl Record for Endpoint {
             ("healthy", yes_no(self.healthy).into()),
             ("dns", or_dash(clean(&self.dns))),
             ("task", clean(self.task.as_deref().unwrap_or("edge-proxy"))),
+        ]
+    }
+}
+
+impl Record for Volume {
+    const PLURAL: &'static str = "volumes";
+    const COLUMNS: &'static [&'static str] = &["VOLUME", "INSTANCE", "STATE", "SIZE", "HOST", "PATH"];
+    const OPTIONAL: &'static [&'static str] = &["PATH", "SIZE"];
+
+    fn id(&self) -> String {
+        self.name.clone()
+    }
+
+    fn row(&self, _: u64) -> Vec<Cell> {
+        self.details().into_iter().map(|(_, value)| value.into()).collect()
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        vec![
+            ("volume", clean(&self.name)),
+            ("instance", self.instance.to_string()),
+            ("state", clean(&self.state)),
+            ("size", text::size(self.size_bytes)),
+            ("host", or_dash(clean(&self.host))),
+            ("path", or_dash(clean(&self.path))),
         ]
     }
 }
@@ -227,7 +252,8 @@ pub(crate) fn show_service(out: &Out, detail: &ServiceDetail) -> Result<(), Fail
         ]
     });
     let titles = ["TASK", "STATE", "HEALTHY", "HOST", "PORTS", "CURRENT", "AGE"];
-    table_below(out, &titles, &["AGE"], rows.collect())
+    table_below(out, &titles, &["AGE"], rows.collect())?;
+    table_below(out, Volume::COLUMNS, Volume::OPTIONAL, detail.volumes.iter().map(|it| it.row(0)).collect())
 }
 
 /// Prints a deployment with the progress of each service.

@@ -9,7 +9,9 @@ use std::io::Read;
 use std::path::Path;
 
 use proffer_client::api::Request;
-use proffer_marathon::status::{Changed, Deployment, Endpoint, Explanation, ServiceDetail, VersionInfo};
+use proffer_marathon::status::{
+    Changed, Deployment, Endpoint, Explanation, ServiceDetail, VersionInfo, Volume,
+};
 use proffer_marathon::{PathId, limits};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -80,6 +82,7 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             })?;
             return report(cluster, changed, "removed", args.wait, out).await;
         }
+        ServiceVerb::Wipe { id, instances, yes } => wipe(cluster, &id.service, &instances, yes, out).await?,
         ServiceVerb::List => out.list(&api::services(cluster).await?)?,
         ServiceVerb::Show(args) => {
             let detail: ServiceDetail = get(cluster, &args.id.service, "").await?;
@@ -148,6 +151,24 @@ fn post(id: &PathId, action: &str, change: ChangeArgs) -> Request {
     request("POST", &format!("services{id}{action}?force={}", change.force))
 }
 
+async fn wipe(
+    cluster: &Cluster,
+    id: &PathId,
+    instances: &[u16],
+    yes: bool,
+    out: &Out,
+) -> Result<(), Failure> {
+    if !yes {
+        let detail: ServiceDetail = get(cluster, id, "").await?;
+        let own = detail.volumes.iter().filter(|volume| instances.contains(&volume.instance));
+        let names: String = own.map(|it| format!("\n  {} on {}", clean(&it.name), clean(&it.host))).collect();
+        super::confirm(&format!("this stops the given instances of {id} and deletes all their data{names}"))?;
+    }
+    let request = request("POST", &format!("services{id}::wipe"));
+    let request = request.with_json(json!({"instances": instances}).to_string());
+    out.list::<Volume>(&api::items(api::about(cluster, id, request).await?, "volumes")?)
+}
+
 /// Checks only the syntax. The daemon decides what is valid, since it may be newer than this command.
 fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
     let is_stdin = path == Path::new("-");
@@ -202,6 +223,18 @@ async fn report(
             .collect();
         if changed.services.len() > LISTED_MAX {
             lines.push(format!("and {} more services", changed.services.len() - LISTED_MAX));
+        }
+        let kept = &changed.kept_volumes;
+        lines.extend(kept.iter().take(LISTED_MAX).map(|name| format!("volume {} is kept", clean(name))));
+        if !kept.is_empty() {
+            let more = if kept.len() > LISTED_MAX {
+                format!("{} volumes in all; ", kept.len())
+            } else {
+                String::new()
+            };
+            lines.push(format!(
+                "{more}to delete the data and free the disk: proffer volume destroy ROLE/NAME"
+            ));
         }
         lines.extend(changed.deployment.iter().map(|id| format!("deployment {} started", clean(id))));
         out.said(&changed, &if lines.is_empty() { "no service changed".into() } else { lines.join("\n") })?;

@@ -38,7 +38,7 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
         (
             !persistent.is_empty(),
             "--volume with volume:ROLE/NAME",
-            "give its definition a `persistent` volume, and use `proffer service add`",
+            "use --persistent PATH=SIZE, which gives each instance its own",
         ),
         (in_memory().any(|volume| !volume.writable), "a read-only memory volume", "remove :ro"),
         (
@@ -95,6 +95,9 @@ pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
         volumes.push(
             json!({"containerPath": path, "secret": declare(format!("{}/{}", secret.role, secret.name))}),
         );
+    }
+    for (path, bytes) in &args.claims {
+        volumes.push(json!({"containerPath": path, "persistent": {"size": bytes.div_ceil(1 << 20)}}));
     }
     let signal = run.stop_signal.map(|signal| signal.to_string());
     let mut parameters =
