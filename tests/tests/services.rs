@@ -5,6 +5,8 @@ mod edge;
 mod images;
 mod lifecycle;
 mod marathon;
+mod postgres;
+mod resident;
 
 use std::fs;
 use std::time::Duration;

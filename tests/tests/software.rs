@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::images::page;
 use super::{LIMIT, beside_others, good, json, ran_on};
-use registry::Registry;
+pub(super) use registry::Registry;
 
 /// A cluster whose images come from `registry` and nowhere else.
 async fn cluster(registry: &Registry, resources: &'static str) -> Cluster {

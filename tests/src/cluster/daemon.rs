@@ -81,10 +81,23 @@ impl Daemon {
     /// # Panics
     /// If it runs, or cannot be started.
     pub fn start(&mut self) {
+        self.start_under(&[]);
+    }
+
+    /// Starts it through a command that ends by executing its arguments.
+    ///
+    /// # Panics
+    /// If it runs, or cannot be started.
+    pub fn start_under(&mut self, wrapper: &[&str]) {
         assert!(self.child.is_none(), "{} runs already", self.name);
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.unwrap_or_else(|error| panic!("{}: {error}", self.log.display()));
         let mut command = self.command(&[]);
+        if let [program, args @ ..] = wrapper {
+            let own = std::mem::replace(&mut command, Command::new(program));
+            command.args(args).arg(own.get_program()).args(own.get_args()).env_clear().stdin(Stdio::null());
+            command.envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        }
         command.stdout(log.try_clone().expect("a descriptor")).stderr(log);
         let child = command.spawn();
         self.child = Some(child.unwrap_or_else(|error| panic!("{}: {error}", self.program.display())));

@@ -15,7 +15,7 @@ use super::super::secured::tokens;
 const SCRIPT_LIMIT: Duration = Duration::from_secs(300);
 
 /// The code blocks of a page in one language.
-fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+pub(super) fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     let code = page.split("```").skip(1).step_by(2);
     code.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
@@ -48,7 +48,7 @@ async fn the_manual_and_a_marathon_client_work_and_teams_are_isolated() {
     };
 
     let page = fs::read_to_string(repository("docs/services.md")).expect("the manual");
-    let [app, pod] = blocks(&page, "json")[..] else { panic!("the manual shows an app and a pod") };
+    let [app, pod, ..] = blocks(&page, "json")[..] else { panic!("the manual shows an app and a pod") };
     assert_eq!(app, fs::read_to_string(repository("examples/services/web.json")).expect("the example"));
     fs::write(temp.path().join("web.json"), app).expect("a file of ours");
     fs::write(temp.path().join("pod.json"), pod).expect("a file of ours");

@@ -23,10 +23,10 @@ const NO_PACKAGES: [&str; 2] = ["apt has no lists of Debian", "Failed to fetch"]
 const IMAGES: [&str; 5] = ["redis", "nginx", "postgres", "tomcat", "gunicorn"];
 
 /// A running registry; ends when dropped.
-pub(super) struct Registry {
+pub(crate) struct Registry {
     child: Child,
     /// Host and port.
-    pub(super) address: String,
+    pub(crate) address: String,
     _dir: TempDir,
 }
 
@@ -64,7 +64,7 @@ impl Registry {
     }
 
     /// The registry with images of real software; `None`, with the reason told, where they cannot be made.
-    pub(super) async fn of_software(test: &str) -> Option<Self> {
+    pub(crate) async fn of_software(test: &str) -> Option<Self> {
         if !is_root(test) {
             return None;
         }
