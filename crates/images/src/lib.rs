@@ -26,6 +26,7 @@
 //! | Where may a registry lead this machine? | `net/reach` |
 //! | Which role may use a cached image? | `store/access` |
 //! | What of a layer is unpacked, and how? | `unpack` |
+//! | How is a volume written to a tar archive, and read from one? | `backup`, `unpack/restore` |
 //! | What is where on the disk, and what does a crash leave? | `store/disk` |
 //! | Who downloads files for tasks, and with which rights? | `downloads` |
 //!
@@ -35,6 +36,7 @@
 //! name service and its redirects cannot be replaced from outside. So requests are made with `hyper`, each on a
 //! connection of its own: the address that is connected to is the one that was judged.
 
+mod backup;
 mod config;
 mod digest;
 mod document;
@@ -59,6 +61,7 @@ mod tests;
 mod unpack;
 mod worker;
 
+pub use backup::{BackupError, Totals, back_up};
 pub use config::{Config, Overrides, Process, ProcessError};
 pub use digest::{Digest, DigestError};
 pub use downloads::{DownloadError, DownloadOptions, Downloads, PrunedDownloads, Wanted, download_process};
@@ -68,4 +71,4 @@ pub use mirror::Mirror;
 pub use proffer_launcher::{User, UserError};
 pub use reference::{Reference, ReferenceError};
 pub use store::{Listed, Listing, Options, Phase, Pinned, Progress, Prune, Pruned, RoleCredentials, Store};
-pub use unpack::Refusal;
+pub use unpack::{Refusal, RestoreError, restore};

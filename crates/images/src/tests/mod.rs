@@ -1,5 +1,6 @@
 //! Tests with whole images: built here, served from loopback, pulled, and looked at on the disk.
 
+mod backups;
 pub(crate) mod build;
 mod formats;
 mod kill;

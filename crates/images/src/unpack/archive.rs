@@ -8,14 +8,14 @@ use std::io::{self, BufRead, Read};
 use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::source::Chunks;
-use super::{Attributes, Failure, Refusal, container_id};
+use super::{Attributes, Failure, Refusal};
 use crate::digest::Hasher;
 
 const BLOCK: u64 = 512;
 /// Of a long name, or of all extensions of one entry; Go's libraries, which write most layers, have the same limit.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 /// Parts of a sparse file that have data.
-const EXTENTS_MAX: usize = 1 << 20;
+pub(crate) const EXTENTS_MAX: usize = 1 << 20;
 
 /// What an entry becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +73,8 @@ pub(crate) struct Archive {
     /// What is left of the current entry's data, and of the block that it ends in.
     left: u64,
     padding: u64,
+    /// Whether the end-of-archive marker was read. Layers may lack it.
+    pub(super) has_ended: bool,
 }
 
 fn damaged(what: &str) -> Failure {
@@ -81,7 +83,7 @@ fn damaged(what: &str) -> Failure {
 
 impl Archive {
     pub(crate) fn new(input: Chunks) -> Self {
-        Self { input, left: 0, padding: 0 }
+        Self { input, left: 0, padding: 0, has_ended: false }
     }
 
     /// Reads what follows the last entry, which belongs to the digest.
@@ -175,8 +177,8 @@ impl Archive {
                 .unwrap_or_default(),
             kind,
             mode: u32::try_from(mode & 0o7777).expect("12 bits"),
-            uid: container_id(uid),
-            gid: container_id(gid),
+            uid,
+            gid,
             mtime: extensions.mtime.unwrap_or(Time { seconds, nanoseconds: 0 }),
             attributes: extensions.attributes,
             bytes: length,
@@ -224,6 +226,7 @@ impl Archive {
         self.block(header.as_mut_bytes())?;
         let bytes = header.as_bytes();
         if bytes.iter().all(|byte| *byte == 0) {
+            self.has_ended = true;
             return Ok(None);
         }
         // The sum is made with spaces in its own place.

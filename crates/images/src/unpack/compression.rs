@@ -7,12 +7,12 @@ use flate2::bufread::GzDecoder;
 use lzma_rust2::XzReader;
 
 use super::Refusal;
-use super::source::{Section, Stop};
+use super::source::Stop;
 
 /// The most history that a decoder may keep. The strongest presets of `xz` and `zstd` use 64 and 128 MiB.
 const WINDOW_BYTES_MAX: u32 = 256 << 20;
 
-type Input = BufReader<Section>;
+type Input = BufReader<Box<dyn Read + Send>>;
 
 /// Returns the decompressed bytes.
 pub(super) fn decode(mut input: Input) -> io::Result<Box<dyn Read + Send>> {

@@ -20,6 +20,7 @@
 mod archive;
 mod attributes;
 mod compression;
+mod restore;
 mod source;
 mod tree;
 mod walk;
@@ -36,10 +37,12 @@ use crate::digest::Digest;
 use crate::document::DOCUMENT_BYTES_MAX;
 use crate::fault;
 
-pub(crate) use archive::{Archive, Entry, Kind, Time};
+pub(crate) use archive::{Archive, EXTENTS_MAX, Entry, Kind, Time};
 pub(crate) use attributes::{Attributes, OPAQUE, attributes};
+pub use restore::{RestoreError, restore};
 pub(crate) use source::{Chunks, Section};
 use tree::Tree;
+pub(crate) use tree::{DEPTH_MAX, PATH_BYTES_MAX};
 pub(crate) use walk::disk_bytes;
 
 /// The id that a user or group of an image has in a container. A container's user namespace has the ids 0 to 65535, and not
@@ -230,8 +233,9 @@ fn extract(
 fn extract_chunks(chunks: Chunks, target: Target, limits: &Limits) -> Result<(Tree, Digest), Failure> {
     let mut archive = Archive::new(chunks);
     let mut tree = Tree::new(target, *limits)?;
-    while let Some(entry) = archive.next()? {
+    while let Some(mut entry) = archive.next()? {
         fault::step("entry");
+        (entry.uid, entry.gid) = (container_id(entry.uid), container_id(entry.gid));
         tree.add(&entry, &mut archive)?;
     }
     Ok((tree, archive.finish()?.digest()))

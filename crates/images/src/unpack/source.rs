@@ -82,6 +82,14 @@ impl Chunks {
         watch: &Arc<Watch>,
     ) -> (Self, impl FnOnce() + Send + 'static) {
         section.watch = Some(Arc::clone(watch));
+        Self::of_stream(Box::new(section), bytes_max)
+    }
+
+    /// The same for bytes that are not in a file.
+    pub(super) fn of_stream(
+        input: Box<dyn Read + Send>,
+        bytes_max: u64,
+    ) -> (Self, impl FnOnce() + Send + 'static) {
         let (full, chunks) = mpsc::sync_channel(CHUNKS_MAX);
         let (used, empty) = mpsc::sync_channel(CHUNKS_MAX + 2);
         let chunks = Self {
@@ -93,13 +101,13 @@ impl Chunks {
             left: bytes_max,
             bytes_max,
         };
-        (chunks, move || work(section, &full, &empty))
+        (chunks, move || work(input, &full, &empty))
     }
 
     /// Refuses to go on if this many further bytes would be too many.
     pub(super) fn expect(&self, bytes: u64) -> Result<(), Refusal> {
         let there = (self.chunk.len() - self.at) as u64;
-        if bytes > self.left + there { Err(Refusal::Bytes(self.bytes_max)) } else { Ok(()) }
+        if bytes > self.left.saturating_add(there) { Err(Refusal::Bytes(self.bytes_max)) } else { Ok(()) }
     }
 
     /// The hash of all bytes, which must have been read to their end.
@@ -108,8 +116,8 @@ impl Chunks {
     }
 }
 
-fn work(section: Section, full: &SyncSender<io::Result<Vec<u8>>>, empty: &Receiver<Vec<u8>>) {
-    let mut input = match decode(BufReader::with_capacity(CHUNK_BYTES, section)) {
+fn work(input: Box<dyn Read + Send>, full: &SyncSender<io::Result<Vec<u8>>>, empty: &Receiver<Vec<u8>>) {
+    let mut input = match decode(BufReader::with_capacity(CHUNK_BYTES, input)) {
         Ok(input) => input,
         Err(error) => {
             let _ = full.send(Err(error));

@@ -17,10 +17,10 @@ const OPAQUE_MARK: &[u8] = b".wh..wh..opq";
 /// Names of the file system that Docker had first. They mean nothing here.
 const AUFS: &[u8] = b".wh..wh.";
 /// The kernel's limit for a path.
-const PATH_BYTES_MAX: usize = 4096;
+pub(crate) const PATH_BYTES_MAX: usize = 4096;
 /// Directories within directories. Each one takes a descriptor while the layer is removed, and of those a process has
 /// 1,024 by default.
-const DEPTH_MAX: u16 = 200;
+pub(crate) const DEPTH_MAX: u16 = 200;
 /// Devices are only remembered for links to them, and real images have about 20.
 const DEVICES_MAX: usize = 1000;
 /// How much is written between looks at the disk's free space.
@@ -44,6 +44,8 @@ pub(super) struct Tree {
     written: u64,
     reserve: u64,
     limits: Limits,
+    /// For a backup, which has no whiteouts: how much file data may still be written.
+    room: Option<u64>,
 }
 
 /// What is known of each directory, by its inode.
@@ -91,9 +93,15 @@ impl Tree {
             written: 0,
             reserve,
             limits,
+            room: None,
         };
         tree.check_space(SPACE_BYTES)?;
         Ok(tree)
+    }
+
+    /// Takes every name as it is, and refuses to write more than `bytes`.
+    pub(super) fn of_backup(self, bytes: u64) -> Self {
+        Self { room: Some(bytes), ..self }
     }
 
     pub(super) fn finish(self) -> (OwnedFd, Directories) {
@@ -143,7 +151,7 @@ impl Tree {
         name: &[u8],
         archive: &mut Archive,
     ) -> Result<(), Failure> {
-        if let Some(hidden) = name.strip_prefix(WHITEOUT) {
+        if let Some(hidden) = name.strip_prefix(WHITEOUT).filter(|_| self.room.is_none()) {
             return match name {
                 OPAQUE_MARK => self.hide_all(parent),
                 _ if name.starts_with(AUFS) => Ok(()),
@@ -327,6 +335,9 @@ impl Tree {
             let length = if data.len() >= HOLE_BYTES_MIN && is_zero(data) {
                 data.len()
             } else {
+                if let Some(room) = &mut self.room {
+                    *room = room.checked_sub(data.len() as u64).ok_or(Refusal::Bytes(self.limits.bytes))?;
+                }
                 let length = rustix::io::retry_on_intr(|| rustix::io::pwrite(file, data, offset));
                 let length = length.map_err(failed("write a file"))?;
                 written = Some(offset + length as u64);
@@ -397,7 +408,7 @@ impl Tree {
     /// Removes what has a name. Directories go to the trash, since they may be full.
     fn clear(&mut self, parent: &Parent, name: &[u8]) -> Result<(), Failure> {
         match rustix::fs::unlinkat(&parent.directory, name, AtFlags::empty()) {
-            Err(Errno::ISDIR) => {
+            Err(Errno::ISDIR) if self.room.is_none() => {
                 self.trashed += 1;
                 let trashed = self.trashed.to_string();
                 rustix::fs::renameat(&parent.directory, name, &self.trash, trashed)
@@ -414,7 +425,8 @@ impl Tree {
             return Ok(());
         }
         self.written = 0;
-        let disk = rustix::fs::fstatvfs(&self.root).map_err(failed("read the free disk space"))?;
+        // Not of the root: with a project quota, that shows the quota instead of the disk.
+        let disk = rustix::fs::fstatvfs(&self.trash).map_err(failed("read the free disk space"))?;
         if free_bytes(&disk) < self.reserve { Err(Failure::Full) } else { Ok(()) }
     }
 }
@@ -452,7 +464,7 @@ fn misnamed(entry: &Entry, errno: Errno) -> Failure {
     match errno {
         Errno::NAMETOOLONG => refused(entry, "has a name that is too long"),
         Errno::NOENT => refused(entry, "is a link without a target"),
-        errno => failed("create a file of a layer")(errno),
+        errno => failed("create a file")(errno),
     }
 }
 
