@@ -2,7 +2,7 @@
 //!
 //! A container has several directories on the agent's disk, which together may hold so many bytes and files. At the limit
 //! its programs get EDQUOT or ENOSPC, and nobody else notices. The crate knows nothing of containers: it limits directories,
-//! which it neither makes nor removes, and measures those that have no limit.
+//! measures those that have no limit, and removes them on request.
 //!
 //! ```no_run
 //! use std::path::Path;
@@ -55,6 +55,7 @@ mod numbers;
 mod projects;
 mod quotas;
 mod record;
+mod remove;
 mod room;
 mod sys;
 
@@ -67,6 +68,7 @@ pub use error::Error;
 pub use kind::Kind;
 pub use measure::{Measured, measure};
 pub use quotas::Quotas;
+pub use remove::remove_tree;
 
 fn open(dir: &Path) -> Result<OwnedFd, Error> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
