@@ -74,6 +74,9 @@ pub struct Options {
     pub volume_dirs: Vec<PathBuf>,
     /// Those that only some roles may have. List them in `covers` too, to hide them from tasks without images.
     pub role_volume_dirs: Vec<crate::RoleDir>,
+    /// Where persistent volumes are kept. No task may mount a host directory in or around these. List those outside
+    /// `work_dir` in `covers` too.
+    pub volume_stores: Vec<PathBuf>,
     /// The addresses of containers in bridge networks; without it, a private range that the node does not use.
     pub bridge_subnet: Option<crate::Ipv4Net>,
     /// How containers in bridge networks reach servers on the node's loopback.
@@ -258,6 +261,8 @@ pub enum VolumeFiles {
     Sandbox(PathBuf),
     /// Those that the members of its group share under this name.
     Group(String),
+    /// A persistent volume's, which the task is known to be entitled to. The directory is never created here.
+    Persistent { dir: PathBuf, shared: bool },
 }
 
 /// A secret that a container is given. It does not show its value.

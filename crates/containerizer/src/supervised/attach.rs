@@ -39,6 +39,7 @@ pub(super) struct Attachments {
     /// Directories of the node that tasks may have.
     volume_dirs: Vec<PathBuf>,
     role_volume_dirs: Vec<RoleDir>,
+    volume_stores: Vec<PathBuf>,
     services_program: PathBuf,
     networks: proffer_network::Options,
     pub(super) disk: DiskLimits,
@@ -68,6 +69,7 @@ impl Attachments {
             images: options.work_dir.join("images"),
             volume_dirs: options.volume_dirs.clone(),
             role_volume_dirs: options.role_volume_dirs.clone(),
+            volume_stores: options.volume_stores.clone(),
             services_program: options.executor.with_file_name("proffer-services"),
             networks: options.networks(),
             disk: DiskLimits::new(options),
@@ -145,7 +147,12 @@ impl Attachments {
             return Ok(Vec::new());
         }
         self.roots()?;
-        let dirs = HostDirs { role: own.role, shared: &self.volume_dirs, scoped: &self.role_volume_dirs };
+        let dirs = HostDirs {
+            role: own.role,
+            shared: &self.volume_dirs,
+            scoped: &self.role_volume_dirs,
+            stores: &self.volume_stores,
+        };
         volumes::mounts(
             secrets,
             volumes,

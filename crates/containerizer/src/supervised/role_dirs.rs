@@ -27,11 +27,35 @@ pub(super) struct HostDirs<'a> {
     /// For all roles.
     pub(super) shared: &'a [PathBuf],
     pub(super) scoped: &'a [RoleDir],
+    /// Those with persistent volumes, for no role.
+    pub(super) stores: &'a [PathBuf],
 }
 
 impl HostDirs<'_> {
     /// Opens a volume's source, or says why the role may not.
     pub(super) fn open(&self, path: &Path, writable: bool) -> Result<OwnedFd, String> {
+        let opened = self.open_allowed(path, writable);
+        let real = match &opened {
+            Ok(opened) => real_path(opened)?,
+            // The error must not reveal which volumes exist.
+            Err(_) => path.ancestors().find_map(|above| fs::canonicalize(above).ok()).unwrap_or_default(),
+        };
+        let above: Vec<_> = real.ancestors().filter_map(inode).collect();
+        let source = inode(&real).filter(|_| opened.is_ok());
+        for store in self.stores {
+            if inode(store).is_some_and(|store| above.contains(&store)) {
+                return Err(
+                    "is where the agent keeps persistent volumes; mount one by its name instead".into()
+                );
+            }
+            if source.is_some_and(|source| is_on_the_way(source, store)) {
+                return Err("contains the agent's persistent volumes; mount a subdirectory instead".into());
+            }
+        }
+        opened
+    }
+
+    fn open_allowed(&self, path: &Path, writable: bool) -> Result<OwnedFd, String> {
         if self.scoped.is_empty() {
             return volumes::open(self.shared, path, writable);
         }
@@ -40,8 +64,7 @@ impl HostDirs<'_> {
         let attempts = around.map(|dir| volumes::open(std::slice::from_ref(dir), path, writable));
         match attempts.reduce(|first, next| first.or_else(|why| next.map_err(|_| why))) {
             Some(Ok(opened)) => {
-                let real = fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()));
-                let real = real.map_err(|error| format!("cannot be resolved: {error}"))?;
+                let real = real_path(&opened)?;
                 self.check_inside(&real)?;
                 self.check_contents(&real)?;
                 Ok(opened)
@@ -79,9 +102,7 @@ impl HostDirs<'_> {
             if inode(&scope.dir).is_some_and(|dir| self.owns(dir)) {
                 continue;
             }
-            let resolved: Vec<PathBuf> =
-                scope.dir.ancestors().filter_map(|dir| fs::canonicalize(dir).ok()).collect();
-            if resolved.iter().flat_map(|dir| dir.ancestors()).any(|above| inode(above) == Some(source)) {
+            if is_on_the_way(source, &scope.dir) {
                 return Err(format!(
                     "contains a host directory that is reserved for another role than {} (the agent's \
                      --role-volume-dirs); mount a subdirectory instead",
@@ -98,6 +119,17 @@ impl HostDirs<'_> {
     }
 }
 
+fn real_path(opened: &OwnedFd) -> Result<PathBuf, String> {
+    fs::read_link(format!("/proc/self/fd/{}", opened.as_raw_fd()))
+        .map_err(|error| format!("cannot be resolved: {error}"))
+}
+
+/// Whether the directory `source` contains `dir`, or a link that leads there.
+fn is_on_the_way(source: (u64, u64), dir: &Path) -> bool {
+    let resolved: Vec<PathBuf> = dir.ancestors().filter_map(|dir| fs::canonicalize(dir).ok()).collect();
+    resolved.iter().flat_map(|dir| dir.ancestors()).any(|above| inode(above) == Some(source))
+}
+
 fn inode(path: &Path) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|found| (found.dev(), found.ino()))
 }
@@ -107,6 +139,26 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn no_host_directory_leads_to_persistent_volumes() {
+        let place = tempfile::tempdir().expect("a directory");
+        let at = |path: &str| place.path().join(path);
+        for dir in ["all/work/volumes/db/data", "all/pub"] {
+            fs::create_dir_all(at(dir)).expect("directories");
+        }
+        symlink("../work/volumes/db", at("all/pub/db")).expect("a link");
+        let (role, shared, stores) =
+            (Role::new("eng").expect("a role"), [at("all")], [at("all/work/volumes")]);
+        let dirs = HostDirs { role: &role, shared: &shared, scoped: &[], stores: &stores };
+        assert!(dirs.open(&at("all/pub"), false).is_ok());
+        for path in
+            ["all", "all/work", "all/work/volumes/db/data", "all/work/volumes/none", "all/pub/db/data"]
+        {
+            let why = dirs.open(&at(path), false).expect_err(path);
+            assert!(why.contains("persistent volumes"), "{path}: {why}");
+        }
+    }
 
     #[test]
     fn a_role_reaches_no_other_roles_directory_by_any_path() {
@@ -137,8 +189,13 @@ mod tests {
         .map(|(role, dir)| RoleDir { role: Role::new(role).expect("a role"), dir: at(dir) });
         let shared = [at("all"), at("all/teams/eng/open")];
         let open = |role: &str, path: &str| {
-            HostDirs { role: &Role::new(role).expect("a role"), shared: &shared, scoped: &scoped }
-                .open(&at(path), false)
+            HostDirs {
+                role: &Role::new(role).expect("a role"),
+                shared: &shared,
+                scoped: &scoped,
+                stores: &[],
+            }
+            .open(&at(path), false)
         };
         for (role, path) in [
             ("eng", "all/teams/eng/src"),

@@ -8,12 +8,16 @@ use proffer_types::Role;
 use proffer_types::canonical::digest;
 use proffer_types::container::{SECRETS_DIR, SERVICES_PROGRAM};
 use proffer_types::text::hex;
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, fstatvfs, openat, openat2};
+use rustix::fs::{
+    CWD, Dir, Gid, Mode, OFlags, ResolveFlags, StatVfsMountFlags, Uid, fchown, fstat, fstatvfs, openat,
+    openat2,
+};
 use rustix::io::Errno;
 
 use super::attach::root_error;
 use super::grafts::{Sandbox, path_error};
 use super::role_dirs::HostDirs;
+use super::user::Account;
 use crate::{Error, Secret, Volume, VolumeFiles};
 
 const PAGE: u64 = 4_096;
@@ -69,6 +73,13 @@ pub(super) fn mounts(
             VolumeFiles::Group(name) => RootSource::Path(
                 group_volume(name, own).map_err(path_error("container.group_volumes", name))?,
             ),
+            VolumeFiles::Persistent { dir, shared } => {
+                let opened = persistent(dir, volume.writable, *shared, own);
+                RootSource::Path(opened.map_err(|errno| Error::Refused {
+                    field: "container.persistent_volumes".into(),
+                    why: format!("{}: cannot open the volume's directory: {errno}", volume.path),
+                })?)
+            }
         };
         let read_only = !volume.writable;
         mounts.push(RootMount { target: PathBuf::from(&volume.path), source, read_only });
@@ -76,6 +87,22 @@ pub(super) fn mounts(
     // A volume below another one is mounted after it.
     mounts.sort_by(|a, b| a.target.cmp(&b.target));
     Ok(mounts)
+}
+
+/// Opens a persistent volume, and gives its top directory to the task's user. Mounts are idmapped, so owners on disk are those
+/// that the container sees, whichever range of ids it has.
+fn persistent(dir: &Path, writable: bool, shared: bool, own: &Own<'_>) -> Result<OwnedFd, Errno> {
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let dir = openat(CWD, dir, flags, Mode::empty())?;
+    let Account { uid, gid } = own.sandbox.account;
+    // Root of an image can use any file, and may have given the volume to the user that its server runs as.
+    let keeps_owner = shared || (own.has_image && own.ids.is_some() && uid == 0);
+    // Besides `.` and `..`.
+    let has_files = || Dir::read_from(&dir).map(|entries| entries.take(3).count() > 2);
+    if writable && !(keeps_owner && has_files()?) {
+        fchown(&dir, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
+    }
+    Ok(dir)
 }
 
 fn group_volume(name: &str, own: &Own<'_>) -> Result<OwnedFd, Errno> {

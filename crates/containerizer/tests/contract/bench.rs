@@ -113,6 +113,7 @@ impl Bench {
             enforce_disk: false,
             volume_dirs: Vec::new(),
             role_volume_dirs: Vec::new(),
+            volume_stores: Vec::new(),
             bridge_subnet: None,
             bridge_redirects: Vec::new(),
             etc_dir: None,
