@@ -9,7 +9,7 @@ use crate::install::{self, Needed};
 
 const ALL: &[&str] = &[];
 const CLUSTERS: &[&str] = &["tests"];
-const DISKS: &[&str] = &["quota", "tests"];
+const DISKS: &[&str] = &["quota", "tests", "volumes"];
 const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
 const PYTHON: &[&str] = &["containerizer", "executor", "launcher", "quota", "tests"];
 

@@ -29,6 +29,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-registry", &["types"]),
     ("proffer-allocator", &["types"]),
     ("proffer-node", &["types"]),
+    ("proffer-volumes", &["types", "quota"]),
     ("proffer-broker", &["types", "registry", "allocator"]),
     ("proffer-containerizer", &["types", "wire", "launcher", "network", "node", "quota"]),
     ("proffer-client", &["types", "wire", "identity"]),
@@ -72,7 +73,18 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-executor", &["wire", "launcher"]),
     (
         "proffer-agent",
-        &["types", "wire", "wal", "containerizer", "images", "client", "dns", "settings", "telemetry"],
+        &[
+            "types",
+            "wire",
+            "wal",
+            "containerizer",
+            "images",
+            "client",
+            "dns",
+            "volumes",
+            "settings",
+            "telemetry",
+        ],
     ),
     (
         "proffer-master",
