@@ -17,6 +17,7 @@ use proffer_types::text;
 use proffer_types::{AgentInfo, AttributeValue, BootId, Epoch, RequestId, Resources, Role};
 use proffer_wire::{from_proto, to_proto};
 
+use crate::volumes::{self, ExtraDisk};
 use crate::{advertise, make};
 
 /// Read if `--config` does not name another file and this one is there.
@@ -132,6 +133,10 @@ pub struct Flags {
     /// eng=/srv/eng,ops=/srv/ops; tasks without an image cannot see them [default: none]
     #[arg(long, env = "PROFFER_ROLE_VOLUME_DIRS", value_name = "ROLE=DIR,…")]
     role_volume_dirs: Vec<String>,
+    /// Extra disks for persistent volumes, as in fast=/mnt/ssd,big=/mnt/hdd:4TiB; each directory must be a mount point, and tasks
+    /// cannot see it [default: none]
+    #[arg(long, env = "PROFFER_VOLUME_DISKS", value_name = "NAME=DIR[:SIZE],…")]
+    volume_disks: Option<String>,
     /// Subnet for tasks in bridge networks, as in 10.200.0.0/20 [default: a private range that this node has no route to]
     #[arg(long, env = "PROFFER_BRIDGE_SUBNET", value_name = "ADDRESS/PREFIX")]
     bridge_subnet: Option<String>,
@@ -233,6 +238,8 @@ pub struct Config {
     pub volume_dirs: Vec<PathBuf>,
     /// Those that only some roles may have.
     pub role_volume_dirs: Vec<RoleDir>,
+    /// Disks for persistent volumes, besides that of the work directory.
+    pub volume_disks: Vec<ExtraDisk>,
     /// The addresses of tasks in bridge networks, if the operator has chosen them.
     pub bridge_subnet: Option<Ipv4Net>,
     /// Whether tasks get DNS and VIPs from this agent.
@@ -317,6 +324,7 @@ impl Config {
             enforce_disk: reader.get("enforce-disk", parse_bool).unwrap_or(false),
             volume_dirs: reader.get("volume-dirs", parse_dirs).unwrap_or_default(),
             role_volume_dirs: reader.get("role-volume-dirs", parse_role_dirs).unwrap_or_default(),
+            volume_disks: reader.get("volume-disks", volumes::parse_disks).unwrap_or_default(),
             bridge_subnet: reader.get("bridge-subnet", parse_subnet),
             dns: reader.get("dns", parse_bool).unwrap_or(true),
             dns_servers: reader.get("dns-servers", crate::discovery::parse_servers).unwrap_or_default(),
@@ -355,6 +363,17 @@ impl Config {
             && matches!(self.containerizer, Containerizer::Cgroup | Containerizer::Process)
         {
             reader.problem("role-volume-dirs: needs --containerizer linux; with the others, every task sees the host's files");
+        }
+        if !self.volume_disks.is_empty()
+            && matches!(self.containerizer, Containerizer::Cgroup | Containerizer::Process)
+        {
+            reader.problem("volume-disks: needs --containerizer linux; the others cannot mount volumes");
+        }
+        if let Some(disk) = self.volume_disks.iter().find(|disk| self.work_dir.starts_with(&disk.dir)) {
+            reader.problem(format!(
+                "volume-disks: {} contains the work directory, whose disk can hold volumes already: omit it",
+                disk.dir.display()
+            ));
         }
         if self.work_dir == self.runtime_dir {
             reader.problem("runtime-dir: must differ from work-dir");
@@ -428,6 +447,7 @@ impl Default for Config {
             enforce_disk: false,
             volume_dirs: Vec::new(),
             role_volume_dirs: Vec::new(),
+            volume_disks: Vec::new(),
             bridge_subnet: None,
             dns: true,
             dns_servers: Vec::new(),
@@ -468,6 +488,7 @@ impl Flags {
             ("task-disk", &self.task_disk),
             ("enforce-disk", &self.enforce_disk),
             ("volume-dirs", &self.volume_dirs),
+            ("volume-disks", &self.volume_disks),
             ("bridge-subnet", &self.bridge_subnet),
             ("dns", &self.dns),
             ("dns-servers", &self.dns_servers),

@@ -133,11 +133,9 @@ fn container_limits() -> impl Iterator<Item = u64> {
         .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok())
 }
 
-fn disk_bytes(dir: &Path) -> Result<u64, Error> {
-    let stat = nix::sys::statvfs::statvfs(dir).map_err(|errno| Error::System {
-        operation: "get the work directory's size",
-        source: errno.into(),
-    })?;
+pub(crate) fn disk_bytes(dir: &Path) -> Result<u64, Error> {
+    let stat = nix::sys::statvfs::statvfs(dir)
+        .map_err(|errno| Error::System { operation: "get a file system's size", source: errno.into() })?;
     // Blocks kept for root are not for tasks. The total and not what is free now: that would shrink with every restart.
     let reserved = stat.blocks_free().saturating_sub(stat.blocks_available());
     Ok(stat.blocks().saturating_sub(reserved).saturating_mul(stat.fragment_size()))

@@ -20,6 +20,7 @@ use crate::make::{Makers, News};
 use crate::metrics::{Figures, Meter};
 use crate::recover::Store;
 use crate::session::{self, Order};
+use crate::volumes;
 
 /// Messages of the master that may be queued. Beyond that, the stream is not read (back-pressure).
 const MESSAGES_QUEUED: usize = 64;
@@ -186,6 +187,8 @@ impl Driver {
     pub async fn run(mut self) -> Result<(), Error> {
         let mut gc = interval(GC_PERIOD);
         gc.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut scan = interval(volumes::SCAN_PERIOD);
+        scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.look_at_the_clock();
             self.effects.perform(&mut self.core)?;
@@ -251,6 +254,7 @@ impl Driver {
                     Question::Stop => return Ok(()),
                 },
                 () = sleep_until(deadline.unwrap_or(self.begun)), if deadline.is_some() => {}
+                _ = scan.tick() => self.core.on_volumes_tick(),
                 _ = gc.tick() => {
                     self.effects.containerizer.gc(GcPolicy::default());
                     self.effects.makers.collect();
@@ -276,6 +280,13 @@ impl Driver {
                 }
             }
             News::NotMade { launch, reason, message } => self.core.on_not_made(launch, reason, message),
+            News::Volumes(volumes::Event::Done(inventory)) => self.core.on_volumes(inventory),
+            News::Volumes(volumes::Event::Begin { name, uid, transfer, reply }) => {
+                let begun = self.core.begin_transfer(&name, uid, transfer);
+                // If nobody takes the lease, dropping it ends the transfer.
+                let _ = reply.send(begun.map(|volume| self.effects.makers.volumes.lease(volume)));
+            }
+            News::Volumes(volumes::Event::End(name)) => self.core.end_transfer(&name),
         }
     }
 

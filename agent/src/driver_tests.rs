@@ -33,7 +33,7 @@ impl Rig {
             dir.path(),
             dir.path(),
             Settings::default(),
-            None,
+            (None, crate::volumes::Store::new(dir.path(), &[])),
             Vec::new(),
             keys.clone(),
             Default::default(),

@@ -23,5 +23,6 @@ pub mod recover;
 pub mod serve;
 mod session;
 pub mod start;
+pub mod volumes;
 
 pub use effects::Error;

@@ -11,7 +11,7 @@ use proffer_containerizer::{
     make_room, remove_all,
 };
 use proffer_telemetry::{Level, service};
-use proffer_types::{AgentInfo, BootId, LaunchId, features};
+use proffer_types::{AgentInfo, BootId, LaunchId, Role, features};
 use proffer_wal::FsDisk;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sha2::{Digest, Sha256};
@@ -26,7 +26,7 @@ use crate::driver::{Driver, Handle, fresh_instance, wall_ms};
 use crate::keys::Keys;
 use crate::make::{Makers, holds};
 use crate::recover::{self, Recovered, Store};
-use crate::{discovery, firewall, serve};
+use crate::{discovery, firewall, serve, volumes};
 
 /// The supervisor's program, beside the agent's own.
 const EXECUTOR: &str = "proffer-executor";
@@ -82,6 +82,9 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     if config.public {
         crate::public::make_public(&mut info);
     }
+    let volume_store = volumes::Store::new(&config.work_dir, &config.volume_disks);
+    let disks = volumes::offered(&config.volume_disks, &volume_store)?;
+    info.resources.add(&if config.public { disks.reserved_for(&Role::public()) } else { disks })?;
     tracing::info!(resources = %info.resources, isolation = info.isolation, "offering");
     let core_config = core::Config { info, boot_id, registration_ms: config.executor_registration_ms };
     let mut core = Core::recover(core_config, found.identity, found.records, fresh_instance());
@@ -96,7 +99,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         work_dir,
         runtime_dir,
         config.images.clone(),
-        disk,
+        (disk, volume_store),
         masters.clone(),
         keys.clone(),
         discovery,
@@ -245,6 +248,7 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
         .chain([features::NO_INIT, features::SECRET_ENV, features::USER_GROUP])
         .chain([features::MOUNTS, features::SHM_SIZE, features::DUAL_PORTS, features::PULL_SECRET])
         .chain([features::GROUP_NETWORK, features::GROUP_VOLUMES, features::LOW_PORTS])
+        .chain([features::PERSISTENT_VOLUMES])
         .chain(limits_disk.then_some(features::DISK_LIMITS))
         .filter(|_| contained);
     always.into_iter().chain(contained).map(str::to_owned).collect()
@@ -264,6 +268,7 @@ fn options(config: &Config) -> Result<Options> {
     };
     // One supervisor runs tasks of all roles of its framework, so these are hidden from every task without an image.
     let role_dirs = config.role_volume_dirs.iter().map(|scope| scope.dir.clone());
+    let disks = || config.volume_disks.iter().map(|disk| disk.dir.clone());
     Ok(Options {
         isolation,
         agent_instance: instance_name(&config.work_dir)?,
@@ -272,7 +277,13 @@ fn options(config: &Config) -> Result<Options> {
         work_dir: config.work_dir.clone(),
         runtime_dir: config.runtime_dir.clone(),
         executor: executor(config)?,
-        covers: COVERS.iter().map(PathBuf::from).filter(|dir| dir.is_dir()).chain(role_dirs).collect(),
+        covers: COVERS
+            .iter()
+            .map(PathBuf::from)
+            .filter(|dir| dir.is_dir())
+            .chain(role_dirs)
+            .chain(disks())
+            .collect(),
         task_users: config.task_users.clone(),
         supervisor_idle: SUPERVISOR_IDLE,
         supervisor_answers: SUPERVISOR_ANSWERS,
@@ -284,6 +295,7 @@ fn options(config: &Config) -> Result<Options> {
         enforce_disk: config.enforce_disk,
         volume_dirs: config.volume_dirs.clone(),
         role_volume_dirs: config.role_volume_dirs.clone(),
+        volume_stores: disks().chain([volumes::Store::in_work_dir(&config.work_dir)]).collect(),
         bridge_subnet: config.bridge_subnet,
         bridge_redirects: Vec::new(),
         etc_dir: None,

@@ -160,7 +160,15 @@ impl Agent {
             container,
             masters,
             keys.clone(),
-            Makers::new(dir, dir, Settings::default(), None, Vec::new(), keys, Default::default()),
+            Makers::new(
+                dir,
+                dir,
+                Settings::default(),
+                (None, proffer_agent::volumes::Store::new(dir, &[])),
+                Vec::new(),
+                keys,
+                Default::default(),
+            ),
         );
         Self { handle, driver: tokio::spawn(driver.run()), pump, containerizer }
     }

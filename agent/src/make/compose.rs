@@ -8,6 +8,7 @@ use proffer_images::{Image, Overrides};
 use proffer_types::container::{Container, File, Network, UserNamespace, VolumeSource};
 use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
+use proffer_types::volume::VolumeName;
 
 use super::names::{HOSTS, Names, RESOLVER, host_name, system_file};
 use super::{Unmade, hosts};
@@ -104,6 +105,7 @@ pub(super) fn divide(
     asked: &Container,
     secrets: &[Secret],
     layers: &BTreeMap<usize, Vec<PathBuf>>,
+    persistent: impl Fn(&VolumeName) -> VolumeFiles,
 ) -> (Mounted, Mounted) {
     let volumes = asked.volumes.iter().enumerate().map(|(at, volume)| Volume {
         path: volume.path.clone(),
@@ -120,11 +122,17 @@ pub(super) fn divide(
         files: VolumeFiles::Group(volume.name.clone()),
         writable: volume.writable,
     });
+    let persistent = asked.persistent.iter().map(|mount| Volume {
+        path: mount.path.clone(),
+        files: persistent(&mount.volume),
+        writable: mount.writable,
+    });
     let has_image = !asked.image.is_empty();
     let is_in_root = |path: &str| has_image && path.starts_with('/');
     let (mut in_root, mut others) = (Mounted::default(), Mounted::default());
     (in_root.files, others.files) = asked.files.iter().cloned().partition(|file| is_in_root(&file.path));
-    (in_root.volumes, others.volumes) = volumes.chain(shared).partition(|volume| is_in_root(&volume.path));
+    (in_root.volumes, others.volumes) =
+        volumes.chain(shared).chain(persistent).partition(|volume| is_in_root(&volume.path));
     let is_secret_in_root =
         |secret: &Secret| is_in_root(&secret.file) || (has_image && !secret.file.contains('/'));
     (in_root.secrets, others.secrets) = secrets.iter().cloned().partition(is_secret_in_root);
@@ -189,6 +197,7 @@ fn dirs(
     let mut dirs: BTreeSet<PathBuf> = named().map(|path| Path::new("/").join(path)).collect();
     let files = files.iter().map(|file| file.path.as_str());
     let files = files.chain(asked.secrets.iter().map(|secret| secret.file.as_str()));
+    let files = files.chain(asked.persistent.iter().map(|mount| mount.path.as_str()));
     for taken in files.chain(asked.volumes.iter().map(|volume| volume.path.as_str())).chain(["/"]) {
         dirs.remove(Path::new(taken));
     }

@@ -16,17 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_client::{access, admin};
-use proffer_containerizer::{ContainerSpec, DiskRule, Secret};
+use proffer_containerizer::{ContainerSpec, DiskRule, Secret, VolumeFiles};
 use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
+use proffer_types::volume::VolumeName;
 use proffer_types::{LaunchId, Reason};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
-use crate::core::Need;
+use crate::core::{Core, Need};
 use crate::discovery::Discovery;
 use crate::keys::Keys;
 use crate::session::chain;
+use crate::volumes::{self, Volumes};
 use compose::{DIRS_BYTES_MAX, OfImage};
 use downloads::Files;
 pub(crate) use images::{Images, PULL_PREFIX, words};
@@ -55,6 +57,8 @@ pub enum News {
     Made { launch: LaunchId, need: Need, made: Made },
     /// It cannot be had.
     NotMade { launch: LaunchId, reason: Reason, message: String },
+    /// Of persistent volumes, which outlive launches.
+    Volumes(volumes::Event),
 }
 
 /// What was made.
@@ -131,6 +135,7 @@ pub struct Makers {
     masters: Vec<String>,
     keys: Keys,
     pub(crate) discovery: Discovery,
+    pub(crate) volumes: Volumes,
     news: mpsc::UnboundedSender<News>,
     launches: BTreeMap<LaunchId, Things>,
 }
@@ -156,7 +161,7 @@ impl Makers {
         work_dir: &Path,
         runtime_dir: &Path,
         settings: Settings,
-        disk: Option<DiskRule>,
+        (disk, volumes): (Option<DiskRule>, volumes::Store),
         masters: Vec<String>,
         keys: Keys,
         discovery: Discovery,
@@ -165,8 +170,21 @@ impl Makers {
         let files = Arc::new(Files::new(work_dir, settings.mirrors.clone(), disk));
         let images =
             Arc::new(Images::new(work_dir.join("images"), holds(runtime_dir), settings, discovery.clone()));
-        let work_dir = work_dir.to_owned();
-        (Self { images, files, work_dir, masters, keys, discovery, news, launches: BTreeMap::new() }, heard)
+        let (work_dir, volumes) = (work_dir.to_owned(), Volumes::start(volumes, news.clone()));
+        (
+            Self {
+                images,
+                files,
+                work_dir,
+                masters,
+                keys,
+                discovery,
+                volumes,
+                news,
+                launches: BTreeMap::new(),
+            },
+            heard,
+        )
     }
 
     pub(crate) fn images(&self) -> Arc<Images> {
@@ -258,8 +276,13 @@ impl Makers {
         });
     }
 
-    /// Puts what was made into a launch's spec.
-    pub(crate) fn complete(&self, order: &LaunchOrder, mut spec: ContainerSpec) -> ContainerSpec {
+    /// Puts what was made into a launch's spec, and the persistent volumes that the core has given it.
+    pub(crate) fn complete(
+        &self,
+        core: &Core,
+        order: &LaunchOrder,
+        mut spec: ContainerSpec,
+    ) -> ContainerSpec {
         let asked = &order.spec.container;
         if let Some(names) = asked.image.is_empty().then(|| self.discovery.names()).flatten() {
             spec.node_files = names.node_files(asked);
@@ -269,7 +292,13 @@ impl Makers {
         spec.files.clone_from(&things.files);
         let (files, variables) =
             things.secrets.split_at(order.spec.container.secrets.len().min(things.secrets.len()));
-        let (in_root, others) = compose::divide(&order.spec.container, files, &things.volumes);
+        let persistent = |name: &VolumeName| {
+            let found = core.volume(name);
+            // The containerizer refuses an empty path.
+            let dir = found.and_then(|volume| self.volumes.store.data_dir(volume)).unwrap_or_default();
+            VolumeFiles::Persistent { dir, shared: found.is_some_and(|volume| volume.shared) }
+        };
+        let (in_root, others) = compose::divide(&order.spec.container, files, &things.volumes, persistent);
         spec.mounted = others;
         if let Some(image) = &things.image {
             spec = image.complete(order, spec, in_root);
