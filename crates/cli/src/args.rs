@@ -303,7 +303,7 @@ pub(crate) struct DevArgs {
     #[arg(long)]
     pub(crate) no_services: bool,
     /// Directory for the cluster's state; the next `dev` with it resumes the cluster. Without it, a temporary directory
-    /// is used and removed at the end.
+    /// is used and removed at the end, unless it holds persistent volumes.
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
     /// Port of the first master; further masters use the following ports, and agents start at this port plus 10

@@ -1,6 +1,6 @@
 //! `proffer reset`
 
-mod files;
+pub(super) mod files;
 mod membership;
 
 use std::path::{Path, PathBuf};
@@ -175,7 +175,8 @@ impl LocalAgent {
 
     fn plan(&self) -> String {
         format!(
-            "stop the agent, kill its tasks, and delete its identity, its keys, and the sandboxes and logs of its tasks in {}",
+            "stop the agent, kill its tasks, and delete its identity, its keys, and the sandboxes and logs of its tasks in {}; \
+             persistent volumes are kept",
             self.work_dir.display()
         )
     }

@@ -204,7 +204,11 @@ impl Layout {
 
     /// Whether the state outlives this run.
     pub(super) fn is_kept(&self) -> bool {
-        self.temporary.is_none()
+        self.temporary.is_none() || self.has_volumes()
+    }
+
+    fn has_volumes(&self) -> bool {
+        (1..=self.agents).any(|n| crate::cmd::reset::files::volumes(&self.work_dir(n)).is_some())
     }
 
     /// The edge proxy's HTTP address, if there is a public agent.
@@ -248,7 +252,15 @@ impl Layout {
     }
 
     /// Removes what was made for this run only.
-    pub(super) fn remove(self) {
+    pub(super) fn remove(mut self) {
+        let has_volumes = self.has_volumes();
+        if let Some(dir) = self.temporary.take_if(|_| has_volumes) {
+            tell!(
+                "proffer dev: kept {0}, because it holds persistent volumes: resume with `proffer dev --dir {0}`, or \
+                 delete it",
+                dir.keep().display()
+            );
+        }
         for dir in [self.temporary, self.short].into_iter().flatten() {
             let path = dir.path().to_owned();
             if let Err(error) = dir.close() {

@@ -87,12 +87,17 @@ pub(super) fn of_agent(work_dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Removes the agent's directories that are empty. Returns its caches.
+/// The directory of an agent's persistent volumes, if it has any. Only `volume destroy` deletes them.
+pub(in crate::cmd) fn volumes(work_dir: &Path) -> Option<PathBuf> {
+    Some(work_dir.join("volumes")).filter(|dir| !entries(dir, |name| !name.starts_with('.')).is_empty())
+}
+
+/// Removes the agent's directories that are empty. Returns its caches and volumes.
 pub(super) fn tidy_work_dir(work_dir: &Path) -> Vec<PathBuf> {
     for dir in LAUNCHES.iter().chain(&["checkpoint"]) {
         let _ = fs::remove_dir(work_dir.join(dir));
     }
-    existing(work_dir, &CACHES)
+    existing(work_dir, &CACHES).into_iter().chain(volumes(work_dir)).collect()
 }
 
 /// Moves the audit log into a subdirectory: it is evidence, and the next master starts its own.
