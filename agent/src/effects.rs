@@ -189,6 +189,7 @@ impl Effects {
                 }
             }
             Effect::Unmake(launch) => self.makers.unmake(launch),
+            Effect::Volumes(job) => self.makers.volumes.run(job),
             Effect::Launch { order, instance } => self.launch(core, &order, instance),
             Effect::LaunchGroup { orders, instance } => self.launch_group(core, &orders, instance),
             Effect::Listen(executor) => self.served.listen(executor, self.containerizer.as_mut()),

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //! launch order ─► staged ─► launching ─► running ─► ended ─(terminal status confirmed)─► forgotten
-//!                   │ ▲ needs: images, files, secrets
+//!                   │ ▲ needs: images, files, secrets, persistent volumes
 //!                   │ crash     │ crash    │ crash
 //!                   └───────────┴──────────┴─► recovering ─► launching (only if it never started), running, ended
 //! ```
@@ -24,6 +24,7 @@ mod offer;
 mod session;
 mod task;
 mod updates;
+mod volumes;
 
 #[cfg(test)]
 mod model;
@@ -53,6 +54,7 @@ use proffer_types::{
 use executors::Link;
 use session::Session;
 use task::Task;
+use volumes::Volumes;
 
 /// The node's facts at the agent's start.
 #[derive(Clone, Debug)]
@@ -107,6 +109,8 @@ pub enum Effect {
     Make { launch: LaunchId, need: Need },
     /// Stop making things for a launch, and let go of what was made.
     Unmake(LaunchId),
+    /// Change and scan the persistent volumes, then call [`Core::on_volumes`]. One job is out at a time.
+    Volumes(proffer_volumes::Job),
     /// Start a container under this supervisor.
     Launch { order: Box<LaunchOrder>, instance: InstanceId },
     /// Start the containers of a group under this supervisor: all of them, or none.
@@ -145,6 +149,7 @@ pub struct Core {
     links: BTreeMap<LaunchId, Link>,
     /// The held tasks of each executor. The executor itself may be gone.
     tasks_of: BTreeMap<LaunchId, BTreeSet<LaunchId>>,
+    volumes: Volumes,
     /// How long an executor may be without a stream (milliseconds).
     registration_ms: u64,
     /// The greatest order number that counts as seen.
@@ -196,6 +201,7 @@ impl Core {
             held: BTreeMap::new(),
             links: BTreeMap::new(),
             tasks_of: BTreeMap::new(),
+            volumes: Volumes::default(),
             registration_ms: config.registration_ms,
             last_seq: 0,
             staged: Vec::new(),
@@ -237,6 +243,7 @@ impl Core {
                 self.release(launch, assign);
             }
         }
+        self.tend_volumes();
         self.finish_starting_anew();
         std::mem::take(&mut self.effects)
     }
@@ -413,6 +420,7 @@ impl Core {
     pub fn on_container_event(&mut self, event: Event) {
         if event == Event::Recovered {
             self.recovered = true;
+            self.retry_mounting();
             let unheard = self.held.iter().filter(|(_, task)| task.phase == Phase::Recovering);
             let unheard = unheard.map(|(launch, task)| (*launch, task.condemned.is_some()));
             for (launch, condemned) in unheard.collect::<Vec<_>>() {
@@ -598,6 +606,7 @@ impl Core {
         self.effects.push(Effect::Checkpoint(Record::Status { launch, status: status.clone() }));
         if ends {
             self.unmake(launch);
+            self.free_volumes(launch);
         }
         if ends && self.offers_otherwise() {
             self.renew_offer();
@@ -611,6 +620,7 @@ impl Core {
         if let Some(executor) = task.executor() {
             self.tasks_of.entry(executor).or_default().insert(launch);
         }
+        self.volumes.mounting.extend((!task.mounts().is_empty()).then_some(launch));
         self.held.insert(launch, task);
     }
 
@@ -618,6 +628,7 @@ impl Core {
     fn let_go(&mut self, launch: LaunchId) -> Option<LaunchId> {
         let task = self.held.remove(&launch)?;
         self.look_at(task.group());
+        self.free_volumes(launch);
         let executor = task.executor()?;
         if let Some(tasks) = self.tasks_of.get_mut(&executor) {
             tasks.remove(&launch);
@@ -689,7 +700,7 @@ impl Core {
                 self.on_kill(launch, KillOrder { grace_ms, agent_seq, reason });
             }
             AgentOrder::Confirm { launch, task_seq } => self.on_confirm(launch, task_seq),
-            AgentOrder::Volumes(_) => {}
+            AgentOrder::Volumes(records) => self.on_volume_records(records),
             AgentOrder::Forget { launch } => self.on_forget(launch),
             AgentOrder::OpenData { ticket, principal, action, launch, expires_ms } => {
                 self.effects.push(Effect::OpenData { ticket, principal, action, launch, expires_ms });

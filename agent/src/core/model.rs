@@ -267,7 +267,7 @@ impl World {
                 self.containers.remove(&launch);
             }
             Effect::Send(report) => self.report(report),
-            Effect::Reconnect(_) | Effect::OpenData { .. } => {}
+            Effect::Reconnect(_) | Effect::OpenData { .. } | Effect::Volumes(_) => {}
             Effect::Stop(fatal) => panic!("{fatal}"),
         }
     }

@@ -38,7 +38,8 @@ impl Core {
                 .extend(task.provision.request().into_iter().map(|need| Effect::Make { launch, need }));
             is_provisioned &= task.provision.is_complete();
         }
-        if !is_provisioned {
+        // Asked each time, and not recorded as made: the answer holds only for this step.
+        if !self.can_mount(&members, is_provisioned) || !is_provisioned {
             return;
         }
         let instance = assign(framework);

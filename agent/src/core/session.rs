@@ -168,6 +168,7 @@ impl Core {
     /// The stream ended.
     pub fn on_session_lost(&mut self) {
         self.session = Session::Closed;
+        self.volumes.ledger.on_session_lost();
     }
 
     /// Follows the orders of one message, if the leader's epoch allows it.
@@ -273,7 +274,7 @@ impl Core {
     }
 
     fn stop(&mut self, why: Fatal) {
-        self.session = Session::Closed;
+        self.on_session_lost();
         self.effects.push(Effect::Stop(why));
     }
 
@@ -315,7 +316,7 @@ impl Core {
     }
 
     pub(super) fn disconnect(&mut self, why: Disconnect) {
-        self.session = Session::Closed;
+        self.on_session_lost();
         self.effects.push(Effect::Reconnect(why));
     }
 

@@ -21,6 +21,8 @@ mod groups;
 mod needs;
 #[path = "offer_stories.rs"]
 mod offers;
+#[path = "volume_stories.rs"]
+mod volumes;
 
 pub(super) const CLUSTER: ClusterId = ClusterId([7; 16]);
 
@@ -214,6 +216,7 @@ fn short(effect: &Effect) -> String {
             }
         },
         Effect::Make { launch, need } => format!("make {} {need:?}", launch.0),
+        Effect::Volumes(job) => volumes::short(job),
         Effect::Unmake(launch) => format!("unmake {}", launch.0),
         Effect::Recover { known, .. } => {
             format!("recover {:?}", known.iter().map(|k| k.launch.0).collect::<Vec<_>>())

@@ -6,6 +6,7 @@ use proffer_types::executor::ExecutorUpdate;
 use proffer_types::limits::KILL_GRACE_MS;
 use proffer_types::resources::bytes;
 use proffer_types::task::KillOrder;
+use proffer_types::volume::Mount;
 use proffer_types::{FrameworkId, LaunchId, Reason, Source, Status, TaskState};
 
 use super::updates::Updates;
@@ -114,6 +115,11 @@ impl Task {
     /// The group it starts and ends with.
     pub(super) fn group(&self) -> Option<Group> {
         self.order.as_ref()?.group
+    }
+
+    /// Its persistent volumes.
+    pub(super) fn mounts(&self) -> &[Mount] {
+        self.order.as_ref().map_or(&[], |order| &order.spec.container.persistent)
     }
 
     /// Whether its executor has it.
