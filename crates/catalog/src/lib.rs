@@ -2,6 +2,7 @@
 //!
 //! The format is that of DC/OS Universe v4, with optional additions. See `docs/packages.md`.
 
+pub mod client;
 mod options;
 mod package;
 mod schema;
@@ -9,6 +10,16 @@ pub mod template;
 
 pub use options::{Setting, merge};
 pub use package::{About, BYTES_MAX, FILES_MAX, License, Package};
+
+/// The packages of the built-in repository, sorted by name.
+pub fn built_in() -> Vec<Package> {
+    const PACKAGES: &[&[(&str, &str)]] = include!(concat!(env!("OUT_DIR"), "/packages.rs"));
+    let package = |files: &&[(&str, &str)]| {
+        let files = files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned()));
+        Package::from_files(files.collect()).expect("tests read every built-in package")
+    };
+    PACKAGES.iter().map(package).collect()
+}
 
 /// Why a package, its options or a template cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,0 +1,31 @@
+"""status.py [--json]: asks each system how many rows it has."""
+
+import json
+import sys
+from pathlib import Path
+
+import systems
+from kafka import KafkaConsumer, TopicPartition
+from kafka.errors import KafkaError
+
+try:
+    types = systems.by_type()
+    consumer = KafkaConsumer(bootstrap_servers=systems.KAFKA)
+    ends = consumer.end_offsets([TopicPartition(systems.NAME, number) for number in range(systems.PARTITIONS)])
+    status = {
+        "name": systems.NAME,
+        "synthetic": bool(systems.redis("HEXISTS", systems.NAME, "synthetic")),
+        "loaded": sum(int(path.name.split("-")[1]) for path in Path("/data/input").glob("*")),
+        "produced": int(Path("/data/produced").read_text()),
+        "in_kafka": sum(ends.values()),
+        "in_influxdb": sum(types.values()),
+        "in_store": systems.redis("HLEN", systems.ROWS),
+        "on_map": sum(systems.cells().values()),
+    }
+except (OSError, KafkaError) as error:
+    sys.exit(f"a system of the pipeline does not respond: {error}\n  `proffer package list` shows their status")
+if "--json" in sys.argv:
+    print(json.dumps({**status, "by_type": types}))
+else:
+    for key, value in {**status, **{f"  {kind}": count for kind, count in types.items()}}.items():
+        print(f"{key:36} {value}")

@@ -1,0 +1,14 @@
+<configuration>
+  <!-- Everything that a client needs. -->
+  <property><name>fs.defaultFS</name><value>hdfs://{{package.name}}</value></property>
+  <property><name>dfs.nameservices</name><value>{{package.name}}</value></property>
+  <property><name>dfs.ha.namenodes.{{package.name}}</name><value>name-0,name-1</value></property>
+  {{#pods.name}}
+  <property><name>dfs.namenode.rpc-address.{{package.name}}.name-{{index}}</name><value>{{host}}:{{ports.rpc}}</value></property>
+  <property><name>dfs.namenode.http-address.{{package.name}}.name-{{index}}</name><value>{{host}}:{{ports.http}}</value></property>
+  {{/pods.name}}
+  <property><name>dfs.client.failover.proxy.provider.{{package.name}}</name><value>org.apache.hadoop.hdfs.server.namenode.ha.ConfiguredFailoverProxyProvider</value></property>
+  <property><name>dfs.client.failover.sleep.max.millis</name><value>2000</value></property>
+  <property><name>dfs.client.failover.max.attempts</name><value>40</value></property>
+  <property><name>dfs.replication</name><value>{{data.replication}}</value></property>
+</configuration>

@@ -1,0 +1,293 @@
+//! The files of a package that the client interprets: `commands.toml` and `install.toml`.
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::template::{Escape, render};
+use crate::{Error, Package};
+
+const COMMANDS: &str = "commands.toml";
+/// Names of the flags that every command has.
+const GLOBAL_FLAGS: [&str; 5] = ["master", "output", "json", "quiet", "help"];
+
+/// A sub-command, as in `proffer kafka broker add`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Command {
+    /// One or two words.
+    pub name: String,
+    /// One line of help.
+    pub help: String,
+    /// Its arguments and flags.
+    #[serde(default)]
+    pub args: Vec<Argument>,
+    /// It changes or lists pods.
+    pub pod: Option<PodAction>,
+    /// It runs a program in a ready pod.
+    pub exec: Option<Exec>,
+    /// It runs a task of its own.
+    pub run: Option<Run>,
+}
+
+/// An argument of a sub-command. Templates see it as `args.NAME`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Argument {
+    /// Its name.
+    pub name: String,
+    /// One line of help.
+    pub help: String,
+    /// Whether it is given as `--NAME VALUE`.
+    #[serde(default)]
+    pub flag: bool,
+    /// Without one, a text or a file is required.
+    pub default: Option<String>,
+    /// What it is.
+    #[serde(default)]
+    pub kind: Kind,
+}
+
+/// What an argument is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Kind {
+    /// One value.
+    #[default]
+    Text,
+    /// A flag that may be repeated.
+    List,
+    /// A local file. It is copied into the container, and templates see its path there.
+    File,
+    /// All remaining arguments, which are appended to the program's.
+    Rest,
+}
+
+/// An operation on the pods of one type.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PodAction {
+    /// The pod type.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// `list`, `add`, `start`, `stop`, `restart`, `replace` or `remove`.
+    pub verb: String,
+}
+
+/// A program in a ready pod.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Exec {
+    /// The pod type.
+    pub pod: String,
+    /// Whether standard input is forwarded.
+    #[serde(default)]
+    pub input: bool,
+    /// The program and its arguments.
+    pub argv: Vec<Word>,
+}
+
+/// A one-off task. The fields are templates for the flags of `proffer run`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Run {
+    /// Empty for the node's files.
+    #[serde(default)]
+    pub image: String,
+    /// As in `0.5`.
+    pub cpus: String,
+    /// As in `1GiB`.
+    pub mem: String,
+    /// The number of ports.
+    #[serde(default)]
+    pub ports: u16,
+    /// The program and its arguments.
+    pub argv: Vec<Word>,
+}
+
+/// An element of `argv`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+pub enum Word {
+    /// One argument. It is left out if it starts with a section and renders empty.
+    Template(String),
+    /// One argument for each item of a list.
+    List {
+        /// The path of the list, as in `args.conf`.
+        list: String,
+        /// Text before each item.
+        #[serde(default)]
+        prefix: String,
+    },
+}
+
+/// What `package install` does before and after it installs the package itself.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Installation {
+    /// Packages that are installed first if they are missing.
+    pub requires: Vec<Requirement>,
+    /// A sub-command to run once the package is ready.
+    pub then: Vec<Word>,
+}
+
+/// A package whose addresses another one needs.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Requirement {
+    /// Its name in the catalog, and of its installation.
+    pub package: String,
+    /// Its options as `KEY=VALUE`, if it has to be installed.
+    #[serde(default)]
+    pub set: Vec<Word>,
+    /// The name of its endpoint.
+    pub endpoint: String,
+    /// The option that gets the addresses as `HOST:PORT,…`. If the user sets it, the package is not required.
+    pub option: String,
+}
+
+/// Renders each word on its own, so that a value never becomes several arguments.
+///
+/// # Errors
+/// If a template is invalid, or names something that `context` lacks.
+pub fn words(words: &[Word], context: &Value) -> Result<Vec<String>, Error> {
+    let mut rendered = Vec::new();
+    for word in words {
+        match word {
+            Word::Template(template) => {
+                let text = render(template, context, Escape::None)?;
+                let is_optional = template.starts_with("{{#") || template.starts_with("{{^");
+                rendered.extend((!is_optional || !text.is_empty()).then_some(text));
+            }
+            Word::List { list, prefix } => {
+                let items = list.split('.').fold(context, |value, key| &value[key]).as_array();
+                for item in items.ok_or_else(|| Error::new(format!("`{list}` is not a list")))? {
+                    rendered.push(prefix.clone() + &render("{{.}}", item, Escape::None)?);
+                }
+            }
+        }
+    }
+    Ok(rendered)
+}
+
+impl Package {
+    /// Its sub-commands.
+    ///
+    /// # Errors
+    /// If `commands.toml` is invalid.
+    pub fn commands(&self) -> Result<Vec<Command>, Error> {
+        #[derive(Default, Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        struct File {
+            command: Vec<Command>,
+        }
+        let commands = self.toml::<File>(COMMANDS)?.command;
+        for (index, command) in commands.iter().enumerate() {
+            if let Some(problem) = command.problem(&commands[..index]) {
+                return Err(Error::in_file(COMMANDS, format!("`{}`: {problem}", command.name)));
+            }
+        }
+        Ok(commands)
+    }
+
+    /// Its `install.toml`, or the default.
+    ///
+    /// # Errors
+    /// If the file is invalid.
+    pub fn installation(&self) -> Result<Installation, Error> {
+        self.toml("install.toml")
+    }
+
+    fn toml<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        toml::from_str(self.file(path).unwrap_or_default()).map_err(|error| Error::in_file(path, error))
+    }
+}
+
+impl Command {
+    /// Why no argument parser can be built for it. The parser's library would panic on these.
+    fn problem(&self, earlier: &[Self]) -> Option<&'static str> {
+        let is_word = |word: &str| {
+            word.starts_with(|c: char| c.is_ascii_lowercase())
+                && word.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+        };
+        let overlaps = |other: &Self| self.name.split(' ').zip(other.name.split(' ')).all(|(a, b)| a == b);
+        let names: Vec<&str> = self.args.iter().map(|arg| arg.name.as_str()).chain(GLOBAL_FLAGS).collect();
+        let positional: Vec<&Argument> = self.args.iter().filter(|arg| !arg.flag).collect();
+        let verbs = ["list", "add", "start", "stop", "restart", "replace", "remove"];
+        let actions = [self.pod.is_some(), self.exec.is_some(), self.run.is_some()];
+        let problems = [
+            (
+                actions.iter().filter(|given| **given).count() != 1,
+                "needs exactly one of `pod`, `exec` and `run`",
+            ),
+            (
+                self.name.split(' ').count() > 2
+                    || !self.name.split(' ').all(|word| is_word(word) && word != "help"),
+                "the name must be one or two lowercase words",
+            ),
+            (earlier.iter().any(overlaps), "an earlier command has this name, or a part of it"),
+            (
+                names.iter().enumerate().any(|(index, name)| !is_word(name) || names[..index].contains(name)),
+                "arguments need distinct lowercase names other than master, output, json, quiet and help",
+            ),
+            (
+                self.args.iter().any(|arg| arg.kind == if arg.flag { Kind::Rest } else { Kind::List }),
+                "a `list` must be a flag, and `rest` must not",
+            ),
+            (
+                positional.iter().rev().skip(1).any(|arg| arg.kind == Kind::Rest || arg.default.is_some()),
+                "only the last positional argument can be `rest` or have a default",
+            ),
+            (
+                self.pod
+                    .as_ref()
+                    .is_some_and(|pod| !verbs.contains(&pod.verb.as_str()) || !self.args.is_empty()),
+                "`pod` takes no `args`, and one of the verbs list, add, start, stop, restart, replace and remove",
+            ),
+        ];
+        problems.into_iter().find_map(|(found, problem)| found.then_some(problem))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::package::tests::package;
+
+    #[test]
+    fn values_stay_single_arguments() {
+        let text =
+            r#"then = ["{{a}}", "{{empty}}", "{{#empty}}-x{{/empty}}", { list = "b.c", prefix = "--c=" }]"#;
+        let then = package(&[("install.toml", text)]).unwrap().installation().unwrap().then;
+        let context = json!({"a": "x 'y'\n$z", "empty": "", "b": {"c": ["1 2", 3]}});
+        assert_eq!(words(&then, &context).unwrap(), ["x 'y'\n$z", "", "--c=1 2", "--c=3"]);
+    }
+
+    #[test]
+    fn commands_that_cannot_be_parsed_are_refused() {
+        let exec = "help = ''\nexec = { pod = 'a', argv = [] }";
+        for (text, cause) in [
+            ("name = 'a'\nhelp = ''".to_owned(), "exactly one"),
+            (format!("name = 'a b c'\n{exec}"), "one or two"),
+            (format!("name = 'a'\n{exec}\n[[command]]\nname = 'a b'\n{exec}"), "an earlier command"),
+            (format!("name = 'a'\n{exec}\nargs = [{{ name = 'json', help = '' }}]"), "distinct"),
+            (
+                format!("name = 'a'\n{exec}\nargs = [{{ name = 'x', help = '', kind = 'list' }}]"),
+                "must be a flag",
+            ),
+            (
+                format!(
+                    "name = 'a'\n{exec}\nargs = [{{ name = 'x', help = '', default = '' }}, {{ name = 'y', help = '' }}]"
+                ),
+                "only the last",
+            ),
+            ("name = 'a'\nhelp = ''\npod = { type = 'a', verb = 'x' }".to_owned(), "one of the verbs"),
+        ] {
+            let error =
+                package(&[(COMMANDS, &format!("[[command]]\n{text}"))]).unwrap().commands().unwrap_err();
+            assert!(error.message.contains(cause), "{text}: {error}");
+        }
+    }
+}
