@@ -1,6 +1,8 @@
 //! The command line.
 
 pub(crate) mod access;
+pub(crate) mod package;
+mod read;
 pub(crate) mod reset;
 pub(crate) mod run;
 pub(crate) mod service;
@@ -10,7 +12,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::Resettable;
-use clap::parser::ValueSource;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use proffer_types::TaskState;
 
@@ -65,14 +66,6 @@ impl Cli {
             return command.mut_arg("master", |arg| arg.env(Resettable::Reset));
         }
         command
-    }
-
-    /// What was typed. Ends the process after a mistake, and after `--help`.
-    pub(crate) fn read() -> Self {
-        let matches = Self::definition().get_matches_from(access::with_kind_of_node(std::env::args_os()));
-        let is_default_master = matches.value_source("master") == Some(ValueSource::DefaultValue);
-        let read = <Self as clap::FromArgMatches>::from_arg_matches(&matches);
-        Self { is_default_master, ..read.unwrap_or_else(|error| error.exit()) }
     }
 
     /// The masters' addresses.
@@ -135,6 +128,12 @@ pub(crate) enum Verb {
     /// List, cancel and promote deployments, the changes of services in progress.
     #[command(subcommand)]
     Deployment(service::DeploymentVerb),
+    /// Search, install and upgrade packages such as Kafka and Spark. Each adds its own command: `proffer NAME --help`.
+    #[command(subcommand)]
+    Package(package::PackageVerb),
+    /// A word that may name an installed package, and the error if it does not.
+    #[command(skip)]
+    Installed(String, Box<clap::Error>),
     /// Aliases of `service` commands, as the DC/OS CLI spells them.
     #[command(subcommand)]
     Marathon(service::MarathonVerb),

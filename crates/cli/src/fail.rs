@@ -15,6 +15,7 @@ pub(crate) enum Code {
     Denied,
     Unavailable,
     Conflict,
+    Timeout,
     /// `run`: proffer could not start the task.
     NotStarted,
     /// `task exec`: the program could not be executed.
@@ -32,6 +33,7 @@ impl Code {
             Self::Denied => 4,
             Self::Unavailable => 5,
             Self::Conflict => 6,
+            Self::Timeout => 124,
             Self::NotStarted => 125,
             Self::NotExecutable => 126,
             Self::NoProgram => 127,

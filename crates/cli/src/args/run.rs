@@ -104,6 +104,9 @@ pub(crate) struct RunArgs {
     /// Relaunch a task that fails or is lost with its node, up to N times. A task that was killed on request is not relaunched.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_000), conflicts_with_all = ["detach", "interactive"])]
     pub(crate) retries: u32,
+    /// Whether the task may use idle CPUs beyond `cpus`. Set for the tasks of package commands.
+    #[arg(skip)]
+    pub(crate) burst: bool,
     /// The command and its arguments.
     #[arg(required_unless_present = "image", trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<String>,

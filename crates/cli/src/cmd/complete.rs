@@ -9,7 +9,7 @@ use proffer_client::rows::{TaskFilter, TaskRow};
 use proffer_client::{AdminClient, interactive::FileKind};
 use proffer_types::TaskState;
 
-use super::Cluster;
+use super::{Cluster, package};
 use crate::args::{Cli, Shell};
 use crate::ids::{self, TaskName, Use};
 use crate::parse;
@@ -95,8 +95,16 @@ pub(crate) async fn candidates(masters: &[String], words: &[String]) -> Vec<(Str
     let mut root = Cli::definition();
     root.build();
     let Some((word, done)) = words.split_last() else { return Vec::new() };
+    let first = find(&root, done, word, masters);
+    let mut found = Vec::new();
+    if first.verb.is_empty() && first.open {
+        let (installed, commands) = installed(&first, done).await;
+        found = installed;
+        root = Cli::definition().subcommands(commands);
+        root.build();
+    }
     let place = find(&root, done, word, masters);
-    let mut found = known(&place);
+    found.extend(known(&place));
     if let Some(arg) = place.arg {
         found.extend(live(&place, arg.get_id().as_str()).await);
     }
@@ -213,13 +221,36 @@ fn known(place: &Place<'_>) -> Vec<(String, String)> {
     found
 }
 
-/// Candidates that are read from the cluster.
-async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
-    let cluster = Cluster {
+fn cluster(place: &Place<'_>) -> Cluster {
+    Cluster {
         masters: place.masters.clone(),
         admin: AdminClient::new(&place.masters).with_deadline(PATIENCE),
         quiet: true,
+    }
+}
+
+async fn installations(cluster: &Cluster) -> Vec<(String, String)> {
+    let all = package::list(cluster, false).await.unwrap_or_default();
+    all.into_iter().map(|summary| (summary.name, summary.package)).collect()
+}
+
+/// The commands of the installed package that `done` names, or else the installed packages as candidates.
+async fn installed(place: &Place<'_>, done: &[String]) -> (Vec<(String, String)>, Option<Command>) {
+    let cluster = cluster(place);
+    let asked = async {
+        let mut all = installations(&cluster).await;
+        all.retain(|(name, _)| place.command.find_subcommand(name).is_none());
+        let Some((name, _)) = all.iter().find(|(name, _)| done.contains(name)) else { return (all, None) };
+        let found = package::installed::lookup(&cluster, name).await.ok().flatten();
+        (Vec::new(), found.and_then(|(_, package)| package::installed::definition(name, &package).ok()))
     };
+    // Shorter than usual: the first word is completed without a cluster too.
+    tokio::time::timeout(PATIENCE / 3, asked).await.unwrap_or_default()
+}
+
+/// Candidates that are read from the cluster.
+async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
+    let cluster = cluster(place);
     let asked = async {
         match arg {
             "task" => tasks(&cluster, place).await,
@@ -258,6 +289,12 @@ async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
                 rows.filter(|row| is_plain(&row.name))
                     .map(|row| (format!("{before}{}", row.name), row.state))
                     .collect()
+            }
+            "installed" => installations(&cluster).await,
+            "package" => {
+                let catalog = package::repository::catalog();
+                let all = catalog.iter().map(|entry| entry.package.about());
+                all.map(|about| (about.name.clone(), about.version.clone())).collect()
             }
             "executor" => {
                 let rows = cluster.admin.executors(None, true).await.unwrap_or_default();

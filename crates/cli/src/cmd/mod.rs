@@ -15,6 +15,7 @@ pub(crate) mod interactive;
 pub(crate) mod join;
 mod logs;
 pub(crate) mod master;
+pub(crate) mod package;
 pub(crate) mod reset;
 pub(crate) mod run;
 pub(crate) mod secret;

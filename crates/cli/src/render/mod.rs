@@ -1,5 +1,6 @@
 //! The output of all commands: tables, JSON, notices.
 
+pub(crate) mod package;
 mod record;
 mod rows;
 pub(crate) mod service;

@@ -69,7 +69,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "telemetry",
         ],
     ),
-    ("proffer-cli", &["types", "http", "identity", "client", "view", "marathon"]),
+    ("proffer-cli", &["types", "http", "identity", "client", "view", "marathon", "catalog", "plans"]),
     ("proffer-executor", &["wire", "launcher"]),
     (
         "proffer-agent",

@@ -116,7 +116,9 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     if interactive {
         keyboard::check("omit -i: a task of `run` only receives input that is typed on its terminal")?;
     }
-    let spec = Arc::new(request.spec()?);
+    let mut spec = request.spec()?;
+    spec.burst.cpus_milli = args.burst.then_some(0);
+    let spec = Arc::new(spec);
     let info = FrameworkInfo { hostname: hostname(), ..request.framework(&name, &spec, args.detach) };
     let role = info.roles.first().cloned().unwrap_or_default();
     // Before anything is launched, so that no Ctrl-C is missed.

@@ -19,12 +19,12 @@ const STARTUP: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A request for a route below `/proffer/v1`.
-pub(super) fn request(method: &str, route: &str) -> Request {
+pub(crate) fn request(method: &str, route: &str) -> Request {
     Request::new(method, &format!("/proffer/v1/{route}"))
 }
 
 /// Sends a request, and turns an error response into a failure.
-pub(super) async fn call<T: DeserializeOwned>(cluster: &Cluster, request: Request) -> Result<T, Failure> {
+pub(crate) async fn call<T: DeserializeOwned>(cluster: &Cluster, request: Request) -> Result<T, Failure> {
     let started = Instant::now();
     let mut notified = cluster.quiet;
     let response = loop {
@@ -67,7 +67,7 @@ fn malformed(error: serde_json::Error) -> Failure {
 }
 
 /// The list under `key` in a response.
-pub(super) fn items<T: DeserializeOwned>(mut body: Value, key: &str) -> Result<Vec<T>, Failure> {
+pub(crate) fn items<T: DeserializeOwned>(mut body: Value, key: &str) -> Result<Vec<T>, Failure> {
     serde_json::from_value(body.get_mut(key).map(Value::take).unwrap_or_default()).map_err(malformed)
 }
 

@@ -191,7 +191,12 @@ fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
     }
 }
 
-async fn add(cluster: &Cluster, definition: Vec<u8>, change: ChangeArgs, out: &Out) -> Result<u8, Failure> {
+pub(super) async fn add(
+    cluster: &Cluster,
+    definition: Vec<u8>,
+    change: ChangeArgs,
+    out: &Out,
+) -> Result<u8, Failure> {
     let request = request("POST", &format!("services?force={}", change.force)).with_json(definition);
     report(cluster, api::call(cluster, request).await?, "applied", change.wait, out).await
 }

@@ -1,0 +1,151 @@
+//! Changes of an installed package: upgrade, rollback, uninstall, and single pods.
+
+use std::io::IsTerminal;
+
+use proffer_plans::records::{Detail, Pod, PodState, Preview, State};
+use serde_json::{Value, json};
+
+use super::{detail, request, wait};
+use crate::args::package::{ChangeArgs, PodArgs, WaitArgs};
+use crate::cmd::Cluster;
+use crate::cmd::service::api;
+use crate::fail::{Code, Failure};
+use crate::render::text::clean;
+use crate::render::{Out, package as render, tell};
+
+fn ask(question: &str) -> String {
+    tell!("{question}");
+    std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default().trim().to_lowercase()
+}
+
+fn cancelled() -> Failure {
+    Failure::new(Code::Failed, "cancelled: nothing was changed")
+}
+
+/// Asks on a terminal. Scripts go on, because these changes lose no data.
+pub(super) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
+    let agreed =
+        yes || !std::io::stdin().is_terminal() || ["y", "yes"].contains(&&*ask(&format!("{question} [y/N]")));
+    agreed.then_some(()).ok_or_else(cancelled)
+}
+
+pub(super) fn fits(preview: &Preview) -> Result<(), Failure> {
+    if preview.fits {
+        return Ok(());
+    }
+    let missing: Vec<String> = preview.missing.iter().map(|sentence| clean(sentence)).collect();
+    Err(Failure::new(
+        Code::Usage,
+        format!("{} does not fit:\n  {}", clean(&preview.name), missing.join("\n  ")),
+    )
+    .next("nothing was changed; ask for less with --set, add an agent, or stop other services"))
+}
+
+/// `route` ends with `?` or `&`.
+pub(super) async fn update(
+    cluster: &Cluster,
+    name: &str,
+    (method, route, body): (&str, &str, Value),
+    args: ChangeArgs,
+    out: &Out,
+) -> Result<(), Failure> {
+    let request =
+        |dry_run: bool| request(method, &format!("{route}dry_run={dry_run}")).with_json(body.to_string());
+    let preview: Preview = api::call(cluster, request(true)).await?;
+    if args.dry_run {
+        out.said(&preview, &render::changes(&preview))?;
+        return fits(&preview);
+    }
+    if !out.is_quiet() {
+        tell!("{}", render::changes(&preview));
+    }
+    fits(&preview)?;
+    confirm("Apply?", args.yes)?;
+    api::call::<Detail>(cluster, request(false)).await?;
+    let detail = wait::settled(cluster, name, args.wait).await.map_err(|failure| match failure.code {
+        Code::Failed => {
+            let next = format!("{}\n  `proffer package rollback {name}` undoes the change", failure.next);
+            failure.next(next)
+        }
+        _ => failure,
+    })?;
+    let summary = &detail.summary;
+    let done = format!("{name} runs {} {}, revision {}", summary.package, summary.version, summary.revision);
+    out.said(&render::Shown::of(&detail), &clean(&done))
+}
+
+pub(super) async fn uninstall(
+    cluster: &Cluster,
+    name: &str,
+    delete_data: bool,
+    yes: bool,
+    wait: WaitArgs,
+    out: &Out,
+) -> Result<(), Failure> {
+    detail(cluster, name).await?;
+    if !delete_data {
+        confirm(&format!("Stop and uninstall {name}? Its volumes are kept."), yes)?;
+    } else if !yes {
+        let what = format!("--delete-data destroys all volumes of {name}, which cannot be undone");
+        if !std::io::stdin().is_terminal() {
+            return Err(Failure::new(Code::Usage, what).next("nothing was changed: add --yes to confirm"));
+        }
+        (ask(&format!("{what}. Type `{name}` to continue:")) == name).then_some(()).ok_or_else(cancelled)?;
+    }
+    api::call::<Value>(cluster, request("DELETE", &format!("{name}?delete_data={delete_data}"))).await?;
+    let is_done = |detail: &Detail| !delete_data && detail.summary.state == State::Uninstalled;
+    let left = wait::until(cluster, name, wait, is_done).await?.map(|detail| detail.left).unwrap_or_default();
+    let mut text = format!("{name} is uninstalled; nothing is left");
+    if !left.is_empty() {
+        let kept: Vec<String> =
+            left.iter().map(|one| clean(&format!("{} {} on {}", one.kind, one.name, one.host))).collect();
+        let destroy = format!("`proffer package uninstall {name} --delete-data` destroys them");
+        text = format!(
+            "{name} is uninstalled. Kept for a new installation:\n  {}\n{destroy}",
+            kept.join("\n  ")
+        );
+    }
+    out.said(&json!({"name": name, "left": left}), &text)
+}
+
+pub(super) async fn pods(
+    cluster: &Cluster,
+    name: &str,
+    kind: &str,
+    verb: &str,
+    args: &PodArgs,
+    out: &Out,
+) -> Result<(), Failure> {
+    if (args.delete_data && !["replace", "remove"].contains(&verb)) || (args.force && verb != "remove") {
+        return Err(Failure::new(
+            Code::Usage,
+            "--delete-data is for `replace` and `remove`, and --force for `remove`",
+        ));
+    }
+    let mut changed: Vec<Pod> = Vec::new();
+    // One at a time, so that a replicated system stays available.
+    for &index in &args.indexes.0 {
+        let pod = |detail: &Detail| {
+            detail.pods.iter().find(|pod| pod.kind == kind && pod.index == u32::from(index)).cloned()
+        };
+        let old_task = pod(&detail(cluster, name).await?).and_then(|pod| pod.task);
+        let route = format!(
+            "{name}/pods/{kind}/{index}/{verb}?delete_data={}&force={}",
+            args.delete_data, args.force
+        );
+        api::call::<Detail>(cluster, request("POST", &route)).await?;
+        let is_done = |detail: &Detail| match (verb, pod(detail)) {
+            ("remove", pod) => pod.is_none(),
+            ("add", pod) => pod.is_some(),
+            (_, None) => true,
+            ("stop", Some(pod)) => pod.state == PodState::Stopped,
+            (_, Some(pod)) => pod.state == PodState::Ready && (verb == "start" || pod.task != old_task),
+        };
+        changed.extend(wait::until(cluster, name, args.wait, is_done).await?.as_ref().and_then(pod));
+    }
+    if verb == "remove" {
+        let names: Vec<String> = args.indexes.0.iter().map(|index| format!("{kind}-{index}")).collect();
+        return out.said(&json!({"removed": names}), &format!("removed {}", names.join(", ")));
+    }
+    out.list(&changed)
+}

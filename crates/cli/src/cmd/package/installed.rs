@@ -1,0 +1,310 @@
+//! The sub-commands of installed packages, as in `proffer kafka broker add 0`.
+//!
+//! They are data in the package's `commands.toml`, which is stored with the installation. Nothing runs on the client.
+
+use std::time::Duration;
+
+use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
+use proffer_catalog::client::{Argument, Command, Exec, Kind, Run, words};
+use proffer_catalog::template::{Escape, render};
+use proffer_catalog::{Package, merge};
+use proffer_client::interactive;
+use proffer_plans::records::{Detail, PodState, State};
+use proffer_types::TaskState;
+use serde_json::{Value, json};
+
+use super::upload::{Local, local, upload};
+use super::{change, find, invalid};
+use crate::args::package::{PodArgs, word};
+use crate::args::{Cli, ExecArgs, Format, RunArgs};
+use crate::cmd::Cluster;
+use crate::cmd::interactive::exec::exec;
+use crate::fail::{Code, Failure};
+use crate::ids::{self, TaskName};
+use crate::render::Out;
+use crate::render::text::{clean, now_ms};
+
+/// How long a word that may be a typo is looked up in the cluster.
+const LOOKUP: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(150);
+/// A one-off task starts its program once the last file, `$0`, has arrived. It gives up after 30 minutes.
+const AWAIT_FILE: &str =
+    r#"n=0; until [ -e "$0" ]; do [ $((n += 1)) -le 9000 ] || exit 125; sleep 0.2; done; exec "$@""#;
+
+/// A sub-command with its arguments.
+pub(super) struct Parsed {
+    command: Command,
+    matches: ArgMatches,
+}
+
+impl Parsed {
+    pub(super) fn name(&self) -> &str {
+        &self.command.name
+    }
+}
+
+/// The command line of the installation `name`.
+pub(crate) fn definition(name: &str, package: &Package) -> Result<clap::Command, Failure> {
+    let group = |name: &str| {
+        clap::Command::new(name.to_owned()).subcommand_required(true).arg_required_else_help(true)
+    };
+    let mut root = group(name).about(clean(&package.about().description));
+    for command in package.commands()? {
+        let (parent, last) =
+            command.name.split_once(' ').map_or((None, &*command.name), |(a, b)| (Some(a), b));
+        let mut leaf = clap::Command::new(last.to_owned()).args(command.args.iter().map(argument));
+        if command.pod.as_ref().is_some_and(|pod| pod.verb != "list") {
+            leaf = PodArgs::augment_args(leaf);
+        }
+        leaf = leaf.about(clean(&command.help));
+        root = match parent {
+            None => root.subcommand(leaf),
+            Some(parent) if root.find_subcommand(parent).is_some() => {
+                root.mut_subcommand(parent, |sub| sub.subcommand(leaf))
+            }
+            Some(parent) => {
+                root.subcommand(group(parent).about(format!("Manage {parent}s")).subcommand(leaf))
+            }
+        };
+    }
+    Ok(root)
+}
+
+fn argument(argument: &Argument) -> Arg {
+    let arg =
+        Arg::new(argument.name.clone()).value_name(argument.name.to_uppercase()).help(clean(&argument.help));
+    let arg = if argument.flag { arg.long(argument.name.clone()) } else { arg };
+    match (argument.kind, &argument.default) {
+        (Kind::List, _) => arg.action(ArgAction::Append),
+        (Kind::Rest, _) => arg.num_args(0..).trailing_var_arg(true).allow_hyphen_values(true),
+        (Kind::File, default) => arg.value_parser(local).required(default.is_none()),
+        (Kind::Text, Some(default)) => {
+            arg.default_value(default.clone()).hide_default_value(default.is_empty())
+        }
+        (Kind::Text, None) => arg.required(true),
+    }
+}
+
+fn selected(package: &Package, matches: &ArgMatches) -> Result<Parsed, Failure> {
+    let (mut path, mut matches) = (Vec::new(), matches);
+    while let Some((word, below)) = matches.subcommand() {
+        path.push(word);
+        matches = below;
+    }
+    let command = package.commands()?.into_iter().find(|command| command.name == path.join(" "));
+    Ok(Parsed { command: command.expect("the definition has only these commands"), matches: matches.clone() })
+}
+
+/// Parses the words of a sub-command that the package itself asks for.
+pub(super) fn parse(name: &str, package: &Package, words: &[String]) -> Result<Parsed, Failure> {
+    let matches = definition(name, package)?.no_binary_name(true).try_get_matches_from(words);
+    let first_line =
+        |error: clap::Error| error.to_string().lines().next().unwrap_or_default().replace("error: ", "");
+    selected(package, &matches.map_err(|error| invalid(first_line(error)))?)
+}
+
+/// The package of the installation `name`, if there is one.
+pub(crate) async fn lookup(cluster: &Cluster, name: &str) -> Result<Option<(Detail, Package)>, Failure> {
+    let Ok(name) = word(name) else { return Ok(None) };
+    let detail = find(cluster, &name).await?.filter(|detail| detail.summary.state == State::Installed);
+    detail.map(|detail| Ok((detail.clone(), Package::from_files(detail.files)?))).transpose()
+}
+
+/// Runs a command line whose first word is not one of proffer's. `unknown` is the error if it is no installation's either.
+pub(crate) async fn run(cluster: &Cluster, name: &str, unknown: &clap::Error) -> Result<u8, Failure> {
+    let is_package = proffer_catalog::built_in().iter().any(|package| package.about().name == name);
+    let (detail, package) = if is_package {
+        let missing = Failure::new(Code::NotFound, format!("{name} is not installed"));
+        lookup(cluster, name).await?.ok_or_else(|| missing.next(format!("proffer package install {name}")))?
+    } else {
+        let quiet = Cluster { quiet: true, ..cluster.clone() };
+        let found = tokio::time::timeout(LOOKUP, lookup(&quiet, name)).await;
+        found.ok().and_then(Result::ok).flatten().unwrap_or_else(|| unknown.exit())
+    };
+    let matches = Cli::definition().subcommand(definition(name, &package)?).get_matches();
+    let own = matches.subcommand_matches(name).unwrap_or_else(|| unknown.exit());
+    let out = Cli::output(&matches);
+    let cluster = Cluster { quiet: out.is_quiet(), ..cluster.clone() };
+    perform(&cluster, &detail, &selected(&package, own)?, &out).await
+}
+
+pub(super) async fn perform(
+    cluster: &Cluster,
+    detail: &Detail,
+    parsed: &Parsed,
+    out: &Out,
+) -> Result<u8, Failure> {
+    let Parsed { command, matches } = parsed;
+    let name = &detail.summary.name;
+    if let Some(action) = &command.pod {
+        if action.verb == "list" {
+            out.list(&detail.pods.iter().filter(|pod| pod.kind == action.kind).cloned().collect::<Vec<_>>())?;
+        } else {
+            let args = PodArgs::from_arg_matches(matches).map_err(invalid)?;
+            change::pods(cluster, name, &word(&action.kind).map_err(invalid)?, &action.verb, &args, out)
+                .await?;
+        }
+        return Ok(0);
+    }
+    if detail.context.is_null() {
+        let what =
+            format!("this needs permission to launch tasks in the role {}", clean(&detail.summary.role));
+        return Err(Failure::new(Code::Denied, what));
+    }
+    let unique = format!("{:x}{:x}", now_ms() & 0xff_ffff, std::process::id());
+    let mut call = Call {
+        name: format!("{name}-{}-{unique}", command.name.replace(' ', "-")),
+        context: detail.context.clone(),
+        files: Vec::new(),
+        rest: Vec::new(),
+    };
+    merge(&mut call.context, &json!({"json": out.format() != Format::Table, "args": {}}));
+    for pod in &detail.pods {
+        let count = &mut call.context["ready_count"][&pod.kind];
+        *count = json!(count.as_u64().unwrap_or(0) + u64::from(pod.state == PodState::Ready));
+    }
+    command.args.iter().for_each(|argument| call.add(argument, matches));
+    match (&command.exec, &command.run) {
+        (Some(exec), _) => call.in_pod(cluster, detail, exec).await,
+        (_, run) => {
+            Box::pin(call.in_task(cluster, detail, run.as_ref().expect("a command has one action"), out))
+                .await
+        }
+    }
+}
+
+/// One use of a sub-command that runs a program.
+struct Call {
+    /// Unique; it names the one-off task and the directory of the files.
+    name: String,
+    context: Value,
+    /// The files to copy, with their paths in the container.
+    files: Vec<(Local, String)>,
+    rest: Vec<String>,
+}
+
+impl Call {
+    fn dir(&self) -> String {
+        format!("/tmp/{}", self.name)
+    }
+
+    fn add(&mut self, argument: &Argument, matches: &ArgMatches) {
+        let texts = || matches.get_many::<String>(&argument.name).into_iter().flatten().cloned();
+        self.context["args"][&argument.name] = match argument.kind {
+            Kind::Text => json!(texts().next()),
+            Kind::List => json!(texts().collect::<Vec<_>>()),
+            Kind::Rest => return self.rest.extend(texts()),
+            Kind::File => json!(matches.get_one::<Local>(&argument.name).map(|file| {
+                let path = format!("{}/{}/{}", self.dir(), argument.name, file.name);
+                self.files.push((file.clone(), path.clone()));
+                path
+            })),
+        };
+    }
+
+    async fn in_pod(mut self, cluster: &Cluster, detail: &Detail, spec: &Exec) -> Result<u8, Failure> {
+        let (name, kind) = (&detail.summary.name, clean(&spec.pod));
+        let ready = detail.pods.iter().filter(|pod| pod.kind == spec.pod && pod.state == PodState::Ready);
+        let chosen =
+            ready.min_by_key(|pod| (!pod.leads, pod.index)).and_then(|pod| Some((pod, pod.task.clone()?)));
+        let (pod, task) = chosen.ok_or_else(|| {
+            Failure::new(Code::Unavailable, format!("no {kind} of {name} is ready"))
+                .next(format!("`proffer package show {name}` shows its pods"))
+        })?;
+        let mut pods = self.context["pods"][&spec.pod].as_array().into_iter().flatten();
+        self.context["pod"] = pods.find(|other| other["index"] == pod.index).cloned().unwrap_or_default();
+        let command = [words(&spec.argv, &self.context)?, self.rest.clone()].concat();
+        let task = TaskName { framework: Some(detail.framework.clone()), task };
+        let target = ids::task(cluster, &task, ids::Use::Change).await?;
+        let result = async {
+            for (file, path) in &self.files {
+                upload(cluster, &target, file, path).await?;
+            }
+            let env = Vec::new();
+            exec(
+                cluster,
+                ExecArgs {
+                    interactive: spec.input,
+                    tty: false,
+                    env,
+                    workdir: None,
+                    user: None,
+                    task,
+                    command,
+                },
+            )
+            .await
+        }
+        .await;
+        if !self.files.is_empty() {
+            let remove = interactive::Command {
+                argv: vec!["rm".into(), "-rf".into(), self.dir()],
+                ..Default::default()
+            };
+            // If this fails, the files go when the task ends.
+            if let Ok((_hand, mut output)) = cluster.admin.exec(target.0, &target.1, remove).await {
+                while let Ok(Some(_)) = output.next().await {}
+            }
+        }
+        result
+    }
+
+    async fn in_task(self, cluster: &Cluster, detail: &Detail, spec: &Run, out: &Out) -> Result<u8, Failure> {
+        // In the installation's own role, the task could take what is reserved for a pod that is restarting.
+        let role = detail.summary.role.rsplit_once('/').map_or("*", |(parent, _)| parent);
+        let mut flags = vec![format!("--name={}", self.name), format!("--role={role}")];
+        for (flag, template) in [("cpus", &spec.cpus), ("mem", &spec.mem), ("image", &spec.image)] {
+            let value = render(template, &self.context, Escape::None)?;
+            flags.extend((!value.is_empty()).then(|| format!("--{flag}={value}")));
+        }
+        flags.extend((spec.ports > 0).then(|| format!("--ports={}", spec.ports)));
+        flags.push("--".into());
+        flags.extend(
+            self.files
+                .last()
+                .into_iter()
+                .flat_map(|(_, path)| ["sh", "-c", AWAIT_FILE, path])
+                .map(str::to_owned),
+        );
+        let line = [flags, words(&spec.argv, &self.context)?, self.rest.clone()].concat();
+        let matches =
+            RunArgs::augment_args(clap::Command::new("run").no_binary_name(true)).try_get_matches_from(line);
+        let mut args = matches.and_then(|matches| RunArgs::from_arg_matches(&matches)).map_err(invalid)?;
+        (args.no_entrypoint, args.burst) = (args.image.is_some(), args.image.is_some());
+        let run = crate::cmd::run::run(cluster, args, out);
+        tokio::pin!(run);
+        let copied = tokio::select! {
+            ended = &mut run => return ended,
+            copied = self.copy_to_task(cluster) => copied,
+        };
+        let code = run.await;
+        copied.and(code)
+    }
+
+    /// Kills the task if a file cannot be copied, since it would wait for that file.
+    async fn copy_to_task(&self, cluster: &Cluster) -> Result<(), Failure> {
+        if self.files.is_empty() {
+            return Ok(());
+        }
+        let name = TaskName { framework: None, task: self.name.clone() };
+        let target = loop {
+            if let Ok(Some(target)) = ids::whole_name(cluster, &name).await
+                && cluster
+                    .admin
+                    .task(target.0, &target.1)
+                    .await
+                    .is_ok_and(|row| row.status.state == TaskState::Running)
+            {
+                break target;
+            }
+            tokio::time::sleep(POLL).await;
+        };
+        for (file, path) in &self.files {
+            if let Err(failure) = upload(cluster, &target, file, path).await {
+                cluster.admin.kill_task(target.0, &target.1, None).await?;
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+}

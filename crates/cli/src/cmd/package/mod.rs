@@ -1,0 +1,173 @@
+//! `proffer package`, and the sub-commands of installed packages.
+
+mod change;
+mod install;
+pub(crate) mod installed;
+pub(crate) mod repository;
+mod upload;
+mod wait;
+
+use std::io::Read;
+
+use proffer_catalog::{Package, merge};
+use proffer_client::api::Request;
+use proffer_plans::records::{Detail, Summary};
+use serde_json::{Value, json};
+
+use super::Cluster;
+use super::service::api;
+use crate::args::package::{OptionArgs, PackageVerb};
+use crate::fail::{Code, Failure};
+use crate::nearest::nearest;
+use crate::render::text::clean;
+use crate::render::{Out, package as render};
+
+const OPTIONS_BYTES_MAX: u64 = 1 << 20;
+
+pub(crate) async fn package(cluster: &Cluster, verb: PackageVerb, out: &Out) -> Result<u8, Failure> {
+    match verb {
+        PackageVerb::Search { words } => {
+            let found = repository::catalog().into_iter().filter(|entry| {
+                let about = entry.package.about();
+                let text =
+                    format!("{} {} {}", about.name, about.description, about.tags.join(" ")).to_lowercase();
+                words.iter().all(|word| text.contains(&word.to_lowercase()))
+            });
+            out.list(&found.map(render::Listed::from).collect::<Vec<_>>())?;
+        }
+        PackageVerb::Describe { package, options: true } => {
+            out.list(&repository::find(&package)?.settings())?
+        }
+        PackageVerb::Describe { package, .. } => render::describe(out, &repository::find(&package)?)?,
+        PackageVerb::Render { package, options } => {
+            let package = repository::find(&package)?;
+            let given = given(&package, &options)?;
+            check_client_files(&package)?;
+            if package.file("plan.toml").is_some() {
+                let preview = proffer_plans::check(&package, &given).map_err(invalid)?;
+                out.said(&preview, &render::preview(out, &preview))?;
+            } else {
+                out.document(&install::marathon_app(&package, &given)?)?;
+            }
+        }
+        PackageVerb::Repo(verb) => repository::repo(verb, out)?,
+        PackageVerb::Install(args) => return Box::pin(install::install(cluster, args, out)).await,
+        PackageVerb::List { all } => out.list(&list(cluster, all).await?)?,
+        PackageVerb::Show(name) => render::show(out, &detail(cluster, &name.installed).await?)?,
+        PackageVerb::Endpoints(name) => out.list(&detail(cluster, &name.installed).await?.endpoints)?,
+        PackageVerb::Upgrade { name, from, keep_version, force, options, change } => {
+            let old = detail(cluster, &name.installed).await?;
+            let package = if keep_version {
+                Package::from_files(old.files)?
+            } else {
+                repository::find(from.as_ref().unwrap_or(&old.summary.package))?
+            };
+            check_client_files(&package)?;
+            let body = json!({"options": given(&package, &options)?, "package": package});
+            let route = format!("{}?force={force}&", name.installed);
+            change::update(cluster, &name.installed, ("PATCH", &route, body), change, out).await?;
+        }
+        PackageVerb::Rollback { name, change } => {
+            let route = format!("{}/rollback?", name.installed);
+            change::update(cluster, &name.installed, ("POST", &route, json!({})), change, out).await?;
+        }
+        PackageVerb::Uninstall { name, delete_data, yes, wait } => {
+            change::uninstall(cluster, &name.installed, delete_data, yes, wait, out).await?;
+        }
+        PackageVerb::Pod { name, verb, kind, pods } => {
+            change::pods(cluster, &name.installed, &kind, &verb, &pods, out).await?;
+        }
+    }
+    Ok(0)
+}
+
+fn request(method: &str, route: &str) -> Request {
+    api::request(method, &format!("packages/{route}"))
+}
+
+/// The installations that the caller may see.
+pub(crate) async fn list(cluster: &Cluster, all: bool) -> Result<Vec<Summary>, Failure> {
+    api::items(api::call(cluster, api::request("GET", &format!("packages?all={all}"))).await?, "packages")
+}
+
+async fn find(cluster: &Cluster, name: &str) -> Result<Option<Detail>, Failure> {
+    match api::call(cluster, request("GET", name)).await {
+        Err(failure) if failure.code == Code::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+async fn detail(cluster: &Cluster, name: &str) -> Result<Detail, Failure> {
+    if let Some(detail) = find(cluster, name).await? {
+        return Ok(detail);
+    }
+    let all = list(cluster, false).await.unwrap_or_default();
+    let next = match nearest(name, all.iter().map(|summary| summary.name.as_str())) {
+        Some(similar) => format!("did you mean {}?", clean(similar)),
+        None => "`proffer package list` shows the installed packages".into(),
+    };
+    Err(Failure::new(Code::NotFound, format!("no package is installed as {name}")).next(next))
+}
+
+/// The options of `--options` and `--set`.
+fn given(package: &Package, args: &OptionArgs) -> Result<Value, Failure> {
+    let mut given = json!({});
+    if let Some(path) = &args.file {
+        let unreadable = |cause: String| invalid(format!("{}: {cause}", path.display()));
+        let mut bytes = Vec::new();
+        let file = std::fs::File::open(path).map(|file| file.take(OPTIONS_BYTES_MAX));
+        file.and_then(|mut file| file.read_to_end(&mut bytes))
+            .map_err(|error| unreadable(error.to_string()))?;
+        let options = proffer_marathon::read_json(&bytes).map_err(|error| unreadable(error.to_string()))?;
+        merge(
+            &mut given,
+            Some(&options)
+                .filter(|value| value.is_object())
+                .ok_or_else(|| unreadable("expected a JSON object".into()))?,
+        );
+    }
+    args.set.iter().try_for_each(|assignment| package.set(&mut given, assignment))?;
+    Ok(given)
+}
+
+/// The daemon does not read these files, so they are checked before it gets the package.
+fn check_client_files(package: &Package) -> Result<(), Failure> {
+    package.commands()?;
+    package.installation()?;
+    Ok(())
+}
+
+fn invalid(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::Usage, render::lines(&error.to_string()).replace('\n', "\n  "))
+}
+
+impl From<proffer_catalog::Error> for Failure {
+    fn from(error: proffer_catalog::Error) -> Self {
+        invalid(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_built_in_package_is_valid_and_says_what_was_tested() {
+        let all = proffer_catalog::built_in();
+        for package in &all {
+            let about = package.about();
+            if let Err(error) = proffer_plans::check(package, &json!({})) {
+                panic!("{}: {error}", about.name);
+            }
+            assert!(about.tested.is_some() && !about.licenses.is_empty(), "{}", about.name);
+            installed::definition(&about.name, package).unwrap().debug_assert();
+            for required in package.installation().unwrap().requires {
+                assert!(
+                    all.iter().any(|other| other.about().name == required.package),
+                    "{}",
+                    required.package
+                );
+            }
+        }
+    }
+}

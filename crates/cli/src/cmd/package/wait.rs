@@ -1,0 +1,69 @@
+//! Waiting for a change of an installed package, with its progress.
+
+use std::time::{Duration, Instant};
+
+use proffer_plans::records::{Detail, PodState};
+
+use super::find;
+use crate::args::package::WaitArgs;
+use crate::cmd::Cluster;
+use crate::fail::{Code, Failure};
+use crate::render::tell;
+use crate::render::text::clean;
+
+const POLL: Duration = Duration::from_millis(150);
+/// A pod can fail once or twice while it races its peers.
+const FAILURES_MAX: u32 = 3;
+
+/// Waits until nothing remains to be done.
+pub(super) async fn settled(cluster: &Cluster, name: &str, args: WaitArgs) -> Result<Detail, Failure> {
+    let detail = until(cluster, name, args, |detail| detail.summary.settled).await?;
+    detail.ok_or_else(|| Failure::new(Code::Conflict, format!("{name} was uninstalled meanwhile")))
+}
+
+/// Waits until `is_done`, or until the installation is gone. Fails when a pod keeps failing.
+pub(super) async fn until(
+    cluster: &Cluster,
+    name: &str,
+    args: WaitArgs,
+    is_done: impl Fn(&Detail) -> bool,
+) -> Result<Option<Detail>, Failure> {
+    let (started, mut shown) = (Instant::now(), String::new());
+    let mut first: Option<Detail> = None;
+    loop {
+        let waiting = match find(cluster, name).await {
+            Ok(Some(detail)) if !is_done(&detail) => {
+                check_failures(name, first.get_or_insert_with(|| detail.clone()), &detail)?;
+                detail.summary.waiting
+            }
+            // The masters or the daemon are failing over, and the change continues afterwards.
+            Err(failure) if failure.code == Code::Unavailable => Some(failure.what),
+            other => return other,
+        };
+        if let Some(waiting) = waiting.map(|text| clean(&text)).filter(|text| *text != shown) {
+            if !cluster.quiet {
+                tell!("{:4}s {name}: {waiting}", started.elapsed().as_secs());
+            }
+            shown = waiting;
+        }
+        if started.elapsed() >= args.timeout {
+            return Err(Failure::new(Code::Timeout, format!("timed out waiting for {name}: {shown}"))
+                .next(format!("the change continues; `proffer package show {name}` shows its progress")));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Failures from before the wait, when `first` was read, do not count: the change may be their fix.
+fn check_failures(name: &str, first: &Detail, now: &Detail) -> Result<(), Failure> {
+    let before = |name: &str| first.pods.iter().find(|pod| pod.name == name).map_or(0, |pod| pod.failures);
+    let mut failing = now.pods.iter().filter(|pod| pod.state == PodState::Failing);
+    let Some(pod) = failing.find(|pod| pod.failures >= FAILURES_MAX && pod.failures != before(&pod.name))
+    else {
+        return Ok(());
+    };
+    let what = format!("{name} cannot proceed: {}", pod.waiting.as_ref().unwrap_or(&pod.name));
+    let logs = pod.last_task.iter().map(|task| format!("`proffer logs {}` shows its output; ", clean(task)));
+    Err(Failure::new(Code::Failed, clean(&what))
+        .next(format!("{}it is retried in the background", logs.collect::<String>())))
+}
