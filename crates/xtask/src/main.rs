@@ -1,4 +1,5 @@
-//! The project's verbs: `cargo xtask test`, `test-vm`, `test-dist`, `dist`, `dev`, `lint`, `ci`, `sim`, `bench`.
+//! The project's verbs: `cargo xtask test`, `test-vm`, `test-dist`, `dist`, `dev`, `demo`, `images`, `lint`, `ci`,
+//! `sim`, `bench`.
 //!
 //! This crate refuses to know what the product knows: it builds and runs the programs, and looks at the machine from
 //! outside. It links none of the product's crates, so that it works while they do not compile.
@@ -6,8 +7,10 @@
 #![allow(clippy::print_stdout, reason = "a command line tool speaks on standard output")]
 
 mod bench;
+mod demo;
 mod dev;
 mod dist;
+mod images;
 mod install;
 mod interrupt;
 mod lint;
@@ -52,6 +55,10 @@ enum Verb {
     Ci(test::Args),
     /// Start a local cluster of three masters and two agents and show what it does.
     Dev(dev::Args),
+    /// Run the data pipeline `crime-demo` on a local cluster: Kafka, Spark, InfluxDB, Redis, a graph and a map.
+    Demo(demo::Args),
+    /// Build the packages' test images from Debian, Maven Central and PyPI, and serve them.
+    Images(images::Args),
     /// Run the simulator over many seeds, or show that it catches planted bugs.
     Sim(sim::Args),
     /// Measure; one JSON object per result.
@@ -72,6 +79,8 @@ fn main() -> ExitCode {
         Verb::Lint => lint::run(),
         Verb::Ci(args) => ci(&args),
         Verb::Dev(args) => dev::run(&args),
+        Verb::Demo(args) => demo::run(&args),
+        Verb::Images(args) => images::run(&args),
         Verb::Sim(args) => sim::run(&args),
         Verb::Bench(args) => bench::run(&args),
     };

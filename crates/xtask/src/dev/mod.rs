@@ -21,7 +21,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(60);
 /// How long the kernel may take to let go of what has ended.
 const SETTLE_LIMIT: Duration = Duration::from_secs(10);
 /// Where the first master of a cluster listens that is there to be used.
-const PORT: u16 = 5050;
+pub(crate) const PORT: u16 = 5050;
 /// Agents listen ten above the first master.
 const AGENTS_ABOVE: u16 = 10;
 
@@ -115,7 +115,8 @@ pub(crate) fn build(profile: &str) -> Result<Programs> {
 
 fn show(args: &Args, programs: Programs, before: &Look) -> Result<String, Failed> {
     let port = args.port.or_else(|| (!args.exit).then_some(PORT));
-    let started = Cluster::start(args.masters, args.agents, port, &args.containerizer, programs);
+    let flags = [format!("--containerizer={}", args.containerizer)];
+    let started = Cluster::start(args.masters, args.agents, port, &flags, programs);
     let mut cluster = started.step("start")?;
     println!("started {} masters and {} agents, process {}", args.masters, args.agents, cluster.dev.pid());
     let shown = cluster.demonstrate();
@@ -168,7 +169,7 @@ fn free_port(masters: u16, agents: u16) -> Result<u16> {
 }
 
 impl Cluster {
-    /// Starts a cluster, on a free port unless one is given.
+    /// Starts a cluster, on a free port unless one is given. `flags` are more flags of `proffer dev`.
     ///
     /// # Errors
     /// If there is no free port, or it cannot be started.
@@ -176,7 +177,7 @@ impl Cluster {
         masters: u16,
         agents: u16,
         port: Option<u16>,
-        containerizer: &str,
+        flags: &[String],
         programs: Programs,
     ) -> Result<Self> {
         let port = port.map_or_else(|| free_port(masters, agents), Ok)?;
@@ -186,7 +187,7 @@ impl Cluster {
         let mut command = Command::new(&programs.cli);
         command.env(audit::MARK, &mark).arg("dev").arg("--dir").arg(dir.join("cluster"));
         command.args(["--masters", &masters.to_string(), "--agents", &agents.to_string()]);
-        command.args(["--port", &port.to_string(), "--containerizer", containerizer]);
+        command.args(["--port", &port.to_string()]).args(flags);
         let addresses: Vec<String> = (port..port + masters).map(|port| format!("127.0.0.1:{port}")).collect();
         let start = Instant::now();
         let dev = Background::start(command, &dir.join("dev.log"))?;
@@ -203,7 +204,7 @@ impl Cluster {
     }
 
     /// Keeps the logs of a cluster that failed, where they do not look like something left behind.
-    fn keep_log(&self) {
+    pub(crate) fn keep_log(&self) {
         if let Ok(to) = workspace::scratch("dev-failed.log") {
             let mut all = std::fs::read_to_string(self.log()).unwrap_or_default();
             for dir in std::fs::read_dir(self.dir.join("cluster")).into_iter().flatten().flatten() {
@@ -250,7 +251,7 @@ impl Cluster {
     }
 
     /// Says where things are, and waits for Ctrl-C.
-    fn stay(&mut self) {
+    pub(crate) fn stay(&mut self) {
         println!("\nThe cluster runs until Ctrl-C.");
         println!("  dashboard http://{}/ui", self.masters.split(',').next().unwrap_or_default());
         println!("  masters   {}", self.masters);
@@ -273,7 +274,7 @@ impl Cluster {
 }
 
 /// Runs a command of the tool; its standard output if it ended with 0.
-fn output(mut command: Command, limit: Duration) -> Result<String> {
+pub(crate) fn output(mut command: Command, limit: Duration) -> Result<String> {
     let words: Vec<String> = command.get_args().map(|word| word.to_string_lossy().into_owned()).collect();
     command.stderr(std::process::Stdio::inherit());
     let (ended, text) = process::text(command, limit, Read::Out)?;

@@ -12,6 +12,7 @@
 //! new: see [`Args::long`].
 
 pub(crate) mod output;
+mod packages;
 pub(crate) mod prerequisites;
 mod skips;
 
@@ -56,10 +57,16 @@ pub(crate) struct Args {
     /// Only the tests of these packages, as in `-p proffer-wal`; without the simulator.
     #[arg(short, long, value_name = "PACKAGE")]
     package: Vec<String>,
+    /// Instead, test the catalog's packages with their real software, one at a time: all, or those named.
+    #[arg(long, num_args = 0.., value_name = "NAME", conflicts_with_all = ["long", "seeds", "planted", "package"])]
+    packages: Option<Vec<String>>,
 }
 
 /// Runs everything; whether nothing failed. `report` has what ran before. With `strict`, unexpected skips are failures.
 pub(crate) fn run(args: &Args, mut report: Report, strict: bool) -> Result<bool> {
+    if let Some(names) = &args.packages {
+        return packages::run(names, report);
+    }
     let expected = strict.then(skips::Expected::read).transpose()?;
     prerequisites::check(&args.package);
     let (kernel, built) = std::thread::scope(|scope| {

@@ -1,0 +1,131 @@
+"""A secured `proffer dev` cluster for the package tests. Usage: test_NAME.py PROFFER AGENT_FLAG"""
+
+import json
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Optional
+
+PROFFER, AGENT_FLAG = sys.argv[1:3]
+PATIENCE = 600
+
+
+def until(what: str, check: Callable[[], Any]) -> Any:
+    deadline = time.monotonic() + PATIENCE
+    while not (value := check()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.5)
+    return value
+
+
+def get(url: str, body: Optional[bytes] = None) -> str:
+    with urllib.request.urlopen(url, body, timeout=30) as response:
+        return str(response.read().decode())
+
+
+class Cluster:
+    def __init__(self, masters: int = 1, agents: int = 2) -> None:
+        self.dir = Path(tempfile.mkdtemp(prefix="proffer-packages-"))
+        self.dir.chmod(0o755)
+        self.env = {**os.environ, "XDG_CONFIG_HOME": str(self.dir / "config")}
+        self.restarted: list[subprocess.Popen[bytes]] = []
+        self.started = time.monotonic()
+        # Below the ports of tasks, and apart from other runs of these tests.
+        port = random.randrange(12_000, 19_000, 100)
+        resources = f"--resources=cpus:4;mem:8GiB;disk:40GiB;ports:[{port + 20}-{port + 79}]"
+        flags = [f"--masters={masters}", f"--agents={agents}", f"--port={port}", f"--dir={self.dir}/cluster"]
+        flags += ["--secure", "--containerizer=linux", f"--agent-flag={AGENT_FLAG}", f"--agent-flag={resources}"]
+        self.dev = subprocess.Popen([PROFFER, "dev", *flags], stdout=subprocess.PIPE, text=True)
+
+    def __enter__(self) -> "Cluster":
+        export = next(line for line in self.dev.stdout or [] if line.startswith("export "))
+        self.env.update(word.split("=", 1) for word in export.split()[1:])
+        return self
+
+    def __exit__(self, failed: Any, *_: Any) -> None:
+        if failed:
+            for package in json.loads(self.call("package", "list", "--json").stdout or "{}").get("packages", []):
+                print(self.call("package", "show", package["name"]).stdout)
+                for pod in self.pods(package["name"]):
+                    for task in filter(None, (pod["last_task"], pod["task"])):
+                        logs = self.call("logs", "--tail=25", task)
+                        print(f"==> {task}\n{logs.stdout}{logs.stderr}")
+        for process in [*self.restarted, self.dev]:
+            process.send_signal(signal.SIGINT)
+            process.wait(120)
+        shutil.rmtree(self.dir)
+
+    def call(self, *args: str, text: str = "") -> subprocess.CompletedProcess[str]:
+        return subprocess.run([PROFFER, *args], env=self.env, input=text, capture_output=True, text=True, timeout=1500)
+
+    def run(self, *args: str, text: str = "") -> str:
+        print(f"{time.monotonic() - self.started:5.0f}s $ proffer", " ".join(args)[:150])
+        done = self.call(*args, text=text)
+        assert done.returncode == 0, f"exit code {done.returncode}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def json(self, *args: str) -> Any:
+        done = self.call("--json", *args)
+        assert done.returncode == 0, f"{args}: {done.stderr}"
+        return json.loads(done.stdout)
+
+    def install(self, package: str, *options: str) -> None:
+        self.started = time.monotonic()
+        self.run("package", "install", package, "--yes", "--timeout=15m", *(f"--set={option}" for option in options))
+
+    def answered(self, package: str) -> None:
+        seconds = round(time.monotonic() - self.started, 1)
+        print(json.dumps({"package": package, "install_to_first_answer_s": seconds}))
+
+    def pods(self, name: str) -> list[dict[str, Any]]:
+        return list(self.json("package", "show", name)["pods"])
+
+    def pod(self, name: str, pod: str) -> dict[str, Any]:
+        return next(one for one in self.pods(name) if one["name"] == pod)
+
+    def addresses(self, name: str, endpoint: str) -> list[str]:
+        endpoints = self.json("package", "endpoints", name)["endpoints"]
+        return [f"{one['address']}:{one['port']}" for one in endpoints if one["name"] == endpoint]
+
+    def kill(self, name: str, pod: str) -> str:
+        """Sends SIGKILL to the processes in the pod's PID namespace, and returns the task."""
+        task = str(self.pod(name, pod)["task"])
+        print(f"{time.monotonic() - self.started:5.0f}s kill -9 in {pod} of {name}")
+        self.call("exec", task, "--", "sh", "-c", "kill -9 -1")
+        until(f"the end of {task}", lambda: self.pod(name, pod)["task"] != task)
+        return task
+
+    def settle(self, name: str) -> None:
+        until(f"{name} to settle", lambda: self.json("package", "show", name)["settled"])
+
+    def crash(self, kind: str, index: int) -> None:
+        """Kills one of `masters`, `agents` or `services` with SIGKILL, and starts it again."""
+        pid = json.loads((self.dir / "cluster/cluster.json").read_text())[kind][index]["pid"]
+        print(f"{time.monotonic() - self.started:5.0f}s kill -9 {kind}[{index}]")
+        argv, env = (Path(f"/proc/{pid}/{file}").read_text().split("\0")[:-1] for file in ("cmdline", "environ"))
+        os.kill(pid, signal.SIGKILL)
+        stat = Path(f"/proc/{pid}/stat")
+        until("its end", lambda: not stat.exists() or ") Z " in stat.read_text())
+        with (self.dir / f"{kind}-{index}.log").open("w") as log:
+            variables = dict(entry.split("=", 1) for entry in env)
+            self.restarted.append(subprocess.Popen(argv, env=variables, stdout=log, stderr=log))
+
+    def uninstall(self, *names: str) -> None:
+        """Checks that only volumes are kept, and that --delete-data leaves nothing."""
+        for name in names:
+            left = self.json("package", "uninstall", name, "--yes")["left"]
+            assert all(one["kind"] == "volume" for one in left), left
+            if left:
+                assert self.json("package", "uninstall", name, "--yes", "--delete-data")["left"] == []
+            assert self.call(name, "--help").returncode != 0, "its command is gone"
+        for kind, args in [("packages", ["package", "list", "--all"]), ("tasks", ["ps"]), ("volumes", ["volume", "list"])]:
+            assert self.json(*args)[kind] == [], kind
+        assert self.json("reservation", "list")["reservations"] == []

@@ -1,0 +1,28 @@
+# Image: library/cassandra:5.0
+debian $JAVA
+account cassandra 999 /var/lib/cassandra
+maven /opt/cassandra/lib org.apache.cassandra:cassandra-all:5.0.9
+pip install --quiet --disable-pip-version-check --root-user-action ignore --target "$root/opt/cassandra/pylib" \
+    --python-version 3.11 --only-binary :all: cqlsh==6.2.2
+# The Maven artifact has no launchers.
+java='java -XX:TieredStopAtLevel=1 -cp "/opt/cassandra/lib/*"'
+for package in java.base/jdk.internal.misc java.base/jdk.internal.ref java.base/sun.nio.ch java.base/java.io \
+    java.base/java.lang java.base/java.lang.reflect java.base/java.nio java.base/java.util java.base/java.util.concurrent \
+    java.base/java.util.concurrent.atomic java.base/java.math java.base/java.net java.management.rmi/com.sun.jmx.remote.internal.rmi \
+    java.management/com.sun.jmx.remote.security java.rmi/sun.rmi.registry java.rmi/sun.rmi.server java.sql/java.sql \
+    jdk.management/com.sun.management.internal; do
+    java="$java --add-opens $package=ALL-UNNAMED"
+done
+script /opt/cassandra/bin/cassandra <<END
+[ "\$1" = -f ] && shift
+exec $java -Xmx"\$MAX_HEAP_SIZE" -javaagent:\$(echo /opt/cassandra/lib/jamm-*.jar) -Djdk.attach.allowAttachSelf=true \\
+    -Dcassandra-foreground=yes "\$@" \${JVM_EXTRA_OPTS:-} org.apache.cassandra.service.CassandraDaemon
+END
+script /opt/cassandra/bin/nodetool <<END
+exec $java -Xmx128m -Dlogback.configurationFile=/opt/cassandra/logback-tools.xml org.apache.cassandra.tools.NodeTool "\$@"
+END
+echo '<configuration><root level="OFF"/></configuration>' > "$root/opt/cassandra/logback-tools.xml"
+script /opt/cassandra/bin/cqlsh <<'END'
+PYTHONPATH=/opt/cassandra/pylib exec python3 -m cqlsh "$@"
+END
+finish

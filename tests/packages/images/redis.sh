@@ -1,0 +1,4 @@
+# Image: library/redis:7.2
+debian redis-server
+account redis 999 /data
+finish --config.workingdir /data
