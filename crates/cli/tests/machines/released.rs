@@ -24,6 +24,9 @@ cp \"$(command -v busybox)\" /var/lib/tools/";
 /// The image's source is gone, so it can only come from the agent's store.
 const READ: &str = "PROFFER_TOKEN=$(cat ci.token) proffer run --role eng --image $(cat image) --secret eng/db=db \
                     --volume /tools=/var/lib/tools:ro -- /tools/busybox cat /etc/greeting /run/secrets/db";
+const CREATE: &str = "proffer volume create eng/kept --size 16MiB";
+const ON_VOLUME: &str = "PROFFER_TOKEN=$(cat ci.token) proffer run --role eng --image $(cat image) \
+                         --volume /data=volume:eng/kept --volume /tools=/var/lib/tools:ro -- /tools/busybox";
 
 #[test]
 fn secured_data_and_backup_of_0_2_0_open() {
@@ -39,10 +42,13 @@ fn secured_data_and_backup_of_0_2_0_open() {
     is_complete(&you);
     let has_address = |list: &Value| list["agents"][0]["address"].is_string();
     you.until(MACHINE, "proffer agent list -o json", |list| !has_address(list));
+    let early = you.attempt(MACHINE, CREATE).expect_err("0.2.0 could not read the log");
+    assert!(early.contains("proffer admin finish-upgrade"), "{early}");
     you.on(MACHINE, "proffer admin finish-upgrade");
     // Neither needs a restart.
     you.until(MACHINE, "proffer agent list -o json", has_address);
     you.until(MACHINE, "proffer service list -o json", |_| true);
+    you.on(MACHINE, &format!("{CREATE}\n{ON_VOLUME} cp /etc/greeting /data/"));
     you.on(MACHINE, "systemctl restart proffer-master");
     is_complete(&you);
     you.on(MACHINE, "proffer admin audit verify /var/lib/proffer/master/audit.jsonl");
@@ -58,6 +64,10 @@ fn secured_data_and_backup_of_0_2_0_open() {
     you.on(MACHINE, "proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key");
     you.on(MACHINE, "systemctl start proffer-master");
     is_complete(&you);
+    // The backup is older than the volume, and than volumes at all.
+    you.until(MACHINE, "proffer volume list -o json", |list| list["volumes"][0]["state"] == "UNCLAIMED");
+    you.on(MACHINE, "proffer volume adopt eng/kept");
+    assert_eq!(you.on(MACHINE, &format!("{ON_VOLUME} cat /data/greeting")).trim(), "hello from the image");
 }
 
 fn is_complete(you: &Operator<'_>) {
