@@ -5,6 +5,7 @@ mod edge;
 mod images;
 mod lifecycle;
 mod marathon;
+mod packages;
 mod postgres;
 mod resident;
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
 use proffer_client::rows::TaskFilter;
 use proffer_client::{AdminClient, Event as ClusterEvent, EventStream, Handle};
 use proffer_marathon::Options;
@@ -22,6 +23,7 @@ use crate::handle::{Change, Error, Reply, Services, View};
 use crate::metrics::Metrics;
 use crate::now_ms;
 use crate::offers::{self, Job, Offers};
+use crate::packages::{Demand, Link};
 use crate::store::{self, Store};
 use crate::tasks::Tasks;
 
@@ -66,6 +68,7 @@ pub(crate) enum Outcome {
         message: String,
     },
     NotKilled(InstanceId),
+    Packages(Demand),
     /// The launch of the edge proxy on an agent was refused.
     RouterRefused {
         agent: u64,
@@ -85,6 +88,7 @@ struct Active {
     tasks: Tasks,
     agents: Agents,
     offers: Offers,
+    packages: Link,
     edge: Edge,
     edge_calls: mpsc::UnboundedSender<edge::calls::Call>,
     /// What the store has.
@@ -119,31 +123,33 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     let (outcomes_in, mut outcomes) = mpsc::unbounded_channel();
     let (abdication, admin) = (Arc::new(Notify::new()), session.admin.clone());
-    let mut active = Active::start(session, &mut stream, metrics, outcomes_in, &abdication).await?;
-    // Not a worker, because the futures of `AdminClient` are not `Send`.
+    let (mut active, mut packages) =
+        Box::pin(Active::start(session, &mut stream, metrics, outcomes_in, &abdication)).await?;
+    // Like the packages, not a worker, because the futures of `AdminClient` are not `Send`.
     let mut listing =
         Box::pin(agents::poll(admin, Arc::clone(&active.agents.refresh), active.outcomes.clone()));
     let mut pause = active.turn();
     loop {
         let mut changed = true;
         tokio::select! {
-            event = stream.next() => active.on_event(event?, &stream),
-            Some(outcome) = outcomes.recv() => changed = active.on_outcome(outcome)?,
-            Some(change) = active.changes.recv(), if active.next_change.is_none() => {
-                active.next_change = Some(change);
-                changed = active.store.is_some();
-            }
-            Some(ended) = active.workers.join_next() => {
-                ended.context("a worker has failed")?;
-                changed = false;
-            }
-            refusal = &mut listing => return Err(refusal.into()),
-            () = tokio::time::sleep_until(pause) => {}
-            () = abdication.notified() => {
-                sleep(ABDICATION_DELAY).await;
-                return Ok(());
-            }
-        }
+                    event = stream.next() => active.on_event(event?, &stream),
+                    Some(outcome) = outcomes.recv() => changed = active.on_outcome(outcome)?,
+                    Some(change) = active.changes.recv(), if active.next_change.is_none() => {
+                        active.next_change = Some(change);
+                        changed = active.store.is_some();
+                    }
+                    Some(ended) = active.workers.join_next() => {
+                        ended.context("a worker has failed")?;
+                        changed = false;
+                    }
+                    error = &mut packages => return Err(error),
+        refusal = &mut listing => return Err(refusal.into()),
+                    () = tokio::time::sleep_until(pause) => {}
+                    () = abdication.notified() => {
+                        sleep(ABDICATION_DELAY).await;
+                        return Ok(());
+                    }
+                }
         for _ in 0..BATCH_MAX {
             // Tokio's budget would end the batch after 128 events.
             let Some(event) = unconstrained(stream.next()).now_or_never() else { break };
@@ -160,14 +166,14 @@ pub(crate) async fn run(
 }
 
 impl Active {
-    /// Reads the stored state and the tasks, and starts the workers.
+    /// Reads the stored state and the tasks, and starts the workers. The future runs the packages.
     async fn start(
         session: Session,
         stream: &mut EventStream,
         metrics: Arc<Metrics>,
         outcomes: mpsc::UnboundedSender<Outcome>,
         abdication: &Arc<Notify>,
-    ) -> anyhow::Result<Self> {
+    ) -> anyhow::Result<(Self, LocalBoxFuture<'static, anyhow::Error>)> {
         let Session { handle, admin, info, secured, edge } = session;
         let identity = handle.identity();
         let views = loop {
@@ -181,6 +187,7 @@ impl Active {
             tokio::join!(Store::load(&handle, options), admin.tasks(&filter), agents::list(&admin));
         let (store, desired) = loaded?;
         let claims = edge::calls::load(&handle).await?;
+        let (packages, engine) = Link::start(handle.clone(), admin.clone(), &views, outcomes.clone()).await?;
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).map_err(|error| anyhow!("cannot generate a random number: {error}"))?;
         let (cell, now) = (identity.cluster.tag(), now_ms());
@@ -213,14 +220,16 @@ impl Active {
             abdication: Arc::clone(abdication),
             metrics: Arc::clone(&metrics),
             handle: handle.clone(),
+            packages: packages.packages.clone(),
         };
         let mut workers = JoinSet::new();
         let (edge_calls, calls) = mpsc::unbounded_channel();
         workers.spawn(edge::calls::perform(handle.clone(), claims, calls, outcomes.clone()));
         workers.spawn(offers::call(handle.clone(), info, jobs, outcomes.clone()));
         workers.spawn(crate::api::serve(services, handle.serve_api()));
-        Ok(Self {
+        let active = Self {
             handle,
+            packages,
             metrics,
             tasks,
             agents,
@@ -241,7 +250,8 @@ impl Active {
             events,
             outcomes,
             workers,
-        })
+        };
+        Ok((active, Box::pin(engine)))
     }
 
     fn on_event(&mut self, event: ClusterEvent, stream: &EventStream) {
@@ -252,11 +262,13 @@ impl Active {
                 if newest.is_none_or(|newest| newest.status.position() <= view.status.position()) {
                     self.tasks.on_update(&self.desired, &view, now_ms());
                     self.edge.on_task(&view, now_ms());
+                    self.packages.on_task(&view);
                 }
             }
             ClusterEvent::Synced { changed, gone } => {
                 self.tasks.on_synced(&self.desired, &changed, &gone, now_ms());
                 self.edge.on_synced(&changed, &gone, now_ms());
+                self.packages.on_synced(&changed, &gone);
                 self.agents.refresh.notify_one();
                 // The new leader may have been restored from a backup, which the next write detects.
                 (self.synced, self.must_commit) = (true, true);
@@ -298,6 +310,7 @@ impl Active {
             Outcome::Refused { tasks, agent, message } => {
                 self.tasks.refuse(&self.desired, &tasks, agent, &message, now_ms());
             }
+            Outcome::Packages(demand) => self.packages.on_demand(demand),
             Outcome::NotKilled(instance) => self.tasks.actual.retry_kill(&instance),
             Outcome::RouterRefused { agent, task, cause } => {
                 self.edge.on_ended(agent, &task, &cause, now_ms())
@@ -324,6 +337,7 @@ impl Active {
         self.edge.before_plan(&self.desired, &mut self.tasks.actual, now);
         let mut plan = proffer_planner::plan(&self.desired, &self.tasks.actual, now);
         self.tasks.actual.apply(&plan, now);
+        self.packages.after_plan(&mut plan, &mut self.offers.held);
         self.edge.after_plan(&self.desired, &self.tasks.actual, &mut plan, &mut self.offers.held, now);
         self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
         plan.kill.iter().for_each(|task| self.offers.send(Job::Kill(task.clone())));

@@ -26,8 +26,24 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Listing {
     agents: Vec<AgentRow>,
-    reservations: Vec<Reservation>,
-    volumes: Vec<Volume>,
+    pub(crate) reservations: Vec<Reservation>,
+    pub(crate) volumes: Vec<Volume>,
+}
+
+impl Listing {
+    /// Each agent with its total and its free resources.
+    pub(crate) fn resources(&self) -> impl Iterator<Item = (&AgentRow, Resources, Resources)> {
+        let mut claims: BTreeMap<u64, (Vec<&Reservation>, Vec<&Volume>)> = BTreeMap::new();
+        for reservation in self.reservations.iter().filter(|it| it.dynamic && it.disk.is_empty()) {
+            claims.entry(reservation.agent_id).or_default().0.push(reservation);
+        }
+        self.volumes.iter().for_each(|volume| claims.entry(volume.agent_id).or_default().1.push(volume));
+        self.agents.iter().map(move |row| {
+            let (reservations, volumes) = claims.remove(&row.id.0).unwrap_or_default();
+            let (total, free) = as_offered(row, &reservations, &volumes);
+            (row, total, free)
+        })
+    }
 }
 
 pub(crate) async fn list(admin: &AdminClient) -> Result<Listing, proffer_client::admin::Error> {
@@ -51,20 +67,14 @@ impl Agents {
     /// Takes a complete list. Returns whether anything has changed.
     pub(crate) fn replace(&mut self, actual: &mut Actual, listing: &Listing) -> bool {
         let rows = &listing.agents;
-        let mut claims: BTreeMap<u64, (Vec<&Reservation>, Vec<&Volume>)> = BTreeMap::new();
-        for reservation in listing.reservations.iter().filter(|it| it.dynamic && it.disk.is_empty()) {
-            claims.entry(reservation.agent_id).or_default().0.push(reservation);
-        }
-        listing.volumes.iter().for_each(|volume| claims.entry(volume.agent_id).or_default().1.push(volume));
         let mut listed = std::mem::take(&mut self.recent);
         listed.extend(rows.iter().map(|row| row.id.0));
         let gone: Vec<u64> =
             actual.agents().map(|agent| agent.id).filter(|id| !listed.contains(id)).collect();
         let mut changed = actual.set_volumes(listing.volumes.iter().map(volume)) || !gone.is_empty();
         gone.into_iter().for_each(|id| actual.remove_agent(id));
-        for row in rows {
-            let (reservations, volumes) = claims.remove(&row.id.0).unwrap_or_default();
-            let agent = agent(row, &reservations, &volumes);
+        for (row, total, free) in listing.resources() {
+            let agent = agent(row, &total, &free);
             if actual.agent(agent.id).is_none_or(|known| **known != agent) {
                 actual.set_agent(agent);
                 changed = true;
@@ -145,7 +155,7 @@ fn reserve(resources: &mut Resources, amounts: &Resources, reservation: &Reserva
 }
 
 /// A row has its resources as the agent declared them. An offer has them as they are reserved.
-fn agent(row: &AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> Agent {
+fn as_offered(row: &AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> (Resources, Resources) {
     // An agent that cannot start tasks may advertise less than they hold.
     let (mut total, mut free) = (row.total.clone(), row.total.checked_sub(&row.used).unwrap_or_default());
     for reservation in reservations {
@@ -165,14 +175,18 @@ fn agent(row: &AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> 
             free = free.checked_sub(&Resources::of(from, space)).unwrap_or_default();
         }
     }
+    (total, free)
+}
+
+fn agent(row: &AgentRow, total: &Resources, free: &Resources) -> Agent {
     Agent {
         id: row.id.0,
         host: row.hostname.clone(),
         address: row.address.map_or_else(|| row.hostname.clone(), |address| address.to_string()),
         attributes: attributes(&row.attributes),
-        total: pools(&total),
-        free: pools(&free),
-        storage: storage(&free),
+        total: pools(total),
+        free: pools(free),
+        storage: storage(free),
         unreachable: row.state == "UNREACHABLE",
         draining: row.drain.is_some(),
         closed: row.service == "DEACTIVATED",

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
 use crate::edge::EdgeStatus;
 use crate::event::Event;
 use crate::metrics::Metrics;
+use crate::packages::Packages;
 use crate::store;
 
 /// The newest result of each check, by task.
@@ -71,6 +72,7 @@ pub struct Services {
     pub(crate) abdication: Arc<Notify>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) handle: Handle,
+    pub(crate) packages: Packages,
 }
 
 impl Services {

@@ -11,6 +11,7 @@ mod event;
 mod handle;
 mod metrics;
 mod offers;
+mod packages;
 mod stock;
 mod store;
 pub mod task_spec;

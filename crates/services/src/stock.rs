@@ -10,7 +10,7 @@ use proffer_types::resources::ScalarKind;
 use proffer_types::{Attribution, Quantities, Ranges, Resources, Role};
 
 /// The label that says whose a reservation is, as in `service:shop_db.0`.
-const OWNER: &str = "proffer-owner";
+pub(crate) const OWNER: &str = "proffer-owner";
 
 fn labels(owner: &Owner) -> Labels {
     [(OWNER.to_owned(), format!("service:{}.{}", owner.service.safe(), owner.number))].into()

@@ -217,19 +217,23 @@ fn report(view: &TaskView, at_ms: u64) -> Option<Report> {
         TaskState::Dropped => State::Dropped,
         TaskState::GoneByOperator => State::Gone,
     };
-    let message = match (status.exit_code, status.signal) {
-        _ if !status.message.is_empty() || !state.is_terminal() => status.message.clone(),
-        (Some(code), _) => format!("exited with code {code}"),
-        (_, Some(signal)) => format!("terminated by signal {signal}"),
-        _ => status.reason.name().replace('_', " "),
-    };
     Some(Report {
         reason: status.reason.name().to_owned(),
-        message,
+        message: cause(status),
         healthy: status.healthy,
         ready: status.ready,
         ..Report::new(view.task.as_str().parse().ok()?, view.agent.0, state, at_ms)
     })
+}
+
+/// A status's message, or else why its task has ended.
+pub(crate) fn cause(status: &Status) -> String {
+    match (status.exit_code, status.signal) {
+        _ if !status.message.is_empty() || !status.state.is_terminal() => status.message.clone(),
+        (Some(code), _) => format!("exited with code {code}"),
+        (_, Some(signal)) => format!("terminated by signal {signal}"),
+        _ => status.reason.name().replace('_', " "),
+    }
 }
 
 fn snapshot_report(desired: &Desired, view: &TaskView, now: u64) -> Option<Report> {

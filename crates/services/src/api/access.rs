@@ -68,6 +68,10 @@ impl Access {
         Ok(())
     }
 
+    pub(super) fn require_for_tasks(&self, needs: &task_spec::Needs) -> Result<(), Fault> {
+        Ok(needs.authorise(&self.caller, &self.rights)?)
+    }
+
     pub(super) fn require_for_cluster(&self, action: Action) -> Result<(), Fault> {
         authorise(&self.caller, &self.rights, action, Object::Cluster)?;
         Ok(())

@@ -199,8 +199,11 @@ impl Call {
         &self,
         submit: impl FnOnce(&View, u64) -> Result<Submitted, Fault> + Send + 'static,
     ) -> Result<Outcome, Fault> {
+        let packages = self.services.packages.clone();
         let change = self.services.change(move |view, now| {
             let (desired, deployment, named, warnings) = submit(view, now)?;
+            let mut created = deployment.changes.keys().filter(|id| view.desired.tree().get(id).is_none());
+            created.try_for_each(|id| super::packages::check_name(&packages.snapshot(), id))?;
             let named = named.into_iter().chain(deployment.changes.keys().cloned()).collect();
             let (old, new) = (view.desired.tree().clone(), desired.tree().clone());
             let kept_volumes = volumes::kept(view, &desired, deployment.changes.keys());

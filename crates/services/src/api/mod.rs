@@ -11,6 +11,7 @@ mod fault;
 mod groups;
 mod info;
 mod names;
+mod packages;
 mod pods;
 mod queue;
 mod records;
@@ -56,6 +57,7 @@ async fn route(call: &Call) -> Reply {
         ["v2", "deployments", rest @ ..] => deployments::route(call, rest).await,
         ["v2", "queue", rest @ ..] => queue::route(call, rest).await,
         ["proffer", "v1", "services", rest @ ..] => services::route(call, rest).await,
+        ["proffer", "v1", "packages", rest @ ..] => packages::route(call, rest).await,
         ["proffer", "v1", "deployments", rest @ ..] => deployments::route_progress(call, rest).await,
         ["v2", "events"] => Err(Fault::method("GET")),
         ["v2", "info"] => call.only("GET").map(|()| info::info(call)),

@@ -11,12 +11,15 @@ use serde_json::{Value, json};
 use super::call::{Call, Kind, parse_version, split_verb};
 use super::change::Outcome;
 use super::fault::{Fault, Reply, ok};
-use super::{deployments, groups, records, volumes};
+use super::{deployments, groups, packages, records, volumes};
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let (mut id, mut verb) = split_verb(path)?;
     if verb.is_empty() && path.len() > 1 && id.name() == "explain" && shown(call, &id).is_err() {
         (id, verb) = (id.parent(), vec!["explain"]);
+    }
+    if let Some(reply) = shown(call, &id).err().and_then(|_| packages::as_service(call, &id, &verb)) {
+        return reply;
     }
     let outcome = match (call.method(), id.is_root(), verb.as_slice()) {
         ("GET", true, []) => return list(call),
@@ -57,7 +60,8 @@ fn list(call: &Call) -> Reply {
     let changing = desired.deployments().flat_map(|deployment| deployment.changes.keys());
     let ids: BTreeSet<&PathId> = desired.tree().services().keys().chain(changing).collect();
     let rows = ids.into_iter().filter(|id| shown(call, id).is_ok());
-    ok(&json!({"services": Vec::from_iter(rows.filter_map(|id| summary(desired, actual, id, call.now)))}))
+    let rows = rows.filter_map(|id| summary(desired, actual, id, call.now));
+    ok(&json!({"services": Vec::from_iter(rows.chain(packages::rows(call)))}))
 }
 
 async fn add(call: &Call) -> Result<Outcome, Fault> {

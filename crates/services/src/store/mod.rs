@@ -11,7 +11,7 @@
 //!
 //! Except for `format`, each value is a [`record`].
 
-mod record;
+pub(crate) mod record;
 #[cfg(test)]
 mod tests;
 
@@ -61,7 +61,7 @@ impl From<CallError> for Error {
     }
 }
 
-fn unreadable(key: &str, why: impl ToString) -> Error {
+pub(crate) fn unreadable(key: &str, why: impl ToString) -> Error {
     Error::Unreadable { key: key.to_owned(), why: why.to_string() }
 }
 
@@ -329,10 +329,10 @@ fn call_length(writes: &[Write]) -> usize {
     writes.iter().take(STATE_WRITES_MAX - 1).take_while(fits).count()
 }
 
-fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     serde_json::to_vec(value).expect("all keys are strings")
 }
 
-fn decode<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, Error> {
+pub(crate) fn decode<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(value).map_err(|error| unreadable(key, error))
 }

@@ -12,7 +12,7 @@ const PART_BYTES: usize = 64 << 10;
 const SUFFIX_BYTES: usize = "#00001".len();
 
 /// A key with its new value, or `None` to delete it.
-pub(super) type Write = (String, Option<Vec<u8>>);
+pub(crate) type Write = (String, Option<Vec<u8>>);
 
 /// What counts towards the limits of the state store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Usage {
 }
 
 /// Adds the writes that replace or delete a record of `old` bytes. Returns its new size.
-pub(super) fn write(writes: &mut Vec<Write>, key: &str, old: usize, value: Option<&[u8]>) -> usize {
+pub(crate) fn write(writes: &mut Vec<Write>, key: &str, old: usize, value: Option<&[u8]>) -> usize {
     let packed = value.map(pack).unwrap_or_default();
     let mut parts = packed.chunks(PART_BYTES);
     for index in 0..packed.len().max(old).div_ceil(PART_BYTES) {
@@ -53,7 +53,7 @@ pub(super) fn write(writes: &mut Vec<Write>, key: &str, old: usize, value: Optio
 }
 
 /// Joins the parts of each record in sorted entries. Parts without a first one are skipped.
-pub(super) fn join(entries: Vec<StateEntry>) -> Vec<(String, Vec<u8>)> {
+pub(crate) fn join(entries: Vec<StateEntry>) -> Vec<(String, Vec<u8>)> {
     let mut records: Vec<(String, Vec<u8>)> = Vec::new();
     for entry in entries {
         // `#` sorts before every character of an id, so the parts of a record follow each other.
@@ -82,7 +82,7 @@ fn pack(value: &[u8]) -> Vec<u8> {
     })
 }
 
-pub(super) fn unpack(stored: &[u8]) -> std::io::Result<Vec<u8>> {
+pub(crate) fn unpack(stored: &[u8]) -> std::io::Result<Vec<u8>> {
     DECODER.with_borrow_mut(|decoder| {
         decoder.reset(Cursor::new(stored.to_vec()));
         let mut value = Vec::new();

@@ -45,6 +45,13 @@ pub struct Needs {
 }
 
 impl Needs {
+    /// Adds the user and the secrets of a task.
+    pub(crate) fn add(&mut self, task: &TaskSpec) {
+        let user = if task.user.is_empty() { "nobody" } else { task.user.as_str() };
+        self.users.insert(task.container.image.is_empty().then(|| user.to_owned()));
+        self.secrets.extend(task.container.all_secrets().map(|(role, name)| (role.clone(), name.into())));
+    }
+
     /// Checks that the caller could launch the same tasks with `proffer run`.
     ///
     /// # Errors
@@ -69,11 +76,7 @@ impl Needs {
 /// The definition cannot be launched.
 pub fn needs(spec: &Spec) -> Result<Needs, Invalid> {
     let mut needs = Needs { roles: roles(spec)?, ..Needs::default() };
-    for task in sample(spec)? {
-        let user = if task.user.is_empty() { "nobody" } else { task.user.as_str() };
-        needs.users.insert(task.container.image.is_empty().then(|| user.to_owned()));
-        needs.secrets.extend(task.container.all_secrets().map(|(role, name)| (role.clone(), name.into())));
-    }
+    sample(spec)?.iter().for_each(|task| needs.add(task));
     Ok(needs)
 }
 

@@ -1,0 +1,350 @@
+//! The loop that stores the facts of packages and performs their actions, one call after the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use proffer_client::orders::DestroyVolumeRequest;
+use proffer_client::{AdminClient, CallError, Handle, Offer, TaskView, VolumeName};
+use proffer_plans::{Actions, Hook, HookId, Installation, Operation, Step, Survey, TaskName, TaskState};
+use proffer_types::{AgentId, TaskId};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+use tracing::{debug, info, warn};
+
+use super::store::Store;
+use super::{Change, Demand, Message, Snapshot, observe, offers};
+use crate::active::Outcome;
+use crate::{Error, agents, now_ms, store};
+
+/// How often the cluster is listed while a package waits for something, and otherwise. No event tells of room that others
+/// have freed, or of a volume that an agent has deleted.
+const PERIOD_MS: (u64, u64) = (500, 10_000);
+/// How long the offers of agents without a step are withheld. A new step clears it.
+const FILTER: Duration = Duration::from_secs(5);
+/// Introduces the part of a hook's failure that needs the permission to read output.
+pub(crate) const OUTPUT: &str = "; its last output: ";
+const OUTPUT_CHARS_MAX: usize = 300;
+
+pub(super) struct Engine {
+    handle: Handle,
+    admin: AdminClient,
+    store: Store,
+    state: Snapshot,
+    snapshots: watch::Sender<Arc<Snapshot>>,
+    outcomes: mpsc::UnboundedSender<Outcome>,
+    hooks: FuturesUnordered<LocalBoxFuture<'static, (HookId, Result<(), String>)>>,
+    offers: Vec<Offer>,
+    changes: Vec<Change>,
+    /// The steps for which offers have been requested.
+    requested: Vec<Step>,
+    /// When the agents and volumes were listed, and how long that took; `None` if they may have changed.
+    listed_ms: Option<(u64, u64)>,
+    must_reload: bool,
+    is_waiting: bool,
+    nonce: u64,
+}
+
+impl Engine {
+    pub(super) async fn load(
+        handle: Handle,
+        admin: AdminClient,
+        tasks: &[TaskView],
+        outcomes: mpsc::UnboundedSender<Outcome>,
+    ) -> anyhow::Result<(Self, watch::Receiver<Arc<Snapshot>>)> {
+        let (store, installations) = Store::load(&handle).await?;
+        let (snapshots, receiver) = watch::channel(Arc::default());
+        let mut engine = Self {
+            handle,
+            admin,
+            store,
+            state: Snapshot { installations, ..Snapshot::default() },
+            snapshots,
+            outcomes,
+            hooks: FuturesUnordered::new(),
+            offers: Vec::new(),
+            changes: Vec::new(),
+            requested: Vec::new(),
+            listed_ms: None,
+            must_reload: false,
+            is_waiting: false,
+            nonce: 0,
+        };
+        tasks.iter().for_each(|view| engine.report(view, observe::task_state(&view.status)));
+        // Without the agents, the first readers would be told that all of them are gone.
+        engine.list().await?;
+        engine.publish();
+        Ok((engine, receiver))
+    }
+
+    pub(super) async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Message>) -> anyhow::Error {
+        loop {
+            let pause_ms = match Box::pin(self.turn()).await {
+                Ok(wake_ms) => wake_ms.saturating_sub(now_ms()).min(PERIOD_MS.1),
+                Err(error) => return error,
+            };
+            tokio::select! {
+                Some(message) = inbox.recv() => self.take(message),
+                Some((id, result)) = self.hooks.next() => {
+                    if result.is_err() {
+                        warn!(task = %id.task, hook = id.name(), "hook failed");
+                    }
+                    self.state.actual.hook_ended(&id, result, now_ms());
+                }
+                () = sleep(Duration::from_millis(pause_ms)) => {}
+            }
+            while let Ok(message) = inbox.try_recv() {
+                self.take(message);
+            }
+        }
+    }
+
+    fn take(&mut self, message: Message) {
+        match message {
+            Message::Task(view) => self.report(&view, observe::task_state(&view.status)),
+            Message::Gone(view) => {
+                let message = "the cluster no longer has this task".to_owned();
+                self.report(&view, TaskState::Ended { message, image_failed: false });
+            }
+            Message::Synced => {
+                (self.must_reload, self.listed_ms) = (true, None);
+                self.offers.clear();
+            }
+            Message::Offers(offers) => self.offers.extend(offers),
+            Message::Change(change) => {
+                self.changes.push(change);
+                self.listed_ms = None;
+            }
+        }
+    }
+
+    fn report(&mut self, view: &TaskView, state: TaskState) {
+        let Some(name) = TaskName::parse(view.task.as_str()) else { return };
+        if matches!(state, TaskState::Ended { .. } | TaskState::Unreachable) {
+            // The cause may be its agent or its volume.
+            self.listed_ms = None;
+        }
+        self.state.actual.report(name, view.agent.0, state, now_ms());
+    }
+
+    fn next_list_ms(&self) -> u64 {
+        let period = if self.is_waiting { PERIOD_MS.0 } else { PERIOD_MS.1 };
+        self.listed_ms.map_or(0, |(at_ms, took_ms)| at_ms + period.max(took_ms * 20).min(PERIOD_MS.1 * 2))
+    }
+
+    async fn list(&mut self) -> Result<(), proffer_client::admin::Error> {
+        let began = Instant::now();
+        if !self.state.installations.is_empty() || !self.changes.is_empty() {
+            let listing = agents::list(&self.admin).await?;
+            self.state.actual.observe(observe::agents(&listing), observe::volumes(&listing), now_ms());
+        }
+        self.listed_ms = Some((now_ms(), began.elapsed().as_millis() as u64));
+        Ok(())
+    }
+
+    fn publish(&self) {
+        self.snapshots.send_replace(Arc::new(self.state.clone()));
+    }
+
+    /// Returns when the next turn is due if nothing happens.
+    async fn turn(&mut self) -> anyhow::Result<u64> {
+        if std::mem::take(&mut self.must_reload) {
+            (self.store, self.state.installations) = Store::load(&self.handle).await?;
+        }
+        // The second condition holds if the wall clock was set back.
+        if (self.next_list_ms() <= now_ms() || self.listed_ms.is_some_and(|(at_ms, _)| at_ms > now_ms()))
+            && let Err(error) = self.list().await
+        {
+            debug!(%error, "cannot list the agents and volumes");
+            self.listed_ms = None;
+            self.changes.clear();
+            return Ok(now_ms() + PERIOD_MS.0);
+        }
+        let now = now_ms();
+        for installation in Vec::from_iter(self.state.installations.values().cloned()) {
+            if let Err(error) = self.save(&installation, now).await? {
+                warn!(package = installation.name, %error, "cannot store the state of a package");
+            }
+        }
+        for change in std::mem::take(&mut self.changes) {
+            let (installation, reply) = change(&self.state, now);
+            let result = match installation {
+                Some(installation) => self.save(&installation, now).await?,
+                None => Ok(()),
+            };
+            self.publish();
+            reply(result);
+        }
+        self.publish();
+
+        let decide =
+            |installation: &Arc<Installation>| Survey::new(installation, &self.state.actual, now).act();
+        let all = Vec::from_iter(self.state.installations.values().map(decide));
+        self.is_waiting = all.iter().any(Actions::is_waiting);
+        let (wake_ms, mut steps) = (all.iter().filter_map(|actions| actions.wake_ms).min(), Vec::new());
+        for mut actions in all {
+            steps.append(&mut actions.steps);
+            self.perform(actions).await?;
+        }
+        let has_accepted = self.respond(&steps).await?;
+        self.request(steps);
+        Ok(if has_accepted { now } else { wake_ms.unwrap_or(u64::MAX).min(self.next_list_ms()) })
+    }
+
+    /// Stores an installation with the facts that follow from it. The inner error means that nothing has changed.
+    async fn save(&mut self, installation: &Installation, now: u64) -> anyhow::Result<Result<(), Error>> {
+        let (name, next) = (&installation.name, Survey::new(installation, &self.state.actual, now).settle());
+        if next.as_ref() == self.state.installations.get(name).map(Arc::as_ref) {
+            return Ok(Ok(()));
+        }
+        match self.store.put(&self.handle, name, next.as_ref()).await {
+            Ok(()) => {}
+            Err(refusal @ store::Error::Refused(_)) => return Ok(Err(Error::Storage(refusal.to_string()))),
+            Err(error) => return Err(error.into()),
+        }
+        if let Some(next) = next {
+            self.state.installations.insert(name.clone(), Arc::new(next));
+        } else {
+            info!(package = name, "package removed");
+            self.state.installations.remove(name);
+            self.state.actual.forget(installation);
+        }
+        Ok(Ok(()))
+    }
+
+    /// Does what needs no offer. Orders release resources also on agents that are drained or away.
+    async fn perform(&mut self, actions: Actions) -> anyhow::Result<()> {
+        for hook in actions.hooks {
+            self.state.actual.hook_started(hook.id.clone());
+            self.hooks.push(Box::pin(run_hook(self.handle.clone(), hook)));
+        }
+        for task in actions.kill {
+            match self.handle.kill(&TaskId::new(&task.to_string())?, None).await {
+                Ok(_) => self.state.actual.killed(&task),
+                Err(CallError::Refused(refused)) => debug!(%task, %refused, "kill refused"),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        for (agent, claim, amount) in actions.unreserve {
+            let name: VolumeName = claim.parse()?;
+            let (amount, labels) = (amount.into(), observe::labels(name.name()));
+            let result = self.admin.unreserve(AgentId(agent), name.role(), &amount, labels).await;
+            self.operated(&claim, result.map_err(|error| error.to_string()));
+        }
+        for (agent_id, name) in actions.destroy {
+            info!(volume = name, "destroying a volume of a package");
+            let result =
+                self.admin.order(DestroyVolumeRequest { call: None, name: name.clone(), agent_id }).await;
+            self.operated(&name, result.map_err(|error| error.to_string()));
+        }
+        Ok(())
+    }
+
+    fn operated(&mut self, claim: &str, result: Result<(), String>) {
+        self.state.actual.operated(claim, result, now_ms());
+        self.listed_ms = None;
+    }
+
+    /// Performs one step on each agent that has been offered, and declines the rest. Returns whether it performed any.
+    async fn respond(&mut self, steps: &[Step]) -> anyhow::Result<bool> {
+        let mut groups: BTreeMap<(u64, String), Vec<Offer>> = BTreeMap::new();
+        for offer in self.offers.drain(..) {
+            groups.entry((offer.agent.0, offer.role.to_string())).or_default().push(offer);
+        }
+        let (mut has_accepted, mut useless, mut incomplete) = (false, Vec::new(), Vec::new());
+        for ((agent, offered_role), offers) in groups {
+            let own =
+                Vec::from_iter(steps.iter().filter(|step| step.agent == agent && role(step) == offered_role));
+            let Some((step, plan)) = own.iter().find_map(|step| self.prepare(step, &offers)) else {
+                (if own.is_empty() { &mut useless } else { &mut incomplete })
+                    .extend(offers.iter().map(|it| it.id));
+                continue;
+            };
+            // Services and further steps may be waiting for the rest of the offers.
+            let refusal = match self.handle.accept_plans(vec![plan], true, Some(Duration::ZERO)).await {
+                Ok(accepted) => accepted
+                    .refusals()
+                    .min_by_key(|it| it.reason == "ATOMIC")
+                    .map(|it| (it.reason.clone(), it.message.clone())),
+                Err(CallError::Refused(refused)) => Some((refused.reason, refused.message)),
+                Err(error) => return Err(error.into()),
+            };
+            self.accepted(step, refusal);
+            has_accepted = true;
+        }
+        for (offers, filter) in [(useless, FILTER), (incomplete, Duration::ZERO)] {
+            if !offers.is_empty() {
+                // An offer that cannot be declined is no longer held.
+                drop(self.handle.decline(offers, Some(filter)).await);
+            }
+        }
+        Ok(has_accepted)
+    }
+
+    fn prepare(&mut self, step: &Step, offers: &[Offer]) -> Option<(Step, proffer_client::Plan)> {
+        let mut step = step.clone();
+        if let Operation::Launch(launch) = &mut step.operation {
+            self.nonce = now_ms().max(self.nonce + 1);
+            launch.task.nonce = self.nonce;
+        }
+        offers::plan(&step, offers).map(|plan| (step, plan))
+    }
+
+    fn accepted(&mut self, Step { agent, claim, operation }: Step, refusal: Option<(String, String)>) {
+        match (operation, refusal) {
+            (_, Some((reason, _))) if reason == "INVALID_OFFER" => self.listed_ms = None,
+            (Operation::Launch(launch), None) => {
+                self.state.actual.operated(&claim, Ok(()), now_ms());
+                self.state.actual.report(launch.task, agent, TaskState::Starting, now_ms());
+            }
+            (_, refusal) => self.operated(&claim, refusal.map_or(Ok(()), |(_, message)| Err(message))),
+        }
+    }
+
+    /// Asks for the offers that `steps` need. This follows the declines, whose filters it may have to clear.
+    fn request(&mut self, steps: Vec<Step>) {
+        if steps != self.requested {
+            let roles = |all: bool| -> BTreeSet<String> {
+                steps
+                    .iter()
+                    .filter(|step| all || !self.requested.contains(step))
+                    .map(|it| role(it).to_owned())
+                    .collect()
+            };
+            drop(self.outcomes.send(Outcome::Packages(Demand { wanted: roles(true), revive: roles(false) })));
+            self.requested = steps;
+        }
+    }
+}
+
+fn role(step: &Step) -> &str {
+    step.claim.rsplit_once('/').map_or("", |(role, _)| role)
+}
+
+async fn run_hook(handle: Handle, Hook { id, argv, timeout_ms }: Hook) -> (HookId, Result<(), String>) {
+    let run = async {
+        let task = TaskId::new(&id.task.to_string()).map_err(|error| error.to_string())?;
+        let finished = timeout(Duration::from_millis(timeout_ms), handle.run_in(&task, argv)).await;
+        let finished = finished.map_err(|_| format!("it did not end within {} s", timeout_ms / 1_000))?;
+        let finished = finished.map_err(|error| error.to_string())?;
+        let cause = match (finished.exit_code, finished.signal) {
+            (Some(0), _) => return Ok(()),
+            _ if !finished.message.is_empty() => finished.message,
+            (Some(code), _) => format!("exited with code {code}"),
+            (_, signal) => format!("terminated by signal {}", signal.unwrap_or(0)),
+        };
+        let output = String::from_utf8_lossy(if finished.stderr.is_empty() {
+            &finished.stdout
+        } else {
+            &finished.stderr
+        });
+        let last = output.lines().rfind(|line| !line.trim().is_empty());
+        let last = last
+            .map(|line| String::from_iter(line.chars().filter(|c| !c.is_control()).take(OUTPUT_CHARS_MAX)));
+        Err(last.map_or_else(|| cause.clone(), |line| format!("{cause}{OUTPUT}{line}")))
+    };
+    let result = run.await;
+    (id, result)
+}

@@ -1,0 +1,137 @@
+//! Runs installed packages beside the services. `proffer-plans` makes the decisions.
+//!
+//! Unlike the loop of the services, the [`engine`] waits for each of its calls and then reads the masters' state again.
+//! It therefore never has to guess whether a reservation or volume exists. Each package has a role of its own, so the two
+//! never compete for an offer.
+
+mod engine;
+mod observe;
+mod offers;
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use proffer_client::{AdminClient, Handle, Offer, TaskView};
+use proffer_plans::{Actual, Installation, TaskName};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::Error;
+use crate::active::Outcome;
+pub(crate) use engine::OUTPUT;
+
+/// All installations and the cluster at one moment.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Snapshot {
+    pub(crate) installations: BTreeMap<String, Arc<Installation>>,
+    pub(crate) actual: Actual,
+}
+
+/// Computes the installation to store, if any, and how to tell its author the result.
+type Change = Box<dyn FnOnce(&Snapshot, u64) -> (Option<Installation>, crate::handle::Reply) + Send>;
+
+enum Message {
+    Task(Box<TaskView>),
+    /// The masters no longer have this task.
+    Gone(Box<TaskView>),
+    /// There is a new leader, which may have been restored from a backup.
+    Synced,
+    Offers(Vec<Offer>),
+    Change(Change),
+}
+
+/// The roles in which packages want offers.
+#[derive(Debug, Default)]
+pub(crate) struct Demand {
+    wanted: BTreeSet<String>,
+    /// Declined offers may have become useful in these.
+    revive: BTreeSet<String>,
+}
+
+/// Reads and changes packages during one term. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Packages {
+    snapshots: watch::Receiver<Arc<Snapshot>>,
+    messages: mpsc::UnboundedSender<Message>,
+}
+
+impl Packages {
+    /// The current state. It includes every change that has returned.
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshots.borrow())
+    }
+
+    /// Runs `change` on a fresh picture of the cluster, and returns its result once the installation is stored.
+    pub(crate) async fn change<T: Send + 'static, E: Send + 'static>(
+        &self,
+        change: impl FnOnce(&Snapshot, u64) -> Result<(Option<Installation>, T), E> + Send + 'static,
+    ) -> Result<Result<T, E>, Error> {
+        let (sender, receiver) = oneshot::channel();
+        let run: Change = Box::new(move |snapshot: &Snapshot, now: u64| {
+            let (installation, result) = match change(snapshot, now) {
+                Ok((installation, value)) => (installation, Ok(value)),
+                Err(error) => (None, Err(error)),
+            };
+            (installation, Box::new(move |stored| drop(sender.send(stored.map(|()| result)))))
+        });
+        self.send(Message::Change(run));
+        receiver.await.map_err(|_| Error::NotActive)?
+    }
+
+    fn send(&self, message: Message) {
+        // If the engine has stopped, the term is about to end.
+        drop(self.messages.send(message));
+    }
+}
+
+/// What the loop of the services has of the engine.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) packages: Packages,
+    demand: Demand,
+}
+
+impl Link {
+    /// Loads the packages. The future runs them until a call fails in a way that ends the term.
+    pub(crate) async fn start(
+        handle: Handle,
+        admin: AdminClient,
+        tasks: &[TaskView],
+        outcomes: mpsc::UnboundedSender<Outcome>,
+    ) -> anyhow::Result<(Self, impl Future<Output = anyhow::Error> + use<>)> {
+        let (engine, snapshots) = engine::Engine::load(handle, admin, tasks, outcomes).await?;
+        let (messages, inbox) = mpsc::unbounded_channel();
+        Ok((
+            Self { packages: Packages { snapshots, messages }, demand: Demand::default() },
+            engine.run(inbox),
+        ))
+    }
+
+    pub(crate) fn on_task(&self, view: &TaskView) {
+        if TaskName::parse(view.task.as_str()).is_some() {
+            self.packages.send(Message::Task(Box::new(view.clone())));
+        }
+    }
+
+    pub(crate) fn on_synced(&self, changed: &[TaskView], gone: &[TaskView]) {
+        self.packages.send(Message::Synced);
+        changed.iter().for_each(|view| self.on_task(view));
+        gone.iter().for_each(|view| self.packages.send(Message::Gone(Box::new(view.clone()))));
+    }
+
+    pub(crate) fn on_demand(&mut self, Demand { wanted, revive }: Demand) {
+        self.demand.wanted = wanted;
+        self.demand.revive.extend(revive);
+    }
+
+    /// Adds the packages' roles to a plan, and takes the offers in those roles.
+    pub(crate) fn after_plan(&mut self, plan: &mut proffer_planner::Plan, held: &mut Vec<Offer>) {
+        plan.roles.extend(self.demand.wanted.iter().cloned());
+        plan.revive.append(&mut self.demand.revive);
+        let offers =
+            Vec::from_iter(held.extract_if(.., |offer| self.demand.wanted.contains(offer.role.as_str())));
+        if !offers.is_empty() {
+            self.packages.send(Message::Offers(offers));
+        }
+    }
+}
