@@ -1,6 +1,8 @@
 //! Why a framework gets no offers, why an agent's resources are not offered, and why a task is in its state: what the
 //! allocator decided, counted and put into sentences.
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_broker::{Standing, Verdict};
@@ -17,6 +19,7 @@ use proffer_view::{Cause, Explanation, meaning, text};
 
 use crate::rows;
 use crate::{Verdicts, View};
+pub use claims::WANTS_VOLUMES;
 
 /// A framework that wants offers and has got none for so long waits (milliseconds).
 const STARVES_MS: u64 = 30_000;
@@ -76,6 +79,10 @@ pub fn framework(view: &View, framework: &Framework, verdicts: &Verdicts, wall_m
     if let Some(explanation) = not_offered_at_all(view, framework, verdicts, wall_ms) {
         return explanation;
     }
+    let only = match claims::wanted_agent(view, framework) {
+        Ok(only) => only,
+        Err(explanation) => return explanation,
+    };
     let wants = framework.info.labels.get(WANTS).and_then(|text| Resources::parse(text).ok());
     let shares = rows::shares(view);
     let share = |framework| shares.get(&framework).copied().unwrap_or(0);
@@ -86,13 +93,15 @@ pub fn framework(view: &View, framework: &Framework, verdicts: &Verdicts, wall_m
     while let Some((id, ..)) = on_agents.first() {
         let (of_agent, rest) = on_agents.split_at(on_agents.partition_point(|(of, ..)| of == id));
         on_agents = rest;
-        let Some(agent) = view.registry.agent(*id) else { continue };
+        let Some(agent) = view.registry.agent(*id).filter(|_| only.is_none_or(|only| only == *id)) else {
+            continue;
+        };
         // Roles in which it wants nothing say nothing about the others.
         let wanted = of_agent
             .iter()
             .filter(|(_, _, verdict)| !matches!(verdict, Verdict::Suppressed { .. } | Verdict::NotInRole));
         let judged = wanted.map(|(_, role, verdict)| {
-            reserved_for_others(agent, role, wants.as_ref())
+            reserved_for_others(view, agent, role, wants.as_ref())
                 .unwrap_or_else(|| judge(view, framework.id, agent, verdict, wants.as_ref(), &comes_first))
         });
         // What its best role gets there.
@@ -128,7 +137,8 @@ pub fn framework(view: &View, framework: &Framework, verdicts: &Verdicts, wall_m
         let agents = tally.agents;
         cause(kind.name(), Some(agents), &title(kind, agents), &tally.text)
     });
-    Explanation { summary, causes: causes.collect(), advice }
+    let withheld = if only.is_none() { claims::withheld(view, framework) } else { Vec::new() };
+    Explanation { summary, causes: causes.chain(withheld).collect(), advice }
 }
 
 /// The same in few words, without a look at each agent.
@@ -152,6 +162,9 @@ pub fn starves(view: &View, framework: &Framework, standings: &[Standing]) -> bo
     let mut wanting = standings.iter().filter(|standing| standing.active).peekable();
     if wanting.peek().is_none() || framework.live_tasks > 0 {
         return false;
+    }
+    if claims::wanted_agent(view, framework).is_err() {
+        return true;
     }
     if let Some(wants) = framework.info.labels.get(WANTS).and_then(|text| Resources::parse(text).ok()) {
         let roles = &framework.info.roles;
@@ -223,20 +236,25 @@ fn cause(kind: &str, agents: Option<u64>, title: &str, text: &str) -> Cause {
     Cause { kind: kind.into(), agents, title: title.into(), text: text.into(), since: None }
 }
 
-/// The cause, if the agent would be large enough but too much of it is reserved for other roles than `role`.
-fn reserved_for_others(agent: &Agent, role: &Role, wants: Option<&Resources>) -> Option<(Kind, String)> {
+/// The cause, if the agent would be large enough but too much of it is reserved for other roles than `role`, or for particular
+/// tasks.
+fn reserved_for_others(
+    view: &View,
+    agent: &Agent,
+    role: &Role,
+    wants: Option<&Resources>,
+) -> Option<(Kind, String)> {
     let is_enough = |has: &Resources| match wants {
         Some(wants) => has.draw(wants).is_some(),
         None => has.cpus_milli() > 0 && has.memory_bytes() > 0,
     };
-    let total = &agent.info.resources;
-    if !is_enough(total) || is_enough(&total.available_to(role)) {
+    let total = agent.total();
+    if !is_enough(&agent.info.resources) || is_enough(&total.available_to(role)) {
         return None;
     }
-    let others = total.reservations().into_iter().filter(|(owner, _)| !role.is_within(owner));
-    let others: Vec<String> =
-        others.map(|(owner, part)| format!("{} for {owner}", readable(&part))).collect();
-    Some((Kind::Reserved, format!("{} reserves {}.", text::clean(&agent.info.hostname), others.join("; "))))
+    let others = total.filter(|given| !given.is_available_to(role) || !given.is_interchangeable());
+    let host = text::clean(&agent.info.hostname);
+    Some((Kind::Reserved, format!("{host} reserves {}.", claims::reserved(view, &others))))
 }
 
 /// What holds on one agent, with a sentence about it.
@@ -487,6 +505,7 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         let text = "They need cluster version 7: run `proffer admin finish-upgrade`.";
         causes.push(cause("reserved", None, "Its reserved resources are not offered", text));
     }
+    causes.extend(claims::of_agent(view, agent));
     // A framework counts once, however many roles it has.
     let count = |wanted: &dyn Fn(&Verdict) -> bool| {
         let found = verdicts.iter().filter(|(_, verdict)| wanted(verdict)).map(|(framework, _)| framework);
@@ -562,6 +581,9 @@ pub fn task(view: &View, task: &Task) -> Explanation {
         why.since = Some(text::time(status.wall_ms)).filter(|_| status.wall_ms > 0);
         causes.push(why);
         advice = Some(todo.to_owned()).filter(|todo| !todo.is_empty() && todo != "nothing");
+    }
+    if matches!(status.state, TaskState::Killing | TaskState::Unreachable) {
+        causes.extend(claims::held_by(view, task));
     }
     let summary = match status.state {
         TaskState::Staging | TaskState::Starting if !connected => {
