@@ -1,5 +1,6 @@
 //! Persistent volumes and reservations, and what their tests share.
 
+mod frameworks;
 mod older;
 mod operators;
 mod roles;

@@ -103,7 +103,11 @@ fn paths(text: &str) -> Vec<&str> {
 /// Documents that quote programs: which, in which language, and which programs.
 const QUOTATIONS: [(&str, &str, &[&str]); 2] = [
     ("docs/framework-in-python.md", "python", &["examples/python/session.py", "examples/python/batch.py"]),
-    ("docs/frameworks.md", "rust", &["crates/client/examples/batch.rs"]),
+    (
+        "docs/frameworks.md",
+        "rust",
+        &["crates/client/examples/batch.rs", "crates/client/examples/stateful.rs"],
+    ),
 ];
 
 /// Each quoted block is found, line for line, in one of the programs.
