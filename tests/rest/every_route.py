@@ -11,6 +11,23 @@ import pkgutil
 import sys
 from typing import Any
 
+# The routes of volumes and reservations in the order of their calls, with their bodies.
+STORAGE: dict[str, dict[str, Any]] = {
+    "add_reservation": {"role": "db", "resources": "cpus:0.5"},
+    "list_reservations": {},
+    "remove_reservation": {"role": "db"},
+    "create_volume": {"name": "db/one", "size_bytes": 1 << 20},
+    "grow_volume": {"size_bytes": 2 << 20},
+    "get_volume": {},
+    "list_volumes": {},
+    "adopt_volume": {},
+    "destroy_volume": {},
+}
+
+
+def call(name: str, client: Any, **given: Any) -> Any:
+    return importlib.import_module(f"proffer_rest.api.default.{name}").sync_detailed(client=client, **given)
+
 
 def main() -> None:
     master, directory, framework, task, agent = sys.argv[1:]
@@ -19,8 +36,12 @@ def main() -> None:
     routes = importlib.import_module("proffer_rest.api.default")
     names = [module.name for module in pkgutil.iter_modules(routes.__path__)]
     # What ends something comes last.
+    # A volume and a reservation come first, while the agent is in service.
+    order = list(STORAGE)
     names.sort(key=lambda name: (name.startswith("teardown"), name.startswith("kill"), name))
-    known = {"framework": framework, "task": task, "agent": agent}
+    names.sort(key=lambda name: order.index(name) if name in order else len(order))
+    known = {"framework": framework, "task": task, "agent": agent, "volume": "db/one"}
+    has_volumes = "persistent_volumes" in call("get_agent", client, agent=agent).parsed.features
     for name in names:
         module = importlib.import_module(f"proffer_rest.api.default.{name}")
         wanted = inspect.signature(module.sync_detailed).parameters
@@ -35,8 +56,12 @@ def main() -> None:
             given["body"] = models.NewTask(command=["true"], name="ran")
         elif "body" in wanted:
             kind = [part for part in dir(module) if part.endswith("Body")][0]
-            given["body"] = getattr(module, kind)()
-        answer = module.sync_detailed(client=client, **given)
+            given["body"] = getattr(module, kind)(**STORAGE.get(name, {}))
+        answer = call(name, client, **given)
+        if name == "adopt_volume" or (name.endswith("_volume") and not has_volumes):
+            # The volume is not unclaimed, or the agent has none.
+            assert answer.status_code in (404, 409) and answer.parsed.reason, answer
+            continue
         if name == "remove_agent":
             # It is there, so it is not gone.
             assert answer.status_code == 409 and b"AGENT_CONNECTED" in answer.content, answer
@@ -61,6 +86,10 @@ def check(name: str, parsed: Any, task: str) -> None:
         assert parsed.payload.read() == b"written\n", parsed
     elif name == "read_output":
         assert parsed.payload.read() == b"printed\n", parsed
+    elif name == "get_volume":
+        assert parsed.name == "db/one" and parsed.size_bytes == 2 << 20, parsed
+    elif name == "list_reservations":
+        assert [(one.role, one.reserved.cpus) for one in parsed.reservations] == [("db", 0.5)], parsed
     elif name == "list_events":
         assert parsed.events[0].kind == "CLUSTER_FORMED", parsed
 

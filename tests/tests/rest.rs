@@ -222,7 +222,7 @@ async fn arrays_are_launched_and_ports_are_reported() {
 }
 
 /// Sends bytes and reads all that comes back.
-async fn raw(address: &str, request: &str) -> String {
+pub(super) async fn raw(address: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("a connection");
     stream.write_all(request.as_bytes()).await.expect("sent");
     let mut answer = Vec::new();

@@ -101,14 +101,23 @@ async fn routes_and_pages_ask_as_calls_do() {
     let mut routes: Vec<(Method, String, bool)> = Vec::new();
     for (path, methods) in document["paths"].as_object().expect("paths") {
         let path = path.replace("{framework}", "none").replace("{task}", "none").replace("{agent}", "none");
+        let path = path.replace("{volume}", "none%2Fnone");
         for (method, operation) in methods.as_object().expect("methods") {
             let method: Method = method.to_uppercase().parse().expect("a method");
             let reads = method == Method::GET && !OUTPUT.iter().any(|id| operation["operationId"] == *id);
             routes.push((method, path.clone(), reads));
         }
     }
-    let pages =
-        ["/", "/metrics", "/api/v1/openapi.json", "/ui", "/ui/tasks", "/ui/events", "/ui/stream?page=/ui"];
+    let pages = [
+        "/",
+        "/metrics",
+        "/api/v1/openapi.json",
+        "/ui",
+        "/ui/tasks",
+        "/ui/volumes",
+        "/ui/events",
+        "/ui/stream?page=/ui",
+    ];
     routes.extend(pages.map(|path| (Method::GET, path.to_owned(), true)));
     assert!(routes.len() > 30, "{routes:?}");
     for (method, path, is_viewers) in routes {

@@ -4,6 +4,7 @@ mod frameworks;
 mod older;
 mod operators;
 mod roles;
+mod web;
 
 use std::fs;
 use std::path::PathBuf;

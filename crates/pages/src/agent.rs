@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use askama::Template;
 use proffer_types::limits::AGENT_EXPIRY_MS;
 use proffer_types::resources::ScalarKind;
-use proffer_view::{Agent, Task, Window};
+use proffer_view::{Agent, Loss, Task, Window, affected};
 
 use crate::agents::attributes;
 use crate::data::{AgentPage, Amount, Frame};
@@ -16,6 +16,7 @@ use crate::look::{self, Palette, Role, State};
 use crate::meter::Meter;
 use crate::page::Page;
 use crate::rows::{OfferRow, TaskTable, named};
+use crate::storage::{ReservationRow, VolumeRow};
 use crate::url;
 use crate::why::Why;
 use crate::words::{Fact, Word};
@@ -49,6 +50,15 @@ struct View<'a> {
     facts: Vec<Fact>,
     attributes: Vec<Fact>,
     features: String,
+    reservations: Vec<ReservationRow>,
+    volumes: Vec<VolumeRow>,
+    volumes_total: usize,
+    all_volumes: String,
+    /// The warnings about volumes in the dialogs.
+    when_drained: Vec<String>,
+    when_gone: Vec<String>,
+    connected: bool,
+    live_tasks: u64,
 }
 
 /// What one role holds, or nobody.
@@ -108,6 +118,14 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
         facts: facts(agent, now),
         attributes: Fact::said(attributes(agent).into_iter().map(attribute).collect()),
         features: agent.features.join(", "),
+        reservations: data.reservations.iter().map(|one| ReservationRow::new(one, false, frame)).collect(),
+        volumes: VolumeRow::first(&data.volumes, frame),
+        volumes_total: data.volumes.len(),
+        all_volumes: url::query("/ui/volumes", &[("agent", &agent.agent_id)]),
+        when_drained: affected(&data.volumes, Loss::Drain),
+        when_gone: affected(&data.volumes, Loss::Gone),
+        connected: agent.connected,
+        live_tasks: agent.live_tasks,
     })
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use proffer_types::Resources;
 use proffer_types::resources::ScalarKind;
-use proffer_view::{Agent, AgentCounts, Event, Explanation, Framework, Master, Offer, Status, Task};
+use proffer_view::{
+    Agent, AgentCounts, Event, Explanation, Framework, Master, Offer, Reservation, Status, Task, Volume,
+};
 
 /// What every page has around its own content.
 #[derive(Clone, Debug)]
@@ -189,6 +191,8 @@ pub struct AgentPage {
     pub names: BTreeMap<String, String>,
     pub why: Explanation,
     pub usage: Option<Usage>,
+    pub volumes: Vec<Volume>,
+    pub reservations: Vec<Reservation>,
 }
 
 /// What is used at this moment.
@@ -251,6 +255,18 @@ pub struct TaskPage {
     /// Absent for a task that does not run, or whose agent does not answer.
     pub usage: Option<Usage>,
     pub why: Explanation,
+    pub mounts: Vec<Mount>,
+}
+
+/// A persistent volume of a task.
+#[derive(Clone, Debug)]
+pub struct Mount {
+    /// `ROLE/NAME`.
+    pub name: String,
+    pub path: String,
+    pub writable: bool,
+    /// Absent if it no longer exists, or the reader may not view it.
+    pub volume: Option<Volume>,
 }
 
 /// The end of a task's output.
@@ -316,6 +332,8 @@ pub struct FrameworkPage {
     pub tasks: Vec<Task>,
     /// Why it gets what it gets.
     pub why: Explanation,
+    /// The volumes that it created.
+    pub volumes: Vec<Volume>,
 }
 
 /// `/ui/roles`.
@@ -333,6 +351,79 @@ pub struct RoleRow {
     pub live_tasks: u64,
     /// Id and name.
     pub frameworks: Vec<(String, String)>,
+    /// The number of volumes in it and its sub-roles, and their total size.
+    pub volumes: (u64, u64),
+}
+
+/// `/ui/volumes`.
+#[derive(Clone, Debug, Default)]
+pub struct Volumes {
+    /// One page of those that pass the filter.
+    pub volumes: Vec<Volume>,
+    pub page: Pages,
+    /// The first of those that pass the filter, idle ones first, each with whether the reader may unreserve it.
+    pub reservations: Vec<(Reservation, bool)>,
+    /// How many pass it.
+    pub reservations_found: u64,
+    pub filter: VolumeFilter,
+    /// The number of volumes and reservations in each [`Group`], by its place in [`Group::ALL`].
+    pub groups: [u64; 5],
+    /// The number of all volumes, and their total size.
+    pub total: (u64, u64),
+}
+
+/// As in the URL.
+#[derive(Clone, Debug, Default)]
+pub struct VolumeFilter {
+    pub q: String,
+    pub role: String,
+    pub agent: String,
+    pub group: Group,
+}
+
+/// A selection of volumes and reservations.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Group {
+    #[default]
+    All,
+    /// No task uses them.
+    Idle,
+    /// Their framework is completed.
+    Orphans,
+    /// An agent has their data, and the masters have no record.
+    Unclaimed,
+    /// Their data is missing or lost, or their agent reports an error.
+    Problems,
+}
+
+impl Group {
+    /// In the order of the page.
+    pub const ALL: [Self; 5] = [Self::All, Self::Idle, Self::Orphans, Self::Unclaimed, Self::Problems];
+
+    /// Its value of the parameter `group`.
+    pub fn key(self) -> &'static str {
+        ["", "idle", "orphans", "unclaimed", "problems"][self as usize]
+    }
+
+    /// Whether a volume belongs to it.
+    pub fn has(self, volume: &Volume) -> bool {
+        match self {
+            Self::All => true,
+            Self::Idle => volume.state == "READY" && !volume.in_use,
+            Self::Orphans => volume.orphan,
+            Self::Unclaimed => volume.state == "UNCLAIMED",
+            Self::Problems => {
+                matches!(volume.state.as_str(), "MISSING" | "LOST") || !volume.message.is_empty()
+            }
+        }
+    }
+
+    /// Whether a reservation belongs to it.
+    pub fn has_reservation(self, reservation: &Reservation) -> bool {
+        self == Self::All
+            || (self == Self::Idle && reservation.idle)
+            || (self == Self::Orphans && reservation.orphan)
+    }
 }
 
 /// `/ui/events`.

@@ -11,6 +11,7 @@ pub(crate) enum Place {
     Agents,
     Tasks,
     Frameworks,
+    Volumes,
     Roles,
     Events,
     Masters,
@@ -39,7 +40,7 @@ pub(crate) struct Entry {
     pub(crate) warning: String,
 }
 
-const ENTRIES: [(Place, &str, &str, &str, &str); 8] = [
+const ENTRIES: [(Place, &str, &str, &str, &str); 9] = [
     (Place::Overview, "/ui", "Overview", "", r#"<path d="M2 12.5h12M3.5 9.5 6 6l3 2.5 4-5.5"/>"#),
     (
         Place::Services,
@@ -68,6 +69,13 @@ const ENTRIES: [(Place, &str, &str, &str, &str); 8] = [
         "Frameworks",
         "n-frameworks",
         r#"<circle cx="8" cy="4" r="2"/><circle cx="3.5" cy="12" r="1.7"/><circle cx="12.5" cy="12" r="1.7"/><path d="M7 5.8 4.4 10.5M9 5.8l2.6 4.7"/>"#,
+    ),
+    (
+        Place::Volumes,
+        "/ui/volumes",
+        "Volumes",
+        "",
+        r#"<ellipse cx="8" cy="4" rx="5" ry="2"/><path d="M3 4v8c0 1.1 2.2 2 5 2s5-.9 5-2V4M3 8c0 1.1 2.2 2 5 2s5-.9 5-2"/>"#,
     ),
     (Place::Roles, "/ui/roles", "Roles", "", r#"<path d="M3 2.5v9.5h4M3 6h4M9.5 6h4M9.5 12h4"/>"#),
     (Place::Events, "/ui/events", "Events", "", r#"<path d="M8 4v4.2l2.6 1.6M14 8A6 6 0 1 1 8 2"/>"#),

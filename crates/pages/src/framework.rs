@@ -13,6 +13,7 @@ use crate::look::{self, Palette, State};
 use crate::meter::Meter;
 use crate::page::Page;
 use crate::rows::{OfferRow, TaskTable};
+use crate::storage::VolumeRow;
 use crate::url;
 use crate::why::Why;
 use crate::words::{Fact, Word};
@@ -41,6 +42,11 @@ struct View<'a> {
     offers: Vec<OfferRow>,
     table: TaskTable,
     facts: Vec<Fact>,
+    volumes: Vec<VolumeRow>,
+    volumes_total: usize,
+    all_volumes: String,
+    /// The warning about volumes in the dialog.
+    when_torn_down: Vec<String>,
 }
 
 /// `/ui/frameworks/ID`.
@@ -86,6 +92,10 @@ pub fn framework(frame: &Frame, data: &FrameworkPage) -> Page {
         offers: data.offers.iter().map(offer).collect(),
         table: TaskTable::new(&data.tasks, &names, frame, true).of(framework.live_tasks),
         facts: facts(framework),
+        volumes: VolumeRow::first(&data.volumes, frame),
+        volumes_total: data.volumes.len(),
+        all_volumes: url::query("/ui/volumes", &[("q", &framework.framework_id)]),
+        when_torn_down: proffer_view::affected(&data.volumes, proffer_view::Loss::Teardown),
     })
 }
 

@@ -29,10 +29,12 @@ mod rows;
 mod services;
 mod session;
 mod steps;
+mod storage;
 mod task;
 mod tasks;
 mod tiles;
 mod url;
+mod volumes;
 mod why;
 mod words;
 
@@ -56,6 +58,8 @@ pub use services::{
 pub use session::{come_in, sign_in};
 pub use task::task;
 pub use tasks::tasks;
+pub use url::volume as volume_url;
+pub use volumes::{volume, volumes};
 
 /// The files under `/ui/assets/`: file name, content type, bytes.
 pub const ASSETS: &[(&str, &str, &[u8])] = &[

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_marathon::status::Status;
-use proffer_view::{Agent, Framework};
+use proffer_view::{Agent, Framework, Volume};
 
 use crate::data::Frame;
 
@@ -137,6 +137,32 @@ pub(crate) fn service(status: Status) -> State {
         Status::Suspended => (PAST, MINUS),
     };
     State::new(status.name(), look)
+}
+
+pub(crate) fn volume(volume: &Volume) -> State {
+    match volume.state.as_str() {
+        "READY" => reservation(!volume.in_use),
+        state => volume_state(state),
+    }
+}
+
+/// Also the states that a service gives its volumes.
+pub(crate) fn volume_state(state: &str) -> State {
+    let look = match state {
+        "ATTACHED" => ("", DISC),
+        "CREATING" => ("", DOTTED),
+        "RESTORING" => (WARN, HALF),
+        "DESTROYING" | "WIPING" => (PAST, MINUS),
+        "UNCLAIMED" => (WARN, DIAMOND),
+        "MISSING" => (BAD, CROSS),
+        "LOST" => (BAD, LOST),
+        _ => (PAST, RING),
+    };
+    State::new(state, look)
+}
+
+pub(crate) fn reservation(idle: bool) -> State {
+    if idle { State::new("idle", (PAST, RING)) } else { State::new("in use", ("", DISC)) }
 }
 
 /// By the word that masters use for one another, or a sentence about one.

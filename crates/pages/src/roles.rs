@@ -24,6 +24,7 @@ struct View<'a> {
     title: String,
     columns: Vec<Column>,
     rows: Vec<Row>,
+    has_volumes: bool,
 }
 
 struct Row {
@@ -35,6 +36,7 @@ struct Row {
     tasks: String,
     memory: String,
     gpus: String,
+    volumes: Word,
     frameworks: Vec<Word>,
 }
 
@@ -51,9 +53,12 @@ pub fn roles(frame: &Frame, data: &Roles) -> Page {
         ("Tasks", "num p2 w-n", "-tasks"),
         ("Memory", "num p3 w-n", "-memory"),
         ("GPUs", "num p3 w-n", "-gpus"),
+        ("Volumes", "num p2 w-m", ""),
         ("Frameworks", "p4 w-l", ""),
     ];
     let headers = headers.into_iter().filter(|(title, ..)| frame.has_gpus || *title != "GPUs");
+    let has_volumes = data.roles.iter().any(|role| role.volumes.0 > 0);
+    let headers = headers.filter(|(title, ..)| has_volumes || *title != "Volumes");
     Page::of(&View {
         columns: columns(&frame.sort, "name", headers),
         top: Top::new(frame, Place::Roles, "Roles"),
@@ -63,6 +68,7 @@ pub fn roles(frame: &Frame, data: &Roles) -> Page {
             things(data.roles.len() as u64, "role")
         },
         rows,
+        has_volumes,
     })
 }
 
@@ -105,6 +111,13 @@ fn row(role: &RoleRow, depth: usize, most: u64, colour: &'static str) -> Row {
         tasks: count(role.live_tasks),
         memory: bytes(used.memory_bytes),
         gpus: if used.gpus_milli == 0 { NONE.into() } else { cpus(used.gpus_milli) },
+        volumes: match role.volumes {
+            (0, _) => Word::text(NONE),
+            (number, size) => Word::link(
+                format!("{} ({})", count(number), bytes(size)),
+                url::query("/ui/volumes", &[("role", &role.name)]),
+            ),
+        },
         frameworks,
     }
 }
@@ -120,6 +133,7 @@ mod tests {
             used: Default::default(),
             live_tasks: 0,
             frameworks: Vec::new(),
+            volumes: (0, 0),
         };
         let roles = ["prod", "prod/web", "prod/web/eu", "ci/fast", "*"].map(role);
         assert_eq!(depths(&roles), [0, 1, 2, 0, 0]);

@@ -4,7 +4,7 @@ use askama::Template;
 use askama::filters::Safe;
 use proffer_view::{Explanation, Task, meaning, outcome};
 
-use crate::data::{File, Frame, Output, TaskPage};
+use crate::data::{File, Frame, Mount, Output, TaskPage};
 use crate::format::{NONE, bytes, cpus, exact, moment, took};
 use crate::frame::{Place, Top};
 use crate::gauge::{Gauge, gauges};
@@ -13,6 +13,7 @@ use crate::output::OutputHtml;
 use crate::page::Page;
 use crate::rows::label;
 use crate::steps::{Step, steps};
+use crate::storage::VolumeRow;
 use crate::url;
 use crate::why::Why;
 use crate::words::{Fact, Word, shell};
@@ -46,6 +47,7 @@ struct View<'a> {
     why: Why,
     facts: Vec<Fact>,
     command: String,
+    mounts: Vec<(&'a Mount, Option<VolumeRow>)>,
 }
 
 /// A file of the sandbox.
@@ -101,6 +103,11 @@ pub fn task(frame: &Frame, data: &TaskPage) -> Page {
             .err()
             .map_or_else(|| "The directory is empty.".into(), |why| statement(why)),
         path: &data.path,
+        mounts: data
+            .mounts
+            .iter()
+            .map(|mount| (mount, mount.volume.as_ref().map(|one| VolumeRow::new(one, frame))))
+            .collect(),
         up: url::query(&here, &[("log", &data.output.stream), ("path", parent)]),
         steps: steps(&data.timeline, now, frame.sees_agents),
         // The heading and the banner already say why it stopped, or that it simply runs.

@@ -40,6 +40,11 @@ pub(crate) fn task(framework: &str, task: &str) -> String {
     format!("/ui/tasks/{}/{}", segment(framework), segment(task))
 }
 
+/// The page of the volume `ROLE/NAME`. `agent` chooses among copies, unless it is empty.
+pub fn volume(name: &str, agent: &str) -> String {
+    query(&format!("/ui/volumes/{}", segment(name).replace("%2F", "/")), &[("agent", agent)])
+}
+
 /// The id of a task's row.
 pub(crate) fn task_row(framework: &str, task: &str) -> String {
     format!("{}-{}", segment(framework), segment(task))

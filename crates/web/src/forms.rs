@@ -11,7 +11,7 @@ use super::problem::Problem;
 use super::query::invalid;
 use super::routes::Call;
 use super::session::{field, lead_to};
-use super::{Fault, ids, orders, pages, service_pages};
+use super::{Fault, ids, orders, pages, service_pages, volumes};
 
 /// Performs a form's action, and redirects to a page. Each form is one level below its page.
 pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fault> {
@@ -29,6 +29,14 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
         }
         ["agents", _, "deactivate"] => (Rpc::DeactivateAgent, &[]),
         ["agents", _, "reactivate"] => (Rpc::ReactivateAgent, &[]),
+        ["agents", _, "gone"] => (Rpc::RemoveAgent, &[]),
+        ["volumes", rest @ ..] => {
+            // One page has a form for several reservations, so the fields are part of the request's ID.
+            let request = web
+                .tokens
+                .check(&field(body, "token"), &format!("{path}?{}", String::from_utf8_lossy(body)))?;
+            return Ok(lead_to(&volumes::act(web, connection, rest, body, request).await?));
+        }
         ["frameworks", _, "teardown"] => (Rpc::TeardownFramework, &[]),
         ["services", _, _, ..] => {
             let action = path.strip_prefix("/ui/services").unwrap_or(path);
@@ -46,6 +54,15 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
     }
     match rpc {
         Rpc::DrainAgent => drop(given.0.insert("remove", Value::Boolean(!field(body, "gone").is_empty()))),
+        Rpc::RemoveAgent => {
+            let agent = registry.agent(ids::agent(&registry, parts[1])?);
+            if agent.is_none_or(|agent| agent.info.hostname != field(body, "name")) {
+                return Err(
+                    invalid("name", "does not match the agent's host name, so it was not removed").into()
+                );
+            }
+            given.0.insert("with_tasks", Value::Boolean(!field(body, "with_tasks").is_empty()));
+        }
         Rpc::TeardownFramework => {
             let record = registry.framework(ids::framework(&registry, parts[1])?);
             let record = record.ok_or(Refused::Rejected(Rejection::UnknownFramework))?;
@@ -59,5 +76,6 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
         _ => {}
     }
     web.order(connection, order, &given, Some(request)).await?;
-    Ok(lead_to(path.rsplit_once('/').map_or(path, |(page, _)| page)))
+    let page = path.rsplit_once('/').map_or(path, |(page, _)| page);
+    Ok(lead_to(if rpc == Rpc::RemoveAgent { "/ui/agents" } else { page }))
 }

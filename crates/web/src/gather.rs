@@ -151,6 +151,7 @@ fn attention(view: &View, starving: Vec<(view::Framework, Explanation)>) -> Vec<
             href: format!("/ui/agents/{}", agent.id.text(cell(view))),
         });
     }
+    notices.extend(super::volumes::notices(view));
     let failed = recent_failures(view);
     if failed > 0 {
         let tasks = things(failed as u64, "task");
@@ -458,6 +459,7 @@ pub(super) fn roles(view: &View, order: &Sort) -> Roles {
         used: Amount::default(),
         live_tasks: 0,
         frameworks: Vec::new(),
+        volumes: (0, 0),
     };
     // `a/b/c`, `a/b` and `a`.
     let line = |role: &str| -> Vec<String> {
@@ -479,6 +481,12 @@ pub(super) fn roles(view: &View, order: &Sort) -> Roles {
             let row = found.entry(name.clone()).or_insert_with(|| empty(&name));
             add(&mut row.used, &task.resources);
             row.live_tasks += 1;
+        }
+    }
+    for volume in view.registry.volumes() {
+        for name in line(volume.info.name.role().as_str()) {
+            let (count, size) = &mut found.entry(name.clone()).or_insert_with(|| empty(&name)).volumes;
+            (*count, *size) = (*count + 1, size.saturating_add(volume.info.bytes));
         }
     }
     Roles { roles: sort::roles(&found.into_values().collect::<Vec<_>>(), order) }

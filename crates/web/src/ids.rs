@@ -41,6 +41,12 @@ pub(super) fn agent(registry: &Seen, given: &str) -> Result<AgentId, Problem> {
     one("agent", "UNKNOWN_AGENT", given, &named.take(2).collect::<Vec<_>>())
 }
 
+/// The same, or the ID of a removed agent, whose volumes are still listed.
+pub(super) fn agent_even_if_gone(registry: &Seen, given: &str) -> Result<AgentId, Problem> {
+    let gone = AgentId::parse(given).ok().map(|(_, id)| id).filter(|id| registry.gone_agent(*id).is_some());
+    gone.map_or_else(|| agent(registry, given), Ok)
+}
+
 fn one<I: Copy>(what: &str, reason: &str, given: &str, found: &[I]) -> Result<I, Problem> {
     let given: String = given.chars().take(100).collect();
     match found {

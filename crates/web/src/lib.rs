@@ -28,6 +28,7 @@ mod service_pages;
 mod session;
 mod sort;
 mod token;
+mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -80,6 +80,7 @@ impl Document {
             let text = match name {
                 "framework" => "The framework's ID, or its name if that is unique",
                 "agent" => "The agent's ID or host name",
+                "volume" => "The volume's ROLE/NAME, with each `/` encoded as `%2F`",
                 _ => "The task's ID within its framework",
             };
             parameter(name, text, Kind::Text).parameter_in(ParameterIn::Path).required(Required::True)
@@ -136,5 +137,10 @@ pub(super) fn schema(kind: Kind) -> ObjectBuilder {
 /// The JSON body of an order.
 pub(super) fn body(fields: &[Field]) -> RefOr<Schema> {
     let closed = ObjectBuilder::new().additional_properties(Some(AdditionalProperties::FreeForm(false)));
-    fields.iter().fold(closed, |object, field| object.property(field.name, schema(field.kind))).into()
+    fields
+        .iter()
+        .fold(closed, |object, field| {
+            object.property(field.name, schema(field.kind).description(Some(field.text)))
+        })
+        .into()
 }

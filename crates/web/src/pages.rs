@@ -12,7 +12,7 @@ use proffer_pages as html;
 use proffer_pages::Page;
 use proffer_pages::data::{
     AgentPage, Events, FILES_MAX, File, Frame, FrameworkPage, Output, Problem as Shown, TaskFilter, TaskPage,
-    Usage,
+    Usage, VolumeFilter,
 };
 use proffer_types::{Action, AgentId, FrameworkId, FrameworkState, LaunchId, Object, TaskId, TaskState};
 use proffer_view as view;
@@ -28,11 +28,12 @@ use super::gather::AgentQuery;
 use super::problem::Problem;
 use super::query::{Query, integer, invalid, text};
 use super::routes::Call;
-use super::{Fault, Web, api, background, events, gather, ids, service_pages, session, sort};
+use super::{Fault, Web, api, background, events, gather, ids, service_pages, session, sort, volumes};
 use proffer_reads::View;
 use proffer_reads::events::Cursor;
 use proffer_reads::explain;
 use proffer_reads::rows;
+use proffer_reads::storage::Filter;
 use proffer_wire::operations::Rpc;
 
 /// Events on the overview, and on a page of them.
@@ -150,6 +151,7 @@ pub(super) async fn render(
     let rpc = match path.split('/').nth(2) {
         Some("agents") => Rpc::ListAgents,
         Some("frameworks" | "roles") => Rpc::ListFrameworks,
+        Some("volumes") => Rpc::ListVolumes,
         Some("" | "masters") | None => Rpc::GetStatus,
         Some(_) => Rpc::ListTasks,
     };
@@ -229,6 +231,15 @@ pub(super) async fn render(
             .await
         }
         ["frameworks", id] => framework(web, connection, frame, view, id).await,
+        ["volumes"] => {
+            let group = volumes::group(&given("group"))?;
+            let filter = VolumeFilter { q: given("q"), role: given("role"), agent: given("agent"), group };
+            background::run(move || {
+                html::volumes(&frame, &volumes::gather(&view, filter, &frame.sort, page, link))
+            })
+            .await
+        }
+        ["volumes", name @ ..] => Ok(volumes::page(frame, &view, &name.join("/"), &given("agent"))?),
         ["roles"] => background::run(move || html::roles(&frame, &gather::roles(&view, &frame.sort))).await,
         ["events"] => {
             let kind = given("kind");
@@ -317,6 +328,7 @@ async fn agent(
         cpus_milli: (measured_milli(node.cpus_used.min(node.cpus.into())), u64::from(node.cpus) * 1_000),
         memory_bytes: (node.memory_used_bytes, node.memory_bytes),
     });
+    let here = Filter { agent: Some(id), ..Filter::default() };
     let data = AgentPage {
         agent: view::Agent::new(rows::agent_row(view, agent, &rows::offered_by_agent(view)), cell),
         tasks: gather::live_tasks(view, view.registry.tasks_on_agent(id), &frame.sort),
@@ -327,6 +339,8 @@ async fn agent(
         names: gather::names(view),
         why: why?,
         usage: node,
+        volumes: volumes::of(view, &here),
+        reservations: volumes::reserved(view, &here),
     };
     let may_act = connection.may(Rpc::DrainAgent.first_action(), Rpc::DrainAgent.object()).is_ok();
     Ok(html::agent(&Frame { may_act, ..frame.clone() }, &data))
@@ -356,6 +370,7 @@ async fn framework(
             hosts: gather::hosts(&view),
             tasks: gather::live_tasks(&view, view.registry.tasks_of_framework(id), &frame.sort),
             why,
+            volumes: volumes::of(&view, &Filter { framework: Some(id), ..Filter::default() }),
         };
         html::framework(&frame, &data)
     })
@@ -427,6 +442,7 @@ async fn task(
         files,
         path: asked.path,
         usage: used,
+        mounts: volumes::mounts(view, task),
         why: why?,
     };
     Ok(html::task(frame, &data))

@@ -20,7 +20,7 @@ use super::api::{self, Asked};
 use super::openapi::{self, Document, Reply, Route};
 use super::problem::Problem;
 use super::query::{Query, boolean, integer, text};
-use super::{Connection, Fault, Web, events, forms, live, orders, pages, service_pages, session};
+use super::{Connection, Fault, Web, events, forms, live, orders, pages, service_pages, session, volumes};
 
 const DOCUMENT: &str = "/api/v1/openapi.json";
 
@@ -90,6 +90,21 @@ fn rest() -> Api {
     let executors = route("/api/v1/executors", Rpc::ListExecutors, "listExecutors", summary);
     let ended = boolean("ended", "Include terminated executors [default: false]");
     api.add(api::executors, executors.query([FRAMEWORK, ended, PAGE_SIZE, PAGE_TOKEN]));
+
+    let role = text("role", "Filter by role, including its sub-roles");
+    let creator =
+        text("framework", "Filter by the framework that created them: its ID, or its name if that is unique");
+    let filters = [role, AGENT, creator, PAGE_SIZE, PAGE_TOKEN];
+    let all =
+        route("/api/v1/volumes", Rpc::ListVolumes, "listVolumes", "Persistent volumes, by agent and name");
+    api.add(volumes::volumes, all.query(filters));
+    api.add(
+        volumes::volume,
+        route("/api/v1/volumes/{volume}", Rpc::GetVolume, "getVolume", "A persistent volume"),
+    );
+    let summary = "Static and dynamic reservations, by agent and role";
+    let all = route("/api/v1/reservations", Rpc::ListReservations, "listReservations", summary);
+    api.add(volumes::reservations, all.query(filters));
 
     let events = route("/api/v1/events", Rpc::WatchEvents, "listEvents", "State changes, in log order")
         .query([

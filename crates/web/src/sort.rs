@@ -13,9 +13,9 @@ use proffer_reads::View;
 use proffer_reads::rows;
 
 /// The columns of all tables. A table that lacks the column keeps its default order.
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 13] = [
     "state", "name", "agent", "role", "tasks", "cpus", "memory", "gpus", "share", "offers", "duration",
-    "created",
+    "created", "size",
 ];
 
 /// Parses the parameter `sort` of the page at `address`.
@@ -48,6 +48,19 @@ fn by<'a, T: Copy>(rows: &mut [T], sort: &Sort, key: impl Fn(T) -> Option<Key<'a
         if sort.descending { order.reverse() } else { order }
     });
     rows.iter_mut().zip(keyed).for_each(|(place, (_, row))| *place = row);
+}
+
+pub(super) fn volumes(volumes: &mut [&proffer_view::Volume], sort: &Sort) {
+    volumes.sort_by(|a, b| natural(&a.name, &b.name));
+    by(volumes, sort, |volume| {
+        Some(match sort.key.as_str() {
+            "state" => Key::Text(if volume.in_use { "IN USE" } else { &volume.state }),
+            "name" => Key::Text(&volume.name),
+            "agent" => Key::Text(&volume.hostname),
+            "size" => Key::Number(volume.size_bytes),
+            _ => return None,
+        })
+    });
 }
 
 pub(super) fn services(services: &mut [&Service], sort: &Sort) {
@@ -195,6 +208,7 @@ mod tests {
     #[test]
     fn sorted_roles_stay_below_their_parents() {
         let role = |(name, live_tasks): (&str, u64)| RoleRow {
+            volumes: (0, 0),
             name: name.into(),
             used: Amount::default(),
             live_tasks,

@@ -7,6 +7,7 @@ use proffer_pages::{self as pages, Page};
 use proffer_view::{Explanation, Framework, Task};
 
 use crate::cluster::{self, NOW};
+use crate::volumes;
 
 /// One of everything.
 #[derive(Clone, Debug)]
@@ -21,6 +22,7 @@ pub(crate) struct Data {
     pub(crate) framework: FrameworkPage,
     pub(crate) service: pages::ServicePage,
     pub(crate) roles: Roles,
+    pub(crate) volumes: Volumes,
     pub(crate) events: Events,
     pub(crate) masters: Masters,
     pub(crate) problem: Problem,
@@ -77,6 +79,7 @@ impl Default for Data {
             name: name.into(),
             used: Amount { cpus_milli, memory_bytes: cpus_milli << 22, ..Amount::default() },
             live_tasks: cpus_milli / 2_000,
+            volumes: if name == "prod/data" { (2, 20 << 30) } else { (0, 0) },
             frameworks: frameworks.iter().map(|id| (format!("fw_7f3a_{id}"), format!("name-{id}"))).collect(),
         };
         let own = |framework: &str| -> Vec<Task> {
@@ -142,6 +145,8 @@ impl Default for Data {
                 names: names(&frameworks),
                 why: Explanation::default(),
                 usage: Some(Usage { cpus_milli: (29_400, 63_900), memory_bytes: (121 << 30, 460 << 30) }),
+                volumes: volumes::volumes(None),
+                reservations: volumes::reservations(None),
             },
             tasks: Tasks {
                 tasks: cluster::with_a_failed_one(&tasks),
@@ -188,6 +193,7 @@ impl Default for Data {
                 .to_vec()),
                 path: String::new(),
                 usage: Some(usage),
+                mounts: volumes::mounts(None),
                 why: cluster::why(),
             },
             frameworks: Frameworks {
@@ -200,8 +206,10 @@ impl Default for Data {
                 offers: vec![cluster::offer(1, 21, 21_300)],
                 hosts: BTreeMap::from([("agt_7f3a_15".to_owned(), "gpu03".to_owned())]),
                 tasks: own("fw_7f3a_1"),
+                volumes: volumes::volumes(None),
                 why: cluster::why(),
             },
+            volumes: volumes::list(None),
             roles: Roles {
                 roles: vec![
                     role("prod", 220_000, &[]),
@@ -279,6 +287,7 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
         data.agents.table = true;
         data.agents.agents.truncate(20);
         data.agent.agent.state = "UNREACHABLE".into();
+        data.agent.agent.connected = false;
         data.agent.usage = None;
         data.agent.offers.clear();
         cluster::fail(&mut data.task.task);
@@ -326,5 +335,6 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
         ("sign-in-failed", alone(pages::sign_in(&data.sign_in))),
     ];
     all.extend(crate::services::all(frame, &data.service));
+    all.extend(volumes::all(frame, &data.volumes));
     all
 }

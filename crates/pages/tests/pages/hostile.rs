@@ -90,6 +90,11 @@ fn filled(text: &str) -> Data {
     (data.events.kind, data.events.before, data.events.older) = (own(), own(), own());
     data.masters.cluster_id = own();
     data.service = crate::services::service(Some(text));
+    data.volumes = crate::volumes::list(Some(text));
+    (data.agent.volumes, data.framework.volumes) =
+        (data.volumes.volumes.clone(), data.volumes.volumes.clone());
+    data.agent.reservations = crate::volumes::reservations(Some(text));
+    data.task.mounts = crate::volumes::mounts(Some(text));
     (data.problem.title, data.problem.text, data.problem.links) = (own(), own(), vec![(own(), own())]);
     data.no_leader.masters = vec![(own(), own())];
     data

@@ -7,6 +7,7 @@ mod hostile;
 mod markup;
 mod services;
 mod structure;
+mod volumes;
 
 use std::path::Path;
 

@@ -97,6 +97,8 @@ fn live_parts_are_the_elements_with_their_ids() {
             "tasks" => &["fw_7f3a_1-vision.0", "picks"],
             "task" => &["head", "timeline", "why"],
             "framework" => &["why", "offers"],
+            "volumes" | "volumes-none" => &["head", "picks", "volumes", "reservations"],
+            "volume" => &["head", "notice", "usage", "users", "facts"],
             "masters" => &["log-reel"],
             "services" | "services-none" | "services-down" => &["head", "services"],
             "service" | "service-bare" => {
