@@ -305,6 +305,7 @@ impl Effects {
             sandbox: self.containerizer.sandbox_dir(container),
             wakers: self.wakers.clone(),
             images: self.makers.images(),
+            volumes: self.makers.volumes.clone(),
             wishes: self.wishes.clone(),
         };
         let busy = || {

@@ -13,6 +13,7 @@ mod images;
 mod logs;
 mod sandbox;
 mod usage;
+mod volumes;
 mod wake;
 
 use std::path::PathBuf;
@@ -36,6 +37,7 @@ use tonic::Streaming;
 use crate::keys::Keys;
 use crate::make::Images;
 use crate::session::{chain, dial};
+use crate::volumes::Volumes;
 
 pub(crate) use grant::{container_of, grant, place_of};
 pub(crate) use logs::Logs;
@@ -90,6 +92,8 @@ pub(crate) struct Tools<L> {
     pub(crate) wakers: Wakers,
     /// The node's images.
     pub(crate) images: Arc<Images>,
+    /// The node's persistent volumes.
+    pub(crate) volumes: Volumes,
     /// The way to the driver.
     pub(crate) wishes: mpsc::Sender<Wish>,
 }
@@ -274,6 +278,13 @@ async fn act<L: Logs>(
         },
         (DataAction::ChangeImages, Some(Ask::PruneImages(prune))) => {
             images::prune(&tools.images, prune, outbound).await
+        }
+        (DataAction::BackupVolume, Some(Ask::BackupVolume(backup))) => tokio::select! {
+            sent = volumes::back_up(&tools.volumes, backup, outbound) => sent,
+            _ = requests.message() => Err(Gone),
+        },
+        (DataAction::RestoreVolume, Some(Ask::RestoreVolume(first))) => {
+            volumes::restore(&tools.volumes, first, outbound, requests).await
         }
         _ => outbound.refuse(Refusal::new("INVALID", "the ticket is not valid for this request")).await,
     }

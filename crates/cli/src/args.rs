@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod package;
 mod read;
+pub(crate) mod backup;
 pub(crate) mod reset;
 pub(crate) mod run;
 pub(crate) mod service;

@@ -24,7 +24,7 @@ use crate::failure::failure;
 pub use pb::{ExecEnd, FileEntry, FileHead, FileKind, FileSkipped, FilesEnd, NodeUsage, TaskUsage};
 
 /// Messages that wait to be sent on a stream.
-const SAID_QUEUED: usize = 4;
+pub(crate) const SAID_QUEUED: usize = 4;
 /// Largest piece in which input is sent.
 const INPUT_BYTES_MAX: usize = 32 << 10;
 /// Largest piece in which the contents of a file are sent.
@@ -556,7 +556,7 @@ impl AdminClient {
     }
 
     /// Finds the leader by a request for the cluster's status.
-    async fn leading(&self, what: &'static str) -> Result<AdminServiceClient<Channel>, Error> {
+    pub(crate) async fn leading(&self, what: &'static str) -> Result<AdminServiceClient<Channel>, Error> {
         let (_, summary) = self.status().await?;
         let leader = self.leader().unwrap_or(summary.leader);
         self.client(&leader).map_err(|failure| match failure {
@@ -568,7 +568,7 @@ impl AdminClient {
 }
 
 /// The error for a call whose outcome is not known.
-fn unavailable(what: &'static str, why: String) -> Error {
+pub(crate) fn unavailable(what: &'static str, why: String) -> Error {
     let refused = Refused { kind: RefusedKind::Precondition, reason: CONNECTION_LOST.into(), message: why };
     Error::Refused { what, refused }
 }

@@ -29,6 +29,7 @@ pub mod access;
 mod addresses;
 pub mod admin;
 pub mod api;
+pub mod backups;
 mod change;
 pub mod channel;
 mod convert;

@@ -193,6 +193,10 @@ named_enum!(
         ReadImages = 7 "read_images",
         /// Images are pulled or removed.
         ChangeImages = 8 "change_images",
+        /// A persistent volume is read.
+        BackupVolume = 9 "backup_volume",
+        /// A persistent volume is filled.
+        RestoreVolume = 10 "restore_volume",
     }
 );
 

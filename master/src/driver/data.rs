@@ -1,6 +1,7 @@
 //! Bulk data between operators and agents: an agent is asked for it by a ticket on its session, and dials back.
 
 use proffer_types::event::{DataAction, Refused};
+use proffer_types::volume::VolumeName;
 use proffer_types::{Action, AgentId, FrameworkId, LaunchId, Object, TaskId, TaskState, features};
 use proffer_wire::agent::v1 as pb;
 use tokio::sync::mpsc;
@@ -44,6 +45,8 @@ pub enum Target {
     Task { framework: FrameworkId, task: TaskId },
     /// An agent as a whole.
     Agent(AgentId),
+    /// A persistent volume, and so its agent.
+    Volume { name: VolumeName, uid: u64 },
 }
 
 /// The operator's end of a data connection.
@@ -74,6 +77,8 @@ pub(crate) fn needed(action: DataAction) -> Action {
         DataAction::Exec | DataAction::Attach | DataAction::WriteFiles => Action::EnterTask,
         DataAction::WatchUsage | DataAction::ReadImages => Action::ViewAgents,
         DataAction::ChangeImages => Action::ChangeAgents,
+        DataAction::BackupVolume => Action::ReadVolume,
+        DataAction::RestoreVolume => Action::ChangeVolumes,
     }
 }
 
@@ -95,6 +100,18 @@ pub(crate) fn find_target(seen: &Seen, order: &DataOrder) -> Result<(LaunchId, A
                 return Err(Refused::NotNow { reason });
             }
             return Ok((LaunchId(0), agent.id));
+        }
+        Target::Volume { name, uid } => {
+            // First, so that a refusal does not reveal whether the volume exists.
+            seen.sight().check(needed(action), Object::Role { role: name.role(), own: false, user: None })?;
+            let volume = seen.volumes().find(|volume| volume.info.key() == (name, *uid));
+            let volume = volume.ok_or_else(|| Refused::NotFound { what: format!("volume {name}") })?;
+            if seen.agent(volume.agent).is_none() {
+                return Err(Refused::NotNow {
+                    reason: format!("volume {name} is lost: its agent was removed"),
+                });
+            }
+            return Ok((LaunchId(0), volume.agent));
         }
         Target::Task { framework, task } => (*framework, task),
     };

@@ -116,6 +116,7 @@ impl AdminService for Admin {
     type ExecStream = Answers<pb::ExecResponse>;
     type AttachStream = Answers<pb::AttachResponse>;
     type ReadFilesStream = Answers<pb::ReadFilesResponse>;
+    type BackupVolumeStream = Answers<pb::BackupVolumeResponse>;
     type PullImageStream = Answers<pb::PullImageResponse>;
     type WatchUsageStream = Answers<pb::WatchUsageResponse>;
     type WatchLeaderStream = watch::Leaders;
@@ -532,6 +533,22 @@ impl AdminService for Admin {
         relay::pass_on(inbound, &mut link, Ask::WriteFiles, Some(Ask::WriteFiles(nothing)));
         let pick = |answer| if let Answer::WriteFiles(done) = answer { Some(done) } else { None };
         Ok(Response::new(relay::answer(link, pick).await?))
+    }
+
+    async fn backup_volume(
+        &self,
+        request: Request<pb::BackupVolumeRequest>,
+    ) -> Result<Response<Self::BackupVolumeStream>, Status> {
+        let sight = connection(&request)?.sight();
+        super::backups::back_up(&self.relay, sight, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<Streaming<pb::RestoreVolumeRequest>>,
+    ) -> Result<Response<pb::RestoreVolumeResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        super::backups::restore(&self.relay, sight, request.into_inner()).await.map(Response::new)
     }
 
     async fn watch_usage(

@@ -6,6 +6,7 @@ mod access;
 mod admin;
 mod agent;
 mod agent_keys;
+mod backups;
 mod body;
 mod gate;
 mod listing;

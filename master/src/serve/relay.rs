@@ -101,8 +101,8 @@ impl Relay {
         self.open_with(sight, DataOrder { target, action, first }).await
     }
 
-    /// Writes down who enters a task, reads what it wrote or changes an agent's images, before it is done: none of it leaves
-    /// another trace. What changes something is in the masters' log; there would be too many readings for it.
+    /// Writes down who enters a task, reads what it wrote, copies a volume or changes an agent's images, before it is done:
+    /// none of it leaves another trace. Changes and backups are in the masters' log; there would be too many readings for it.
     async fn note(&self, sight: &Sight, order: &DataOrder) -> Result<(), Refused> {
         let asks_nobody = self.handle.known().borrow().access.protection() == Protection::Off;
         let action = needed(order.action);
@@ -115,10 +115,14 @@ impl Relay {
         let target = match &order.target {
             Target::Task { framework, task } => format!("{}/{task}", framework.text(cell)),
             Target::Agent(agent) => agent.text(cell),
+            Target::Volume { name, .. } => name.to_string(),
         };
         let user = order.exec_user().map(|user| format!(" as {user}")).unwrap_or_default();
         let object = format!("{} {target}{user}", order.action.name());
-        if matches!(action, Action::EnterTask | Action::ChangeAgents) {
+        if matches!(
+            action,
+            Action::EnterTask | Action::ChangeAgents | Action::ReadVolume | Action::ChangeVolumes
+        ) {
             let order = AccessOrder::Audited { action, object };
             return self.handle.change_access(sight.clone(), order).await;
         }

@@ -44,6 +44,10 @@ pub(crate) enum VolumeVerb {
         #[arg(long, value_parser = parse::size)]
         size: u64,
     },
+    /// Save a volume's files as a tar file. It must not be in use, unless you pass --live.
+    Backup(super::backup::BackupArgs),
+    /// Create a volume from a tar file, on any agent, or fill an empty one. Never replaces data.
+    Restore(super::backup::RestoreArgs),
     /// Make an UNCLAIMED volume usable: one that an agent has, but the masters have no record of.
     Adopt(OneCopy),
     /// Delete a volume and all its data. It must not be in use.

@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod agent;
 mod audit;
 pub(crate) mod auth;
+mod backup;
 pub(crate) mod complete;
 pub(crate) mod dev;
 pub(crate) mod events;

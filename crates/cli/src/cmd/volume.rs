@@ -49,6 +49,8 @@ pub(crate) async fn volume(cluster: &Cluster, verb: VolumeVerb, out: &Out) -> Re
                 .await?;
             report(out, &read(cluster, &named.volume).await?, "grew")
         }
+        VolumeVerb::Backup(args) => super::backup::back_up(cluster, args, out).await,
+        VolumeVerb::Restore(args) => super::backup::restore(cluster, args, out).await,
         VolumeVerb::Adopt(copy) => {
             let agent_id = match copy.agent {
                 Some(_) => choose(cluster, &copy).await?.row.agent_id,
@@ -98,7 +100,7 @@ pub(crate) async fn agent(cluster: &Cluster, given: &str) -> Result<AgentId, Fai
 }
 
 /// The one volume that the arguments name. Its agent may have been removed, so it is matched among the volumes.
-async fn choose(cluster: &Cluster, copy: &OneCopy) -> Result<Volume, Failure> {
+pub(super) async fn choose(cluster: &Cluster, copy: &OneCopy) -> Result<Volume, Failure> {
     let name = copy.volume.to_string();
     let filter = VolumeFilter { role: Some(copy.volume.role().clone()), ..VolumeFilter::default() };
     let is_on = |volume: &Volume, given: &String| {

@@ -470,6 +470,7 @@ impl AdminService for Fake {
     type WatchEventsStream = Stream<admin::WatchEventsResponse>;
     type ReadFilesStream = Stream<admin::ReadFilesResponse>;
     type PullImageStream = Stream<admin::PullImageResponse>;
+    type BackupVolumeStream = Stream<admin::BackupVolumeResponse>;
     type WatchUsageStream = Stream<admin::WatchUsageResponse>;
     type WatchLeaderStream =
         Pin<Box<dyn tokio_stream::Stream<Item = Result<admin::WatchLeaderResponse, Status>> + Send>>;
@@ -605,6 +606,20 @@ impl AdminService for Fake {
         _: Request<Streaming<admin::WriteFilesRequest>>,
     ) -> Answer<admin::WriteFilesResponse> {
         Err(status::unsupported("WriteFiles"))
+    }
+
+    async fn backup_volume(
+        &self,
+        _: Request<admin::BackupVolumeRequest>,
+    ) -> Answer<Self::BackupVolumeStream> {
+        Err(status::unsupported("BackupVolume"))
+    }
+
+    async fn restore_volume(
+        &self,
+        _: Request<Streaming<admin::RestoreVolumeRequest>>,
+    ) -> Answer<admin::RestoreVolumeResponse> {
+        Err(status::unsupported("RestoreVolume"))
     }
 
     async fn watch_events(&self, _: Request<admin::WatchEventsRequest>) -> Answer<Self::WatchEventsStream> {

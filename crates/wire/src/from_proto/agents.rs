@@ -243,9 +243,11 @@ fn order(item: pb::MasterItem, at: &Path<'_>, problems: &mut Problems) -> Option
                 principal: open.principal,
                 action,
                 launch: LaunchId(match action {
-                    DataAction::WatchUsage | DataAction::ReadImages | DataAction::ChangeImages => {
-                        open.launch_id
-                    }
+                    DataAction::WatchUsage
+                    | DataAction::ReadImages
+                    | DataAction::ChangeImages
+                    | DataAction::BackupVolume
+                    | DataAction::RestoreVolume => open.launch_id,
                     _ => id(open.launch_id, at.field("launch_id"), problems)?,
                 }),
                 expires_ms: open.expires_ms,

@@ -74,6 +74,8 @@ rpcs! {
             ListImages: ViewAgents, Read;
             PullImage: ChangeAgents, Read, gives_stream, mutates;
             PruneImages: ChangeAgents, Read, mutates;
+            BackupVolume: ReadVolume, Read, gives_stream;
+            RestoreVolume: ChangeVolumes, Carried, takes_stream, mutates;
             WatchLeader: Reflect, Vital, gives_stream;
         }
         "proffer.proxy.v1.ProxyService" {

@@ -173,6 +173,8 @@ fn data_action(action: DataAction) -> pb::DataAction {
         DataAction::WatchUsage => pb::DataAction::WatchUsage,
         DataAction::ReadImages => pb::DataAction::ReadImages,
         DataAction::ChangeImages => pb::DataAction::ChangeImages,
+        DataAction::BackupVolume => pb::DataAction::BackupVolume,
+        DataAction::RestoreVolume => pb::DataAction::RestoreVolume,
     }
 }
 

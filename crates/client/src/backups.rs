@@ -1,0 +1,106 @@
+//! Backups of persistent volumes, as tar archives. A transfer is not resumed when its connection is lost; start it again.
+
+use bytes::Bytes;
+use proffer_wire::admin::v1 as pb;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Response, Status, Streaming};
+
+use crate::admin::{AdminClient, Error};
+use crate::interactive::{DATA_BYTES_MAX, SAID_QUEUED, error, unavailable};
+use crate::volumes::Volume;
+
+pub use pb::VolumeTotals;
+
+const BACK_UP: &str = "back up a volume";
+const RESTORE: &str = "restore a volume";
+
+/// A piece of a backup.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum BackupPiece {
+    /// The next bytes of the archive.
+    Data(Bytes),
+    /// The archive is complete.
+    End(VolumeTotals),
+}
+
+/// A backup in progress. Dropping it ends the backup.
+#[derive(Debug)]
+pub struct BackupReader {
+    stream: Streaming<pb::BackupVolumeResponse>,
+}
+
+impl BackupReader {
+    /// Waits for the next piece.
+    ///
+    /// # Errors
+    /// The agent refused or failed, or the connection was lost. The archive is then incomplete.
+    pub async fn next(&mut self) -> Result<BackupPiece, Error> {
+        let next = self.stream.message().await.map_err(|status| error(BACK_UP, &status))?;
+        let piece = next.ok_or_else(|| unavailable(BACK_UP, "the archive ended early".into()))?;
+        Ok(piece.totals.map_or(BackupPiece::Data(piece.data), BackupPiece::End))
+    }
+}
+
+/// A restore in progress.
+#[derive(Debug)]
+pub struct RestoreWriter {
+    requests: mpsc::Sender<pb::RestoreVolumeRequest>,
+    done: JoinHandle<Result<Response<pb::RestoreVolumeResponse>, Status>>,
+}
+
+impl RestoreWriter {
+    /// Sends the next bytes of the archive. `false` if the restore has failed; [`finish`](Self::finish) returns the reason.
+    pub async fn send(&self, mut bytes: Bytes) -> bool {
+        while !bytes.is_empty() {
+            let data = bytes.split_to(bytes.len().min(DATA_BYTES_MAX));
+            let request = pb::RestoreVolumeRequest { data, ..pb::RestoreVolumeRequest::default() };
+            if self.done.is_finished() || self.requests.send(request).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Ends the archive, and waits until the agent has synced the files.
+    ///
+    /// # Errors
+    /// The agent refused the archive or failed, or the connection was lost. The volume then has all of the files or none.
+    pub async fn finish(self) -> Result<VolumeTotals, Error> {
+        drop(self.requests);
+        match self.done.await {
+            Ok(Ok(response)) => Ok(response.into_inner().totals.unwrap_or_default()),
+            Ok(Err(status)) => Err(error(RESTORE, &status)),
+            Err(died) => Err(unavailable(RESTORE, died.to_string())),
+        }
+    }
+}
+
+impl AdminClient {
+    /// Starts a backup. Unless it is `live`, a volume in use is refused, and tasks wait for its end.
+    ///
+    /// # Errors
+    /// The volume does not exist any more, the caller may not read it, or its agent is unreachable.
+    pub async fn back_up_volume(&self, volume: &Volume, live: bool) -> Result<BackupReader, Error> {
+        let request = pb::BackupVolumeRequest { name: volume.name.clone(), uid: volume.uid, live };
+        let stream = self.ask(BACK_UP, async |mut c| c.backup_volume(request.clone()).await).await?;
+        Ok(BackupReader { stream })
+    }
+
+    /// Starts to fill a volume that is `RESTORING` or empty.
+    ///
+    /// # Errors
+    /// No leader was found.
+    pub async fn restore_volume(&self, volume: &Volume) -> Result<RestoreWriter, Error> {
+        let mut client = self.leading(RESTORE).await?;
+        let (requests, queued) = mpsc::channel(SAID_QUEUED);
+        let first =
+            pb::RestoreVolumeRequest { name: volume.name.clone(), uid: volume.uid, data: Bytes::new() };
+        // The queue is empty.
+        let _ = requests.try_send(first);
+        let done = tokio::spawn(async move { client.restore_volume(ReceiverStream::new(queued)).await });
+        Ok(RestoreWriter { requests, done })
+    }
+}
