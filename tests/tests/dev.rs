@@ -285,3 +285,20 @@ async fn a_public_agent_runs_only_what_asks_for_it() {
     assert!(explained.contains("Reserved for slave_public"), "{explained}");
     dev.interrupt().await;
 }
+
+#[tokio::test]
+async fn a_temporary_directory_with_a_volume_is_kept() {
+    let _machine = super::beside_others().await;
+    if !is_root("a_temporary_directory_with_a_volume_is_kept") {
+        return;
+    }
+    let temp = tempfile::Builder::new().prefix("proffer-").tempdir().expect("a directory");
+    let dev = Dev::start(temp.path(), &["--no-services", "--port", &free_ports().to_string()]).await;
+    dev.proffer(&["volume", "create", "db/pg", "--size", "1MiB"]).await;
+    dev.proffer(&["run", "-v", "data=volume:db/pg", "--", "touch", "data/rows"]).await;
+    dev.interrupt().await;
+    let kept = entries(temp.path()).pop().expect("the cluster's directory");
+    let dev = Dev::start(temp.path(), &["--no-services", "--dir", &kept.to_string_lossy()]).await;
+    assert_eq!(dev.proffer(&["run", "-v", "data=volume:db/pg", "--", "ls", "data"]).await, "rows\n");
+    dev.interrupt().await;
+}

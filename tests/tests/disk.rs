@@ -14,11 +14,11 @@ use super::images::registry::{Parts, Registry, digest};
 use super::{LIMIT, beside_others, good, json, ran_on};
 
 /// A disk with quotas, mounted at a directory.
-struct Disk(PathBuf);
+pub(super) struct Disk(PathBuf);
 
 impl Disk {
     /// Says why there is none.
-    fn mount(image: &Path, at: &Path) -> Result<Self, String> {
+    pub(super) fn mount(image: &Path, at: &Path) -> Result<Self, String> {
         // Images leave a GiB free. It takes room as it is written to.
         let file = std::fs::File::create(image).and_then(|file| file.set_len(2 << 30));
         file.map_err(|error| error.to_string())?;

@@ -2,6 +2,9 @@
 
 mod frameworks;
 mod older;
+mod backups;
+mod disks;
+mod mounts;
 mod operators;
 mod roles;
 mod web;

@@ -16,7 +16,7 @@ use super::{cluster, refused};
 use crate::access::Secured;
 use crate::{LIMIT, beside_others, good};
 
-async fn run_as(secured: &Secured, token: &Token, line: &str) -> Ran {
+pub(super) async fn run_as(secured: &Secured, token: &Token, line: &str) -> Ran {
     let mut command =
         secured.cluster.proffer(&secured.addresses(), &line.split_whitespace().collect::<Vec<_>>());
     command.env("PROFFER_TOKEN", token.text());

@@ -1,0 +1,160 @@
+//! `proffer volume backup` and `proffer volume restore`.
+
+use std::fs;
+use std::process::Stdio;
+
+use proffer_client::access::{self, Order};
+use proffer_client::{AdminClient, credentials::Credentials};
+use proffer_identity::keyring::{Keyring, dir_of};
+use proffer_tests::cluster::{Cluster, until, until_true};
+use tokio::io::AsyncWriteExt;
+
+use super::roles::run_as;
+use super::{cli, cluster, create, directories, hold, refused, sh, show};
+use crate::access::Secured;
+use crate::{LIMIT, beside_others, good, json};
+
+const FILL: &str =
+    "cd data; mkdir -m 700 base; head -c 3000000 /dev/urandom > base/table; ln base/table again
+    ln -s /nowhere out; ln -s .. up; chmod 640 again; touch -d 2001-02-03 again";
+const DESCRIBE: &str = "cd data; find . -printf '%p %y %m %U %n %T@ %l\\n' | sort; sha256sum base/table";
+
+fn file(cluster: &Cluster, name: &str) -> String {
+    cluster.dir().join(name).display().to_string()
+}
+
+#[tokio::test]
+async fn a_backup_is_restored_on_another_agent_and_never_over_data() {
+    let _machine = beside_others().await;
+    let Some(cluster) = cluster("a_backup_is_restored_on_another_agent_and_never_over_data", 2).await else {
+        return;
+    };
+    let agents = good(cli(&cluster, "agent list -q").await);
+    let (first, second) = agents.trim().split_once('\n').expect("two agents");
+    create(&cluster, "db/pg", &format!("--agent {first} --label app=shop")).await;
+    good(sh(&cluster, "db/pg", FILL).await);
+    let (original, backup) = (good(sh(&cluster, "db/pg", DESCRIBE).await), file(&cluster, "pg.tar"));
+    let saved = json(cli(&cluster, &format!("volume backup db/pg {backup} -o json")).await);
+    assert_eq!((&saved["files"], &saved["bytes"]), (&6.into(), &3_000_000.into()));
+
+    refused(&cli(&cluster, &format!("volume restore db/pg {backup}")).await, 6, "has data");
+    refused(&cli(&cluster, &format!("volume restore db/pg {backup} --agent {second}")).await, 6, "--agent");
+    refused(&cli(&cluster, &format!("volume restore db/../pg {backup}")).await, 2, "ROLE/NAME");
+    create(&cluster, "db/empty", "").await;
+    good(cli(&cluster, &format!("volume restore db/empty {backup}")).await);
+    assert_eq!(good(sh(&cluster, "db/empty", DESCRIBE).await), original);
+
+    hold(&cluster, "db/empty", "holder").await;
+    until("its start", LIMIT, async || {
+        (json(cli(&cluster, "task show holder -o json").await)["state"] == "RUNNING").then_some(())
+    })
+    .await;
+    let live = file(&cluster, "live.tar");
+    refused(&cli(&cluster, &format!("volume backup db/empty {live}")).await, 6, "--live");
+    assert!(!fs::exists(&live).expect("a directory"));
+    good(cli(&cluster, &format!("volume backup db/empty {live} --live")).await);
+
+    good(cli(&cluster, "volume destroy db/pg --yes").await);
+    good(cli(&cluster, &format!("volume restore db/pg {backup} --agent {second}")).await);
+    let moved = show(&cluster, "db/pg").await;
+    assert!(
+        moved["agent_id"] == second && moved["size_bytes"] == 16 << 20 && moved["labels"]["app"] == "shop",
+        "{moved}"
+    );
+    assert_eq!(good(sh(&cluster, "db/pg", DESCRIBE).await), original);
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_yields_no_usable_volume() {
+    let _machine = beside_others().await;
+    let Some(mut cluster) = cluster("an_interrupted_restore_yields_no_usable_volume", 1).await else {
+        return;
+    };
+    create(&cluster, "db/pg", "").await;
+    good(sh(&cluster, "db/pg", FILL).await);
+    let (backup, cut) = (file(&cluster, "pg.tar"), file(&cluster, "cut.tar"));
+    good(cli(&cluster, &format!("volume backup db/pg {backup}")).await);
+    let archive = fs::read(&backup).expect("the backup");
+    let volumes = cluster.agents[0].dir.join("volumes");
+    let is_staged = || {
+        let mut entries = fs::read_dir(&volumes).expect("a directory").flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().starts_with(".new-"))
+    };
+
+    // All files are whole, and only the end marker is missing.
+    fs::write(&cut, &archive[..archive.len() - 1_024]).expect("written");
+    refused(&cli(&cluster, &format!("volume restore db/copy {cut}")).await, 6, "truncated");
+    refused(
+        &cli(&cluster, &format!("volume restore db/small {backup} --size 1MiB")).await,
+        6,
+        "larger than the volume",
+    );
+    for kills_agent in [false, true] {
+        let mut command = cluster.proffer(&cluster.addresses(), &["volume", "restore", "db/copy", "-"]);
+        let mut client = command.stdin(Stdio::piped()).spawn().expect("proffer");
+        let mut input = client.stdin.take().expect("a pipe");
+        input.write_all(&archive[..2_000_000]).await.expect("it reads");
+        until_true("the start of the restore", LIMIT, is_staged).await;
+        if kills_agent {
+            cluster.agents[0].kill();
+            cluster.agents[0].start();
+        }
+        client.kill().await.expect("killed");
+        until_true("the removal of the part", LIMIT, || !is_staged()).await;
+        assert_eq!(show(&cluster, "db/copy").await["state"], "RESTORING");
+        assert_ne!(sh(&cluster, "db/copy", "true").await.code, Some(0));
+        assert_eq!(directories(&cluster, 0).len(), 1);
+    }
+    cluster.ready(LIMIT).await;
+    good(cli(&cluster, &format!("volume restore db/copy {backup}")).await);
+    assert_eq!(good(sh(&cluster, "db/copy", DESCRIBE).await), good(sh(&cluster, "db/pg", DESCRIBE).await));
+}
+
+#[tokio::test]
+async fn one_role_cannot_back_up_or_restore_the_volume_of_another() {
+    let _machine = beside_others().await;
+    let Some(cluster) = cluster("one_role_cannot_back_up_or_restore_the_volume_of_another", 1).await else {
+        return;
+    };
+    create(&cluster, "eng/pg", "").await;
+    let volume = cluster.admin().volume("eng/pg").await.expect("its record");
+    access::change(&cluster.admin(), Order::Secure(access::Secure {})).await.expect("keys");
+    let keyring = Keyring::open(&dir_of(&cluster.masters[0].dir)).expect("readable").expect("keys");
+    let secured = Secured { cluster, keyring };
+    until("encryption", LIMIT, async || access::get(&secured.root()).await.ok().map(drop)).await;
+    let owner = secured.token("ana", &["operator:eng"], 0).await;
+    let backup = file(&secured.cluster, "pg.tar");
+    // The agent connects anew when the cluster is secured.
+    until("a backup", LIMIT, async || {
+        (run_as(&secured, &owner, &format!("volume backup eng/pg {backup}")).await.code == Some(0))
+            .then_some(())
+    })
+    .await;
+    let archive = fs::read(&backup).expect("the backup");
+
+    for (account, grant) in [("bo", "operator:engineering"), ("cy", "viewer:eng"), ("di", "operator:eng/sub")]
+    {
+        let token = secured.token(account, &[grant], 0).await;
+        assert_ne!(run_as(&secured, &token, "volume backup eng/pg -").await.code, Some(0));
+        // With name and uid, and without the CLI's look at the record.
+        let credentials = Credentials::token(&token.text()).expect("a token");
+        let admin = AdminClient::new(&secured.addresses()).with_credentials(credentials);
+        let denied = admin.back_up_volume(&volume, true).await.expect_err(grant).to_string();
+        assert!(denied.contains("volume.read"), "{denied}");
+        let writer = admin.restore_volume(&volume).await.expect("a leader");
+        writer.send(archive.clone().into()).await;
+        let denied = writer.finish().await.expect_err(grant).to_string();
+        assert!(denied.contains("volume.change"), "{denied}");
+    }
+    until("a restore", LIMIT, async || {
+        (run_as(&secured, &owner, &format!("volume restore eng/pg {backup}")).await.code == Some(0))
+            .then_some(())
+    })
+    .await;
+    until_true("the audit lines", LIMIT, || {
+        let log = fs::read_to_string(secured.cluster.masters[0].dir.join("audit.jsonl")).unwrap_or_default();
+        let is_logged = |what: &str| log.lines().any(|line| line.contains(what) && line.contains("ana"));
+        ["backup_volume eng/pg", "restore_volume eng/pg"].into_iter().all(is_logged)
+    })
+    .await;
+}
