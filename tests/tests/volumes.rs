@@ -1,10 +1,10 @@
 //! Persistent volumes and reservations, and what their tests share.
 
-mod frameworks;
-mod older;
 mod backups;
 mod disks;
+mod frameworks;
 mod mounts;
+mod older;
 mod operators;
 mod roles;
 mod web;

@@ -1,9 +1,9 @@
 //! The command line.
 
 pub(crate) mod access;
+pub(crate) mod backup;
 pub(crate) mod package;
 mod read;
-pub(crate) mod backup;
 pub(crate) mod reset;
 pub(crate) mod run;
 pub(crate) mod service;
