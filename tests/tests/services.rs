@@ -1,5 +1,6 @@
 //! Clusters with `proffer-services`, and a client for its REST API.
 
+mod catalog;
 mod cli;
 mod edge;
 mod images;

@@ -20,7 +20,8 @@ const PROGRAMS: [&str; 4] = ["mmdebstrap", "umoci", "skopeo", "docker-registry"]
 const RECIPE: &str = "tests/tests/software/images.sh";
 /// What is said where Debian's packages cannot be had. Any other failure is the recipe's.
 const NO_PACKAGES: [&str; 2] = ["apt has no lists of Debian", "Failed to fetch"];
-const IMAGES: [&str; 5] = ["redis", "nginx", "postgres", "tomcat", "gunicorn"];
+/// The package `redis` names a version.
+const IMAGES: [&str; 6] = ["redis", "redis:7.2", "nginx", "postgres", "tomcat", "gunicorn"];
 
 /// A running registry; ends when dropped.
 pub(crate) struct Registry {
@@ -114,7 +115,7 @@ async fn stored() -> Result<PathBuf, String> {
     for image in IMAGES {
         let mut push = Command::new("skopeo");
         push.args(["copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false"]);
-        push.arg(format!("oci:{}/layout:{image}", half.display()));
+        push.arg(format!("oci:{}/layout:{}", half.display(), image.split(':').next().unwrap_or(image)));
         done(push.arg(format!("docker://{}/library/{image}", registry.address)), LIMIT).await?;
     }
     drop(registry);

@@ -1,0 +1,150 @@
+//! `proffer package`: the commands of `docs/packages.md` as printed, on a secured cluster.
+
+use std::fs;
+use std::path::PathBuf;
+
+use proffer_client::access;
+use proffer_client::credentials::Credentials;
+use proffer_tests::cluster::{Cluster, Options, Ran, program, ran, until};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use super::Services;
+use super::marathon::blocks;
+use crate::python::repository;
+use crate::secured::{secure, tokens};
+use crate::software::Registry;
+use crate::{LIMIT, beside_others, good, ran_on};
+
+struct Shell {
+    dir: PathBuf,
+    masters: String,
+    token: String,
+}
+
+impl Shell {
+    async fn run(&self, script: &str) -> Ran {
+        let path = format!("{}:/usr/bin:/bin", program("proffer").parent().expect("a directory").display());
+        let mut command = Command::new("sh");
+        command.env_clear().env("PATH", path).env("HOME", &self.dir).current_dir(&self.dir);
+        command.env("PROFFER_MASTER", &self.masters).env("PROFFER_TOKEN", &self.token).args(["-ec", script]);
+        command.stdin(std::process::Stdio::null()).stdout(std::process::Stdio::piped());
+        command.stderr(std::process::Stdio::piped()).kill_on_drop(true);
+        ran(command, LIMIT * 3).await
+    }
+
+    async fn ok(&self, script: &str) -> String {
+        good(self.run(script).await)
+    }
+
+    async fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("proffer {line} -o json")).await).expect("one JSON document")
+    }
+
+    async fn fails(&self, line: &str, code: i32, cause: &str) {
+        let ran = self.run(&format!("proffer {line}")).await;
+        assert!(ran.code == Some(code) && ran.stderr.contains(cause), "{line}: {ran:?}");
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        let path = self.dir.join(path);
+        fs::create_dir_all(path.parent().expect("a directory")).expect("a directory of ours");
+        fs::write(path, text).expect("a file of ours");
+    }
+}
+
+async fn secured(registry: &Registry) -> (Services, Shell) {
+    let resources = "cpus:2;mem:2GiB;disk:4GiB;ports:[31790-31799]";
+    let mut cluster =
+        Cluster::prepare(&Options { masters: 3, containerizer: "linux", resources, ..Options::default() });
+    cluster.agents[0].flag("--image-mirrors", &format!("docker.io={}", registry.address));
+    let mut cluster = cluster.started().await;
+    let token = secure(&cluster).await;
+    let admin = cluster.admin().with_credentials(Credentials::token(&token).expect("a token"));
+    until("an agent with a key", LIMIT, async || {
+        access::get(&admin).await.ok()?.nodes.iter().any(|node| node.agent_id > 0).then_some(())
+    })
+    .await;
+    let shell = Shell { dir: cluster.dir().to_owned(), masters: cluster.addresses().join(","), token };
+    let created = shell.ok("proffer auth token create services --grant framework:/ --grant viewer:/").await;
+    fs::write(cluster.add_services().dir.join("token"), &tokens(&created, "pft_")[0])
+        .expect("a file of ours");
+    (Services::launch(cluster, 0, admin, None).await, shell)
+}
+
+fn manual() -> String {
+    fs::read_to_string(repository("docs/packages.md")).expect("the manual")
+}
+
+#[tokio::test]
+async fn redis_is_installed_used_and_removed() {
+    let _machine = beside_others().await;
+    let Some(registry) = Registry::of_software("redis_is_installed_used_and_removed").await else { return };
+    let (_services, shell) = secured(&registry).await;
+    shell.fails("redis cli PING", 3, "proffer package install redis").await;
+    shell.fails("package install reddis", 3, "did you mean redis?").await;
+    shell.fails("package install redis --set meme=1", 2, "did you mean mem?").await;
+    shell.fails("package install redis --set mem=much", 2, "expected an integer").await;
+    shell.fails("package install redis --set mem=3072", 2, "does not fit").await;
+    shell.fails("package install crime-demo --set data=absent.csv", 2, "absent.csv").await;
+    assert_eq!(shell.json("package list --all").await, json!({"packages": []}));
+
+    let printed = shell.ok(blocks(&manual(), "sh")[0]).await;
+    assert!(printed.contains("\nOK\n") && printed.contains("volume services/redis/server-0"), "{printed}");
+    shell.ok("proffer package install redis").await;
+    assert_eq!(shell.ok("proffer redis cli GET greeting").await, "hello\n");
+    shell.fails("package install redis", 6, "redis").await;
+    assert!(shell.ok("proffer __complete -- red").await.starts_with("redis\t"));
+    assert!(shell.ok("proffer __complete -- redis c").await.starts_with("cli\t"));
+
+    shell.fails("package uninstall redis --delete-data", 2, "--yes").await;
+    assert_eq!(shell.json("package uninstall redis --delete-data --yes").await["left"], json!([]));
+    for (line, key) in [("ps", "tasks"), ("volume list", "volumes"), ("reservation list", "reservations")] {
+        assert_eq!(shell.json(line).await[key], json!([]), "{line}");
+    }
+    ran_on();
+}
+
+const FILE_COMMANDS: &str = r#"
+[[command]]
+name = "file sum"
+help = "In the pod"
+args = [{ name = "file", kind = "file", help = "A file" }]
+exec = { pod = "main", argv = ["sh", "-c", 'cksum < "$0"', "{{args.file}}"] }
+
+[[command]]
+name = "file job"
+help = "In a task of its own"
+args = [{ name = "file", kind = "file", help = "A file" }, { name = "words", kind = "rest", help = "Any" }]
+run = { image = "redis", cpus = "0.1", mem = "64MiB", argv = ["sh", "-c", 'cksum < "$0"; echo "$@"; exit 7', "{{args.file}}"] }
+"#;
+
+#[tokio::test]
+async fn a_package_written_from_the_manual_brings_its_commands() {
+    let _machine = beside_others().await;
+    let test = "a_package_written_from_the_manual_brings_its_commands";
+    let Some(registry) = Registry::of_software(test).await else { return };
+    let (_services, shell) = secured(&registry).await;
+    let manual = manual();
+    let (_, guide) = manual.split_once("## Writing a package").expect("the section");
+    let texts = blocks(guide, "json").into_iter().chain(blocks(guide, "toml"));
+    for (name, text) in ["package.json", "config.json", "plan.toml", "commands.toml"].into_iter().zip(texts) {
+        shell.write(&format!("counter/{name}"), text);
+    }
+    assert!(shell.ok(blocks(guide, "sh")[0]).await.ends_with("\nhi\nhi\n"));
+
+    shell.ok("mkdir team; mv counter team; proffer package repo add team ./team").await;
+    shell.write("team/counter/commands.toml", FILE_COMMANDS);
+    shell.ok("proffer package upgrade counter; head -c 3000000 /dev/urandom > \"it's a file\"").await;
+    let sum = shell.ok("cksum < \"it's a file\"").await;
+    assert_eq!(shell.ok("proffer counter file sum \"it's a file\"").await, sum);
+    let job = shell.run("proffer counter file job \"it's a file\" -x '$HOME'").await;
+    assert_eq!((job.code, job.stdout), (Some(7), format!("{sum}-x $HOME\n")), "{}", job.stderr);
+
+    shell.ok("ln -s /etc/passwd team/counter/install.toml").await;
+    shell.fails("package install ./team/counter --name other", 2, "outside the package").await;
+    shell.ok("proffer package repo remove team; test -e team/counter/plan.toml").await;
+    shell.ok("proffer package uninstall counter").await;
+    shell.fails("counter file sum /dev/null", 2, "unrecognized subcommand 'counter'").await;
+    ran_on();
+}
