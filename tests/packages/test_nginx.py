@@ -5,7 +5,7 @@ from cluster import Cluster, get
 PAGE = "<p title='a \"b\"'>$HOME `id` {{count}} \\n\nsecond line</p>"
 
 with Cluster() as cluster:
-    cluster.install("nginx", "count=2", f"page={PAGE}")
+    cluster.install("nginx", "servers=2", f"page={PAGE}")
     first, second = cluster.addresses("nginx", "http")
     assert get(f"http://{first}/") == get(f"http://{second}/") == PAGE
     cluster.answered("nginx")
