@@ -18,6 +18,7 @@ use super::links::{Client, Up};
 use super::makers::Things;
 use super::masters::master_at;
 use super::rng::Rng;
+use super::volumes::{DiskEvent, Disks};
 use super::world::{Happening, World};
 
 /// How long an executor may stay disconnected (milliseconds).
@@ -43,6 +44,7 @@ pub(crate) struct AgentNode {
     pub(crate) payloads: BTreeMap<LaunchId, Payload>,
     /// What was made for launches before they start.
     pub(crate) things: Things,
+    pub(crate) disks: Disks,
     /// The programs of executors, by launch.
     pub(crate) programs: BTreeMap<LaunchId, Program>,
     /// Recent messages of masters, to be delivered again.
@@ -80,6 +82,7 @@ impl AgentNode {
             alarms: BTreeSet::new(),
             payloads: BTreeMap::new(),
             things: Things::default(),
+            disks: Disks::default(),
             programs: BTreeMap::new(),
             heard: VecDeque::new(),
         }
@@ -112,7 +115,7 @@ impl World {
         }
         let node = &mut self.agents[n];
         node.life += 1;
-        let info = AgentInfo {
+        let mut info = AgentInfo {
             hostname: format!("host{n}.{}", node.renamed),
             address: Some([10, 0, n as u8, node.renamed as u8].into()),
             resources: node.resources.clone(),
@@ -129,6 +132,8 @@ impl World {
             .into(),
             ..AgentInfo::default()
         };
+        self.declare_disks(n, &mut info);
+        let node = &mut self.agents[n];
         let config = Config { info, boot_id: node.boot_id, registration_ms: REGISTRATION_MS };
         let core = Core::recover(config, node.identity.clone(), node.records.clone(), instance);
         // Sometimes the checkpoint is compacted, as a real agent does when it starts.
@@ -169,6 +174,7 @@ impl World {
             let node = &mut self.agents[n];
             node.boot += 1;
             node.boot_id = boot_id;
+            node.disks.is_unmounted = boot_id.0.is_multiple_of(3);
             node.host.reboot();
             node.programs.clear();
             node.records.clear();
@@ -288,9 +294,11 @@ impl World {
         let (epoch, order) = node.heard[pick as usize % node.heard.len()].clone();
         let Some(live) = &mut node.live else { return };
         let stale = epoch < live.epoch;
-        // Without a session, or for the answer to its opening, a repetition cannot happen.
+        // Without a session, or for the answer to its opening, a repetition cannot happen. Nor does a leader send an
+        // old list of volumes after a newer one.
         if live.core.session_epoch().is_none()
             || matches!(order, AgentOrder::Welcome { .. } | AgentOrder::Refused(_))
+            || !stale && matches!(order, AgentOrder::Volumes(_))
         {
             return;
         }
@@ -435,7 +443,8 @@ impl World {
             }
             Effect::Kill { launch, grace_ms } => self.command(n, Input::Kill { launch, grace_ms }),
             Effect::Forget(launch) => self.command(n, Input::Forget(launch)),
-            Effect::OpenData { .. } | Effect::Volumes(_) => {}
+            Effect::Volumes(job) => self.disk_soon(n, DiskEvent::Work(job)),
+            Effect::OpenData { .. } => {}
             Effect::Reconnect(_) => {
                 let live = self.agents[n].live.as_mut().expect("it acts");
                 if let Some(link) = live.link.take() {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_client::core::{CallError, Part, Reply as SdkReply, TaskView};
+use proffer_client::core::{CallError, Operation, Reply as SdkReply, TaskView};
 use proffer_raft::Entry as LogEntry;
 use proffer_registry::Registry;
 use proffer_types::access::TokenId;
@@ -64,6 +64,20 @@ pub struct Counts {
     pub drain_kills: u64,
     /// Launches that got reserved resources.
     pub reserved: u64,
+    /// Volumes that agents made, …
+    pub volumes_made: u64,
+    /// … grew …
+    pub volumes_grown: u64,
+    /// … and deleted.
+    pub volumes_deleted: u64,
+    /// Unclaimed volumes that were adopted.
+    pub volumes_adopted: u64,
+    /// Launches that started on a volume.
+    pub volume_users: u64,
+    /// … beside another one.
+    pub volume_sharers: u64,
+    /// Entries that changed dynamic reservations.
+    pub reservations_changed: u64,
     /// Nodes that joined.
     pub joined: u64,
     /// Agents that did so while they ran.
@@ -119,6 +133,8 @@ pub(crate) struct Checker {
     /// How many nodes each join token may let in.
     pub(crate) join_tokens: BTreeMap<TokenId, u32>,
     pub(crate) writes: super::store::Writes,
+    pub(crate) creates: super::claims::Creates,
+    pub(crate) fates: super::volumes::Fates,
 }
 
 impl Checker {
@@ -140,13 +156,12 @@ impl Checker {
 
     /// An author is told what became of the tasks of an Accept. That must be what the log says: a repeated call that is
     /// executed anew is told of refusals, as its offers are used and its names taken, while the tasks run.
-    pub(crate) fn on_accept_answered(
+    pub(crate) fn on_accept_answered<'a>(
         &mut self,
         framework: FrameworkId,
-        parts: &[Part],
+        operations: impl Iterator<Item = &'a Operation>,
         result: &Result<SdkReply, CallError>,
     ) {
-        let operations = parts.iter().flat_map(|part| &part.operations);
         let tasks = operations.flat_map(|operation| operation.tasks().map(|(_, task)| &task.task_id));
         let tasks: Vec<&TaskId> = tasks.collect();
         let mut outcomes = match result {
@@ -267,6 +282,10 @@ impl World {
             self.on_first_applied(before, after);
             self.check_access(entry, before, after);
             self.check_store(entry, before, after);
+            if self.is_stateful() {
+                self.note_destroyed(entry, before, after);
+                self.check_claims(before, after);
+            }
         }
     }
 
@@ -378,7 +397,7 @@ impl World {
                 return Err(format!("the end of {:?} is not acknowledged", task.launch_id));
             }
         }
-        Ok(())
+        self.volumes_have_settled(registry)
     }
 
     /// At the end everything that was promised is there.

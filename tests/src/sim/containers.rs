@@ -28,6 +28,7 @@ impl World {
 
     /// One launch, or all of a group.
     pub(crate) fn launch_containers(&mut self, n: usize, instance: InstanceId, orders: &[LaunchOrder]) {
+        orders.iter().for_each(|order| self.mount_volumes(n, order));
         let node = &mut self.agents[n];
         for order in orders {
             node.things.check(order);
@@ -73,6 +74,7 @@ impl World {
 
     fn container_started(&mut self, n: usize, launch: LaunchId) {
         self.checker.on_started(launch);
+        self.check_volume_users(n, launch);
         let Payload::Task { is_checked } = self.agents[n].payloads[&launch] else {
             return self.begin_program(n, launch);
         };

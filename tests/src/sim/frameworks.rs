@@ -1,27 +1,22 @@
 //! Frameworks: the SDK's core, and an author who takes offers, launches, kills, and sometimes dies.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
-use std::time::Duration;
 
 use proffer_client::core::{
-    Accepted, Config, Core, DialId, Ended, Event, Failure, Header, Heard, Launch, Member, Offer, Operation,
-    Output, Part, RefusedKind, Reply as SdkReply, Request, SnapshotTask, Subscribe, TaskView, Ticket,
-    Unavailability, Update,
+    Config, Core, DialId, Ended, Event, Failure, Header, Heard, Launch, Member, Offer, Operation, Output,
+    Part, RefusedKind, Request, Step, Subscribe, TaskView, Ticket,
 };
-use proffer_client::core::{Refused as SdkRefused, RefusedTask};
-use proffer_registry::Registry;
-use proffer_types::call::{AcceptCallPart, Call};
-use proffer_types::command::{self, CallId, Rejection};
-use proffer_types::event::{FrameworkEvent, Refused, Reply, StreamEnd};
+use proffer_types::call::Call;
+use proffer_types::event::{Refused, Reply};
+use proffer_types::resources::Attribution;
 use proffer_types::{
-    Epoch, FrameworkId, FrameworkInfo, RequestId, Resources, Role, Task, TaskId, TaskLaunch, TaskSpec,
-    features, limits,
+    Epoch, FrameworkId, FrameworkInfo, RequestId, Resources, Role, TaskId, TaskLaunch, TaskSpec, features,
 };
 
 use super::links::Client;
 use super::masters::{address, master_at};
+use super::protocol::{Shape, call_of, failure, sdk_reply, shape_of};
 use super::specs::{executor, executor_id, health, packaged_spec};
 use super::world::{Happening, Place, World};
 
@@ -77,7 +72,7 @@ pub(crate) struct LiveFramework {
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     pub(crate) to: AskedFor,
-    shape: Vec<Vec<usize>>,
+    shape: Shape,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +117,13 @@ impl SentReply {
 impl FrameworkNode {
     pub(crate) fn new(manner: Manner, first: usize) -> Self {
         Self { live: None, manner, first, life: 0, id: None, tasks: 0, messages: 0, over: false }
+    }
+
+    /// A task of framework `n` with an id that was never used.
+    pub(super) fn next_task(&mut self, n: usize) -> TaskLaunch {
+        self.tasks += 1;
+        let task_id = TaskId::new(&format!("t{n}-{}", self.tasks)).expect("a name");
+        TaskLaunch { task_id, name: String::new(), env: BTreeMap::new(), array: None }
     }
 }
 
@@ -296,13 +298,7 @@ impl World {
     /// A call reaches its master.
     pub(crate) fn framework_call(&mut self, n: usize, life: u64, sent: SentCall) {
         let SentCall { dial, master, ticket, header, request, again } = sent;
-        let shape = match &*request {
-            Request::Accept { parts, .. } => parts
-                .iter()
-                .map(|part| part.operations.iter().map(|operation| operation.tasks().count()).collect())
-                .collect(),
-            _ => Vec::new(),
-        };
+        let shape = shape_of(&request);
         let asked = Asked { to: AskedFor::Call(dial, ticket), shape };
         let (here, there) = (Place::Framework(n), Place::Master(master));
         let up = self.masters.get(master).is_some_and(super::masters::MasterNode::is_up);
@@ -348,10 +344,19 @@ impl World {
                     if let Some(Request::PutState(writes)) = request.as_deref() {
                         self.checker.writes.on_answered(writes, &result);
                     }
-                    if let Some(Request::Accept { parts, .. }) = request.as_deref()
-                        && let Some(framework) = live.core.framework()
-                    {
-                        self.checker.on_accept_answered(framework, parts, &result);
+                    let Some(framework) = live.core.framework() else { continue };
+                    match request.as_deref() {
+                        Some(Request::Accept { parts, .. }) => {
+                            let operations = parts.iter().flat_map(|part| &part.operations);
+                            self.checker.on_accept_answered(framework, operations, &result);
+                        }
+                        Some(Request::AcceptPlans { plans, .. }) => {
+                            let operations =
+                                plans.iter().flat_map(|plan| &plan.steps).filter_map(Step::operation);
+                            self.checker.on_accept_answered(framework, operations, &result);
+                            self.checker.creates.on_answered(plans, &result);
+                        }
+                        _ => {}
                     }
                 }
                 Output::Deliver { event, ack } => {
@@ -415,7 +420,10 @@ impl World {
                 }
             }
             Event::Offers(offers) => {
-                live.waits_since = self.now;
+                // A volume alone says nothing about whether the other resources go round.
+                if offers.iter().any(|offer| !offer.resources.filter(Attribution::is_static).is_empty()) {
+                    live.waits_since = self.now;
+                }
                 live.offers.extend(offers);
             }
             Event::Rescinded(ids) => live.offers.retain(|offer| !ids.contains(&offer.id)),
@@ -518,6 +526,11 @@ impl World {
                 // Never answered: it must expire.
                 continue;
             }
+            if let Some((plan, tasks)) = self.some_plan(n, &offer, room) {
+                room -= tasks;
+                self.frameworks[n].live.as_mut().expect("it has offers").core.call(now, plan);
+                continue;
+            }
             let filter_ms = Some(self.rng.one_of(&[0, 200, 1_000]));
             let (size, grace) =
                 (self.rng.one_of(&["cpus:1;mem:512MiB", "cpus:0.5;mem:1GiB"]), self.rng.below(2_000));
@@ -525,9 +538,9 @@ impl World {
             let (together, run_by) = (self.rng.percent(25), self.rng.percent(30).then(|| self.rng.next()));
             let (checked, packaged) = (self.rng.percent(30), self.rng.percent(30));
             let node = &mut self.frameworks[n];
-            let live = node.live.as_mut().expect("it has offers");
             let count = count.min(room as u64);
-            if decline || count == 0 {
+            if decline || count == 0 || offer.resources.filter(Attribution::is_interchangeable).is_empty() {
+                let live = node.live.as_mut().expect("it has offers");
                 live.core.call(now, Request::Decline { offers: vec![offer.id], filter_ms });
                 continue;
             }
@@ -548,15 +561,7 @@ impl World {
                 None if packaged => TaskSpec { argv, ..packaged_spec(plain) },
                 None => TaskSpec { argv, ..plain },
             });
-            let tasks = (0..count).map(|_| {
-                node.tasks += 1;
-                TaskLaunch {
-                    task_id: TaskId::new(&format!("t{n}-{}", node.tasks)).expect("a name"),
-                    name: String::new(),
-                    env: BTreeMap::new(),
-                    array: None,
-                }
-            });
+            let tasks = (0..count).map(|_| node.next_task(n));
             let operation = match together {
                 true => {
                     Operation::LaunchGroup(tasks.map(|task| Member { spec: spec.clone(), task }).collect())
@@ -564,6 +569,7 @@ impl World {
                 false => Operation::Launch(Launch { spec: spec.clone(), tasks: tasks.collect() }),
             };
             let parts = vec![Part { offers: vec![offer.id], operations: vec![operation] }];
+            let live = node.live.as_mut().expect("it has offers");
             live.core.call(now, Request::Accept { parts, atomic, filter_ms });
         }
     }
@@ -598,214 +604,6 @@ fn foreign_error(request: Option<&Arc<Request>>, now: u64) -> Failure {
     }
 }
 
-fn own_role(n: usize) -> Role {
+pub(super) fn own_role(n: usize) -> Role {
     Role::new(&format!("role{}", n % 2)).expect("a role")
-}
-
-fn content(request: &Request) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    format!("{request:?}").hash(&mut hasher);
-    hasher.finish()
-}
-
-fn call_of(header: &Header, request: &Request) -> Call {
-    let Header { framework, session, seq, done_below } = *header;
-    let call = CallId { framework, session, seq, done_below, content: content(request) };
-    match request.clone() {
-        Request::Accept { parts, atomic, filter_ms } => Call::Accept {
-            call,
-            atomic,
-            parts: parts
-                .into_iter()
-                .map(|part| AcceptCallPart {
-                    offers: part.offers,
-                    operations: part.operations.into_iter().map(operation_of).collect(),
-                })
-                .collect(),
-            filter_ms: filter_ms.unwrap_or(limits::FILTER_DEFAULT_MS),
-        },
-        Request::AcceptPlans { .. } => unreachable!("no author makes plans"),
-        Request::Decline { offers, filter_ms } => Call::Decline {
-            framework,
-            session,
-            offers,
-            filter_ms: filter_ms.unwrap_or(limits::FILTER_DEFAULT_MS),
-        },
-        Request::Suppress(roles) => Call::Suppress { call, roles },
-        Request::Revive(roles) => Call::Revive { call, roles },
-        Request::Kill { task, grace_ms } => Call::Kill { call, task, grace_ms },
-        Request::ShutdownExecutor { agent, executor } => Call::ShutdownExecutor { call, agent, executor },
-        Request::SendMessage { agent, executor, data } => {
-            Call::SendMessage { framework, session, agent, executor, data }
-        }
-        Request::UpdateFramework(info) => Call::UpdateFramework { call, info },
-        Request::Acknowledge(acks) => Call::Acknowledge { call, acks },
-        Request::Reconcile(tasks) => Call::Reconcile { framework, session, tasks },
-        Request::PutState(writes) => Call::PutState { call, writes },
-        // A master reads the state outside of the replica, and then makes this call.
-        Request::KeepAlive | Request::GetState { .. } => Call::KeepAlive { framework, session },
-        Request::Teardown => Call::Teardown { call },
-    }
-}
-
-fn operation_of(operation: Operation) -> command::Operation {
-    let member = |member: Member| command::Member { spec: member.spec, task: Ok(member.task) };
-    match operation {
-        Operation::Launch(Launch { spec, tasks }) => {
-            command::Operation::Launch(command::Launch { spec, tasks: tasks.into_iter().map(Ok).collect() })
-        }
-        Operation::LaunchGroup(members) => {
-            command::Operation::LaunchGroup(members.into_iter().map(member).collect())
-        }
-    }
-}
-
-/// What the protocol makes of a refusal, on its way to the SDK.
-fn failure(refused: Refused) -> Failure {
-    let (kind, reason) = match &refused {
-        Refused::NotLeader { leader } => return Failure::NotLeader { leader: leader.clone() },
-        Refused::OutcomeUnknown => return Failure::OutcomeUnknown,
-        Refused::Busy { retry_ms } => return Failure::Busy { retry_after_ms: *retry_ms },
-        // On the wire it is BUSY.
-        Refused::Rejected(Rejection::AccessChanged) => return Failure::Busy { retry_after_ms: 10 },
-        Refused::Rejected(Rejection::SessionFenced) => return Failure::Fenced,
-        Refused::Rejected(Rejection::FrameworkCompleted) => return Failure::Completed(refused.to_string()),
-        Refused::Rejected(Rejection::UnknownFramework) | Refused::NotFound { .. } => {
-            (RefusedKind::NotFound, "")
-        }
-        Refused::Rejected(Rejection::ContentDiffers) | Refused::Invalid { .. } => (RefusedKind::Invalid, ""),
-        Refused::Rejected(Rejection::FrameworkActive) => (RefusedKind::Precondition, "FRAMEWORK_ACTIVE"),
-        Refused::Rejected(Rejection::StateConflict) => (RefusedKind::Precondition, "STATE_CONFLICT"),
-        Refused::Rejected(Rejection::UpgradeUnfinished | Rejection::FrameworkNotGiven) => {
-            (RefusedKind::Precondition, "CANNOT_CLAIM")
-        }
-        Refused::InvalidOffer { .. } => (RefusedKind::Precondition, "INVALID_OFFER"),
-        Refused::Atomic { .. }
-        | Refused::Claim { .. }
-        | Refused::TaskNotRunning { .. }
-        | Refused::NotNow { .. }
-        | Refused::AgentUnreachable { .. }
-        | Refused::Rejected(_) => (RefusedKind::Precondition, ""),
-        Refused::Denied(_) => (RefusedKind::Denied, ""),
-    };
-    Failure::Refused(SdkRefused { kind, reason: reason.into(), message: refused.to_string() })
-}
-
-fn sdk_reply(reply: Reply, shape: &[Vec<usize>]) -> SdkReply {
-    let Reply::Accepted(answer) = reply else { return SdkReply::Done { index: reply.index() } };
-    if shape.is_empty() {
-        return SdkReply::Done { index: answer.index };
-    }
-    let mut launch = answer.first_launch.0;
-    let mut outcomes = answer.outcomes.iter();
-    let mut next = || match outcomes.next().copied().flatten() {
-        None => {
-            launch += 1;
-            Ok(proffer_types::LaunchId(launch - 1))
-        }
-        Some(refusal) => Err(RefusedTask { reason: format!("{refusal:?}"), message: refusal.text().into() }),
-    };
-    let parts =
-        shape.iter().map(|part| part.iter().map(|count| (0..*count).map(|_| next()).collect()).collect());
-    SdkReply::Accepted(Accepted { index: answer.index, parts: parts.collect(), ..Accepted::default() })
-}
-
-/// What the protocol makes of an event, on its way to the SDK.
-pub(crate) fn heard(event: FrameworkEvent, registry: &Registry, epoch: Epoch) -> Vec<Heard> {
-    match event {
-        FrameworkEvent::Subscribed { framework, session, last_seq } => {
-            let cluster = registry.cluster().expect("the cluster is formed");
-            let mut heard =
-                vec![Heard::Subscribed { framework, session, heartbeat_ms: 1_000, cluster, epoch, last_seq }];
-            let tasks: Vec<&Task> = registry.tasks_of_framework(framework).collect();
-            heard.push(Heard::Snapshot(tasks.iter().map(|task| snapshot_task(task)).collect()));
-            heard.push(Heard::SnapshotEnd { index: registry.applied() });
-            for task in tasks {
-                heard.extend(task.pending.iter().map(|status| {
-                    Heard::Update(Update {
-                        launch: task.launch_id,
-                        task: task.task_id.clone(),
-                        agent: task.agent,
-                        status: status.clone(),
-                    })
-                }));
-            }
-            heard
-        }
-        FrameworkEvent::Offers(offers) => vec![Heard::Offers(
-            offers
-                .into_iter()
-                .map(|offer| Offer {
-                    id: offer.id,
-                    agent: offer.agent,
-                    role: offer.role,
-                    resources: offer.resources,
-                    hostname: String::new(),
-                    attributes: BTreeMap::new(),
-                    unavailability: offer.unavailability.map(unavailability),
-                })
-                .collect(),
-        )],
-        FrameworkEvent::Rescind(ids) => vec![Heard::Rescind(ids)],
-        FrameworkEvent::Update(update) => {
-            let full = update.launch.zip(update.status).map(|(launch, status)| Update {
-                launch,
-                task: update.task_id.clone(),
-                agent: update.agent,
-                status,
-            });
-            match full {
-                Some(full) if update.acknowledge => vec![Heard::Update(full)],
-                full => vec![Heard::Reconciled { task: update.task_id, update: full }],
-            }
-        }
-        FrameworkEvent::Tasks { framework } => registry
-            .tasks_of_framework(framework)
-            .map(|task| {
-                let update = Update {
-                    launch: task.launch_id,
-                    task: task.task_id.clone(),
-                    agent: task.agent,
-                    status: task.status.clone(),
-                };
-                Heard::Reconciled { task: task.task_id.clone(), update: Some(update) }
-            })
-            .collect(),
-        FrameworkEvent::Unavailability { agent, unavailability: planned } => {
-            vec![Heard::AgentUnavailability { agent, unavailability: planned.map(unavailability) }]
-        }
-        FrameworkEvent::Failure { agent, removed } => vec![Heard::AgentLost { agent, removed }],
-        FrameworkEvent::ExecutorEnded { agent, executor, status } => {
-            vec![Heard::ExecutorEnded { agent, executor, status }]
-        }
-        FrameworkEvent::Message { agent, executor, data } => vec![Heard::Message { agent, executor, data }],
-        FrameworkEvent::Heartbeat => vec![Heard::Heartbeat],
-        FrameworkEvent::Error(end) => vec![Heard::End(match end {
-            StreamEnd::SessionFenced => Failure::Fenced,
-            StreamEnd::FrameworkCompleted => Failure::Completed(String::new()),
-            StreamEnd::NotLeader => Failure::NotLeader { leader: None },
-            StreamEnd::Resync | StreamEnd::Replaced | StreamEnd::Silent => Failure::Resync,
-        })],
-    }
-}
-
-fn unavailability(planned: proffer_types::Unavailability) -> Unavailability {
-    Unavailability {
-        begins_in: Duration::from_millis(planned.begins_in_ms),
-        length: planned.length_ms.map(Duration::from_millis),
-    }
-}
-
-fn snapshot_task(task: &Task) -> SnapshotTask {
-    SnapshotTask {
-        view: TaskView {
-            launch: task.launch_id,
-            task: task.task_id.clone(),
-            agent: task.agent,
-            role: Some(task.role.clone()),
-            resources: Some(task.resources.clone()),
-            status: task.status.clone(),
-        },
-        unacknowledged: !task.pending.is_empty(),
-    }
 }

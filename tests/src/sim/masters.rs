@@ -592,7 +592,7 @@ impl World {
 
     fn tell_framework(&mut self, n: usize, connection: ConnectionId, event: FrameworkEvent) {
         let live = self.masters[n].live.as_ref().expect("it was polled");
-        let heard = frameworks::heard(event, live.replica.registry(), live.epoch);
+        let heard = super::protocol::heard(event, live.replica.registry(), live.epoch);
         let is_framework =
             self.links.get(&connection.0).is_some_and(|l| matches!(l.client, Client::Framework { .. }));
         if is_framework && !heard.is_empty() {

@@ -7,6 +7,7 @@
 mod access;
 mod agents;
 mod check;
+mod claims;
 mod containers;
 mod crashes;
 mod executors;
@@ -16,9 +17,11 @@ mod links;
 mod makers;
 mod masters;
 mod operators;
+mod protocol;
 mod rng;
 mod specs;
 mod store;
+mod volumes;
 mod world;
 
 pub use check::Counts;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proffer_raft::Snapshot;
+use proffer_types::resources::Attribution;
 use proffer_types::{Epoch, LaunchId};
 
 use super::agents::AgentNode;
@@ -98,6 +99,11 @@ pub(crate) enum Happening {
         event: proffer_containerizer::Event,
     },
     HostTime(usize),
+    Disk {
+        agent: usize,
+        life: u64,
+        event: Box<super::volumes::DiskEvent>,
+    },
     ProgramExits {
         agent: usize,
         launch: LaunchId,
@@ -301,6 +307,7 @@ impl World {
             Happening::StartAgent(n) => self.start_agent(n),
             Happening::Made { agent, life, launch, need } => self.made(agent, life, launch, need),
             Happening::ContainerEvent { agent, life, event } => self.container_event(agent, life, event),
+            Happening::Disk { agent, life, event } => self.disk_event(agent, life, *event),
             Happening::HostTime(n) => self.host_time(n),
             Happening::ProgramExits { agent, launch } => self.program_exits(agent, launch),
             Happening::CheckSays { agent, launch } => self.check_says(agent, launch),
@@ -484,7 +491,7 @@ impl World {
         self.frameworks.iter().enumerate().filter_map(waits).max_by_key(|(_, waits_ms)| *waits_ms)
     }
 
-    /// Whether tasks leave at least half a cpu and 512 MiB of an agent.
+    /// Whether tasks leave at least half a cpu and 512 MiB of an agent, besides its dynamic reservations.
     fn has_room(&self) -> bool {
         let mut live = self.masters.iter().filter_map(|master| master.live.as_ref());
         let Some(leader) = live.find(|live| live.replica.broker().is_some()) else { return false };
@@ -493,6 +500,7 @@ impl World {
             .registry()
             .agents()
             .filter_map(|agent| agent.free())
+            .map(|free| free.filter(Attribution::is_static))
             .any(|free| free.cpus_milli() >= 500 && free.memory_bytes() >= 512 << 20)
     }
 
@@ -519,6 +527,7 @@ impl World {
                     task.group
                 ));
             }
+            lines.extend(live.replica.registry().volumes().map(|volume| format!("  {volume:?}")));
             for agent in live.replica.registry().agents() {
                 lines.push(format!(
                     "  {:?} {:?} attachment {} last seq {}",
@@ -535,6 +544,7 @@ impl World {
                 live.core.last_seq()
             ));
             lines.push(format!("  {:?}", agent.host));
+            lines.push(format!("  {:?}", agent.disks));
             lines.push(format!("  programs {:?}", agent.programs));
         }
         lines.join("\n")
