@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proffer_client::access;
+use proffer_client::api::Request;
 use proffer_client::credentials::Credentials;
 use proffer_identity::keyring::{Keyring, dir_of};
 use proffer_tests::cluster::{Cluster, Daemon, Options, audit, program, ran, until, until_true};
@@ -68,14 +69,17 @@ impl Journey {
         done(command.args(["-ec", script]), LIMIT * 3).await.unwrap_or_else(|why| panic!("{why}"))
     }
 
+    /// The service's record; null during a failover.
     async fn show(&self) -> Value {
-        self.services.api.get("/proffer/v1/services/db").await
+        let request = Request::new("GET", "/proffer/v1/services/db");
+        let response = self.services.api.0.call_framework("marathon", request).await.ok();
+        response.and_then(|response| serde_json::from_slice(&response.body).ok()).unwrap_or_default()
     }
 
     /// Waits for a healthy task other than `old`, and points the writer at it. Returns its id and its address.
     async fn serving(&self, old: &str) -> (String, String) {
         let endpoint = until("a healthy instance", LIMIT * 2, async || {
-            let endpoint = self.show().await["endpoints"][0].take();
+            let endpoint = self.show().await["endpoints"][0].clone();
             (endpoint["healthy"] == true && endpoint["task"] != old).then_some(endpoint)
         })
         .await;
@@ -152,16 +156,7 @@ async fn start_in_an_earlier_boot(journey: &mut Journey) {
     let file = journey.services.cluster.dir().join("boot_id");
     fs::write(&file, "00000000-0000-4000-8000-000000000001\n").expect("a file of ours");
     let script = format!("mount --bind {} {BOOT_ID} && exec \"$@\"", file.display());
-    journey.agent().start_under(&[
-        "unshare",
-        "--mount",
-        "--propagation",
-        "private",
-        "sh",
-        "-c",
-        &script,
-        "sh",
-    ]);
+    journey.agent().start_under(&["unshare", "--mount", "--propagation", "slave", "sh", "-c", &script, "sh"]);
     until("the volume", LIMIT, async || journey.show().await["volumes"].get(0).map(drop)).await;
     // A user namespace can mount its own /proc only while nothing covers a part of it.
     let mut umount = Command::new("nsenter");
