@@ -242,10 +242,18 @@ pub(super) fn history(seed: u64) {
             (11, ..) => cluster.agents[agent].draining = on,
             (12, ..) => cluster.wait(u64::from(size) * 200_000),
             (13, ..) => cluster.fail_over_at = Some(cluster.events + 1 + u64::from(size)),
+            (14 | 15, ..) => {
+                let state = cluster.pick(&[VolumeState::Unclaimed, VolumeState::Missing, VolumeState::Ready]);
+                let claims = &mut cluster.claims;
+                let mut kept = claims.volumes.iter_mut().filter(|it| !claims.wiped.contains(&it.uid));
+                kept.nth(agent).into_iter().for_each(|volume| volume.state = state.unwrap());
+            }
             _ => drop(cluster.step()),
         }
         cluster.cycle();
     }
+    let kept = cluster.claims.volumes.iter_mut().filter(|it| it.state != VolumeState::Destroying);
+    kept.for_each(|volume| volume.state = VolumeState::Ready);
     for index in 0..3 {
         cluster.agents[index].draining = false;
         cluster.agents[index].total.values_mut().for_each(|amounts| amounts.milli_cpus = 40_000);

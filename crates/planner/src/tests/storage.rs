@@ -71,7 +71,11 @@ impl Cluster {
         for (pool, amounts) in launch.tasks.iter().flat_map(|task| &task.resources) {
             pools.entry(pool.clone()).or_default().add(amounts);
         }
-        self.claims.reserved.insert((agent, owner.clone()), pools);
+        let former = self.claims.reserved.insert((agent, owner.clone()), pools.clone());
+        assert!(
+            former.is_none_or(|former| former["*"].ports == pools["*"].ports),
+            "{owner:?} has other ports"
+        );
     }
 
     pub(super) fn perform(&mut self, Chore { agent, owner, destroy }: &Chore) {
