@@ -18,6 +18,8 @@ touch /var/lib/proffer/agent/images/images/* /var/lib/proffer/agent/images/layer
 for layer in /var/lib/proffer/agent/images/layers/*; do
     tr -d '\\n' </proc/sys/kernel/random/boot_id >$layer/about
 done
+# The agent declared no disk, which a volume needs.
+sed -i 's/mem:1GiB/&;disk:1GiB/' /etc/proffer/agent.toml
 chown -R proffer: /var/lib/proffer/master /var/lib/proffer/master-keys
 install -d -m 700 /var/lib/tools /var/lib/images
 cp \"$(command -v busybox)\" /var/lib/tools/";
