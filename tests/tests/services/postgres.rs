@@ -232,7 +232,7 @@ async fn postgresql_keeps_every_committed_row() {
     power_off(&mut journey).await;
     journey.agent().start();
     restarts(&journey, "a reboot").await;
-    let tasks = journey.shell("proffer task list --all -o json").await;
+    let tasks = journey.shell("proffer task list -o json").await;
     assert!(tasks.contains("host_rebooted"), "{tasks}");
 
     let (same, _) = journey.serving("").await;
