@@ -170,12 +170,15 @@ impl<'a> Assessment<'a> {
                 _ if agent.is_none_or(|agent| agent.unreachable) => (
                     Cause::AgentUnreachable,
                     "whose agent is unreachable",
-                    Some(format!("the agent's return; or `proffer agent gone` and {restore}; or {wipe}")),
+                    Some(format!(
+                        "the agent's return; or `proffer agent gone {:x}` and {restore}; or {wipe}",
+                        volume.agent
+                    )),
                 ),
                 _ if agent.is_some_and(|agent| agent.draining || agent.closed) => (
                     Cause::Volume,
                     "whose agent takes no tasks",
-                    Some(format!("`proffer agent reactivate {}`, or {wipe}", volume.host)),
+                    Some(format!("`proffer agent reactivate {:x}`, or {wipe}", volume.agent)),
                 ),
                 _ if facts.dooms(volume) => (Cause::Volume, "which is being destroyed", None),
                 VolumeState::Restoring => (Cause::Volume, "which is being restored", None),

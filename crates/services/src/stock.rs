@@ -152,3 +152,41 @@ impl Stock {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reservation_is_made_once_and_is_hidden_from_other_services() {
+        let role = Role::new("db").unwrap();
+        let owner = Owner { service: "/db/pg".parse().unwrap(), role: "db".into(), number: 2 };
+        let plain = Resources::parse("cpus:1;cpus(db):1;mem:1GiB;ports:[31000-31009]").unwrap();
+        let offer = plain.checked_add(&Resources::extra_disk("ssd", 8 << 20)).unwrap();
+        let wanted = pools(&Resources::parse("cpus:0.5;cpus(db):1;mem:64MiB;ports:[31003-31003]").unwrap());
+        let (name, disk) = ("db/db_pg.2.data".into(), Some("ssd".into()));
+        let volume =
+            proffer_planner::NewVolume { name, bytes: 1 << 20, shared: false, disk, pool: "*".into() };
+        let launch = |free: &Resources, create, wanted: &Pools| {
+            let binding = Binding { owner: owner.clone(), create };
+            Stock { role: role.clone(), free: free.clone() }
+                .launch(Some(&binding), [wanted].into_iter())
+                .unwrap()
+        };
+
+        let (tasks, first) = launch(&offer, vec![volume], &wanted);
+        let [Conversion::Create { from, .. }, Conversion::Reserve { resources, .. }] = &first[..] else {
+            panic!("{first:?}")
+        };
+        assert_eq!(from.disk_name(), "ssd");
+        let later = offer.checked_sub(resources).unwrap().checked_add(&tasks[0]).unwrap();
+        assert_eq!(storage(&later).reserved, [(owner.clone(), wanted.clone())].into());
+        assert_eq!(pools(&later), pools(&plain.checked_sub(resources).unwrap()));
+        assert_eq!(launch(&later, Vec::new(), &wanted), (tasks, Vec::new()));
+        let (_, resized) = launch(&later, Vec::new(), &pools(&plain));
+        assert!(
+            matches!(resized[..], [Conversion::Unreserve { .. }, Conversion::Reserve { .. }]),
+            "{resized:?}"
+        );
+    }
+}
