@@ -6,6 +6,7 @@ use askama::Template;
 use askama::filters::Safe;
 use proffer_marathon::status::{
     Cause, Deployment, DeploymentState, Endpoint, Explanation, Service, ServiceDetail, Task, VersionInfo,
+    Volume,
 };
 
 use super::{EDITOR, ServicePage, instances, links, service_url};
@@ -42,6 +43,8 @@ struct View<'a> {
     tasks: Vec<TaskRow>,
     /// The list of all its tasks, completed ones too.
     all_tasks: String,
+    volumes: Vec<VolumeRow>,
+    volumes_total: usize,
     more_tasks: usize,
     open: Vec<(String, Word)>,
     dns: BTreeSet<&'a str>,
@@ -82,6 +85,15 @@ struct TaskRow {
     addresses: Vec<Word>,
     age: Word,
     logs: String,
+}
+
+struct VolumeRow {
+    state: State,
+    name: Word,
+    /// The instance, and where it mounts the volume.
+    place: String,
+    size: String,
+    agent: Word,
 }
 
 struct VersionRow {
@@ -138,6 +150,8 @@ pub fn service(frame: &Frame, data: &ServicePage) -> Page {
         instances,
         tasks: detail.tasks.iter().take(TASKS_MAX).map(row).collect(),
         all_tasks: url::query("/ui/tasks", &[("framework", &detail.framework), ("q", &prefix)]),
+        volumes: detail.volumes.iter().take(TASKS_MAX).map(|volume| volume_row(frame, volume)).collect(),
+        volumes_total: detail.volumes.len(),
         more_tasks: detail.tasks.len().saturating_sub(TASKS_MAX),
         open: open(&detail.endpoints),
         dns: names.filter(|name| links::is_cluster_name(name)).take(ENDPOINTS_MAX).collect(),
@@ -318,6 +332,18 @@ fn open(endpoints: &[Endpoint]) -> Vec<(String, Word)> {
         }
     }
     rows
+}
+
+fn volume_row(frame: &Frame, volume: &Volume) -> VolumeRow {
+    let path = if volume.path.is_empty() { "no longer mounted" } else { &volume.path };
+    let agent = Word::agent(&volume.host, &volume.agent, frame);
+    VolumeRow {
+        state: look::volume_state(&volume.state),
+        name: Word::link(volume.name.clone(), url::volume(&volume.name, &volume.agent)),
+        place: format!("instance {}, {path}", volume.instance),
+        size: bytes(volume.size_bytes),
+        agent: if volume.state == "LOST" { Word::text(agent.text) } else { agent },
+    }
 }
 
 fn version_row(version: &VersionInfo) -> VersionRow {

@@ -63,6 +63,15 @@ pub(crate) fn service(text: Option<&str>) -> ServicePage {
             ..Service::default()
         },
         tasks: vec![task(TASK, true, true), task("other", false, false)],
+        volumes: vec![Volume {
+            name: or("prod/web/shop_web.3.data"),
+            instance: 3,
+            path: or("data"),
+            size_bytes: 1 << 30,
+            agent: or("agt_7f3a_c"),
+            host: or("r2-node06"),
+            state: "DETACHED".into(),
+        }],
         endpoints: vec![
             endpoint("http", "tcp", 31_816, "web-shop.marathon.mesos", Some(TASK)),
             endpoint("stats", "udp", 31_817, "web-shop.marathon.mesos", Some(TASK)),
@@ -207,4 +216,17 @@ fn the_editor_keeps_its_text_exactly() {
         ServiceEditor { text: "\n{\r\n\t\"ü\": \"</textarea>&lt;\"".into(), ..ServiceEditor::default() };
     let html = pages::service_editor(&Data::default().frame, &editor).html;
     assert!(html.contains(">\n\n{\n\t\"&#252;\": \"&#60;/textarea&#62;&#38;lt;\"</textarea>"), "{html}");
+}
+
+#[test]
+fn volumes_are_listed_and_named_before_a_removal() {
+    let data = Data::default();
+    let page = pages::service(&data.frame, &data.service);
+    let part = |id: &str| page.parts().find(|(known, _)| *known == id).unwrap().1;
+    for text in
+        ["Detached", "instance 3, data", "href=\"/ui/volumes/prod/web/shop_web.3.data?agent=agt_7f3a_c\""]
+    {
+        assert!(part("volumes").contains(text), "{text}");
+    }
+    assert!(part("remove-volumes").contains("<li>prod/web/shop_web.3.data ("));
 }
