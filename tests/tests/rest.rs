@@ -26,7 +26,8 @@ async fn a_generated_client_calls_every_route() {
             );
         }
     };
-    let cluster = Cluster::start(Options { masters: 3, containerizer: best(), ..Options::default() }).await;
+    let options = Options { masters: 3, containerizer: best(), ..super::volumes::options(1) };
+    let cluster = Cluster::start(options).await;
     let script = "echo printed; echo written > note; exec sleep 300";
     good(cluster.run(LIMIT, &["run", "--detach", "--name", "noted", "--", "sh", "-c", script]).await);
     until("it has printed", LIMIT, async || {

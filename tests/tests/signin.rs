@@ -186,6 +186,8 @@ async fn programs_show_their_token_on_every_route() {
                 // There are neither agents nor tasks. Whoever were not let in would not be told so.
                 let expected =
                     answer.status == 200 || answer.status == 404 || answer.text.contains("NO_OFFER");
+                // A body is validated only after the permission is checked.
+                let expected = expected || (path.starts_with("/api/v1/volumes") && answer.status == 400);
                 assert!(expected, "{method} {path}: {answer:?}");
             }
         }
