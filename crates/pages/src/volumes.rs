@@ -63,7 +63,7 @@ pub fn volumes(frame: &Frame, data: &Volumes) -> Page {
     let headers = [
         ("State", "w-st", "state"),
         ("Volume", "", "name"),
-        ("Used", "w-u", "-size"),
+        ("Used", "p2 w-u", "-size"),
         ("Agent", "p3 w-m", "agent"),
         ("Mounted by", "p4 w-m", ""),
         ("Owner", "p3 w-l", ""),
