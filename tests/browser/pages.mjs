@@ -48,7 +48,7 @@ async function open(options, path) {
 // The addresses of all pages that can be reached, one of each shape.
 async function addresses() {
   const page = await open({}, '/ui');
-  const shape = path => path.replace(/(fw|agt)_[0-9a-f]+_[0-9a-f]+(\/[^?]+)?/, '$1').replace(/[?&](q|framework|role|agent|state|before|page|log|sort)=[^&]*/g, '');
+  const shape = path => path.replace(/catalog\/.+/, 'catalog/').replace(/(fw|agt)_[0-9a-f]+_[0-9a-f]+(\/[^?]+)?/, '$1').replace(/[?&](q|framework|role|agent|state|group|before|page|log|sort)=[^&]*/g, '');
   const found = new Map([['/ui', '/ui']]);
   for (const path of found.values()) {
     await page.goto(base + path, { waitUntil: 'load' });

@@ -8,6 +8,7 @@ use crate::format::{clock, count};
 pub(crate) enum Place {
     Overview,
     Services,
+    Catalog,
     Agents,
     Tasks,
     Frameworks,
@@ -40,7 +41,7 @@ pub(crate) struct Entry {
     pub(crate) warning: String,
 }
 
-const ENTRIES: [(Place, &str, &str, &str, &str); 9] = [
+const ENTRIES: [(Place, &str, &str, &str, &str); 10] = [
     (Place::Overview, "/ui", "Overview", "", r#"<path d="M2 12.5h12M3.5 9.5 6 6l3 2.5 4-5.5"/>"#),
     (
         Place::Services,
@@ -48,6 +49,13 @@ const ENTRIES: [(Place, &str, &str, &str, &str); 9] = [
         "Services",
         "",
         r#"<path d="m8 2 6 3-6 3-6-3zM2.5 8.2 8 11l5.5-2.8M2.5 11.2 8 14l5.5-2.8"/>"#,
+    ),
+    (
+        Place::Catalog,
+        "/ui/catalog",
+        "Catalog",
+        "",
+        r#"<path d="M2.5 2.5h4.2v4.2H2.5zM9.3 2.5h4.2v4.2H9.3zM2.5 9.3h4.2v4.2H2.5zM11.4 9.3v4.2M9.3 11.4h4.2"/>"#,
     ),
     (
         Place::Agents,

@@ -6,6 +6,7 @@
 
 mod agent;
 mod agents;
+mod catalog;
 mod columns;
 pub mod data;
 mod escape;
@@ -40,6 +41,7 @@ mod words;
 
 pub use agent::agent;
 pub use agents::agents;
+pub use catalog::{Catalog, InstallForm, catalog, install_form};
 pub use events::events;
 pub use framework::framework;
 pub use frameworks::frameworks;
@@ -52,8 +54,8 @@ pub use page::{Page, differs};
 pub use problem::{no_leader, problem};
 pub use roles::roles;
 pub use services::{
-    EDITOR, ServiceEditor, ServicePage, Services, service, service_editor, service_notice, service_url,
-    services,
+    EDITOR, ServiceEditor, ServicePage, Services, package, service, service_editor, service_notice,
+    service_url, services,
 };
 pub use session::{come_in, sign_in};
 pub use task::task;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_marathon::status::Status;
+use proffer_plans::records::PodState;
 use proffer_view::{Agent, Framework, Volume};
 
 use crate::data::Frame;
@@ -33,7 +34,7 @@ const DISC: &str = r#"<circle cx="6" cy="6" r="4.4" fill="currentColor"/>"#;
 const MINUS: &str = concat!(ring!(""), line!(r#"d="M4 6h4""#));
 pub(crate) const LOST: &str =
     line!(r#"d="M3.4 2.2a4.6 4.6 0 0 0 0 7.6M8.6 2.2a4.6 4.6 0 0 1 0 7.6M6 4.5v3""#);
-const TICK: &str = line!(r#"d="m2 6.5 2.7 2.7L10 3.5""#);
+pub(crate) const TICK: &str = line!(r#"d="m2 6.5 2.7 2.7L10 3.5""#);
 pub(crate) const CROSS: &str = line!(r#"d="m2.5 2.5 7 7m0-7-7 7""#);
 const SQUARE: &str = r#"<rect x="2.2" y="2.2" width="7.6" height="7.6" rx="1" fill="currentColor"/>"#;
 const DIAMOND: &str = line!(r#"d="M6 1 11 6l-5 5-5-5zM6 4v2.2M6 8v.01""#);
@@ -137,6 +138,24 @@ pub(crate) fn service(status: Status) -> State {
         Status::Suspended => (PAST, MINUS),
     };
     State::new(status.name(), look)
+}
+
+pub(crate) fn pod(state: PodState) -> State {
+    match state {
+        PodState::Placing => State::new("placing", (WARN, GLASS)),
+        PodState::Pending => State::new("pending", ("", DOTTED)),
+        PodState::Starting => State::new("starting", ("", HALF)),
+        PodState::Ready => State::new("ready", ("", DISC)),
+        PodState::Failing => State::new("failing", (BAD, CROSS)),
+        PodState::Unreachable => State::new("unreachable", (WARN, LOST)),
+        PodState::Stopping => leaving("stopping"),
+        PodState::Stopped => State::new("stopped", (PAST, SQUARE)),
+        PodState::Removing => leaving("removing"),
+    }
+}
+
+pub(crate) fn leaving(word: &str) -> State {
+    State::new(word, ("", MINUS))
 }
 
 pub(crate) fn volume(volume: &Volume) -> State {

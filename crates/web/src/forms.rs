@@ -11,7 +11,7 @@ use super::problem::Problem;
 use super::query::invalid;
 use super::routes::Call;
 use super::session::{field, lead_to};
-use super::{Fault, ids, orders, pages, service_pages, volumes};
+use super::{Fault, ids, orders, packages, pages, service_pages, volumes};
 
 /// Performs a form's action, and redirects to a page. Each form is one level below its page.
 pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fault> {
@@ -30,6 +30,9 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
         ["agents", _, "deactivate"] => (Rpc::DeactivateAgent, &[]),
         ["agents", _, "reactivate"] => (Rpc::ReactivateAgent, &[]),
         ["agents", _, "gone"] => (Rpc::RemoveAgent, &[]),
+        ["catalog", name, "install"] => {
+            return Box::pin(packages::install(web, connection, name, body)).await;
+        }
         ["volumes", rest @ ..] => {
             // One page has a form for several reservations, so the fields are part of the request's ID.
             let request = web

@@ -16,6 +16,7 @@ mod live;
 mod master;
 mod openapi;
 mod orders;
+mod packages;
 mod pages;
 mod problem;
 pub mod proxy;

@@ -28,7 +28,9 @@ use super::gather::AgentQuery;
 use super::problem::Problem;
 use super::query::{Query, integer, invalid, text};
 use super::routes::Call;
-use super::{Fault, Web, api, background, events, gather, ids, service_pages, session, sort, volumes};
+use super::{
+    Fault, Web, api, background, events, gather, ids, packages, service_pages, session, sort, volumes,
+};
 use proffer_reads::View;
 use proffer_reads::events::Cursor;
 use proffer_reads::explain;
@@ -210,6 +212,16 @@ pub(super) async fn render(
                 live,
             };
             Box::pin(service_pages::one(web, connection, frame, &view.registry, asked)).await
+        }
+        // Nothing on these is live.
+        ["catalog"] => {
+            Ok(packages::catalog(web, connection, &Frame { stream: String::new(), ..frame }, given("q"))
+                .await)
+        }
+        // The second is a reload of a submitted form.
+        ["catalog", name] | ["catalog", name, "install"] => {
+            Box::pin(packages::form(web, connection, Frame { stream: String::new(), ..frame }, name, live))
+                .await
         }
         ["service-editor"] => {
             // Nothing on it is live.

@@ -25,7 +25,7 @@ use super::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, MARATHON};
 use super::query::invalid;
 use super::routes::Call;
 use super::session::{field, lead_to};
-use super::{Fault, Web, background, gather, ids, service, session, sort};
+use super::{Fault, Web, background, gather, ids, packages, service, session, sort};
 use proffer_reads::seen::Seen;
 
 /// Where the editor's form is sent.
@@ -47,14 +47,14 @@ struct VersionList {
 }
 
 /// The response of `proffer-services`.
-struct Reply {
+pub(super) struct Reply {
     status: u16,
     body: Bytes,
 }
 
 impl Reply {
     /// The record, or the error as a problem.
-    fn parse<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+    pub(super) fn parse<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         if self.status >= 300 {
             let (message, fields) = self.error();
             let fields = fields.iter().map(|(path, why)| format!("{path} {why}").trim().to_owned());
@@ -92,7 +92,7 @@ impl Reply {
 }
 
 /// Sends a request below `/proffer/v1`. A page does not wait for a failover, because it updates itself; an action does.
-async fn send(web: &Web, connection: &Connection, mut request: Request) -> Result<Reply, Fault> {
+pub(super) async fn send(web: &Web, connection: &Connection, mut request: Request) -> Result<Reply, Fault> {
     let method = if request.method == "GET" { Method::GET } else { Method::POST };
     let wait = if method == Method::GET { Duration::ZERO } else { FAILOVER_WAIT };
     request.path.insert_str(0, "/proffer/v1");
@@ -128,7 +128,7 @@ async fn send(web: &Web, connection: &Connection, mut request: Request) -> Resul
     })
 }
 
-async fn get<T: DeserializeOwned + Send + 'static>(
+pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
     web: &Web,
     connection: &Connection,
     path: &str,
@@ -157,14 +157,14 @@ async fn detail(web: &Web, connection: &Connection, id: &str) -> Result<ServiceD
 }
 
 /// Whether to offer actions on a service in this role, or in any. `proffer-services` has the last word.
-fn may_act(connection: &Connection, role: Option<&str>) -> bool {
+pub(super) fn may_act(connection: &Connection, role: Option<&str>) -> bool {
     let role = role.and_then(|role| Role::new(role).ok());
     let object = role.as_ref().map_or(Object::Any, |role| Object::Role { role, own: true, user: None });
     connection.sight().rights().allow(Action::Launch, object)
 }
 
 /// A problem as whole sentences.
-fn sentences(problem: &Problem) -> String {
+pub(super) fn sentences(problem: &Problem) -> String {
     let text = html::statement(&problem.detail);
     problem.advice.iter().fold(text, |text, advice| format!("{text} {}", html::statement(advice)))
 }
@@ -194,6 +194,8 @@ pub(super) async fn list(
         Err(Fault::Problem(problem)) => (Vec::new(), sentences(&problem)),
         Err(other) => return Err(other),
     };
+    let has_packages = all.iter().any(|service| service.kind == "package");
+    let packages = if has_packages { packages::installed(web, connection).await } else { Vec::new() };
     let frame = Frame { may_act: may_act(connection, None), ..frame };
     background::run(move || {
         let counted = |status| (status, all.iter().filter(|service| service.status == status).count() as u64);
@@ -213,7 +215,7 @@ pub(super) async fn list(
         let services = found[range].iter().map(|service| (*service).clone()).collect();
         html::services(
             &frame,
-            &Services { services, page, statuses: Status::ALL.map(counted).into(), q, problem },
+            &Services { services, packages, page, statuses: Status::ALL.map(counted).into(), q, problem },
         )
     })
     .await
@@ -241,6 +243,9 @@ pub(super) async fn one(
     // A service that is being removed has no versions.
     let versions = versions.map(|list| list.versions).unwrap_or_default();
     let detail = match detail {
+        Ok(detail) if detail.service.kind == "package" => {
+            return packages::one(web, connection, frame, &asked.id).await;
+        }
         Ok(detail) => detail,
         Err(Fault::Problem(problem)) if asked.live => return Ok(html::service_notice(&sentences(&problem))),
         Err(fault) => return Err(titled(fault)),
@@ -378,6 +383,7 @@ pub(super) async fn act(
                 instances.map_err(|_| invalid("instances", "must be a whole number, 0 or more"))?;
             post(action).with_json(json!({ "instances": instances }).to_string())
         }
+        "uninstall" => packages::uninstall(&id, form)?,
         "restart" => post(action),
         "rollback" => post(action).with_json(json!({ "version": field(form, "version") }).to_string()),
         "remove" => Request::new("DELETE", &forced(&service, form)),
@@ -387,6 +393,7 @@ pub(super) async fn act(
     };
     send(web, connection, request).await.map_err(titled)?.parse::<Value>()?;
     // Cancelling the deployment that created a service removes it.
-    let is_gone = action == "remove" || (action == "cancel" && detail(web, connection, &id).await.is_err());
+    let is_gone = matches!(action, "remove" | "uninstall")
+        || (action == "cancel" && detail(web, connection, &id).await.is_err());
     Ok(if is_gone { "/ui/services".into() } else { service_url(&id) })
 }

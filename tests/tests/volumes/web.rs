@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::{cli, cluster, create, directories, hold, options, sh, until_volume};
 use crate::rest::raw;
+use crate::services::Services;
 use crate::{LIMIT, beside_others, good};
 
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -180,4 +181,52 @@ async fn the_dashboard_confirms_and_changes_volumes_and_reservations() {
     );
     assert_eq!(good(sh(&cluster, "db/pg", "cat data/note").await), "kept\n");
     assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+/// With an empty `image`, nothing is pulled: the pod is placed and gets its volume, whether or not its program starts.
+#[tokio::test]
+async fn the_dashboard_installs_and_uninstalls_a_package() {
+    let _machine = beside_others().await;
+    if !is_root("the_dashboard_installs_and_uninstalls_a_package") {
+        return;
+    }
+    let services = Services::start(options(1), 1).await;
+    let master = &services.cluster.masters[0].address.clone();
+    let demo = page(master, "/ui/catalog/crime-demo").await;
+    assert!(demo.contains("proffer package install crime-demo") && !demo.contains("/install\""));
+    let offer = page(master, "/ui/catalog/redis").await;
+    assert!(offer.contains("<dt>Memory</dt><dd>256 MiB</dd>"), "{offer}");
+    let install = async |fields: &str| {
+        submit(master, &offer, "install", &format!("name=cache&option.image=&option.disk=64&{fields}")).await
+    };
+    for (fields, status, part) in [
+        ("action=check&option.mem=100", 200, "--name cache --set disk=64 --set image= --set mem=100"),
+        ("action=check&option.mem=5120", 200, "lacks 1GiB of memory"),
+        ("action=install&option.mem=5120", 422, "does not fit"),
+        ("action=install&option.mem=%3Cb%3E", 422, "value=\"&#60;b&#62;\""),
+    ] {
+        let (found, html) = install(fields).await;
+        assert!(found == status && html.contains(part), "{fields}: {found} {html}");
+    }
+    assert!(!page(master, "/ui/catalog").await.contains(">installed<"));
+
+    assert_eq!(install("action=install").await.0, 303);
+    assert_eq!(install("action=install").await.0, 409);
+    assert!(page(master, "/ui/catalog?q=redis").await.contains(">installed<"));
+    assert!(page(master, "/ui/services").await.contains("href=\"/ui/services/cache\""));
+    let installed = until("its volume", LIMIT, async || {
+        let html = page(master, "/ui/services/cache").await;
+        Some(html).filter(|html| form(html, "uninstall").contains("<li>services/cache/server-0</li>"))
+    })
+    .await;
+    let volume = until_volume(&services.cluster, "services/cache/server-0", "state", "READY").await;
+    assert_eq!(volume["size_bytes"], 64 << 20);
+    assert_eq!(submit(master, &installed, "uninstall", "name=other&delete_data=on").await.0, 400);
+    assert_eq!(submit(master, &installed, "uninstall", "name=cache&delete_data=on").await.0, 303);
+    until("its removal", LIMIT, async || {
+        (send(master, "GET /ui/services/cache", FORM, "").await.0 == 404).then_some(())
+    })
+    .await;
+    assert_eq!(get(master, "volumes").await["volumes"], json!([]));
+    assert_eq!(services.cluster.end(), Vec::<String>::new());
 }

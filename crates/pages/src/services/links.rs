@@ -33,6 +33,11 @@ pub(super) fn endpoint(endpoint: &Endpoint) -> Word {
     address(&endpoint.protocol, if is_virtual { &endpoint.dns } else { &endpoint.address }, endpoint.port)
 }
 
+/// Whether a URL from a package may be a link. Its plan chooses the scheme.
+pub(super) fn is_web(url: &str) -> bool {
+    url.starts_with("http://") || url.starts_with("https://")
+}
+
 pub(super) fn is_cluster_name(name: &str) -> bool {
     name.trim_end_matches('.').ends_with(".mesos")
 }

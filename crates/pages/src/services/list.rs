@@ -34,6 +34,8 @@ struct Row {
     state: State,
     name: Word,
     under: String,
+    /// The link to a package's own web interface.
+    ui: String,
     meter: Meter,
     instances: String,
     role: Role,
@@ -49,10 +51,20 @@ pub fn services(frame: &Frame, data: &Services) -> Page {
     let row = |service: &Service| {
         let (meter, instances) = instances(service);
         let times = |each: u64| each.saturating_mul(service.instances.into());
+        let package =
+            data.packages.iter().find(|package| service.id.strip_prefix('/') == Some(package.name.as_str()));
+        let source = package.map(|package| format!("package {} {}", package.package, package.version));
         Row {
+            ui: package.map(super::package::ui).unwrap_or_default().to_owned(),
             state: look::service(service.status),
             name: Word::link(service.id.clone(), service_url(&service.id)),
-            under: service.waiting.as_ref().or(service.image.as_ref()).cloned().unwrap_or_default(),
+            under: service
+                .waiting
+                .as_ref()
+                .or(service.image.as_ref())
+                .or(source.as_ref())
+                .cloned()
+                .unwrap_or_default(),
             meter,
             instances,
             role: palette.role(&service.role),

@@ -4,6 +4,7 @@ mod detail;
 mod editor;
 mod links;
 mod list;
+mod package;
 
 use proffer_marathon::status::{Changed, Service, ServiceDetail, Status, VersionInfo};
 
@@ -15,6 +16,7 @@ pub use detail::{service, service_notice};
 pub use editor::service_editor;
 pub use links::service_url;
 pub use list::services;
+pub use package::package;
 
 /// The address of the editor.
 pub const EDITOR: &str = "/ui/service-editor";
@@ -24,6 +26,8 @@ pub const EDITOR: &str = "/ui/service-editor";
 pub struct Services {
     /// The rows of this page.
     pub services: Vec<Service>,
+    /// The installed packages, some of which are among those rows.
+    pub packages: Vec<proffer_plans::records::Summary>,
     pub page: Pages,
     /// How many services have each status, before the filter.
     pub statuses: Vec<(Status, u64)>,

@@ -21,6 +21,7 @@ pub(crate) struct Data {
     pub(crate) frameworks: Frameworks,
     pub(crate) framework: FrameworkPage,
     pub(crate) service: pages::ServicePage,
+    pub(crate) package: (pages::InstallForm, proffer_plans::records::Detail),
     pub(crate) roles: Roles,
     pub(crate) volumes: Volumes,
     pub(crate) events: Events,
@@ -210,6 +211,7 @@ impl Default for Data {
                 why: cluster::why(),
             },
             volumes: volumes::list(None),
+            package: crate::packages::sample(None),
             roles: Roles {
                 roles: vec![
                     role("prod", 220_000, &[]),
@@ -336,5 +338,6 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
     ];
     all.extend(crate::services::all(frame, &data.service));
     all.extend(volumes::all(frame, &data.volumes));
+    all.extend(crate::packages::all(frame, &data.package));
     all
 }

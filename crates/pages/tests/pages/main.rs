@@ -5,6 +5,7 @@ mod content;
 mod data;
 mod hostile;
 mod markup;
+mod packages;
 mod services;
 mod structure;
 mod volumes;

@@ -137,6 +137,7 @@ pub(crate) fn all(frame: &Frame, page: &ServicePage) -> Vec<(&'static str, Page)
         services: Status::ALL.map(|status| Service { status, ..service.clone() }).into(),
         page: Pages { first: 1, rows: 6, ..Pages::default() },
         statuses: Status::ALL.map(|status| (status, 1)).into(),
+        packages: Vec::new(),
         q: service.role.clone(),
         problem: String::new(),
     };

@@ -64,7 +64,8 @@ fn pages_are_sound_html() {
             let script = element.name == "script" && element.get("src").is_none();
             assert!(!inline && !script && element.name != "style", "{page}: {element:?}");
             let href = element.get("href").unwrap_or_default();
-            let is_endpoint = page == "service" && element.get("rel") == Some("noreferrer");
+            let is_endpoint =
+                matches!(page, "service" | "package") && element.get("rel") == Some("noreferrer");
             assert!(href.is_empty() || href.starts_with(['/', '#', '?']) || is_endpoint, "{page}: {href}");
         }
         for element in &elements {
@@ -99,6 +100,7 @@ fn live_parts_are_the_elements_with_their_ids() {
             "framework" => &["why", "offers"],
             "volumes" | "volumes-none" => &["head", "picks", "volumes", "reservations"],
             "volume" => &["head", "notice", "usage", "users", "facts"],
+            "package" => &["head", "notice", "pods", "open", "uninstall-volumes"],
             "masters" => &["log-reel"],
             "services" | "services-none" | "services-down" => &["head", "services"],
             "service" | "service-bare" => {

@@ -34,12 +34,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-containerizer", &["types", "wire", "launcher", "network", "node", "quota"]),
     ("proffer-client", &["types", "wire", "identity"]),
     ("proffer-view", &["types", "wire"]),
-    ("proffer-pages", &["types", "view", "marathon"]),
+    ("proffer-pages", &["types", "catalog", "plans", "view", "marathon"]),
     ("proffer-reads", &["types", "wire", "registry", "broker", "view", "pages"]),
     (
         "proffer-web",
         &[
             "types",
+            "catalog",
+            "plans",
             "http",
             "wire",
             "identity",

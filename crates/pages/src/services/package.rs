@@ -1,0 +1,131 @@
+//! An installed package.
+
+use askama::Template;
+use proffer_plans::records::{Detail, Endpoint, Pod, State as Stage, Summary};
+
+use super::{links, service_url};
+use crate::data::Frame;
+use crate::format::{NONE, bytes, count, cpus, things};
+use crate::frame::{Place, Top};
+use crate::look::{self, Palette, State, statement};
+use crate::meter::Meter;
+use crate::page::Page;
+use crate::url;
+use crate::words::{Fact, Word, shell};
+
+#[derive(Template)]
+#[template(path = "package.html")]
+struct View<'a> {
+    top: Top<'a>,
+    detail: &'a Detail,
+    here: String,
+    state: State,
+    sub: String,
+    ui: &'a str,
+    waiting: String,
+    notes: &'a str,
+    meter: Meter,
+    ready: String,
+    pods: Vec<PodRow<'a>>,
+    endpoints: Vec<(String, Word)>,
+    volumes: Vec<&'a str>,
+    facts: Vec<Fact>,
+    command: String,
+}
+
+struct PodRow<'a> {
+    state: State,
+    name: Word,
+    notes: String,
+    agent: Word,
+    volume: Word,
+    /// The output of its last failed task.
+    failed: Option<Word>,
+    waiting: &'a str,
+}
+
+/// The link to a package's own web interface; empty if it has none that a browser may open.
+pub(super) fn ui(summary: &Summary) -> &str {
+    summary.ui.as_deref().filter(|url| links::is_web(url)).unwrap_or_default()
+}
+
+/// `/ui/services/NAME` of a package. `notes` tell what to do after the installation.
+pub fn package(frame: &Frame, detail: &Detail, notes: &str) -> Page {
+    let summary = &detail.summary;
+    let (healthy, wanted) = (u64::from(summary.healthy), u64::from(summary.instances));
+    let ready = format!("{} of {} ready", count(healthy), count(wanted));
+    let is_installed = summary.state == Stage::Installed;
+    let pod = |pod| pod_row(frame, &detail.framework, pod);
+    let kept = detail.left.iter().filter(|left| left.kind == "volume").map(|left| left.name.as_str());
+    let mut volumes: Vec<&str> =
+        detail.pods.iter().filter_map(|pod| pod.volume.as_deref()).chain(kept).collect();
+    volumes.sort_unstable();
+    volumes.dedup();
+    let size = if summary.disk_bytes == 0 { String::new() } else { bytes(summary.disk_bytes) };
+    Page::of(&View {
+        top: Top::new(frame, Place::Services, summary.name.clone()),
+        detail,
+        here: service_url(&summary.name),
+        state: if is_installed { look::service(summary.status) } else { look::leaving("uninstalling") },
+        sub: format!(
+            "Package {} {}, {}.",
+            summary.package,
+            summary.version,
+            things(detail.pods.len() as u64, "pod")
+        ),
+        ui: ui(summary),
+        waiting: statement(summary.waiting.as_deref().unwrap_or_default()),
+        notes: if is_installed { notes } else { "" },
+        meter: Meter::new(ready.clone(), wanted, &[("u", healthy)]),
+        ready,
+        pods: detail.pods.iter().map(pod).collect(),
+        endpoints: detail.endpoints.iter().map(endpoint).collect(),
+        volumes,
+        facts: Fact::said(vec![
+            Fact::role("Role", &Palette::new(frame).role(&summary.role)),
+            Fact::text("CPUs", cpus(summary.cpus_milli)),
+            Fact::text("Memory", bytes(summary.mem_bytes)),
+            Fact::new("Volumes", Word::link(size, url::query("/ui/volumes", &[("role", &summary.role)]))),
+            Fact::text("Revision", summary.revision.to_string()),
+            Fact::new("Changed", Word::past(&crate::format::exact(summary.changed_ms), frame.now_ms)),
+        ]),
+        command: format!("proffer {} --help", shell(&summary.name)),
+    })
+}
+
+fn pod_row<'a>(frame: &Frame, framework: &str, pod: &'a Pod) -> PodRow<'a> {
+    let notes = [(pod.leads, "leader"), (!pod.current, "update pending")];
+    let failures = things(pod.failures.into(), "failure");
+    let agent =
+        pod.agent.as_deref().map(|id| Word::agent(pod.host.as_deref().unwrap_or_default(), id, frame));
+    let volume =
+        |name: &String| Word::link(name.rsplit('/').next().unwrap_or_default(), url::volume(name, ""));
+    PodRow {
+        state: look::pod(pod.state),
+        name: Word::link(
+            pod.name.clone(),
+            pod.task.as_ref().map(|task| url::task(framework, task)).unwrap_or_default(),
+        ),
+        notes: notes.iter().filter(|(holds, _)| *holds).map(|(_, note)| *note).collect::<Vec<_>>().join(", "),
+        agent: agent.unwrap_or_else(|| Word::text(NONE)),
+        volume: pod.volume.as_ref().map_or_else(|| Word::text(NONE), volume),
+        failed: pod
+            .last_task
+            .as_ref()
+            .filter(|_| pod.failures > 0)
+            .map(|task| Word::link(failures, url::task(framework, task))),
+        waiting: pod.waiting.as_deref().unwrap_or_default(),
+    }
+}
+
+/// Only an endpoint with a URL is for browsers.
+fn endpoint(endpoint: &Endpoint) -> (String, Word) {
+    let address = links::address("tcp", &endpoint.address, endpoint.port).text;
+    let href = endpoint.url.clone().filter(|url| links::is_web(url)).unwrap_or_default();
+    let name = if endpoint.pod.starts_with(&endpoint.name) {
+        endpoint.pod.clone()
+    } else {
+        format!("{} {}", endpoint.pod, endpoint.name)
+    };
+    (name, Word::link(address, href))
+}
