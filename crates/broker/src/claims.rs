@@ -142,6 +142,8 @@ impl Broker {
         self.rescind_all(outdated);
         self.tell(Event::AgentChanged { agent, total: record.total().into_owned() });
         self.send_volumes(registry, agent);
+        // The same report can mean something else now, such as for an adopted volume whose data is incomplete.
+        self.propose_report(registry, agent);
     }
 
     /// Returns the offers of an Accept that has changed their agent's claims. What is still free as it was offered counts as
