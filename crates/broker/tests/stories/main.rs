@@ -11,3 +11,4 @@ mod offers;
 mod reservations;
 mod rights;
 mod standby;
+mod volumes;

@@ -5,17 +5,20 @@ mod access;
 mod agents;
 mod attach;
 mod calls;
+mod claims;
 mod executors;
 mod frameworks;
 mod groups;
 mod maintenance;
 mod nodes;
 mod random;
+mod random_claims;
 mod reservations;
 mod snapshot;
 mod store;
 mod stories;
 mod tasks;
+mod volumes;
 
 use std::sync::Arc;
 
@@ -68,8 +71,9 @@ impl Lab {
         let entry = Entry { term: TERM, time: ClusterTime(self.time), wall_ms, caller, command };
         let before = self.registry.clone();
         let changes = self.registry.apply(self.index, TERM, &entry);
+        let kept = Registry::check_volumes_kept(&before, &entry.command, &self.registry);
         if let Err(violation) =
-            self.registry.check().and_then(|()| Registry::check_step(&before, &self.registry))
+            kept.and(self.registry.check()).and(Registry::check_step(&before, &self.registry))
         {
             panic!("{violation}\nafter {entry:?}\nwhich gave {changes:?}");
         }
