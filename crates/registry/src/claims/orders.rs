@@ -64,6 +64,8 @@ impl<'s> Draft<'s> {
                 self.check_new(volume, *restore)?;
                 self.replace(&volume.name)?;
                 let chosen = agent.or_else(|| state.agent_for_volume(volume, disk.as_deref(), |_| true));
+                // The space of a replaced volume may be the only room there is.
+                let chosen = chosen.or_else(|| self.edits.claims.keys().next().copied());
                 let agent = agent_of(chosen.ok_or(Refusal::NoRoom)?)?;
                 require(agent.is_reachable(), Refusal::AgentUnavailable)?;
                 require(agent.info.features.contains(features::PERSISTENT_VOLUMES), Refusal::FeatureUnknown)?;

@@ -72,8 +72,9 @@ impl Lab {
         let before = self.registry.clone();
         let changes = self.registry.apply(self.index, TERM, &entry);
         let kept = Registry::check_volumes_kept(&before, &entry.command, &self.registry);
-        if let Err(violation) =
-            kept.and(self.registry.check()).and(Registry::check_step(&before, &self.registry))
+        if let Err(violation) = kept
+            .and_then(|()| self.registry.check())
+            .and_then(|()| Registry::check_step(&before, &self.registry))
         {
             panic!("{violation}\nafter {entry:?}\nwhich gave {changes:?}");
         }

@@ -95,7 +95,8 @@ impl World {
         match self.rng.below(100) {
             0..40 => {
                 let stale = self.rng.pick(&self.offers).filter(|_| self.rng.chance(20));
-                let (agent, path, offered) = stale.unwrap_or((agent, path, self.lab.offer(agent, path)));
+                let (agent, path, offered) =
+                    stale.unwrap_or_else(|| (agent, path, self.lab.offer(agent, path)));
                 self.offers.retain(|(_, other, _)| *other != path);
                 self.offers.push((agent, path, offered.clone()));
                 let operations = (0..=self.rng.below(4)).map(|_| self.operation(path, &offered)).collect();

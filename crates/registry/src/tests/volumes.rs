@@ -247,6 +247,15 @@ fn a_restored_volume_is_unusable_until_its_data_is_complete() {
 }
 
 #[test]
+fn a_restore_can_use_the_space_of_the_volume_that_it_replaces() {
+    let (mut lab, _, agent) = setup(false);
+    lab.holds(agent, &[]);
+    let order =
+        ClaimOrder::Create { volume: new_volume(PG, 10 * GIB), agent: None, disk: None, restore: true };
+    assert_eq!((lab.claim(order), lab.states(PG)), (Ok(()), vec![State::Restoring]));
+}
+
+#[test]
 fn volumes_outlast_their_framework_and_their_agent() {
     let (mut lab, framework, agent) = setup(false);
     let info = lab.info(PG);
