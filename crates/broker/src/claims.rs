@@ -204,10 +204,10 @@ fn explain(registry: &Registry, sight: &Sight, order: &ClaimOrder, refusal: Refu
                 .into()
         }
         (Refusal::NoRoom, O::Reserve { .. }) => {
-            "the agent does not have this much that is free and not reserved yet: `proffer agent show` says what it has".into()
+            "the agent does not have this much that is free and not reserved yet: see `proffer agent show` and `proffer reservation list`".into()
         }
         (Refusal::NoRoom, _) => {
-            "the agent does not have this much free space on that disk: `proffer agent show` says what it has".into()
+            "the agent does not have this much free space on that disk: see `proffer agent show` and `proffer volume list`".into()
         }
         (Refusal::FeatureUnknown, _) => {
             "the agent does not support persistent volumes: it needs version 0.3 and the containerizer `linux`".into()

@@ -228,12 +228,12 @@ pub fn affected(volumes: &[Volume], loss: Loss) -> Vec<String> {
     };
     let mut lines = vec![match loss {
         Loss::Drain => format!(
-            "The agent has {count}. Volumes do not move, so their tasks cannot run until it is reactivated. To move \
-             one, use `proffer volume backup` and `restore`."
+            "The agent has {count}. Volumes do not move: tasks that need one cannot run until the agent is reactivated. \
+             To move a volume, use `proffer volume backup` and `restore`."
         ),
         Loss::Gone => format!(
-            "The agent has {count}, which will be LOST. Their tasks cannot run until you restore a backup, adopt the \
-             volume from the rejoined node, or destroy it."
+            "The agent has {count}, which will be LOST. Tasks that need a lost volume cannot run until you restore a \
+             backup, or adopt it from the rejoined node."
         ),
         Loss::Teardown => format!(
             "The framework created {count}. Data and disk space are kept: `proffer volume list --orphans` lists them."

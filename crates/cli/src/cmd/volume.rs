@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use proffer_client::admin::Error;
 use proffer_client::orders::{
     AdoptVolumeRequest, CreateVolumeRequest, DestroyVolumeRequest, GrowVolumeRequest,
 };
@@ -40,13 +41,17 @@ pub(crate) async fn volume(cluster: &Cluster, verb: VolumeVerb, out: &Out) -> Re
             let labels = label.into_iter().collect();
             let plain =
                 CreateVolumeRequest { name: name.to_string(), size_bytes: size, ..Default::default() };
-            admin.order(CreateVolumeRequest { agent_id, shared, disk, labels, ..plain }).await?;
+            admin
+                .order(CreateVolumeRequest { agent_id, shared, disk, labels, ..plain })
+                .await
+                .map_err(refusal)?;
             created(cluster, &name, out).await
         }
         VolumeVerb::Grow { named, size } => {
             admin
                 .order(GrowVolumeRequest { call: None, name: named.volume.to_string(), size_bytes: size })
-                .await?;
+                .await
+                .map_err(refusal)?;
             report(out, &read(cluster, &named.volume).await?, "grew")
         }
         VolumeVerb::Backup(args) => super::backup::back_up(cluster, args, out).await,
@@ -56,11 +61,21 @@ pub(crate) async fn volume(cluster: &Cluster, verb: VolumeVerb, out: &Out) -> Re
                 Some(_) => choose(cluster, &copy).await?.row.agent_id,
                 None => 0,
             };
-            admin.order(AdoptVolumeRequest { call: None, name: copy.volume.to_string(), agent_id }).await?;
+            admin
+                .order(AdoptVolumeRequest { call: None, name: copy.volume.to_string(), agent_id })
+                .await
+                .map_err(refusal)?;
             report(out, &read(cluster, &copy.volume).await?, "adopted")
         }
         VolumeVerb::Destroy { copy, yes } => destroy(cluster, &copy, yes, out).await,
     }
+}
+
+/// A refusal of the masters names the operation itself, so the SDK's name for it is left out.
+fn refusal(error: Error) -> Failure {
+    let own = error.refused().map(ToString::to_string).filter(|text| text.starts_with("cannot "));
+    let failure = Failure::from(error);
+    Failure { what: own.unwrap_or(failure.what), ..failure }
 }
 
 pub(crate) async fn read(cluster: &Cluster, name: &VolumeName) -> Result<Volume, Failure> {
@@ -167,7 +182,11 @@ async fn destroy(cluster: &Cluster, copy: &OneCopy, yes: bool, out: &Out) -> Res
         }
     }
     let agent_id = volume.row.agent_id;
-    cluster.admin.order(DestroyVolumeRequest { call: None, name: name.clone(), agent_id }).await?;
+    cluster
+        .admin
+        .order(DestroyVolumeRequest { call: None, name: name.clone(), agent_id })
+        .await
+        .map_err(refusal)?;
     let filter = VolumeFilter { agent: Some(AgentId(agent_id)), ..VolumeFilter::default() };
     let deadline = Instant::now() + AGENT_TIMEOUT;
     let left = loop {
@@ -266,9 +285,9 @@ async fn change(
 ) -> Result<(), Failure> {
     let (id, labels) = (agent(cluster, &given.agent).await?, given.label.into_iter().collect());
     if add {
-        cluster.admin.reserve(id, &given.role, resources, labels).await?;
+        cluster.admin.reserve(id, &given.role, resources, labels).await.map_err(refusal)?;
     } else {
-        cluster.admin.unreserve(id, &given.role, resources, labels).await?;
+        cluster.admin.unreserve(id, &given.role, resources, labels).await.map_err(refusal)?;
     }
     let filter = VolumeFilter { role: Some(given.role.clone()), agent: Some(id), framework: None };
     let left = reservations(cluster, &filter).await?;

@@ -34,7 +34,7 @@ impl Record for Volume {
             Cell::new(text::clean(&self.name)),
             Cell::new(text::clean(&self.state)).fg(colour),
             Cell::new(text::size(self.size_bytes)),
-            Cell::new(self.used_bytes.map_or("-".into(), text::size)),
+            Cell::new(self.used_bytes.map_or_else(|| "-".into(), text::size)),
             Cell::new(self.size_enforced.map_or("-", |enforced| if enforced { "yes" } else { "no" })),
             Cell::new(&self.agent_id),
             Cell::new(text::clean(&self.owner())),
