@@ -291,11 +291,25 @@ pub fn summary(view: &View) -> StatusSummary {
         *summary.frameworks.entry(framework_state(framework).to_owned()).or_default() += 1;
     }
     let (total, used, offered) = sums(&view.registry, view.all_offers());
-    summary.free = total.clone().less(&used).less(&offered).resources();
+    summary.free = total.clone().less(&used).less(&offered).less(&idle_volumes(view)).resources();
     summary.total = total.resources();
     summary.used = used.resources();
     summary.offered = offered.resources();
     summary
+}
+
+/// The disk space of volumes that no task holds and no offer has, which is not free either.
+fn idle_volumes(view: &View) -> Totals {
+    let volumes = |resources: &Resources| resources.filter(|attribution| attribution.is_volume());
+    let (mut all, mut taken) = (Totals::default(), Totals::default());
+    for agent in
+        view.registry.agents().filter(|agent| agent.is_reachable() && !agent.claims.volumes.is_empty())
+    {
+        all.add(&volumes(&agent.total()));
+        taken.add(&volumes(&agent.used));
+    }
+    view.all_offers().iter().for_each(|live| taken.add(&volumes(&live.offer.resources)));
+    all.less(&taken)
 }
 
 /// What all reachable agents have, what tasks hold of it, and what is in these offers.

@@ -5,6 +5,8 @@ use std::fs;
 use proffer_client::{Conversion, Labels, NewVolume, Options, Plan};
 use proffer_tests::cluster::{Cluster, Framework, info, until};
 use proffer_types::{FrameworkInfo, Resources, Role};
+use proffer_wire::admin::v1 as pb;
+use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
 use serde_json::{Value, json as value};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -159,16 +161,23 @@ async fn drain_and_gone_name_the_volumes_and_still_work_in_scripts() {
 #[tokio::test]
 async fn a_reservation_is_kept_for_its_role_and_listed_as_idle() {
     let _machine = beside_others().await;
-    let cluster = Cluster::start(Default::default()).await;
+    let cluster =
+        Cluster::start(proffer_tests::cluster::Options { containerizer: "process", ..super::options(1) })
+            .await;
     let agent = agents(&cluster).await.remove(0);
     let change = async |line: &str| cli(&cluster, &format!("reservation {line} --agent {agent}")).await;
-    good(change("add db cpus:3;mem:1GiB").await);
+    good(change("add db cpus:3;mem:1GiB;ports:[31000-31001]").await);
+    good(change("add db/pg cpus(db):1 --label use=backup").await);
+    assert_eq!(list(&cluster, "reservation", "--role db/pg").await[0]["labels"], value!({ "use": "backup" }));
+    refused(&change("remove db/pg").await, 3, "labels");
+    good(change("remove db/pg --label use=backup").await);
+    assert_eq!(good(cli(&cluster, "run --ports 1 -- printenv PORT0").await), "31002\n");
     let idle = list(&cluster, "reservation", "--idle").await;
     assert_eq!(
         value!([idle[0]["role"], idle[0]["reserved"]["cpus"], idle[0]["dynamic"]]),
         value!(["db", 3.0, true])
     );
-    refused(&change("add ads cpus:2").await, 6, "cpus");
+    refused(&change("add ads cpus:2").await, 6, "proffer: cannot reserve cpus:2 for ads");
 
     good(cli(&cluster, "run -d --name big --role db --cpus 2 -- sleep 600").await);
     assert_eq!(list(&cluster, "reservation", "--role db").await[0]["used"]["cpus"], 2.0);
@@ -178,7 +187,7 @@ async fn a_reservation_is_kept_for_its_role_and_listed_as_idle() {
     good(change("remove db cpus:1").await);
     assert_eq!(list(&cluster, "reservation", "").await[0]["reserved"]["cpus"], 2.0);
     // Clients of version 0.2 read these, and must be able to parse them.
-    assert_eq!(list(&cluster, "task", "").await[0]["cpus"], 2.0);
+    assert_eq!(json(cli(&cluster, "task show big -o json").await)["cpus"], 2.0);
     assert_eq!(cluster.agent_rows().await[0].used.cpus_milli(), 2_000);
 
     good(cli(&cluster, "kill big").await);
@@ -308,5 +317,38 @@ async fn teardown_names_what_becomes_orphans_and_keeps_it() {
     assert_eq!(good(cli(&cluster, "volume list --orphans -q").await), "db/pg\n");
     assert_eq!(list(&cluster, "reservation", "--orphans --idle").await[0]["reserved"]["cpus"], 1.0);
     good(sh(&cluster, "db/pg", "touch data/note").await);
+    assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn pages_end_between_agents_and_idle_volumes_are_not_free() {
+    let _machine = beside_others().await;
+    let Some(cluster) = cluster("pages_end_between_agents_and_idle_volumes_are_not_free", 2).await else {
+        return;
+    };
+    let [one, two] = agents(&cluster).await.try_into().expect("two agents");
+    for (name, agent) in [("db/c", &one), ("db/a", &two), ("db/b", &one)] {
+        create(&cluster, name, &format!("--agent {agent}")).await;
+    }
+    let mut client = AdminServiceClient::connect(format!("http://{}", cluster.masters[0].address))
+        .await
+        .expect("a client");
+    let (mut pages, mut token) = (Vec::new(), String::new());
+    while pages.len() < 3 && (pages.is_empty() || !token.is_empty()) {
+        let request =
+            pb::ListVolumesRequest { page: Some(pb::Page { size: 1, token }), ..Default::default() };
+        let page = client.list_volumes(request).await.expect("a page").into_inner();
+        pages.push(page.volumes.into_iter().map(|volume| volume.name).collect::<Vec<_>>().join(" "));
+        token = page.next;
+    }
+    assert_eq!(pages, ["db/b db/c", "db/a"]);
+
+    hold(&cluster, "db/a", "user").await;
+    assert_eq!(
+        json(cli(&cluster, "status -o json").await)["resources"]["free"]["disk_bytes"],
+        (2_u64 << 30) - (48 << 20)
+    );
+    good(cli(&cluster, "kill user").await);
+    cluster.all_free(LIMIT).await;
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
