@@ -24,8 +24,9 @@ use crate::workspace::{self, Built};
 
 /// The packages whose tests run in the machine, in order, and with which arguments: names of tests, if not all. Those
 /// that hold many processes at once need the one emulated processor to themselves.
-const TESTS: [(&str, &[&str]); 6] = [
+const TESTS: [(&str, &[&str]); 7] = [
     ("proffer-quota", &[]),
+    ("proffer-volumes", &["disks::"]),
     ("proffer-images", &["tests::layers::", "tests::refusals::files_run_out"]),
     ("proffer-network", &["--test-threads=1"]),
     ("proffer-launcher", &[]),
