@@ -332,7 +332,8 @@ impl Tree {
         while offset < end {
             let data = archive.data()?;
             let data = &data[..data.len().min(usize::try_from(end - offset).unwrap_or(usize::MAX))];
-            let length = if data.len() >= HOLE_BYTES_MIN && is_zero(data) {
+            // A database writes zeroes to reserve space, so a backup gets only the holes that it had.
+            let length = if self.room.is_none() && data.len() >= HOLE_BYTES_MIN && is_zero(data) {
                 data.len()
             } else {
                 if let Some(room) = &mut self.room {
