@@ -33,6 +33,8 @@ pub(super) struct Cluster {
     pub failing: BTreeSet<&'static str>,
     /// The engine is killed before the event with this number.
     pub kill_at: Option<usize>,
+    /// All tasks of this pod type crash before the event with this number.
+    pub crash_at: Option<(usize, &'static str)>,
     pub events: usize,
     /// The fewest ready brokers since this was last set.
     pub fewest_ready: usize,
@@ -159,6 +161,10 @@ impl Cluster {
         while self.now < end_ms {
             if self.kill_at == Some(self.events) {
                 self.fail_over();
+            }
+            let crashes = |name: &&TaskName| self.crash_at == Some((self.events, &name.pod.kind));
+            for name in Vec::from_iter(self.tasks.keys().filter(crashes).cloned()) {
+                self.set(&name, ended("terminated by signal 9"));
             }
             self.events += 1;
             assert!(self.events < most, "the engine does not come to rest: {:?}", self.log);

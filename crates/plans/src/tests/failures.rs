@@ -41,6 +41,21 @@ fn an_install_ends_the_same_wherever_the_engine_is_killed() {
 }
 
 #[test]
+fn an_install_ends_on_the_same_volumes_and_ports_wherever_its_pods_crash() {
+    let outcome = |crash_at| {
+        let mut cluster = Cluster::new(2);
+        cluster.crash_at = crash_at;
+        let detail = cluster.install(LOG, json!({"controllers": 2, "brokers": 2})).detail();
+        assert!(detail.summary.settled && detail.pods.iter().any(|pod| pod.leads), "{crash_at:?}");
+        (cluster.events, (detail.endpoints, cluster.took(&["create", "reserve", "kill"])))
+    };
+    let (events, expected) = outcome(None);
+    for crash_at in (0..events).flat_map(|event| [(event, "controller"), (event, "broker")]) {
+        assert_eq!(outcome(Some(crash_at)).1, expected, "{crash_at:?}");
+    }
+}
+
+#[test]
 fn a_broken_update_stops_at_the_first_pod_and_rolls_back_wherever_the_engine_is_killed() {
     with_every_kill(three_brokers, |cluster| {
         cluster.update(json!({"flavor": "stuck"}));
