@@ -200,7 +200,7 @@ impl Survey<'_> {
             }
             next.pods.entry(PodId::clone(id)).and_modify(|pod| pod.release = target);
         }
-        for id in turn.start.iter().copied() {
+        for id in turn.start {
             next.pods.entry(id.clone()).and_modify(|pod| (pod.release, pod.started) = (target, true));
         }
         if turn.blocker.is_none() && turn.go.is_empty() && next.stable != Some(target) {

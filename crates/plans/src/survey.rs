@@ -105,7 +105,7 @@ impl<'a> Survey<'a> {
         let (name, task) = self.task(id)?;
         let TaskState::Running { ready, .. } = task.state else { return None };
         let has_lasted = task.running_since_ms.is_some_and(|since| since + UNCHECKED_MS <= self.now);
-        ready.unwrap_or(!self.is_checked(id) && has_lasted).then_some(name)
+        ready.unwrap_or_else(|| has_lasted && !self.is_checked(id)).then_some(name)
     }
 
     pub(crate) fn is_checked(&self, id: &PodId) -> bool {

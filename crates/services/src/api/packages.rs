@@ -325,6 +325,6 @@ pub(super) fn as_service(call: &Call, id: &PathId, verb: &[&str]) -> Option<Repl
                 ..ServiceDetail::default()
             })
         }
-        _ => Err(Fault::new(409, format!("'{id}' is a package: change it with `proffer package`"))),
+        _ => Err(Fault::new(422, format!("'{id}' is a package: change it with `proffer package`"))),
     })
 }

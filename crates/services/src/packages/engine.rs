@@ -14,8 +14,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
+use super::offers::Draft;
 use super::store::Store;
-use super::{Change, Demand, Message, Snapshot, observe, offers};
+use super::{Change, Demand, Message, Snapshot, observe};
 use crate::active::Outcome;
 use crate::{Error, agents, now_ms, store};
 
@@ -24,6 +25,8 @@ use crate::{Error, agents, now_ms, store};
 const PERIOD_MS: (u64, u64) = (500, 10_000);
 /// How long the offers of agents without a step are withheld. A new step clears it.
 const FILTER: Duration = Duration::from_secs(5);
+/// The steps of one Accept. Their specs and files stay far below the limit of a call.
+const STEPS_MAX: usize = 16;
 /// Introduces the part of a hook's failure that needs the permission to read output.
 pub(crate) const OUTPUT: &str = "; its last output: ";
 const OUTPUT_CHARS_MAX: usize = 300;
@@ -43,6 +46,8 @@ pub(super) struct Engine {
     /// When the agents and volumes were listed, and how long that took; `None` if they may have changed.
     listed_ms: Option<(u64, u64)>,
     must_reload: bool,
+    /// After a refusal each Accept has one step, so that a pod that is refused does not hold up the others.
+    must_isolate: bool,
     is_waiting: bool,
     nonce: u64,
 }
@@ -69,6 +74,7 @@ impl Engine {
             requested: Vec::new(),
             listed_ms: None,
             must_reload: false,
+            must_isolate: false,
             is_waiting: false,
             nonce: 0,
         };
@@ -247,7 +253,7 @@ impl Engine {
         self.listed_ms = None;
     }
 
-    /// Performs one step on each agent that has been offered, and declines the rest. Returns whether it performed any.
+    /// Performs the steps whose agents have been offered, and declines the other offers. Returns whether it performed any.
     async fn respond(&mut self, steps: &[Step]) -> anyhow::Result<bool> {
         let mut groups: BTreeMap<(u64, String), Vec<Offer>> = BTreeMap::new();
         for offer in self.offers.drain(..) {
@@ -257,11 +263,12 @@ impl Engine {
         for ((agent, offered_role), offers) in groups {
             let own =
                 Vec::from_iter(steps.iter().filter(|step| step.agent == agent && role(step) == offered_role));
-            let Some((step, plan)) = own.iter().find_map(|step| self.prepare(step, &offers)) else {
+            let (plan, taken) = self.draft(&own, &offers);
+            if taken.is_empty() {
                 (if own.is_empty() { &mut useless } else { &mut incomplete })
                     .extend(offers.iter().map(|it| it.id));
                 continue;
-            };
+            }
             // Services and further steps may be waiting for the rest of the offers.
             let refusal = match self.handle.accept_plans(vec![plan], true, Some(Duration::ZERO)).await {
                 Ok(accepted) => accepted
@@ -271,7 +278,12 @@ impl Engine {
                 Err(CallError::Refused(refused)) => Some((refused.reason, refused.message)),
                 Err(error) => return Err(error.into()),
             };
-            self.accepted(step, refusal);
+            self.must_isolate = refusal.is_some() || (self.must_isolate && taken.len() < own.len());
+            if refusal.is_none() || taken.len() == 1 {
+                taken.into_iter().for_each(|step| self.accepted(step, refusal.clone()));
+            } else {
+                self.listed_ms = None;
+            }
             has_accepted = true;
         }
         for (offers, filter) in [(useless, FILTER), (incomplete, Duration::ZERO)] {
@@ -283,13 +295,20 @@ impl Engine {
         Ok(has_accepted)
     }
 
-    fn prepare(&mut self, step: &Step, offers: &[Offer]) -> Option<(Step, proffer_client::Plan)> {
-        let mut step = step.clone();
-        if let Operation::Launch(launch) = &mut step.operation {
-            self.nonce = now_ms().max(self.nonce + 1);
-            launch.task.nonce = self.nonce;
+    /// The operations for as many steps as fit, and those steps.
+    fn draft(&mut self, steps: &[&Step], offers: &[Offer]) -> (proffer_client::Plan, Vec<Step>) {
+        let (mut draft, mut taken) = (Draft::new(offers), Vec::new());
+        let most = if self.must_isolate { 1 } else { STEPS_MAX };
+        for mut step in steps.iter().copied().cloned() {
+            if let Operation::Launch(launch) = &mut step.operation {
+                self.nonce = now_ms().max(self.nonce + 1);
+                launch.task.nonce = self.nonce;
+            }
+            if taken.len() < most && draft.add(&step).is_some() {
+                taken.push(step);
+            }
         }
-        offers::plan(&step, offers).map(|plan| (step, plan))
+        (draft.plan, taken)
     }
 
     fn accepted(&mut self, Step { agent, claim, operation }: Step, refusal: Option<(String, String)>) {

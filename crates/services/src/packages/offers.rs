@@ -9,42 +9,61 @@ use proffer_types::{Attribution, Quantities, Resources, TaskId, TaskLaunch};
 
 use super::observe::labels;
 
-/// The operations of `step` on the offers of its agent and role; `None` if these lack something.
-pub(super) fn plan(step: &Step, offers: &[Offer]) -> Option<Plan> {
-    let name: VolumeName = step.claim.parse().ok()?;
-    let offered =
-        offers.iter().try_fold(Resources::new(), |sum, offer| sum.checked_add(&offer.resources).ok())?;
-    let (labels, mut plan) = (labels(name.name()), Plan::new(offers.iter().map(|offer| offer.id).collect()));
-    let has = |amount: &Quantities| offered.part(&Attribution::unreserved()).contains(amount);
-    let disk = |bytes| Quantities::scalars(0, 0, bytes, 0);
-    match &step.operation {
-        Operation::Reserve { amount, create } => {
-            has(&amount.saturating_add(&disk(create.unwrap_or(0)))).then_some(())?;
-            if !amount.is_empty() {
-                plan = plan.then(Conversion::Reserve { resources: amount.clone().into(), labels });
+/// Operations on the offers of one agent in one role.
+pub(super) struct Draft {
+    pub(super) plan: Plan,
+    /// What the operations have left.
+    offered: Resources,
+}
+
+impl Draft {
+    pub(super) fn new(offers: &[Offer]) -> Self {
+        let offered = offers.iter().try_fold(Resources::new(), |sum, it| sum.checked_add(&it.resources));
+        Self {
+            plan: Plan::new(offers.iter().map(|offer| offer.id).collect()),
+            offered: offered.unwrap_or_default(),
+        }
+    }
+
+    /// Adds the operations of `step`; `None` if the offers lack something for it.
+    pub(super) fn add(&mut self, step: &Step) -> Option<()> {
+        let name: VolumeName = step.claim.parse().ok()?;
+        let (labels, steps) = (labels(name.name()), &mut self.plan.steps);
+        let disk = |bytes| Quantities::scalars(0, 0, bytes, 0);
+        match &step.operation {
+            Operation::Reserve { amount, create } => {
+                let all = amount.saturating_add(&disk(create.unwrap_or(0)));
+                self.offered = self.offered.checked_sub(&all.into()).ok()?;
+                if !amount.is_empty() {
+                    steps.push(Conversion::Reserve { resources: amount.clone().into(), labels }.into());
+                }
+                if let Some(bytes) = *create {
+                    let volume = NewVolume { name, bytes, shared: false, labels: Labels::new() };
+                    steps.push(Conversion::Create { volume, from: Attribution::unreserved() }.into());
+                }
             }
-            if let Some(bytes) = *create {
-                let volume = NewVolume { name, bytes, shared: false, labels: Labels::new() };
-                plan = plan.then(Conversion::Create { volume, from: Attribution::unreserved() });
+            Operation::Grow(bytes) => {
+                let more = disk(*bytes).without(&self.offered.volume(&name)?.quantities);
+                self.offered = self.offered.checked_sub(&more.into()).ok()?;
+                steps.push(Conversion::Grow { name, bytes: *bytes }.into());
             }
-            Some(plan)
+            Operation::Launch(launch) => {
+                let mut spec = launch.spec.clone();
+                spec.resources = spec.resources.reserve(name.role(), &labels)?;
+                spec.container
+                    .persistent
+                    .iter()
+                    .try_for_each(|mount| self.offered.volume(&mount.volume).map(drop))?;
+                let task = TaskLaunch {
+                    task_id: TaskId::new(&launch.task.to_string()).ok()?,
+                    name: format!("{}.{}", launch.task.pod, launch.task.package),
+                    env: BTreeMap::new(),
+                    array: None,
+                };
+                self.offered = self.offered.checked_sub(&spec.resources).ok()?;
+                steps.push(Launch { spec: Arc::new(spec), tasks: vec![task] }.into());
+            }
         }
-        Operation::Grow(bytes) => {
-            let more = disk(*bytes).without(&offered.volume(&name)?.quantities);
-            has(&more).then(|| plan.then(Conversion::Grow { name, bytes: *bytes }))
-        }
-        Operation::Launch(launch) => {
-            let mut spec = launch.spec.clone();
-            spec.resources =
-                spec.resources.reserve(name.role(), &labels).filter(|it| offered.contains(it))?;
-            spec.container.persistent.iter().try_for_each(|mount| offered.volume(&mount.volume).map(drop))?;
-            let task = TaskLaunch {
-                task_id: TaskId::new(&launch.task.to_string()).ok()?,
-                name: format!("{}.{}", launch.task.pod, launch.task.package),
-                env: BTreeMap::new(),
-                array: None,
-            };
-            Some(plan.then(Launch { spec: Arc::new(spec), tasks: vec![task] }))
-        }
+        Some(())
     }
 }
