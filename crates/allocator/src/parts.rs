@@ -37,6 +37,9 @@ struct Search<'a> {
 /// claim may have the same resources.
 type Claim<'a> = Option<(&'a Role, bool)>;
 
+/// The layers that hold back what one claim may have.
+type Filters<'a> = SmallVec<[&'a Layer; 4]>;
+
 impl Allocator {
     /// As [`Self::decide`], in the general case.
     pub(crate) fn decide_parts(&self, order: &Sorter, agent: &Agent, now_ms: u64) -> Decision {
@@ -80,7 +83,7 @@ impl Allocator {
     /// The first taker in the subtree of `owner`, or in the whole tree. Enough must be left for `owner`, or unreserved.
     fn taker_within(&self, search: Search<'_>, owner: Option<&Role>) -> Option<Taker> {
         let Search { order, agent, now_ms, left, after } = search;
-        let mut filters: SmallVec<[(Claim<'_>, SmallVec<[&Layer; 4]>); 2]> = SmallVec::new();
+        let mut filters: SmallVec<[(Claim<'_>, Filters<'_>); 2]> = SmallVec::new();
         order.find_within(owner, &mut |client| {
             let role = &self.client(client).role;
             // Sub-roles do not get the owner's volumes and labelled reservations.
