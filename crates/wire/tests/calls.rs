@@ -804,7 +804,8 @@ fn outcomes_line_up_with_the_tasks() {
         index: 3,
         content: 0,
         first_launch: LaunchId(100),
-        outcomes: vec![None, Some(Refusal::TaskIdInUse), None, None],
+        // The third is that of a conversion, which uses no launch id.
+        outcomes: vec![None, Some(Refusal::TaskIdInUse), None, None, None],
         rejected: None,
     };
     let accepted = from_proto::accept_response(to_proto::accept_response(&answer, &[vec![2, 0], vec![2]]));

@@ -361,7 +361,8 @@ impl Dice {
     }
 
     fn refusal(&mut self) -> Refusal {
-        self.of(&Refusal::ALL[..self.known([8, 10, 10, 11, 11, Refusal::ALL.len()])])
+        let known = if self.version > 6 { Refusal::ALL.len() } else { self.known([8, 10, 10, 11, 11, 11]) };
+        self.of(&Refusal::ALL[..known])
     }
 
     fn rejection(&mut self) -> Rejection {
