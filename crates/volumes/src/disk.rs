@@ -135,7 +135,8 @@ impl Disk {
         match fs::symlink_metadata(&data) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Ok(found) if !found.is_dir() => return Err(at("open", &data)(ErrorKind::NotADirectory)),
-            found => drop(found.map_err(at("open", &data))?),
+            Err(error) => return Err(at("open", &data)(error)),
+            Ok(_) => {}
         }
         let text = fs::read(&path).map_err(at("read", &path))?;
         let Record { name, uid, bytes, shared, labels } =
