@@ -121,11 +121,6 @@ fn addresses(detail: &Detail, required: &Requirement) -> Result<String, Failure>
     Ok(addresses.join(","))
 }
 
-/// The app of a Universe package.
-pub(super) fn marathon_app(package: &Package, given: &Value) -> Result<Value, Failure> {
-    Ok(package.marathon_app(&package.options(given)?)?)
-}
-
 /// A Universe package becomes an ordinary service.
 async fn install_app(
     cluster: &Cluster,
@@ -134,7 +129,7 @@ async fn install_app(
     args: &InstallArgs,
     out: &Out,
 ) -> Result<u8, Failure> {
-    let mut app = marathon_app(package, given)?;
+    let mut app = package.marathon_app(&package.options(given)?)?;
     for (field, value) in [("id", &args.name), ("role", &args.role)] {
         if let Some(value) = value {
             app[field] = json!(value);

@@ -11,6 +11,7 @@ use std::io::Read;
 
 use proffer_catalog::{Package, merge};
 use proffer_client::api::Request;
+use proffer_marathon::PathId;
 use proffer_plans::records::{Detail, Summary};
 use serde_json::{Value, json};
 
@@ -20,7 +21,7 @@ use crate::args::package::{OptionArgs, PackageVerb};
 use crate::fail::{Code, Failure};
 use crate::nearest::nearest;
 use crate::render::text::clean;
-use crate::render::{Out, package as render};
+use crate::render::{Out, package as render, tell};
 
 const OPTIONS_BYTES_MAX: u64 = 1 << 20;
 
@@ -47,7 +48,7 @@ pub(crate) async fn package(cluster: &Cluster, verb: PackageVerb, out: &Out) -> 
                 let preview = proffer_plans::check(&package, &given).map_err(invalid)?;
                 out.said(&preview, &render::preview(out, &preview))?;
             } else {
-                out.document(&install::marathon_app(&package, &given)?)?;
+                out.document(&rendered_app(&package, &given)?)?;
             }
         }
         PackageVerb::Repo(verb) => repository::repo(verb, out)?,
@@ -79,6 +80,23 @@ pub(crate) async fn package(cluster: &Cluster, verb: PackageVerb, out: &Out) -> 
         }
     }
     Ok(0)
+}
+
+/// The app of a Universe package, with warnings for what `install` would refuse.
+fn rendered_app(package: &Package, given: &Value) -> Result<Value, Failure> {
+    let options = match package.options(given) {
+        // Some packages require options that have no valid default.
+        Err(error) if *given == json!({}) => {
+            tell!("proffer: warning: {}", invalid(error).what);
+            package.defaults()
+        }
+        options => options?,
+    };
+    let app = package.marathon_app(&options)?;
+    if let Err(error) = proffer_marathon::parse_app(&app, &PathId::root()) {
+        tell!("proffer: warning: the app would be refused: {}", invalid(error).what);
+    }
+    Ok(app)
 }
 
 fn request(method: &str, route: &str) -> Request {
