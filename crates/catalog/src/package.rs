@@ -82,12 +82,11 @@ impl Package {
         for text in files.values_mut() {
             *text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
         }
-        let object =
-            |path: &str| match files.get(path).map_or(Ok(json!({})), |text| serde_json::from_str(text)) {
-                Ok(value @ Value::Object(_)) => Ok(value),
-                Ok(_) => Err(Error::in_file(path, "expected a JSON object")),
-                Err(error) => Err(Error::in_file(path, error)),
-            };
+        let object = |path: &str| match files.get(path).map_or("{}", String::as_str).parse::<Value>() {
+            Ok(value @ Value::Object(_)) => Ok(value),
+            Ok(_) => Err(Error::in_file(path, "expected a JSON object")),
+            Err(error) => Err(Error::in_file(path, error)),
+        };
         let about = About::deserialize(object("package.json")?)
             .map_err(|error| Error::in_file("package.json", error))?;
         let is_name = about.name.starts_with(|c: char| c.is_ascii_alphanumeric())

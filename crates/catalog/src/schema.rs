@@ -67,7 +67,7 @@ fn check_object(
 ) {
     let mut required: Vec<&Value> = schema["required"].as_array().into_iter().flatten().collect();
     for (key, item) in object {
-        let declared = schema["properties"].get(key).unwrap_or(&schema["additionalProperties"]);
+        let declared = schema["properties"].get(key).unwrap_or_else(|| &schema["additionalProperties"]);
         check(declared, item, &join(path, key), problems);
         match &schema["dependencies"][key] {
             Value::Array(keys) => required.extend(keys),
