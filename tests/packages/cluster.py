@@ -36,7 +36,6 @@ class Cluster:
         self.dir = Path(tempfile.mkdtemp(prefix="proffer-packages-"))
         self.dir.chmod(0o755)
         self.env = {**os.environ, "XDG_CONFIG_HOME": str(self.dir / "config")}
-        self.restarted: list[subprocess.Popen[bytes]] = []
         self.started = time.monotonic()
         # Below the ports of tasks, and apart from other runs of these tests.
         port = random.randrange(12_000, 19_000, 100)
@@ -58,9 +57,8 @@ class Cluster:
                     for task in filter(None, (pod["last_task"], pod["task"])):
                         logs = self.call("logs", "--tail=25", task)
                         print(f"==> {task}\n{logs.stdout}{logs.stderr}")
-        for process in [*self.restarted, self.dev]:
-            process.send_signal(signal.SIGINT)
-            process.wait(120)
+        self.dev.send_signal(signal.SIGINT)
+        self.dev.wait(120)
         shutil.rmtree(self.dir)
 
     def call(self, *args: str, text: str = "") -> subprocess.CompletedProcess[str]:
@@ -107,16 +105,10 @@ class Cluster:
         until(f"{name} to settle", lambda: self.json("package", "show", name)["settled"])
 
     def crash(self, kind: str, index: int) -> None:
-        """Kills one of `masters`, `agents` or `services` with SIGKILL, and starts it again."""
+        """Kills one of `masters`, `agents` or `services` with SIGKILL. `proffer dev` starts it again."""
         pid = json.loads((self.dir / "cluster/cluster.json").read_text())[kind][index]["pid"]
         print(f"{time.monotonic() - self.started:5.0f}s kill -9 {kind}[{index}]")
-        argv, env = (Path(f"/proc/{pid}/{file}").read_text().split("\0")[:-1] for file in ("cmdline", "environ"))
         os.kill(pid, signal.SIGKILL)
-        stat = Path(f"/proc/{pid}/stat")
-        until("its end", lambda: not stat.exists() or ") Z " in stat.read_text())
-        with (self.dir / f"{kind}-{index}.log").open("w") as log:
-            variables = dict(entry.split("=", 1) for entry in env)
-            self.restarted.append(subprocess.Popen(argv, env=variables, stdout=log, stderr=log))
 
     def uninstall(self, *names: str) -> None:
         """Checks that only volumes are kept, and that --delete-data leaves nothing."""
