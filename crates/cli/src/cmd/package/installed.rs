@@ -12,20 +12,21 @@ use proffer_client::interactive;
 use proffer_plans::records::{Detail, PodState, State};
 use proffer_types::TaskState;
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
 
 use super::upload::{Local, local, upload};
-use super::{change, find, invalid};
+use super::{change, find, invalid, request};
 use crate::args::package::{PodArgs, word};
 use crate::args::{Cli, ExecArgs, Format, RunArgs};
 use crate::cmd::Cluster;
 use crate::cmd::interactive::exec::exec;
 use crate::fail::{Code, Failure};
 use crate::ids::{self, TaskName};
-use crate::render::Out;
 use crate::render::text::{clean, now_ms};
+use crate::render::{Out, tell};
 
-/// How long a word that may be a typo is looked up in the cluster.
-const LOOKUP: Duration = Duration::from_secs(1);
+/// How long a word that may be a typo waits for a connection to a master.
+const CONNECT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(150);
 /// A one-off task starts its program once the last file, `$0`, has arrived. It gives up after 30 minutes.
 const AWAIT_FILE: &str =
@@ -110,17 +111,40 @@ pub(crate) async fn lookup(cluster: &Cluster, name: &str) -> Result<Option<(Deta
     detail.map(|detail| Ok((detail.clone(), Package::from_files(detail.files)?))).transpose()
 }
 
+/// Asks without the usual retries, so that a typo is reported at once where no cluster or no daemon runs.
+async fn may_be_installed(cluster: &Cluster, name: &str) -> bool {
+    let connections = cluster.masters.iter().map(|master| Box::pin(TcpStream::connect(master)));
+    let connected = tokio::time::timeout(CONNECT, futures_util::future::select_ok(connections)).await;
+    if word(name).is_err() || !matches!(connected, Ok(Ok(_))) {
+        return false;
+    }
+    match cluster.admin.call_framework("marathon", request("GET", name)).await {
+        Ok(response) => {
+            let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+            response.status == 503 || body["state"] == json!(State::Installed)
+        }
+        Err(error) => {
+            if error.refused().is_none_or(|refused| refused.reason != "NO_SUCH_SERVICE") {
+                tell!(
+                    "proffer: cannot check whether `{name}` is an installed package: {}",
+                    clean(&error.to_string())
+                );
+            }
+            false
+        }
+    }
+}
+
 /// Runs a command line whose first word is not one of proffer's. `unknown` is the error if it is no installation's either.
 pub(crate) async fn run(cluster: &Cluster, name: &str, unknown: &clap::Error) -> Result<u8, Failure> {
     let is_package = proffer_catalog::built_in().iter().any(|package| package.about().name == name);
-    let (detail, package) = if is_package {
-        let missing = Failure::new(Code::NotFound, format!("{name} is not installed"));
-        lookup(cluster, name).await?.ok_or_else(|| missing.next(format!("proffer package install {name}")))?
-    } else {
-        let quiet = Cluster { quiet: true, ..cluster.clone() };
-        let found = tokio::time::timeout(LOOKUP, lookup(&quiet, name)).await;
-        found.ok().and_then(Result::ok).flatten().unwrap_or_else(|| unknown.exit())
-    };
+    if !is_package && !may_be_installed(cluster, name).await {
+        unknown.exit();
+    }
+    let missing = Failure::new(Code::NotFound, format!("{name} is not installed"));
+    let next =
+        if is_package { format!("proffer package install {name}") } else { "proffer package list".into() };
+    let (detail, package) = lookup(cluster, name).await?.ok_or_else(|| missing.next(next))?;
     let matches = Cli::definition().subcommand(definition(name, &package)?).get_matches();
     let own = matches.subcommand_matches(name).unwrap_or_else(|| unknown.exit());
     let out = Cli::output(&matches);
