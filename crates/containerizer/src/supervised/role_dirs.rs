@@ -48,7 +48,10 @@ impl HostDirs<'_> {
                     "is where the agent keeps persistent volumes; mount one by its name instead".into()
                 );
             }
-            if source.is_some_and(|source| is_on_the_way(source, store)) {
+            // Mounts such as `/` worked before there were volumes, and keep working on agents without any.
+            let is_volume = |entry: fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(b".");
+            let has_volumes = || fs::read_dir(store).into_iter().flatten().flatten().any(is_volume);
+            if source.is_some_and(|source| is_on_the_way(source, store)) && has_volumes() {
                 return Err("contains the agent's persistent volumes; mount a subdirectory instead".into());
             }
         }
@@ -158,6 +161,8 @@ mod tests {
             let why = dirs.open(&at(path), false).expect_err(path);
             assert!(why.contains("persistent volumes"), "{path}: {why}");
         }
+        fs::remove_dir_all(at("all/work/volumes/db")).expect("a directory of ours");
+        assert!(dirs.open(&at("all"), false).is_ok());
     }
 
     #[test]
