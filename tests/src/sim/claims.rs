@@ -7,6 +7,7 @@ use proffer_client::core::{CallError, Launch, Member, Offer, Operation, Plan, Re
 use proffer_registry::Registry;
 use proffer_types::call::Call;
 use proffer_types::claim::{ClaimOrder, Conversion};
+use proffer_types::maintenance::ServiceOrder;
 use proffer_types::resources::{Attribution, ScalarKind};
 use proffer_types::volume::{Labels, Mount, NewVolume, VolumeName, VolumeState};
 use proffer_types::{Resources, Role, TaskSpec, features};
@@ -121,7 +122,7 @@ impl World {
     /// Returns the call, and the number of its tasks.
     pub(crate) fn some_plan(&mut self, n: usize, offer: &Offer, room: usize) -> Option<(Request, usize)> {
         let has_volumes = offer.resources.volumes().next().is_some();
-        if !self.is_stateful() || !self.rng.percent(if has_volumes { 50 } else { 15 }) {
+        if !self.is_stateful() || !self.rng.percent(if has_volumes { 60 } else { 40 }) {
             return None;
         }
         let offered = self.pick(offer.resources.volumes());
@@ -217,6 +218,10 @@ impl World {
             },
             (7, _) => ClaimOrder::Grow { name, bytes: bytes + STEP_BYTES },
             (8, _) => return self.delete_by_hand(n),
+            // It registers again, with volumes that the masters no longer claim.
+            (9, None) if self.agents[n].disks.has_volumes() => {
+                return self.order(agent, ServiceOrder::Remove { with_tasks: true });
+            }
             _ => ClaimOrder::Destroy { name, agent: self.rng.percent(30).then_some(agent) },
         };
         self.call_masters(|call| Call::Claim { call, order: order.clone() });

@@ -30,7 +30,7 @@ impl World {
             return;
         }
         self.change_access();
-        self.change_claims();
+        (0..3).for_each(|_| self.change_claims());
         let node = self.rng.below(self.agents.len() as u64) as usize;
         let Some(agent) = self.agents[node].agent_id() else { return };
         let grace_max_ms = if self.rng.percent(50) { Some(self.rng.below(4_000)) } else { None };
@@ -53,7 +53,7 @@ impl World {
         self.order(agent, order);
     }
 
-    fn order(&mut self, agent: AgentId, order: ServiceOrder) {
+    pub(crate) fn order(&mut self, agent: AgentId, order: ServiceOrder) {
         self.call_masters(|call| Call::OrderService { call, agent, order });
     }
 

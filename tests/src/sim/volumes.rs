@@ -38,6 +38,10 @@ pub(crate) struct Disks {
 }
 
 impl Disks {
+    pub(crate) fn has_volumes(&self) -> bool {
+        !self.volumes.is_empty()
+    }
+
     fn is_visible(&self, volume: &VolumeInfo) -> bool {
         volume.disk.is_empty() || !self.is_unmounted
     }
