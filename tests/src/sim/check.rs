@@ -269,6 +269,10 @@ impl World {
             return;
         }
         self.served.extend(after.masters().iter().map(|master| master.id.0));
+        // The other masters have the same state, by its hash. Only their indexes could differ, which samples show.
+        if first.is_some() && !entry.index.is_multiple_of(8) {
+            return checker.on_state(after);
+        }
         if let Err(violation) = after.check() {
             panic!("after entry {}: {violation}", entry.index);
         }

@@ -43,6 +43,8 @@ pub(crate) struct Live {
     waiting: Vec<Write>,
     writing: VecDeque<Write>,
     fetching: Vec<SegmentRef>,
+    /// The replica has had input since its broker was last checked.
+    is_unchecked: bool,
     replies: BTreeMap<ReplyId, (usize, u64, frameworks::Asked)>,
     next_reply: u64,
     epoch: Epoch,
@@ -125,6 +127,7 @@ impl World {
             waiting: Vec::new(),
             writing: VecDeque::new(),
             fetching: Vec::new(),
+            is_unchecked: true,
             replies: BTreeMap::new(),
             next_reply: 0,
             epoch: Epoch::default(),
@@ -284,6 +287,7 @@ impl World {
         if let Some(live) = self.live(n, life) {
             live.replica_at = None;
             live.replica.on_time(now);
+            live.is_unchecked = true;
             self.pump(n);
         }
     }
@@ -305,6 +309,7 @@ impl World {
             ReplyId(live.next_reply)
         });
         live.replica.on_call(&Sight::new(caller, Rights::Open), reply, call, now);
+        live.is_unchecked = true;
         self.pump(n);
     }
 
@@ -341,6 +346,7 @@ impl World {
         let Some(live) = &mut self.masters[n].live else { return };
         for call in calls {
             live.replica.on_call(&Sight::master(), None, call, now);
+            live.is_unchecked = true;
         }
         self.pump(n);
     }
@@ -357,12 +363,15 @@ impl World {
                 continue;
             }
             let output = live.core.poll();
+            live.is_unchecked |= !output.events.is_empty();
             if output.is_empty() {
+                if std::mem::take(&mut live.is_unchecked) {
+                    self.check_leader(n);
+                }
                 break;
             }
             self.perform_raft(n, output);
         }
-        self.check_leader(n);
         self.start_write(n);
         self.arm(n);
     }
