@@ -28,7 +28,7 @@ fn log(registry: &Registry, change: &Change) {
     let retired = || registry.history_of_framework(framework?).find(|task| task.launch_id == launch);
     let task = registry.task(launch).or_else(retired);
     let cell = registry.cluster().unwrap_or_default().tag();
-    let framework = framework.or(task.map(|task| task.framework)).unwrap_or_default().text(cell);
+    let framework = framework.or_else(|| task.map(|task| task.framework)).unwrap_or_default().text(cell);
     let _span = span(launch.0, &task.map_or("?", |task| task.task_id.as_str()), &framework).entered();
     match change {
         Change::TaskLaunched { agent, resources, .. } => {
