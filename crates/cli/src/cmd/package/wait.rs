@@ -62,7 +62,11 @@ fn check_failures(name: &str, first: &Detail, now: &Detail) -> Result<(), Failur
     else {
         return Ok(());
     };
-    let what = format!("{name} cannot proceed: {}", pod.waiting.as_ref().unwrap_or(&pod.name));
+    let what = format!(
+        "{} of {name} keeps failing: {}",
+        pod.name,
+        pod.waiting.as_deref().unwrap_or("no cause is known")
+    );
     let logs = pod.last_task.iter().map(|task| format!("`proffer logs {}` shows its output; ", clean(task)));
     Err(Failure::new(Code::Failed, clean(&what))
         .next(format!("{}it is retried in the background", logs.collect::<String>())))
