@@ -1,0 +1,4 @@
+{
+  "apiVersion": 1,
+  "providers": [{"name": "proffer", "type": "file", "options": {"path": "/etc/grafana/dashboards"}}]
+}
