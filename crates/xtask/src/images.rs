@@ -87,9 +87,9 @@ impl Registry {
         Ok(registry)
     }
 
-    /// The flag that makes an agent pull from here, and never from the public registry.
+    /// The flag that makes an agent pull from here, and never from a public registry.
     pub(crate) fn agent_flag(&self) -> String {
-        format!("--image-mirrors=docker.io={}", self.address)
+        format!("--image-mirrors=docker.io={0},quay.io={0}", self.address)
     }
 
     fn build(&self, name: &str, dir: &Path) -> Result<()> {
