@@ -1,0 +1,3 @@
+# Image: library/eclipse-temurin:17-jre
+debian $JAVA
+finish
