@@ -73,9 +73,9 @@ fn small() -> Resources {
 }
 
 impl World {
-    /// Whether this run has dynamic reservations and volumes. Half of the seeds spend their time on other things.
+    /// Whether this run has dynamic reservations and volumes. Such runs take about twice as long, so one in four does.
     pub(crate) fn is_stateful(&self) -> bool {
-        self.seed % 2 == 1
+        self.seed % 4 == 1
     }
 
     /// An entry was applied for the first time.
