@@ -133,7 +133,9 @@ impl World {
         let reservations = offer.resources.entries().iter().map(|entry| &entry.attribution);
         let reservation = self.pick(reservations.filter(|given| given.is_dynamic() && !given.is_volume()));
         let reserved = offer.resources.filter(|given| Some(given) == reservation);
-        let mut resources = if reserved.is_empty() { small() } else { reserved.clone() };
+        // The protocol refuses a task without CPUs or memory, and these calls do not pass through it.
+        let runs_a_task = reserved.cpus_milli() > 0 && reserved.memory_bytes() > 0;
+        let mut resources = if runs_a_task { reserved.clone() } else { small() };
 
         let mut plan = Plan::new(vec![offer.id]);
         let dice = if self.calm { 100 } else { self.rng.below(100) };
