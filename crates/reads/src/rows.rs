@@ -74,6 +74,7 @@ pub fn find_task<'a>(
     }
 }
 
+/// A task as the API shows it. `retired` says that the registry no longer has it.
 pub fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
     let unverified = task.spec.container.downloads.iter().filter(|download| download.sha256.is_none());
     TaskRow {
@@ -104,10 +105,12 @@ pub fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
     }
 }
 
+/// An agent's host name; empty if the agent is unknown.
 pub fn hostname(view: &View, agent: AgentId) -> String {
     view.registry.agent(agent).map(|agent| agent.info.hostname.clone()).unwrap_or_default()
 }
 
+/// An executor as the API shows it.
 pub fn executor_row(view: &View, executor: &Task) -> ExecutorRow {
     let own = LaunchKind::TaskOf(executor.launch_id);
     ExecutorRow {
@@ -129,6 +132,7 @@ pub fn executor_row(view: &View, executor: &Task) -> ExecutorRow {
     }
 }
 
+/// The resources in outstanding offers, by agent.
 pub fn offered_by_agent(view: &View) -> BTreeMap<AgentId, Resources> {
     let mut offered: BTreeMap<AgentId, Resources> = BTreeMap::new();
     for live in view.all_offers() {
@@ -139,6 +143,7 @@ pub fn offered_by_agent(view: &View) -> BTreeMap<AgentId, Resources> {
     offered
 }
 
+/// An agent as the API shows it. `offered` is the result of [`offered_by_agent`].
 pub fn agent_row(view: &View, agent: &Agent, offered: &BTreeMap<AgentId, Resources>) -> AgentRow {
     AgentRow {
         id: agent.id,
@@ -197,6 +202,7 @@ pub fn agents_out(registry: &Seen) -> [u32; 3] {
     out
 }
 
+/// The name of a framework's state.
 pub fn framework_state(framework: &Framework) -> &'static str {
     match framework.state {
         FrameworkState::Connected => "CONNECTED",
@@ -218,6 +224,7 @@ pub fn offer_rows(view: &View) -> impl Iterator<Item = OfferRow> + '_ {
     })
 }
 
+/// A framework as the API shows it.
 pub fn framework_row(view: &View, framework: &Framework) -> FrameworkRow {
     let mut used = Totals::default();
     for task in view.registry.tasks_of_framework(framework.id).filter(|task| !task.is_terminal()) {
@@ -250,6 +257,7 @@ pub fn framework_row(view: &View, framework: &Framework) -> FrameworkRow {
     }
 }
 
+/// The masters as the API shows them.
 pub fn master_rows(view: &View) -> Vec<MasterRow> {
     let row = |master: &crate::MasterView| MasterRow {
         id: MasterId(master.id),
@@ -267,6 +275,7 @@ pub fn master_rows(view: &View) -> Vec<MasterRow> {
     view.masters.iter().map(row).collect()
 }
 
+/// The counts and resource totals of the cluster's status.
 pub fn summary(view: &View) -> StatusSummary {
     let mut summary = StatusSummary {
         leader: view.leader.clone(),
@@ -318,6 +327,7 @@ pub fn pool(registry: &Seen, offers: &[LiveOffer]) -> (Resources, Resources, Res
     (total.resources(), used.resources(), offered.resources())
 }
 
+/// The total, used and offered resources that the caller can see.
 pub fn sums(registry: &Seen, offers: &[LiveOffer]) -> (Totals, Totals, Totals) {
     let (mut total, mut used, mut offered) = (Totals::default(), Totals::default(), Totals::default());
     for agent in registry.agents().filter(|agent| agent.is_reachable()) {
