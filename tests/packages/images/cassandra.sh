@@ -23,6 +23,6 @@ exec $java -Xmx128m -Dlogback.configurationFile=/opt/cassandra/logback-tools.xml
 END
 echo '<configuration><root level="OFF"/></configuration>' > "$root/opt/cassandra/logback-tools.xml"
 script /opt/cassandra/bin/cqlsh <<'END'
-PYTHONPATH=/opt/cassandra/pylib exec python3 -m cqlsh "$@"
+PYTHONPATH=/opt/cassandra/pylib exec python3 /opt/cassandra/pylib/bin/cqlsh "$@"
 END
 finish
