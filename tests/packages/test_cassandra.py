@@ -22,6 +22,7 @@ with Cluster() as cluster:
     until("the others to notice", lambda: "DN" in states())
     assert " 5050\n" in cql("SELECT sum(n) FROM zoo.birds")
     cluster.run("cassandra", "node", "replace", "0", "--delete-data")
+    cluster.run("package", "pod", "cassandra", "start", "node", "0")
     until("three live nodes and no dead one", lambda: states() == ["UN"] * 3)
     assert " 5050\n" in cql("CONSISTENCY ALL; SELECT sum(n) FROM zoo.birds")
     cluster.uninstall("cassandra")

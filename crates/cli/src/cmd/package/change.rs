@@ -139,6 +139,8 @@ pub(super) async fn pods(
             ("add", pod) => pod.is_some(),
             (_, None) => true,
             ("stop", Some(pod)) => pod.state == PodState::Stopped,
+            // A stopped pod stays stopped.
+            ("restart" | "replace", Some(pod)) if pod.state == PodState::Stopped => true,
             (_, Some(pod)) => pod.state == PodState::Ready && (verb == "start" || pod.task != old_task),
         };
         changed.extend(wait::until(cluster, name, args.wait, is_done).await?.as_ref().and_then(pod));
