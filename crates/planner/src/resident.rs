@@ -42,7 +42,7 @@ impl Residency {
     /// Forgets what is gone, and numbers `size` instances. Those that have volumes come before new ones.
     fn updated(&self, actual: &Actual, id: &PathId, role: Option<&str>, size: usize) -> Self {
         let mut next = self.clone();
-        // An unclaimed volume is only found again after a recovery. Whoever adopts it wants to keep it.
+        // An unclaimed volume is only found again after a recovery. An operator who adopts it wants to keep it.
         let known = actual.volumes(id).map(|(_, it)| it).filter(|it| it.state != VolumeState::Unclaimed);
         next.wiping = known.map(|it| it.uid).filter(|uid| self.wiping.contains(uid)).collect();
         let kept = actual

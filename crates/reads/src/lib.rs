@@ -56,7 +56,7 @@ pub struct View {
 }
 
 impl View {
-    /// A view of whoever sees everything, on a leader without agents.
+    /// An unrestricted view, on a leader without agents.
     pub fn of(registry: Registry, epoch: Epoch) -> Self {
         Self {
             registry: Seen::new(registry, Sight::master()),

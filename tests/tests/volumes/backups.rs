@@ -124,7 +124,7 @@ async fn one_role_cannot_back_up_or_restore_the_volume_of_another() {
     until("encryption", LIMIT, async || access::get(&secured.root()).await.ok().map(drop)).await;
     let owner = secured.token("ana", &["operator:eng"], 0).await;
     let backup = file(&secured.cluster, "pg.tar");
-    // The agent connects anew when the cluster is secured.
+    // The agent reconnects when the cluster is secured.
     until("a backup", LIMIT, async || {
         (run_as(&secured, &owner, &format!("volume backup eng/pg {backup}")).await.code == Some(0))
             .then_some(())

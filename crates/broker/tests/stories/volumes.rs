@@ -56,7 +56,7 @@ fn upgraded() -> Harness {
 }
 
 impl Harness {
-    /// Attaches the agent anew, with support for volumes.
+    /// Attaches the agent again, with support for volumes.
     fn with_volumes(&mut self, agent: &mut TestAgent) -> Vec<AgentOrder> {
         self.tell(Call::AgentGone { connection: agent.connection });
         agent.connection = self.connection();

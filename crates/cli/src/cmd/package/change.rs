@@ -22,7 +22,7 @@ fn cancelled() -> Failure {
     Failure::new(Code::Failed, "cancelled: nothing was changed")
 }
 
-/// Asks on a terminal. Scripts go on, because these changes lose no data.
+/// Asks on a terminal. Scripts continue, because these changes lose no data.
 pub(super) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     let agreed =
         yes || !std::io::stdin().is_terminal() || ["y", "yes"].contains(&&*ask(&format!("{question} [y/N]")));
