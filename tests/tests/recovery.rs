@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use std::sync::Arc;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use proffer_master::{backup, recovery};
@@ -110,10 +111,22 @@ fn assert_same(before: &Registry, recovered: &Registry) {
         first => panic!("a state begins with {first:?}"),
     };
     assert!(recovered.generation() > before.generation());
-    let Meta { level, masters, last_id, .. } = meta(before);
-    let meta = Segment::Meta(Meta { level, masters, last_id, ..meta(recovered) });
+    assert!(meta(recovered).recovered_at.is_some());
+    let Meta { level, masters, last_id, recovered_at, .. } = meta(before);
+    let meta = Segment::Meta(Meta { level, masters, last_id, recovered_at, ..meta(recovered) });
     // The ids of the masters that are lost are remembered, so that no other one ever gets them.
     let rest = recovered.image().skip(1).filter(|segment| !matches!(segment, Segment::Access(_)));
+    // After a recovery, every agent has to report its volumes again.
+    let rest = rest.map(|mut segment| {
+        if let Segment::Agents(agents) = &mut segment {
+            for agent in agents {
+                assert!(agent.claims.unreported);
+                let earlier = before.agent(agent.id).expect("the same agents");
+                Arc::make_mut(&mut agent.claims).unreported = earlier.claims.unreported;
+            }
+        }
+        segment
+    });
     let undone = Registry::from_image(std::iter::once(meta).chain(rest));
     assert_eq!(undone.expect("a whole state").state_hash(), before.state_hash());
 }
