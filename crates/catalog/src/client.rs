@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn values_stay_single_arguments() {
         let text =
-            r#"then = ["{{a}}", "{{empty}}", "{{#empty}}-x{{/empty}}", { list = "b.c", prefix = "--c=" }]"#;
+            r#"then = ["{{#empty}}-x{{/empty}}", "{{a}}", "{{empty}}", { list = "b.c", prefix = "--c=" }]"#;
         let then = package(&[("install.toml", text)]).unwrap().installation().unwrap().then;
         let context = json!({"a": "x 'y'\n$z", "empty": "", "b": {"c": ["1 2", 3]}});
         assert_eq!(words(&then, &context).unwrap(), ["x 'y'\n$z", "", "--c=1 2", "--c=3"]);
