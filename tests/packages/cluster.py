@@ -39,9 +39,8 @@ class Cluster:
         self.started = time.monotonic()
         # Below the ports of tasks, and apart from other runs of these tests.
         port = random.randrange(12_000, 19_000, 100)
-        resources = f"--resources=cpus:4;mem:8GiB;disk:40GiB;ports:[{port + 20}-{port + 79}]"
         flags = [f"--masters={masters}", f"--agents={agents}", f"--port={port}", f"--dir={self.dir}/cluster"]
-        flags += ["--secure", "--containerizer=linux", f"--agent-flag={AGENT_FLAG}", f"--agent-flag={resources}"]
+        flags += ["--secure", "--containerizer=linux", f"--agent-flag={AGENT_FLAG}"]
         self.dev = subprocess.Popen([PROFFER, "dev", *flags], stdout=subprocess.PIPE, text=True)
 
     def __enter__(self) -> "Cluster":
