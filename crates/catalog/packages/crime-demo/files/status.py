@@ -10,7 +10,8 @@ from kafka.errors import KafkaError
 
 try:
     types = systems.by_type()
-    consumer = KafkaConsumer(bootstrap_servers=systems.KAFKA)
+    # By default it waits five minutes for a broker that has just failed.
+    consumer = KafkaConsumer(bootstrap_servers=systems.KAFKA, request_timeout_ms=15000)
     ends = consumer.end_offsets([TopicPartition(systems.NAME, number) for number in range(systems.PARTITIONS)])
     status = {
         "name": systems.NAME,
