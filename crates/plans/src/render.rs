@@ -23,7 +23,7 @@ const HOOK_SECONDS: u32 = 60;
 const HEALTH_GRACE_MS: u64 = 120_000;
 /// The kernel's default hard limit, so no agent refuses it.
 const OPEN_FILES: u64 = 4_096;
-/// Lies in the volume, so the fact survives whatever happens to the masters, and moves with a backup.
+/// Stored in the volume, so the fact survives whatever happens to the masters, and moves with a backup.
 const ONCE_MARKER: &str = ".proffer-once";
 
 /// A pod's task, with plain amounts of resources.

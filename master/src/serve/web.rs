@@ -89,7 +89,7 @@ impl Master for Backend {
     async fn sign_in(&self, token: &str, from: IpAddr) -> Result<SignedIn, Status> {
         let party = match self.security.identify(&Proof::Encrypted, Some(token), from) {
             Ok(party) => party,
-            Err(stranger) => return Ok(SignedIn::Rejected(stranger.to_string())),
+            Err(refusal) => return Ok(SignedIn::Rejected(refusal.to_string())),
         };
         if party.is_services() {
             // A session would outlive the master that the token belongs to.

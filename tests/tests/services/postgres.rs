@@ -129,7 +129,7 @@ async fn secured_cluster(registry: &Registry) -> Journey {
     let token = secure(&cluster).await;
     let admin =
         cluster.admin().with_credentials(Credentials::token(&token).expect("a token")).with_deadline(LIMIT);
-    until("agents with keys", LIMIT, async || {
+    until("authenticated agents", LIMIT, async || {
         let nodes = access::get(&admin).await.ok()?.nodes;
         (nodes.iter().filter(|node| node.agent_id > 0).count() == 2).then_some(())
     })

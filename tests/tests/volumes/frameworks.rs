@@ -175,7 +175,7 @@ async fn frameworks_of_earlier_versions_see_only_what_they_can_use() {
     let (mut held, mut offer) = (Vec::new(), None);
     while offer.is_none() {
         let message = tokio::time::timeout(LIMIT, events.message()).await.expect("an event");
-        for event in message.expect("a stream").expect("it goes on").events {
+        for event in message.expect("a stream").expect("it stays open").events {
             match event.event {
                 Some(Event::Snapshot(snapshot)) => {
                     held.extend(snapshot.tasks.into_iter().flat_map(|task| task.resources))
@@ -217,7 +217,7 @@ async fn explain_names_volumes_and_reservations() {
     };
     let wants_pg = subject("db", &[("wants_volumes", "db/pg")]).await;
     let silent = subject("db", &[]).await;
-    let stranger = subject("web", &[("wants_volumes", "db/pg")]).await;
+    let outsider = subject("web", &[("wants_volumes", "db/pg")]).await;
     let mistaken = subject("db", &[("wants_volumes", "db/gp")]).await;
     let large = subject("web", &[("wants", "cpus:3")]).await;
 
@@ -226,7 +226,7 @@ async fn explain_names_volumes_and_reservations() {
         let why = cause(&cluster, subject, "volume_in_use").await;
         assert!(why.starts_with("Volume db/pg is in use: Task postgres") && why.contains(&host), "{why}");
     }
-    assert!(cause(&cluster, &stranger, "volume_other_role").await.contains("only in the role db"));
+    assert!(cause(&cluster, &outsider, "volume_other_role").await.contains("only in the role db"));
     assert!(cause(&cluster, &mistaken, "volume_unknown").await.contains("db/gp"));
     let why = cause(&cluster, &large, "reserved").await;
     assert!(why.contains("2 CPUs for db (for=pg)") && why.contains("for volume db/pg"), "{why}");
