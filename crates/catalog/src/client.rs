@@ -1,4 +1,7 @@
-//! The files of a package that the client interprets: `commands.toml` and `install.toml`.
+//! The files of a package that the client interprets: `commands.toml`, `install.toml` and `layout.toml`.
+
+use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -142,8 +145,60 @@ pub struct Requirement {
     pub set: Vec<Word>,
     /// The name of its endpoint.
     pub endpoint: String,
-    /// The option that gets the addresses as `HOST:PORT,…`. If the user sets it, the package is not required.
+    /// The option that gets the addresses: a list, or a string as `HOST:PORT,…`. If the user sets it, the package is not
+    /// required.
     pub option: String,
+    /// It is required only if these options have these values.
+    #[serde(default)]
+    pub when: BTreeMap<String, Value>,
+}
+
+impl Requirement {
+    /// Whether an installation with these options needs the package.
+    pub fn applies(&self, options: &Value) -> bool {
+        let addresses = at(options, &self.option);
+        (addresses == "" || addresses.as_array().is_some_and(Vec::is_empty))
+            && self.when.iter().all(|(key, value)| at(options, key) == value)
+    }
+
+    /// The `KEY=VALUE` that gives its option these addresses.
+    pub fn assignment(&self, options: &Value, addresses: &[String]) -> String {
+        let is_list = at(options, &self.option).is_array();
+        let value = if is_list { Value::from(addresses).to_string() } else { addresses.join(",") };
+        format!("{}={value}", self.option)
+    }
+}
+
+impl fmt::Display for Requirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.package)?;
+        self.when.iter().try_for_each(|(key, value)| write!(f, " (if {key}={value})"))
+    }
+}
+
+/// What a package needs from an image.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Layout {
+    /// A template that gives the image.
+    pub name: String,
+    /// The user of its pods; by default the image's.
+    pub user: Option<String>,
+    /// That user's id.
+    pub uid: Option<u32>,
+    /// Executables, as absolute paths or names on `PATH`.
+    #[serde(default)]
+    pub programs: Vec<String>,
+    /// Variables that the image sets.
+    #[serde(default)]
+    pub env: Vec<String>,
+    /// The lowest major version of Java.
+    pub java: Option<u32>,
+}
+
+/// The value at a path like `a.b`, or null.
+fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
+    path.split('.').fold(value, |value, key| &value[key])
 }
 
 /// Renders each word on its own, so that a value never becomes several arguments.
@@ -160,7 +215,7 @@ pub fn words(words: &[Word], context: &Value) -> Result<Vec<String>, Error> {
                 rendered.extend((!is_optional || !text.is_empty()).then_some(text));
             }
             Word::List { list, prefix } => {
-                let items = list.split('.').fold(context, |value, key| &value[key]).as_array();
+                let items = at(context, list).as_array();
                 for item in items.ok_or_else(|| Error::new(format!("`{list}` is not a list")))? {
                     rendered.push(prefix.clone() + &render("{{.}}", item, Escape::None)?);
                 }
@@ -196,6 +251,19 @@ impl Package {
     /// If the file is invalid.
     pub fn installation(&self) -> Result<Installation, Error> {
         self.toml("install.toml")
+    }
+
+    /// The images in its `layout.toml`; none without that file.
+    ///
+    /// # Errors
+    /// If the file is invalid.
+    pub fn layouts(&self) -> Result<Vec<Layout>, Error> {
+        #[derive(Default, Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        struct File {
+            image: Vec<Layout>,
+        }
+        Ok(self.toml::<File>("layout.toml")?.image)
     }
 
     fn toml<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
@@ -263,6 +331,21 @@ mod tests {
         let then = package(&[("install.toml", text)]).unwrap().installation().unwrap().then;
         let context = json!({"a": "x 'y'\n$z", "empty": "", "b": {"c": ["1 2", 3]}});
         assert_eq!(words(&then, &context).unwrap(), ["x 'y'\n$z", "", "--c=1 2", "--c=3"]);
+    }
+
+    #[test]
+    fn a_requirement_follows_its_condition_and_the_type_of_its_option() {
+        let text =
+            "[[requires]]\npackage = 'db'\nendpoint = 'sql'\noption = 'use.db'\nwhen = { store = 'db' }";
+        let required = &package(&[("install.toml", text)]).unwrap().installation().unwrap().requires[0];
+        let options = |store: &str, db: Value| json!({"store": store, "use": {"db": db}});
+        let (text, list) = (options("db", json!("")), options("db", json!([])));
+        assert!(required.applies(&text) && required.applies(&list));
+        assert!(!required.applies(&options("files", json!(""))));
+        assert!(!required.applies(&options("db", json!(["a:1"]))));
+        let addresses = ["a:1".to_owned(), "b:2".to_owned()];
+        assert_eq!(required.assignment(&text, &addresses), "use.db=a:1,b:2");
+        assert_eq!(required.assignment(&list, &addresses), r#"use.db=["a:1","b:2"]"#);
     }
 
     #[test]

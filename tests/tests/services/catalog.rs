@@ -76,6 +76,16 @@ fn manual() -> String {
     fs::read_to_string(repository("docs/packages.md")).expect("the manual")
 }
 
+const LAYOUT: &str = r#"
+[[image]]
+name = "redis"
+user = "nobody"
+uid = 65534
+programs = ["redis-cli", "/etc/passwd", "a'; true '"]
+env = ["PATH", "JAVA_HOME"]
+java = 17
+"#;
+
 #[tokio::test]
 async fn redis_is_installed_used_and_removed() {
     let _machine = beside_others().await;
@@ -88,6 +98,15 @@ async fn redis_is_installed_used_and_removed() {
     shell.fails("package install redis --set mem=3072", 2, "does not fit").await;
     shell.fails("package install crime-demo --set data=absent.csv", 2, "absent.csv").await;
     assert_eq!(shell.json("package list --all").await, json!({"packages": []}));
+
+    shell.write("strict/package.json", r#"{"name": "strict", "version": "1"}"#);
+    shell.fails("package check ./strict", 2, "no layout.toml").await;
+    shell.write("strict/layout.toml", LAYOUT);
+    let checked = shell.run("proffer package check ./strict -o json").await;
+    assert!(checked.code == Some(1) && checked.stderr.contains("4 of 7 checks"), "{checked:?}");
+    let checks: Value = serde_json::from_str(&checked.stdout).expect("one JSON document");
+    let results = checks["checks"].as_array().expect("a list").iter().map(|check| check["ok"] == true);
+    assert_eq!(Vec::from_iter(results), [true, true, false, false, true, false, false], "{checks}");
 
     let printed = shell.ok(blocks(&manual(), "sh")[0]).await;
     assert!(printed.contains("\nOK\n") && printed.contains("volume services/redis/server-0"), "{printed}");
@@ -132,6 +151,13 @@ async fn a_package_written_from_the_manual_brings_its_commands() {
         shell.write(&format!("counter/{name}"), text);
     }
     assert!(shell.ok(blocks(guide, "sh")[0]).await.ends_with("\nhi\nhi\n"));
+
+    shell.ok("proffer package pod counter stop main 0").await;
+    shell.fails("counter starts", 5, "no main of counter is started").await;
+    // The command waits for the pod, which the first one leaves starting.
+    let started =
+        "proffer package pod counter start main 0 --timeout 1ms >&2 || true; proffer counter starts";
+    assert_eq!(shell.ok(started).await, "hi\nhi\nhi\n");
 
     shell.ok("mkdir team; mv counter team; proffer package repo add team ./team").await;
     shell.write("team/counter/commands.toml", FILE_COMMANDS);

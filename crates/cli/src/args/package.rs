@@ -95,6 +95,11 @@ pub(crate) enum PackageVerb {
         #[command(flatten)]
         options: OptionArgs,
     },
+    /// Start a package's images in the cluster, and check that they have the programs and users that it needs.
+    #[command(
+        after_help = "Example:\n  proffer package check kafka --set image=registry.example/kafka:4.4.0"
+    )]
+    Check(CheckArgs),
     /// Manage your repositories of further packages.
     #[command(subcommand)]
     Repo(RepoVerb),
@@ -143,6 +148,17 @@ pub(crate) struct InstallArgs {
     pub(crate) options: OptionArgs,
     #[command(flatten)]
     pub(crate) change: ChangeArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CheckArgs {
+    /// A name from `package search`, or a package's directory as in ./web.
+    pub(crate) package: String,
+    /// The role of the tasks that do the check.
+    #[arg(long, default_value = "*", value_parser = parse::role)]
+    pub(crate) role: proffer_types::Role,
+    #[command(flatten)]
+    pub(crate) options: OptionArgs,
 }
 
 #[derive(Debug, Args)]

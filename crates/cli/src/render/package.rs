@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::text::{self, clean, or_dash, size};
 use super::{Cell, Out, Record};
+use crate::cmd::package::check::Finding;
 use crate::cmd::package::repository::{Entry, Repository};
 use crate::fail::Failure;
 
@@ -65,6 +66,10 @@ listed!(Listed, "packages", ["PACKAGE", "VERSION", "REPOSITORY", "DESCRIPTION"],
 });
 listed!(Repository, "repositories", ["REPOSITORY", "PACKAGES", "SOURCE"], [], |row| {
     [row.name.clone(), row.packages.to_string(), row.source.clone()]
+});
+listed!(Finding, "checks", ["IMAGE", "EXPECTED", "RESULT", "FOUND"], [], |row| {
+    let result = if row.ok { "ok" } else { "FAILED" };
+    [row.image.clone(), row.expected.clone(), result.into(), row.found.clone()]
 });
 listed!(Setting, "options", ["OPTION", "DEFAULT", "DESCRIPTION"], [], |row| {
     let default = if row.default.is_null() { String::new() } else { row.default.to_string() };
@@ -151,7 +156,7 @@ pub(crate) fn terms(about: &About) -> String {
 
 pub(crate) fn describe(out: &Out, package: &Package) -> Result<(), Failure> {
     let (about, commands) = (package.about(), package.commands()?);
-    let requires: Vec<String> = package.installation()?.requires.into_iter().map(|one| one.package).collect();
+    let requires: Vec<String> = package.installation()?.requires.iter().map(ToString::to_string).collect();
     let mut text = format!("{}{}\n\n", terms(about), about.description);
     let tested = about.tested.clone().unwrap_or_else(|| "unknown".into());
     let facts = [

@@ -32,9 +32,8 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     // Parsed now, so that a missing file is refused before anything starts.
     let then = words(&installation.then, &options)?;
     let then = (!then.is_empty()).then(|| installed::parse(&name, &package, &then)).transpose()?;
-    let is_unset =
-        |required: &&Requirement| required.option.split('.').fold(&options, |value, key| &value[key]) == "";
-    let requires: Vec<&Requirement> = installation.requires.iter().filter(is_unset).collect();
+    let requires: Vec<&Requirement> =
+        installation.requires.iter().filter(|it| it.applies(&options)).collect();
 
     let mut missing = Vec::new();
     for required in &requires {
@@ -71,7 +70,7 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     }
     for required in requires {
         let detail = wait::settled(cluster, &required.package, args.change.wait).await?;
-        own.package.set(&mut given, &format!("{}={}", required.option, addresses(&detail, required)?))?;
+        own.package.set(&mut given, &required.assignment(&options, &addresses(&detail, required)?))?;
     }
     merge(&mut own.options, &given);
     api::call::<Detail>(cluster, post(&own, false)).await?;
@@ -107,7 +106,7 @@ async fn fit_together(cluster: &Cluster, previews: &[Preview]) -> Result<(), Fai
     Err(Failure::new(Code::Usage, what).next("nothing was installed; add an agent or stop other services"))
 }
 
-fn addresses(detail: &Detail, required: &Requirement) -> Result<String, Failure> {
+fn addresses(detail: &Detail, required: &Requirement) -> Result<Vec<String>, Failure> {
     let endpoints = detail.endpoints.iter().filter(|endpoint| endpoint.name == required.endpoint);
     let addresses: Vec<String> = endpoints.map(render::address).collect();
     if addresses.is_empty() {
@@ -118,7 +117,7 @@ fn addresses(detail: &Detail, required: &Requirement) -> Result<String, Failure>
         )
         .next(format!("start one (see `proffer {name} --help`), then install again")));
     }
-    Ok(addresses.join(","))
+    Ok(addresses)
 }
 
 /// A Universe package becomes an ordinary service.

@@ -8,29 +8,24 @@ use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use proffer_catalog::client::{Argument, Command, Exec, Kind, Run, words};
 use proffer_catalog::template::{Escape, render};
 use proffer_catalog::{Package, merge};
-use proffer_client::interactive;
 use proffer_plans::records::{Detail, PodState, State};
-use proffer_types::TaskState;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
+use super::task::{self, AWAIT_FILE, Target};
 use super::upload::{Local, local, upload};
-use super::{change, find, invalid, request};
+use super::{change, find, invalid, request, wait};
 use crate::args::package::{PodArgs, word};
-use crate::args::{Cli, ExecArgs, Format, RunArgs};
+use crate::args::{Cli, ExecArgs, Format};
 use crate::cmd::Cluster;
 use crate::cmd::interactive::exec::exec;
 use crate::fail::{Code, Failure};
 use crate::ids::{self, TaskName};
-use crate::render::text::{clean, now_ms};
+use crate::render::text::clean;
 use crate::render::{Out, tell};
 
 /// How long a word that may be a typo waits for a connection to a master.
 const CONNECT: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(150);
-/// A one-off task starts its program once the last file, `$0`, has arrived. It gives up after 30 minutes.
-const AWAIT_FILE: &str =
-    r#"n=0; until [ -e "$0" ]; do [ $((n += 1)) -le 9000 ] || exit 125; sleep 0.2; done; exec "$@""#;
 
 /// A sub-command with its arguments.
 pub(super) struct Parsed {
@@ -175,9 +170,12 @@ pub(super) async fn perform(
             format!("this needs permission to launch tasks in the role {}", clean(&detail.summary.role));
         return Err(Failure::new(Code::Denied, what));
     }
-    let unique = format!("{:x}{:x}", now_ms() & 0xff_ffff, std::process::id());
+    let detail = &match &command.exec {
+        Some(exec) => wait::ready_pod(cluster, detail.clone(), &exec.pod).await?,
+        None => detail.clone(),
+    };
     let mut call = Call {
-        name: format!("{name}-{}-{unique}", command.name.replace(' ', "-")),
+        name: task::unique(&format!("{name}-{}", command.name.replace(' ', "-"))),
         context: detail.context.clone(),
         files: Vec::new(),
         rest: Vec::new(),
@@ -227,14 +225,10 @@ impl Call {
     }
 
     async fn in_pod(mut self, cluster: &Cluster, detail: &Detail, spec: &Exec) -> Result<u8, Failure> {
-        let (name, kind) = (&detail.summary.name, clean(&spec.pod));
         let ready = detail.pods.iter().filter(|pod| pod.kind == spec.pod && pod.state == PodState::Ready);
         let chosen =
             ready.min_by_key(|pod| (!pod.leads, pod.index)).and_then(|pod| Some((pod, pod.task.clone()?)));
-        let (pod, task) = chosen.ok_or_else(|| {
-            Failure::new(Code::Unavailable, format!("no {kind} of {name} is ready"))
-                .next(format!("`proffer package show {name}` shows its pods"))
-        })?;
+        let (pod, task) = chosen.ok_or_else(|| wait::none_ready(detail, &spec.pod))?;
         let mut pods = self.context["pods"][&spec.pod].as_array().into_iter().flatten();
         self.context["pod"] = pods.find(|other| other["index"] == pod.index).cloned().unwrap_or_default();
         let command = [words(&spec.argv, &self.context)?, self.rest.clone()].concat();
@@ -261,14 +255,8 @@ impl Call {
         }
         .await;
         if !self.files.is_empty() {
-            let remove = interactive::Command {
-                argv: vec!["rm".into(), "-rf".into(), self.dir()],
-                ..Default::default()
-            };
             // If this fails, the files go when the task ends.
-            if let Ok((_hand, mut output)) = cluster.admin.exec(target.0, &target.1, remove).await {
-                while let Ok(Some(_)) = output.next().await {}
-            }
+            drop(task::output(cluster, &target, &["rm", "-rf", &self.dir()]).await);
         }
         result
     }
@@ -276,7 +264,7 @@ impl Call {
     async fn in_task(self, cluster: &Cluster, detail: &Detail, spec: &Run, out: &Out) -> Result<u8, Failure> {
         // In the installation's own role, the task could take what is reserved for a pod that is restarting.
         let role = detail.summary.role.rsplit_once('/').map_or("*", |(parent, _)| parent);
-        let mut flags = vec![format!("--name={}", self.name), format!("--role={role}")];
+        let mut flags = vec![format!("--role={role}")];
         for (flag, template) in [("cpus", &spec.cpus), ("mem", &spec.mem), ("image", &spec.image)] {
             let value = render(template, &self.context, Escape::None)?;
             flags.extend((!value.is_empty()).then(|| format!("--{flag}={value}")));
@@ -291,44 +279,12 @@ impl Call {
                 .map(str::to_owned),
         );
         let line = [flags, words(&spec.argv, &self.context)?, self.rest.clone()].concat();
-        let matches =
-            RunArgs::augment_args(clap::Command::new("run").no_binary_name(true)).try_get_matches_from(line);
-        let mut args = matches.and_then(|matches| RunArgs::from_arg_matches(&matches)).map_err(invalid)?;
-        (args.no_entrypoint, args.burst) = (args.image.is_some(), args.image.is_some());
-        let run = crate::cmd::run::run(cluster, args, out);
-        tokio::pin!(run);
-        let copied = tokio::select! {
-            ended = &mut run => return ended,
-            copied = self.copy_to_task(cluster) => copied,
-        };
-        let code = run.await;
-        copied.and(code)
-    }
-
-    /// Kills the task if a file cannot be copied, since it would wait for that file.
-    async fn copy_to_task(&self, cluster: &Cluster) -> Result<(), Failure> {
-        if self.files.is_empty() {
-            return Ok(());
-        }
-        let name = TaskName { framework: None, task: self.name.clone() };
-        let target = loop {
-            if let Ok(Some(target)) = ids::whole_name(cluster, &name).await
-                && cluster
-                    .admin
-                    .task(target.0, &target.1)
-                    .await
-                    .is_ok_and(|row| row.status.state == TaskState::Running)
-            {
-                break target;
+        let copy = async |target: &Target| {
+            for (file, path) in &self.files {
+                upload(cluster, target, file, path).await?;
             }
-            tokio::time::sleep(POLL).await;
+            Ok(())
         };
-        for (file, path) in &self.files {
-            if let Err(failure) = upload(cluster, &target, file, path).await {
-                cluster.admin.kill_task(target.0, &target.1, None).await?;
-                return Err(failure);
-            }
-        }
-        Ok(())
+        task::run(cluster, &self.name, line, out, copy).await
     }
 }

@@ -1,9 +1,11 @@
 //! `proffer package`, and the sub-commands of installed packages.
 
 mod change;
+pub(crate) mod check;
 mod install;
 pub(crate) mod installed;
 pub(crate) mod repository;
+mod task;
 mod upload;
 mod wait;
 
@@ -51,6 +53,7 @@ pub(crate) async fn package(cluster: &Cluster, verb: PackageVerb, out: &Out) -> 
                 out.document(&rendered_app(&package, &given)?)?;
             }
         }
+        PackageVerb::Check(args) => return Box::pin(check::check(cluster, args, out)).await,
         PackageVerb::Repo(verb) => repository::repo(verb, out)?,
         PackageVerb::Install(args) => return Box::pin(install::install(cluster, args, out)).await,
         PackageVerb::List { all } => out.list(&list(cluster, all).await?)?,
@@ -152,6 +155,7 @@ fn given(package: &Package, args: &OptionArgs) -> Result<Value, Failure> {
 fn check_client_files(package: &Package) -> Result<(), Failure> {
     package.commands()?;
     package.installation()?;
+    package.layouts()?;
     Ok(())
 }
 
@@ -178,6 +182,7 @@ mod tests {
                 panic!("{}: {error}", about.name);
             }
             assert!(about.tested.is_some() && !about.licenses.is_empty(), "{}", about.name);
+            assert!(!package.layouts().unwrap().is_empty(), "{}", about.name);
             installed::definition(&about.name, package).unwrap().debug_assert();
             for required in package.installation().unwrap().requires {
                 assert!(

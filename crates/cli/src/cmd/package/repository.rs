@@ -19,7 +19,7 @@ use crate::render::{Out, tell};
 
 const BUILT_IN: &str = "built-in";
 const MANIFEST: &str = "package.json";
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     MANIFEST,
     "config.json",
     "resource.json",
@@ -27,6 +27,7 @@ const FILES: [&str; 7] = [
     "plan.toml",
     "commands.toml",
     "install.toml",
+    "layout.toml",
 ];
 /// Universe keeps a package in `repo/packages/K/kafka`.
 const DEPTH_MAX: usize = 4;

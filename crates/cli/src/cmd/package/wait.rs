@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use proffer_plans::records::{Detail, PodState};
+use proffer_plans::records::{Detail, Pod, PodState};
 
 use super::find;
 use crate::args::package::WaitArgs;
@@ -14,6 +14,36 @@ use crate::render::text::clean;
 const POLL: Duration = Duration::from_millis(150);
 /// A pod can fail once or twice while it races its peers.
 const FAILURES_MAX: u32 = 3;
+/// How long a sub-command waits for a pod. A JVM on a busy node can take a minute to restart.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Waits until a pod of this type is ready, unless none is meant to run.
+pub(super) async fn ready_pod(cluster: &Cluster, detail: Detail, kind: &str) -> Result<Detail, Failure> {
+    let is_decided = |detail: &Detail| {
+        let pods = || detail.pods.iter().filter(|pod| pod.kind == kind);
+        pods().any(|pod| pod.state == PodState::Ready) || pods().all(is_stopped)
+    };
+    if is_decided(&detail) {
+        return Ok(detail);
+    }
+    match until(cluster, &detail.summary.name, WaitArgs { timeout: READY_TIMEOUT }, is_decided).await {
+        Err(failure) if failure.code != Code::Timeout => Err(failure),
+        other => other.ok().flatten().ok_or_else(|| none_ready(&detail, kind)),
+    }
+}
+
+fn is_stopped(pod: &Pod) -> bool {
+    pod.state == PodState::Stopped
+}
+
+/// Why a sub-command cannot run in a pod of this type.
+pub(super) fn none_ready(detail: &Detail, kind: &str) -> Failure {
+    let name = &detail.summary.name;
+    let is_idle = detail.pods.iter().filter(|pod| pod.kind == kind).all(is_stopped);
+    let state = if is_idle { "started" } else { "ready" };
+    Failure::new(Code::Unavailable, format!("no {} of {name} is {state}", clean(kind)))
+        .next(format!("`proffer package show {name}` shows its pods"))
+}
 
 /// Waits until nothing remains to be done.
 pub(super) async fn settled(cluster: &Cluster, name: &str, args: WaitArgs) -> Result<Detail, Failure> {
