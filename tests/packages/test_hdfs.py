@@ -28,4 +28,5 @@ with Cluster() as cluster:
     cluster.run("package", "pod", "hdfs", "stop", "data", "0")
     assert cluster.run("hdfs", "dfs", "-cat", "/first", "/second") == TEXT * 2
     assert "is HEALTHY" in cluster.run("hdfs", "fsck", "/")
+    assert cluster.run("hdfs", "dfs", "-stat", "%r", "/first") == "2\n", "the option data.replication"
     cluster.uninstall("hdfs")

@@ -8,7 +8,8 @@
   <property><name>dfs.namenode.http-address.{{package.name}}.name-{{index}}</name><value>{{host}}:{{ports.http}}</value></property>
   {{/pods.name}}
   <property><name>dfs.client.failover.proxy.provider.{{package.name}}</name><value>org.apache.hadoop.hdfs.server.namenode.ha.ConfiguredFailoverProxyProvider</value></property>
-  <property><name>dfs.client.failover.sleep.max.millis</name><value>2000</value></property>
-  <property><name>dfs.client.failover.max.attempts</name><value>40</value></property>
-  <property><name>dfs.replication</name><value>{{data.replication}}</value></property>
+  <!-- Unless these are final, hdfs-default.xml overrides them, because it is read after this file. -->
+  <property><name>dfs.client.failover.sleep.max.millis</name><value>2000</value><final>true</final></property>
+  <property><name>dfs.client.failover.max.attempts</name><value>40</value><final>true</final></property>
+  <property><name>dfs.replication</name><value>{{data.replication}}</value><final>true</final></property>
 </configuration>
