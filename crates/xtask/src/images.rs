@@ -15,8 +15,13 @@ use crate::{interrupt, workspace};
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 const START_LIMIT: Duration = Duration::from_secs(30);
 const RECIPES: &str = "tests/packages/images";
-/// The images that `crime-demo` runs.
-const DEMO: [&str; 4] = ["influxdb", "kafka", "redis", "spark"];
+/// The tests that have no recipe of their own, with those that they use.
+const SHARED: [(&str, &[&str]); 4] = [
+    ("crime-demo", &["influxdb", "kafka", "redis", "spark"]),
+    ("crime-demo-stores", &["cassandra", "hdfs", "influxdb", "kafka", "spark"]),
+    ("hadoop", &["hdfs"]),
+    ("manual", &["kafka", "spark"]),
+];
 const TOOLS: [Needed; 6] = [
     ("mmdebstrap", "mmdebstrap", "to build test images"),
     ("umoci", "umoci", "to build test images"),
@@ -135,13 +140,14 @@ fn selected(names: &[String]) -> Result<Vec<String>> {
     let stems = files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".sh")?.to_owned()));
     let mut all: Vec<String> = stems.filter(|name| name != "build").collect();
     all.sort();
-    if let Some(unknown) = names.iter().find(|name| *name != "crime-demo" && !all.contains(name)) {
-        bail!("there is no test image for `{unknown}`; choose from crime-demo, {}", all.join(", "));
+    let known: Vec<&str> = all.iter().map(String::as_str).chain(SHARED.map(|(name, _)| name)).collect();
+    if let Some(unknown) = names.iter().find(|name| !known.contains(&name.as_str())) {
+        bail!("there is no test image for `{unknown}`; choose from {}", known.join(", "));
     }
-    let has_demo = names.iter().any(|name| name == "crime-demo");
-    all.retain(|name| {
-        names.is_empty() || names.contains(name) || (has_demo && DEMO.contains(&name.as_str()))
-    });
+    let uses = |name: &String, recipe: &str| {
+        name == recipe || SHARED.iter().any(|(test, recipes)| test == name && recipes.contains(&recipe))
+    };
+    all.retain(|recipe| names.is_empty() || names.iter().any(|name| uses(name, recipe)));
     Ok(all)
 }
 
@@ -151,7 +157,7 @@ mod tests {
 
     #[test]
     fn the_demo_stands_for_its_four_images() {
-        assert_eq!(selected(&["crime-demo".into()]).unwrap(), DEMO);
+        assert_eq!(selected(&["crime-demo".into()]).unwrap(), ["influxdb", "kafka", "redis", "spark"]);
         assert!(selected(&["kafak".into()]).unwrap_err().to_string().contains("kafka"));
     }
 }

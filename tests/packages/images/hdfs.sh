@@ -1,13 +1,16 @@
 # Image: apache/hadoop:3.5.0
 debian $JAVA
 account hadoop 1000 /opt/hadoop
-maven /opt/hadoop/lib org.apache.hadoop:hadoop-common:3.5.0 org.apache.hadoop:hadoop-hdfs:3.5.0 \
-    org.apache.hadoop:hadoop-hdfs-client:3.5.0
-# The Maven artifacts have no web pages and no launchers.
+share=/opt/hadoop/share/hadoop
+maven $share/common/lib $(printf 'org.apache.hadoop:hadoop-%s:3.5.0 ' common hdfs hdfs-client yarn-server-resourcemanager \
+    yarn-server-nodemanager mapreduce-client-jobclient mapreduce-client-hs mapreduce-examples)
+mkdir "$root$share/mapreduce"
+mv "$root$share/common/lib"/hadoop-mapreduce-*.jar "$root$share/mapreduce"
+# The Maven artifacts have no launchers, and those of HDFS no web pages.
 for daemon in hdfs journal datanode static; do
-    mkdir -p "$root/opt/hadoop/share/webapps/$daemon"
+    mkdir -p "$root$share/hdfs/webapps/$daemon"
 done
-script /opt/hadoop/bin/hdfs <<'END'
+script /opt/hadoop/bin/hadoop <<'END'
 case $1 in
     namenode) class=hdfs.server.namenode.NameNode ;;
     datanode) class=hdfs.server.datanode.DataNode ;;
@@ -16,9 +19,20 @@ case $1 in
     dfsadmin) class=hdfs.tools.DFSAdmin ;;
     fsck) class=hdfs.tools.DFSck ;;
     dfs) class=fs.FsShell ;;
+    jar) class=util.RunJar ;;
+    resourcemanager) class=yarn.server.resourcemanager.ResourceManager ;;
+    nodemanager) class=yarn.server.nodemanager.NodeManager ;;
+    historyserver) class=mapreduce.v2.hs.JobHistoryServer ;;
+    application) class="yarn.client.cli.ApplicationCLI application" ;;
+    node) class=yarn.client.cli.NodeCLI ;;
+    logs) class=yarn.client.cli.LogsCLI ;;
 esac
 shift
+share=/opt/hadoop/share/hadoop
 exec java -XX:TieredStopAtLevel=1 --add-opens java.base/java.lang=ALL-UNNAMED ${HADOOP_OPTS:-} \
-    -cp "$HADOOP_CONF_DIR:/opt/hadoop/share:/opt/hadoop/lib/*" "org.apache.hadoop.$class" "$@"
+    -cp "$HADOOP_CONF_DIR:$share/hdfs:$share/common/lib/*:$share/mapreduce/*" org.apache.hadoop.$class "$@"
 END
-finish --config.user hadoop --config.workingdir /opt/hadoop
+for launcher in hdfs yarn mapred; do
+    ln -s hadoop "$root/opt/hadoop/bin/$launcher"
+done
+finish --config.user hadoop --config.workingdir /opt/hadoop --config.env JAVA_HOME=/usr

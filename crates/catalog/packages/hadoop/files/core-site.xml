@@ -1,0 +1,10 @@
+<configuration>
+  <property><name>fs.defaultFS</name><value>hdfs://hdfs</value></property>
+  <property><name>dfs.nameservices</name><value>hdfs</value></property>
+  <property><name>dfs.ha.namenodes.hdfs</name><value>{{#use.hdfs}}name-{{@index}}{{^@last}},{{/@last}}{{/use.hdfs}}</value></property>
+  {{#use.hdfs}}
+  <property><name>dfs.namenode.rpc-address.hdfs.name-{{@index}}</name><value>{{.}}</value></property>
+  {{/use.hdfs}}
+  <property><name>dfs.client.failover.proxy.provider.hdfs</name><value>org.apache.hadoop.hdfs.server.namenode.ha.ConfiguredFailoverProxyProvider</value></property>
+  <property><name>hadoop.tmp.dir</name><value>/mnt/proffer/sandbox/tmp</value></property>
+</configuration>

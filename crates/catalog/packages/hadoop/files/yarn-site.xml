@@ -1,0 +1,34 @@
+<configuration>
+  {{#pods.manager}}
+  <property><name>yarn.resourcemanager.address</name><value>{{host}}:{{ports.client}}</value></property>
+  <property><name>yarn.resourcemanager.scheduler.address</name><value>{{host}}:{{ports.scheduler}}</value></property>
+  <property><name>yarn.resourcemanager.resource-tracker.address</name><value>{{host}}:{{ports.tracker}}</value></property>
+  <property><name>yarn.resourcemanager.admin.address</name><value>{{host}}:{{ports.admin}}</value></property>
+  <property><name>yarn.resourcemanager.webapp.address</name><value>{{host}}:{{ports.ui}}</value></property>
+  {{/pods.manager}}
+  <property><name>yarn.resourcemanager.connect.retry-interval.ms</name><value>2000</value></property>
+  <property><name>yarn.resourcemanager.recovery.enabled</name><value>true</value></property>
+  <property><name>yarn.resourcemanager.store.class</name><value>org.apache.hadoop.yarn.server.resourcemanager.recovery.FileSystemRMStateStore</value></property>
+  <property><name>yarn.resourcemanager.fs.state-store.uri</name><value>file:///data/state</value></property>
+  <!-- A lost NodeManager or job master is noticed after a minute instead of ten. -->
+  <property><name>yarn.nm.liveness-monitor.expiry-interval-ms</name><value>60000</value></property>
+  <property><name>yarn.am.liveness-monitor.expiry-interval-ms</name><value>60000</value></property>
+  <property><name>yarn.scheduler.capacity.root.queues</name><value>default</value></property>
+  <property><name>yarn.scheduler.capacity.root.default.capacity</name><value>100</value></property>
+  <property><name>yarn.scheduler.capacity.maximum-am-resource-percent</name><value>0.5</value></property>
+  <property><name>yarn.scheduler.minimum-allocation-mb</name><value>128</value></property>
+  <property><name>yarn.scheduler.maximum-allocation-mb</name><value>{{node.container_mem}}</value></property>
+  <property><name>yarn.log-aggregation-enable</name><value>true</value></property>
+  <property><name>yarn.log-aggregation.retain-seconds</name><value>604800</value></property>
+  <property><name>yarn.log.server.url</name><value>http://{{pods.history.0.host}}:{{pods.history.0.ports.ui}}/jobhistory/logs</value></property>
+  {{#pod.ports.localizer}}
+  <property><name>yarn.nodemanager.address</name><value>{{pod.host}}:{{pod.ports.rpc}}</value></property>
+  <property><name>yarn.nodemanager.localizer.address</name><value>{{pod.host}}:{{pod.ports.localizer}}</value></property>
+  <property><name>yarn.nodemanager.webapp.address</name><value>{{pod.host}}:{{pod.ports.ui}}</value></property>
+  <property><name>yarn.nodemanager.log-dirs</name><value>/mnt/proffer/sandbox/logs</value></property>
+  <property><name>yarn.nodemanager.resource.memory-mb</name><value>{{node.container_mem}}</value></property>
+  <property><name>yarn.nodemanager.aux-services</name><value>mapreduce_shuffle</value></property>
+  <!-- A JVM reserves far more address space than it uses. -->
+  <property><name>yarn.nodemanager.vmem-check-enabled</name><value>false</value></property>
+  {{/pod.ports.localizer}}
+</configuration>
