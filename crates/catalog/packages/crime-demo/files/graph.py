@@ -1,4 +1,4 @@
-"""Serves the graph and the map, with data from InfluxDB and Redis."""
+"""Serves the graph and the map, with data from InfluxDB and the store."""
 
 import json
 import os
@@ -6,6 +6,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
+import stores
 import systems
 
 POLICY = "default-src 'none'; connect-src 'self'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:"
@@ -22,8 +23,8 @@ def data() -> dict[str, Any]:
             f" (\"type\" = 'THEFT' OR \"type\" = 'ASSAULT') GROUP BY time({hours}h), \"type\" fill(0)"
         )
         lines = {one["tags"]["type"]: one["values"] for one in series}
-    synthetic = bool(systems.redis("HEXISTS", systems.NAME, "synthetic"))
-    return {"lines": lines, "hours": hours, "types": systems.by_type(), "cells": systems.cells(), "synthetic": synthetic}
+    source = {"synthetic": systems.is_synthetic(), "store": type(stores.store).__name__}
+    return {"lines": lines, "hours": hours, "types": systems.by_type(), "cells": stores.cells(), **source}
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -1,4 +1,4 @@
-"""The Spark job: reads Kafka, counts into InfluxDB, and stores rows and map cells in Redis.
+"""The Spark job: reads Kafka, counts into InfluxDB, and writes rows and map cells to the store.
 
 Spark repeats a batch with the same number and offsets after a failure. Every write is keyed by one of those, so a
 repetition overwrites its own results.
@@ -11,6 +11,7 @@ from pathlib import Path
 import systems
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as f
+from stores import store
 
 
 def write(batch: DataFrame, number: int) -> None:
@@ -23,11 +24,11 @@ def write(batch: DataFrame, number: int) -> None:
         cells = batch.dropna(subset=["lat", "lon"]).groupBy(cell).count().collect()
         rows = batch.select("position", "json").collect()
         systems.influx("write", "\n".join(points).encode(), precision="s")
-        systems.redis("HSET", systems.ROWS, *(word for row in rows for word in row))
-        systems.redis("HSET", systems.CELLS, str(number), json.dumps(dict(cells)))
+        store.write(number, rows, json.dumps(dict(cells)))
     batch.unpersist()
 
 
+store.create()
 systems.select(f'CREATE DATABASE "{systems.NAME}" WITH SHARD DURATION 52w')
 spark = SparkSession.builder.appName("crime-demo").config("spark.sql.shuffle.partitions", 1).getOrCreate()
 source = {

@@ -34,7 +34,7 @@ def main(mode: str, source: str, order: str = "") -> None:
             sys.exit(f"`{source}` is not a number of rows from 0 to 5000000")
         count = append(rows.generate(int(source)))
         if count:
-            systems.redis("HSET", systems.NAME, "synthetic", "yes")
+            systems.influx("write", b"synthetic rows=%di" % count)
         print(f"generated {count} synthetic rows; they are not real reports", file=sys.stderr)
     elif order not in ("", "mdy", "dmy"):
         sys.exit("--dates must be mdy or dmy")

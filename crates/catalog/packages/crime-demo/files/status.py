@@ -1,9 +1,11 @@
 """status.py [--json]: asks each system how many rows it has."""
 
 import json
+import os
 import sys
 from pathlib import Path
 
+import stores
 import systems
 from kafka import KafkaConsumer, TopicPartition
 from kafka.errors import KafkaError
@@ -15,13 +17,14 @@ try:
     ends = consumer.end_offsets([TopicPartition(systems.NAME, number) for number in range(systems.PARTITIONS)])
     status = {
         "name": systems.NAME,
-        "synthetic": bool(systems.redis("HEXISTS", systems.NAME, "synthetic")),
+        "store": os.environ["STORE"],
+        "synthetic": systems.is_synthetic(),
         "loaded": sum(int(path.name.split("-")[1]) for path in Path("/data/input").glob("*")),
         "produced": int(Path("/data/produced").read_text()),
         "in_kafka": sum(ends.values()),
         "in_influxdb": sum(types.values()),
-        "in_store": systems.redis("HLEN", systems.ROWS),
-        "on_map": sum(systems.cells().values()),
+        "in_store": stores.store.count(),
+        "on_map": sum(stores.cells().values()),
     }
 except (OSError, KafkaError) as error:
     sys.exit(f"a system of the pipeline does not respond: {error}\n  `proffer package list` shows their status")
