@@ -14,6 +14,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Optional
 
+from steps import Steps
+
 PROFFER, AGENT_FLAG = sys.argv[1:3]
 PATIENCE = 600
 
@@ -75,12 +77,20 @@ class Cluster:
         return json.loads(done.stdout)
 
     def install(self, package: str, *options: str) -> None:
+        """Pulls the images first, so that the times do not depend on the registry."""
+        install = ("package", "install", package, "--yes", "--timeout=15m", *(f"--set={option}" for option in options))
+        previews = self.json(*install, "--dry-run")["packages"]
+        for image in sorted({pod["image"] for preview in previews for pod in preview["pods"]}):
+            self.run("image", "pull", image)
+        self.steps = Steps(self.env, self.call("auth", "ca").stdout, [preview["name"] for preview in previews])
         self.started = time.monotonic()
-        self.run("package", "install", package, "--yes", "--timeout=15m", *(f"--set={option}" for option in options))
+        with self.steps:
+            self.run(*install)
 
     def answered(self, package: str) -> None:
         seconds = round(time.monotonic() - self.started, 1)
-        print(json.dumps({"package": package, "install_to_first_answer_s": seconds}))
+        steps = {pod: round(took, 2) for pod, took in self.steps.seconds.items()}
+        print(json.dumps({"package": package, "install_to_first_answer_s": seconds, "own_steps_s": steps}))
 
     def pods(self, name: str) -> list[dict[str, Any]]:
         return list(self.json("package", "show", name)["pods"])
