@@ -36,7 +36,7 @@ fn log(registry: &Registry, change: &Change) {
         }
         Change::KillOrdered { .. } => debug!(target: TARGET, "kill committed"),
         Change::StatusChanged { status, .. } => {
-            let (state, reason) = (status.state.name(), status.reason.name());
+            let (state, reason) = (status.state.name(), status.reason_word());
             debug!(target: TARGET, state, reason, detail = status.message, "status committed");
         }
         _ => debug!(target: TARGET, "status acknowledged"),

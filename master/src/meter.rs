@@ -144,7 +144,7 @@ impl Meter {
     }
 
     pub(crate) fn task_ended(&self, status: &Status) {
-        self.tasks_ended.add(&[status.state.name(), status.reason.name()], 1.0);
+        self.tasks_ended.add(&[status.state.name(), status.reason_word()], 1.0);
     }
 
     pub(crate) fn acknowledged(&self, role: &Role, after: Duration) {

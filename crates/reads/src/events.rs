@@ -379,7 +379,7 @@ impl Event {
         };
         match change {
             Change::StatusChanged { status, .. } => {
-                (event.state, event.reason) = (status.state.name().into(), status.reason.name().into());
+                (event.state, event.reason) = (status.state.name().into(), status.reason_word().into());
                 (event.exit_code, event.signal) = (status.exit_code, status.signal);
             }
             Change::FrameworkCompleted { reason, .. } => {
@@ -461,7 +461,7 @@ impl Event {
             Change::KillOrdered { .. } => format!("{what} {name} is being killed on {agent}"),
             Change::StatusChanged { from, status, .. } => {
                 let mut text = format!("{what} {framework_id}/{name}: {} after {}", status.state, from);
-                let outcome = outcome(status.reason.name(), status.exit_code, status.signal);
+                let outcome = outcome(status.reason_word(), status.exit_code, status.signal);
                 if !outcome.is_empty() {
                     text.push_str(&format!(", {outcome}"));
                 }

@@ -576,8 +576,8 @@ pub fn task(view: &View, task: &Task) -> Explanation {
     let connected = view.connected.contains(&task.agent);
     let mut causes = Vec::new();
     let mut advice = None;
-    if let Some((what, todo)) = meaning(status.reason.name()) {
-        let mut why = cause(status.reason.name(), None, what, &text::clean(&status.message));
+    if let Some((what, todo)) = meaning(status.reason_word()) {
+        let mut why = cause(status.reason_word(), None, what, &text::clean(&status.message));
         why.since = Some(text::time(status.wall_ms)).filter(|_| status.wall_ms > 0);
         causes.push(why);
         advice = Some(todo.to_owned()).filter(|todo| !todo.is_empty() && todo != "nothing");

@@ -13,6 +13,7 @@ mod change;
 mod check;
 mod claims;
 mod names;
+mod preemption;
 mod recovery;
 mod snapshot;
 mod state;

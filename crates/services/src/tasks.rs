@@ -218,7 +218,7 @@ fn report(view: &TaskView, at_ms: u64) -> Option<Report> {
         TaskState::GoneByOperator => State::Gone,
     };
     Some(Report {
-        reason: status.reason.name().to_owned(),
+        reason: status.reason_word().to_owned(),
         message: cause(status),
         healthy: status.healthy,
         ready: status.ready,
@@ -232,7 +232,7 @@ pub(crate) fn cause(status: &Status) -> String {
         _ if !status.message.is_empty() || !status.state.is_terminal() => status.message.clone(),
         (Some(code), _) => format!("exited with code {code}"),
         (_, Some(signal)) => format!("terminated by signal {signal}"),
-        _ => status.reason.name().replace('_', " "),
+        _ => status.reason_word().replace('_', " "),
     }
 }
 

@@ -10,6 +10,7 @@ use crate::access::AccessOrder;
 use crate::caller::Caller;
 use crate::claim::{ClaimOrder, Conversion};
 use crate::maintenance::ServiceOrder;
+use crate::preemption::PreemptionOrder;
 use crate::store::StateWrite;
 use crate::volume::{VolumeCondition, VolumeInfo};
 use crate::{
@@ -447,6 +448,8 @@ pub enum Command {
     OrderService { call: AdminId, agent: AgentId, order: ServiceOrder },
     /// The time of something that was decided or planned for an agent has come.
     AgentDue { agent: AgentId },
+    /// The leader gives or withdraws preemption notices, or kills tasks whose notice has expired.
+    Preempt(PreemptionOrder),
     /// Somebody changes who may come in, or joins.
     ChangeAccess { call: AdminId, order: AccessOrder },
     /// An operator changes reservations or volumes.

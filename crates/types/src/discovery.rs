@@ -327,6 +327,7 @@ mod tests {
             created_wall_ms: 0,
             started_wall_ms: None,
             finished_wall_ms: None,
+            preemption: None,
             group: None,
             kind: Default::default(),
         }

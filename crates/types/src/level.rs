@@ -58,6 +58,7 @@ impl Command {
                 _ => ACCESS,
             },
             Self::ClaimName { .. }
+            | Self::Preempt(_)
             | Self::PutState { .. }
             | Self::Claim { .. }
             | Self::ReportVolumes { .. } => V0_3,

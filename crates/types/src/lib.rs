@@ -26,6 +26,7 @@ pub mod master;
 pub mod names;
 pub mod offer;
 pub mod ports;
+pub mod preemption;
 pub mod recent;
 pub mod resources;
 pub mod snapshot;

@@ -12,6 +12,7 @@ use crate::canonical::{Canonical, Sink};
 use crate::command::Answer;
 use crate::event::{Group, LaunchKind};
 use crate::maintenance::GoneAgent;
+use crate::preemption::Preemption;
 use crate::store::StateEntry;
 use crate::task::KillOrder;
 use crate::volume::PersistentVolume;
@@ -161,6 +162,7 @@ pub struct TaskImage {
     pub finished_wall_ms: Option<u64>,
     pub group: Option<Group>,
     pub kind: LaunchKind,
+    pub preemption: Option<Preemption>,
 }
 
 /// A finished task.
@@ -197,6 +199,7 @@ impl From<&Task> for TaskImage {
             finished_wall_ms: task.finished_wall_ms,
             group: task.group,
             kind: task.kind,
+            preemption: task.preemption,
         }
     }
 }
@@ -227,6 +230,7 @@ impl TaskImage {
             finished_wall_ms: self.finished_wall_ms,
             group: self.group,
             kind: self.kind,
+            preemption: self.preemption,
         }
     }
 }
@@ -287,6 +291,9 @@ impl Canonical for Task {
             LaunchKind::Task => {}
             LaunchKind::Executor(id) => (2u8, id).encode(out),
             LaunchKind::TaskOf(executor) => (3u8, executor).encode(out),
+        }
+        if let Some(preemption) = &self.preemption {
+            (200u8, preemption).encode(out);
         }
     }
 }

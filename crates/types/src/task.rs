@@ -7,6 +7,7 @@ use crate::container::{Burst, Check, Container, ExecutorSpec, HealthCheck, Probe
 use crate::discovery::Discovery;
 use crate::event::{Group, LaunchKind};
 use crate::limits::{KILL_GRACE_MS, SPEC_BYTES_MAX};
+use crate::preemption::Preemption;
 use crate::{
     AgentId, ClusterTime, FrameworkId, LaunchId, Resources, Role, SpecDigest, TaskId, features, level,
 };
@@ -286,7 +287,7 @@ named_enum!(
         AgentReturned = 13 "agent_returned",
         /// Its framework killed it.
         KillRequested = 14 "kill_requested",
-        /// An operator killed it.
+        /// An operator killed it, or it was preempted or evicted: see [`Status::reclaim`].
         KilledByOperator = 15 "killed_by_operator",
         /// It was killed before it had started.
         KilledDuringLaunch = 16 "killed_during_launch",
@@ -450,6 +451,8 @@ pub struct Task {
     /// Whether this is a task or an executor. An executor has a record like a task, with its executor id as `task_id`.
     /// Its framework gets no statuses of it, so none are pending.
     pub kind: LaunchKind,
+    /// Set while it has a preemption notice, and after it was killed for one.
+    pub preemption: Option<Preemption>,
 }
 
 impl Task {

@@ -2,6 +2,7 @@
 
 use proffer_types::CellTag;
 use proffer_types::ports::PortMapping;
+use proffer_types::preemption::Reclaim;
 use proffer_wire::rows::{ExecutorRow, TaskRow};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -21,6 +22,9 @@ pub struct Task {
     pub reason: Option<&'static str>,
     pub source: &'static str,
     pub message: String,
+    /// The role that needs its resources. Present with a preemption notice, and with the reason `preempted`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preempted_for: Option<String>,
     pub exit_code: Option<i32>,
     pub signal: Option<i32>,
     pub cpus: f64,
@@ -128,8 +132,12 @@ impl Task {
             name: if row.name.is_empty() { row.task_id.to_string() } else { row.name.clone() },
             role: row.role.to_string(),
             state: status.state.name(),
-            reason: Some(status.reason.name()).filter(|reason| !reason.is_empty()),
+            reason: Some(status.reason_word()).filter(|reason| !reason.is_empty()),
             source: status.source.name(),
+            preempted_for: match status.reclaim() {
+                Some(Reclaim::Notice { role, .. } | Reclaim::Preempted { role }) => Some(role.to_string()),
+                _ => None,
+            },
             message: status.message.clone(),
             exit_code: status.exit_code,
             signal: status.signal,
@@ -205,6 +213,10 @@ impl Task {
 
     /// Why it is in its state, in a few words: `exit 7`, `oom`, `signal 9`, or a failing check of a running task.
     pub fn why(&self) -> String {
+        if let Some(role) = &self.preempted_for {
+            let what = if self.row.status.is_reclaimed() { "preempted" } else { "to be preempted" };
+            return format!("{what} for {role}");
+        }
         if !self.row.status.state.is_terminal() {
             match (self.healthy, self.ready) {
                 (Some(false), _) => return "unhealthy".into(),
@@ -261,7 +273,7 @@ impl Executor {
             launch_id: row.launch.text(cell),
             role: row.role.to_string(),
             state: status.state.name(),
-            reason: Some(status.reason.name()).filter(|reason| !reason.is_empty()),
+            reason: Some(status.reason_word()).filter(|reason| !reason.is_empty()),
             message: status.message.clone(),
             exit_code: status.exit_code,
             signal: status.signal,

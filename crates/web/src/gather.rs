@@ -325,7 +325,7 @@ pub(super) fn tasks(
     let matches = |task: &Task| {
         has(task.task_id.as_str())
             || has(&task.name)
-            || has(task.status.reason.name())
+            || has(task.status.reason_word())
             || q.split_once('/').is_some_and(|(of, id)| {
                 task.task_id.as_str().eq_ignore_ascii_case(id) && task.framework.text(tag) == of
             })

@@ -101,7 +101,7 @@ pub(crate) struct RunArgs {
     /// Return once all tasks are launched, and print their names on stdout, one per line.
     #[arg(short, long)]
     pub(crate) detach: bool,
-    /// Relaunch a task that fails or is lost with its node, up to N times. A task that was killed on request is not relaunched.
+    /// Relaunch a task that fails, is lost with its node, or is preempted or evicted, up to N times. A task that was killed on request is not relaunched.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_000), conflicts_with_all = ["detach", "interactive"])]
     pub(crate) retries: u32,
     /// Whether the task may use idle CPUs beyond `cpus`. Set for the tasks of package commands.

@@ -43,6 +43,8 @@ fn only_the_services_own_failures_delay_it_and_quiet_resets_the_count() {
     cluster.deploy(app("/a", "v1", 1, json!({})));
     for (state, reason, quiet_ms, delay) in [
         (State::Killed, "killed_by_operator", 0, None),
+        (State::Killed, "preempted", 0, None),
+        (State::Killed, "evicted", 0, None),
         (State::Dropped, "", 0, None),
         (State::Failed, "agent_draining", 0, None),
         (State::Finished, "", 0, Some(1000)),

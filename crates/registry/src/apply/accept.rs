@@ -132,6 +132,7 @@ impl Step<'_> {
             created_wall_ms: self.entry.wall_ms,
             started_wall_ms: None,
             finished_wall_ms: None,
+            preemption: None,
             group,
             kind,
         };

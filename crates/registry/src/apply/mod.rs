@@ -10,6 +10,7 @@ mod frameworks;
 mod maintenance;
 mod masters;
 mod plan;
+mod preemption;
 mod tasks;
 
 use proffer_types::Master;
@@ -118,6 +119,7 @@ impl Step<'_> {
             Command::ReportVolumes { agent, attachment, volumes } => {
                 self.report_volumes(*agent, *attachment, volumes)?
             }
+            Command::Preempt(order) => self.preempt(order),
             Command::AgentDue { agent } => self.agent_due(*agent)?,
             Command::AdminTeardown { call, framework } => {
                 self.admin_call(call, |step| step.admin_teardown(*framework));

@@ -71,7 +71,8 @@ impl Step<'_> {
         self.put_status(launch, status);
     }
 
-    fn put_status(&mut self, launch: LaunchId, status: Status) {
+    pub(super) fn put_status(&mut self, launch: LaunchId, mut status: Status) {
+        self.mark_preemption(launch, &mut status);
         let Some(task) = self.state.task(launch) else { return };
         let framework = task.framework;
         // Frameworks get no statuses of executors, only their end and the statuses of their tasks.

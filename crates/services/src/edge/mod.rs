@@ -111,7 +111,7 @@ impl Edge {
         let (agent, state) = (view.agent.0, view.status.state);
         if state.is_terminal() {
             let cause =
-                if view.status.message.is_empty() { view.status.reason.name() } else { &view.status.message };
+                if view.status.message.is_empty() { view.status.reason_word() } else { &view.status.message };
             return self.on_ended(agent, &view.task, cause, now);
         }
         match self.routers.get_mut(&agent).filter(|router| router.task == view.task) {

@@ -354,11 +354,13 @@ impl Plan {
     }
 }
 
-/// Whether a task failed or was lost with its node. One that somebody killed stays dead.
+/// Whether a task failed, was lost with its node, or had to yield its resources. One that somebody killed stays dead.
 fn is_retried(status: &Status) -> bool {
     match status.state {
         TaskState::Failed | TaskState::GoneByOperator => true,
-        TaskState::Killed => matches!(status.reason, Reason::AgentDraining | Reason::AgentGone),
+        TaskState::Killed => {
+            status.is_reclaimed() || matches!(status.reason, Reason::AgentDraining | Reason::AgentGone)
+        }
         _ => false,
     }
 }
@@ -539,6 +541,9 @@ mod tests {
             [(TaskState::GoneByOperator, Reason::AgentGone), (TaskState::Killed, Reason::AgentDraining)];
         assert_eq!(steps(&lost), [retry(1), retry(2)]);
         assert_eq!(steps(&[(TaskState::Killed, Reason::KilledByOperator)]), [Step::Nothing]);
+        let mut evicted = Status::new(TaskState::Killed, Reason::None, Source::Agent);
+        evicted.set_evicted("memory pressure");
+        assert!(is_retried(&evicted));
         assert_eq!(
             steps(&[(TaskState::Unreachable, Reason::AgentLost)]),
             [Step::Nothing],

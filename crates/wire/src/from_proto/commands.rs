@@ -185,6 +185,7 @@ fn command(body: Body, problems: &mut Problems) -> Option<Command> {
             attachment: given.attachment,
             volumes: each(given.volumes, &ROOT, "volumes", problems, volumes::held)?,
         },
+        Body::Preempt(given) => Command::Preempt(super::preemption::order(given, &ROOT, problems)?),
         Body::AgentDue(given) => Command::AgentDue { agent: AgentId(given.agent) },
         Body::ChangeAccess(given) => Command::ChangeAccess {
             call: admin_id(given.call, ROOT.field("call"), problems)?,

@@ -14,6 +14,7 @@ mod executors;
 pub(crate) mod frameworks;
 mod interactive;
 pub(crate) mod offers;
+mod preemption;
 mod records;
 pub(crate) mod resources;
 mod runnable;

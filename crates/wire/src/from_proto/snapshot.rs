@@ -305,6 +305,10 @@ fn task(given: pb::Task, at: &Path<'_>, problems: &mut Problems) -> Option<TaskI
         created_wall_ms: given.created_wall_ms,
         started_wall_ms: given.started_wall_ms,
         finished_wall_ms: given.finished_wall_ms,
+        preemption: match given.preemption {
+            None => None,
+            Some(given) => Some(super::preemption::record(given, &at.field("preemption"), problems)?),
+        },
         group: match (given.group_first, given.group_size) {
             (0, 0) => None,
             (first, size) if first > 0 && size > 0 => Some(Group { first: LaunchId(first), size }),

@@ -9,6 +9,7 @@ use proffer_types::limits::{
     CHECKS_MAX, KILL_GRACE_MAX_MS, KILL_GRACE_MS, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, REPORT_CHECKS_MAX,
     SPEC_BYTES_MAX, STATUS_DATA_BYTES_MAX, TASK_DATA_BYTES_MAX, TASK_ENV_BYTES_MAX, TASK_PIDS_LIMIT,
 };
+use proffer_types::preemption::{EVICTED, PREEMPTED};
 use proffer_types::{ExecutorId, Reason, Source, Status, TaskId, TaskLaunch, TaskSpec, TaskState};
 use prost::Message;
 
@@ -287,6 +288,10 @@ pub(crate) fn status_or_unknown(
     };
     let mut message = status.message;
     let reason = Reason::ALL.iter().copied().find(|r| r.name() == status.reason).unwrap_or_else(|| {
+        // The message says which of the two it is.
+        if [PREEMPTED, EVICTED].contains(&status.reason.as_str()) {
+            return Reason::KilledByOperator;
+        }
         // A word of a later version: kept for people.
         message = format!("{}: {message}", status.reason);
         Reason::None

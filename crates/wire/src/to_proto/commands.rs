@@ -20,6 +20,7 @@ const REGISTER_AGENT: u32 = 18;
 const ATTACH_AGENT: u32 = 19;
 const ACCEPT: u32 = 25;
 const STATUSES: u32 = 32;
+const PREEMPT: u32 = 200;
 
 /// The canonical encoding of an entry.
 pub fn entry(entry: &Entry) -> Vec<u8> {
@@ -65,6 +66,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::ForgetMaster(_) => 39,
         Body::OrderService(_) => 45,
         Body::AgentDue(_) => 46,
+        Body::Preempt(_) => PREEMPT,
         Body::ChangeAccess(_) => 50,
         Body::ClaimName(_) => 100,
         Body::PutState(_) => 101,
@@ -76,6 +78,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
 /// The last version of each kind; `None` for a kind that does not exist.
 pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
+        PREEMPT => Some(1),
         ACCEPT => Some(6),
         ATTACH_AGENT => Some(4),
         STATUSES => Some(3),
@@ -242,6 +245,7 @@ fn body(command: &Command) -> Body {
             attachment: *attachment,
             volumes: volumes.iter().map(volumes::held).collect(),
         }),
+        Command::Preempt(order) => Body::Preempt(super::preemption::order(order)),
         Command::AgentDue { agent } => Body::AgentDue(pb::AgentDue { agent: agent.0 }),
         Command::ChangeAccess { call, order } => Body::ChangeAccess(pb::ChangeAccess {
             call: Some(admin_id(call)),

@@ -11,6 +11,7 @@ mod events;
 mod executors;
 mod frameworks;
 mod offers;
+mod preemption;
 pub(crate) mod records;
 mod resources;
 pub(crate) mod snapshot;

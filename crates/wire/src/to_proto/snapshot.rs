@@ -59,7 +59,8 @@ pub(crate) fn kind(body: &Body) -> u32 {
 pub(crate) fn known_version(kind: u32) -> Option<u32> {
     match kind {
         SPECS => Some(6),
-        TASKS | FINISHED | AGENTS => Some(4),
+        TASKS | FINISHED => Some(5),
+        AGENTS => Some(4),
         META | FRAMEWORKS => Some(3),
         16..=24 | 45 | 50..=55 | 100 | 160 => Some(1),
         _ => None,
@@ -100,6 +101,9 @@ fn master(master: &Master) -> pb::Master {
 }
 
 fn task_version(task: &TaskImage) -> u32 {
+    if task.preemption.is_some() {
+        return 5;
+    }
     if task.resources.is_dynamic() {
         return 4;
     }
@@ -323,6 +327,7 @@ fn task(task: &TaskImage) -> pb::Task {
         created_wall_ms: task.created_wall_ms,
         started_wall_ms: task.started_wall_ms,
         finished_wall_ms: task.finished_wall_ms,
+        preemption: task.preemption.as_ref().map(super::preemption::record),
         group_first: task.group.map_or(0, |group| group.first.0),
         group_size: task.group.map_or(0, |group| group.size),
         executor: matches!(task.kind, LaunchKind::Executor(_)),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proffer_types::checks::CheckResult;
+use proffer_types::preemption::Reclaim;
 use proffer_types::{Status, TaskLaunch, TaskSpec, TaskState};
 
 use super::{container, resources};
@@ -56,11 +57,18 @@ pub fn task_state(state: TaskState) -> i32 {
 /// A status.
 pub fn status(status: &Status) -> pb::Status {
     let checks = status.checks();
+    let (preempted_for, preemption_notice_ms) = match status.reclaim() {
+        Some(Reclaim::Notice { role, kill_in_ms }) => (role.to_string(), Some(kill_in_ms)),
+        Some(Reclaim::Preempted { role }) => (role.to_string(), None),
+        _ => (String::new(), None),
+    };
     pb::Status {
         master_seq: status.master_seq,
         task_seq: status.task_seq,
         state: task_state(status.state),
-        reason: status.reason.name().into(),
+        reason: status.reason_word().into(),
+        preempted_for,
+        preemption_notice_ms,
         source: status.source.number().into(),
         message: status.message.clone(),
         exit_code: status.exit_code,

@@ -568,6 +568,7 @@ impl Dice {
             finished_wall_ms: self.maybe(Self::number),
             group: None,
             kind: LaunchKind::Task,
+            preemption: None,
         };
         if self.version > 1 {
             image.group = self

@@ -73,6 +73,8 @@ pub(crate) fn words(status: &Status) -> String {
         (Reason::ExitCode | Reason::None, Some(code), _) => format!("exit code {code}"),
         (Reason::Signal | Reason::None, _, Some(signal)) => format!("signal {signal}"),
         (Reason::None, None, None) => String::new(),
+        // The message starts with the reason.
+        _ if status.is_reclaimed() => String::new(),
         (reason, _, _) => reason.name().to_owned(),
     };
     let parts = [status.state.name().to_owned(), why, crate::render::text::clean(&status.message)];

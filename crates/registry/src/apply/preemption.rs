@@ -1,0 +1,75 @@
+//! Preemption notices and kills.
+
+use proffer_types::preemption::{Preemption, PreemptionOrder};
+use proffer_types::{LaunchId, Reason, Role, Source, Status, TaskState};
+
+use super::Step;
+
+impl Step<'_> {
+    pub(super) fn preempt(&mut self, order: &PreemptionOrder) {
+        for launch in &order.withdrawals {
+            self.set_notice(*launch, None, 0);
+        }
+        for (launch, role) in &order.notices {
+            self.set_notice(*launch, Some(role), order.notice_ms);
+        }
+        for launch in &order.kills {
+            self.kill_noticed(*launch, order.grace_max_ms);
+        }
+    }
+
+    /// Gives, redirects or withdraws a notice, and reports the change in a status.
+    fn set_notice(&mut self, launch: LaunchId, role: Option<&Role>, notice_ms: u64) {
+        let Some(task) = self.state.task(launch).filter(|task| !task.is_terminal()) else { return };
+        let before = task.preemption.as_ref();
+        if before.is_some_and(|before| before.killed) || before.map(|before| &before.role) == role {
+            return;
+        }
+        let kill_at = before.map_or(self.now().plus_ms(notice_ms), |before| before.kill_at);
+        let mut status = task.status.clone();
+        status.clear_notice();
+        status.master_seq = status.master_seq.saturating_add(1);
+        (status.source, status.wall_ms) = (Source::Master, self.entry.wall_ms);
+        if !matches!(status.state, TaskState::Unreachable | TaskState::Killing) {
+            status.reason = Reason::None;
+        }
+        // The framework must not get its executor's data twice. Other tasks' data holds the results of their checks.
+        if task.spec.executor.is_some() {
+            status.data.clear();
+        }
+        if let Some(task) = self.state.tasks.get_mut(&launch) {
+            task.preemption = role.map(|role| Preemption { role: role.clone(), kill_at, killed: false });
+        }
+        self.put_status(launch, status);
+    }
+
+    /// Kills a launch whose notice has expired, with everything that would not survive it.
+    fn kill_noticed(&mut self, launch: LaunchId, grace_max_ms: u64) {
+        let Some(task) = self.state.task(launch).filter(|task| !task.is_terminal()) else { return };
+        let is_due = |notice: &Preemption| notice.kill_at <= self.now();
+        let Some(notice) = task.preemption.clone().filter(is_due) else { return };
+        let members = self.state.unit_of(task);
+        let graces: Vec<_> =
+            members.iter().map(|task| (task.launch_id, task.spec.kill_grace_ms.min(grace_max_ms))).collect();
+        // Tasks come before their executor, which is the oldest launch.
+        for (launch, grace_ms) in graces.into_iter().rev() {
+            if let Some(task) = self.state.tasks.get_mut(&launch) {
+                task.preemption = Some(Preemption { killed: true, ..notice.clone() });
+            }
+            self.order_kill(launch, Some(grace_ms), Reason::KilledByOperator);
+        }
+    }
+
+    /// Adds a task's notice or preemption to its new status. Agents know of neither, so they can be of any version.
+    pub(super) fn mark_preemption(&self, launch: LaunchId, status: &mut Status) {
+        let Some(task) = self.state.task(launch) else { return };
+        let Some(preemption) = &task.preemption else { return };
+        if !matches!(status.state, TaskState::Killing | TaskState::Killed) {
+            if !status.state.is_terminal() {
+                status.set_notice(&preemption.role, preemption.kill_at.0.saturating_sub(self.now().0));
+            }
+        } else if preemption.killed && task.kill.is_some_and(|kill| kill.reason == Reason::KilledByOperator) {
+            status.set_preempted(&preemption.role);
+        }
+    }
+}
