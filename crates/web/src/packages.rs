@@ -54,12 +54,19 @@ fn default_text(setting: &Setting) -> String {
     }
 }
 
+/// Whether an installation with these options has steps that only the CLI performs.
+fn needs_cli(package: &Package, options: &Value) -> bool {
+    let is_plain = package.installation().is_ok_and(|steps| {
+        steps.then.is_empty() && !steps.requires.iter().any(|required| required.applies(options))
+    });
+    package.file("plan.toml").is_none() || !is_plain
+}
+
 /// The form with its defaults, or as it was submitted.
 fn filled(package: &Package, submitted: Option<&[u8]>) -> InstallForm {
     let mut form = InstallForm {
         about: package.about().clone(),
-        needs_cli: package.file("plan.toml").is_none()
-            || !package.installation().is_ok_and(|steps| steps.requires.is_empty() && steps.then.is_empty()),
+        needs_cli: needs_cli(package, &package.defaults()),
         name: submitted.map_or_else(|| package.about().name.clone(), |form| field(form, "name")),
         role: field(submitted.unwrap_or_default(), "role"),
         ..InstallForm::default()
@@ -92,6 +99,10 @@ async fn request<T: serde::de::DeserializeOwned>(
     let mut options = json!({});
     for assignment in &form.assignments {
         package.set(&mut options, assignment).map_err(|error| invalid("options", &error.message))?;
+    }
+    if package.options(&options).is_ok_and(|all| needs_cli(package, &all)) {
+        let why = "with these options it requires another package; use `proffer package install`";
+        return Err(invalid("options", why).into());
     }
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let install =

@@ -16,10 +16,12 @@ const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 const START_LIMIT: Duration = Duration::from_secs(30);
 const RECIPES: &str = "tests/packages/images";
 /// The tests that have no recipe of their own, with those that they use.
-const SHARED: [(&str, &[&str]); 4] = [
+const SHARED: [(&str, &[&str]); 6] = [
     ("crime-demo", &["influxdb", "kafka", "redis", "spark"]),
     ("crime-demo-stores", &["cassandra", "hdfs", "influxdb", "kafka", "spark"]),
     ("hadoop", &["hdfs"]),
+    ("jupyter-spark", &["jupyter", "spark"]),
+    ("kafka-controllers", &["kafka"]),
     ("manual", &["kafka", "spark"]),
 ];
 const TOOLS: [Needed; 6] = [
@@ -105,18 +107,20 @@ impl Registry {
         if fs::read_to_string(&stamp).is_ok_and(|built| built == version) {
             return Ok(());
         }
-        let image =
-            own.lines().find_map(|line| line.strip_prefix("# Image: ")).context("no `# Image:` line")?;
-        println!("building the test image for {image}");
+        let images: Vec<&str> = own.lines().filter_map(|line| line.strip_prefix("# Image: ")).collect();
+        println!("building the test image for {}", images.first().context("no `# Image:` line")?);
         // In its own namespaces, so that no mount or process outlives a failure.
         let mut build = tool("unshare");
         build.args(["--mount-proc", "--propagation", "private", "--pid", "--fork", "--kill-child", "sh"]);
         build.arg(script).arg(name).arg(dir);
-        let mut push = tool("skopeo");
-        push.args(["copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false"]);
-        push.arg(format!("oci:{}:{name}", dir.join("layout").display()))
-            .arg(format!("docker://{}/{image}", self.address));
-        for command in [build, push] {
+        let pushes = images.iter().map(|image| {
+            let mut push = tool("skopeo");
+            push.args(["copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false"]);
+            push.arg(format!("oci:{}:{name}", dir.join("layout").display()))
+                .arg(format!("docker://{}/{image}", self.address));
+            push
+        });
+        for command in [build].into_iter().chain(pushes) {
             let (ended, text) = process::text(command, BUILD_LIMIT, Read::Both)?;
             ensure!(ended.ok(), "cannot build the image of {name}: {}\n{text}", ended.how());
         }

@@ -3,9 +3,12 @@ debian $JAVA
 account hadoop 1000 /opt/hadoop
 share=/opt/hadoop/share/hadoop
 maven $share/common/lib $(printf 'org.apache.hadoop:hadoop-%s:3.5.0 ' common hdfs hdfs-client yarn-server-resourcemanager \
-    yarn-server-nodemanager mapreduce-client-jobclient mapreduce-client-hs mapreduce-examples)
+    yarn-server-nodemanager mapreduce-client-jobclient mapreduce-client-hs)
 mkdir "$root$share/mapreduce"
 mv "$root$share/common/lib"/hadoop-mapreduce-*.jar "$root$share/mapreduce"
+# The examples of later versions were not available from Maven Central.
+mvn --batch-mode --quiet -Dmaven.repo.local="$dir/maven" org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy \
+    -Dartifact=org.apache.hadoop:hadoop-mapreduce-examples:3.3.6 -DoutputDirectory="$root$share/mapreduce"
 # The Maven artifacts have no launchers, and those of HDFS no web pages.
 for daemon in hdfs journal datanode static; do
     mkdir -p "$root$share/hdfs/webapps/$daemon"

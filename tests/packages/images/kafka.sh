@@ -15,6 +15,7 @@ kafka-storage kafka.tools.StorageTool
 kafka-configs kafka.admin.ConfigCommand
 kafka-topics org.apache.kafka.tools.TopicCommand
 kafka-cluster org.apache.kafka.tools.ClusterTool
+kafka-metadata-quorum org.apache.kafka.tools.MetadataQuorumCommand
 kafka-get-offsets org.apache.kafka.tools.GetOffsetShell
 kafka-console-producer org.apache.kafka.tools.ConsoleProducer
 kafka-console-consumer org.apache.kafka.tools.consumer.ConsoleConsumer
