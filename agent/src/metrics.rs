@@ -105,6 +105,7 @@ impl Meter {
             tasks_memory_bytes: usage.tasks_memory_bytes,
             agent_cpu_usec: usage.agent_cpu_usec,
             node: Some(usage.node),
+            evictions: BTreeMap::new(),
         }
     }
 

@@ -429,6 +429,7 @@ fn connection_of(call: &Call) -> Option<ConnectionId> {
         | Call::AgentStatuses { connection, .. }
         | Call::AgentAlive { connection, .. }
         | Call::AgentVolumes { connection, .. }
+        | Call::AgentRevocable { connection, .. }
         | Call::AgentCleaned { connection, .. }
         | Call::AgentMessage { connection, .. }
         | Call::SubscribeByName { connection, .. }

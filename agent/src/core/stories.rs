@@ -208,6 +208,9 @@ fn short(effect: &Effect) -> String {
             }
             AgentReport::Status { launch, status } => format!("send {} {}", launch.0, said(status)),
             AgentReport::Pong { n } => format!("pong {n}"),
+            AgentReport::Revocable { cpus_milli, memory_bytes } => {
+                format!("revocable {cpus_milli} {memory_bytes}")
+            }
             AgentReport::Cleaned(launches) => {
                 format!("cleaned {:?}", launches.iter().map(|l| l.0).collect::<Vec<_>>())
             }

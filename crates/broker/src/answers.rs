@@ -369,7 +369,8 @@ impl Broker {
         }
         let holder = offers().next().map(|offer| offer.framework);
         let only = holder.filter(|holder| offers().all(|offer| offer.framework == *holder));
-        self.allocator.is_wanted(agent, &sum, only)
+        self.allocator.is_wanted(agent, &sum.without_revocable(), only)
+            || self.revocable.is_wanted(agent, &sum, only)
     }
 
     /// Takes offers back that were not answered.

@@ -27,6 +27,9 @@ impl Broker {
         if let Err(refused) = rights::check_framework_call(registry, sight, &call) {
             return self.answer(reply, Err(refused));
         }
+        if crate::revocable::is_too_early(registry, &call) {
+            return self.answer(reply, Err(Refused::Rejected(Rejection::UpgradeUnfinished)));
+        }
         let caller = sight.caller().clone();
         match call {
             Call::Subscribe { connection, framework, session, origin, info, suppressed, last_seq } => {
@@ -156,6 +159,10 @@ impl Broker {
             Call::AgentVolumes { connection, volumes } => {
                 self.heard(connection);
                 self.agent_volumes(registry, caller, connection, volumes);
+            }
+            Call::AgentRevocable { connection, cpus_milli, memory_bytes } => {
+                self.heard(connection);
+                self.agent_revocable(registry, connection, cpus_milli, memory_bytes);
             }
             Call::AgentHello { connection, hello } => self.agent_hello(registry, caller, connection, hello),
             Call::AgentListing { connection, mut held } => {

@@ -112,6 +112,7 @@ impl Broker {
         let roles = record.info.roles.clone();
         let suppressed = self.suppressed_on_subscribe(framework, session, &roles, suppressed);
         self.tell(Event::FrameworkChanged { framework, roles, suppressed });
+        self.set_takes_revocable(framework, record.info.revocable);
         self.expect_answers(framework, session);
         self.tell(Event::FrameworkActivated { framework });
         self.subscribers.insert(framework, Subscriber { connection, session });
@@ -206,6 +207,7 @@ impl Broker {
         let suppressed = self.suppressed_roles(framework).into_iter().filter(|role| roles.contains(role));
         let suppressed = suppressed.collect();
         self.tell(Event::FrameworkChanged { framework, roles, suppressed });
+        self.set_takes_revocable(framework, record.info.revocable);
         if let FrameworkState::Disconnected { deadline } = record.state {
             self.at(deadline.0, Timer::Complete(framework));
         }

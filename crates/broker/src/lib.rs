@@ -16,6 +16,7 @@ mod frameworks;
 mod maintenance;
 mod masters;
 mod offers;
+mod revocable;
 mod rights;
 mod roles;
 mod standby;
@@ -141,6 +142,7 @@ pub struct Broker {
     epoch: Epoch,
     now: u64,
     allocator: Allocator,
+    revocable: revocable::Pool,
     /// Number of allocation rounds. It seeds the order in which agents are considered.
     rounds: u64,
     subscribers: BTreeMap<FrameworkId, Subscriber>,
@@ -183,6 +185,7 @@ impl Broker {
     ) -> Self {
         let mut broker = Self {
             allocator: Allocator::new(settings.policy.clone()),
+            revocable: revocable::Pool::new(settings.policy.clone()),
             settings,
             epoch,
             now: now.0,
@@ -313,6 +316,7 @@ impl Broker {
     /// resources fit into the total, and the allocator knows every offer.
     pub fn check(&self, registry: &Registry) -> Result<(), String> {
         self.allocator.check().map_err(|violation| violation.to_string())?;
+        self.revocable.allocator.check().map_err(|violation| format!("revocable pool: {violation}"))?;
         let by_agent: BTreeSet<_> = self.offers.iter().map(|(id, live)| (live.offer.agent, *id)).collect();
         if by_agent != self.offers_of_agents {
             return Err(format!("offers {by_agent:?} are found as {:?}", self.offers_of_agents));
@@ -323,7 +327,8 @@ impl Broker {
         let all = self.offers.values().chain(self.in_flight());
         for offer in all.filter(|live| !outdated.contains(&live.offer.agent)) {
             let sum = held.entry(offer.offer.agent).or_default();
-            sum.add(&offer.offer.resources).map_err(|e| format!("offers of {:?}: {e}", offer.offer.agent))?;
+            sum.add(&offer.offer.resources.without_revocable())
+                .map_err(|e| format!("offers of {:?}: {e}", offer.offer.agent))?;
         }
         for (agent, offered) in &held {
             let record = registry.agent(*agent).ok_or_else(|| format!("offer of unknown {agent:?}"))?;
@@ -364,6 +369,8 @@ impl Broker {
     }
 
     fn tell(&mut self, event: Event) {
+        let regular = self.revocable.apply(self.now, event);
+        let Some(event) = self.expect_applied(regular).flatten() else { return };
         if let Err(refused) = self.allocator.apply(self.now, &event) {
             debug_assert!(false, "allocator refused {event:?}: {refused}");
             self.alarm(format!("allocator refused {event:?}: {refused}"));

@@ -59,7 +59,8 @@ impl Broker {
     pub(crate) fn make_offers(&mut self, registry: &Registry) {
         self.rounds += 1;
         let seed = self.epoch.term.rotate_left(32) ^ self.rounds;
-        let grants = self.allocator.next(self.now, seed, OFFER_BUDGET);
+        let mut grants = self.allocator.next(self.now, seed, OFFER_BUDGET);
+        grants.extend(self.revocable.next(self.now, seed));
         if grants.is_empty() {
             return;
         }

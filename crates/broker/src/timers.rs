@@ -58,7 +58,8 @@ impl Broker {
     /// When [`Self::on_time`] must be called next, in cluster time.
     pub fn next_deadline(&self) -> Option<ClusterTime> {
         let timer = self.timers.first().map(|(due, _)| *due);
-        let offers = self.allocator.next_wakeup_ms();
+        let offers =
+            self.allocator.next_wakeup_ms().into_iter().chain(self.revocable.allocator.next_wakeup_ms());
         timer.into_iter().chain(offers).chain(self.next_recall()).min().map(ClusterTime)
     }
 

@@ -46,6 +46,8 @@ pub struct View {
     /// Agents with an open session.
     pub connected: Arc<std::collections::BTreeSet<AgentId>>,
     pub volume_reports: VolumeReports,
+    /// The agents' estimates of revocable resources.
+    pub revocable: Arc<std::collections::BTreeMap<AgentId, proffer_types::Resources>>,
     pub masters: Arc<Vec<MasterView>>,
     pub leader_id: u64,
     /// The leader's address.
@@ -63,6 +65,7 @@ impl View {
             unfiltered_offers: Arc::default(),
             connected: Arc::default(),
             volume_reports: Arc::default(),
+            revocable: Arc::default(),
             masters: Arc::default(),
             leader_id: 1,
             leader: "127.0.0.1:5050".into(),

@@ -138,7 +138,7 @@ pub fn offered_by_agent(view: &View) -> BTreeMap<AgentId, Resources> {
     for live in view.all_offers() {
         let sum = offered.entry(live.offer.agent).or_default();
         // Offers of one agent are parts of what it has: their sum exists.
-        let _ = sum.add(&live.offer.resources.as_declared());
+        let _ = sum.add(&live.offer.resources.without_revocable().as_declared());
     }
     offered
 }
@@ -176,6 +176,8 @@ pub fn agent_row(view: &View, agent: &Agent, offered: &BTreeMap<AgentId, Resourc
             remove: drain.then == AfterDrain::Remove,
         }),
         windows: agent.windows.iter().map(window_row).collect(),
+        revocable: view.revocable.get(&agent.id).cloned().unwrap_or_default(),
+        revocable_used: view.registry.revocable_used(agent),
     }
 }
 
@@ -346,7 +348,11 @@ pub struct Totals {
 }
 
 impl Totals {
+    /// Revocable amounts are left out, because they are not part of any total.
     pub fn add(&mut self, resources: &Resources) {
+        if resources.has_revocable() {
+            return self.add(&resources.without_revocable());
+        }
         for kind in ScalarKind::ALL {
             let sum = &mut self.scalars[kind as usize];
             *sum = sum.saturating_add(resources.scalar(kind)).min(AMOUNT_MAX);

@@ -188,6 +188,16 @@ impl Seen {
         live.map(|task| (task.framework, &task.resources))
     }
 
+    /// The revocable resources that all tasks on an agent hold. Like its `used`, this includes hidden tasks.
+    pub fn revocable_used(&self, agent: &Agent) -> Resources {
+        let mut sum = Resources::new();
+        for task in self.registry.launches_on_agent(agent.id).filter(|task| task.resources.has_revocable()) {
+            // The sum of what was offered cannot overflow.
+            let _ = sum.add(&task.resources.revocable_part());
+        }
+        sum
+    }
+
     // Volumes.
 
     /// The volume with this name, if it may be viewed.

@@ -110,7 +110,7 @@ pub struct Agent {
     pub state: AgentState,
     /// The number of the last launch or kill assigned to it. Numbers of one agent rise by one.
     pub last_seq: u64,
-    /// What its non-terminal tasks hold.
+    /// What its non-terminal tasks hold, without revocable resources.
     pub used: Resources,
     /// Rises with each attachment; a message of an older attachment is void.
     pub attachment: u64,

@@ -138,6 +138,8 @@ pub enum Call {
     Claim { call: AdminId, order: ClaimOrder },
     /// An agent lists all volumes that it holds.
     AgentVolumes { connection: ConnectionId, volumes: Vec<VolumeReport> },
+    /// An agent estimates how much revocable tasks may hold in total. Not logged.
+    AgentRevocable { connection: ConnectionId, cpus_milli: u64, memory_bytes: u64 },
     /// An agent opens its session: registers if it has no id, attaches if it has.
     AgentHello {
         /// The stream.
@@ -216,6 +218,7 @@ impl Call {
             | Self::ChangeAccess { .. }
             | Self::Claim { .. }
             | Self::AgentVolumes { .. }
+            | Self::AgentRevocable { .. }
             | Self::AgentHello { .. }
             | Self::AgentListing { .. }
             | Self::AgentStatuses { .. }

@@ -268,7 +268,6 @@ in_order! {
     Drain { since, deadline, grace_max_ms, then }
     Window { begins, length_ms, notice_ms, grace_max_ms }
     GoneAgent { id, hostname, since }
-    FrameworkInfo { name, user, roles, failover_timeout_ms, ends_with_tasks, hostname, labels }
     Answer { index, content, first_launch, outcomes, rejected }
     crate::volume::Mount { volume, path, writable }
     crate::volume::VolumeInfo { name, uid, bytes, disk, shared, labels }
@@ -525,6 +524,19 @@ impl Canonical for AgentState {
         match self {
             Self::Reachable => 0u8.encode(out),
             Self::Unreachable { since } => (1u8, since).encode(out),
+        }
+    }
+}
+
+impl Canonical for FrameworkInfo {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { name, user, roles, failover_timeout_ms, ends_with_tasks, hostname, labels, revocable } =
+            self;
+        (name, user).encode(out);
+        (roles, failover_timeout_ms).encode(out);
+        (ends_with_tasks, (hostname, labels)).encode(out);
+        if *revocable {
+            220u8.encode(out);
         }
     }
 }

@@ -318,6 +318,8 @@ pub enum AgentReport {
     },
     /// All volumes that it holds: once in every session, and after each change.
     Volumes(Vec<VolumeReport>),
+    /// The allocated but idle resources that revocable tasks may hold in total. Valid until the session ends.
+    Revocable { cpus_milli: u64, memory_bytes: u64 },
     /// Launches it was told to forget, of which nothing is left.
     Cleaned(Vec<LaunchId>),
     /// Bytes from an executor for its framework; may be lost.

@@ -50,3 +50,5 @@ pub const USER_GROUP: &str = "user_group";
 pub const EXEC_USER: &str = "exec_user";
 /// Persistent volumes.
 pub const PERSISTENT_VOLUMES: &str = "persistent_volumes";
+/// Revocable resources. An agent lists it only while it oversubscribes.
+pub const REVOCABLE: &str = "revocable";

@@ -29,6 +29,8 @@ pub struct FrameworkInfo {
     pub hostname: String,
     /// Anything, for display and search.
     pub labels: BTreeMap<String, String>,
+    /// Whether it is also offered revocable resources. Tasks that use them can be evicted at any time.
+    pub revocable: bool,
 }
 
 /// Nameless and without a role, with time to return after a disconnection.
@@ -42,6 +44,7 @@ impl Default for FrameworkInfo {
             ends_with_tasks: false,
             hostname: String::new(),
             labels: BTreeMap::new(),
+            revocable: false,
         }
     }
 }

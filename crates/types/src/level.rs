@@ -39,6 +39,7 @@ impl Command {
                 }
                 operations().flat_map(Operation::specs).map(|spec| spec.level()).max().unwrap_or(FIRST)
             }
+            Self::OpenSession { info, .. } | Self::UpdateFramework { info, .. } if info.revocable => V0_3,
             Self::RegisterAgent { info, .. } => info.level(),
             Self::AttachAgent(attach) => attach.info.level(),
             Self::ChangeAccess { order, .. } => match order {

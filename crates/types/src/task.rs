@@ -86,6 +86,7 @@ impl TaskSpec {
         let own = match &self.container {
             container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
             _ if !self.discovery.is_empty() || self.resources.is_dynamic() => level::V0_3,
+            _ if self.resources.has_revocable() => level::V0_3,
             _ if self.has_passive_checks() || self.has_https_checks() => level::V0_3,
             // By its needs, because the log has always been able to store such paths.
             _ if self.needs.iter().any(|need| need == features::MOUNTS) => level::V0_3,
@@ -155,6 +156,7 @@ impl TaskSpec {
             (self.has_passive_checks(), features::CHECK_RESULTS),
             (self.has_https_checks(), features::HTTPS_CHECKS),
             (self.has_group(), features::USER_GROUP),
+            (self.resources.has_revocable(), features::REVOCABLE),
             (checked, features::CHECKS),
             (self.has_new_checks(), features::MORE_CHECKS),
             (self.max_completion_ms > 0, features::MAX_COMPLETION),

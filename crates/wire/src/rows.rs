@@ -201,6 +201,10 @@ rows! {
         pub drain: Option<DrainRow>,
         /// Times for which it will be out of service, the next one first.
         pub windows: Vec<WindowRow>,
+        /// Its estimate of allocated but idle resources. Not part of `total`.
+        pub revocable: Resources,
+        /// The revocable resources that tasks hold. Not part of `used`.
+        pub revocable_used: Resources,
     }
 
     /// How an agent is emptied. Wall times are in milliseconds since 1970.

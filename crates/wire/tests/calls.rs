@@ -533,13 +533,10 @@ fn what_is_not_supported_is_named() {
     assert_eq!(path, "parts[1].operations[0]");
 
     type Spoil = fn(&mut common::Attribution);
-    let rows: [(&str, Spoil); 2] = [
-        ("revocable", |a| a.revocable = true),
-        ("disk", |a| {
-            let kind = common::attribution::DiskKind::Mount.into();
-            a.disk = Some(common::attribution::Disk { kind, id: "sdb".into() })
-        }),
-    ];
+    let rows: [(&str, Spoil); 1] = [("disk", |a| {
+        let kind = common::attribution::DiskKind::Mount.into();
+        a.disk = Some(common::attribution::Disk { kind, id: "sdb".into() })
+    })];
     for (field, spoil) in rows {
         let mut request = accept();
         spoil(spec_of(&mut request).resources[0].attribution.get_or_insert_default());
@@ -674,6 +671,7 @@ fn agents_and_masters_understand_each_other() {
         AgentReport::ListingPart(vec![Held { launch: LaunchId(1), status: a_status(TaskState::Running) }]),
         AgentReport::Status { launch: LaunchId(3), status: a_status(TaskState::Failed) },
         AgentReport::Pong { n: 5 },
+        AgentReport::Revocable { cpus_milli: 1_500, memory_bytes: 1 << 30 },
         AgentReport::Cleaned(vec![LaunchId(3), LaunchId(1)]),
         AgentReport::Message { launch: LaunchId(3), data: vec![1, 2] },
     ];

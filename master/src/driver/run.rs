@@ -72,6 +72,7 @@ struct Glance {
     offers: Arc<Vec<LiveOffer>>,
     connected: Arc<BTreeSet<AgentId>>,
     volume_reports: proffer_reads::VolumeReports,
+    revocable: Arc<BTreeMap<AgentId, proffer_types::Resources>>,
 }
 
 /// A read that waits until `min_index` is applied.
@@ -471,6 +472,7 @@ impl Driver {
             | Call::AgentAlive { connection, .. }
             | Call::AgentMessage { connection, .. }
             | Call::AgentVolumes { connection, .. }
+            | Call::AgentRevocable { connection, .. }
             | Call::AgentCleaned { connection, .. } => !self.agents.contains_key(connection),
             _ => false,
         }
@@ -537,17 +539,19 @@ impl Driver {
         let glance = self.glance.get_or_insert_with(|| Glance {
             offers: Arc::new(broker.offers().cloned().collect()),
             connected: Arc::new(broker.connected_agents().collect()),
+            revocable: Arc::new(broker.revocable_estimates().clone()),
             volume_reports: Arc::new(
                 broker.volume_reports().map(|(agent, all)| (agent, all.clone())).collect(),
             ),
         });
-        let volume_reports = glance.volume_reports.clone();
+        let (volume_reports, revocable) = (glance.volume_reports.clone(), glance.revocable.clone());
         let (offers, connected) = (glance.offers.clone(), glance.connected.clone());
         Some(View {
             registry: Seen::new(self.replica.registry().clone(), Sight::master()),
             unfiltered_offers: offers,
             connected,
             volume_reports,
+            revocable,
             masters: Arc::new(self.masters()),
             leader_id: self.settings.id,
             leader: self.settings.advertise.clone(),

@@ -385,6 +385,9 @@ impl World {
                 AgentReport::ListingPart(_) => unreachable!("only the daemon's shell divides a listing"),
                 AgentReport::Pong { n } => Call::AgentAlive { connection, ping: n },
                 AgentReport::Volumes(volumes) => Call::AgentVolumes { connection, volumes },
+                AgentReport::Revocable { cpus_milli, memory_bytes } => {
+                    Call::AgentRevocable { connection, cpus_milli, memory_bytes }
+                }
                 AgentReport::Cleaned(launches) => Call::AgentCleaned { connection, launches },
                 AgentReport::Message { launch, data } => Call::AgentMessage { connection, launch, data },
             };

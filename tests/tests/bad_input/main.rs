@@ -108,7 +108,7 @@ fn strange_messages(bench: &Bench) -> Vec<(&'static str, agent::AgentMessage)> {
         agent::TaskStatus { launch_id: 1, status: Some(common::Status { state: 6, ..Default::default() }) };
     vec![
         ("nothing", agent::AgentMessage::default()),
-        ("a pong before any hello", say(known, Item::Pong(agent::Pong { n: 1, figures: None }))),
+        ("a pong before any hello", say(known, Item::Pong(agent::Pong { n: 1, ..Default::default() }))),
         ("a status before any hello", say(known, Item::Status(status))),
         (
             "an instance of 3 bytes",

@@ -185,9 +185,9 @@ pub(crate) const RESOURCES: &[Row] = &[
         (Code::Ok, "NOT_OFFERED", ""),
     ),
     (
-        "revocable cpus",
-        |b| b.accept(with_resources(vec![attributed(|a| a.revocable = true)])),
-        (Code::Unimplemented, "UNSUPPORTED", "revocable"),
+        "revocable cpus that were not offered",
+        |b| b.accept(with_resources(vec![attributed(|a| a.revocable = true), amount("mem", 32 << 20)])),
+        (Code::Ok, "FEATURE_UNKNOWN", ""),
     ),
 ];
 

@@ -293,6 +293,8 @@ mod tests {
     fn a_restarted_task_begins_anew() {
         let row = AgentRow {
             id: AgentId(1),
+            revocable: Default::default(),
+            revocable_used: Default::default(),
             hostname: String::new(),
             address: None,
             state: String::new(),

@@ -257,6 +257,8 @@ fw_7f3a_2  a\\u{1b}[2Jb\\nc  CONNECTED  *      2      0.5   1GiB  2h
 fn agents_in_a_table_and_in_json() {
     let row = AgentRow {
         id: AgentId(3),
+        revocable: Default::default(),
+        revocable_used: Default::default(),
         hostname: "node1".into(),
         address: Some([10, 0, 0, 4].into()),
         state: "REACHABLE".into(),

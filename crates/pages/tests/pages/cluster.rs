@@ -131,6 +131,8 @@ pub(crate) fn agents(number: u64, tasks: &[Task]) -> Vec<Agent> {
         let many = number > 100 && n >= 23;
         let row = AgentRow {
             id: AgentId(n + 1),
+            revocable: Default::default(),
+            revocable_used: Default::default(),
             hostname: if many { format!("n{n:04}") } else { host(n) },
             address: Some([10, 0, (n / 250) as u8, (n % 250 + 1) as u8].into()),
             state: if n % 40 == 11 { "UNREACHABLE" } else { "REACHABLE" }.into(),

@@ -108,7 +108,7 @@ impl Step<'_> {
         let Common { framework, agent, role, spec } = *common;
         let agent_seq = self.next_agent_seq(agent)?;
         let record = self.state.agents.get_mut(&agent)?;
-        record.used.add(&resources).expect("the plan has done this sum");
+        record.used.add(&resources.without_revocable()).expect("the plan has done this sum");
         let launch_id = LaunchId(self.mint());
         let (spec, digest) = self.use_spec(framework, spec);
         let record = Task {

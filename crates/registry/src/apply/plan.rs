@@ -261,8 +261,10 @@ impl<'s, 'a> Plan<'s, 'a> {
                 drawn.add(&volumes).map_err(|_| Refusal::InvalidSpec)?;
             }
             left.sub(&drawn).map_err(|_| Refusal::NotOffered)?;
-            free.sub(&drawn).map_err(|_| Refusal::AgentUnavailable)?;
-            used.add(&drawn).map_err(|_| Refusal::AgentUnavailable)?;
+            // Only the offer limits revocable resources: the agent's estimate is not replicated.
+            let counted = drawn.without_revocable();
+            free.sub(&counted).map_err(|_| Refusal::AgentUnavailable)?;
+            used.add(&counted).map_err(|_| Refusal::AgentUnavailable)?;
             Ok::<_, Refusal>(drawn)
         };
         let resources = take(spec)?;

@@ -117,7 +117,7 @@ impl Step<'_> {
         };
         self.state.index.live_on_agent.remove(&(agent, launch));
         if let Some(record) = self.state.agents.get_mut(&agent) {
-            let left = record.used.checked_sub(&resources);
+            let left = record.used.checked_sub(&resources.without_revocable());
             record.used = left.expect("what an agent's live tasks hold was added to its use at launch");
         }
         if executor.is_none()

@@ -280,7 +280,7 @@ impl Registry {
 fn check_agent(agent: &Agent, tasks: &[&Task]) -> Result<(), Violation> {
     let mut sum = Resources::new();
     for task in tasks.iter().filter(|task| !task.is_terminal()) {
-        let added = sum.add(&task.resources);
+        let added = sum.add(&task.resources.without_revocable());
         ensure("no two tasks hold the same thing", added.is_ok(), || {
             format!("{:?}: {added:?}", task.launch_id)
         })?;

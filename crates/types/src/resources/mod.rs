@@ -10,6 +10,7 @@ mod parse;
 mod quantities;
 mod ranges;
 mod reserved;
+mod revocable;
 
 pub use attribution::{Attribution, AttributionParts, Disk, DiskKind, Volume};
 pub use quantities::{AMOUNT_MAX, Custom, Quantities, ScalarKind, bytes, milli};

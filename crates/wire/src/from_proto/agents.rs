@@ -61,6 +61,9 @@ fn report(
         Some(Item::Volumes(given)) => {
             super::volumes::reports(given, &at.field("volumes"), problems).map(AgentReport::Volumes)
         }
+        Some(Item::Pong(pb::Pong { revocable: Some(given), .. })) => {
+            Some(AgentReport::Revocable { cpus_milli: given.cpus_milli, memory_bytes: given.memory_bytes })
+        }
         Some(Item::Pong(pong)) => Some(AgentReport::Pong { n: pong.n }),
         Some(Item::Cleaned(cleaned)) => {
             Some(AgentReport::Cleaned(cleaned.launch_ids.into_iter().map(LaunchId).collect()))

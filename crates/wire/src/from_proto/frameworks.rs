@@ -43,6 +43,7 @@ pub(crate) fn framework_info(
         ends_with_tasks: info.ends_with_tasks,
         hostname: hostname?,
         labels: labels?,
+        revocable: info.revocable,
     })
 }
 

@@ -303,5 +303,6 @@ pub(crate) fn framework_info(
         ends_with_tasks: given.ends_with_tasks,
         hostname: given.hostname,
         labels: given.labels,
+        revocable: given.revocable,
     })
 }

@@ -19,7 +19,7 @@ const PORT_MAX: u64 = 65_535;
 /// What may be said of whose resources are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Attributions {
-    /// Only reservations: volumes, disks, revocable and shared resources are refused by name.
+    /// Only reservations and revocable resources: volumes, disks and shared resources are refused by name.
     Refused,
     /// What an agent may declare: static reservations and extra disks.
     Declared,
@@ -235,7 +235,7 @@ pub(super) fn attribution(
                 "disk",
                 "dedicated disks are not supported by this version, except as extra disks for volumes",
             ),
-            (parts.revocable, "revocable", "revocable resources are not supported by this version"),
+            (declares && parts.revocable, "revocable", "an agent cannot declare revocable resources"),
         ];
         if let Some((_, field, text)) = what.into_iter().find(|(there, ..)| *there) {
             return problems.unsupported(at.field(field), text);

@@ -98,12 +98,32 @@ pub(crate) fn task_spec(
     if allowed == Attributions::Refused {
         container::nothing_hidden(&parsed.container, &at.field("container"), problems)?;
         runnable::check(&parsed, at, problems)?;
+        revocable(&parsed, at, problems)?;
     }
     only_for_an_executor(&parsed, at, problems)?;
     let mut needs = needs?;
     needs.extend(parsed.implied_needs().map(str::to_owned));
     parsed.needs = needs.into_iter().collect();
     Some(Arc::new(parsed))
+}
+
+/// Checks that evicting the task would affect nothing that must not be evicted.
+fn revocable(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
+    let is_revocable = spec.resources.has_revocable();
+    let why = match spec.resources.check_revocable() {
+        Err(why) => why,
+        Ok(()) if is_revocable && !spec.container.persistent.is_empty() => {
+            "a task with a persistent volume cannot use revocable resources"
+        }
+        // They share a container.
+        Ok(())
+            if spec.executor.as_ref().is_some_and(|it| it.spec.resources.has_revocable() != is_revocable) =>
+        {
+            "a task and its executor must both use revocable resources, or neither"
+        }
+        Ok(()) => return Some(()),
+    };
+    problems.invalid(at.field("resources"), why)
 }
 
 /// Parses `USER` or `USER:GROUP`; empty for the default user.

@@ -37,7 +37,11 @@ pub fn agent_report(report: &AgentReport) -> pb::AgentItem {
             AgentReport::ListingPart(held) => Item::ListingPart(listing(held)),
             AgentReport::Status { launch, status } => Item::Status(task_status(*launch, status)),
             AgentReport::Volumes(reports) => Item::Volumes(super::volumes::reports(reports)),
-            AgentReport::Pong { n } => Item::Pong(pb::Pong { n: *n, figures: None }),
+            AgentReport::Pong { n } => Item::Pong(pb::Pong { n: *n, ..Default::default() }),
+            &AgentReport::Revocable { cpus_milli, memory_bytes } => {
+                let revocable = Some(pb::RevocableEstimate { cpus_milli, memory_bytes });
+                Item::Pong(pb::Pong { revocable, ..Default::default() })
+            }
             AgentReport::Cleaned(launches) => {
                 Item::Cleaned(pb::Cleaned { launch_ids: launches.iter().map(|launch| launch.0).collect() })
             }

@@ -14,5 +14,6 @@ pub fn framework_info(info: &FrameworkInfo) -> pb::FrameworkInfo {
         ends_with_tasks: info.ends_with_tasks,
         hostname: info.hostname.clone(),
         labels: info.labels.clone(),
+        revocable: info.revocable,
     }
 }

@@ -319,6 +319,7 @@ impl Dice {
             ends_with_tasks: self.flag(),
             hostname: self.text(),
             labels: self.map(),
+            revocable: false,
         }
     }
 

@@ -152,6 +152,8 @@ mod tests {
     fn agent(total: &str, used: &str) -> AgentRow {
         AgentRow {
             id: AgentId(1),
+            revocable: Default::default(),
+            revocable_used: Default::default(),
             hostname: "node".into(),
             address: None,
             state: "REACHABLE".into(),
