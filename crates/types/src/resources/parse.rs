@@ -50,6 +50,11 @@ pub(super) fn resources(text: &str) -> Result<Resources, ResourceError> {
 }
 
 impl Quantities {
+    /// The names of the kinds in a text that [`Self::parse`] accepts, including those with an amount of 0.
+    pub(crate) fn kinds_in(text: &str) -> impl Iterator<Item = &str> {
+        split(bare(text)).into_iter().filter_map(named).map(|(name, _)| name)
+    }
+
     pub(super) fn parse(text: &str) -> Result<Self, ResourceError> {
         let mut quantities = Self::default();
         let mut custom = Custom::default();
