@@ -17,8 +17,9 @@ use proffer_types::text;
 use proffer_types::{AgentInfo, AttributeValue, BootId, Epoch, RequestId, Resources, Role};
 use proffer_wire::{from_proto, to_proto};
 
+use crate::core::Oversubscription;
 use crate::volumes::{self, ExtraDisk};
-use crate::{advertise, make};
+use crate::{advertise, make, oversubscribe};
 
 /// Read if `--config` does not name another file and this one is there.
 const CONFIG_FILE: &str = "/etc/proffer/agent.toml";
@@ -147,6 +148,15 @@ pub struct Flags {
     /// /etc/resolv.conf]
     #[arg(long, env = "PROFFER_DNS_SERVERS", value_name = "ADDRESS[:PORT],…")]
     dns_servers: Option<String>,
+    /// Offer allocated but idle CPU and memory as revocable resources, whose tasks are evicted when the owners need them
+    #[arg(long, env = "PROFFER_OVERSUBSCRIBE", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
+    oversubscribe: Option<String>,
+    /// The part of each task's allocation that is kept free above its peak use [default: 20%]
+    #[arg(long, env = "PROFFER_OVERSUBSCRIBE_MARGIN", value_name = "PERCENT")]
+    oversubscribe_margin: Option<String>,
+    /// The period over which a task's peak use is taken [default: 60s]
+    #[arg(long, env = "PROFFER_OVERSUBSCRIBE_WINDOW", value_name = "DURATION")]
+    oversubscribe_window: Option<String>,
     /// How long a custom executor may stay disconnected, at start or later, before it is killed
     /// [default: 60s]
     #[arg(long, env = "PROFFER_EXECUTOR_REGISTRATION_TIMEOUT", value_name = "DURATION")]
@@ -246,6 +256,8 @@ pub struct Config {
     pub dns: bool,
     /// Where other names are resolved; empty for the node's DNS servers.
     pub dns_servers: Vec<SocketAddr>,
+    /// `None` unless idle resources are offered as revocable.
+    pub oversubscribe: Option<Oversubscription>,
     /// Whether the node joins a cluster that is being secured only by `proffer join`.
     pub no_enrol: bool,
     /// Whether diagnostics may be served on an address that is not loopback.
@@ -328,6 +340,7 @@ impl Config {
             bridge_subnet: reader.get("bridge-subnet", parse_subnet),
             dns: reader.get("dns", parse_bool).unwrap_or(true),
             dns_servers: reader.get("dns-servers", crate::discovery::parse_servers).unwrap_or_default(),
+            oversubscribe: oversubscribe::read(reader),
             no_enrol: reader.get("no-enrol", parse_bool).unwrap_or(false),
             insecure: reader.get("insecure", parse_bool).unwrap_or(false),
             log: reader
@@ -374,6 +387,11 @@ impl Config {
                 "volume-disks: {} contains the work directory, whose disk can hold volumes already: omit it",
                 disk.dir.display()
             ));
+        }
+        if self.oversubscribe.is_some() && self.containerizer == Containerizer::Process {
+            reader.problem(
+                "oversubscribe: needs --containerizer linux or cgroup; without cgroups, use is not measured",
+            );
         }
         if self.work_dir == self.runtime_dir {
             reader.problem("runtime-dir: must differ from work-dir");
@@ -451,6 +469,7 @@ impl Default for Config {
             bridge_subnet: None,
             dns: true,
             dns_servers: Vec::new(),
+            oversubscribe: None,
             no_enrol: false,
             insecure: false,
             log: proffer_telemetry::DEFAULT_FILTER.into(),
@@ -493,6 +512,9 @@ impl Flags {
             ("dns", &self.dns),
             ("dns-servers", &self.dns_servers),
             ("executor-registration-timeout", &self.executor_registration_timeout),
+            ("oversubscribe", &self.oversubscribe),
+            ("oversubscribe-margin", &self.oversubscribe_margin),
+            ("oversubscribe-window", &self.oversubscribe_window),
             ("no-enrol", &self.no_enrol),
             ("insecure", &self.insecure),
             ("log", &self.log),

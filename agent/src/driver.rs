@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use crate::core::{Core, ExecutorRefusal};
+use crate::core::{Core, ExecutorRefusal, NodeMemory, Oversubscription, Sample};
 use crate::data::Wish;
 use crate::effects::{Effects, Error, Stream};
 use crate::executors::{Answer, Ears, Refusal, Said, Served};
@@ -38,6 +38,7 @@ enum Question {
     Figures(oneshot::Sender<Figures>),
     Alive(oneshot::Sender<()>),
     Firewall(Option<String>),
+    Usage(Oversubscription, Vec<Sample>, NodeMemory),
     Stop,
 }
 
@@ -72,6 +73,16 @@ impl Handle {
     /// Passes on which firewall chains drop container traffic. Blocks, so it must not be called from async code.
     pub(crate) fn report_firewall(&self, chains: Option<String>) {
         let _ = self.questions.blocking_send(Question::Firewall(chains));
+    }
+
+    /// Passes on a measurement for oversubscription.
+    pub(crate) async fn report_usage(
+        &self,
+        settings: Oversubscription,
+        samples: Vec<Sample>,
+        memory: NodeMemory,
+    ) {
+        let _ = self.questions.send(Question::Usage(settings, samples, memory)).await;
     }
 
     /// Ends the driver. Tasks and their supervisors go on.
@@ -183,6 +194,11 @@ impl Driver {
         (driver, Handle { questions: ask, meter })
     }
 
+    /// Starts to estimate idle resources and to evict revocable tasks.
+    pub(crate) fn oversubscribe(&self, settings: Oversubscription, handle: Handle) {
+        tokio::spawn(crate::oversubscribe::measure(settings, self.effects.wishes.clone(), handle));
+    }
+
     /// Runs until [`Handle::stop`], or until an error ends the agent.
     pub async fn run(mut self) -> Result<(), Error> {
         let mut gc = interval(GC_PERIOD);
@@ -250,6 +266,10 @@ impl Driver {
                     Question::Firewall(chains) => {
                         self.look_at_the_clock();
                         self.core.on_firewall(chains);
+                    }
+                    Question::Usage(settings, samples, memory) => {
+                        self.look_at_the_clock();
+                        self.core.on_usage(settings, &samples, memory);
                     }
                     Question::Stop => return Ok(()),
                 },

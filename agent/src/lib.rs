@@ -18,6 +18,7 @@ mod history;
 pub mod keys;
 pub mod make;
 mod metrics;
+mod oversubscribe;
 mod public;
 pub mod recover;
 pub mod serve;

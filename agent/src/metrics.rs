@@ -79,7 +79,7 @@ impl Meter {
         match record {
             Record::Launch(_) => self.launches.add(&[], 1.0),
             Record::Status { status, .. } if status.state.is_terminal() => {
-                self.ends.add(&[status.state.name(), status.reason.name()], 1.0);
+                self.ends.add(&[status.state.name(), status.reason_word()], 1.0);
             }
             _ => {}
         }
@@ -105,7 +105,7 @@ impl Meter {
             tasks_memory_bytes: usage.tasks_memory_bytes,
             agent_cpu_usec: usage.agent_cpu_usec,
             node: Some(usage.node),
-            evictions: BTreeMap::new(),
+            evictions: core.evictions(),
         }
     }
 
@@ -136,7 +136,7 @@ impl Meter {
 }
 
 /// Measures all tasks, in steps. `None` if the driver has ended.
-async fn all(wishes: &mpsc::Sender<Wish>) -> Option<Vec<Measured>> {
+pub(crate) async fn all(wishes: &mpsc::Sender<Wish>) -> Option<Vec<Measured>> {
     let (mut next, mut all) = (Some(LaunchId(0)), Vec::new());
     while let Some(after) = next {
         let (reply, answer) = oneshot::channel();
@@ -182,6 +182,12 @@ fn catalogue(Figures { told, in_session }: &Figures) -> Catalogue {
     let flag = |is: bool| f64::from(u8::from(is));
     let tasks = list.gauges("proffer_agent_tasks", &["phase"], "Tasks and executors that the agent holds");
     told.launches.iter().for_each(|(phase, count)| tasks.set(&[phase], *count as f64));
+    let evictions = list.counters(
+        "proffer_agent_evictions",
+        &["cause"],
+        "Revocable tasks and executors that were evicted",
+    );
+    told.evictions.iter().for_each(|(cause, count)| evictions.add(&[cause], *count as f64));
     for (name, help, value) in [
         ("in_session", "1 if a session with a master is open, else 0", flag(*in_session)),
         ("can_start_tasks", "1 if tasks can be started, else 0", flag(!told.impaired)),

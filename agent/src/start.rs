@@ -79,6 +79,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         address: config.advertise,
     };
+    info.features.extend(config.oversubscribe.map(|_| features::REVOCABLE.to_owned()));
     if config.public {
         crate::public::make_public(&mut info);
     }
@@ -105,6 +106,9 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         discovery,
     );
     let (driver, handle) = Driver::new(core, store, containerizer, container, masters, keys.clone(), makers);
+    if let Some(settings) = config.oversubscribe {
+        driver.oversubscribe(settings, handle.clone());
+    }
     let _firewall = firewall::watch(&options, handle.clone());
     let socket = state_socket(&config);
     tokio::spawn(serve::serve(listener, handle.clone(), keys.clone(), socket.clone()));

@@ -175,6 +175,7 @@ impl Supervisor {
             network: checked.network(),
             stop_signal: checked.stop_signal,
             no_init: checked.no_init,
+            oom_first: checked.revocable,
             grafts: &checked.grafts(),
             shm_bytes: checked.shm_bytes,
             inherited: &checked.inherited(),

@@ -47,6 +47,7 @@ pub(crate) struct Checked {
     network: Option<OwnedFd>,
     pub(crate) stop_signal: Option<i32>,
     pub(crate) no_init: bool,
+    pub(crate) revocable: bool,
     pub(crate) shm_bytes: u64,
     /// In the order of [`Kept::graft_targets`].
     grafts: Vec<(OwnedFd, Missing)>,
@@ -224,6 +225,7 @@ impl Checked {
             network: sorted.network,
             stop_signal: i32::try_from(request.stop_signal).ok().filter(|signal| *signal > 0),
             no_init: request.no_init,
+            revocable: request.revocable,
             shm_bytes: request.shm_bytes,
             grafts: sorted.grafts,
             inherited: sorted.inherited,

@@ -178,6 +178,9 @@ impl Meter {
     /// An agent told of itself.
     pub(crate) fn node(&self, agent: AgentId, mut figures: AgentFigures) {
         figures.launches.retain(|phase, _| phase.len() <= PHASE_BYTES_MAX);
+        let evictions = figures.evictions.values().fold(0, |sum: u64, count| sum.saturating_add(*count));
+        // Only the sum is served, so an agent cannot make the leader keep many names.
+        figures.evictions = [(String::new(), evictions)].into();
         while figures.launches.len() > PHASES_MAX {
             figures.launches.pop_last();
         }

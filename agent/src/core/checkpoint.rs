@@ -1,5 +1,6 @@
 //! Turns the agent's state into checkpoint records, and back.
 
+use super::revocable::Eviction;
 use super::task::Task;
 use super::{Core, Phase, Record, needs};
 
@@ -36,6 +37,7 @@ impl Core {
                 self.last_seq = self.last_seq.max(order.agent_seq);
                 if let Some(task) = self.held.get_mut(&launch) {
                     task.kill = Some(order);
+                    task.eviction = task.eviction.or(Eviction::of_order(order));
                 }
             }
             Record::Seen(seq) => self.last_seq = seq,

@@ -67,6 +67,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         memory_bytes: memory_promised(order),
         pids_max: if spec.pids_max == 0 { TASK_PIDS_MAX } else { spec.pids_max },
         burst: spec.burst,
+        revocable: order.resources.has_revocable(),
         container: spec.container.clone(),
         disk_bytes: order.resources.scalar(ScalarKind::Disk),
         // What was made for the launch is put in place later.

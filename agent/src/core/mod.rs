@@ -19,8 +19,10 @@ mod checkpoint;
 mod container;
 mod executors;
 mod groups;
+mod idle;
 mod needs;
 mod offer;
+mod revocable;
 mod session;
 mod task;
 mod updates;
@@ -33,6 +35,7 @@ pub(crate) mod stories;
 
 pub use container::{Place, container_spec, executor_task};
 pub use executors::ExecutorRefusal;
+pub use idle::{NodeMemory, Oversubscription, Sample};
 pub use proffer_containerizer::Need;
 pub use session::{Disconnect, Fatal, Identity};
 pub use task::{HeldView, Phase};
@@ -150,6 +153,7 @@ pub struct Core {
     /// The held tasks of each executor. The executor itself may be gone.
     tasks_of: BTreeMap<LaunchId, BTreeSet<LaunchId>>,
     volumes: Volumes,
+    lending: revocable::Lending,
     /// How long an executor may be without a stream (milliseconds).
     registration_ms: u64,
     /// The greatest order number that counts as seen.
@@ -202,6 +206,7 @@ impl Core {
             links: BTreeMap::new(),
             tasks_of: BTreeMap::new(),
             volumes: Volumes::default(),
+            lending: revocable::Lending::default(),
             registration_ms: config.registration_ms,
             last_seq: 0,
             staged: Vec::new(),
@@ -429,6 +434,7 @@ impl Core {
                 }
                 self.enforce_kill(launch);
             }
+            self.evict_if_disabled();
         }
         if let Event::Health { problem } = event {
             self.problem = problem;
@@ -597,6 +603,11 @@ impl Core {
             status.wall_ms = self.wall_ms;
         }
         status.image = status.image.or(task.image);
+        if let Some(cause) = task.eviction
+            && matches!(status.state, TaskState::Killing | TaskState::Killed)
+        {
+            status.set_evicted(cause.message());
+        }
         let ends = status.state.is_terminal();
         if ends {
             task.phase = Phase::Ended;
@@ -717,6 +728,7 @@ impl Core {
             // The stream's worker applies the reattach spread.
             AgentOrder::Welcome { agent, cluster, ping_ms, reattach_spread_ms: _, last_seq } => {
                 self.on_welcome(agent, cluster, ping_ms, last_seq);
+                self.lending.reported = None;
                 // It may have changed while the Hello was on its way.
                 self.report_firewall();
             }

@@ -87,7 +87,7 @@ impl Core {
 /// same port or CPU would be offered a second time.
 fn cover<'a>(own: &Resources, tasks: impl Iterator<Item = &'a Resources>) -> (Resources, Vec<&'static str>) {
     let mut held: BTreeMap<&Attribution, Quantities> = BTreeMap::new();
-    for entry in tasks.flat_map(Resources::entries) {
+    for entry in tasks.flat_map(Resources::entries).filter(|entry| !entry.attribution.is_revocable()) {
         let sum = held.entry(&entry.attribution).or_default();
         *sum = sum.saturating_add(&entry.quantities);
     }

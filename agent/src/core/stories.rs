@@ -21,6 +21,8 @@ mod groups;
 mod needs;
 #[path = "offer_stories.rs"]
 mod offers;
+#[path = "revocable_stories.rs"]
+mod revocable;
 #[path = "volume_stories.rs"]
 mod volumes;
 

@@ -9,6 +9,7 @@ use proffer_types::task::KillOrder;
 use proffer_types::volume::Mount;
 use proffer_types::{FrameworkId, LaunchId, Reason, Source, Status, TaskState};
 
+use super::revocable::Eviction;
 use super::updates::Updates;
 use super::{Record, needs};
 
@@ -75,6 +76,8 @@ pub(super) struct Task {
     pub(super) instance: Option<InstanceId>,
     pub(super) phase: Phase,
     pub(super) kill: Option<KillOrder>,
+    /// Set if the kill is the agent's own, to take back revocable resources.
+    pub(super) eviction: Option<Eviction>,
     /// To be ended without any further status.
     pub(super) forget: bool,
     pub(super) updates: Updates,
@@ -97,6 +100,7 @@ impl Task {
             instance: None,
             phase,
             kill: None,
+            eviction: None,
             forget: false,
             updates: Updates::default(),
             heard: 0,

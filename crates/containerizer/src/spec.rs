@@ -168,6 +168,8 @@ pub struct ContainerSpec {
     pub memory_bytes: u64,
     /// What it may use above both.
     pub burst: Burst,
+    /// It gets only CPU time that no other container wants, and is the OOM killer's first choice.
+    pub revocable: bool,
     /// Most processes and threads.
     pub pids_max: u64,
     /// How it differs from the default one. What this machine cannot do of it, or not with the isolation in force, is

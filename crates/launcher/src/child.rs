@@ -260,8 +260,10 @@ fn set_up(plan: &Plan) -> Result<(), Failed> {
     }
     // If SIGCHLD were ignored, as it may be inherited, the kernel would reap the payload and its status would be lost.
     sys::default_action(libc::SIGCHLD);
-    if plan.spared {
-        // Done here because the host's /proc is still mounted.
+    // Done here because the host's /proc is still mounted.
+    if plan.oom_first {
+        step(Step::OomScore, sys::set_oom_score(c"1000"))?;
+    } else if plan.spared {
         step(Step::OomScore, sys::reset_oom_score())?;
     }
     wait_for_gate(plan.status);

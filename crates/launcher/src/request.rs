@@ -168,6 +168,8 @@ pub struct Request<'a> {
     /// The program is PID 1 itself, and alone gets the stop signal; [`Isolation::Linux`] only. If it changes its user, the
     /// kernel no longer kills it when this process dies: the caller's caller must then kill its cgroup.
     pub no_init: bool,
+    /// The kernel kills its processes first when the host is out of memory.
+    pub oom_first: bool,
     /// Attached in this order when all other mounts are in place; [`Isolation::Linux`] only.
     pub grafts: &'a [Graft<'a>],
     /// The size of its own /dev/shm in bytes; 0 for the kernel's default.
@@ -206,6 +208,7 @@ impl<'a> Request<'a> {
             hold: false,
             stop_signal: None,
             no_init: false,
+            oom_first: false,
             grafts: &[],
             shm_bytes: 0,
             inherited: &[],
@@ -262,6 +265,7 @@ pub(crate) struct Plan {
     pub(crate) ignored: u64,
     /// Whether this process is spared when the host is out of memory, as its containers must not be.
     pub(crate) spared: bool,
+    pub(crate) oom_first: bool,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) supplementary: *const u32,
@@ -452,6 +456,7 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
         no_init: request.no_init,
         ignored: sys::ignored_signals(),
         spared: spared(),
+        oom_first: request.oom_first,
         uid: request.uid,
         gid: request.gid,
         supplementary: arena.copy(request.groups),

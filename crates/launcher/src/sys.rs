@@ -246,12 +246,17 @@ pub(crate) const OOM_SCORE_ADJ: &str = "/proc/self/oom_score_adj";
 
 /// Makes this process as likely to be killed as any other.
 pub(crate) fn reset_oom_score() -> Result<(), Errno> {
+    set_oom_score(c"0")
+}
+
+/// Sets this process's OOM score. If it has CAP_SYS_RESOURCE, descendants without that cannot set a lower one.
+pub(crate) fn set_oom_score(score: &std::ffi::CStr) -> Result<(), Errno> {
     // `OOM_SCORE_ADJ` as the kernel reads it.
     let path = c"/proc/self/oom_score_adj";
-    // SAFETY: a C string, and one byte of static memory; the descriptor is closed where it was opened.
+    // SAFETY: two C strings, of which no more is read than they have; the descriptor is closed where it was opened.
     unsafe {
         let fd = check_int(libc::open(path.as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC))?;
-        let written = check(libc::write(fd, c"0".as_ptr().cast(), 1) as c_long);
+        let written = check(libc::write(fd, score.as_ptr().cast(), score.count_bytes()) as c_long);
         libc::close(fd);
         written.map(drop)
     }

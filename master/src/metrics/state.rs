@@ -211,6 +211,22 @@ fn nodes(list: &mut Catalogue, Snapshot { registry, view, .. }: &Snapshot, meter
         list.gauges("proffer_node_agent_memory_bytes", AGENT, "Memory used by the agent process");
     let own_cpu =
         list.counters("proffer_node_agent_cpu_seconds", AGENT, "CPU time used by the agent process");
+    const STATE: &[&str] = &["agent", "hostname", "state"];
+    let revocable_cpus = list.gauges(
+        "proffer_node_revocable_cpus",
+        STATE,
+        "Revocable CPUs of an agent that oversubscribes: `estimated` or `used`",
+    );
+    let revocable_memory = list.gauges(
+        "proffer_node_revocable_memory_bytes",
+        STATE,
+        "Revocable memory of an agent that oversubscribes: `estimated` or `used`",
+    );
+    let evictions = list.counters(
+        "proffer_node_evictions",
+        AGENT,
+        "Revocable tasks and executors that the agent has evicted",
+    );
     let Some(view) = view else {
         // Its knowledge ends with the leadership.
         meter.nodes(|_| false);
@@ -228,6 +244,14 @@ fn nodes(list: &mut Catalogue, Snapshot { registry, view, .. }: &Snapshot, meter
         starts.set(&labels, f64::from(u8::from(!figures.impaired)));
         for (phase, count) in &figures.launches {
             tasks.set(&[labels[0], labels[1], phase], *count as f64);
+        }
+        if agent.info.features.contains(proffer_types::features::REVOCABLE) {
+            let estimated = view.revocable.get(&agent.id).cloned().unwrap_or_default();
+            for (state, amount) in [("estimated", estimated), ("used", registry.revocable_used(agent))] {
+                revocable_cpus.set(&[labels[0], labels[1], state], amount.cpus_milli() as f64 / 1e3);
+                revocable_memory.set(&[labels[0], labels[1], state], amount.memory_bytes() as f64);
+            }
+            evictions.add(&labels, figures.evictions.values().map(|count| *count as f64).sum());
         }
         unconfirmed.set(&labels, figures.unconfirmed as f64);
         tasks_memory.set(&labels, figures.tasks_memory_bytes as f64);

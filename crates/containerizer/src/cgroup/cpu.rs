@@ -28,6 +28,17 @@ pub(super) fn set_share(dir: &Path, cpus_milli: u64, v2: bool) -> Result<(), Err
     set.map_err(|source| Error::Limit { what, value: share, path: dir.to_owned(), source })
 }
 
+/// Lets the group run only when its siblings do not. Before Linux 5.15, the lowest weight is the closest to that.
+pub(super) fn set_idle(dir: &Path, v2: bool) -> Result<(), Error> {
+    let path = dir.join("cpu.idle");
+    if path.exists() { super::write(&path, "1") } else { set_share(dir, 0, v2) }
+}
+
+/// Whether `cpu.idle` is set, in which case the kernel refuses a weight.
+pub(super) fn is_idle(dir: &Path) -> bool {
+    super::read_number(dir.join("cpu.idle")).is_ok_and(|idle| idle > 0)
+}
+
 /// Sets the most processor time the group may use (milli-cpus); `None` for no limit.
 pub(super) fn set_limit(dir: &Path, cpus_milli: Option<u64>, v2: bool) -> Result<(), Error> {
     let period = if cpus_milli.is_some_and(|cpus| cpus < 10) { PERIOD_LONG_US } else { PERIOD_US };

@@ -28,13 +28,15 @@ pub(crate) struct Limits {
     /// What it may use; `None` for all that there is.
     pub(crate) memory_bytes_max: Option<u64>,
     pub(crate) pids_max: u64,
+    /// It has the lowest CPU weight, and no memory is kept for it. Its group is not reused.
+    pub(crate) revocable: bool,
 }
 
 impl Limits {
     /// What is kept for it while others use what they were not promised.
     pub(crate) fn kept_bytes(&self) -> u64 {
         let bursts = self.memory_bytes_max.is_none_or(|most| most > self.memory_bytes);
-        if bursts { self.memory_bytes } else { 0 }
+        if bursts && !self.revocable { self.memory_bytes } else { 0 }
     }
 }
 
@@ -127,7 +129,9 @@ impl Group {
     pub(super) fn limit(&self, limits: &Limits, before: Option<&Limits>, fresh: bool) -> Result<(), Error> {
         let v2 = self.layout.is_v2();
         let differs = |of: fn(&Limits) -> Option<u64>| before.is_none_or(|before| of(before) != of(limits));
-        if differs(|limits| Some(limits.cpus_milli)) {
+        if limits.revocable {
+            cpu::set_idle(&self.path("cpu"), v2)?;
+        } else if differs(|limits| Some(limits.cpus_milli)) {
             cpu::set_share(&self.path("cpu"), limits.cpus_milli, v2)?;
         }
         if differs(|limits| limits.cpus_milli_max) {
@@ -144,6 +148,11 @@ impl Group {
             pids::set_limit(&self.path("pids"), limits.pids_max.saturating_add(1), v2)?;
         }
         Ok(())
+    }
+
+    /// Whether it was made for a revocable container, as far as the kernel can tell.
+    pub(super) fn is_idle(&self) -> bool {
+        cpu::is_idle(&self.path("cpu"))
     }
 
     /// Takes back a part of the cache that stands in the way of a limit of memory (bytes), and says the least limit that it

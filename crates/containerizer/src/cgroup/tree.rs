@@ -253,7 +253,7 @@ impl Tree {
             drop(slots);
             return self.group(launch).entry(&self.rules.common, plain);
         }
-        let plain = extras.is_empty() && limits.kept_bytes() == 0;
+        let plain = extras.is_empty() && limits.kept_bytes() == 0 && !limits.revocable;
         let idle = if plain { slots.take_idle(framework, limits) } else { None };
         let holding = Holding {
             slot: idle.as_ref().map_or_else(|| slots.new_slot(), |idle| idle.slot),
@@ -339,6 +339,7 @@ impl Tree {
             memory_bytes,
             memory_bytes_max: Some(most),
             pids_max: before.map_or(u64::MAX, |before| before.pids_max),
+            revocable: before.map_or_else(|| group.is_idle(), |before| before.revocable),
         };
         // The limit of processes does not change.
         let before = before.unwrap_or(Limits {

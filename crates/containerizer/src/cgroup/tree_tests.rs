@@ -17,6 +17,7 @@ use super::{Entry, Extras, Layout, Limits, Room, Tree, detect};
 use crate::Error;
 
 const LIMITS: Limits = Limits {
+    revocable: false,
     cpus_milli: 500,
     cpus_milli_max: Some(500),
     memory_bytes: 32 << 20,
@@ -397,6 +398,7 @@ fn a_group_used_again_carries_nothing_over() {
         memory_bytes: 16 << 20,
         memory_bytes_max: Some(16 << 20),
         pids_max: 7,
+        revocable: false,
     };
     let entry = tree.take(2, &other);
     if tree.slot(2) != first {

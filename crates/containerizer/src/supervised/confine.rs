@@ -45,6 +45,7 @@ impl Confinement {
             memory_bytes: spec.memory_bytes,
             memory_bytes_max: spec.memory_limit(),
             pids_max: spec.pids_max,
+            revocable: spec.revocable,
         };
         tree.take((spec.launch, spec.framework), &limits, &extras, ids).map(named)
     }

@@ -62,7 +62,7 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         no_init: spec.container.no_init,
         shm_bytes: spec.container.shm_bytes,
         grafts: parts.grafts.clone(),
-        revocable: false,
+        revocable: spec.revocable,
     }
 }
 

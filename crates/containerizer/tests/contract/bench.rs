@@ -191,6 +191,7 @@ impl Bench {
             memory_bytes: 64 << 20,
             pids_max: 50,
             burst: Default::default(),
+            revocable: false,
             container: Default::default(),
             logs: LogLimits::default(),
             image: None,
