@@ -143,6 +143,16 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start(programs: &Programs, shape: &Shape<'_>) -> Result<Self> {
+        Self::start_with(programs, shape, "", "")
+    }
+
+    /// The same with more flags, separated by spaces.
+    pub(super) fn start_with(
+        programs: &Programs,
+        shape: &Shape<'_>,
+        master_flags: &str,
+        agent_flags: &str,
+    ) -> Result<Self> {
         // Supervisors outlive their agents, and become ours to be waited for.
         set_child_subreaper(true).context("become a subreaper")?;
         let port = free_ports()?;
@@ -168,9 +178,10 @@ impl Cluster {
             }
             // Offers at hand stay at hand while something else is measured.
             call.extend(["--offer-timeout-ms".into(), "3600000".into()]);
+            call.extend(master_flags.split_whitespace().map(String::from));
             master_calls.push(call);
         }
-        let call = vec![
+        let mut call = vec![
             "--masters".into(),
             listen.join(","),
             "--listen".into(),
@@ -186,6 +197,7 @@ impl Cluster {
             "--image-dirs".into(),
             text(&dir.join("images")),
         ];
+        call.extend(agent_flags.split_whitespace().map(String::from));
         let addresses = listen.join(",");
         let programs = programs.clone();
         let mut cluster = Self {
@@ -237,6 +249,13 @@ impl Cluster {
         ensure!(required.is_some(), "plaintext is not refused; logs: {}", self.dir.display());
         self.token = Some(token);
         Ok(())
+    }
+
+    /// The CLI for this cluster, with arguments that are separated by spaces.
+    pub(super) fn proffer(&self, args: &str) -> Command {
+        let mut command = unset(&self.programs.command);
+        command.args(["--master", &self.addresses]).args(args.split_whitespace());
+        command
     }
 
     fn master(&self, n: usize) -> Result<Background> {

@@ -18,6 +18,7 @@ mod many;
 mod peers;
 mod restart;
 mod services;
+mod sharing;
 mod siblings;
 
 use std::path::PathBuf;
@@ -66,6 +67,8 @@ enum What {
     Many(many::Args),
     /// Many services on simulated agents: planning time, memory, takeover, and the start of a new app.
     Services(services::Args),
+    /// A compressed day of nginx, Redis and a batch backlog on one agent: utilization, throughput and web latency.
+    Sharing(sharing::Args),
     /// How fast a task is ended while its neighbours misbehave.
     Siblings(siblings::Args),
 }
@@ -92,6 +95,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         }
         What::Many(args) => many::run(args),
         What::Services(args) => services::run(args),
+        What::Sharing(args) => sharing::run(args),
         What::Siblings(args) => siblings::run(args),
     }
 }
