@@ -31,6 +31,7 @@ mod messages;
 mod metrics;
 mod nodes;
 mod offers;
+mod oversubscription;
 mod proxy;
 mod python;
 mod recovery;

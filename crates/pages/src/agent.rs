@@ -153,13 +153,13 @@ fn service(agent: &Agent) -> Vec<String> {
     said
 }
 
-/// By role; then what no task in the list holds, what is offered, and what is free.
+/// By role; then what no task in the list holds, what is offered, what is free, and what is revocable.
 fn held(agent: &Agent, tasks: &[Task], colours: &Palette<'_>) -> Vec<Held> {
     let [total, used, offered] = [&agent.row.total, &agent.row.used, &agent.row.offered].map(Amount::from);
     let mut roles: BTreeMap<&str, (u64, Amount)> = BTreeMap::new();
     let mut rest = used;
     for task in tasks {
-        let amount = Amount::from(&task.row.resources);
+        let amount = Amount::from(&task.row.resources.without_revocable());
         let (number, sum) = roles.entry(&task.role).or_default();
         *number += 1;
         *sum = each(*sum, amount, u64::saturating_add);
@@ -193,6 +193,12 @@ fn held(agent: &Agent, tasks: &[Task], colours: &Palette<'_>) -> Vec<Held> {
     let free = each(each(total, used, u64::saturating_sub), offered, u64::saturating_sub);
     // Its bar is a bed.
     held.push(line(None, "Free", None, free, "bed"));
+    if agent.revocable.is_some() {
+        let [estimate, lent] = [&agent.row.revocable, &agent.row.revocable_used].map(Amount::from);
+        let borrowers = tasks.iter().filter(|task| task.row.resources.has_revocable()).count() as u64;
+        held.push(line(None, "Revocable, in use", Some(borrowers), lent, "u"));
+        held.push(line(None, "Revocable, unused", None, each(estimate, lent, u64::saturating_sub), "bed"));
+    }
     held
 }
 

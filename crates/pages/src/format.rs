@@ -97,6 +97,7 @@ pub(crate) fn amounts(resources: &Resources) -> String {
         parts.push(things(ports, "port"));
     }
     parts.extend(Amounts::from(resources).other.iter().map(|(kind, amount)| format!("{amount} {kind}")));
+    parts.extend(resources.has_revocable().then(|| "revocable".to_owned()));
     if parts.is_empty() { NONE.into() } else { parts.join(", ") }
 }
 

@@ -264,6 +264,10 @@ fn facts(task: &Task, role: &Role) -> Vec<Fact> {
         Fact::text("Isolation", some(task.isolation.clone())),
         Fact::text("CPUs", cpus(task.row.resources.cpus_milli())),
         Fact::text("Memory", size(task.row.resources.memory_bytes())),
+        Fact::text(
+            "Revocable",
+            some(task.row.resources.has_revocable().then(|| "Yes: it can be evicted".to_owned())),
+        ),
         Fact::text("Peak memory", some(task.memory_peak_bytes.map(bytes))),
         Fact::text("Disk", size(task.disk_bytes)),
         Fact::text("Exit code", some(task.exit_code.map(|code| code.to_string()))),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_types::{AttributeValue, CellTag};
+use proffer_types::{AttributeValue, CellTag, features};
 use proffer_wire::rows::{AgentRow, DrainRow, WindowRow};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -27,6 +27,10 @@ pub struct Agent {
     pub reserved: BTreeMap<String, Amounts>,
     pub used: Amounts,
     pub offered: Amounts,
+    /// Its estimate of allocated but idle resources. Not part of `total`; absent unless it oversubscribes.
+    pub revocable: Option<Amounts>,
+    /// The revocable resources that tasks hold. Not part of `used`; absent unless it oversubscribes.
+    pub revocable_used: Option<Amounts>,
     pub attributes: BTreeMap<String, Value>,
     pub features: Vec<String>,
     pub registered_at: String,
@@ -97,6 +101,7 @@ impl Agent {
             AttributeValue::Milli(milli) if milli % 1_000 == 0 => json!(milli / 1_000),
             AttributeValue::Milli(milli) => json!(*milli as f64 / 1_000.0),
         };
+        let oversubscribes = row.features.contains(features::REVOCABLE) || !row.revocable_used.is_empty();
         Self {
             agent_id: row.id.text(cell),
             hostname: row.hostname.clone(),
@@ -115,6 +120,8 @@ impl Agent {
                 .collect(),
             used: (&row.used).into(),
             offered: (&row.offered).into(),
+            revocable: oversubscribes.then(|| (&row.revocable).into()),
+            revocable_used: oversubscribes.then(|| (&row.revocable_used).into()),
             attributes: row.attributes.iter().map(|(name, v)| (name.clone(), value(v))).collect(),
             features: row.features.iter().cloned().collect(),
             registered_at: text::time(row.registered_ms),

@@ -74,6 +74,7 @@ pub fn amounts(resources: &Resources) -> String {
     if ports > 0 {
         parts.push(format!("{ports} ports"));
     }
+    parts.extend(resources.has_revocable().then(|| "revocable".to_owned()));
     parts.join(", ")
 }
 

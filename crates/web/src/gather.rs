@@ -296,7 +296,8 @@ fn by_role(view: &View, agents: &[view::Agent]) -> BTreeMap<String, BTreeMap<Str
 }
 
 fn add(sum: &mut Amount, resources: &Resources) {
-    let more = Amount::from(resources);
+    // Revocable resources are not part of the totals that these sums are compared with.
+    let more = Amount::from(&resources.without_revocable());
     sum.cpus_milli = sum.cpus_milli.saturating_add(more.cpus_milli);
     sum.memory_bytes = sum.memory_bytes.saturating_add(more.memory_bytes);
     sum.disk_bytes = sum.disk_bytes.saturating_add(more.disk_bytes);

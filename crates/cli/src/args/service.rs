@@ -231,7 +231,7 @@ pub(crate) struct ServiceLogsArgs {
 #[derive(Debug, Args)]
 #[command(
     mut_args(|arg| {
-        let refused = ["name", "file", "interactive", "array", "detach", "retries"].contains(&arg.get_id().as_str());
+        let refused = ["name", "file", "interactive", "array", "detach", "retries", "revocable"].contains(&arg.get_id().as_str());
         if refused { arg.hide(true) } else { arg }
     }),
     mut_arg("role", |arg| arg.hide_default_value(true).help("The role: services, or the name of the service's top-level group")),

@@ -218,9 +218,18 @@ impl Record for Agent {
         for (role, part) in self.row.total.reservations() {
             lines.push(("reserved", text::clean(&format!("for {role}: {}", text::amounts(&part)))));
         }
+        lines
+            .extend([("used", text::amounts(&self.row.used)), ("offered", text::amounts(&self.row.offered))]);
+        if self.revocable.is_some() {
+            let amounts = |of: &proffer_types::Resources| {
+                format!("cpus {}, mem {}", text::cpus(of), text::size(of.memory_bytes()))
+            };
+            lines.extend([
+                ("revocable", amounts(&self.row.revocable)),
+                ("revocable used", amounts(&self.row.revocable_used)),
+            ]);
+        }
         lines.extend([
-            ("used", text::amounts(&self.row.used)),
-            ("offered", text::amounts(&self.row.offered)),
             ("attributes", {
                 let list: Vec<String> = self.attributes.iter().map(attribute).collect();
                 text::or_dash(text::clean(&list.join(" ")))

@@ -119,7 +119,18 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     let mut spec = request.spec()?;
     spec.burst.cpus_milli = args.burst.then_some(0);
     let spec = Arc::new(spec);
-    let info = FrameworkInfo { hostname: hostname(), ..request.framework(&name, &spec, args.detach) };
+    if args.revocable && !spec.container.persistent.is_empty() {
+        return Err(Failure::new(
+            Code::Usage,
+            "a task with a persistent volume cannot use revocable resources",
+        )
+        .next("omit --revocable"));
+    }
+    let info = FrameworkInfo {
+        hostname: hostname(),
+        revocable: args.revocable,
+        ..request.framework(&name, &spec, args.detach)
+    };
     let role = info.roles.first().cloned().unwrap_or_default();
     // Before anything is launched, so that no Ctrl-C is missed.
     let mut signals = Signals::new()?;
@@ -347,9 +358,15 @@ impl Run<'_> {
     }
 
     fn on_offer(&mut self, offer: Offer) {
+        // Revocable resources come in offers of their own, and only with --revocable.
+        let each = if offer.resources.has_revocable() {
+            self.spec.resources.as_revocable()
+        } else {
+            self.spec.resources.clone()
+        };
         let taken = match self.unfit.remove(&offer.agent) {
             true => Vec::new(),
-            false => self.plan.take(offer.agent, &offer.resources, &self.spec.resources, self.ports),
+            false => self.plan.take(offer.agent, &offer.resources, &each, self.ports),
         };
         let handle = self.handle.clone();
         // While more tasks wait, the rest of the offer is too small for them: the default filter applies. Otherwise it

@@ -22,6 +22,7 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
         (run.array.is_some(), "--array", "use --instances"),
         (run.detach, "--detach", "a service always runs in the background"),
         (run.retries > 0, "--retries", "a service is always restarted"),
+        (run.revocable, "--revocable", "services run only on regular resources"),
         (run.interactive, "--interactive", "use `proffer exec -it TASK` once it runs"),
         (!run.file.is_empty(), "--file", "store the file with `proffer secret put` and use --secret"),
         (run.network == Some(Network::None), "--network none", "use host or bridge"),
