@@ -55,6 +55,10 @@ pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change])
             }
             _ => (Action::ChangeVolumes, order.to_string()),
         },
+        Command::SetRoles { order, .. } => {
+            let changes: Vec<String> = order.changes.iter().map(ToString::to_string).collect();
+            (Action::ChangeRoles, changes.join(", ") + if order.force { " (forced)" } else { "" })
+        }
         Command::Upgrade { level, .. } => (Action::ChangeMasters, format!("level {level}")),
         Command::AddMaster { master, address, .. } => {
             (Action::ChangeMasters, format!("add {} at {address}", master.0))

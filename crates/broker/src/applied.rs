@@ -97,6 +97,11 @@ impl Broker {
                 other => self.on_change(registry, other, changes),
             }
         }
+        // A reservation counts towards its role's limit. Only an operator's is not made of an offer.
+        let is_reserved = !converted.is_empty() && matches!(then, Some(Then::Answer));
+        if is_reserved || changes.iter().any(|change| matches!(change, Change::RoleChanged { .. })) {
+            self.enforce_quotas(registry);
+        }
         if let Some(waiting) = waiting {
             self.settle(registry, index, waiting, changes);
         }
@@ -140,6 +145,7 @@ impl Broker {
                 agents.into_iter().for_each(|agent| self.propose_report(registry, agent));
             }
             Change::ClaimsChanged { agent } => self.claims_changed(registry, *agent),
+            Change::RoleChanged { role, .. } => self.tell_weight(registry, role),
             Change::AgentDueDone { agent } => self.arm_service(registry, *agent),
             Change::FrameworkAdded { framework } => {
                 let roles = registry.framework(*framework).map(|f| f.info.roles.clone()).unwrap_or_default();

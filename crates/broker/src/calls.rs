@@ -152,6 +152,10 @@ impl Broker {
             Call::ChangeAccess { call, order } => {
                 self.propose_admin(registry, caller, reply, call, Command::ChangeAccess { call, order });
             }
+            Call::SetRoles { call, order } => {
+                let result = self.set_roles(registry, sight, reply, call, order);
+                self.answer_refusal(reply, result);
+            }
             Call::Claim { call, order } => {
                 let result = self.order_claim(registry, sight, reply, call, order);
                 self.answer_refusal(reply, result);
@@ -281,6 +285,7 @@ impl Broker {
         self.check_session(registry, call.framework, call.session)?;
         self.note_answer(call.framework, parts.iter().flat_map(|part| part.offers.iter().copied()));
         self.check_room()?;
+        self.await_limits(&parts)?;
         let converts = parts
             .iter()
             .flat_map(|part| &part.operations)

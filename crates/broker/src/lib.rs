@@ -16,6 +16,7 @@ mod frameworks;
 mod maintenance;
 mod masters;
 mod offers;
+mod quota;
 mod revocable;
 mod rights;
 mod roles;
@@ -166,6 +167,8 @@ pub struct Broker {
     answers: AnswerBook,
     waiting: BTreeMap<Tag, Waiting>,
     open_calls: BTreeMap<(SessionId, u64), OpenCall>,
+    /// Roles that get a limit by a proposal. An entry is void once that is no longer waiting.
+    proposed_limits: Vec<(Tag, Role)>,
     tags: u64,
     retries: BTreeMap<LaunchId, Retry>,
     timers: BTreeSet<(u64, Timer)>,
@@ -206,6 +209,7 @@ impl Broker {
             answers: AnswerBook::default(),
             waiting: BTreeMap::new(),
             open_calls: BTreeMap::new(),
+            proposed_limits: Vec::new(),
             tags: tags_from,
             retries: BTreeMap::new(),
             timers: BTreeSet::new(),
@@ -218,6 +222,8 @@ impl Broker {
 
     /// Loads the allocator and the timers from the registry.
     fn load(&mut self, registry: &Registry) {
+        registry.roles().for_each(|(role, _)| self.tell_weight(registry, role));
+        self.enforce_quotas(registry);
         for agent in registry.agents() {
             self.tell(Event::AgentAdded { agent: agent.id, total: agent.total().into_owned() });
         }

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod package;
 mod read;
 pub(crate) mod reset;
+pub(crate) mod role;
 pub(crate) mod run;
 pub(crate) mod service;
 pub(crate) mod volume;
@@ -161,6 +162,11 @@ pub(crate) enum Verb {
     /// List, add and remove reservations: resources of an agent that only one role may use.
     #[command(subcommand)]
     Reservation(volume::ReservationVerb),
+    /// List roles, and set their weights, guarantees and limits.
+    #[command(subcommand)]
+    Role(role::RoleVerb),
+    /// Predict what more agents, a lost agent, another quota or a new service would change. Changes nothing.
+    WhatIf(role::WhatIfArgs),
     /// List, pull and remove the images cached on agents.
     #[command(subcommand)]
     Image(ImageVerb),

@@ -50,6 +50,7 @@ pub mod interactive;
 pub mod leader;
 pub mod logs;
 pub mod node;
+pub mod roles;
 pub mod scheduler;
 mod store;
 pub mod volumes;

@@ -75,6 +75,12 @@ pub enum Cause {
     AgentUnreachable,
     /// A persistent volume cannot be used, or its agent has no room.
     Volume,
+    /// Another instance would exceed the limit of its role, or of a role above.
+    Limit,
+    /// What is free is kept for the guarantees of other roles.
+    Headroom,
+    /// Tasks of other roles are being preempted for its role.
+    Preemption,
     /// An agent has room, but its resources have not been offered.
     NoOffers,
     /// No agent has what an instance needs.

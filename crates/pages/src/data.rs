@@ -341,14 +341,14 @@ pub struct FrameworkPage {
 pub struct Roles {
     /// Each parent before its children.
     pub roles: Vec<RoleRow>,
+    /// The role whose form is shown. Without a name, the form asks for one.
+    pub edited: Option<proffer_view::Role>,
 }
 
 /// A role in the list.
 #[derive(Clone, Debug)]
 pub struct RoleRow {
-    pub name: String,
-    pub used: Amount,
-    pub live_tasks: u64,
+    pub role: proffer_view::Role,
     /// Id and name.
     pub frameworks: Vec<(String, String)>,
     /// The number of volumes in it and its sub-roles, and their total size.

@@ -33,6 +33,8 @@ pub(crate) struct Meter {
     /// For those who do not see it.
     pub(crate) label: String,
     pub(crate) parts: Vec<Part>,
+    /// Vertical lines: class and position.
+    pub(crate) marks: Vec<(&'static str, u64)>,
 }
 
 /// A part of a bar.
@@ -46,7 +48,13 @@ pub(crate) struct Part {
 impl Meter {
     /// `amounts` of `whole`, one after the other.
     pub(crate) fn new(label: String, whole: u64, amounts: &[(&'static str, u64)]) -> Self {
-        Self { label, parts: parts(whole, amounts) }
+        Self { label, parts: parts(whole, amounts), marks: Vec::new() }
+    }
+
+    /// Adds a line at `amount` of `whole`.
+    pub(crate) fn mark(&mut self, class: &'static str, amount: u64, whole: u64) {
+        // A line on the edge would be half hidden.
+        self.marks.push((class, scaled(amount, whole, WIDTH).clamp(WIDTH_MIN / 2, WIDTH - WIDTH_MIN / 2)));
     }
 }
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use proffer_types::resources::milli;
 
 use crate::columns::{Column, columns};
 use crate::data::{Frame, RoleRow, Roles};
-use crate::format::{NONE, bytes, count, cpus, things, with_unit};
+use crate::format::{NONE, bytes, count, cpus, percent, things, with_unit};
 use crate::frame::{Place, Top};
 use crate::look::{Palette, Role};
 use crate::meter::Meter;
@@ -25,12 +26,28 @@ struct View<'a> {
     columns: Vec<Column>,
     rows: Vec<Row>,
     has_volumes: bool,
+    form: Option<Form>,
+}
+
+/// The settings of a role, as they are typed.
+struct Form {
+    role: String,
+    weight: String,
+    guarantee: String,
+    limit: String,
+    lend: bool,
 }
 
 struct Row {
     depth: usize,
     role: Role,
     href: String,
+    edit: String,
+    weight: String,
+    share: String,
+    guarantee: String,
+    limit: String,
+    preemption: String,
     cpus: String,
     meter: Meter,
     tasks: String,
@@ -42,23 +59,40 @@ struct Row {
 
 /// `/ui/roles`.
 pub fn roles(frame: &Frame, data: &Roles) -> Page {
-    let most = data.roles.iter().map(|role| role.used.cpus_milli).max().unwrap_or(0);
+    let largest = |RoleRow { role, .. }: &RoleRow| {
+        let (used, guarantee) = (role.exact.used.amount("cpus"), role.exact.guarantee.amount("cpus"));
+        used.max(guarantee).max(role.exact.limit.get("cpus").unwrap_or(0))
+    };
+    let most = data.roles.iter().map(largest).max().unwrap_or(0);
     let depths = depths(&data.roles);
     let colours = Palette::new(frame);
-    let row = |(one, depth): (&RoleRow, usize)| row(one, depth, most, colours.colour(&one.name));
+    let row = |(one, depth): (&RoleRow, usize)| row(one, depth, most, colours.colour(&one.role.name));
     let rows = data.roles.iter().zip(depths).map(row).collect();
     let headers = [
-        ("Role", "w-l", "name"),
+        ("Role", "w-m", "name"),
+        ("Weight", "num p3 w-n", ""),
+        ("Share", "num p2 w-n", "-share"),
         ("CPUs allocated", "", "-cpus"),
-        ("Tasks", "num p2 w-n", "-tasks"),
         ("Memory", "num p3 w-n", "-memory"),
-        ("GPUs", "num p3 w-n", "-gpus"),
-        ("Volumes", "num p2 w-m", ""),
-        ("Frameworks", "p4 w-l", ""),
+        ("GPUs", "num p4 w-n", "-gpus"),
+        ("Guarantee", "p2 w-m", ""),
+        ("Limit", "p2 w-m", ""),
+        ("Tasks", "num p3 w-n", "-tasks"),
+        ("Volumes", "num p4 w-n", ""),
+        ("Frameworks", "p4 w-m", ""),
+        ("Settings", "num w-n", ""),
     ];
     let headers = headers.into_iter().filter(|(title, ..)| frame.has_gpus || *title != "GPUs");
     let has_volumes = data.roles.iter().any(|role| role.volumes.0 > 0);
     let headers = headers.filter(|(title, ..)| has_volumes || *title != "Volumes");
+    let headers = headers.filter(|(title, ..)| frame.may_act || *title != "Settings");
+    let form = |role: &proffer_view::Role| Form {
+        role: role.name.clone(),
+        weight: if role.name.is_empty() { String::new() } else { role.weight.to_string() },
+        guarantee: role.exact.guarantee.to_string(),
+        limit: role.exact.limit.to_string(),
+        lend: role.lend,
+    };
     Page::of(&View {
         columns: columns(&frame.sort, "name", headers),
         top: Top::new(frame, Place::Roles, "Roles"),
@@ -69,6 +103,7 @@ pub fn roles(frame: &Frame, data: &Roles) -> Page {
         },
         rows,
         has_volumes,
+        form: data.edited.as_ref().map(form),
     })
 }
 
@@ -76,7 +111,7 @@ pub fn roles(frame: &Frame, data: &Roles) -> Page {
 fn depths(roles: &[RoleRow]) -> Vec<usize> {
     let mut known: BTreeMap<&str, usize> = BTreeMap::new();
     let mut depths = Vec::with_capacity(roles.len());
-    for role in roles {
+    for RoleRow { role, .. } in roles {
         let parent = role.name.rsplit_once('/').and_then(|(parent, _)| known.get(parent));
         let depth = parent.map_or(0, |depth| depth + 1);
         known.insert(&role.name, depth);
@@ -85,15 +120,42 @@ fn depths(roles: &[RoleRow]) -> Vec<usize> {
     depths
 }
 
-fn row(role: &RoleRow, depth: usize, most: u64, colour: &'static str) -> Row {
+/// `8 CPUs, 0 GPUs`: in a limit, zero matters.
+fn quota<'a>(amounts: impl Iterator<Item = (&'a str, u64)>) -> String {
+    let mut amounts = Vec::from_iter(amounts);
+    amounts.sort_by_key(|(kind, _)| {
+        ["cpus", "mem", "disk", "gpus"].iter().position(|it| it == kind).unwrap_or(4)
+    });
+    let one = |(kind, amount)| match kind {
+        "cpus" => with_unit(amount, "CPU"),
+        "mem" => bytes(amount),
+        "disk" => format!("{} disk", bytes(amount)),
+        "gpus" => with_unit(amount, "GPU"),
+        _ => format!("{} {kind}", milli(amount)),
+    };
+    if amounts.is_empty() { NONE.into() } else { amounts.into_iter().map(one).collect::<Vec<_>>().join(", ") }
+}
+
+fn row(given: &RoleRow, depth: usize, most: u64, colour: &'static str) -> Row {
+    let (role, exact) = (&given.role, &given.role.exact);
     // Below its parent the last part of the name is enough.
     let name = match role.name.rsplit_once('/') {
         Some((_, last)) if depth > 0 => last,
         _ => &role.name,
     };
-    let used = &role.used;
+    let used = exact.used.amount("cpus");
+    let mut meter = Meter::new(with_unit(used, "CPU"), most, &[(colour, used)]);
+    let guaranteed = Some(exact.guarantee.amount("cpus")).filter(|cpus| *cpus > 0);
+    for (class, name, amount) in
+        [("tick", "guarantee", guaranteed), ("tick lim", "limit", exact.limit.get("cpus"))]
+    {
+        if let Some(amount) = amount {
+            meter.mark(class, amount, most);
+            meter.label += &format!(", {name} {}", cpus(amount));
+        }
+    }
     let mut frameworks = Vec::new();
-    for (id, name) in &role.frameworks {
+    for (id, name) in &given.frameworks {
         if !frameworks.is_empty() {
             frameworks.push(Word::text(", "));
         }
@@ -106,12 +168,18 @@ fn row(role: &RoleRow, depth: usize, most: u64, colour: &'static str) -> Row {
         depth: depth.min(DEPTH_MAX),
         role: Role { name: name.to_owned(), colour },
         href: url::query("/ui/tasks", &[("role", &role.name)]),
-        cpus: cpus(used.cpus_milli),
-        meter: Meter::new(with_unit(used.cpus_milli, "CPU"), most, &[(colour, used.cpus_milli)]),
+        edit: url::query("/ui/roles", &[("view", "edit"), ("role", &role.name)]),
+        weight: role.weight.to_string(),
+        share: percent((role.share * 1e6).round() as u64, 1_000_000),
+        guarantee: quota(exact.guarantee.amounts()) + if role.lend { "" } else { " (not lent)" },
+        limit: quota(exact.limit.iter()),
+        preemption: role.preemption.clone().unwrap_or_default(),
+        cpus: cpus(used),
+        meter,
         tasks: count(role.live_tasks),
-        memory: bytes(used.memory_bytes),
-        gpus: if used.gpus_milli == 0 { NONE.into() } else { cpus(used.gpus_milli) },
-        volumes: match role.volumes {
+        memory: bytes(exact.used.amount("mem")),
+        gpus: Some(exact.used.amount("gpus")).filter(|gpus| *gpus > 0).map_or(NONE.into(), cpus),
+        volumes: match given.volumes {
             (0, _) => Word::text(NONE),
             (number, size) => Word::link(
                 format!("{} ({})", count(number), bytes(size)),
@@ -129,9 +197,7 @@ mod tests {
     #[test]
     fn only_roles_below_their_parent_are_indented() {
         let role = |name: &str| RoleRow {
-            name: name.into(),
-            used: Default::default(),
-            live_tasks: 0,
+            role: proffer_view::Role::unused(name),
             frameworks: Vec::new(),
             volumes: (0, 0),
         };

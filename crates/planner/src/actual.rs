@@ -94,6 +94,8 @@ pub struct Actual {
     pub(crate) chores: BTreeSet<Chore>,
     pub(crate) waiting: BTreeMap<(PathId, Version), Arc<Waiting>>,
     needs: Arc<BTreeMap<(PathId, Version), Vec<String>>>,
+    /// What the masters report of quota for services that wait. Only explanations use it.
+    pub obstacles: Arc<BTreeMap<PathId, crate::Obstacle>>,
     entropy: u128,
 }
 
@@ -101,6 +103,11 @@ impl Actual {
     /// No instances and no agents. Instance ids derive from `seed`, which must be random.
     pub fn new(seed: u128) -> Self {
         Self { entropy: scramble(seed), ..Self::default() }
+    }
+
+    /// The services that wait for offers.
+    pub fn waiting_services(&self) -> impl Iterator<Item = &PathId> {
+        self.waiting.keys().map(|(id, _)| id)
     }
 
     /// Records a status. Returns a failure, at most once per instance, if it counts for the service's backoff.

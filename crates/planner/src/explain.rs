@@ -203,6 +203,16 @@ impl<'a> Explainer<'a> {
         let (actual, spec) = (self.actual, &want.service.spec);
         let since = Some(actual.waiting.get(&want.key()).map_or(self.now, |waiting| waiting.since_ms));
         let wanted = counted(want.count, "more instance");
+        let fits =
+            || ever_fits(spec, actual.needs(spec.id(), want.service.last_config_change_at), actual).is_ok();
+        if let Some(quota) = actual.obstacles.get(spec.id()).filter(|_| fits()) {
+            return because(
+                quota.cause,
+                format!("Waiting to launch {wanted}. {}", quota.message),
+                since,
+                quota.help.clone(),
+            );
+        }
         let misses = match survey(want, actual) {
             Err(misses) => misses,
             Ok(agent) => {
@@ -236,8 +246,7 @@ impl<'a> Explainer<'a> {
             None => misses.would_help(),
         };
         let (agents, more_agents) = misses.listed();
-        let ever =
-            ever_fits(spec, actual.needs(spec.id(), want.service.last_config_change_at), actual).is_ok();
+        let ever = fits();
         Explanation { ever, agents, more_agents, ..because(Cause::NoAgentFits, message, since, Some(help)) }
     }
 

@@ -40,7 +40,7 @@ pub use place::{Launch, Offer, TaskLaunch, place, ports_in_order};
 pub use plan::{Plan, Want, plan};
 pub use queue::{OfferStats, Queued, Rejection, Unused, queue};
 pub use reserve::{Binding, NewVolume};
-pub use resident::volumes;
+pub use resident::{Obstacle, volumes};
 pub use resources::{Amounts, Pools};
 pub use shortfall::can_ever_fit;
 pub use volumes::{Chore, Owner, Storage, Volume, VolumeState};

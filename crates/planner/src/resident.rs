@@ -70,7 +70,8 @@ pub(crate) struct Vacancy {
 }
 
 /// Why an instance cannot start.
-pub(crate) struct Obstacle {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Obstacle {
     pub cause: Cause,
     pub message: String,
     pub help: Option<String>,

@@ -205,6 +205,7 @@ fn whose<'a>(registry: &Registry, change: &Change, role: impl FnOnce() -> Option
     let record = record.and_then(|id| registry.framework(id));
     let owner = || record.map(|framework| framework.owner.clone()).unwrap_or_default();
     match change {
+        Change::RoleChanged { role, .. } => Whose::Frameworks { owner: owner(), roles: vec![role.clone()] },
         Change::VolumeChanged { name, .. } => Whose::Volumes(name.role().clone()),
         _ if launch.is_some() => role().map_or(Whose::Unknown, |role| {
             let role = role.clone();
@@ -237,6 +238,7 @@ fn kind(change: &Change, subject: Option<&Subject>) -> Option<&'static str> {
         Change::AgentUnreachable { .. } => "AGENT_UNREACHABLE",
         Change::AgentRemoved { .. } => "AGENT_REMOVED",
         Change::ServiceChanged { .. } => "AGENT_SERVICE",
+        Change::RoleChanged { .. } => "ROLE_CHANGED",
         Change::VolumeChanged { state: Some(_), .. } => "VOLUME_CHANGED",
         Change::VolumeChanged { state: None, .. } => "VOLUME_REMOVED",
         Change::FrameworkAdded { .. } => "FRAMEWORK_REGISTERED",
@@ -441,6 +443,9 @@ impl Event {
                     AgentService::Drained(_) => "is drained",
                 };
                 format!("agent {agent} {what}{planned}")
+            }
+            Change::RoleChanged { role, settings } => {
+                format!("role {}", proffer_types::roles::RoleChange::to(role.clone(), (**settings).clone()))
             }
             Change::VolumeChanged { name, state: Some(state), .. } => {
                 format!("volume {name} is {} on agent {agent}", state.name())

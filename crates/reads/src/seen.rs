@@ -224,6 +224,23 @@ impl Seen {
         self.registry.is_orphan(creator)
     }
 
+    // Roles.
+
+    /// Whether a role's settings and sums may be viewed: any grant on the role is enough.
+    pub fn sees_role(&self, role: &Role) -> bool {
+        self.sight.sees(Action::ViewFrameworks, role, || true)
+    }
+
+    /// The roles that may be viewed and whose settings are not the defaults.
+    pub fn roles(&self) -> impl Iterator<Item = (&Role, &proffer_types::roles::RoleSettings)> + '_ {
+        self.registry.roles().filter(|(role, _)| self.sees_role(role))
+    }
+
+    /// The sums of all roles, hidden ones too. Readers check [`Self::sees_role`] before they show one.
+    pub(crate) fn ledger(&self, offers: &[LiveOffer]) -> crate::roles::Ledger<'_> {
+        crate::roles::Ledger::new(&self.registry, offers)
+    }
+
     // Offers.
 
     /// Whether an offer may be known.

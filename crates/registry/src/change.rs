@@ -176,6 +176,8 @@ pub enum Change {
     ClaimsChanged { agent: AgentId },
     /// A volume's record is new, or has another state or size. `state` is `None` if the record was removed.
     VolumeChanged { name: VolumeName, uid: u64, agent: AgentId, state: Option<VolumeState> },
+    /// A role has other settings.
+    RoleChanged { role: Role, settings: Box<proffer_types::roles::RoleSettings> },
     /// A framework was registered, by its first session.
     FrameworkAdded { framework: FrameworkId },
     /// A framework's session was opened, or the Subscribe that opened it was repeated. Older sessions are fenced.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proffer_types::access::{Account, Secret};
 use proffer_types::canonical::{Canonical, Sink};
 use proffer_types::event::LaunchKind;
+use proffer_types::roles::RoleSettings;
 use proffer_types::snapshot::{
     AccessMeta, AdminAnswerImage, AnswerImage, FinishedImage, Segment, SessionImage, SpecImage, TaskImage,
 };
@@ -96,6 +97,10 @@ impl Registry {
             self.stores.iter().flat_map(|(id, store)| store.entries().map(|entry| (*id, entry.clone())));
         let bytes = |(_, entry): &(FrameworkId, StateEntry)| entry.key.len() + entry.value.len() + 32;
         let stored = chunks(stored, SEGMENT_BYTES, bytes).map(Segment::StateEntries);
+        let roles = self.roles.iter().map(|(role, settings)| (role.clone(), settings.clone()));
+        let roles = chunks(roles, SEGMENT_RECORDS, |(_, RoleSettings { quota, .. })| {
+            1 + quota.guarantee.amounts().count() + quota.limit.iter().count()
+        });
         std::iter::once(Segment::Meta(self.meta.clone()))
             .chain(agents)
             .chain(frameworks)
@@ -109,6 +114,7 @@ impl Registry {
             .chain(self.access.image())
             .chain(stored)
             .chain(lost)
+            .chain(roles.map(Segment::Roles))
     }
 
     /// Restores the state from its segments, with the same hash.
@@ -192,6 +198,11 @@ impl Registry {
                     self.stores.insert(framework, store);
                 }
             }
+            Segment::Roles(roles) => {
+                for (role, settings) in roles {
+                    once("role", self.roles.len() as u64, self.roles.insert(role, settings))?;
+                }
+            }
             Segment::LostVolumes(volumes) => {
                 for volume in volumes {
                     once("lost volume", volume.info.uid, self.lost.insert(volume.info.name.clone(), volume))?;
@@ -260,6 +271,9 @@ impl Registry {
         }
         if self.lost.len() > 0 {
             list(out, "lost volumes", self.lost.len(), self.lost.values());
+        }
+        if self.roles.len() > 0 {
+            list(out, "roles", self.roles.len(), self.roles.iter());
         }
         out.clone().finalize().into()
     }

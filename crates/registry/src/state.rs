@@ -47,6 +47,8 @@ pub struct Registry {
     pub(crate) gone: Table<AgentId, GoneAgent>,
     /// Volumes whose agents were removed.
     pub(crate) lost: Table<VolumeName, PersistentVolume>,
+    /// The settings of roles, except for defaults.
+    pub(crate) roles: Table<proffer_types::Role, proffer_types::roles::RoleSettings>,
     pub(crate) access: Access,
     pub(crate) index: Index,
 }
@@ -166,6 +168,7 @@ impl Default for Registry {
             finished: Table::default(),
             gone: Table::default(),
             lost: Table::default(),
+            roles: Table::default(),
             access: Access::default(),
             index: Index::default(),
         }

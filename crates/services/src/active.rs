@@ -55,6 +55,7 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Agents(Listing),
+    Obstacles(std::collections::BTreeMap<proffer_marathon::PathId, proffer_planner::Obstacle>),
     /// An Accept has changed reservations or volumes, or has tried to.
     Converted,
     /// The offer was no longer valid.
@@ -126,30 +127,33 @@ pub(crate) async fn run(
     let (mut active, mut packages) =
         Box::pin(Active::start(session, &mut stream, metrics, outcomes_in, &abdication)).await?;
     // Like the packages, not a worker, because the futures of `AdminClient` are not `Send`.
+    let mut quota =
+        Box::pin(crate::quota::poll(admin.clone(), active.views.subscribe(), active.outcomes.clone()));
     let mut listing =
         Box::pin(agents::poll(admin, Arc::clone(&active.agents.refresh), active.outcomes.clone()));
     let mut pause = active.turn();
     loop {
         let mut changed = true;
         tokio::select! {
-                    event = stream.next() => active.on_event(event?, &stream),
-                    Some(outcome) = outcomes.recv() => changed = active.on_outcome(outcome)?,
-                    Some(change) = active.changes.recv(), if active.next_change.is_none() => {
-                        active.next_change = Some(change);
-                        changed = active.store.is_some();
-                    }
-                    Some(ended) = active.workers.join_next() => {
-                        ended.context("a worker has failed")?;
-                        changed = false;
-                    }
-                    error = &mut packages => return Err(error),
-        refusal = &mut listing => return Err(refusal.into()),
-                    () = tokio::time::sleep_until(pause) => {}
-                    () = abdication.notified() => {
-                        sleep(ABDICATION_DELAY).await;
-                        return Ok(());
-                    }
-                }
+            event = stream.next() => active.on_event(event?, &stream),
+            Some(outcome) = outcomes.recv() => changed = active.on_outcome(outcome)?,
+            Some(change) = active.changes.recv(), if active.next_change.is_none() => {
+                active.next_change = Some(change);
+                changed = active.store.is_some();
+            }
+            Some(ended) = active.workers.join_next() => {
+                ended.context("a worker has failed")?;
+                changed = false;
+            }
+            error = &mut packages => return Err(error),
+            refusal = &mut listing => return Err(refusal.into()),
+            never = &mut quota => match never {},
+            () = tokio::time::sleep_until(pause) => {}
+            () = abdication.notified() => {
+                sleep(ABDICATION_DELAY).await;
+                return Ok(());
+            }
+        }
         for _ in 0..BATCH_MAX {
             // Tokio's budget would end the batch after 128 events.
             let Some(event) = unconstrained(stream.next()).now_or_never() else { break };
@@ -301,6 +305,7 @@ impl Active {
     fn on_outcome(&mut self, outcome: Outcome) -> anyhow::Result<bool> {
         match outcome {
             Outcome::Agents(listing) => return Ok(self.agents.replace(&mut self.tasks.actual, &listing)),
+            Outcome::Obstacles(found) => self.tasks.actual.obstacles = Arc::new(found),
             Outcome::Converted => self.agents.refresh.notify_one(),
             Outcome::NotLaunched(instance) => self.tasks.actual.forget(&instance),
             Outcome::Outdated(instance) => {

@@ -12,6 +12,7 @@ mod handle;
 mod metrics;
 mod offers;
 mod packages;
+mod quota;
 mod stock;
 mod store;
 pub mod task_spec;

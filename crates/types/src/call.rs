@@ -5,6 +5,7 @@ use crate::claim::ClaimOrder;
 use crate::command::{Ack, AdminId, CallId, Held, Operation};
 use crate::event::Hello;
 use crate::maintenance::ServiceOrder;
+use crate::roles::RoleOrder;
 use crate::store::StateWrite;
 use crate::volume::VolumeReport;
 use crate::{
@@ -136,6 +137,8 @@ pub enum Call {
     ChangeAccess { call: AdminId, order: AccessOrder },
     /// An operator changes reservations or volumes.
     Claim { call: AdminId, order: ClaimOrder },
+    /// An operator changes the settings of roles.
+    SetRoles { call: AdminId, order: RoleOrder },
     /// An agent lists all volumes that it holds.
     AgentVolumes { connection: ConnectionId, volumes: Vec<VolumeReport> },
     /// An agent estimates how much revocable tasks may hold in total. Not logged.
@@ -217,6 +220,7 @@ impl Call {
             | Self::OrderService { .. }
             | Self::ChangeAccess { .. }
             | Self::Claim { .. }
+            | Self::SetRoles { .. }
             | Self::AgentVolumes { .. }
             | Self::AgentRevocable { .. }
             | Self::AgentHello { .. }

@@ -11,6 +11,7 @@ use crate::caller::Caller;
 use crate::claim::{ClaimOrder, Conversion};
 use crate::maintenance::ServiceOrder;
 use crate::preemption::PreemptionOrder;
+use crate::roles::RoleOrder;
 use crate::store::StateWrite;
 use crate::volume::{VolumeCondition, VolumeInfo};
 use crate::{
@@ -454,6 +455,8 @@ pub enum Command {
     ChangeAccess { call: AdminId, order: AccessOrder },
     /// An operator changes reservations or volumes.
     Claim { call: AdminId, order: ClaimOrder },
+    /// An operator changes the settings of roles.
+    SetRoles { call: AdminId, order: RoleOrder },
     /// All volumes that an agent holds.
     ReportVolumes {
         agent: AgentId,
@@ -609,11 +612,13 @@ pub enum Rejection {
     StateFull = 102,
     /// An operator's change of reservations or volumes was refused; the answer's outcome says why.
     ClaimRefused = 160,
+    /// The settings of roles would not be satisfiable.
+    RolesConflict = 230,
 }
 
 impl Rejection {
     /// Every rejection.
-    pub const ALL: [Self; 59] = [
+    pub const ALL: [Self; 60] = [
         Self::WrongTerm,
         Self::UnknownFramework,
         Self::FrameworkCompleted,
@@ -673,6 +678,7 @@ impl Rejection {
         Self::StateConflict,
         Self::StateFull,
         Self::ClaimRefused,
+        Self::RolesConflict,
     ];
 
     /// The number in snapshots; never reused.
@@ -777,6 +783,7 @@ impl std::fmt::Display for Rejection {
             Self::StateConflict => {
                 "a key does not have the expected revision, so nothing was written: read the state again"
             }
+            Self::RolesConflict => "a concurrent change conflicts with these role settings: try again for details",
             Self::ClaimRefused => "the change of reservations or volumes was refused",
             Self::StateFull => {
                 "the framework's state would exceed 200,000 keys or 256 MiB, so nothing was written: delete some keys"

@@ -53,7 +53,11 @@ impl Command {
                 }
                 AccessOrder::Audited {
                     action:
-                        Action::CallFramework | Action::ViewVolumes | Action::ChangeVolumes | Action::ReadVolume,
+                        Action::CallFramework
+                        | Action::ViewVolumes
+                        | Action::ChangeVolumes
+                        | Action::ReadVolume
+                        | Action::ChangeRoles,
                     ..
                 } => V0_3,
                 _ => ACCESS,
@@ -62,6 +66,7 @@ impl Command {
             | Self::Preempt(_)
             | Self::PutState { .. }
             | Self::Claim { .. }
+            | Self::SetRoles { .. }
             | Self::ReportVolumes { .. } => V0_3,
             // Proposed only when every master has said that it knows the new level.
             Self::Upgrade { .. }

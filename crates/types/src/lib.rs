@@ -32,12 +32,14 @@ pub mod preemption;
 pub mod quota;
 pub mod recent;
 pub mod resources;
+pub mod roles;
 pub mod snapshot;
 pub mod store;
 pub mod task;
 pub mod text;
 pub mod time;
 pub mod volume;
+pub mod what_if;
 
 /// The former name of [`snapshot`].
 pub mod image {

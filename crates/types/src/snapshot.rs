@@ -60,6 +60,8 @@ pub enum Segment {
     StateEntries(Vec<(FrameworkId, StateEntry)>),
     /// Volumes whose agents were removed, by name.
     LostVolumes(Vec<PersistentVolume>),
+    /// Roles whose settings are not the defaults, by name.
+    Roles(Vec<(Role, crate::roles::RoleSettings)>),
 }
 
 /// What there is once.

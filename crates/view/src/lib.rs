@@ -14,11 +14,13 @@ mod image;
 mod new_task;
 mod node;
 mod reason;
+mod role;
 pub mod run;
 mod task;
 pub mod text;
 mod usage;
 mod volume;
+mod what_if;
 
 pub use advice::advice;
 pub use amounts::Amounts;
@@ -33,9 +35,11 @@ pub use image::Image;
 pub use new_task::{Launched, LaunchedTask, NewFile, NewTask};
 pub use node::{Agent, Drain, Window};
 pub use reason::{meaning, outcome};
+pub use role::{Limits, Role, RoleAmounts};
 pub use task::{CheckResult, Executor, PublishedPort, Task};
 pub use usage::{NodeUsage, TaskUsage, Usage};
 pub use volume::{Loss, Reservation, Volume, VolumeUser, affected};
+pub use what_if::{Changed, Placement, Prediction, Stopped};
 
 fn optional(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())

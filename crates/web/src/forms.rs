@@ -40,6 +40,12 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
                 .check(&field(body, "token"), &format!("{path}?{}", String::from_utf8_lossy(body)))?;
             return Ok(lead_to(&volumes::act(web, connection, rest, body, request).await?));
         }
+        ["roles", "set"] => {
+            // The same form can be sent again with other values.
+            let key = format!("{path}?{}", String::from_utf8_lossy(body));
+            super::roles::set(web, connection, body, web.tokens.check(&field(body, "token"), &key)?).await?;
+            return Ok(lead_to("/ui/roles"));
+        }
         ["frameworks", _, "teardown"] => (Rpc::TeardownFramework, &[]),
         ["services", _, _, ..] => {
             let action = path.strip_prefix("/ui/services").unwrap_or(path);

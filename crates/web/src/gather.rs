@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_pages::data::{
     Agents, Amount, Frame, FrameworkRow, Frameworks, Masters, Matches, Notice, NoticeKind, Overview, Pages,
-    RoleRow, Roles, Sample, Sort, TaskFilter, Tasks,
+    Sample, Sort, TaskFilter, Tasks,
 };
 use proffer_pages::format::{clock, things};
 use proffer_types::resources::ScalarKind;
@@ -449,48 +449,6 @@ pub(super) fn frameworks(
         why: why(framework),
     };
     Frameworks { frameworks: found[range].iter().map(row).collect(), page }
-}
-
-/// Every role that is used, with its parents. What a role uses counts for its parents too.
-pub(super) fn roles(view: &View, order: &Sort) -> Roles {
-    let tag = cell(view);
-    let mut found: BTreeMap<String, RoleRow> = BTreeMap::new();
-    let empty = |name: &str| RoleRow {
-        name: name.to_owned(),
-        used: Amount::default(),
-        live_tasks: 0,
-        frameworks: Vec::new(),
-        volumes: (0, 0),
-    };
-    // `a/b/c`, `a/b` and `a`.
-    let line = |role: &str| -> Vec<String> {
-        let ends = role.match_indices('/').map(|(at, _)| at).chain([role.len()]);
-        ends.map(|end| role[..end].to_owned()).collect()
-    };
-    for framework in view.registry.frameworks().filter(|framework| !framework.is_completed()) {
-        for role in view.registry.roles_of(framework) {
-            for name in line(role.as_str()) {
-                found.entry(name.clone()).or_insert_with(|| empty(&name));
-            }
-            if let Some(row) = found.get_mut(role.as_str()) {
-                row.frameworks.push((framework.id.text(tag), framework.info.name.clone()));
-            }
-        }
-    }
-    for task in view.registry.tasks().filter(|task| !task.is_terminal()) {
-        for name in line(task.role.as_str()) {
-            let row = found.entry(name.clone()).or_insert_with(|| empty(&name));
-            add(&mut row.used, &task.resources);
-            row.live_tasks += 1;
-        }
-    }
-    for volume in view.registry.volumes() {
-        for name in line(volume.info.name.role().as_str()) {
-            let (count, size) = &mut found.entry(name.clone()).or_insert_with(|| empty(&name)).volumes;
-            (*count, *size) = (*count + 1, size.saturating_add(volume.info.bytes));
-        }
-    }
-    Roles { roles: sort::roles(&found.into_values().collect::<Vec<_>>(), order) }
 }
 
 pub(super) fn masters(view: &View) -> Masters {

@@ -22,6 +22,7 @@ mod problem;
 pub mod proxy;
 mod query;
 mod reply;
+mod roles;
 mod routes;
 mod run;
 mod service;

@@ -80,6 +80,7 @@ impl Document {
             let text = match name {
                 "framework" => "The framework's ID, or its name if that is unique",
                 "agent" => "The agent's ID or host name",
+                "role" => "The role's path, with each `/` encoded as `%2F`",
                 "volume" => "The volume's ROLE/NAME, with each `/` encoded as `%2F`",
                 _ => "The task's ID within its framework",
             };
@@ -130,6 +131,7 @@ pub(super) fn schema(kind: Kind) -> ObjectBuilder {
         Kind::Integer => {
             object.schema_type(Type::Integer).format(Some(SchemaFormat::KnownFormat(KnownFormat::Int64)))
         }
+        Kind::Number => object.schema_type(Type::Number),
         Kind::Boolean => object.schema_type(Type::Boolean),
     }
 }

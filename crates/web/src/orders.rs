@@ -53,6 +53,7 @@ fn value(registry: &Seen, field: &Field, json: &Json) -> Result<Value, Problem> 
     let (value, expected) = match field.kind {
         Kind::Text => (json.as_str().map(|text| Value::Text(text.into())), "a string"),
         Kind::Integer => (json.as_u64().map(Value::Integer), "an integer"),
+        Kind::Number => (json.as_number().map(|number| Value::Text(number.to_string())), "a number"),
         Kind::Boolean => (json.as_bool().map(Value::Boolean), "true or false"),
         Kind::Time => {
             (json.as_str().and_then(parse_time).map(Value::Integer), "a time such as 2026-12-24T02:00:00Z")

@@ -252,7 +252,13 @@ pub(super) async fn render(
             .await
         }
         ["volumes", name @ ..] => Ok(volumes::page(frame, &view, &name.join("/"), &given("agent"))?),
-        ["roles"] => background::run(move || html::roles(&frame, &gather::roles(&view, &frame.sort))).await,
+        ["roles"] => {
+            let may_act = view.registry.sight().may(Action::ChangeRoles, Object::Cluster);
+            let (frame, edited) =
+                (Frame { may_act, ..frame }, (may_act && given("view") == "edit").then(|| given("role")));
+            background::run(move || html::roles(&frame, &super::roles::gather(&view, &frame.sort, edited)))
+                .await
+        }
         ["events"] => {
             let kind = given("kind");
             let before = asked.text("before").map(|index| index.replace([',', ' '], ""));

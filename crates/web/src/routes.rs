@@ -106,6 +106,10 @@ fn rest() -> Api {
     let all = route("/api/v1/reservations", Rpc::ListReservations, "listReservations", summary);
     api.add(volumes::reservations, all.query(filters));
 
+    let all = route("/api/v1/roles", Rpc::ListRoles, "listRoles", "Roles, each before its sub-roles");
+    api.add(super::roles::list, all.query([PAGE_SIZE, PAGE_TOKEN]));
+    api.add(super::roles::one, route("/api/v1/roles/{role}", Rpc::GetRole, "getRole", "A role"));
+
     let events = route("/api/v1/events", Rpc::WatchEvents, "listEvents", "State changes, in log order")
         .query([
             text(

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use proffer_marathon::status::Service;
-use proffer_pages::data::{Amount, RoleRow, Sort};
+use proffer_pages::data::{RoleRow, Sort};
 use proffer_types::resources::ScalarKind;
 use proffer_types::{Agent, Framework, Task};
 
@@ -169,21 +169,22 @@ pub(super) fn frameworks(
 /// Sorts the children of each role among themselves, so that the table stays a tree.
 pub(super) fn roles(all: &[RoleRow], sort: &Sort) -> Vec<RoleRow> {
     let mut flat: Vec<&RoleRow> = all.iter().collect();
-    flat.sort_by(|a, b| natural(&a.name, &b.name));
-    by(&mut flat, sort, |role| {
-        let Amount { cpus_milli, memory_bytes, gpus_milli, .. } = role.used;
+    flat.sort_by(|a, b| natural(&a.role.name, &b.role.name));
+    by(&mut flat, sort, |RoleRow { role, .. }| {
+        let used = |kind| Key::Number(role.exact.used.amount(kind));
         Some(match sort.key.as_str() {
             "name" => Key::Text(&role.name),
-            "cpus" => Key::Number(cpus_milli),
-            "memory" => Key::Number(memory_bytes),
-            "gpus" => Key::Number(gpus_milli),
+            "cpus" => used("cpus"),
+            "memory" => used("mem"),
+            "gpus" => used("gpus"),
+            "share" => Key::Number((role.share * 1e6) as u64),
             "tasks" => Key::Number(role.live_tasks),
             _ => return None,
         })
     });
     let ranks: std::collections::BTreeMap<&str, usize> =
-        flat.iter().map(|role| role.name.as_str()).zip(0..).collect();
-    flat.sort_by_cached_key(|role| {
+        flat.iter().map(|row| row.role.name.as_str()).zip(0..).collect();
+    flat.sort_by_cached_key(|RoleRow { role, .. }| {
         let ends = role.name.match_indices('/').map(|(at, _)| at).chain([role.name.len()]);
         ends.map(|end| ranks.get(&role.name[..end]).copied()).collect::<Vec<_>>()
     });

@@ -154,6 +154,7 @@ pub fn rejected(rejection: Rejection) -> Status {
         Rejection::FrameworkActive => (Code::FailedPrecondition, "FRAMEWORK_ACTIVE"),
         Rejection::StateConflict => (Code::Aborted, "STATE_CONFLICT"),
         Rejection::StateFull => (Code::FailedPrecondition, "STATE_FULL"),
+        Rejection::RolesConflict => (Code::FailedPrecondition, "ROLES_CONFLICT"),
         Rejection::ClaimRefused => (Code::FailedPrecondition, "CLAIM_REFUSED"),
     };
     status(code, reason, text, &[])

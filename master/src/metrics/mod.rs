@@ -1,5 +1,6 @@
 //! `/metrics`: this master's numbers in the Prometheus text format. A follower tells what it knows, and asks nobody.
 
+mod roles;
 mod state;
 
 use std::sync::Arc;

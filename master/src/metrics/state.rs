@@ -36,6 +36,7 @@ pub(super) fn catalogue(snapshot: &Snapshot, meter: &Meter) -> Catalogue {
     raft(&mut list, &snapshot.figures);
     counts(&mut list, snapshot);
     pool(&mut list, snapshot, meter);
+    super::roles::add(&mut list, snapshot.view.as_ref());
     offers(&mut list, &snapshot.figures, meter);
     nodes(&mut list, snapshot, meter);
     list

@@ -1,6 +1,6 @@
 //! What operators ask. Everything is read from one view of the leader's state, which never changes under the reader.
 
-use proffer_reads::storage;
+use proffer_reads::{roles, storage};
 use proffer_types::command::Rejection;
 use proffer_types::event::DataAction;
 use proffer_types::{
@@ -339,6 +339,40 @@ impl AdminService for Admin {
         Ok(Response::new(response.await?))
     }
 
+    async fn list_roles(
+        &self,
+        request: Request<pb::ListRolesRequest>,
+    ) -> Result<Response<pb::ListRolesResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let request = request.into_inner();
+        let page = parsed(from_proto::page(request.page))?;
+        let view = self.page_view(sight, from_proto::read_options(request.read), &page).await?;
+        let response = read(move || {
+            let all = roles::list(&view);
+            let rows = (1..).zip(&all).skip(page.after.map_or(0, |token| token.last as usize));
+            let (roles, next) = cut(&view, &page, rows, |(number, _)| number, |(_, row)| row.clone());
+            pb::ListRolesResponse { view: Some(stamp(&view)), roles, next }
+        });
+        Ok(Response::new(response.await?))
+    }
+
+    async fn get_role(
+        &self,
+        request: Request<pb::GetRoleRequest>,
+    ) -> Result<Response<pb::GetRoleResponse>, Status> {
+        let connection = connection(&request)?;
+        let role = parsed(from_proto::named_role(&request.get_ref().role))?;
+        connection.may(Action::ViewFrameworks, Object::Role { role: &role, own: true, user: None })?;
+        let view = self.view(connection.sight(), from_proto::read_options(request.get_ref().read)).await?;
+        let response =
+            move || pb::GetRoleResponse { view: Some(stamp(&view)), role: roles::one(&view, &role) };
+        Ok(Response::new(read(response).await?))
+    }
+
+    async fn what_if(&self, _: Request<pb::WhatIfRequest>) -> Result<Response<pb::WhatIfResponse>, Status> {
+        Err(status::unsupported("WhatIf"))
+    }
+
     async fn list_masters(
         &self,
         request: Request<pb::ListMastersRequest>,
@@ -417,6 +451,7 @@ impl AdminService for Admin {
                 let (framework, task) = parsed(from_proto::named_task(name.framework_id, &name.task_id))?;
                 why::task(&self.handle, sight, framework, &task).await?
             }
+            Some(Subject::Need(_)) => return Err(status::unsupported("need")),
             None => return Err(missing("subject")),
         };
         Ok(Response::new(explanation.into()))

@@ -269,6 +269,10 @@ async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
                     .map(|one| (one.id.chars().skip(skip).collect(), one.status.name().to_owned()))
                     .collect()
             }
+            "role" => {
+                let rows = cluster.admin.roles().await.unwrap_or_default().into_iter();
+                rows.filter(|row| is_plain(&row.name)).map(|row| (row.name, String::new())).collect()
+            }
             "deployment" => {
                 let deployments = super::service::api::deployments(&cluster).await.unwrap_or_default();
                 let first = |one: &proffer_marathon::status::Deployment| {

@@ -18,12 +18,14 @@ mod logs;
 pub(crate) mod master;
 pub(crate) mod package;
 pub(crate) mod reset;
+pub(crate) mod role;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod task;
 pub(crate) mod top;
 pub(crate) mod volume;
+pub(crate) mod what_if;
 
 use std::io::{BufRead, IsTerminal};
 

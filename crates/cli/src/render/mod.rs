@@ -2,6 +2,7 @@
 
 pub(crate) mod package;
 mod record;
+pub(crate) mod role;
 mod rows;
 pub(crate) mod service;
 mod table;

@@ -576,6 +576,18 @@ impl AdminService for Fake {
         Err(status::unsupported("GetVolume"))
     }
 
+    async fn list_roles(&self, _: Request<admin::ListRolesRequest>) -> Answer<admin::ListRolesResponse> {
+        Err(status::unsupported("ListRoles"))
+    }
+
+    async fn get_role(&self, _: Request<admin::GetRoleRequest>) -> Answer<admin::GetRoleResponse> {
+        Err(status::unsupported("GetRole"))
+    }
+
+    async fn what_if(&self, _: Request<admin::WhatIfRequest>) -> Answer<admin::WhatIfResponse> {
+        Err(status::unsupported("WhatIf"))
+    }
+
     async fn list_reservations(
         &self,
         _: Request<admin::ListReservationsRequest>,

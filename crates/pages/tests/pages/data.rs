@@ -77,9 +77,15 @@ impl Default for Data {
         };
         let usage = Usage { cpus_milli: (2_100, 4_000), memory_bytes: (6_657_199_309, 8 << 30) };
         let role = |name: &str, cpus_milli, frameworks: &[usize]| RoleRow {
-            name: name.into(),
-            used: Amount { cpus_milli, memory_bytes: cpus_milli << 22, ..Amount::default() },
-            live_tasks: cpus_milli / 2_000,
+            role: proffer_view::Role {
+                live_tasks: cpus_milli / 2_000,
+                exact: proffer_view::RoleAmounts {
+                    used: proffer_types::Quantities::scalars(cpus_milli, cpus_milli << 22, 0, 0),
+                    guarantee: proffer_types::Quantities::scalars(cpus_milli / 2, 0, 0, 0),
+                    ..Default::default()
+                },
+                ..proffer_view::Role::unused(name)
+            },
             volumes: if name == "prod/data" { (2, 20 << 30) } else { (0, 0) },
             frameworks: frameworks.iter().map(|id| (format!("fw_7f3a_{id}"), format!("name-{id}"))).collect(),
         };
@@ -213,6 +219,7 @@ impl Default for Data {
             volumes: volumes::list(None),
             package: crate::packages::sample(None),
             roles: Roles {
+                edited: Some(proffer_view::Role::unused("prod")),
                 roles: vec![
                     role("prod", 220_000, &[]),
                     role("prod/data", 140_000, &[3, 4]),

@@ -83,8 +83,9 @@ fn filled(text: &str) -> Data {
     for offer in data.framework.offers.iter_mut().chain(&mut data.agent.offers) {
         fill_offer(offer, text);
     }
+    data.roles.edited = Some(proffer_view::Role::unused(&own()));
     for role in &mut data.roles.roles {
-        role.name = own();
+        (role.role.name, role.role.preemption) = (own(), Some(own()));
         role.frameworks = vec![(own(), own())];
     }
     (data.events.kind, data.events.before, data.events.older) = (own(), own(), own());

@@ -11,6 +11,7 @@ mod maintenance;
 mod masters;
 mod plan;
 mod preemption;
+mod roles;
 mod tasks;
 
 use proffer_types::Master;
@@ -115,6 +116,7 @@ impl Step<'_> {
             Command::ChangeAccess { call, order } => {
                 self.admin_call(call, |step| step.change_access(order));
             }
+            Command::SetRoles { call, order } => self.admin_call(call, |step| step.set_roles(order)),
             Command::Claim { call, order } => self.admin_call(call, |step| step.order_claim(order)),
             Command::ReportVolumes { agent, attachment, volumes } => {
                 self.report_volumes(*agent, *attachment, volumes)?

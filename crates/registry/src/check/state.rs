@@ -44,6 +44,8 @@ impl Registry {
         let gone = self.gone.len() <= GONE_AGENTS_MAX
             && self.gone.values().all(|gone| self.agent(gone.id).is_none());
         ensure("a removed agent has no record", gone, String::new)?;
+        let tree = proffer_types::quota::check_quotas(&self.quotas(), None);
+        ensure("role settings are satisfiable", tree.is_ok(), || format!("{tree:?}"))?;
         self.check_access()?;
         self.check_claims()?;
         self.check_history()?;

@@ -74,6 +74,8 @@ actions! {
     ChangeVolumes = 24 "volume.change",
     /// Read a persistent volume's data, for a backup.
     ReadVolume = 25 "volume.read",
+    /// Set the weights and quotas of roles. They affect all roles, so this needs a grant on all of them.
+    ChangeRoles = 26 "role.change",
 }
 
 /// How far a policy goes with an action.
@@ -103,7 +105,9 @@ impl Policy {
             ) => Reach::All,
             (A::ReadOutput, Logs) => Reach::All,
             (A::ReadOutput | A::EnterTask | A::KillTask | A::EndFramework, Operator | Admin) => Reach::All,
-            (A::ChangeSecret | A::ChangeAgents | A::ReadVolume, Operator | Admin) => Reach::All,
+            (A::ChangeSecret | A::ChangeAgents | A::ChangeRoles | A::ReadVolume, Operator | Admin) => {
+                Reach::All
+            }
             (A::ChangeMasters | A::ChangeAccess, Admin) => Reach::All,
             (A::Ask | A::Reflect | A::Join | A::CallFramework | A::ViewVolumes, _) => Reach::All,
             (
@@ -120,6 +124,7 @@ impl Policy {
                 | A::EndFramework
                 | A::ChangeSecret
                 | A::ChangeAgents
+                | A::ChangeRoles
                 | A::ChangeMasters
                 | A::ChangeAccess
                 | A::ActAsAgent
@@ -327,7 +332,7 @@ fn likely_roles(held: &[Grant], action: Action) -> Subtree {
     use Action as A;
     let mut own = held.iter().map(|grant| &grant.roles).filter(|roles| **roles != Subtree::All);
     let likely = match action {
-        A::ChangeAgents | A::ChangeMasters => return Subtree::All,
+        A::ChangeAgents | A::ChangeRoles | A::ChangeMasters => return Subtree::All,
         // A grant on any role allows these; lists then show that role.
         A::ViewCluster
         | A::ViewAgents

@@ -176,6 +176,13 @@ fn command(body: Body, problems: &mut Problems) -> Option<Command> {
             agent: AgentId(given.agent),
             order: service_order(there(given.order, ROOT.field("order"), problems)?),
         },
+        Body::SetRoles(given) => Command::SetRoles {
+            call: admin_id(given.call, ROOT.field("call"), problems)?,
+            order: proffer_types::roles::RoleOrder {
+                changes: each(given.changes, &ROOT, "changes", problems, super::roles::logged)?,
+                force: given.force,
+            },
+        },
         Body::Claim(given) => Command::Claim {
             call: admin_id(given.call, ROOT.field("call"), problems)?,
             order: volumes::claim_order(given.order, &ROOT.field("order"), problems)?,

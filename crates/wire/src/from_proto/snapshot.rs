@@ -82,6 +82,9 @@ fn records(body: Body, problems: &mut Problems) -> Option<Segment> {
                 Some(GoneAgent { id: AgentId(given.id), hostname: given.hostname, since })
             })?)
         }
+        Body::Roles(given) => {
+            Segment::Roles(each(given.records, &ROOT, NAME, problems, super::roles::stored)?)
+        }
         Body::LostVolumes(given) => {
             Segment::LostVolumes(each(given.records, &ROOT, NAME, problems, volumes::stored)?)
         }

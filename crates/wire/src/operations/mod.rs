@@ -74,7 +74,7 @@ impl Rpc {
     /// What the permission is needed for, as far as the method tells. The handler checks the object that a request names.
     pub fn object(self) -> Object<'static> {
         match self.action() {
-            Action::ChangeAgents | Action::ChangeMasters => Object::Cluster,
+            Action::ChangeAgents | Action::ChangeRoles | Action::ChangeMasters => Object::Cluster,
             _ => Object::Any,
         }
     }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use proffer_types::Resources;
+use proffer_types::quota::Limit;
 
 use super::{Encoded, Rpc};
 use crate::InvalidField;
 use crate::admin::v1 as pb;
-use crate::common::v1::Resource;
+use crate::common::v1::{Quota, Resource};
 
 /// The POST route of an order.
 #[derive(Debug)]
@@ -40,6 +41,8 @@ pub struct Field {
 pub enum Kind {
     Text,
     Integer,
+    /// A decimal number, given as [`Value::Text`].
+    Number,
     Boolean,
     /// RFC 3339 text, given as [`Value::Integer`] in milliseconds since 1970.
     Time,
@@ -101,6 +104,18 @@ impl Given {
             Err(error) => error.to_string(),
         };
         Err(InvalidField { path: name.into(), reason })
+    }
+
+    pub(super) fn number(&self, name: &str) -> Result<Option<f64>, InvalidField> {
+        let number = self.get::<String>(name).map(|text| text.trim().parse()).transpose();
+        number.map_err(|_| InvalidField { path: name.into(), reason: "must be a number".into() })
+    }
+
+    /// A guarantee or limit in its text form.
+    pub(super) fn quota(&self, name: &str) -> Result<Option<Quota>, InvalidField> {
+        let quota = self.get::<String>(name).map(|text| Limit::parse(&text)).transpose();
+        let quota = quota.map_err(|error| InvalidField { path: name.into(), reason: error.reason })?;
+        Ok(quota.map(|amounts| crate::to_proto::quota(amounts.iter())))
     }
 
     /// Two fields that make sense only together.

@@ -2,7 +2,7 @@
 
 use proffer_types::level::{FIRST, V0_3};
 
-use super::Kind::{Agent, Boolean, Integer, Labels, Text, Time};
+use super::Kind::{Agent, Boolean, Integer, Labels, Number, Text, Time};
 use super::rpcs;
 use crate::admin::v1 as pb;
 use crate::from_proto;
@@ -58,6 +58,9 @@ rpcs! {
             ListVolumes: ViewVolumes, Read;
             GetVolume: ViewVolumes, Read;
             ListReservations: ViewVolumes, Read;
+            ListRoles: ViewFrameworks, Read;
+            GetRole: ViewFrameworks, Read;
+            WhatIf: ViewCluster, Read;
             ListMasters: ViewCluster, Read;
             // An operator may need it most when the cluster is overloaded.
             ChangeMasters: ChangeMasters, Vital, mutates;
@@ -142,6 +145,22 @@ rpcs! {
         "/api/v1/agents/{agent}/gone" "removeAgent" "Remove an agent whose node will not return" {
             with_tasks: Boolean "Remove it even if tasks may still be running on it",
         } => |given| { agent_id: given.need("agent")?, with_tasks: given.or_default("with_tasks"), }
+
+        SetRoles(SetRolesRequest, SetRolesResponse) = set_roles: ChangeRoles, Write, V0_3, "change role settings";
+        "/api/v1/roles/{role}/set" "setRole" "Change the weight, guarantee or limit of a role" {
+            weight: Number "Its weight among its siblings, from 0.001 to 1000000",
+            guarantee: Text "What it can always get, such as `cpus:2;mem:4GiB`; empty for none",
+            limit: Text "The most that it may consume, such as `cpus:8;gpus:0`; empty for none",
+            lend: Boolean "Whether other roles may use the idle part of its guarantee",
+            reset: Boolean "Return omitted settings to their defaults instead of keeping them",
+            force: Boolean "Accept guarantees beyond the cluster's resources, and a limit below current consumption",
+        } => |given| {
+            roles: vec![pb::RoleChange {
+                role: given.need("role")?, weight: given.number("weight")?, guarantee: given.quota("guarantee")?,
+                limit: given.quota("limit")?, lend: given.get("lend"), reset: given.or_default("reset"),
+            }],
+            force: given.or_default("force"),
+        }
 
         CreateVolume(CreateVolumeRequest, CreateVolumeResponse) = create_volume:
             ChangeVolumes, Write, V0_3, "create a volume";

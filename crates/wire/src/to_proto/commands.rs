@@ -72,6 +72,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::PutState(_) => 101,
         Body::Claim(_) => 160,
         Body::ReportVolumes(_) => 161,
+        Body::SetRoles(_) => 230,
     }
 }
 
@@ -83,7 +84,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         ATTACH_AGENT => Some(4),
         STATUSES => Some(3),
         REGISTER_AGENT => Some(2),
-        16..=39 | 45..=46 | 50 | 100..=101 | 160..=161 => Some(1),
+        16..=39 | 45..=46 | 50 | 100..=101 | 160..=161 | 230 => Some(1),
         _ => None,
     }
 }
@@ -236,6 +237,11 @@ fn body(command: &Command) -> Body {
             call: Some(admin_id(call)),
             agent: agent.0,
             order: Some(service_order(order)),
+        }),
+        Command::SetRoles { call, order } => Body::SetRoles(pb::SetRoles {
+            call: Some(admin_id(call)),
+            changes: order.changes.iter().map(super::roles::logged).collect(),
+            force: order.force,
         }),
         Command::Claim { call, order } => {
             Body::Claim(pb::Claim { call: Some(admin_id(call)), order: Some(volumes::claim_order(order)) })

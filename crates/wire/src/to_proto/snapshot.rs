@@ -5,6 +5,7 @@ use proffer_types::claim::Claims;
 use proffer_types::command::Answer;
 use proffer_types::event::LaunchKind;
 use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
+use proffer_types::roles::RoleChange;
 use proffer_types::snapshot::{Segment, TaskImage};
 use proffer_types::store::StateEntry;
 use proffer_types::task::KillOrder;
@@ -52,6 +53,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::Secrets(_) => 55,
         Body::StateEntries(_) => 100,
         Body::LostVolumes(_) => 160,
+        Body::Roles(_) => 230,
     }
 }
 
@@ -62,7 +64,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         TASKS | FINISHED => Some(5),
         AGENTS => Some(4),
         META | FRAMEWORKS => Some(3),
-        16..=24 | 45 | 50..=55 | 100 | 160 => Some(1),
+        16..=24 | 45 | 50..=55 | 100 | 160 | 230 => Some(1),
         _ => None,
     }
 }
@@ -181,6 +183,10 @@ fn body(segment: &Segment) -> Body {
                 since: Some(moment(agent.since)),
             };
             Body::GoneAgents(pb::GoneAgents { records: agents.iter().map(gone).collect() })
+        }
+        Segment::Roles(roles) => {
+            let changes = roles.iter().cloned().map(|(role, settings)| RoleChange::to(role, settings));
+            Body::Roles(pb::Roles { records: changes.map(|change| super::roles::logged(&change)).collect() })
         }
         Segment::LostVolumes(lost) => {
             Body::LostVolumes(pb::LostVolumes { records: lost.iter().map(volumes::stored).collect() })

@@ -7,6 +7,7 @@ use proffer_client::access::{self, CheckAccessRequest};
 use proffer_types::access::{Action, Grant, Subtree};
 
 use crate::args::access::{AuthVerb, SecretVerb, TokenVerb};
+use crate::args::role::RoleVerb;
 use crate::args::volume::{ReservationVerb, VolumeVerb};
 use crate::args::{AdminVerb, AgentVerb, FrameworkVerb, ImageVerb, MasterVerb, Verb};
 use crate::cmd::Cluster;
@@ -32,6 +33,7 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
             | AgentVerb::Gone { .. },
         )
         | Verb::Image(ImageVerb::Pull { .. } | ImageVerb::Prune { .. }) => everywhere(Action::ChangeAgents),
+        Verb::Role(RoleVerb::Set { .. } | RoleVerb::Unset { .. }) => everywhere(Action::ChangeRoles),
         Verb::Master(MasterVerb::Add { .. } | MasterVerb::Remove { .. } | MasterVerb::Transfer { .. })
         | Verb::Admin(AdminVerb::FinishUpgrade)
         | Verb::Auth(

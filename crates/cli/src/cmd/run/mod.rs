@@ -615,6 +615,9 @@ impl Run<'_> {
             if let Some(why) = persistent::waits_for(&volumes) {
                 return self.explain(text::clean(&why));
             }
+            if let Some(why) = wait::for_quota(self.cluster, &self.role, &self.spec.resources).await {
+                return self.explain(text::clean(&why));
+            }
             // Without an answer nothing is known of agents; that no leader answers is said above.
             let Ok(mut agents) = self.cluster.admin.clone().with_deadline(PATIENCE).agents().await else {
                 return;

@@ -60,6 +60,18 @@ pub(super) fn explain(want: &Resources, ports: u16, role: &Role, agents: &[Agent
     }
 }
 
+/// What a limit, other roles' guarantees or a preemption have to do with the wait, if anything.
+pub(super) async fn for_quota(
+    cluster: &crate::cmd::Cluster,
+    role: &Role,
+    want: &Resources,
+) -> Option<String> {
+    let answer = cluster.admin.clone().with_deadline(super::PATIENCE).explain_quota(role, want).await.ok()?;
+    let advice =
+        if answer.advice.is_empty() { String::new() } else { format!(" To change that: {}", answer.advice) };
+    Some(format!("waiting for an offer of {want}. {}{advice}", answer.causes.first()?.text))
+}
+
 /// Why a task waits although its volume is free: it can run only on that volume's agent.
 pub(super) fn on_agent_of(
     volume: &Volume,

@@ -170,7 +170,7 @@ async fn wipe(
 }
 
 /// Checks only the syntax. The daemon decides what is valid, since it may be newer than this command.
-fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
+pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
     let is_stdin = path == Path::new("-");
     let name = if is_stdin { "standard input".into() } else { clean(&path.to_string_lossy()) };
     let unreadable =

@@ -1,0 +1,61 @@
+//! Asks the masters whether quota keeps services waiting, for their explanations.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use proffer_client::AdminClient;
+use proffer_marathon::status::Cause;
+use proffer_planner::Obstacle;
+use proffer_types::{Quantities, Role};
+use tokio::sync::{mpsc, watch};
+
+use crate::View;
+use crate::active::Outcome;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// The most questions per period. Services with the same role and resources share one.
+const QUESTIONS_MAX: usize = 8;
+
+/// Reports the obstacles whenever they change.
+pub(crate) async fn poll(
+    admin: AdminClient,
+    view: watch::Receiver<Arc<View>>,
+    outcomes: mpsc::UnboundedSender<Outcome>,
+) -> std::convert::Infallible {
+    let mut reported = BTreeMap::new();
+    let mut took = Duration::ZERO;
+    loop {
+        // Each question makes the leader add up all tasks.
+        tokio::time::sleep(PERIOD.max(took * 20).min(PERIOD * 30)).await;
+        let (view, began) = (Arc::clone(&view.borrow()), tokio::time::Instant::now());
+        let (mut answers, mut obstacles) = (BTreeMap::new(), BTreeMap::new());
+        for service in view.actual.waiting_services().filter_map(|id| view.desired.tree().get(id)) {
+            let (Ok(role), need) = (Role::new(service.spec.role()), service.spec.resources()) else {
+                continue;
+            };
+            let key = (role, Quantities::scalars(need.milli_cpus, need.mem_bytes, need.disk_bytes, 0));
+            if !answers.contains_key(&key) && answers.len() < QUESTIONS_MAX {
+                answers.insert(key.clone(), ask(&admin, &key).await);
+            }
+            obstacles.extend(answers.get(&key).cloned().flatten().map(|found| (service.id().clone(), found)));
+        }
+        took = began.elapsed();
+        if obstacles != reported {
+            reported.clone_from(&obstacles);
+            drop(outcomes.send(Outcome::Obstacles(obstacles)));
+        }
+    }
+}
+
+/// Errors count as no obstacle: the planner's own explanation remains.
+async fn ask(admin: &AdminClient, (role, need): &(Role, Quantities)) -> Option<Obstacle> {
+    let answer = admin.explain_quota(role, &need.clone().into()).await.ok()?;
+    let first = answer.causes.into_iter().next()?;
+    let cause = match first.kind.as_str() {
+        "limit" => Cause::Limit,
+        "headroom" => Cause::Headroom,
+        _ => Cause::Preemption,
+    };
+    Some(Obstacle { cause, message: first.text, help: Some(answer.advice).filter(|help| !help.is_empty()) })
+}
