@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("proffer-xtask", &[]),
     ("proffer-marathon", &[]),
     ("proffer-catalog", &[]),
+    ("proffer-mesos-wire", &[]),
     ("proffer-dns", &["types"]),
     ("proffer-planner", &["marathon"]),
     ("proffer-plans", &["types", "marathon", "catalog"]),
