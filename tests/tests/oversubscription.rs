@@ -47,7 +47,8 @@ async fn idle_resources_are_lent_and_taken_back_from_as_few_tasks_as_needed() {
     .await;
     let row = cluster.agent_rows().await.remove(0);
     assert_eq!((&row.used, row.revocable_used.memory_bytes()), (&row.total, 288 << 20));
-    let shown = good(cluster.run(LIMIT, &["agent", "show", &row.hostname]).await);
+    let agent = good(cluster.run(LIMIT, &["--quiet", "agent", "list"]).await);
+    let shown = good(cluster.run(LIMIT, &["agent", "show", agent.trim()]).await);
     assert!(shown.contains("revocable used") && shown.contains("cpus 0.15, mem 288MiB"), "{shown}");
     let score = |pid| std::fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).unwrap_or_default();
     assert!(cluster.supervisors(0).into_iter().all(|pid| score(pid).trim() != "1000"));

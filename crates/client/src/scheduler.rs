@@ -372,7 +372,10 @@ impl EventStream {
             Some(Delivered::Event { mut event, ack }) => {
                 if let (Event::Offers(offers), false) = (&mut event, self.volumes) {
                     for offer in offers {
-                        offer.resources = offer.resources.filter(Attribution::is_interchangeable);
+                        // Revocable resources are offered only to a framework that asked for them.
+                        let is_shown =
+                            |given: &Attribution| given.is_interchangeable() || given.is_revocable();
+                        offer.resources = offer.resources.filter(is_shown);
                     }
                 }
                 let ended_task = self.learn(&event);
