@@ -14,6 +14,8 @@ use super::{Core, Effect, Phase, Record};
 const REPEAT_MS: u64 = 10_000;
 /// In between, it is reported only if it has changed by more than one part in so many.
 const CHANGE_PARTS: u64 = 16;
+/// The longest grace period of an eviction.
+const GRACE_MAX_MS: u64 = 10_000;
 
 /// Why a task is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +42,7 @@ impl Eviction {
     /// A task that only competes for CPU can take its time, because it has the lowest weight.
     fn grace_max_ms(self) -> u64 {
         match self {
-            Self::Cpu | Self::Disabled | Self::Restored => 10_000,
+            Self::Cpu | Self::Disabled | Self::Restored => GRACE_MAX_MS,
             Self::Memory => 1_000,
             Self::Pressure => 0,
         }
@@ -67,7 +69,7 @@ struct Unit {
     launches: Vec<LaunchId>,
     revocable: Amount,
     memory_used: u64,
-    /// Whether it is being killed already.
+    /// Whether it is being killed already, and at least as fast as an eviction would.
     is_leaving: bool,
 }
 
@@ -145,7 +147,7 @@ impl Core {
                 unit.revocable = unit.revocable.plus(burst);
             }
             unit.memory_used += used;
-            unit.is_leaving &= task.kill.is_some();
+            unit.is_leaving &= task.kill.is_some_and(|kill| kill.grace_ms <= GRACE_MAX_MS);
         }
         units
     }
@@ -176,12 +178,15 @@ impl Core {
             let Some(task) = self.held.get_mut(&launch) else { continue };
             let grace_ms =
                 task.order.as_ref().map_or(0, |order| order.spec.kill_grace_ms).min(cause.grace_max_ms());
-            // A task that was being killed already keeps its reason.
+            // A task that is being killed already keeps its reason, and only gets less time.
+            let agent_seq = task.kill.map_or(0, |kill| kill.agent_seq);
             let is_first = task.kill.is_none();
-            let kill = KillOrder { grace_ms, agent_seq: 0, reason: Reason::KilledByOperator };
-            let Some(order) = is_first.then(|| task.accept_kill(kill)).flatten() else { continue };
-            task.eviction = Some(cause);
-            *self.lending.evictions.entry(cause).or_default() += 1;
+            let kill = KillOrder { grace_ms, agent_seq, reason: Reason::KilledByOperator };
+            let Some(order) = task.accept_kill(kill) else { continue };
+            if is_first {
+                task.eviction = Some(cause);
+                *self.lending.evictions.entry(cause).or_default() += 1;
+            }
             self.effects.push(Effect::Checkpoint(Record::Kill { launch, order }));
             self.enforce_kill(launch);
         }

@@ -125,3 +125,13 @@ fn an_eviction_survives_a_restart_and_disabling_evicts_the_rest() {
     assert_eq!(node.evicted(), [(101, 3_000), (102, 3_000), (103, 1_000)]);
     assert_eq!(node.story.core.launch(LaunchId(103)).unwrap().status.unwrap().state, TaskState::Killed);
 }
+
+#[test]
+fn a_slow_kill_does_not_protect_from_eviction() {
+    let mut node = Node::new();
+    node.story.orders(5, vec![kill(5, 103, 3_600_000)]);
+    node.run(1, 0, 400);
+    let order = node.story.core.launch(LaunchId(103)).unwrap().kill.unwrap();
+    assert_eq!((order.grace_ms, order.reason), (1_000, Reason::KillRequested));
+    assert_eq!(node.evicted(), []);
+}
