@@ -424,6 +424,10 @@ impl Driver {
                 if matches!(call, Call::AgentAlive { .. } | Call::AgentStatuses { .. }) {
                     self.signals.agent_request();
                 }
+                if matches!(call, Call::AgentRevocable { .. }) {
+                    // It changes what readers see, even if it has no effect.
+                    self.glance = None;
+                }
                 if let Some(audit) = &self.audit {
                     audit.called(self.replica.registry(), sight.caller(), &call);
                 }
