@@ -358,6 +358,7 @@ impl Broker {
             if let Some(record) = registry.agent(agent) {
                 let total = record.total().into_owned();
                 self.tell(Event::AgentAdded { agent, total });
+                self.describe(registry, agent);
                 self.tell(Event::AgentPaused { agent });
             }
             self.agents.insert(agent, AgentSession::absent(self.now));
@@ -394,6 +395,7 @@ impl Broker {
         if what.info_changed {
             self.rescind_of_agent(agent);
             self.tell(Event::AgentChanged { agent, total: record.total().into_owned() });
+            self.describe(registry, agent);
         }
         let Some(session) = self.agents.get_mut(&agent) else { return };
         let Some(connection) = connection.filter(|c| session.connection == Some(*c)) else { return };

@@ -82,6 +82,12 @@ impl Broker {
                     self.answer_done(registry, reply, result);
                 }
             }
+            Call::SetDemand { call, role, demand } => {
+                if !self.answered(registry, reply, &call) {
+                    let result = self.set_demand(registry, &call, role, demand);
+                    self.answer_done(registry, reply, result);
+                }
+            }
             Call::Kill { call, task, grace_ms } => {
                 if !self.answered(registry, reply, &call) {
                     let result = self.kill(registry, caller, reply, call, task, grace_ms);

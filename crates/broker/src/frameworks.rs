@@ -113,6 +113,7 @@ impl Broker {
         let suppressed = self.suppressed_on_subscribe(framework, session, &roles, suppressed);
         self.tell(Event::FrameworkChanged { framework, roles, suppressed });
         self.set_takes_revocable(framework, record.info.revocable);
+        self.demand_calls.remove(&framework);
         self.expect_answers(framework, session);
         self.tell(Event::FrameworkActivated { framework });
         self.subscribers.insert(framework, Subscriber { connection, session });
@@ -222,6 +223,7 @@ impl Broker {
         self.spared_until.remove(&framework);
         self.leases.remove(&framework);
         self.role_calls.remove(&framework);
+        self.demand_calls.remove(&framework);
         self.forget_answers(framework);
         self.tell(Event::FrameworkRemoved { framework });
     }

@@ -10,6 +10,7 @@ mod answers;
 mod applied;
 mod calls;
 mod claims;
+mod demand;
 mod effect;
 mod executors;
 mod frameworks;
@@ -26,6 +27,7 @@ mod timers;
 pub use agents::reattach_spread_ms;
 pub use applied::Lost;
 pub use calls::reply_of;
+pub use demand::Demands;
 pub use effect::{Effect, Tag};
 pub use offers::{EndedOffer, LiveOffer, OfferEnd};
 pub use proffer_allocator::{Counters, Standing, Verdict};
@@ -152,6 +154,8 @@ pub struct Broker {
     /// Of frameworks that subscribed by name.
     leases: BTreeMap<FrameworkId, standby::Lease>,
     role_calls: BTreeMap<FrameworkId, RoleCalls>,
+    /// The newest SetDemand in each role since the framework subscribed.
+    demand_calls: BTreeMap<FrameworkId, BTreeMap<Role, proffer_types::command::CallId>>,
     agents: BTreeMap<AgentId, AgentSession>,
     reported: BTreeMap<AgentId, claims::Reported>,
     peers: BTreeMap<ConnectionId, Peer>,
@@ -197,6 +201,7 @@ impl Broker {
             spared_until: BTreeMap::new(),
             leases: BTreeMap::new(),
             role_calls: BTreeMap::new(),
+            demand_calls: BTreeMap::new(),
             agents: BTreeMap::new(),
             reported: BTreeMap::new(),
             peers: BTreeMap::new(),
@@ -226,6 +231,7 @@ impl Broker {
         self.enforce_quotas(registry);
         for agent in registry.agents() {
             self.tell(Event::AgentAdded { agent: agent.id, total: agent.total().into_owned() });
+            self.describe(registry, agent.id);
         }
         for framework in registry.frameworks().filter(|f| !f.is_completed()) {
             let roles = framework.info.roles.clone();

@@ -347,6 +347,9 @@ async fn call(channel: Channel, header: Header, request: &Request) -> Result<Rep
             client.suppress(to_proto::suppress(&id, roles)).await.map(|_| unlogged)?
         }
         Request::Revive(roles) => client.revive(to_proto::revive(&id, roles)).await.map(|_| unlogged)?,
+        Request::SetDemand { role, demand } => {
+            client.set_demand(to_proto::set_demand(&id, role, demand.as_ref())).await.map(|_| unlogged)?
+        }
         Request::Kill { task, grace_ms } => {
             let response = client.kill(to_proto::kill(&id, task, *grace_ms)).await?.into_inner();
             Reply::Done { index: response.index }

@@ -69,6 +69,8 @@ pub use core::{
 pub use events::EventReader;
 pub use logs::{LogReader, LogRequest};
 pub use proffer_types::claim::Conversion;
+pub use proffer_types::constraint::Constraint;
+pub use proffer_types::demand::{Demand, Shape};
 pub use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Vip};
 pub use proffer_types::store::{Expect, StateEntry, StatePage, StateWrite};
 pub use proffer_types::volume::{Labels, Mount, NewVolume, VolumeName};

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proffer_types::command::Ack;
+use proffer_types::demand::Demand;
 use proffer_types::limits::OPEN_CALLS_MAX;
 use proffer_types::resources::Attribution;
 use proffer_types::{
@@ -13,8 +14,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::admin::AdminClient;
 use crate::core::{
-    Accepted, CallError, Config, Core, Ended, Event, Launch, Member, Offer, Operation, Part, Plan, Reply,
-    Request, TaskView,
+    Accepted, CallError, Config, Core, Ended, Event, Launch, Member, Offer, Operation, Part, Plan, Refused,
+    RefusedKind, Reply, Request, TaskView,
 };
 use crate::credentials::{self, Credentials};
 use crate::driver::{Command, Delivered, Driver};
@@ -31,6 +32,8 @@ pub struct Options {
     pub framework: Option<FrameworkId>,
     /// Roles that start without offers, as after [`Handle::suppress`].
     pub suppressed: BTreeSet<Role>,
+    /// The demand that roles start with, as after [`Handle::set_demand`].
+    pub demand: BTreeMap<Role, Demand>,
     /// How long [`Scheduler::connect`] tries to find a leader. Default 10 seconds.
     pub connect_timeout: Duration,
     /// Whether offers show persistent volumes, labelled reservations and extra disks. Ordinary tasks cannot use these,
@@ -43,6 +46,7 @@ impl Default for Options {
         Self {
             framework: None,
             suppressed: BTreeSet::new(),
+            demand: BTreeMap::new(),
             connect_timeout: Duration::from_secs(10),
             volumes: false,
         }
@@ -144,6 +148,8 @@ impl Scheduler {
         if masters.is_empty() {
             return Err(ConnectError::NoMasters);
         }
+        let checked = options.demand.values().try_for_each(check_demand);
+        checked.map_err(|refused| ConnectError::Ended(Ended::Refused(refused)))?;
         let mut random = [0; 24];
         getrandom::fill(&mut random).map_err(|error| ConnectError::Random(error.to_string()))?;
         let number = |bytes: &[u8]| bytes.iter().fold(0u128, |n, byte| n << 8 | u128::from(*byte));
@@ -154,7 +160,8 @@ impl Scheduler {
             suppressed: options.suppressed,
             origin: RequestId(number(&random[..16]).max(1)),
             seed: number(&random[16..]) as u64,
-        });
+        })
+        .with_demand(options.demand);
         let (commands, commands_in) = mpsc::channel(OPEN_CALLS_MAX);
         let (events_out, events) = mpsc::channel(EVENTS_WAITING);
         let (identity_out, mut identity) = watch::channel(None);
@@ -280,6 +287,20 @@ impl Handle {
     /// Resumes offers in these roles (empty: all roles) and clears their filters.
     pub async fn revive(&self, roles: Vec<Role>) -> Result<(), CallError> {
         self.call(Request::Revive(roles)).await.map(drop)
+    }
+
+    /// States what is still to be launched in a role, so that only offers that fit are made. Count the tasks of an Accept
+    /// that has not returned yet: each launch is subtracted. A task that ends is not added again. `None` returns to offers
+    /// of whatever is free. [`Handle::suppress`] takes precedence.
+    ///
+    /// The SDK states what is left again after each reconnect. Masters before version 0.3 ignore the demand, so check
+    /// each offer all the same.
+    pub async fn set_demand(&self, role: &Role, demand: Option<Demand>) -> Result<(), CallError> {
+        demand.iter().try_for_each(check_demand)?;
+        match self.call(Request::SetDemand { role: role.clone(), demand }).await {
+            Err(CallError::Refused(refused)) if refused.kind == RefusedKind::Unimplemented => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Kills a task. Returns when the order is committed; the end of the task follows as an [`Event::Update`]. `grace`
@@ -439,6 +460,15 @@ impl EventStream {
             }
         }
     }
+}
+
+/// Refuses what the leader would refuse, because the core keeps a demand and states it again.
+fn check_demand(demand: &Demand) -> Result<(), Refused> {
+    demand.validate().map_err(|error| Refused {
+        kind: RefusedKind::Invalid,
+        reason: "INVALID_FIELD".into(),
+        message: format!("demand.{error}"),
+    })
 }
 
 fn milliseconds(duration: Duration) -> u64 {

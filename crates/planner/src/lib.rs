@@ -25,6 +25,7 @@ mod shortfall;
 mod stored;
 #[cfg(test)]
 mod tests;
+mod unmet;
 mod victims;
 mod volumes;
 
@@ -43,6 +44,7 @@ pub use reserve::{Binding, NewVolume};
 pub use resident::{Obstacle, volumes};
 pub use resources::{Amounts, Pools};
 pub use shortfall::can_ever_fit;
+pub use unmet::{Unmet, unmet};
 pub use volumes::{Chore, Owner, Storage, Volume, VolumeState};
 
 /// The role for which the resources of public agents are reserved.

@@ -18,6 +18,8 @@ use crate::{AgentState, HookId, PodId, Survey, TaskName, TaskState, VolumeState}
 pub struct Actions {
     /// What needs an offer in the installation's role.
     pub steps: Vec<Step>,
+    /// The pods that wait for room in that role.
+    pub lacking: Vec<proffer_types::demand::Shape>,
     /// Tasks to kill.
     pub kill: Vec<TaskName>,
     /// Commands to start in tasks.
@@ -110,9 +112,11 @@ impl Survey<'_> {
     /// Decides what to do. The installation must be stored.
     pub fn act(&self) -> Actions {
         let installed = self.installation.state == State::Installed;
+        let mut placer = Placer::new(self);
         let (turn, placements) =
-            if installed { (self.turn(), Placer::new(self).place_all()) } else { Default::default() };
-        let mut actor = Actor { survey: self, actions: Actions::default(), turn, placements };
+            if installed { (self.turn(), placer.place_all()) } else { Default::default() };
+        let actions = Actions { lacking: placer.lacking, ..Actions::default() };
+        let mut actor = Actor { survey: self, actions, turn, placements };
         for (id, pod) in self.installation.present() {
             let note = if installed { actor.pod(id, pod) } else { actor.uninstall(id) };
             actor.actions.notes.insert(id.clone(), note);

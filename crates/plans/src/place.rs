@@ -4,9 +4,10 @@ use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_types::demand::Shape;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
-use proffer_types::{Quantities, Ranges};
+use proffer_types::{AgentId, Quantities, Ranges};
 use sha2::{Digest, Sha256};
 
 use crate::installation::Pod;
@@ -124,6 +125,8 @@ pub(crate) struct Placer<'a, 'b> {
     /// The types of the pods on each agent.
     neighbors: BTreeMap<u64, Vec<&'a str>>,
     features: OnceCell<BTreeSet<(String, &'static str)>>,
+    /// The pods for which there was no room.
+    pub(crate) lacking: Vec<Shape>,
 }
 
 impl<'a, 'b> Placer<'a, 'b> {
@@ -132,11 +135,11 @@ impl<'a, 'b> Placer<'a, 'b> {
         for (id, pod) in survey.installation.present() {
             pod.place.iter().for_each(|place| neighbors.entry(place.agent).or_default().push(&id.kind));
         }
-        Self { survey, taken: BTreeMap::new(), neighbors, features: OnceCell::new() }
+        Self { survey, taken: BTreeMap::new(), neighbors, features: OnceCell::new(), lacking: Vec::new() }
     }
 
     /// What each pod still has to reserve, or why it cannot. The largest go first, because small ones fit the gaps.
-    pub(crate) fn place_all(mut self) -> BTreeMap<&'a PodId, Result<Step, String>> {
+    pub(crate) fn place_all(&mut self) -> BTreeMap<&'a PodId, Result<Step, String>> {
         let survey = self.survey;
         let pods = survey.installation.pods.iter();
         let mut pods =
@@ -158,7 +161,7 @@ impl<'a, 'b> Placer<'a, 'b> {
         }
         let agent = match &pod.place {
             None => {
-                let agent = self.choose(id)?;
+                let agent = self.choose(id).inspect_err(|_| self.note_lack(id))?;
                 self.neighbors.entry(agent).or_default().push(&id.kind);
                 agent
             }
@@ -166,6 +169,8 @@ impl<'a, 'b> Placer<'a, 'b> {
                 survey.obstacle(id).map_or(Ok(()), Err)?;
                 let lacks = shortfall(&self.free(place.agent), &needed, count);
                 if !lacks.is_empty() {
+                    let shape = Shape { ports: count as u32, ..Shape::new(needed.into(), 1) };
+                    self.lacking.push(Shape { agent: Some(AgentId(place.agent)), ..shape });
                     return Err(format!(
                         "its agent {} lacks {}",
                         survey.actual.host(place.agent),
@@ -188,8 +193,7 @@ impl<'a, 'b> Placer<'a, 'b> {
         let (survey, want) = (self.survey, self.survey.want(id));
         let needed = Quantities::scalars(want.cpus_milli, want.mem_bytes, want.disk_bytes, 0);
         let (count, unique) = (want.ports.len() as u64, survey.installation.definition(id).1.unique);
-        let all = self.features.get_or_init(|| survey.installation.features());
-        let needs = Vec::from_iter(all.iter().filter(|(kind, _)| *kind == id.kind).map(|(_, it)| *it));
+        let needs = self.needs(id);
 
         let (mut best, mut closest, mut excluded) = (None, None, BTreeSet::new());
         for (number, agent) in survey.actual.agents.iter() {
@@ -219,6 +223,33 @@ impl<'a, 'b> Placer<'a, 'b> {
             }
             _ if excluded.is_empty() => Err("the cluster has no agent".into()),
             _ => Err(format!("every agent {}", Vec::from_iter(excluded).join(", or "))),
+        }
+    }
+
+    /// The agent features that a pod needs.
+    fn needs(&self, id: &PodId) -> Vec<&'static str> {
+        let all = self.features.get_or_init(|| self.survey.installation.features());
+        all.iter().filter(|(kind, _)| *kind == id.kind).map(|(_, it)| *it).collect()
+    }
+
+    /// Records a pod for which [`choose`](Self::choose) found no agent.
+    fn note_lack(&mut self, id: &PodId) {
+        let (survey, want, needs) = (self.survey, self.survey.want(id), self.needs(id));
+        let unique = survey.installation.definition(id).1.unique;
+        let has_peer =
+            |agent| self.neighbors.get(agent).is_some_and(|kinds| kinds.contains(&id.kind.as_str()));
+        let unfit = survey.actual.agents.iter().filter(|(number, agent)| {
+            (unique && has_peer(*number)) || needs.iter().any(|feature| !agent.features.contains(*feature))
+        });
+        let shape = Shape {
+            ports: want.ports.len() as u32,
+            one_per_agent: unique,
+            avoid: unfit.map(|(number, _)| AgentId(*number)).collect(),
+            ..Shape::new(Quantities::scalars(want.cpus_milli, want.mem_bytes, want.disk_bytes, 0).into(), 1)
+        };
+        match self.lacking.iter_mut().find(|known| **known == Shape { count: known.count, ..shape.clone() }) {
+            Some(known) => known.count += 1,
+            None => self.lacking.push(shape),
         }
     }
 

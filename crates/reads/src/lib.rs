@@ -49,6 +49,8 @@ pub struct View {
     pub volume_reports: VolumeReports,
     /// The agents' estimates of revocable resources.
     pub revocable: Arc<std::collections::BTreeMap<AgentId, proffer_types::Resources>>,
+    /// Unmet demand, that of hidden frameworks and roles too.
+    pub demands: Arc<proffer_broker::Demands>,
     pub masters: Arc<Vec<MasterView>>,
     pub leader_id: u64,
     /// The leader's address.
@@ -67,6 +69,7 @@ impl View {
             connected: Arc::default(),
             volume_reports: Arc::default(),
             revocable: Arc::default(),
+            demands: Arc::default(),
             masters: Arc::default(),
             leader_id: 1,
             leader: "127.0.0.1:5050".into(),

@@ -240,8 +240,13 @@ pub fn framework_row(view: &View, framework: &Framework) -> FrameworkRow {
     if !view.registry.sees_all() {
         info.roles = view.registry.roles_of(framework).cloned().collect();
     }
+    let mut demand = view.demands.get(&framework.id).cloned().unwrap_or_default();
+    demand.retain(|role, _| info.roles.contains(role));
+    // Up to 100,000 IDs, which would not fit into a page.
+    demand.values_mut().flat_map(|demand| &mut demand.shapes).for_each(|shape| shape.avoid.clear());
     FrameworkRow {
         id: framework.id,
+        demand,
         info,
         state: framework_state(framework).into(),
         principal: framework.owner.principal.to_string(),

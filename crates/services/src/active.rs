@@ -342,10 +342,16 @@ impl Active {
         self.edge.before_plan(&self.desired, &mut self.tasks.actual, now);
         let mut plan = proffer_planner::plan(&self.desired, &self.tasks.actual, now);
         self.tasks.actual.apply(&plan, now);
+        if !plan.revive.is_empty() {
+            // Whether a service states its demand depends on what is free.
+            self.agents.refresh.notify_one();
+        }
+        let demand = crate::demand::of(&plan, &self.tasks.actual, self.packages.shapes());
         self.packages.after_plan(&mut plan, &mut self.offers.held);
         self.edge.after_plan(&self.desired, &self.tasks.actual, &mut plan, &mut self.offers.held, now);
         self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
         plan.kill.iter().for_each(|task| self.offers.send(Job::Kill(task.clone())));
+        self.offers.state(demand);
         let placed = self.offers.respond(&plan, &self.desired, &mut self.tasks, &self.agents, now);
         self.metrics.planning.observe(&[], began.elapsed());
         self.metrics.launches.add(&[], placed as f64);

@@ -6,6 +6,7 @@ mod agents;
 mod api;
 pub mod config;
 pub mod daemon;
+mod demand;
 mod edge;
 mod event;
 mod handle;

@@ -1,11 +1,11 @@
 //! Answers offers, and makes the calls to the leader that launch and kill tasks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use proffer_client::{Accepted, CallError, Handle, Launch, Member, Offer, Operation, Step};
+use proffer_client::{Accepted, CallError, Demand, Handle, Launch, Member, Offer, Operation, Step};
 use proffer_marathon::{PathId, Spec, Version};
 use proffer_planner::{self as planner, Desired, InstanceId, Plan};
 use proffer_types::text::hex;
@@ -49,6 +49,8 @@ pub(crate) enum Job {
         wanted: BTreeSet<String>,
         revive: BTreeSet<String>,
     },
+    /// State this demand, and none in other roles.
+    Demand(BTreeMap<String, Demand>),
 }
 
 #[derive(Debug)]
@@ -57,18 +59,33 @@ pub(crate) struct Offers {
     pub(crate) held: Vec<Offer>,
     jobs: mpsc::UnboundedSender<Job>,
     wanted: BTreeSet<String>,
+    demand: BTreeMap<String, Demand>,
     /// Configurations whose agent features the planner knows.
     described: BTreeSet<(PathId, Version)>,
 }
 
 impl Offers {
     pub(crate) fn new(jobs: mpsc::UnboundedSender<Job>) -> Self {
-        Self { held: Vec::new(), jobs, wanted: BTreeSet::new(), described: BTreeSet::new() }
+        Self {
+            held: Vec::new(),
+            jobs,
+            wanted: BTreeSet::new(),
+            demand: BTreeMap::new(),
+            described: BTreeSet::new(),
+        }
     }
 
     pub(crate) fn send(&self, job: Job) {
         // If the caller has stopped, the term is about to end.
         drop(self.jobs.send(job));
+    }
+
+    /// States the demand, if it has changed.
+    pub(crate) fn state(&mut self, demand: BTreeMap<String, Demand>) {
+        if demand != self.demand {
+            self.demand.clone_from(&demand);
+            self.send(Job::Demand(demand));
+        }
     }
 
     /// Uses or declines every offer that is held, and requests those that the plan needs. Returns the number of
@@ -241,7 +258,7 @@ pub(crate) async fn call(
     mut jobs: mpsc::UnboundedReceiver<Job>,
     outcomes: mpsc::UnboundedSender<Outcome>,
 ) {
-    let mut roles = Roles { info, open: BTreeSet::new(), wanted: BTreeSet::new(), revive: BTreeSet::new() };
+    let mut roles = Roles { info, ..Roles::default() };
     let (mut kills, mut round) = (JoinSet::new(), Vec::new());
     loop {
         // The timeout retries a change of roles that was refused.
@@ -253,7 +270,11 @@ pub(crate) async fn call(
             match job {
                 Job::Kill(task) => doomed.push(task),
                 Job::Roles { wanted, revive } => roles.want(&wanted, &revive),
-                job @ (Job::Accept { .. } | Job::Decline(_)) => answers.push(answer(&handle, job, &outcomes)),
+                Job::Demand(demand) => roles.demand = demand,
+                job @ (Job::Accept { .. } | Job::Decline(_)) => {
+                    roles.has_launched |= matches!(job, Job::Accept { .. });
+                    answers.push(answer(&handle, job, &outcomes));
+                }
             }
         }
         join_all(answers).await;
@@ -287,7 +308,7 @@ async fn answer(handle: &Handle, job: Job, outcomes: &mpsc::UnboundedSender<Outc
         }
         // An offer that cannot be declined is no longer held.
         Job::Decline(offers) => drop(handle.decline(offers, Some(FILTER)).await),
-        Job::Kill(_) | Job::Roles { .. } => {}
+        Job::Kill(_) | Job::Roles { .. } | Job::Demand(_) => {}
     }
 }
 
@@ -332,12 +353,18 @@ async fn kill(handle: Handle, task: planner::TaskId, outcomes: mpsc::UnboundedSe
 }
 
 /// The framework's roles, and which of them get offers.
+#[derive(Default)]
 struct Roles {
     info: FrameworkInfo,
     /// Roles that are not suppressed.
     open: BTreeSet<Role>,
     wanted: BTreeSet<Role>,
     revive: BTreeSet<Role>,
+    demand: BTreeMap<String, Demand>,
+    /// What the leader was last told.
+    stated: BTreeMap<Role, Demand>,
+    /// Whether the leader has subtracted launches from that since, perhaps from another service with the same amounts.
+    has_launched: bool,
 }
 
 impl Roles {
@@ -353,6 +380,7 @@ impl Roles {
             handle.suppress(idle).await?;
             self.open.retain(|role| self.wanted.contains(role));
         }
+        self.state_demand(handle).await?;
         let is_due = |role: &&Role| {
             self.wanted.contains(role) && (self.revive.contains(role) || !self.open.contains(role))
         };
@@ -373,7 +401,22 @@ impl Roles {
             handle.update_framework(info.clone()).await?;
             self.info = info;
             self.open.extend(new);
+            self.state_demand(handle).await?;
         }
+        Ok(())
+    }
+
+    async fn state_demand(&mut self, handle: &Handle) -> Result<(), CallError> {
+        self.stated.retain(|role, _| self.info.roles.contains(role));
+        for role in &self.info.roles {
+            let demand = self.demand.get(role.as_str());
+            if demand != self.stated.get(role) || (self.has_launched && demand.is_some()) {
+                handle.set_demand(role, demand.cloned()).await?;
+                self.stated.remove(role);
+                self.stated.extend(demand.map(|demand| (role.clone(), demand.clone())));
+            }
+        }
+        self.has_launched = false;
         Ok(())
     }
 }

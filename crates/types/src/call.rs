@@ -82,6 +82,8 @@ pub enum Call {
     Suppress { call: CallId, roles: Vec<Role> },
     /// Resume offers in these roles (empty: all) and clear their filters. Not logged either.
     Revive { call: CallId, roles: Vec<Role> },
+    /// Replace the demand in a role; `None` withdraws it. Not logged either.
+    SetDemand { call: CallId, role: Role, demand: Option<crate::demand::Demand> },
     /// End a task.
     Kill {
         call: CallId,
@@ -201,6 +203,7 @@ impl Call {
             Self::Accept { call, .. }
             | Self::Suppress { call, .. }
             | Self::Revive { call, .. }
+            | Self::SetDemand { call, .. }
             | Self::Kill { call, .. }
             | Self::Acknowledge { call, .. }
             | Self::ShutdownExecutor { call, .. }

@@ -26,6 +26,8 @@ pub struct Framework {
     pub live_tasks: u64,
     pub used: Amounts,
     pub offered: Amounts,
+    /// What it has stated that it wants to launch, and has not been offered.
+    pub demand: Vec<Wanted>,
     pub labels: BTreeMap<String, String>,
     pub registered_at: String,
     /// The row that it was made of.
@@ -51,10 +53,61 @@ impl Framework {
             live_tasks: row.live_tasks,
             used: (&row.used).into(),
             offered: (&row.offered).into(),
+            demand: Wanted::all(&row, cell),
             labels: row.info.labels.clone(),
             registered_at: text::time(row.registered_ms),
             row,
         }
+    }
+}
+
+/// Tasks of one shape that a framework wants to launch.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Wanted {
+    pub role: String,
+    pub count: u32,
+    /// What each needs.
+    pub resources: Amounts,
+    /// Ports with any number that each needs.
+    pub ports: u32,
+    pub constraints: Vec<String>,
+    pub one_per_agent: bool,
+    /// The only acceptable agent.
+    pub agent_id: Option<String>,
+    /// Whether all tasks of the role must fit at once.
+    pub gang: bool,
+    /// All of this in one line.
+    pub summary: String,
+}
+
+impl Wanted {
+    fn all(row: &FrameworkRow, cell: CellTag) -> Vec<Self> {
+        let mut all = Vec::new();
+        for (role, demand) in &row.demand {
+            for shape in demand.shapes.iter().filter(|shape| shape.count > 0) {
+                let constraints: Vec<String> = shape.constraints.iter().map(ToString::to_string).collect();
+                let agent_id = shape.agent.map(|agent| agent.text(cell));
+                let mut parts =
+                    vec![format!("{} x {} in role {role}", shape.count, text::amounts(&shape.resources))];
+                parts.extend((shape.ports > 0).then(|| format!("ports {}", shape.ports)));
+                parts.extend(constraints.iter().cloned());
+                parts.extend(agent_id.iter().map(|agent| format!("on agent {agent}")));
+                parts.extend(shape.one_per_agent.then(|| "one per agent".to_owned()));
+                parts.extend(demand.gang.then(|| "all at once".to_owned()));
+                all.push(Self {
+                    role: role.to_string(),
+                    count: shape.count,
+                    resources: (&shape.resources).into(),
+                    ports: shape.ports,
+                    constraints,
+                    one_per_agent: shape.one_per_agent,
+                    agent_id,
+                    gang: demand.gang,
+                    summary: parts.join("; "),
+                });
+            }
+        }
+        all
     }
 }
 

@@ -30,7 +30,7 @@ pub use endpoint::{Endpoint, TaskEndpoint};
 pub use event::Event;
 pub use explain::{Cause, Explanation};
 pub use file::{File, shown};
-pub use framework::{Framework, Offer};
+pub use framework::{Framework, Offer, Wanted};
 pub use image::Image;
 pub use new_task::{Launched, LaunchedTask, NewFile, NewTask};
 pub use node::{Agent, Drain, Window};

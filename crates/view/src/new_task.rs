@@ -67,6 +67,8 @@ pub struct NewTask {
     pub ports: Option<u16>,
     /// The signal that stops the task, such as `INT`. Default: the image's, or `TERM`.
     pub stop_signal: Option<String>,
+    /// Conditions that the agent must meet: `zone=a`, `rack!=r1`, `hostname:LIKE:web-.*` or `gpu:EXISTS`.
+    pub constraints: Vec<String>,
     /// Give the task a terminal.
     pub tty: bool,
     /// Run this many tasks, at most 100000, with `PROFFER_ARRAY_INDEX` counting from 1.
@@ -128,6 +130,7 @@ impl NewTask {
             ports: self.ports,
             network: one("network", self.network.as_deref(), parse::network)?,
             publish: each("publish", &self.publish, |text| parse::publish(text))?,
+            constraints: each("constraints", &self.constraints, |text| parse::constraint(text))?,
             container,
         };
         request.in_role_of_volumes().map_err(|wrong| format!("volumes: {}", wrong.why))
@@ -143,6 +146,7 @@ impl NewTask {
             (self.ports == Some(0), "ports: must be greater than 0"),
             (self.ports.is_some() && !self.publish.is_empty(), "ports: cannot be combined with `publish`"),
             (self.array.is_some_and(|size| !(1..=ARRAY_MAX).contains(&size)), "array: must be 1 to 100000"),
+            (self.constraints.len() > 64, "constraints: at most 64 are allowed"),
             (no_image && self.no_entrypoint, "no_entrypoint: requires `image`"),
         ];
         rules.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(why.to_owned()))

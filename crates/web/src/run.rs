@@ -12,7 +12,7 @@ use proffer_types::{
     Action, FrameworkId, FrameworkInfo, Object, Quantities, Ranges, Status, TaskId, TaskSpec,
 };
 use proffer_view::run::plan::{IMAGE_TRIES, Plan, Step, has_tag, share};
-use proffer_view::run::{Invalid, Request, persistent};
+use proffer_view::run::{Invalid, Placement, Request, persistent};
 use proffer_view::{Launched, LaunchedTask, NewTask, Task, Volume};
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::from_proto;
@@ -55,14 +55,25 @@ pub(super) async fn run(
     let plan = Plan::new(&info.name, task.array, has_tag(&spec)).with_volumes_of(&spec);
     let masters: Vec<String> = web.masters.iter().map(|(_, address)| address.clone()).collect();
     let volumes = !spec.container.persistent.is_empty();
-    let options = Options { connect_timeout: PATIENCE, volumes, ..Options::default() };
+    let mut placement = Placement::new(&request, &spec);
+    let demand = placement.update(&plan).map(|demand| (request.role.clone(), demand)).into_iter().collect();
+    let options = Options { connect_timeout: PATIENCE, volumes, demand, ..Options::default() };
     let connected = Scheduler::connect_as(credentials(web, connection, parts), &masters, info, options).await;
     let (handle, events) = connected.map_err(|error| unavailable(&error))?;
     let framework = handle.identity().framework;
     let cell = handle.identity().cluster.tag();
     let ports = request.free_ports();
-    let mut launcher =
-        Launcher { handle, events, plan, spec: Arc::new(spec), ports, demand: true, refusal: None };
+    let mut launcher = Launcher {
+        handle,
+        events,
+        plan,
+        placement,
+        role: request.role,
+        spec: Arc::new(spec),
+        ports,
+        demand: true,
+        refusal: None,
+    };
     let Ok(driven) = timeout(LIMIT, launcher.drive(Some(Instant::now() + PATIENCE))).await else {
         let problem = Problem::new(503, "OUTCOME_UNKNOWN", "the leader did not confirm the launch in time");
         return Err(problem
@@ -75,7 +86,7 @@ pub(super) async fn run(
         (driven, _) => {
             let problem = match driven.err().or(launcher.refusal) {
                 Some(problem) => problem,
-                None => no_offer(web, connection, framework).await,
+                None => no_offer(web, connection, framework, &launcher.placement).await,
             };
             let _ = timeout(PATIENCE, launcher.handle.teardown()).await;
             return Err(problem.into());
@@ -176,7 +187,20 @@ fn check_features(registry: &Seen, spec: &TaskSpec) -> Result<(), Problem> {
     Err(Problem::new(400, "FEATURE_UNKNOWN", detail).advice("`proffer agent show` lists an agent's features"))
 }
 
-async fn no_offer(web: &Web, connection: &Connection, framework: FrameworkId) -> Problem {
+async fn no_offer(
+    web: &Web,
+    connection: &Connection,
+    framework: FrameworkId,
+    placement: &Placement,
+) -> Problem {
+    if let Ok(seen) = web.seen(connection).await {
+        let agents: Vec<_> =
+            seen.agents().map(|agent| (&*agent.info.hostname, &agent.info.attributes)).collect();
+        if let Some(why) = placement.mismatch(agents.into_iter()) {
+            return Problem::new(503, "NO_OFFER", why)
+                .advice("`proffer agent show` lists an agent's attributes");
+        }
+    }
     let why = web.explanation(connection, Subject::FrameworkId(framework.0)).await;
     let why = why.ok().and_then(|why| Some((why.causes.into_iter().next()?, why.advice)));
     let (cause, advice) = why.unwrap_or_default();
@@ -200,6 +224,8 @@ struct Launcher {
     handle: Handle,
     events: EventStream,
     plan: Plan,
+    placement: Placement,
+    role: proffer_types::Role,
     /// Without the ports that are chosen for each task.
     spec: Arc<TaskSpec>,
     ports: u16,
@@ -213,6 +239,12 @@ impl Launcher {
     /// Returns when all tasks are launched, or at the deadline.
     async fn drive(&mut self, deadline: Option<Instant>) -> Result<(), Problem> {
         while !self.plan.all_launched() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            if let Some(demand) = self.placement.update(&self.plan) {
+                self.handle
+                    .set_demand(&self.role, Some(demand))
+                    .await
+                    .map_err(|error| unavailable(&error))?;
+            }
             let wanted = self.plan.wants_offers(self.demand);
             if wanted != self.demand {
                 self.demand = wanted;
@@ -233,6 +265,7 @@ impl Launcher {
                         self.on_offer(offer).await?;
                     }
                 }
+                Some(Event::Disconnected) => self.placement.forget(),
                 Some(Event::Update(view)) => self.on_status(&view.task, &view.status)?,
                 Some(Event::Synced { changed, gone }) => {
                     changed.iter().try_for_each(|view| self.on_status(&view.task, &view.status))?;
@@ -262,7 +295,10 @@ impl Launcher {
     }
 
     async fn on_offer(&mut self, offer: Offer) -> Result<(), Problem> {
-        let taken = self.plan.take(offer.agent, &offer.resources, &self.spec.resources, self.ports);
+        let taken = match self.placement.allows(&offer.hostname, &offer.attributes) {
+            true => self.plan.take(offer.agent, &offer.resources, &self.spec.resources, self.ports),
+            false => Vec::new(),
+        };
         let filter = self.plan.is_broken(offer.agent).then_some(BROKEN_PAUSE);
         if taken.is_empty() {
             let _ = self.handle.decline(vec![offer.id], filter).await;
@@ -373,6 +409,7 @@ mod tests {
             (json!({ "role": "/" }), "role: "),
             (json!({ "env": { "A=B": "c" } }), "env"),
             (json!({ "array": 0 }), "array: "),
+            (json!({ "constraints": ["zone=a", "a:LIKE:((a{999}){999}){999}"] }), "constraints[1]: "),
             (json!({ "image": "Redis" }), "image: "),
             (json!({ "volumes": ["/proc=/b"] }), "volumes[0]"),
             (json!({ "publish": ["80", "0"] }), "publish[1]: "),

@@ -254,6 +254,8 @@ rows! {
         pub remaining_ms: Option<u64>,
         /// If completed: why.
         pub completion_reason: String,
+        /// What it has stated as its demand and has neither launched nor been offered.
+        pub demand: BTreeMap<Role, proffer_types::demand::Demand>,
     }
 
     /// An outstanding offer.

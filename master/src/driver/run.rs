@@ -69,6 +69,7 @@ struct Ticket {
 
 /// The broker's state as readers see it. Copied once and kept until the state changes.
 struct Glance {
+    demands: Arc<proffer_broker::Demands>,
     offers: Arc<Vec<LiveOffer>>,
     connected: Arc<BTreeSet<AgentId>>,
     volume_reports: proffer_reads::VolumeReports,
@@ -542,6 +543,7 @@ impl Driver {
         let broker = self.replica.broker()?;
         let glance = self.glance.get_or_insert_with(|| Glance {
             offers: Arc::new(broker.offers().cloned().collect()),
+            demands: Arc::new(broker.demands()),
             connected: Arc::new(broker.connected_agents().collect()),
             revocable: Arc::new(broker.revocable_estimates().clone()),
             volume_reports: Arc::new(
@@ -549,6 +551,7 @@ impl Driver {
             ),
         });
         let (volume_reports, revocable) = (glance.volume_reports.clone(), glance.revocable.clone());
+        let demands = glance.demands.clone();
         let (offers, connected) = (glance.offers.clone(), glance.connected.clone());
         Some(View {
             registry: Seen::new(self.replica.registry().clone(), Sight::master()),
@@ -556,6 +559,7 @@ impl Driver {
             connected,
             volume_reports,
             revocable,
+            demands,
             masters: Arc::new(self.masters()),
             leader_id: self.settings.id,
             leader: self.settings.advertise.clone(),

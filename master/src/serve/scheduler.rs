@@ -188,6 +188,14 @@ impl SchedulerService for Scheduler {
         Ok(Response::new(pb::ReviveResponse {}))
     }
 
+    async fn set_demand(
+        &self,
+        request: Request<pb::SetDemandRequest>,
+    ) -> Result<Response<pb::SetDemandResponse>, Status> {
+        self.ask(request, from_proto::set_demand).await?;
+        Ok(Response::new(pb::SetDemandResponse {}))
+    }
+
     async fn kill(&self, request: Request<pb::KillRequest>) -> Result<Response<pb::KillResponse>, Status> {
         let index = self.ask(request, from_proto::kill).await?.index();
         Ok(Response::new(pb::KillResponse { index }))

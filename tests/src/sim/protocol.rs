@@ -45,6 +45,7 @@ pub(super) fn call_of(header: &Header, request: &Request) -> Call {
         },
         Request::Suppress(roles) => Call::Suppress { call, roles },
         Request::Revive(roles) => Call::Revive { call, roles },
+        Request::SetDemand { role, demand } => Call::SetDemand { call, role, demand },
         Request::Kill { task, grace_ms } => Call::Kill { call, task, grace_ms },
         Request::ShutdownExecutor { agent, executor } => Call::ShutdownExecutor { call, agent, executor },
         Request::SendMessage { agent, executor, data } => {

@@ -281,6 +281,7 @@ impl Record for Framework {
         lines.extend(
             self.remaining_ms.map(|ms| ("torn down in", format!("{}s unless it reconnects", ms / 1_000))),
         );
+        lines.extend(self.demand.iter().map(|wanted| ("waits for", text::clean(&wanted.summary))));
         let labels: Vec<String> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         lines.extend([
             ("roles", text::clean(&self.roles.join(" "))),

@@ -240,6 +240,7 @@ fn names_in_tables_are_harmless() {
         registered_ms: NOW - 7_200_000,
         remaining_ms: None,
         completion_reason: String::new(),
+        demand: Default::default(),
     };
     let one = Framework::new(row, CELL);
     assert_eq!(

@@ -9,6 +9,7 @@
 //! clock), and performs its [`Output`]s in order. Calls of the framework are kept until a leader has decided them. If
 //! the leader is lost, they are repeated at the next one, in the same order and with the same sequence numbers.
 
+mod demand;
 mod plan;
 mod seek;
 #[cfg(test)]
@@ -127,6 +128,7 @@ pub struct Core {
     /// The log index at which the info in `config` took effect; 0 for the info of the first Subscribe.
     info_index: u64,
     suppressed: BTreeSet<Role>,
+    demands: demand::Demands,
     resyncs: u32,
     outputs: VecDeque<Output>,
 }
@@ -156,6 +158,7 @@ impl Core {
             infos_refused: Vec::new(),
             info_index: 0,
             suppressed: config.suppressed.clone(),
+            demands: demand::Demands::default(),
             resyncs: 0,
             outputs: VecDeque::new(),
             config,
@@ -221,6 +224,9 @@ impl Core {
                 let roles = self.roles(roles);
                 self.suppressed.retain(|role| !roles.contains(role));
             }
+            Request::SetDemand { role, demand } => {
+                drop(self.demands.by_role.insert(role.clone(), demand.clone()))
+            }
             _ => {}
         }
         self.open_call(now, request, false)
@@ -282,6 +288,7 @@ impl Core {
             self.live = Some(Live { dial, master, since: now, heard_at: now, silence_ms, renew_at });
             self.tasks.begin_snapshot();
             self.deliver(Event::Subscribed { framework, session, cluster, resumed });
+            self.restate_demand(now);
             return self.send_ready(now);
         }
         let Some(live) = self.live.as_mut().filter(|live| live.dial == dial) else { return };
@@ -518,7 +525,8 @@ impl Core {
         self.infos_said.retain(|before, _| before.0 + DIALS_REMEMBERED > dial.0);
         self.infos_said.insert(dial, info.clone());
         // A role that the framework has left since it was suppressed would be refused.
-        let suppressed = self.suppressed.iter().filter(|role| info.roles.contains(role)).cloned().collect();
+        let waits = |role: &&Role| self.suppressed.contains(role) || self.demands.by_role.contains_key(role);
+        let suppressed = info.roles.iter().filter(waits).cloned().collect();
         let subscribe = Box::new(Subscribe {
             info,
             framework: self.framework,
@@ -558,7 +566,7 @@ impl Core {
         self.next_seq += u64::from(seq > 0);
         let place = |(offers, _): (&[OfferId], _)| offers.first().and_then(|id| self.offers.get(id)).cloned();
         let places = request.accepts().into_iter().map(place).collect();
-        self.acking |= own && request != Request::KeepAlive;
+        self.acking |= own && matches!(request, Request::Acknowledge(_));
         self.open
             .insert(ticket, OpenCall { seq, request: Arc::new(request), stage: Stage::Parked, own, places });
         self.send_ready(now);
@@ -617,13 +625,15 @@ impl Core {
                 {
                     self.info_index = index;
                     self.config.info.clone_from(info);
+                    self.demands.by_role.retain(|role, _| info.roles.contains(role));
                 }
                 self.infos_tried = 0;
                 self.infos_refused.clear();
             }
             _ => {}
         }
-        self.acking &= !call.own || *call.request == Request::KeepAlive;
+        self.acking &= !call.own || !matches!(*call.request, Request::Acknowledge(_));
+        self.continue_restating(now, ticket, &call.request, call.own);
         let torn_down = *call.request == Request::Teardown && result.is_ok();
         if !call.own {
             self.outputs.push_back(Output::Answer { ticket, result });
@@ -641,6 +651,7 @@ impl Core {
             let Some((agent, role)) = place else { continue };
             for (operation, outcomes) in operations.iter().zip(outcomes) {
                 let Some(operation) = operation else { continue };
+                self.demands.launched(role, operation, outcomes);
                 for ((spec, task), outcome) in operation.tasks().zip(outcomes) {
                     let Ok(id) = outcome else { continue };
                     let view = TaskView {

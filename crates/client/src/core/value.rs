@@ -125,6 +125,8 @@ pub enum Request {
     Suppress(Vec<Role>),
     /// Resume offers in these roles (empty: all) and clear their filters.
     Revive(Vec<Role>),
+    /// Replace the demand in a role; `None` withdraws it.
+    SetDemand { role: Role, demand: Option<proffer_types::demand::Demand> },
     /// Kill a task.
     Kill {
         task: TaskId,
@@ -173,6 +175,7 @@ impl Request {
             | Self::PutState(_)
             | Self::Suppress(_)
             | Self::Revive(_)
+            | Self::SetDemand { .. }
             | Self::Teardown => true,
             Self::SendMessage { .. }
             | Self::Decline { .. }

@@ -369,6 +369,11 @@ impl SchedulerService for Fake {
         state.answer(pb::ReviveResponse {})
     }
 
+    /// As a master before version 0.3 responds.
+    async fn set_demand(&self, _: Request<pb::SetDemandRequest>) -> Answer<pb::SetDemandResponse> {
+        Err(status::unsupported("SetDemand is not served by this version"))
+    }
+
     async fn kill(&self, request: Request<pb::KillRequest>) -> Answer<pb::KillResponse> {
         let request = request.into_inner();
         let mut state = self.state();

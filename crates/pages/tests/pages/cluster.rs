@@ -185,6 +185,7 @@ pub(crate) fn frameworks(tasks: &[Task]) -> Vec<Framework> {
             registered_ms: NOW - 41 * MINUTE,
             remaining_ms: away.then_some(6 * 24 * HOUR),
             completion_reason: String::new(),
+            demand: Default::default(),
         };
         Framework::new(row, CELL)
     };

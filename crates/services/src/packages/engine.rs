@@ -18,6 +18,7 @@ use super::offers::Draft;
 use super::store::Store;
 use super::{Change, Demand, Message, Snapshot, observe};
 use crate::active::Outcome;
+use crate::demand::Shapes;
 use crate::{Error, agents, now_ms, store};
 
 /// How often the cluster is listed while a package waits for something, and otherwise. No event tells of room that others
@@ -43,6 +44,8 @@ pub(super) struct Engine {
     changes: Vec<Change>,
     /// The steps for which offers have been requested.
     requested: Vec<Step>,
+    /// The demand that went with them.
+    stated: Shapes,
     /// When the agents and volumes were listed, and how long that took; `None` if they may have changed.
     listed_ms: Option<(u64, u64)>,
     must_reload: bool,
@@ -72,6 +75,7 @@ impl Engine {
             offers: Vec::new(),
             changes: Vec::new(),
             requested: Vec::new(),
+            stated: Shapes::new(),
             listed_ms: None,
             must_reload: false,
             must_isolate: false,
@@ -190,12 +194,19 @@ impl Engine {
         let all = Vec::from_iter(self.state.installations.values().map(decide));
         self.is_waiting = all.iter().any(Actions::is_waiting);
         let (wake_ms, mut steps) = (all.iter().filter_map(|actions| actions.wake_ms).min(), Vec::new());
+        let mut shapes = Shapes::new();
+        for (installation, actions) in self.state.installations.values().zip(&all) {
+            if !actions.lacking.is_empty() {
+                let role = shapes.entry(installation.role.to_string()).or_default();
+                role.get_or_insert_default().extend(actions.lacking.iter().cloned());
+            }
+        }
         for mut actions in all {
             steps.append(&mut actions.steps);
             self.perform(actions).await?;
         }
         let has_accepted = self.respond(&steps).await?;
-        self.request(steps);
+        self.request(steps, shapes);
         Ok(if has_accepted { now } else { wake_ms.unwrap_or(u64::MAX).min(self.next_list_ms()) })
     }
 
@@ -323,8 +334,10 @@ impl Engine {
     }
 
     /// Asks for the offers that `steps` need. This follows the declines, whose filters it may have to clear.
-    fn request(&mut self, steps: Vec<Step>) {
-        if steps != self.requested {
+    fn request(&mut self, steps: Vec<Step>, mut shapes: Shapes) {
+        // A step needs particular ports and reservations, so its role gets whole offers.
+        shapes.extend(steps.iter().map(|step| (role(step).to_owned(), None)));
+        if steps != self.requested || shapes != self.stated {
             let roles = |all: bool| -> BTreeSet<String> {
                 steps
                     .iter()
@@ -332,8 +345,9 @@ impl Engine {
                     .map(|it| role(it).to_owned())
                     .collect()
             };
-            drop(self.outcomes.send(Outcome::Packages(Demand { wanted: roles(true), revive: roles(false) })));
-            self.requested = steps;
+            let demand = Demand { wanted: roles(true), revive: roles(false), shapes: shapes.clone() };
+            drop(self.outcomes.send(Outcome::Packages(demand)));
+            (self.requested, self.stated) = (steps, shapes);
         }
     }
 }

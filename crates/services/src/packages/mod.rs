@@ -46,6 +46,8 @@ pub(crate) struct Demand {
     wanted: BTreeSet<String>,
     /// Declined offers may have become useful in these.
     revive: BTreeSet<String>,
+    /// Also has roles in which pods only wait for room.
+    shapes: crate::demand::Shapes,
 }
 
 /// Reads and changes packages during one term. Cheap to clone.
@@ -119,14 +121,18 @@ impl Link {
         gone.iter().for_each(|view| self.packages.send(Message::Gone(Box::new(view.clone()))));
     }
 
-    pub(crate) fn on_demand(&mut self, Demand { wanted, revive }: Demand) {
-        self.demand.wanted = wanted;
+    pub(crate) fn on_demand(&mut self, Demand { wanted, revive, shapes }: Demand) {
+        (self.demand.wanted, self.demand.shapes) = (wanted, shapes);
         self.demand.revive.extend(revive);
+    }
+
+    pub(crate) fn shapes(&self) -> &crate::demand::Shapes {
+        &self.demand.shapes
     }
 
     /// Adds the packages' roles to a plan, and takes the offers in those roles.
     pub(crate) fn after_plan(&mut self, plan: &mut proffer_planner::Plan, held: &mut Vec<Offer>) {
-        plan.roles.extend(self.demand.wanted.iter().cloned());
+        plan.roles.extend(self.demand.shapes.keys().cloned());
         plan.revive.append(&mut self.demand.revive);
         let offers =
             Vec::from_iter(held.extract_if(.., |offer| self.demand.wanted.contains(offer.role.as_str())));

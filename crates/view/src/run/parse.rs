@@ -146,6 +146,11 @@ pub fn role(text: &str) -> Result<Role, String> {
     Role::new(text).map_err(|error| error.to_string())
 }
 
+/// A condition on the agent, as in `zone=a`.
+pub fn constraint(text: &str) -> Result<proffer_types::constraint::Constraint, String> {
+    text.parse().map_err(|error: proffer_types::constraint::ConstraintError| error.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -80,6 +80,8 @@ pub struct Plan {
     waiting: VecDeque<Copy>,
     given: BTreeMap<TaskId, Given>,
     ended: BTreeMap<u32, End>,
+    /// Launches that the cluster has confirmed.
+    confirmed: u64,
     /// Outputs being read.
     gathering: usize,
     stopping: bool,
@@ -105,6 +107,7 @@ impl Plan {
             waiting: (1..=total).map(|index| Copy { index, attempt: 1, drops: 0, retries: 0 }).collect(),
             given: BTreeMap::new(),
             ended: BTreeMap::new(),
+            confirmed: 0,
             gathering: 0,
             stopping: false,
             waits_for_image: has_tag && total > 1,
@@ -228,7 +231,7 @@ impl Plan {
     /// The launch is committed.
     pub fn launched(&mut self, copy: Copy) {
         if let Some(given) = self.given.get_mut(&self.task_id(copy)) {
-            given.launched = true;
+            self.confirmed += u64::from(!std::mem::replace(&mut given.launched, true));
         }
     }
 
@@ -242,7 +245,7 @@ impl Plan {
     /// A task has a new status.
     pub fn on_status(&mut self, task: &TaskId, status: &Status) -> Step {
         let Some(given) = self.given.get_mut(task) else { return Step::Nothing };
-        given.launched = true;
+        self.confirmed += u64::from(!std::mem::replace(&mut given.launched, true));
         let ran = matches!(status.state, TaskState::Running | TaskState::Killing)
             || status.exit_code.is_some()
             || status.signal.is_some();
@@ -309,6 +312,12 @@ impl Plan {
         !self.waiting.is_empty()
             && !is_held
             && self.unsettled() < if wanted { UNGATHERED_MAX } else { UNGATHERED_FEW }
+    }
+
+    /// How many launches are not confirmed yet, and how many will have been made when all are. Only a relaunch raises the second.
+    pub fn launches(&self) -> (u32, u64) {
+        let left = self.waiting.len() + self.given.values().filter(|given| !given.launched).count();
+        (left as u32, self.confirmed + left as u64)
     }
 
     /// Whether tasks are waiting and none is running.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proffer_types::constraint::Constraint;
 use proffer_types::container::{Container, Network};
 use proffer_types::{FrameworkInfo, Quantities, Ranges, Role, TaskSpec, limits, names};
 
@@ -31,6 +32,8 @@ pub struct Request {
     /// `None` for the bridge if ports are published, and otherwise the node's network.
     pub network: Option<Network>,
     pub publish: Vec<Published>,
+    /// What the agent must meet.
+    pub constraints: Vec<Constraint>,
     /// All other settings. Its network and ports are replaced.
     pub container: Container,
 }

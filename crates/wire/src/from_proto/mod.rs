@@ -8,6 +8,7 @@ pub(crate) mod calls;
 mod claim_orders;
 pub(crate) mod commands;
 pub(crate) mod container;
+pub(crate) mod demand;
 pub(crate) mod discovery;
 pub(crate) mod events;
 mod executors;
@@ -40,6 +41,7 @@ pub use calls::{
 };
 pub use claim_orders::*;
 pub use commands::entry;
+pub use demand::set_demand;
 pub use discovery::{endpoint_record, endpoint_rows};
 pub use events::{accept_response, events};
 pub use executors::{executor_events, executor_message, executor_subscribe, executor_updates};

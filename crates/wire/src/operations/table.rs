@@ -24,6 +24,7 @@ rpcs! {
             Decline: RunFramework, Vital, mutates;
             Suppress: RunFramework, Vital, mutates;
             Revive: RunFramework, Vital, mutates;
+            SetDemand: RunFramework, Vital, mutates;
             Kill: RunFramework, Vital, mutates;
             Acknowledge: RunFramework, Vital, mutates;
             Reconcile: RunFramework, Vital;

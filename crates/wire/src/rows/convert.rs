@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use proffer_types::demand::Demand;
 use proffer_types::discovery::Endpoint;
 use proffer_types::event::Group;
 use proffer_types::ports::PortMapping;
@@ -107,6 +108,12 @@ fields! { |x, name, problems|
         to_proto::resources(x), from_proto::resources::resources(x, &ROOT, name, Attributions::Allowed, problems);
     BTreeMap<String, AttributeValue>, Vec<common::Attribute>:
         to_proto::agents::attributes(x), from_proto::agents::attributes(x, &ROOT, problems);
+    BTreeMap<Role, Demand>, BTreeMap<String, common::Demand>:
+        x.iter().map(|(role, demand)| (role.to_string(), to_proto::demand::demand(demand))).collect(),
+        x.into_iter().map(|(role, demand)| {
+            let at = ROOT.key(name, &role);
+            Some((from_proto::role(&role, at, problems)?, from_proto::demand::demand(demand, &at, problems)?))
+        }).collect();
     Option<Group>, (u64, u32):
         x.map_or((0, 0), |group| (group.first.0, group.size)),
         Some((x.0 > 0).then_some(Group { first: LaunchId(x.0), size: x.1 }));

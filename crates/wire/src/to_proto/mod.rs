@@ -6,6 +6,7 @@ pub(crate) mod agents;
 mod calls;
 pub(crate) mod commands;
 pub(crate) mod container;
+pub(crate) mod demand;
 pub(crate) mod discovery;
 mod events;
 mod executors;
@@ -32,6 +33,7 @@ pub use calls::{
     subscribe, suppress, teardown, update_framework,
 };
 pub use commands::entry;
+pub use demand::set_demand;
 pub use discovery::{endpoint, endpoint_record};
 pub use events::{
     SnapshotTask, accept_response, agent_unavailability, error, executor_ended, failure, heartbeat, message,

@@ -18,8 +18,8 @@ use proffer_client::{
 };
 use proffer_types::{AgentId, FrameworkInfo, Status, TaskId, TaskSpec};
 use proffer_view::Volume;
-use proffer_view::run::persistent;
 use proffer_view::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
+use proffer_view::run::{Placement, persistent};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -53,7 +53,7 @@ const FAILURES_LISTED: usize = 10;
 enum Outcome {
     Launched(AgentId, Vec<Copy>, Result<Accepted, CallError>),
     Asked(Result<(), CallError>),
-    /// The result of a Revive or Suppress.
+    /// The result of a Revive, Suppress or SetDemand.
     Demanded(Result<(), CallError>),
     Gathered(TaskId, Result<(), Failure>),
     /// Nothing more can be typed.
@@ -74,6 +74,7 @@ struct Run<'a> {
     cluster: &'a Cluster,
     handle: Handle,
     plan: Plan,
+    placement: Placement,
     /// Without ports, which are chosen for each task.
     spec: Arc<TaskSpec>,
     ports: u16,
@@ -132,11 +133,15 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         ..request.framework(&name, &spec, args.detach)
     };
     let role = info.roles.first().cloned().unwrap_or_default();
+    let plan = Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries).with_volumes_of(&spec);
+    let mut placement = Placement::new(&request, &spec);
+    let demand = placement.update(&plan).map(|demand| (role.clone(), demand)).into_iter().collect();
+    let options = Options { volumes: !spec.container.persistent.is_empty(), demand, ..Options::default() };
     // Before anything is launched, so that no Ctrl-C is missed.
     let mut signals = Signals::new()?;
     let connecting = async {
         mounted_volumes(cluster, &spec).await?;
-        connect(cluster, info, !spec.container.persistent.is_empty()).await
+        connect(cluster, info, options).await
     };
     let (handle, events) = tokio::select! {
         connected = connecting => connected?,
@@ -151,7 +156,8 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     let run = Run {
         cluster,
         handle,
-        plan: Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries).with_volumes_of(&spec),
+        plan,
+        placement,
         spec,
         ports: request.free_ports(),
         role,
@@ -199,9 +205,9 @@ async fn mounted_volumes(cluster: &Cluster, spec: &TaskSpec) -> Result<Vec<Volum
 async fn connect(
     cluster: &Cluster,
     info: FrameworkInfo,
-    volumes: bool,
+    options: Options,
 ) -> Result<(Handle, EventStream), Failure> {
-    let connecting = Scheduler::connect(&cluster.masters, info, Options { volumes, ..Options::default() });
+    let connecting = Scheduler::connect(&cluster.masters, info, options);
     tokio::pin!(connecting);
     match tokio::time::timeout(PATIENCE, &mut connecting).await {
         Ok(connected) => Ok(connected?),
@@ -295,7 +301,10 @@ impl Run<'_> {
                 changed.iter().for_each(|view| self.on_status(&view.task, &view.status));
                 gone.iter().for_each(|view| self.plan.on_gone(&view.task));
             }
-            Event::Disconnected => self.lost_since = Some(Instant::now()),
+            Event::Disconnected => {
+                self.lost_since = Some(Instant::now());
+                self.placement.forget();
+            }
             Event::Subscribed { .. } => {
                 self.lost_since = None;
                 if std::mem::take(&mut self.lost_told) {
@@ -364,7 +373,9 @@ impl Run<'_> {
         } else {
             self.spec.resources.clone()
         };
-        let taken = match self.unfit.remove(&offer.agent) {
+        let taken = match self.unfit.remove(&offer.agent)
+            || !self.placement.allows(&offer.hostname, &offer.attributes)
+        {
             true => Vec::new(),
             false => self.plan.take(offer.agent, &offer.resources, &each, self.ports),
         };
@@ -498,13 +509,21 @@ impl Run<'_> {
     }
 
     fn ask_for_offers(&mut self) {
-        let wanted = self.plan.wants_offers(self.demand);
         // One call at a time: two could arrive in either order.
-        if wanted == self.demand || self.demanding {
+        if self.demanding {
             return;
         }
-        (self.demand, self.demanding) = (wanted, true);
-        let handle = self.handle.clone();
+        let (wanted, stated) = (self.plan.wants_offers(self.demand), self.placement.update(&self.plan));
+        if wanted == self.demand && stated.is_none() {
+            return;
+        }
+        self.demanding = true;
+        let (handle, role) = (self.handle.clone(), self.role.clone());
+        if stated.is_some() {
+            self.pending.spawn(async move { Outcome::Demanded(handle.set_demand(&role, stated).await) });
+            return;
+        }
+        self.demand = wanted;
         self.pending.spawn(async move {
             let roles = Vec::new();
             Outcome::Demanded(if wanted { handle.revive(roles).await } else { handle.suppress(roles).await })
@@ -622,6 +641,13 @@ impl Run<'_> {
             let Ok(mut agents) = self.cluster.admin.clone().with_deadline(PATIENCE).agents().await else {
                 return;
             };
+            if let Some(why) =
+                self.placement.mismatch(agents.iter().map(|it| (&*it.hostname, &it.attributes)))
+            {
+                let next = "`proffer agent show` lists an agent's attributes; Ctrl-C to give up";
+                return self.explain(format!("waiting for an agent: {} ({next})", text::clean(&why)));
+            }
+            agents.retain(|agent| self.placement.allows(&agent.hostname, &agent.attributes));
             if let Some(volume) = volumes.first() {
                 let agent = agents.iter().find(|agent| agent.id.0 == volume.row.agent_id);
                 let why = wait::on_agent_of(volume, &self.spec.resources, self.ports, &self.role, agent);

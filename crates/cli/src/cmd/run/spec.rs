@@ -35,6 +35,7 @@ pub(crate) fn request(args: &RunArgs) -> Result<Request, Failure> {
         ports: args.ports,
         network: args.network,
         publish: args.publish.clone(),
+        constraints: args.constraint.clone(),
         container: container(args)?,
     };
     Ok(request.in_role_of_volumes()?)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proffer_types::constraint::{Constraint, Operator};
 use proffer_types::container::{Network, VolumeSource};
 use serde_json::{Value, json};
 
@@ -70,6 +71,22 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
     }
 }
 
+/// The same condition with Marathon's operators.
+fn constraint(constraint: &Constraint) -> Value {
+    let literal =
+        |c: char| if c.is_ascii_punctuation() && !"<>_".contains(c) { format!("\\{c}") } else { c.into() };
+    let value = constraint.value();
+    let (operator, value) = match constraint.operator() {
+        Operator::Equals => ("CLUSTER", value.to_owned()),
+        Operator::NotEquals => ("UNLIKE", value.chars().map(literal).collect()),
+        Operator::Exists => ("LIKE", ".*".into()),
+        Operator::Absent => ("UNLIKE", ".*".into()),
+        Operator::Like => ("LIKE", value.to_owned()),
+        Operator::Unlike => ("UNLIKE", value.to_owned()),
+    };
+    json!([constraint.field(), operator, value])
+}
+
 /// The app that the arguments describe.
 pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
     let run = &args.run;
@@ -130,6 +147,9 @@ pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
         "fetch": Value::from_iter(fetch),
         "tty": run.tty.then_some(true),
     });
+    if !run.constraint.is_empty() {
+        app["constraints"] = run.constraint.iter().map(constraint).collect();
+    }
     if run.no_entrypoint {
         let words: Vec<String> =
             run.command.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''"))).collect();
