@@ -75,6 +75,8 @@ pub struct Flags {
     /// The private key of --browser-cert (PEM)
     #[arg(long, env = "PROFFER_BROWSER_KEY", value_name = "FILE")]
     browser_key: Option<String>,
+    #[command(flatten)]
+    scaling: crate::scaling::Flags,
     /// What to log: error, warn, info, debug, trace, or target=level pairs [default: info]
     #[arg(long, env = "PROFFER_LOG", value_name = "FILTER")]
     log: Option<String>,
@@ -161,6 +163,8 @@ pub struct Config {
     pub web_hosts: Vec<String>,
     /// The files with the certificate that browsers are shown, and with its key.
     pub browser_cert: Option<(PathBuf, PathBuf)>,
+    /// The provider and autoscaling; `None` without a provider.
+    pub scaling: Option<crate::scaling::Config>,
     /// What to log.
     pub log: String,
     pub log_format: Format,
@@ -225,6 +229,7 @@ impl Config {
                 .unwrap_or(limits::OFFER_TIMEOUT_MS),
             web_hosts: reader.get("web-hosts", parse_names).unwrap_or_default(),
             browser_cert,
+            scaling: crate::scaling::Config::read(&mut reader),
             log: reader
                 .get("log", |text| {
                     proffer_telemetry::check(text)
@@ -332,8 +337,10 @@ impl Flags {
             ("log", &self.log),
             ("log-json", &self.log_json),
         ]
+        .into_iter()
+        .chain(self.scaling.list())
         .map(|(key, value)| (key, value.as_deref()))
-        .into()
+        .collect()
     }
 }
 

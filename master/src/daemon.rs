@@ -104,6 +104,7 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
             &config.hosts(),
             &config.masters(),
             Some(audit),
+            config.scaling.clone(),
         )
         .await;
         let listener = TcpListener::from_std(listener)?;

@@ -14,6 +14,7 @@ mod meter;
 mod metrics;
 pub mod recovery;
 pub mod replica;
+pub mod scaling;
 pub mod security;
 pub mod serve;
 mod stopwatch;

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod backup;
+pub(crate) mod cluster;
 pub(crate) mod package;
 mod read;
 pub(crate) mod reset;
@@ -147,6 +148,9 @@ pub(crate) enum Verb {
     /// List and inspect agents, the nodes of the cluster.
     #[command(subcommand)]
     Agent(AgentVerb),
+    /// Grow and shrink the cluster.
+    #[command(subcommand)]
+    Cluster(cluster::ClusterVerb),
     /// List, inspect and tear down frameworks, the clients that launch tasks.
     #[command(subcommand)]
     Framework(FrameworkVerb),

@@ -86,6 +86,7 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
         Verb::Cp(args) => return cmd::task::task(&cluster, TaskVerb::Cp(args), out).await,
         Verb::Kill(args) => return cmd::task::task(&cluster, TaskVerb::Kill(args), out).await,
         Verb::Agent(verb) => cmd::agent::agent(&cluster, verb, out).await?,
+        Verb::Cluster(verb) => cmd::cluster::cluster(&cluster, verb, out).await?,
         Verb::Framework(verb) => cmd::framework::framework(&cluster, verb, out).await?,
         Verb::Executor(verb) => cmd::executor::executor(&cluster, verb, out).await?,
         Verb::Offer(args::OfferVerb::List) => cmd::offers(&cluster, out).await?,

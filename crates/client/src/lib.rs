@@ -51,6 +51,7 @@ pub mod leader;
 pub mod logs;
 pub mod node;
 pub mod roles;
+pub mod scaling;
 pub mod scheduler;
 mod store;
 pub mod volumes;

@@ -28,6 +28,10 @@ struct View<'a> {
     title: String,
     sub: String,
     data: &'a Agents,
+    /// Whether the reader can scale the cluster.
+    scales: bool,
+    /// The scaling operation, in words.
+    goal: String,
     /// The addresses of the two views.
     topology: String,
     table: String,
@@ -120,6 +124,11 @@ pub fn agents(frame: &Frame, data: &Agents) -> Page {
         top: Top::new(frame, Place::Agents, "Agents"),
         title,
         sub: sub.trim().to_owned(),
+        scales: frame.may_act && !matches!(data.scaling.state.as_str(), "" | "NO_PROVIDER"),
+        goal: match data.scaling.target {
+            Some(target) => format!("Scaling to {}", things(target, "agent")),
+            None => "Removing drained machines".into(),
+        },
         topology: view(""),
         table: view("table"),
         states: choices(states, &data.state),

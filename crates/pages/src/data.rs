@@ -166,6 +166,8 @@ pub struct Agents {
     /// What tasks hold, by agent's id and role. The topology is coloured by it; without it, bars have one colour.
     pub roles: BTreeMap<String, BTreeMap<String, Amount>>,
     pub page: Pages,
+    /// The current or last scaling operation.
+    pub scaling: proffer_view::Scaling,
 }
 
 /// Which part of a long list is shown.

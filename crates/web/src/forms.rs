@@ -11,7 +11,7 @@ use super::problem::Problem;
 use super::query::invalid;
 use super::routes::Call;
 use super::session::{field, lead_to};
-use super::{Fault, ids, orders, packages, pages, service_pages, volumes};
+use super::{Fault, ids, orders, packages, pages, scaling, service_pages, volumes};
 
 /// Performs a form's action, and redirects to a page. Each form is one level below its page.
 pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fault> {
@@ -26,6 +26,9 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
         ["tasks", _, _, "kill"] => (Rpc::KillTask, &[("grace", "grace_ms")]),
         ["agents", _, "drain"] => {
             (Rpc::DrainAgent, &[("deadline", "deadline_ms"), ("grace", "grace_max_ms")])
+        }
+        ["agents", "scale"] => {
+            return scaling::act(web, connection, body).await.map(|()| lead_to("/ui/agents"));
         }
         ["agents", _, "deactivate"] => (Rpc::DeactivateAgent, &[]),
         ["agents", _, "reactivate"] => (Rpc::ReactivateAgent, &[]),

@@ -280,6 +280,7 @@ pub(super) fn agents(view: &View, query: AgentQuery, order: &Sort, link: impl Fn
         attributes,
         roles,
         page,
+        scaling: Default::default(),
     }
 }
 

@@ -25,6 +25,7 @@ mod reply;
 mod roles;
 mod routes;
 mod run;
+mod scaling;
 mod service;
 mod service_pages;
 mod session;

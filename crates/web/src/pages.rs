@@ -182,8 +182,15 @@ pub(super) async fn render(
                 group: asked.text("group").map(str::to_owned),
                 page,
             };
-            background::run(move || html::agents(&frame, &gather::agents(&view, query, &frame.sort, link)))
-                .await
+            let scaling = super::scaling::state(web, connection).await?;
+            let frame = Frame { may_act: super::scaling::may_scale(connection), ..frame };
+            background::run(move || {
+                html::agents(
+                    &frame,
+                    &html::data::Agents { scaling, ..gather::agents(&view, query, &frame.sort, link) },
+                )
+            })
+            .await
         }
         ["agents", id] => agent(web, connection, &frame, &view, id).await,
         ["tasks"] => {

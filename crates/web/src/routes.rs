@@ -20,7 +20,9 @@ use super::api::{self, Asked};
 use super::openapi::{self, Document, Reply, Route};
 use super::problem::Problem;
 use super::query::{Query, boolean, integer, text};
-use super::{Connection, Fault, Web, events, forms, live, orders, pages, service_pages, session, volumes};
+use super::{
+    Connection, Fault, Web, events, forms, live, orders, pages, scaling, service_pages, session, volumes,
+};
 
 const DOCUMENT: &str = "/api/v1/openapi.json";
 
@@ -71,6 +73,14 @@ fn rest() -> Api {
     api.add(api::usage, route("/api/v1/agents/{agent}/usage", Rpc::WatchUsage, "getUsage", summary));
     let summary = "Why an agent's resources are not offered, or to whom";
     api.add(api::explain, route("/api/v1/agents/{agent}/explain", Rpc::GetAgent, "explainAgent", summary));
+
+    let path = "/api/v1/cluster/scale";
+    api.add(
+        scaling::get,
+        route(path, Rpc::GetScaling, "getScaling", "The current or last scaling operation"),
+    );
+    let scale = route(path, Rpc::ScaleCluster, "scaleCluster", "Start to create or delete machines");
+    api.add(scaling::post, Route { body: Some(openapi::body(&scaling::FIELDS)), ..scale });
 
     let all = route("/api/v1/frameworks", Rpc::ListFrameworks, "listFrameworks", "Frameworks, ordered by id");
     let completed = boolean("completed", "Include completed frameworks [default: false]");

@@ -15,6 +15,7 @@ pub(crate) mod proxy;
 mod relay;
 #[cfg(test)]
 mod rpc_tests;
+mod scaling;
 mod scheduler;
 mod store;
 #[cfg(test)]
@@ -42,6 +43,7 @@ use proffer_wire::access::v1::access_service_server::AccessServiceServer;
 use proffer_wire::admin::v1::admin_service_server::AdminServiceServer;
 use proffer_wire::agent::v1::agent_service_server::AgentServiceServer;
 use proffer_wire::proxy::v1::proxy_service_server::ProxyServiceServer;
+use proffer_wire::scaling::v1::scaling_service_server::ScalingServiceServer;
 use proffer_wire::scheduler::v1::scheduler_service_server::SchedulerServiceServer;
 use proffer_wire::status;
 use tokio::sync::Notify;
@@ -61,6 +63,7 @@ use body::{Budget, Limited};
 pub(crate) use gate::Gate;
 pub use proffer_wire::operations::{Class, Rpc};
 
+pub(crate) use scheduler::settle;
 use until::Until;
 
 /// A client's connection. Handlers find it in the extensions of a request.
@@ -176,6 +179,7 @@ impl Server {
         hosts: &[String],
         masters: &[(u64, String)],
         audit: Option<Audit>,
+        scaling: Option<crate::scaling::Config>,
     ) -> Self {
         if let Some(audit) = &audit {
             security.audit_to(audit.clone());
@@ -189,6 +193,8 @@ impl Server {
         let keys = agent_keys::KeyNews::new(security.clone(), keeper.clone());
         let agent = agent::Agents::new(handle.clone(), keeper.clone(), keys, audit.clone());
         let admin = Admin::new(handle.clone(), audit.clone());
+        let scaler = crate::scaling::Scaler::start(handle.clone(), scaling);
+        let scaling = scaling::Scaling { scaler, security: security.clone() };
         let gate = Gate::new();
         let proxy = proxy::Proxy::new(handle.clone(), audit.clone());
         let metrics = Default::default();
@@ -207,6 +213,7 @@ impl Server {
             .add_service(AdminServiceServer::new(admin).max_decoding_message_size(most))
             .add_service(AccessServiceServer::new(access).max_decoding_message_size(most))
             .add_service(ProxyServiceServer::new(proxy).max_decoding_message_size(most))
+            .add_service(ScalingServiceServer::new(scaling))
             .add_service(reflection().build_v1().expect("our descriptors are valid"))
             .add_service(reflection().build_v1alpha().expect("our descriptors are valid"))
             .prepare();
@@ -430,6 +437,7 @@ async fn health() -> HealthServer<impl Health> {
     reporter.set_serving::<AgentServiceServer<agent::Agents>>().await;
     reporter.set_serving::<AdminServiceServer<admin::Admin>>().await;
     reporter.set_serving::<AccessServiceServer<access::Access>>().await;
+    reporter.set_serving::<ScalingServiceServer<scaling::Scaling>>().await;
     reporter.set_serving::<ProxyServiceServer<proxy::Proxy>>().await;
     server
 }
@@ -444,6 +452,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         AdminServiceServer::<admin::Admin>::NAME,
         AccessServiceServer::<access::Access>::NAME,
         ProxyServiceServer::<proxy::Proxy>::NAME,
+        ScalingServiceServer::<scaling::Scaling>::NAME,
     ];
     let builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proffer_wire::DESCRIPTORS)

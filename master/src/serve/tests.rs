@@ -55,7 +55,7 @@ impl Port {
         let (stop, stopped) = watch::channel(false);
         let (to_raft, raft) = std::sync::mpsc::channel();
         let security = Security::none();
-        let server = Server::new(handle, security.clone(), 15_000, &[], &[], None).await;
+        let server = Server::new(handle, security.clone(), 15_000, &[], &[], None, None).await;
         tokio::spawn(listen(listener, server, security, move |stream| drop(to_raft.send(stream)), stopped));
         Self { address, inbox, raft, _stop: stop }
     }

@@ -144,6 +144,7 @@ impl Default for Data {
                 attributes: ["rack", "speed", "zone"].map(str::to_owned).to_vec(),
                 roles: roles(&tasks),
                 page: Pages { first: 1, rows: 24, ..Pages::default() },
+                scaling: Default::default(),
             },
             agent: AgentPage {
                 agent: agents[19].clone(),

@@ -87,6 +87,11 @@ rpcs! {
             CallApi = Call: CallFramework, Carried, gives_stream, mutates;
             GetService: CallFramework, Read;
         }
+        "proffer.scaling.v1.ScalingService" {
+            // It creates join tokens, which only an administrator may do.
+            ScaleCluster: ChangeAccess, Write, mutates;
+            GetScaling: ViewAgents, Read;
+        }
         "grpc.health.v1.Health" {
             HealthCheck = Check: Ask, Vital;
             HealthWatch = Watch: Ask, Vital, gives_stream;

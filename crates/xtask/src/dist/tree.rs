@@ -14,13 +14,14 @@ use crate::workspace;
 const TOOL_LIMIT: Duration = Duration::from_secs(300);
 const EXAMPLES: &str = "share/doc/proffer/examples";
 /// Where files and directories of the repository go below `/usr`.
-const FILES: [(&str, &str); 12] = [
+const FILES: [(&str, &str); 13] = [
     ("deploy/proffer-master.service", "lib/systemd/system"),
     ("deploy/proffer-agent.service", "lib/systemd/system"),
     ("deploy/proffer-tasks.service", "lib/systemd/system"),
     ("deploy/proffer-services.service", "lib/systemd/system"),
     ("deploy/master.toml", EXAMPLES),
     ("deploy/agent.toml", EXAMPLES),
+    ("deploy/cloud-init.yaml", EXAMPLES),
     ("deploy/prometheus/prometheus.yml", EXAMPLES),
     ("deploy/prometheus/alerts.yml", EXAMPLES),
     ("deploy/grafana/proffer.json", EXAMPLES),

@@ -14,7 +14,7 @@ const RESERVED: [(&str, &str); 6] = [
 ];
 
 /// Arguments for the agents. The agent itself reports unknown flags and invalid values.
-#[derive(Debug)]
+#[derive(Clone, Debug, serde::Deserialize, serde::Serialize)]
 pub(super) struct AgentFlags(Vec<String>);
 
 impl AgentFlags {
@@ -37,6 +37,12 @@ impl AgentFlags {
             });
         }
         Ok(Self(args))
+    }
+
+    /// The same flags without `flag` and its value.
+    pub(super) fn without(&self, flag: &str) -> Self {
+        let flags = self.0.chunk_by(|_, next| !next.starts_with("--"));
+        Self(flags.filter(|words| name(&words[0]) != flag).flatten().cloned().collect())
     }
 
     /// `defaults`, which are pairs of flag and value, without those that are overridden; then these flags.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::agent_flags::AgentFlags;
 use super::children::{Children, Daemon, Kind};
-use super::{programs, public, secure, share};
+use super::{machines, programs, public, secure, share};
 use crate::args::{Containerizer, DevArgs};
 use crate::fail::{Code, Failure};
 use crate::node::settings::keys_beside;
@@ -208,7 +208,31 @@ impl Layout {
     }
 
     fn has_volumes(&self) -> bool {
-        (1..=self.agents).any(|n| crate::cmd::reset::files::volumes(&self.work_dir(n)).is_some())
+        let machines = self.machines_dir();
+        let mut work_dirs = (1..=self.agents).map(|n| self.work_dir(n)).chain(machines::work_dirs(&machines));
+        work_dirs.any(|dir| crate::cmd::reset::files::volumes(&dir).is_some())
+    }
+
+    /// The directory of the local provider.
+    pub(super) fn machines_dir(&self) -> PathBuf {
+        self.dir.join("machines")
+    }
+
+    /// Sets up the local provider. Its machines are as large as the first agent.
+    pub(super) fn install_provider(&self) -> Result<(), Failure> {
+        let masters = self.masters().join(",");
+        let args =
+            ["--masters", &masters, "--containerizer", self.containerizer.name(), "--config", "/dev/null"];
+        let template = machines::Template {
+            agent: self.programs.join("proffer-agent"),
+            args: args.map(str::to_owned).into(),
+            // The masters find a machine's agent by its host name.
+            overrides: self.agent_flags.without("--hostname"),
+            amounts: self.shares[0].split(";ports:").next().unwrap_or_default().into(),
+            port: self.agent_port(1),
+            runtime_dir: self.short.as_ref().map_or(&*self.dir, tempfile::TempDir::path).into(),
+        };
+        machines::install(&self.machines_dir(), &template)
     }
 
     /// The edge proxy's HTTP address, if there is a public agent.
@@ -274,6 +298,7 @@ impl Layout {
         let mut args = vec!["--id".into(), n.to_string(), "--listen".into(), listen.clone()];
         args.extend(["--advertise".into(), listen]);
         args.extend(["--data-dir".into(), text(&self.data_dir(n))]);
+        args.extend(["--provider".into(), text(&machines::program(&self.machines_dir()))]);
         if self.secure {
             args.push("--secure".into());
             // It begins with one master, and the others join.
@@ -336,9 +361,7 @@ impl Layout {
     fn daemon(&self, kind: Kind, n: u16, program: &str, mut args: Vec<String>, log: PathBuf) -> Daemon {
         // This machine's own configuration files are about its own cluster.
         args.extend(["--config".into(), "/dev/null".into()]);
-        let foreign = |name: &String| name.starts_with(SETTINGS_PREFIX) && name != LOG_SETTING;
-        let unset =
-            std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(foreign).collect();
+        let unset = foreign_settings();
         let name = format!("{program} {n}");
         Daemon {
             kind,
@@ -399,6 +422,12 @@ impl Layout {
     }
 }
 
+/// The variables of this process that daemons must not see.
+pub(super) fn foreign_settings() -> Vec<String> {
+    let foreign = |name: &String| name.starts_with(SETTINGS_PREFIX) && name != LOG_SETTING;
+    std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(foreign).collect()
+}
+
 fn keys_dir(dir: &Path, master: u16) -> PathBuf {
     keys_beside(&dir.join(format!("master-{master}/data")))
 }
@@ -420,9 +449,14 @@ fn lock(dir: &Path) -> Result<Flock<File>, Failure> {
 /// Ends the daemons of a `proffer dev` that was killed: it could not, and they hold the ports. Their tasks go on, and
 /// the next agents take them up.
 fn end_leftovers(dir: &Path, before: &ClusterFile) {
-    let until = Instant::now() + LEFTOVER_TIMEOUT;
     let members = before.masters.iter().chain(&before.agents).map(|member| member.pid);
-    let leftovers = members.chain(before.services.iter().map(|process| process.pid)).filter_map(|pid| {
+    end_daemons(dir, members.chain(before.services.iter().map(|process| process.pid)));
+}
+
+/// Stops those of the processes that are daemons with their state in `dir`.
+pub(super) fn end_daemons(dir: &Path, pids: impl IntoIterator<Item = u32>) {
+    let until = Instant::now() + LEFTOVER_TIMEOUT;
+    let leftovers = pids.into_iter().filter_map(|pid| {
         let pid = i32::try_from(pid).ok().filter(|pid| *pid > 0)?;
         // By now the number may be another's: only a daemon that was told a path in our very directory is ours.
         let is_ours = move || {
@@ -506,7 +540,7 @@ fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn io(operation: &str, path: &Path, error: std::io::Error) -> Failure {
+pub(super) fn io(operation: &str, path: &Path, error: std::io::Error) -> Failure {
     Failure::new(Code::Failed, format!("cannot {operation} {}: {error}", path.display()))
 }
 

@@ -3,6 +3,7 @@
 mod agent_flags;
 mod children;
 mod layout;
+pub(crate) mod machines;
 mod programs;
 mod public;
 mod secure;
@@ -23,6 +24,7 @@ use crate::fail::{Code, Failure};
 use crate::render::{Out, tell};
 use children::{Children, Daemon, Kind};
 use layout::Layout;
+use machines::Machines;
 
 /// How long the cluster may take to begin.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,6 +109,7 @@ impl Dev {
 
     /// Starts everything and waits until it is ready.
     async fn begin(&mut self) -> Result<(), Failure> {
+        self.layout.install_provider()?;
         if self.layout.is_secure() {
             self.begin_masters_with_keys().await?;
             for n in 1..=self.layout.agents_wanted() {
@@ -123,6 +126,8 @@ impl Dev {
             Ok(())
         })
         .await?;
+        // Only now, or they would be counted as the agents that were waited for.
+        Machines::open(&self.layout.machines_dir())?.resume()?;
         if !self.layout.has_services() {
             return Ok(());
         }
@@ -220,6 +225,9 @@ impl Dev {
             () = signals.any() => {}
         }
         self.children.end(|daemon| daemon.kind == Kind::Agent, DAEMON_END_TIMEOUT).await;
+        if let Ok(machines) = Machines::open(&self.layout.machines_dir()) {
+            machines.shut_down();
+        }
         for clean_up in self.layout.clean_ups() {
             self.children.run_to_end(clean_up, CLEAN_UP_TIMEOUT).await;
         }

@@ -1,0 +1,48 @@
+//! The arguments of `proffer cluster`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Subcommand, ValueEnum};
+
+use crate::parse;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClusterVerb {
+    /// Create or delete machines until the cluster has N agents.
+    ///
+    /// The masters call their configured provider. Machines are drained before they are deleted. Agents that the provider
+    /// did not create and agents with persistent volumes count towards N, but are never deleted. It is idempotent, and
+    /// Ctrl-C only stops waiting.
+    #[command(after_help = "Examples:\n  proffer cluster scale 5\n  proffer cluster scale 2 --deadline 1m")]
+    Scale {
+        /// The number of agents.
+        #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(..=10_000))]
+        agents: u64,
+        /// Time allowed for the tasks of a machine to stop before it is deleted.
+        #[arg(long, default_value = "10m", value_name = "TIME", value_parser = parse::duration)]
+        deadline: Duration,
+        /// Return once the leader has accepted the request.
+        #[arg(short, long)]
+        detach: bool,
+    },
+    /// Show the progress of the current or last scaling operation.
+    Scaling,
+    /// The provider of `proffer dev`: each machine is an agent on this machine.
+    #[command(hide = true)]
+    LocalProvider {
+        /// The directory of its machines.
+        dir: PathBuf,
+        /// What to do; the request is read from standard input.
+        #[arg(value_enum)]
+        action: ProviderAction,
+    },
+}
+
+/// What a provider is called for.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum ProviderAction {
+    List,
+    Create,
+    Delete,
+}

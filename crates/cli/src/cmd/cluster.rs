@@ -1,0 +1,87 @@
+//! `proffer cluster`
+
+use std::time::Duration;
+
+use proffer_client::scaling::{self, ScaleClusterRequest};
+use proffer_view::Scaling;
+
+use super::Cluster;
+use crate::args::Format;
+use crate::args::cluster::ClusterVerb;
+use crate::fail::{Code, Failure};
+use crate::render::text::clean;
+use crate::render::{Out, tell};
+
+/// How often the progress is read.
+const POLL: Duration = Duration::from_millis(200);
+
+pub(crate) async fn cluster(cluster: &Cluster, verb: ClusterVerb, out: &Out) -> Result<(), Failure> {
+    match verb {
+        ClusterVerb::Scale { agents, deadline, detach } => {
+            let drain_deadline_ms = Some(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
+            scale(cluster, ScaleClusterRequest { agents: Some(agents), drain_deadline_ms }, detach, out).await
+        }
+        ClusterVerb::Scaling => {
+            let state = Scaling::from(scaling::state(&cluster.admin).await?);
+            let mut text = summary(&state);
+            if let Some([min, max]) = state.autoscale {
+                text += &format!("\nautoscaling keeps {min} to {max} agents");
+            }
+            if !state.machines.is_empty() {
+                let rows =
+                    state.machines.iter().map(|it| vec![clean(&it.name).into(), clean(&it.state).into()]);
+                text += &format!("\n\n{}", out.table(&["MACHINE", "STATE"], &[], rows.collect()));
+            }
+            out.said(&state, &text)
+        }
+        ClusterVerb::LocalProvider { dir, action } => super::dev::machines::provide(&dir, action, out).await,
+    }
+}
+
+async fn scale(
+    cluster: &Cluster,
+    request: ScaleClusterRequest,
+    detach: bool,
+    out: &Out,
+) -> Result<(), Failure> {
+    let mut state = Scaling::from(scaling::scale(&cluster.admin, request).await?);
+    let mut shown = String::new();
+    while !detach && state.state == "SCALING" {
+        if !out.is_quiet() && !state.activity().is_empty() && summary(&state) != shown {
+            shown = summary(&state);
+            tell!("{shown}");
+        }
+        tokio::time::sleep(POLL).await;
+        state = scaling::state(&cluster.admin).await?.into();
+        // A new leader does not know the target.
+        if state.target.is_none() {
+            state = scaling::scale(&cluster.admin, request).await?.into();
+        }
+        if state.target != request.agents {
+            let what =
+                format!("another request has changed the target to {}", state.target.unwrap_or_default());
+            return Err(Failure::new(Code::Conflict, what).next("follow it with `proffer cluster scaling`"));
+        }
+    }
+    if state.error.is_none() {
+        return out.said(&state, &summary(&state));
+    }
+    if out.format() != Format::Table {
+        out.document(&state)?;
+    }
+    let next = "`proffer agent list` shows the agents; the command is safe to repeat";
+    Err(Failure::new(Code::Failed, summary(&state)).next(next))
+}
+
+fn summary(state: &Scaling) -> String {
+    let agents = |count: u64| format!("{count} agent{}", if count == 1 { "" } else { "s" });
+    let goal =
+        state.target.map_or("removing drained machines".into(), |n| format!("scaling to {}", agents(n)));
+    match (state.state.as_str(), &state.error, state.activity()) {
+        ("NO_PROVIDER", ..) => "the leader has no provider: see the master setting `provider`".into(),
+        (_, Some(error), _) => format!("{goal} failed: {}", clean(error)),
+        ("SCALING", _, activity) if activity.is_empty() => goal,
+        ("SCALING", _, activity) => format!("{goal}: {activity}"),
+        _ => format!("the cluster has {}", agents(state.agents)),
+    }
+}

@@ -1,0 +1,145 @@
+//! When autoscaling adds and removes machines. No I/O.
+
+use std::collections::BTreeMap;
+
+use proffer_broker::Demands;
+use proffer_registry::Registry;
+use proffer_types::demand::Shape;
+use proffer_types::{Agent, AgentId, Role};
+
+use super::config::Limits;
+use super::decide::{Fleet, short};
+
+/// How long demand must be unmet before machines are added (milliseconds). Tasks that end make room too.
+const UNMET_MS: u64 = 5_000;
+/// Shapes that are compared with all agents at each check.
+const SHAPES_MAX: usize = 64;
+
+/// What the cluster lacks, and what it can do without.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Load {
+    size: usize,
+    /// How many more machines would hold the unmet demand.
+    missing: usize,
+    /// Whether waiting tasks could use one of the provider's machines.
+    is_wanted: bool,
+    /// The provider's machines without tasks and volumes.
+    idle: Vec<AgentId>,
+}
+
+impl Load {
+    /// New machines are assumed to be like the provider's newest one. While there is none, one is added to find out.
+    pub(super) fn of(registry: &Registry, fleet: &Fleet, demands: &Demands) -> Self {
+        let serving = || registry.agents().filter(|agent| agent.takes_tasks());
+        let own = || serving().filter(|agent| fleet.number(short(&agent.info.hostname)).is_some());
+        let model = own().last();
+        let shapes = demands
+            .values()
+            .flatten()
+            .flat_map(|(role, demand)| demand.shapes.iter().map(move |it| (role, it)));
+        let (mut missing, mut is_wanted) = (0_u64, false);
+        for (role, shape) in
+            shapes.filter(|(_, shape)| shape.count > 0 && shape.agent.is_none()).take(SHAPES_MAX)
+        {
+            let room = serving().map(|agent| free_room(shape, role, agent)).fold(0, u64::saturating_add);
+            let unmet = u64::from(shape.count).saturating_sub(room);
+            let each = model.map_or(u64::MAX, |model| new_room(shape, role, model));
+            is_wanted |= each > 0;
+            missing = missing.saturating_add(if each > 0 { unmet.div_ceil(each) } else { 0 });
+        }
+        let is_idle = |agent: &&Agent| {
+            fleet
+                .agents_of(short(&agent.info.hostname))
+                .iter()
+                .all(|node| node.tasks == 0 && !node.has_volumes)
+        };
+        let missing =
+            usize::try_from(if model.is_some() { missing } else { missing.min(1) }).unwrap_or(usize::MAX);
+        Self {
+            size: fleet.size(),
+            missing,
+            is_wanted,
+            idle: own().filter(is_idle).map(|agent| agent.id).collect(),
+        }
+    }
+}
+
+/// How many instances fit on an agent now.
+fn free_room(shape: &Shape, role: &Role, agent: &Agent) -> u64 {
+    let free = agent.free().filter(|_| shape.allows(agent.id, &agent.info.hostname, &agent.info.attributes));
+    free.map_or(0, |free| shape.fits(&free.available_to(role)))
+}
+
+/// How many would fit on a new machine like `model`.
+fn new_room(shape: &Shape, role: &Role, model: &Agent) -> u64 {
+    let info = &model.info;
+    // A framework that avoids an empty machine has reasons of its own, and would avoid the next one too.
+    let is_avoided = shape.avoid.contains(&model.id) && model.used.is_empty();
+    let suits = !is_avoided && shape.constraints.iter().all(|it| it.allows(&info.hostname, &info.attributes));
+    if suits { shape.fits(&info.resources.available_to(role)) } else { 0 }
+}
+
+/// Since when demand has been unmet and machines have been idle, in cluster time.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    unmet_since: Option<u64>,
+    idle_since: BTreeMap<AgentId, u64>,
+}
+
+impl History {
+    /// The number of agents to scale to, if it should change now.
+    pub(super) fn target(&mut self, limits: Limits, load: &Load, now: u64) -> Option<usize> {
+        self.unmet_since = (load.missing > 0).then(|| self.unmet_since.unwrap_or(now));
+        let since = |agent: &AgentId| (*agent, self.idle_since.get(agent).copied().unwrap_or(now));
+        self.idle_since = load.idle.iter().filter(|_| !load.is_wanted).map(since).collect();
+        let expired = self.idle_since.values().filter(|since| *since + limits.idle_ms <= now).count();
+        let wanted = match self.unmet_since {
+            // A cluster above the maximum loses only idle machines.
+            Some(since) if since + UNMET_MS <= now => {
+                load.size.saturating_add(load.missing).min(limits.max).max(load.size)
+            }
+            _ => load.size.saturating_sub(expired),
+        };
+        let target = Some(wanted.max(limits.min)).filter(|target| *target != load.size)?;
+        // New machines get time to be offered.
+        self.unmet_since = None;
+        Some(target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: Limits = Limits { min: 2, max: 5, idle_ms: 60_000 };
+
+    #[test]
+    fn lasting_demand_grows_the_cluster_up_to_the_maximum() {
+        let mut history = History::default();
+        let load = |size, missing| Load { size, missing, is_wanted: missing > 0, idle: Vec::new() };
+        assert_eq!(history.target(LIMITS, &load(0, 0), 0), Some(2));
+        assert_eq!(history.target(LIMITS, &load(2, 1), 0), None);
+        assert_eq!(history.target(LIMITS, &load(2, 0), 4_000), None);
+        assert_eq!(history.target(LIMITS, &load(2, 1), 6_000), None, "the wait starts again");
+        assert_eq!(history.target(LIMITS, &load(2, 9), 11_000), Some(5));
+        for now in [12_000, 99_000] {
+            assert_eq!(history.target(LIMITS, &load(6, 9), now), None);
+        }
+    }
+
+    #[test]
+    fn machines_are_removed_after_being_idle_and_unwanted() {
+        let mut history = History::default();
+        let idle = |ids: &[u64]| Load {
+            size: 4,
+            idle: ids.iter().copied().map(AgentId).collect(),
+            ..Load::default()
+        };
+        assert_eq!(history.target(LIMITS, &idle(&[1]), 0), None);
+        assert_eq!(history.target(LIMITS, &idle(&[1, 2, 3]), 30_000), None);
+        assert_eq!(history.target(LIMITS, &idle(&[1, 2, 3]), 60_000), Some(3));
+        assert_eq!(history.target(LIMITS, &idle(&[1, 2, 3]), 90_000), Some(2));
+        // A gang leaves machines idle until all of it fits.
+        assert_eq!(history.target(LIMITS, &Load { is_wanted: true, ..idle(&[1, 2, 3]) }, 91_000), None);
+    }
+}
