@@ -75,6 +75,31 @@ impl Bits {
         }
     }
 
+    /// As [`Self::add_all`]; returns whether `other` has any member.
+    pub(crate) fn add_any(&mut self, other: &Bits) -> bool {
+        self.add_all(other);
+        !other.is_empty()
+    }
+
+    /// Adds what is in both `other` and `within`.
+    pub(crate) fn add_within(&mut self, other: &Bits, within: &Bits) {
+        for n in other.iter().filter(|n| within.contains(*n)) {
+            self.insert(n);
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.words.clear();
+    }
+
+    /// The first member from a position that depends on `start`, wrapping around.
+    pub(crate) fn first_from(&self, start: u64) -> Option<u32> {
+        let first = start.checked_rem(self.words.len() as u64)? as usize;
+        let at = (first..self.words.len()).chain(0..first).find(|at| self.words[*at] != 0)?;
+        let turn = (start >> 58) as u32;
+        Some(at as u32 * 64 + (self.words[at].rotate_right(turn).trailing_zeros() + turn) % 64)
+    }
+
     pub(crate) fn remove_all(&mut self, other: &Bits) {
         for (word, less) in self.words.iter_mut().zip(&other.words) {
             *word &= !less;

@@ -1,10 +1,11 @@
 //! Keeping the books: what each event changes.
 
 use proffer_types::resources::Attribution;
-use proffer_types::{AgentId, FrameworkId, ResourceError, Resources, Role};
+use proffer_types::{AgentId, ResourceError, Resources};
 
-use crate::filters::{Floors, refusal_ends_ms};
-use crate::{Agent, Allocator, Client, Event, Framework, Grant, Holding, Reach, Refused, Service};
+use crate::filters::refusal_ends_ms;
+use crate::matches::Facts;
+use crate::{Agent, Allocator, Event, Grant, Holding, Reach, Refused};
 
 /// Which of a client's two columns on an agent.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -17,7 +18,17 @@ impl Allocator {
     /// Takes note of an event. `now_ms` is cluster time; an earlier one than before counts as the latest.
     /// An event that contradicts earlier ones is refused and changes nothing.
     pub fn apply(&mut self, now_ms: u64, event: &Event) -> Result<(), Refused> {
-        self.now_ms = self.now_ms.max(now_ms);
+        self.pass_time(now_ms);
+        self.take_event(event)?;
+        self.stuck.clear();
+        // Almost any event can put a client ahead of the gang for which agents are held.
+        if self.hold.is_some() {
+            self.dirty.add_all(&self.open);
+        }
+        Ok(())
+    }
+
+    fn take_event(&mut self, event: &Event) -> Result<(), Refused> {
         match event {
             Event::AgentAdded { agent, total } => self.add_agent(*agent, total),
             Event::AgentChanged { agent, total } => self.change_agent(*agent, total),
@@ -58,6 +69,18 @@ impl Allocator {
                 self.sorter.set_weight(role, *weight_milli);
                 Ok(())
             }
+            Event::QuotasSet(quotas) => {
+                self.set_quotas(quotas);
+                Ok(())
+            }
+            Event::AgentDescribed { agent, hostname, attributes } => self
+                .describe_agent(*agent, Facts { hostname: hostname.clone(), attributes: attributes.clone() }),
+            Event::DemandStated { framework, role, demand } => {
+                self.state_demand(*framework, role, demand.as_ref())
+            }
+            Event::Earmarked { agent, role, amount, until_ms } => {
+                self.agent_number(*agent).map(|at| self.set_earmark(at, role, amount, *until_ms))
+            }
         }
     }
 
@@ -76,6 +99,9 @@ impl Allocator {
             holdings: Vec::new(),
             layers: Default::default(),
             saving: None,
+            facts: Box::default(),
+            earmarks: Vec::new(),
+            idle: Default::default(),
         });
         let at = match self.agents_vacant.pop() {
             Some(at) => {
@@ -88,7 +114,8 @@ impl Allocator {
             }
         };
         self.agent_numbers.insert(id, at);
-        self.sorter.grow_total(total);
+        self.matches.describe(at, &Facts::default());
+        self.replace_total(at, &Resources::new(), total);
         self.look_again(at);
         self.parts_changed();
         Ok(())
@@ -103,7 +130,7 @@ impl Allocator {
             return Ok(());
         }
         if counted {
-            self.sorter.replace_total(&old, total);
+            self.replace_total(at, &old, total);
         }
         self.lift_filters(at, total, |attribution| {
             attribution.role().is_some() && !old.contains(&total.filter(|given| given == attribution))
@@ -112,52 +139,56 @@ impl Allocator {
         Ok(())
     }
 
+    fn describe_agent(&mut self, id: AgentId, facts: Facts) -> Result<(), Refused> {
+        let at = self.agent_number(id)?;
+        if *self.agent(at).facts != facts {
+            self.matches.describe(at, &facts);
+            *self.agent_mut(at).facts = facts;
+            self.demand += 1;
+            self.look_again(at);
+        }
+        Ok(())
+    }
+
     fn set_reach(&mut self, id: AgentId, reach: Reach) -> Result<(), Refused> {
         let at = self.agent_number(id)?;
-        let agent = self.agents[at as usize].as_mut().expect("its number is known");
-        let old = std::mem::replace(&mut agent.reach, reach);
-        match (old == Reach::Lost, reach == Reach::Lost) {
-            (false, true) => {
-                self.sorter.shrink_total(&agent.total);
-                agent.holdings.iter().for_each(|(client, held)| self.sorter.discharge(*client, &held.used));
+        let agent = self.agent_mut(at);
+        let (was_lost, is_lost) =
+            (std::mem::replace(&mut agent.reach, reach) == Reach::Lost, reach == Reach::Lost);
+        if was_lost != is_lost {
+            let (total, holdings) = (agent.total.clone(), agent.holdings.clone());
+            if is_lost {
+                self.replace_total(at, &total, &Resources::new());
+                holdings.iter().for_each(|(client, held)| self.discharge(*client, &held.used));
+            } else {
+                self.replace_total(at, &Resources::new(), &total);
+                holdings.iter().for_each(|(client, held)| self.charge(*client, &held.used, false));
             }
-            (true, false) => {
-                self.sorter.grow_total(&agent.total);
-                agent
-                    .holdings
-                    .iter()
-                    .for_each(|(client, held)| self.sorter.charge(*client, &held.used, false));
-            }
-            _ => {}
         }
         self.look_again(at);
         Ok(())
     }
 
     fn remove_agent(&mut self, id: AgentId) -> Result<(), Refused> {
+        // That takes its total and its tasks out of all sums.
+        self.set_reach(id, Reach::Lost)?;
         let at = self.agent_number(id)?;
-        let agent = self.agents[at as usize].take().expect("its number is known");
-        self.agent_numbers.remove(&id);
-        self.agents_vacant.push(at);
-        self.open.remove(at);
-        self.dirty.remove(at);
-        for layer in agent.layers.iter() {
+        let layers = std::mem::take(&mut self.agent_mut(at).layers);
+        for layer in layers.iter() {
             layer.who.for_each(|client| self.client_mut(client).filters -= 1);
         }
-        if agent.reach != Reach::Lost {
-            self.sorter.shrink_total(&agent.total);
-        }
-        for (client, held) in &agent.holdings {
+        for (client, held) in std::mem::take(&mut self.agent_mut(at).holdings) {
             if !held.offered.is_empty() {
-                self.count_offer_out(*client);
+                self.count_offer_out(client);
+                self.discharge(client, &held.offered);
+                self.offers_shrank(client, at, None);
             }
-            self.sorter.discharge(*client, &held.offered);
-            if agent.reach != Reach::Lost {
-                self.sorter.discharge(*client, &held.used);
-            }
-            self.client_mut(*client).holdings -= 1;
-            self.drop_if_done(*client);
+            self.client_mut(client).holdings -= 1;
+            self.drop_if_done(client);
         }
+        self.agents[at as usize] = None;
+        self.agent_numbers.remove(&id);
+        self.agents_vacant.push(at);
         self.parts_changed();
         Ok(())
     }
@@ -179,228 +210,12 @@ impl Allocator {
     }
 
     /// What is free on an agent, or whether it may be offered, has changed.
-    fn look_again(&mut self, at: u32) {
+    pub(crate) fn look_again(&mut self, at: u32) {
+        self.count_idle(at);
         let agent = self.agent(at);
         let open = agent.reach == Reach::Ready && self.policy.is_enough(&agent.free);
         self.open.set(at, open);
         self.dirty.set(at, open);
-    }
-
-    // Frameworks and their clients.
-
-    fn known(&self, id: FrameworkId) -> Result<&Framework, Refused> {
-        self.frameworks.get(&id).filter(|f| f.known).ok_or(Refused::UnknownFramework(id))
-    }
-
-    fn set_roles(&mut self, id: FrameworkId, roles: &[Role], suppressed: &[Role]) -> Result<(), Refused> {
-        if let Some(role) = suppressed.iter().find(|role| !roles.contains(role)) {
-            return Err(Refused::UnknownRole { framework: id, role: role.clone() });
-        }
-        self.frameworks.entry(id).or_default().known = true;
-        for role in roles {
-            let at = self.client_number(id, role);
-            let now_ms = self.now_ms;
-            let client = self.client_mut(at);
-            client.subscribed = true;
-            client.suppressed_since_ms =
-                suppressed.contains(role).then(|| client.suppressed_since_ms.unwrap_or(now_ms));
-            self.refresh_active(at);
-        }
-        let left: Vec<u32> = self.frameworks[&id]
-            .clients
-            .iter()
-            .filter(|(role, _)| !roles.contains(role))
-            .map(|(_, at)| *at)
-            .collect();
-        left.into_iter().for_each(|at| self.unsubscribe(at));
-        Ok(())
-    }
-
-    fn set_connected(&mut self, id: FrameworkId, connected: bool) -> Result<(), Refused> {
-        self.known(id)?;
-        let framework = self.frameworks.get_mut(&id).expect("it is known");
-        framework.connected = connected;
-        let clients: Vec<u32> = framework.clients.values().copied().collect();
-        for at in clients {
-            self.refresh_active(at);
-            if !connected {
-                self.forget_refusals(at);
-            }
-        }
-        Ok(())
-    }
-
-    fn remove_framework(&mut self, id: FrameworkId) -> Result<(), Refused> {
-        self.known(id)?;
-        let framework = self.frameworks.get_mut(&id).expect("it is known");
-        (framework.known, framework.connected, framework.service) = (false, false, Service::Full);
-        let clients: Vec<u32> = framework.clients.values().copied().collect();
-        if clients.is_empty() {
-            self.frameworks.remove(&id);
-        }
-        clients.into_iter().for_each(|at| self.unsubscribe(at));
-        Ok(())
-    }
-
-    fn change_service(&mut self, id: FrameworkId, service: Service) -> Result<(), Refused> {
-        self.known(id)?;
-        let framework = self.frameworks.get_mut(&id).expect("it is known");
-        framework.service = service;
-        let clients: Vec<u32> = framework.clients.values().copied().collect();
-        clients.into_iter().for_each(|at| self.refresh_active(at));
-        Ok(())
-    }
-
-    fn suppress(&mut self, id: FrameworkId, roles: &[Role]) -> Result<(), Refused> {
-        let now_ms = self.now_ms;
-        for at in self.subscribed(id, roles)? {
-            self.client_mut(at).suppressed_since_ms.get_or_insert(now_ms);
-            self.refresh_active(at);
-        }
-        Ok(())
-    }
-
-    fn revive(&mut self, id: FrameworkId, roles: &[Role]) -> Result<(), Refused> {
-        for at in self.subscribed(id, roles)? {
-            self.client_mut(at).suppressed_since_ms = None;
-            self.forget_refusals(at);
-            self.refresh_active(at);
-        }
-        Ok(())
-    }
-
-    /// The clients of a framework in `roles`, all of which must be its own; in all its roles if there are none.
-    fn subscribed(&self, id: FrameworkId, roles: &[Role]) -> Result<Vec<u32>, Refused> {
-        let clients = &self.known(id)?.clients;
-        if roles.is_empty() {
-            return Ok(clients.values().copied().filter(|at| self.client(*at).subscribed).collect());
-        }
-        let own = |role: &Role| {
-            let at = clients.get(role).copied().filter(|at| self.client(*at).subscribed);
-            at.ok_or_else(|| Refused::UnknownRole { framework: id, role: role.clone() })
-        };
-        roles.iter().map(own).collect()
-    }
-
-    /// The number of a client, which is made if it is new.
-    fn client_number(&mut self, framework: FrameworkId, role: &Role) -> u32 {
-        if let Some(at) = self.frameworks.get(&framework).and_then(|f| f.clients.get(role)) {
-            return *at;
-        }
-        let client = Some(Client {
-            framework,
-            role: role.clone(),
-            subscribed: false,
-            suppressed_since_ms: None,
-            service: Service::Full,
-            holdings: 0,
-            offers: 0,
-            filters: 0,
-            floors: Floors::default(),
-            grants: 0,
-            last_grant_ms: None,
-            last_grant: self.grants,
-        });
-        let at = match self.clients_vacant.pop() {
-            Some(at) => {
-                self.clients[at as usize] = client;
-                at
-            }
-            None => {
-                self.clients.push(client);
-                self.clients.len() as u32 - 1
-            }
-        };
-        self.frameworks.entry(framework).or_default().clients.insert(role.clone(), at);
-        self.sorter.add_client(at, role, framework);
-        at
-    }
-
-    fn unsubscribe(&mut self, at: u32) {
-        let client = self.client_mut(at);
-        client.subscribed = false;
-        client.suppressed_since_ms = None;
-        self.refresh_active(at);
-        self.forget_refusals(at);
-        self.drop_if_done(at);
-    }
-
-    /// Forgets a client that is in no role and holds nothing.
-    fn drop_if_done(&mut self, at: u32) {
-        let client = self.client(at);
-        if client.subscribed || client.holdings > 0 {
-            return;
-        }
-        let client = self.clients[at as usize].take().expect("its number is known");
-        self.clients_vacant.push(at);
-        self.sorter.remove_client(at);
-        let framework = self.frameworks.get_mut(&client.framework).expect("its clients are known");
-        framework.clients.remove(&client.role);
-        if !framework.known && framework.clients.is_empty() {
-            self.frameworks.remove(&client.framework);
-        }
-    }
-
-    fn wants_offers(&self, client: &Client) -> bool {
-        let connected = self.frameworks.get(&client.framework).is_some_and(|f| f.known && f.connected);
-        connected && client.subscribed && client.suppressed_since_ms.is_none()
-    }
-
-    /// Takes note of whether a client wants offers, and of how it is served.
-    fn refresh_active(&mut self, at: u32) {
-        let wants = self.wants_offers(self.client(at));
-        let service = self.frameworks[&self.client(at).framework].service;
-        let is_last = matches!(service, Service::Last { .. });
-        let (active, last) = (wants && !is_last, wants && is_last);
-        let old = std::mem::replace(&mut self.client_mut(at).service, service);
-        let was_active = self.active.contains(at);
-        if (was_active, self.last.contains(at)) == (active, last) && (old == service || !wants) {
-            return;
-        }
-        let answered = self.answering() > 0;
-        self.trial_count += u64::from(active && service.is_trial());
-        self.trial_count -= u64::from(was_active && old.is_trial());
-        self.active_count += u64::from(active);
-        self.active_count -= u64::from(was_active);
-        self.active.set(at, active);
-        self.last.set(at, last);
-        self.limited.set(at, active && service != Service::Full);
-        if active != was_active {
-            self.sorter.set_active(at, active);
-        }
-        let answers = self.answering() > 0;
-        if active || answers != answered || !answers {
-            self.demand += 1;
-            self.dirty.add_all(&self.open);
-        } else {
-            self.parts_changed();
-        }
-    }
-
-    /// How much a part is depends on how many agents there are and how many want offers.
-    fn parts_changed(&mut self) {
-        if !self.limited.is_empty() || self.answering() == 0 {
-            self.dirty.add_all(&self.open);
-        }
-    }
-
-    /// Ends everything that holds offers back from a client. O(agents) if there is anything.
-    fn forget_refusals(&mut self, at: u32) {
-        self.demand += 1;
-        let client = self.client_mut(at);
-        client.floors.clear();
-        let mut left = std::mem::take(&mut client.filters);
-        for (number, agent) in self.agents.iter_mut().enumerate() {
-            if left == 0 {
-                return;
-            }
-            let Some(agent) = agent else { continue };
-            let forgotten = agent.layers.forget(at);
-            left -= forgotten;
-            if forgotten > 0 && self.open.contains(number as u32) {
-                self.dirty.insert(number as u32);
-            }
-        }
     }
 
     /// Lets the parts of `resources` that `which` selects pass all filters on an agent: a framework that declined them
@@ -420,9 +235,9 @@ impl Allocator {
 
     /// From free to offered.
     pub(crate) fn give(&mut self, at: u32, client: u32, resources: &Resources) {
-        let first = !self.is_offered(at, client);
+        let first = self.offered(at, client).is_none();
         self.add_to(at, client, Column::Offered, resources).expect("what is free adds up with what is held");
-        self.sorter.charge(client, resources, true);
+        self.charge_grant(client, resources);
         self.pending.insert(client);
         self.grants += 1;
         let (grants, now_ms) = (self.grants, self.now_ms);
@@ -443,7 +258,7 @@ impl Allocator {
             return Err(Refused::Sum { agent: grant.agent, source });
         }
         if self.agent(at).reach != Reach::Lost {
-            self.sorter.charge(client, &grant.resources, true);
+            self.charge(client, &grant.resources, true);
         }
         match self.agent_mut(at).free.sub(&grant.resources) {
             Ok(()) => self.look_again(at),
@@ -456,12 +271,14 @@ impl Allocator {
         let Some((at, client)) = self.take_from(Column::Offered, grant)? else { return Ok(()) };
         self.add_to(at, client, Column::Used, &grant.resources)
             .expect("what was held adds up with what is held");
-        if !self.is_offered(at, client) {
+        if self.offered(at, client).is_none() {
             self.count_offer_out(client);
         }
+        self.offers_shrank(client, at, Some(&grant.resources));
+        self.use_earmarks(at, &grant.role, &grant.resources);
         self.settle_holding(at, client);
         if self.agent(at).reach == Reach::Lost {
-            self.sorter.discharge(client, &grant.resources);
+            self.discharge(client, &grant.resources);
         }
         self.client_mut(client).floors.clear();
         self.note_answer(grant);
@@ -471,15 +288,18 @@ impl Allocator {
     /// From offered or used to free; `None` if it is nothing, else the agent and the client, if it is still there.
     fn release(&mut self, column: Column, grant: &Grant) -> Result<Option<(u32, u32)>, Refused> {
         let Some((at, client)) = self.take_from(column, grant)? else { return Ok(None) };
-        if column == Column::Offered && !self.is_offered(at, client) {
-            self.count_offer_out(client);
+        if column == Column::Offered {
+            if self.offered(at, client).is_none() {
+                self.count_offer_out(client);
+            }
+            self.offers_shrank(client, at, None);
         }
         self.settle_holding(at, client);
         if column == Column::Used {
             self.lift_filters(at, &grant.resources, Attribution::is_volume);
         }
         if column == Column::Offered || self.agent(at).reach != Reach::Lost {
-            self.sorter.discharge(client, &grant.resources);
+            self.discharge(client, &grant.resources);
         }
         let agent = self.agent_mut(at);
         if agent.overcommitted {
@@ -516,10 +336,11 @@ impl Allocator {
         Ok(())
     }
 
-    fn is_offered(&self, at: u32, client: u32) -> bool {
+    /// What a client is offered of an agent, if anything.
+    pub(crate) fn offered(&self, at: u32, client: u32) -> Option<&Resources> {
         let holdings = &self.agent(at).holdings;
-        let found = holdings.binary_search_by_key(&client, |h| h.0);
-        found.is_ok_and(|found| !holdings[found].1.offered.is_empty())
+        let found = holdings.binary_search_by_key(&client, |h| h.0).ok()?;
+        Some(&holdings[found].1.offered).filter(|offered| !offered.is_empty())
     }
 
     /// A client holds no offer of some agent any more.

@@ -7,6 +7,7 @@ use proffer_types::Resources;
 use crate::amounts::Amounts;
 use crate::bits::Bits;
 use crate::limit::Turn;
+use crate::round::Decision;
 use crate::{Agent, Allocator, Reach, Service};
 
 /// What [`Allocator::check`] found wrong: a bug in this crate.
@@ -42,7 +43,64 @@ impl Allocator {
                 .for_each(|l| l.who.for_each(|client| *filters.entry(client).or_default() += 1));
         }
         self.sorter.check(&amounts, &total).map_err(Violation)?;
+        self.check_quota()?;
+        self.check_demand()?;
         self.check_clients(&holdings, &filters)
+    }
+
+    fn check_quota(&self) -> Result<(), Violation> {
+        if let Some(role) = &self.overdrawn {
+            return Err(Violation(format!("a grant took role {role} over its limit")));
+        }
+        let ledger = self.ledger_for(self.ledger.quotas());
+        if ledger != self.ledger {
+            return Err(Violation(format!("the ledger {:?} should be {ledger:?}", self.ledger)));
+        }
+        Ok(())
+    }
+
+    fn check_demand(&self) -> Result<(), Violation> {
+        let mut constraints = 0;
+        for (client, number) in
+            self.clients.iter().zip(0..).filter_map(|(client, at)| Some((client.as_ref()?, at)))
+        {
+            let wrong =
+                |why: &str| Err(Violation(format!("{:?} in {}: {why}", client.framework, client.role)));
+            let wants_offers = self.active.contains(number) || self.last.contains(number);
+            let is_gang = client.wants.as_ref().map(|wants| wants.is_gang).filter(|_| wants_offers);
+            if (self.stating.contains(number), self.gangs.contains(number))
+                != (is_gang.is_some(), is_gang == Some(true))
+            {
+                return wrong("is miscounted among those that state demand");
+            }
+            let Some(wants) = &client.wants else { continue };
+            if wants.places.len() as u64 != client.offers
+                || wants.places.keys().any(|at| self.offered(*at, number).is_none())
+            {
+                return wrong("its demand is not counted against its offers");
+            }
+            let mut covered = vec![0; wants.items.len()];
+            let instances = wants.places.values().flat_map(|place| &place.instances);
+            instances.for_each(|(item, count)| covered[*item as usize] += count);
+            if wants
+                .items
+                .iter()
+                .zip(covered)
+                .any(|(item, covered)| item.covered != covered || covered > item.shape.count)
+            {
+                return wrong("is offered more than it wants, or its offers are miscounted");
+            }
+            if wants.unmet != wants.items.iter().map(|item| u64::from(item.unmet())).sum() {
+                return wrong("its unmet demand is miscounted");
+            }
+            constraints += wants.items.iter().map(|item| item.constraints.len() as u64).sum::<u64>();
+        }
+        if constraints != self.matches.users()
+            || self.hold.is_some_and(|hold| !self.gangs.contains(hold.client))
+        {
+            return Err(Violation("a constraint or a hold is kept for nobody".into()));
+        }
+        Ok(())
     }
 
     fn check_agent(&self, at: u32, agent: &Agent) -> Result<(), Violation> {
@@ -98,6 +156,21 @@ impl Allocator {
         if self.answering() == 0 {
             next.add_all(&self.last);
         }
+        // What ended before the latest event is told of at the next round.
+        if self.wheel.first_key_value().is_some_and(|(until_ms, _)| *until_ms <= self.now_ms) {
+            return Ok(());
+        }
+        let waits = |client: u32| {
+            let (framework, role) = (self.client(client).framework, &self.client(client).role);
+            Err(Violation(format!("{framework:?} in {role} waits for {:?}", agent.id)))
+        };
+        next.remove_all(&self.woken);
+        if !self.is_plain(agent) {
+            let takes = |client: &u32| {
+                matches!(self.take(*client, self.spot(at, self.now_ms)), Some(Decision::One(..)))
+            };
+            return next.iter().filter(|_| self.hold.is_none()).find(takes).map_or(Ok(()), waits);
+        }
         for client in next.iter().filter(|client| !self.must_answer(*client)) {
             let all = agent.free.available_to(&self.client(client).role);
             let offer = if self.is_limited(client) {
@@ -108,12 +181,8 @@ impl Allocator {
             } else {
                 self.part_for(client, agent, &all).unwrap_or(all)
             };
-            // What ended before the latest event is told of at the next round.
-            let ended = self.wheel.first_key_value().is_some_and(|(until_ms, _)| *until_ms <= self.now_ms);
-            let held_back = agent.layers.longest(client, &offer, 0).is_some();
-            if self.policy.is_enough(&offer) && !held_back && !ended {
-                let (framework, role) = (self.client(client).framework, &self.client(client).role);
-                return Err(Violation(format!("{framework:?} in {role} waits for {:?}", agent.id)));
+            if self.policy.is_enough(&offer) && agent.layers.longest(client, &offer, 0).is_none() {
+                return waits(client);
             }
         }
         Ok(())
@@ -155,7 +224,8 @@ impl Allocator {
                 if !client.subscribed && client.holdings == 0 {
                     return wrong("is kept for nothing");
                 }
-                let suppressed = client.suppressed_since_ms.is_some();
+                let is_met = client.wants.as_ref().is_some_and(|wants| wants.unmet == 0);
+                let suppressed = client.suppressed_since_ms.is_some() || is_met;
                 if !(framework.known && framework.connected && client.subscribed && !suppressed) {
                     continue;
                 }

@@ -1,6 +1,10 @@
 //! What goes into the allocator and what comes out.
 
-use proffer_types::{AgentId, FrameworkId, ResourceError, Resources, Role};
+use std::collections::BTreeMap;
+
+use proffer_types::demand::{Demand, DemandError};
+use proffer_types::quota::Quota;
+use proffer_types::{AgentId, AttributeValue, FrameworkId, Quantities, ResourceError, Resources, Role};
 
 /// Resources of one agent in the hands of one framework in one role: an offer or part of one, or what tasks use.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,7 +42,7 @@ pub enum Service {
 
 /// Something that changes who may be offered what.
 ///
-/// A leader that takes over sends, in any order that names things before it uses them: the weights, each agent, each
+/// A leader that takes over sends, in any order that names things before it uses them: weights and quotas, each agent, each
 /// framework, then what live tasks use ([`Event::Used`]), then which agents are lost or paused. It calls
 /// [`Allocator::next`](crate::Allocator::next) only after that.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,6 +140,29 @@ pub enum Event {
         /// Thousandths, not 0.
         weight_milli: u32,
     },
+    /// Replaces the quotas of all roles. Offers that are out, and tasks, may exceed a new limit.
+    QuotasSet(BTreeMap<Role, Quota>),
+    /// What constraints are tested against; empty until this says otherwise.
+    AgentDescribed { agent: AgentId, hostname: String, attributes: BTreeMap<String, AttributeValue> },
+    /// Replaces what a framework still wants to launch in one of its roles. It is then offered only that. Its offers
+    /// that are out count against it, and so does each later [`Event::Launched`]. New or larger demand ends its filters.
+    /// It is forgotten when the framework is deactivated or leaves the role.
+    DemandStated {
+        framework: FrameworkId,
+        role: Role,
+        /// `None` for whatever is free.
+        demand: Option<Demand>,
+    },
+    /// Keeps unreserved resources of an agent for a role and its sub-roles, which come first there. Others get only
+    /// what is free beyond them. The amount shrinks by what the role launches there. It replaces the role's earmark.
+    Earmarked {
+        agent: AgentId,
+        role: Role,
+        /// Scalars; nothing cancels the earmark.
+        amount: Quantities,
+        /// When it expires.
+        until_ms: u64,
+    },
 }
 
 /// Why an event was not applied: it contradicts what the allocator was told before. Nothing has changed.
@@ -175,6 +202,9 @@ pub enum Refused {
         #[source]
         source: ResourceError,
     },
+    /// A demand beyond the limits.
+    #[error(transparent)]
+    Demand(DemandError),
     /// A weight of nothing.
     #[error("the weight of role {0} must be at least 0.001")]
     ZeroWeight(Role),

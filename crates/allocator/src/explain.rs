@@ -2,11 +2,15 @@
 
 use std::borrow::Cow;
 
+use proffer_types::constraint::Constraint;
 use proffer_types::{AgentId, FrameworkId, Resources, Role};
 
 use crate::bits::Bits;
+use crate::fitted::Spot;
+use crate::gang::Basis;
 use crate::round::Decision;
-use crate::{Agent, Allocator, Reach};
+use crate::wants::Wants;
+use crate::{Allocator, Reach};
 
 /// Counts since the allocator was made, and gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,6 +88,36 @@ pub enum Verdict {
     ServedLast,
     /// Someone with a lower share comes first and takes it.
     Behind { framework: FrameworkId, role: Role },
+    /// A limit leaves no room.
+    AtLimit {
+        /// Whose limit: the client's role, or one above it.
+        role: Role,
+        /// The kind of resource.
+        kind: String,
+    },
+    /// What is free is kept for guarantees that are not lent.
+    Headroom {
+        /// The kind of resource.
+        kind: String,
+    },
+    /// The agent does not meet this constraint of its demand.
+    Constraint(Constraint),
+    /// Its demand names another agent, avoids this one, or has its one instance here.
+    AgentExcluded,
+    /// Launches and offers cover all of its demand.
+    DemandMet,
+    /// No shape of its demand fits into what is free.
+    NoShapeFits(Resources),
+    /// It wants all or nothing, and not all fits.
+    GangDoesNotFit {
+        /// How many instances fit now.
+        placed: u64,
+        wanted: u64,
+    },
+    /// The agent is held for a gang that comes first and does not fit yet.
+    KeptForGang { framework: FrameworkId, role: Role },
+    /// What is free was freed for another role.
+    Earmarked { role: Role },
     /// There is no such agent.
     UnknownAgent,
 }
@@ -134,9 +168,14 @@ impl Allocator {
         if let Some(since_ms) = self.client(number).suppressed_since_ms {
             return Verdict::Suppressed { since_ms };
         }
-        let Some(agent) = self.agent_numbers.get(&agent).map(|at| self.agent(*at)) else {
+        let wants = self.client(number).wants.as_deref();
+        if wants.is_some_and(|wants| wants.unmet == 0) {
+            return Verdict::DemandMet;
+        }
+        let Some(spot) = self.agent_numbers.get(&agent).map(|at| self.spot(*at, now_ms)) else {
             return Verdict::UnknownAgent;
         };
+        let agent = spot.agent;
         match agent.reach {
             Reach::Ready => {}
             Reach::Paused => return Verdict::AgentPaused,
@@ -148,6 +187,9 @@ impl Allocator {
         if self.must_answer(number) {
             return Verdict::MustAnswer;
         }
+        if let Some(verdict) = wants.and_then(|wants| self.why_ineligible(number, wants, spot)) {
+            return verdict;
+        }
         let offer = agent.free.available_to(role);
         if offer.is_empty() {
             return Verdict::NothingFree;
@@ -155,14 +197,81 @@ impl Allocator {
         if !self.policy.is_enough(&offer) {
             return Verdict::BelowMinimum(offer);
         }
-        if let Some(layer) = agent.layers.longest(number, &offer, now_ms) {
-            return Verdict::Filtered { refused: layer.shape.clone(), until_ms: layer.until_ms };
+        let usable = match self.why_unusable(number, spot, offer) {
+            Ok(usable) => usable,
+            Err(verdict) => return verdict,
+        };
+        if let Some(wants) = wants.filter(|wants| wants.is_gang) {
+            let placed = self.place(number, Basis::Free, now_ms).placed;
+            if placed < wants.unmet {
+                return Verdict::GangDoesNotFit { placed, wanted: wants.unmet };
+            }
         }
-        self.in_order(now_ms, number, agent, offer)
+        match agent.layers.longest(number, &usable, now_ms) {
+            Some(layer) => Verdict::Filtered { refused: layer.shape.clone(), until_ms: layer.until_ms },
+            None => self.in_order(number, spot, usable),
+        }
+    }
+
+    /// Why no unmet shape wants this agent. The shape that comes closest gives the reason.
+    fn why_ineligible(&self, client: u32, wants: &Wants, spot: Spot<'_>) -> Option<Verdict> {
+        if self.eligible(client, wants, spot).next().is_some() {
+            return None;
+        }
+        let unmet = || wants.items.iter().enumerate().filter(|(_, item)| item.unmet() > 0);
+        let mut accepting = unmet().filter(|(at, _)| self.accepts(wants, *at, spot.at));
+        if let Some(layer) =
+            accepting.find_map(|(_, item)| spot.agent.layers.longest_for(client, &item.shape, spot.now_ms))
+        {
+            return Some(Verdict::Filtered { refused: layer.shape.clone(), until_ms: layer.until_ms });
+        }
+        let failed =
+            unmet().map(|(_, item)| item.shape.constraints.iter().find(|each| !spot.agent.facts.meet(each)));
+        let failed: Option<Vec<&Constraint>> = failed.collect();
+        Some(failed.map_or(Verdict::AgentExcluded, |failed| Verdict::Constraint(failed[0].clone())))
+    }
+
+    /// What earmarks and quotas leave of `offer`, or why that is of no use to the client.
+    fn why_unusable(&self, number: u32, spot: Spot<'_>, offer: Resources) -> Result<Resources, Verdict> {
+        let client = self.client(number);
+        let is_useful = |free: &Resources| match client.wants.as_deref() {
+            Some(wants) => self.eligible(number, wants, spot).any(|at| wants.items[at].shape.fits(free) > 0),
+            // Memory without CPUs runs nothing, and is no answer to why it waits.
+            None => self.policy.is_enough(free) && (free.cpus_milli() > 0 || offer.cpus_milli() == 0),
+        };
+        if !is_useful(&offer) {
+            return Err(Verdict::NoShapeFits(offer));
+        }
+        let room = self.room_on(number, &[spot.at], spot.now_ms);
+        let mut unbounded = room.clone();
+        unbounded.fill(u64::MAX);
+        let unmarked = self.usable(number, spot, &offer, &unbounded);
+        let mut others = self.kept(spot.agent, spot.now_ms).filter(|(role, _)| !client.role.is_within(role));
+        if let Some((role, _)) = others.next().filter(|_| !is_useful(&unmarked)) {
+            return Err(Verdict::Earmarked { role: role.clone() });
+        }
+        let usable = self.usable(number, spot, &offer, &room).into_owned();
+        if is_useful(&usable) {
+            return Ok(usable);
+        }
+        let is_cause = |kind: &usize| {
+            let mut only = unbounded.clone();
+            only[*kind] = room[*kind];
+            !is_useful(&self.usable(number, spot, &offer, &only))
+        };
+        let kind = (0..room.len()).find(is_cause).or_else(|| self.ledger.exceeding(&room, &offer));
+        let Some(at) = kind else { return Ok(usable) };
+        let kind = self.ledger.name_of(at).to_owned();
+        Err(match self.ledger.bounds(client.account).nth(at).and_then(|bounds| bounds.limit) {
+            Some((left, account)) if left == room[at] => {
+                Verdict::AtLimit { role: self.ledger.role_of(account).clone(), kind }
+            }
+            _ => Verdict::Headroom { kind },
+        })
     }
 
     /// For a client that may take `offer`: whether somebody else comes first.
-    fn in_order(&self, now_ms: u64, client: u32, agent: &Agent, offer: Resources) -> Verdict {
+    fn in_order(&self, client: u32, spot: Spot<'_>, offer: Resources) -> Verdict {
         let mut order = Cow::Borrowed(&self.sorter);
         if !order.is_settled() {
             order.to_mut().settle();
@@ -171,13 +280,27 @@ impl Allocator {
             let other = self.client(other);
             Verdict::Behind { framework: other.framework, role: other.role.clone() }
         };
-        match self.decide(&order, agent, now_ms, &mut Bits::default()) {
-            Decision::All(first) | Decision::Save(first, _) if first != client => behind(first),
-            Decision::All(_) | Decision::Save(..) | Decision::Unwanted => Verdict::Next(offer),
+        match self.decide(&order, spot.at, spot.now_ms, &mut Bits::default()) {
+            Decision::Held(first) | Decision::Gang(first)
+                if first != client && self.hold.is_some_and(|hold| hold.client == first) =>
+            {
+                let gang = self.client(first);
+                Verdict::KeptForGang { framework: gang.framework, role: gang.role.clone() }
+            }
+            Decision::All(first)
+            | Decision::Save(first, _)
+            | Decision::One(first, ..)
+            | Decision::Gang(first)
+                if first != client =>
+            {
+                behind(first)
+            }
+            Decision::One(_, part, _) => Verdict::Next(part),
             Decision::Parts(parts, _) => match parts.iter().find(|(who, _)| *who == client) {
                 Some((_, part)) => Verdict::Next(part.clone()),
                 None => behind(parts[0].0),
             },
+            _ => Verdict::Next(offer),
         }
     }
 }

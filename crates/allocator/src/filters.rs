@@ -8,6 +8,7 @@
 //! client and shape, not per agent, so that a client which refuses a thousand like agents does not raise it a thousand
 //! times: at most once per period of its own length. What is held back is the refused agent only.
 
+use proffer_types::demand::Shape;
 use proffer_types::resources::Attribution;
 use proffer_types::{Quantities, Resources, limits};
 use smallvec::SmallVec;
@@ -123,6 +124,12 @@ impl Layers {
     ) -> Option<&'a Layer> {
         let mine = self.holding(candidate, now_ms).filter(|layer| layer.who.contains(client));
         mine.max_by_key(|layer| layer.until_ms)
+    }
+
+    /// The same for stated demand: a layer holds back the shapes that fit into it, whichever ports they would get.
+    pub(crate) fn longest_for(&self, client: u32, shape: &Shape, now_ms: u64) -> Option<&Layer> {
+        let mine = self.0.iter().filter(|layer| now_ms < layer.until_ms && layer.who.contains(client));
+        mine.filter(|layer| shape.fits(&layer.shape) > 0).max_by_key(|layer| layer.until_ms)
     }
 
     /// The layers that hold `candidate` back from their clients.

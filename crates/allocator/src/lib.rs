@@ -1,36 +1,51 @@
 //! Decides which framework is offered which resources.
 //!
 //! [`Allocator::apply`] takes events about agents, frameworks, used resources and declined offers. [`Allocator::next`]
-//! returns grants by dominant resource fairness over the role tree, with weights and filters. It considers only agents
-//! on which something has changed. This crate has no clock, no randomness, no offer ids and no IO: the same events,
-//! times and seeds give the same grants.
+//! returns grants by dominant resource fairness over the role tree, with weights, quotas, stated demand and filters.
+//! It considers only agents on which something has changed. This crate has no clock, no randomness, no offer ids
+//! and no IO: the same events, times and seeds give the same grants.
 //!
 //! | file | decides |
 //! |---|---|
 //! | `round.rs` | which agents are considered, and who gets their free resources |
 //! | `parts.rs` | who gets what if resources are reserved, or a client may get only a part |
+//! | `fitted.rs` | who gets what if quotas, stated demand or earmarks apply |
+//! | `ledger.rs`, `quota.rs` | how much a role may take, and whether it is below its guarantee |
+//! | `wants.rs`, `matches.rs`, `gang.rs` | which stated demand is unmet, and where it fits |
+//! | `earmark.rs` | what is kept for a role after a preemption |
+//! | `sweep.rs` | where a client looks when its room or its demand has grown |
 //! | `sorter.rs`, `amounts.rs` | the order of clients: role tree, shares, ties |
 //! | `limit.rs` | how much is offered to frameworks that answer slowly or not at all |
 //! | `filters.rs` | which offers are withheld because they were declined |
-//! | `books.rs` | what each event changes |
-//! | `explain.rs`, `check.rs` | reasons of decisions; invariants |
+//! | `books.rs`, `clients.rs` | what each event changes |
+//! | `explain.rs`, `roles.rs`, `check.rs` | reasons of decisions; sums by role; invariants |
 
 mod amounts;
 mod bits;
 mod books;
 mod check;
+mod clients;
+mod earmark;
 mod event;
 mod explain;
 mod filters;
+mod fitted;
+mod gang;
+mod ledger;
 mod limit;
+mod matches;
 mod parts;
 mod policy;
+mod quota;
+mod roles;
 mod round;
 mod sorter;
+mod sweep;
 #[cfg(test)]
 mod tests;
+mod wants;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_types::{AgentId, FrameworkId, Resources, Role};
 
@@ -38,13 +53,19 @@ pub use check::Violation;
 pub use event::{Event, Grant, Refused, Service};
 pub use explain::{Counters, Standing, Verdict};
 pub use policy::Policy;
+pub use roles::{RoleStanding, Wanting};
 
 use bits::{Bits, Members};
+use earmark::Earmark;
 use filters::{Floors, Layers};
+use gang::Hold;
+use ledger::{Ledger, PerKind};
+use matches::{Facts, Matches};
 use sorter::Sorter;
+use wants::{Sizes, Wants};
 
-/// The allocator. Internally, agents and clients (a framework in a role) have small numbers, which are reused and never
-/// affect a decision.
+/// The allocator. Internally, agents and clients (a framework in a role) have small numbers, which are reused. They
+/// affect only the order in which a sweep visits agents.
 #[derive(Clone, Debug)]
 pub struct Allocator {
     policy: Policy,
@@ -75,6 +96,35 @@ pub struct Allocator {
     dirty: Bits,
     /// Agents on which a filter layer ends, by when.
     wheel: BTreeMap<u64, Members>,
+    ledger: Ledger,
+    /// The clients within each account of the ledger.
+    members: Vec<Bits>,
+    /// At least as much as any agent has, in the ledger's kinds.
+    largest: PerKind,
+    /// A role that a grant took over its limit, which is a bug.
+    overdrawn: Option<Role>,
+    /// The agents on which each role has reservations.
+    owners: BTreeMap<Role, BTreeSet<u32>>,
+    /// Agents that may have earmarks.
+    earmarked: BTreeSet<u32>,
+    matches: Matches,
+    sizes: Sizes,
+    /// Clients that want offers for stated demand.
+    stating: Bits,
+    /// Those of `stating` that want all or nothing.
+    gangs: Bits,
+    /// Gangs that did not fit, with nothing freed since.
+    stuck: Bits,
+    hold: Option<Hold>,
+    /// Clients whose room or demand has grown, so that they may want agents that are not dirty.
+    woken: Bits,
+    /// The agents that have not been visited for them.
+    sweep: Bits,
+    /// Whether the sweep must start again.
+    is_sweep_stale: bool,
+    /// The agents in the order of their visits.
+    #[cfg(test)]
+    visited: Vec<AgentId>,
     /// Scratch space of a round.
     row: Bits,
     grants: u64,
@@ -95,6 +145,10 @@ struct Agent {
     holdings: Vec<(u32, Holding)>,
     layers: Layers,
     saving: Option<Saving>,
+    facts: Box<Facts>,
+    earmarks: Vec<Earmark>,
+    /// What the ledger counts as idle here.
+    idle: PerKind,
 }
 
 /// Nothing of an agent is offered until so much is free, or until then.
@@ -149,6 +203,18 @@ struct Client {
     last_grant_ms: Option<u64>,
     /// How many grants there were in all at its last.
     last_grant: u64,
+    /// The account of its role, or of the nearest role above it that has one.
+    account: Option<u32>,
+    wants: Option<Box<Wants>>,
+    /// No agents are held for its gang before this.
+    rests_until_ms: u64,
+}
+
+impl Client {
+    /// Its position while nobody answers: the oldest grant comes first.
+    fn turn(&self) -> (u64, FrameworkId, &Role) {
+        (self.last_grant, self.framework, &self.role)
+    }
 }
 
 impl Allocator {
@@ -174,6 +240,23 @@ impl Allocator {
             open: Bits::default(),
             dirty: Bits::default(),
             wheel: BTreeMap::new(),
+            ledger: Ledger::default(),
+            members: Vec::new(),
+            largest: PerKind::new(),
+            overdrawn: None,
+            owners: BTreeMap::new(),
+            earmarked: BTreeSet::new(),
+            matches: Matches::default(),
+            sizes: Sizes::default(),
+            stating: Bits::default(),
+            gangs: Bits::default(),
+            stuck: Bits::default(),
+            hold: None,
+            woken: Bits::default(),
+            sweep: Bits::default(),
+            is_sweep_stale: false,
+            #[cfg(test)]
+            visited: Vec::new(),
             row: Bits::default(),
             grants: 0,
             visits: 0,

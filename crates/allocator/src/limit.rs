@@ -14,7 +14,10 @@ impl Allocator {
     /// Whether a framework that has nothing to answer now would take what is free on the agent together with `more`,
     /// which is what some offers of the agent hold. `except`: the framework that holds all of these, if it is one.
     pub fn is_wanted(&self, agent: AgentId, more: &Resources, except: Option<FrameworkId>) -> bool {
-        let Some(agent) = self.agent_numbers.get(&agent).map(|at| self.agent(*at)) else { return false };
+        let Some(spot) = self.agent_numbers.get(&agent).map(|at| self.spot(*at, self.now_ms)) else {
+            return false;
+        };
+        let agent = spot.agent;
         let Ok(all) = agent.free.checked_add(more) else { return false };
         if self.answering() == 0 {
             return false;
@@ -22,8 +25,14 @@ impl Allocator {
         let mut clients = self.active.clone();
         clients.remove_all(&self.pending);
         agent.layers.take_from(&mut clients, &all, self.now_ms);
-        clients.iter().map(|at| self.client(at)).any(|client| {
-            Some(client.framework) != except && self.policy.is_enough(&all.available_to(&client.role))
+        clients.iter().filter(|client| Some(self.client(*client).framework) != except).any(|client| {
+            let usable = self.usable(client, spot, &all, &self.room_on(client, &[spot.at], spot.now_ms));
+            match self.client(client).wants.as_deref() {
+                Some(wants) => {
+                    self.eligible(client, wants, spot).any(|at| wants.items[at].shape.fits(&usable) > 0)
+                }
+                None => self.policy.is_enough(&usable),
+            }
         })
     }
 

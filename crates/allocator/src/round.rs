@@ -9,6 +9,7 @@ use proffer_types::{AgentId, Resources};
 
 use crate::bits::Bits;
 use crate::sorter::Sorter;
+use crate::wants::Instances;
 use crate::{Agent, Allocator, Grant, Saving};
 
 /// The decision for one agent.
@@ -22,41 +23,75 @@ pub(crate) enum Decision {
     Parts(Vec<(u32, Resources)>, Resources),
     /// A slow client is next, and there may soon be more for it.
     Save(u32, Saving),
+    /// This client gets this part, for these instances if it has stated demand.
+    One(u32, Resources, Instances),
+    /// A gang is next, if all of it fits.
+    Gang(u32),
+    /// The agent is held for a gang that does not fit yet.
+    Held(u32),
 }
 
 impl Allocator {
     /// Grants free resources, which then count as offered. It considers at most `budget` agents, in an order that
-    /// depends on `seed`. If there are more, [`Self::next_wakeup_ms`] is in the past: call this again. With the same
-    /// seed, the result is the same as with a larger budget.
+    /// depends on `seed`. If there are more, [`Self::next_wakeup_ms`] is in the past: call this again. Without quotas
+    /// and stated demand, the same seed gives the same result as with a larger budget.
     pub fn next(&mut self, now_ms: u64, seed: u64, budget: usize) -> Vec<Grant> {
-        self.now_ms = self.now_ms.max(now_ms);
+        self.pass_time(now_ms);
         self.end_refusals();
         self.sorter.settle();
-        let mut grants = Vec::new();
-        for at in self.next_agents(seed, budget) {
-            self.dirty.remove(at);
-            self.visits += 1;
-            self.visit(at, &mut grants);
+        let (mut grants, end) = (Vec::new(), self.visits.saturating_add(budget as u64));
+        loop {
+            let before = grants.len();
+            self.restart_sweep();
+            for at in self.next_agents(seed, (end - self.visits) as usize) {
+                self.visit(at, &mut grants);
+            }
+            while self.visits < end
+                && let Some(at) = self.next_in_sweep(seed)
+            {
+                self.visit(at, &mut grants);
+            }
+            // A grant can put a client ahead of the gang for which agents are held.
+            if self.hold.is_some() && grants.len() > before {
+                self.dirty.add_all(&self.open);
+            }
+            if self.visits == end || !self.has_work() {
+                return grants;
+            }
         }
-        grants
+    }
+
+    pub(crate) fn pass_time(&mut self, now_ms: u64) {
+        if now_ms > self.now_ms {
+            self.now_ms = now_ms;
+            self.stuck.clear();
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        !self.dirty.is_empty() || !self.woken.is_empty()
     }
 
     /// When [`Self::next`] may grant something if no event comes first: now, if there are agents to consider; otherwise
-    /// when the first filter ends; `None` for never.
+    /// when the first filter, earmark or hold ends; `None` for never.
     pub fn next_wakeup_ms(&self) -> Option<u64> {
-        if !self.dirty.is_empty() {
+        if self.has_work() {
             return Some(self.now_ms);
         }
-        self.wheel.keys().next().copied()
+        self.wheel.keys().next().copied().into_iter().chain(self.hold.map(|hold| hold.until_ms)).min()
     }
 
-    /// Ends filters that are over.
+    /// Ends the filters, the earmarks and the hold that are over.
     fn end_refusals(&mut self) {
+        if self.hold.is_some_and(|hold| hold.until_ms <= self.now_ms) {
+            self.end_hold();
+        }
         while let Some(entry) = self.wheel.first_entry().filter(|e| *e.key() <= self.now_ms) {
             self.demand += 1;
             entry.remove().for_each(|at| {
                 // The number may now belong to another agent, which is then considered without need.
                 let Some(agent) = &mut self.agents[at as usize] else { return };
+                agent.earmarks.retain(|mark| self.now_ms < mark.until_ms);
                 let clients = &mut self.clients;
                 agent.layers.expire(self.now_ms, |client| {
                     clients[client as usize].as_mut().expect("layers are of live clients").filters -= 1;
@@ -81,6 +116,11 @@ impl Allocator {
     }
 
     fn visit(&mut self, at: u32, grants: &mut Vec<Grant>) {
+        self.dirty.remove(at);
+        self.sweep.remove(at);
+        self.visits += 1;
+        #[cfg(test)]
+        self.visited.push(self.agent(at).id);
         let (now_ms, agent) = (self.now_ms, self.agent(at));
         if agent.saving.is_some_and(|saving| now_ms < saving.until_ms && !saving.is_reached(&agent.free)) {
             return;
@@ -89,10 +129,15 @@ impl Allocator {
         // Decides again after parts were granted: a client that declined its part may not have declined what is left.
         while self.policy.is_enough(&self.agent(at).free) {
             let mut row = std::mem::take(&mut self.row);
-            let decision = self.decide(&self.sorter, self.agent(at), self.now_ms, &mut row);
+            let decision = self.decide(&self.sorter, at, self.now_ms, &mut row);
             self.row = row;
             self.agent_mut(at).saving = None;
             match decision {
+                Decision::Held(_) => break,
+                Decision::Gang(client) => self.try_gang(client, grants),
+                Decision::One(client, part, instances) => {
+                    grants.push(self.grant_part(at, client, part, &instances))
+                }
                 Decision::Save(_, saving) => {
                     self.agent_mut(at).saving = Some(saving);
                     self.wheel.entry(saving.until_ms).or_default().insert(at);
@@ -115,7 +160,40 @@ impl Allocator {
             }
         }
         let enough = self.policy.is_enough(&self.agent(at).free);
-        self.open.set(at, enough);
+        self.close_unless(at, enough);
+    }
+
+    fn close_unless(&mut self, at: u32, is_enough: bool) {
+        if !is_enough {
+            self.open.remove(at);
+            self.dirty.remove(at);
+        }
+    }
+
+    /// Grants a part of what is free on an agent.
+    pub(crate) fn grant_part(
+        &mut self,
+        at: u32,
+        client: u32,
+        part: Resources,
+        instances: &Instances,
+    ) -> Grant {
+        let free = &mut self.agent_mut(at).free;
+        if *free == part {
+            *free = Resources::new();
+        } else {
+            free.sub(&part).expect("an offer is part of what is free");
+        }
+        self.close_unless(at, self.policy.is_enough(&self.agent(at).free));
+        self.count_idle(at);
+        let grant = self.grant(at, client, part);
+        if let Some(wants) = &mut self.client_mut(client).wants {
+            wants.cover(at, instances);
+            if wants.unmet == 0 {
+                self.refresh_active(client);
+            }
+        }
+        grant
     }
 
     fn grant(&mut self, at: u32, client: u32, resources: Resources) -> Grant {
@@ -125,7 +203,11 @@ impl Allocator {
     }
 
     /// Decides who gets the free resources of an agent. `order` must be settled; `row` is scratch space.
-    pub(crate) fn decide(&self, order: &Sorter, agent: &Agent, now_ms: u64, row: &mut Bits) -> Decision {
+    pub(crate) fn decide(&self, order: &Sorter, at: u32, now_ms: u64, row: &mut Bits) -> Decision {
+        let agent = self.agent(at);
+        if !self.is_plain(agent) {
+            return self.decide_fitted(order, self.spot(at, now_ms), row);
+        }
         if self.answering() == 0 {
             return self.decide_last(agent, now_ms, row);
         }
@@ -163,10 +245,7 @@ impl Allocator {
         agent.layers.take_from(row, &agent.free, now_ms);
         let mut left = agent.free.clone();
         let mut parts = Vec::new();
-        let turn = |at: &u32| {
-            let client = self.client(*at);
-            (client.last_grant, client.framework, &client.role)
-        };
+        let turn = |at: &u32| self.client(*at).turn();
         while self.policy.is_enough(&left) {
             let Some(next) = row.iter().min_by(|a, b| turn(a).cmp(&turn(b))) else { break };
             row.remove(next);

@@ -19,7 +19,7 @@ use crate::amounts::{Amounts, Fraction};
 
 const ROOT: u32 = 0;
 /// The default weight of roles, and the weight of frameworks.
-const WEIGHT_MILLI: u32 = 1000;
+pub(crate) const WEIGHT_MILLI: u32 = 1000;
 
 /// The sort key among siblings: weighted share, number of grants, rank.
 pub(crate) type Key = (u128, u64, u64);
@@ -40,6 +40,8 @@ struct Node {
     role: Option<Role>,
     /// The client's number, for leaves.
     client: Option<u32>,
+    /// The number of the role's account in the ledger.
+    account: Option<u32>,
     weight_milli: u32,
     amounts: Amounts,
     /// Number of grants to clients below.
@@ -67,6 +69,7 @@ pub(crate) struct Sorter {
     /// The node of each role.
     roles: BTreeMap<Role, u32>,
     weights: BTreeMap<Role, u32>,
+    accounts: BTreeMap<Role, u32>,
     total: Amounts,
     /// Whether all keys are outdated.
     all_stale: bool,
@@ -83,6 +86,7 @@ impl Default for Sorter {
             leaves: Vec::new(),
             roles: BTreeMap::new(),
             weights: BTreeMap::new(),
+            accounts: BTreeMap::new(),
             total: Amounts::default(),
             all_stale: false,
             stale: Vec::new(),
@@ -170,14 +174,15 @@ impl Sorter {
         }
     }
 
-    pub(crate) fn grow_total(&mut self, resources: &Resources) {
-        self.total.add(resources);
-        self.all_stale = true;
+    pub(crate) fn weights(&self) -> &BTreeMap<Role, u32> {
+        &self.weights
     }
 
-    pub(crate) fn shrink_total(&mut self, resources: &Resources) {
-        self.total.sub(resources);
-        self.all_stale = true;
+    pub(crate) fn set_accounts(&mut self, accounts: &BTreeMap<Role, u32>) {
+        self.accounts = accounts.clone();
+        for node in self.nodes.iter_mut().flatten() {
+            node.account = node.role.as_ref().and_then(|role| accounts.get(role)).copied();
+        }
     }
 
     /// Replaces one agent's total. Reserving does not change the amounts, and so keeps the keys valid.
@@ -231,7 +236,23 @@ impl Sorter {
             Some(role) => *self.roles.get(role)?,
             None => ROOT,
         };
-        self.find_below(at, visit)
+        self.find_below(at, (), &|(), _| Some(()), visit)
+    }
+
+    /// As [`Self::find_within`] over all, but skips a node if `enter` returns `None` for it. `enter` gets what it
+    /// returned for the parent, and the node's account.
+    pub(crate) fn find_where<S: Copy, T>(
+        &self,
+        top: S,
+        enter: &impl Fn(S, Option<u32>) -> Option<S>,
+        visit: &mut impl FnMut(u32) -> Option<T>,
+    ) -> Option<T> {
+        self.find_below(ROOT, top, enter, visit)
+    }
+
+    /// A role's dominant share, before weights; `None` if it has no clients.
+    pub(crate) fn share_of_role(&self, role: &Role) -> Option<Fraction> {
+        Some(self.node(*self.roles.get(role)?).amounts.dominant(&self.total))
     }
 
     /// The order of two active clients.
@@ -283,7 +304,9 @@ impl Sorter {
 
     fn insert(&mut self, parent: u32, name: Name, role: Option<Role>, client: Option<u32>) -> u32 {
         let weight_milli = role.as_ref().and_then(|r| self.weights.get(r)).copied().unwrap_or(WEIGHT_MILLI);
-        let node = Some(Node::new(parent, name.clone(), role.clone(), client, weight_milli));
+        let account = role.as_ref().and_then(|role| self.accounts.get(role)).copied();
+        let node =
+            Some(Node { account, ..Node::new(parent, name.clone(), role.clone(), client, weight_milli) });
         let at = match self.vacant.pop() {
             Some(at) => {
                 self.nodes[at as usize] = node;
@@ -372,10 +395,16 @@ impl Sorter {
         node.order = order.into_iter().collect();
     }
 
-    fn find_below<T>(&self, at: u32, visit: &mut impl FnMut(u32) -> Option<T>) -> Option<T> {
-        self.node(at).order.iter().find_map(|(_, child)| match self.node(*child).client {
-            Some(client) => visit(client),
-            None => self.find_below(*child, visit),
+    fn find_below<S: Copy, T>(
+        &self,
+        at: u32,
+        state: S,
+        enter: &impl Fn(S, Option<u32>) -> Option<S>,
+        visit: &mut impl FnMut(u32) -> Option<T>,
+    ) -> Option<T> {
+        self.node(at).order.iter().find_map(|(_, child)| match self.node(*child) {
+            Node { client: Some(client), .. } => visit(*client),
+            Node { account, .. } => self.find_below(*child, enter(state, *account)?, enter, visit),
         })
     }
 }
@@ -391,6 +420,7 @@ impl Node {
             name,
             role,
             client,
+            account: None,
             weight_milli,
             amounts: Amounts::default(),
             count: 0,
@@ -461,7 +491,7 @@ mod tests {
         let resources = |text: &str| Resources::parse(text).expect(text);
         let role = |path: &str| Role::new(path).expect(path);
         let mut sorter = Sorter::default();
-        sorter.grow_total(&resources(total));
+        sorter.replace_total(&Resources::new(), &resources(total));
         for (path, weight_milli) in weights {
             sorter.set_weight(&role(path), *weight_milli);
         }

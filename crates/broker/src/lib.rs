@@ -30,7 +30,7 @@ pub use calls::reply_of;
 pub use demand::Demands;
 pub use effect::{Effect, Tag};
 pub use offers::{EndedOffer, LiveOffer, OfferEnd};
-pub use proffer_allocator::{Counters, Standing, Verdict};
+pub use proffer_allocator::{Counters, Standing, Verdict, Wanting};
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -62,6 +62,7 @@ impl Broker {
     /// Tells the allocator all quotas, and rescinds the offers that exceed a limit or take what must be kept free.
     pub(crate) fn enforce_quotas(&mut self, registry: &Registry) {
         let quotas = registry.quotas();
+        self.tell(Event::QuotasSet(quotas.clone()));
         if quotas.is_empty() || self.offers.is_empty() {
             return;
         }

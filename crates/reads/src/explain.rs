@@ -330,7 +330,15 @@ fn judge(
         Verdict::AgentPaused | Verdict::AgentLost | Verdict::UnknownAgent => {
             (Kind::AgentAway, format!("{host} is not connected."))
         }
-        Verdict::Disconnected | Verdict::NotInRole | Verdict::Suppressed { .. } => {
+        Verdict::AtLimit { .. }
+        | Verdict::Headroom { .. }
+        | Verdict::Constraint(_)
+        | Verdict::AgentExcluded
+        | Verdict::NoShapeFits(_)
+        | Verdict::GangDoesNotFit { .. }
+        | Verdict::KeptForGang { .. }
+        | Verdict::Earmarked { .. } => (Kind::InUse, format!("Its quota or its demand rules out {host}.")),
+        Verdict::Disconnected | Verdict::NotInRole | Verdict::Suppressed { .. } | Verdict::DemandMet => {
             (Kind::InUse, "It wants no offers in this role.".into())
         }
     }

@@ -8,16 +8,16 @@ use super::reference::Reference;
 use super::{Dice, agent, framework, r, role};
 use crate::{Allocator, Event, Grant, Policy, Service};
 
-const ROLES: [&str; 8] = ["*", "a", "a/x", "a/y", "b", "b/z", "b/z/q", "c"];
+pub(super) const ROLES: [&str; 8] = ["*", "a", "a/x", "a/y", "b", "b/z", "b/z/q", "c"];
 const AGENTS: u64 = 7;
 const FRAMEWORKS: u64 = 6;
 
 /// Deals events that mostly make sense.
-struct Dealer {
-    dice: Dice,
-    now_ms: u64,
-    offers: Vec<Grant>,
-    uses: Vec<Grant>,
+pub(super) struct Dealer {
+    pub(super) dice: Dice,
+    pub(super) now_ms: u64,
+    pub(super) offers: Vec<Grant>,
+    pub(super) uses: Vec<Grant>,
     agents: u64,
     /// Mostly refuses.
     picky: bool,
@@ -27,7 +27,7 @@ struct Dealer {
 }
 
 impl Dealer {
-    fn new(seed: u64) -> Self {
+    pub(super) fn new(seed: u64) -> Self {
         Self {
             dice: Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             now_ms: 0,
@@ -40,7 +40,7 @@ impl Dealer {
         }
     }
 
-    fn some_role(&mut self) -> Role {
+    pub(super) fn some_role(&mut self) -> Role {
         role(self.dice.one_of(&ROLES).unwrap())
     }
 
@@ -48,7 +48,7 @@ impl Dealer {
         (0..self.dice.throw(most + 1)).map(|_| self.some_role()).collect()
     }
 
-    fn some_agent(&mut self) -> AgentId {
+    pub(super) fn some_agent(&mut self) -> AgentId {
         agent(self.dice.throw(self.agents))
     }
 
@@ -57,7 +57,7 @@ impl Dealer {
     }
 
     /// Like agents are frequent, so that shares tie.
-    fn some_total(&mut self) -> Resources {
+    pub(super) fn some_total(&mut self) -> Resources {
         let mut total = r([
             "cpus:2;mem:4GiB",
             "cpus:2;mem:4GiB",
@@ -142,7 +142,7 @@ impl Dealer {
         Some(Event::AgentChanged { agent, total })
     }
 
-    fn next(&mut self, engine: &Allocator) -> Event {
+    pub(super) fn next(&mut self, engine: &Allocator) -> Event {
         let converts = self.converts && self.dice.throw(5) < 2;
         converts.then(|| self.conversion(engine)).flatten().unwrap_or_else(|| self.event())
     }
@@ -231,12 +231,12 @@ impl Dealer {
         }
     }
 
-    fn pass_time(&mut self) {
+    pub(super) fn pass_time(&mut self) {
         self.now_ms += [0, 0, 1, 16, 100, 1_000, 5_000, 70_000][self.dice.throw(8) as usize];
     }
 
     /// Told what became of an event.
-    fn note(&mut self, event: &Event, taken: bool) {
+    pub(super) fn note(&mut self, event: &Event, taken: bool) {
         match event {
             Event::Used(grant) if taken && !grant.resources.is_empty() => self.uses.push(grant.clone()),
             _ => {}
@@ -318,7 +318,7 @@ fn books(engine: &Allocator) -> String {
 }
 
 /// A round in slices of `budget` agents; 0 for all at once.
-fn in_slices(engine: &mut Allocator, now_ms: u64, seed: u64, budget: usize) -> Vec<Grant> {
+pub(super) fn in_slices(engine: &mut Allocator, now_ms: u64, seed: u64, budget: usize) -> Vec<Grant> {
     if budget == 0 {
         return engine.next(now_ms, seed, usize::MAX);
     }

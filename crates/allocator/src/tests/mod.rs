@@ -2,7 +2,9 @@
 
 mod conversions;
 mod histories;
+mod policies;
 mod reference;
+mod sharing;
 mod stories;
 
 use proffer_types::resources::{AttributionParts, Volume};

@@ -1,15 +1,19 @@
 //! The allocator as one would write it without caring for speed: plain maps, every agent looked at every time, every
 //! share computed from what is held, compared as exact rationals.
 
+mod demand;
+mod quota;
+mod round;
+
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_types::quota::Quota;
 use proffer_types::resources::{Attribution, Entry, ScalarKind};
-use proffer_types::{AgentId, FrameworkId, Resources, Role};
+use proffer_types::{AgentId, AttributeValue, FrameworkId, Quantities, Resources, Role};
 
 use crate::filters::refusal_ends_ms;
 use crate::limit::part_of;
-use crate::round::shuffled;
 use crate::{Event, Grant, Policy, Service};
 
 type Client = (FrameworkId, Role);
@@ -29,6 +33,9 @@ struct Agent {
     used: BTreeMap<Client, Resources>,
     /// Until when nothing is offered, unless so many milli-cpus and bytes are free before.
     saving: Option<(u64, u64, u64)>,
+    facts: (String, BTreeMap<String, AttributeValue>),
+    /// With their expiry.
+    earmarks: BTreeMap<Role, (Quantities, u64)>,
 }
 
 #[derive(Clone, Default)]
@@ -50,7 +57,7 @@ struct Filter {
 /// Shape, level, end; the one refused last at the end.
 type Floors = Vec<([u64; 4], u64, u64)>;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Reference {
     policy: Policy,
     now_ms: u64,
@@ -72,6 +79,20 @@ pub(super) struct Reference {
     pub(super) last: u64,
     /// How often a filter was the reason that nothing was offered.
     pub(super) held_back: u64,
+    quotas: BTreeMap<Role, Quota>,
+    stated: BTreeMap<Client, demand::Stated>,
+    /// Gangs that did not fit since the last event.
+    stuck: BTreeSet<Client>,
+    /// For whom agents are held, until when, and the most instances that have fitted.
+    hold: Option<(Client, u64, u64)>,
+    rests: BTreeMap<Client, u64>,
+    /// How often a quota or an earmark cut an offer, and how often a role went first because of one.
+    pub(super) cuts: u64,
+    pub(super) overtakes: u64,
+    /// Grants for stated demand, gangs on several agents, and holds.
+    pub(super) fitted: u64,
+    pub(super) gangs: u64,
+    pub(super) holds: u64,
 }
 
 fn path(client: &Client) -> Vec<String> {
@@ -122,23 +143,7 @@ fn take(column: &mut BTreeMap<Client, Resources>, client: &Client, resources: &R
 
 impl Reference {
     pub(super) fn new(policy: Policy) -> Self {
-        Self {
-            policy,
-            now_ms: 0,
-            agents: BTreeMap::new(),
-            frameworks: BTreeMap::new(),
-            weights: BTreeMap::new(),
-            filters: Vec::new(),
-            floors: BTreeMap::new(),
-            counts: BTreeMap::new(),
-            grants: 0,
-            turns: BTreeMap::new(),
-            pending: BTreeSet::new(),
-            parts: 0,
-            savings: 0,
-            last: 0,
-            held_back: 0,
-        }
+        Self { policy, ..Self::default() }
     }
 
     pub(super) fn free(&self, agent: AgentId) -> Option<Resources> {
@@ -147,10 +152,20 @@ impl Reference {
 
     /// Whether the event was taken.
     pub(super) fn apply(&mut self, now_ms: u64, event: &Event) -> bool {
-        self.now_ms = self.now_ms.max(now_ms);
+        self.pass_time(now_ms);
         let taken = self.take_event(event);
+        if taken {
+            self.stuck.clear();
+        }
         self.forget();
         taken
+    }
+
+    fn pass_time(&mut self, now_ms: u64) {
+        if now_ms > self.now_ms {
+            self.now_ms = now_ms;
+            self.stuck.clear();
+        }
     }
 
     fn take_event(&mut self, event: &Event) -> bool {
@@ -162,6 +177,8 @@ impl Reference {
                     offered: BTreeMap::new(),
                     used: BTreeMap::new(),
                     saving: None,
+                    facts: Default::default(),
+                    earmarks: BTreeMap::new(),
                 };
                 !self.agents.contains_key(agent) && self.agents.insert(*agent, new).is_none()
             }
@@ -171,6 +188,7 @@ impl Reference {
             Event::AgentResumed { agent } => self.set_reach(agent, Reach::Ready),
             Event::AgentRemoved { agent } => {
                 self.filters.retain(|f| f.agent != *agent);
+                self.stated.values_mut().for_each(|stated| stated.trim(*agent, None));
                 self.agents.remove(agent).is_some()
             }
             Event::FrameworkAdded { framework, roles, suppressed } => {
@@ -184,6 +202,7 @@ impl Reference {
             }
             Event::FrameworkDeactivated { framework } => {
                 self.forgive(|client| client.0 == *framework);
+                self.stated.retain(|client, _| client.0 != *framework);
                 self.frameworks.get_mut(framework).map(|f| f.connected = false).is_some()
             }
             Event::FrameworkRemoved { framework } => {
@@ -224,7 +243,33 @@ impl Reference {
                     true
                 }
             }
+            Event::QuotasSet(quotas) => {
+                self.quotas = quotas.clone();
+                true
+            }
+            Event::AgentDescribed { agent, hostname, attributes } => {
+                self.agents.get_mut(agent).map(|a| a.facts = (hostname.clone(), attributes.clone())).is_some()
+            }
+            Event::DemandStated { framework, role, demand } => {
+                self.state((*framework, role.clone()), demand.as_ref())
+            }
+            Event::Earmarked { agent, role, amount, until_ms } => {
+                self.earmark(*agent, role, amount, *until_ms)
+            }
         }
+    }
+
+    fn earmark(&mut self, id: AgentId, role: &Role, amount: &Quantities, until_ms: u64) -> bool {
+        let Some(agent) = self.agents.get_mut(&id) else { return false };
+        let old = agent.earmarks.remove(role).filter(|(_, until_ms)| self.now_ms < *until_ms);
+        if !amount.is_empty() && self.now_ms < until_ms {
+            agent.earmarks.insert(role.clone(), (amount.clone(), until_ms));
+            agent.saving = None;
+            if !old.is_some_and(|(old, _)| old.contains(amount)) {
+                self.filters.retain(|f| f.agent != id || !f.client.1.is_within(role));
+            }
+        }
+        true
     }
 
     fn set_total(&mut self, id: AgentId, total: &Resources) -> bool {
@@ -291,6 +336,14 @@ impl Reference {
             return false;
         }
         agent.used.entry(client.clone()).or_default().add(&grant.resources).unwrap();
+        for (_, (amount, _)) in agent.earmarks.iter_mut().filter(|(role, _)| client.1.is_within(role)) {
+            *amount = amount.without(&grant.resources.part(&Attribution::unreserved()));
+        }
+        agent.earmarks.retain(|_, (amount, _)| !amount.is_empty());
+        if let Some(stated) = self.stated.get_mut(&client) {
+            stated.launch(grant.agent, &grant.resources);
+            stated.trim(grant.agent, agent.offered.get(&client));
+        }
         self.floors.remove(&client);
         self.pending.remove(&client);
         true
@@ -318,7 +371,13 @@ impl Reference {
         let client = (grant.framework, grant.role.clone());
         let Some(agent) = self.agents.get_mut(&grant.agent) else { return false };
         let column = if used { &mut agent.used } else { &mut agent.offered };
-        grant.resources.is_empty() || take(column, &client, &grant.resources)
+        let taken = grant.resources.is_empty() || take(column, &client, &grant.resources);
+        if let Some(stated) =
+            self.stated.get_mut(&client).filter(|_| taken && !used && !grant.resources.is_empty())
+        {
+            stated.trim(grant.agent, agent.offered.get(&client));
+        }
+        taken
     }
 
     fn refuse(&mut self, grant: &Grant, filter_ms: u64) -> bool {
@@ -388,98 +447,28 @@ impl Reference {
             live.extend((1..=path.len()).map(|n| path[..n].to_vec()));
         }
         self.counts.retain(|at, _| live.contains(at));
+        self.rests.retain(|client, _| clients.contains(client));
+        let frameworks = &self.frameworks;
+        self.stated
+            .retain(|client, _| frameworks.get(&client.0).is_some_and(|f| f.roles.contains_key(&client.1)));
+        self.end_hold_unless(true);
     }
 
-    /// Looks at every agent; `filters` that are over are dropped.
-    pub(super) fn allocate(&mut self, now_ms: u64, seed: u64) -> Vec<Grant> {
-        self.now_ms = self.now_ms.max(now_ms);
-        let now_ms = self.now_ms;
-        self.filters.retain(|f| now_ms < f.until_ms);
-        let mut agents: Vec<AgentId> = self.agents.keys().copied().collect();
-        agents.sort_by_key(|id| shuffled(seed, *id));
-        let mut grants = Vec::new();
-        for agent in agents {
-            loop {
-                let more = self.allocate_on(agent);
-                if more.is_empty() {
-                    break;
-                }
-                grants.extend(more);
-            }
-        }
-        grants
+    fn is_gang(&self, client: &Client) -> bool {
+        self.wants(client) && self.stated.get(client).is_some_and(|stated| stated.demand.gang)
     }
 
-    fn allocate_on(&mut self, id: AgentId) -> Vec<Grant> {
-        let mut grants = Vec::new();
-        if self.agents[&id].reach != Reach::Ready {
-            return grants;
+    fn end_hold_unless(&mut self, lasts: bool) {
+        if self.hold.as_ref().is_some_and(|(client, ..)| !lasts || !self.is_gang(client)) {
+            self.hold = None;
+            self.stuck.clear();
         }
-        if !self.agents[&id].free().is_some_and(|free| self.is_enough(&free)) {
-            return grants;
-        }
-        let (free, now_ms) = (self.agents[&id].free().unwrap(), self.now_ms);
-        let missing = |(until_ms, cpus, memory): (u64, u64, u64)| {
-            now_ms < until_ms && (free.cpus_milli() < cpus || free.memory_bytes() < memory)
-        };
-        if self.agents[&id].saving.is_some_and(missing) {
-            return grants;
-        }
-        let saved = self.agents.get_mut(&id).unwrap().saving.take().is_some();
-        let answers = self.somebody_answers();
-        for client in if answers { self.order() } else { self.order_of_last() } {
-            let left = self.agents[&id].free().unwrap();
-            let offer = for_role(&left, &client.1);
-            if !self.is_enough(&offer) {
-                continue;
-            }
-            let Some(part) = self.limit(&client, id, &offer) else { continue };
-            let is_part = part != offer;
-            let offer = part;
-            let contested = answers && self.order().len() > 1;
-            let limited = contested && matches!(self.service(&client), Service::Part | Service::Trial { .. });
-            let total = self.agents[&id].total.clone();
-            let whole = self.limit(&client, id, &total).unwrap();
-            let lacks = |has: u64, least: u64, all: u64| has < least.min(all);
-            if limited
-                && !has_claims(&offer)
-                && (lacks(offer.cpus_milli(), self.policy.min_cpus_milli, whole.cpus_milli())
-                    || lacks(offer.memory_bytes(), self.policy.min_memory_bytes, whole.memory_bytes()))
-            {
-                continue;
-            }
-            let refused = |f: &Filter| f.client == client && f.agent == id && f.refused.contains(&offer);
-            if self.filters.iter().any(refused) {
-                self.held_back += 1;
-                continue;
-            }
-            let (cpus, memory) = (whole.cpus_milli(), whole.memory_bytes());
-            if limited && !saved && (free.cpus_milli() < cpus || free.memory_bytes() < memory) {
-                if grants.is_empty() {
-                    self.savings += 1;
-                    let until_ms = self.now_ms + self.policy.saving_ms;
-                    self.agents.get_mut(&id).unwrap().saving = Some((until_ms, cpus, memory));
-                }
-                break;
-            }
-            self.parts += u64::from(is_part);
-            self.last += u64::from(!answers);
-            let agent = self.agents.get_mut(&id).unwrap();
-            agent.offered.entry(client.clone()).or_default().add(&offer).unwrap();
-            self.grants += 1;
-            self.turns.insert(client.clone(), self.grants);
-            self.pending.insert(client.clone());
-            grants.push(Grant { framework: client.0, role: client.1, agent: id, resources: offer });
-        }
-        for grant in &grants {
-            self.count(&(grant.framework, grant.role.clone()));
-        }
-        grants
     }
 
     fn wants(&self, client: &Client) -> bool {
         let framework = self.frameworks.get(&client.0).filter(|f| f.connected);
         framework.and_then(|f| f.roles.get(&client.1)).is_some_and(|suppressed| !suppressed)
+            && self.stated.get(client).is_none_or(|stated| stated.all_unmet() > 0)
     }
 
     fn service(&self, client: &Client) -> Service {
@@ -534,14 +523,17 @@ impl Reference {
         let mut all = agent.free().unwrap_or_default();
         agent.offered.values().for_each(|offered| all.add(offered).unwrap());
         self.order().into_iter().any(|client| {
-            let offer = for_role(&all, &client.1);
+            let offer = self.usable(&client.1, id, &all, &self.room(&client.1, Some(&[id])));
             let refused = |f: &Filter| {
                 f.client == client && f.agent == id && self.now_ms < f.until_ms && f.refused.contains(&all)
             };
             Some(client.0) != except
                 && !self.pending.contains(&client)
                 && !self.filters.iter().any(refused)
-                && self.is_enough(&offer)
+                && match self.stated.contains_key(&client) {
+                    true => !self.pack(&client, id, &offer, true).1.is_empty(),
+                    false => self.is_enough(&offer),
+                }
         })
     }
 

@@ -1,0 +1,186 @@
+//! Decides who gets what of an agent when quotas, stated demand or earmarks apply.
+//!
+//! Roles with an earmark on the agent come first, then those below their guarantee, then all; each group in the order
+//! of shares. One client is served at a time, because its grant changes the room of the others.
+
+use std::borrow::Cow;
+
+use proffer_types::Resources;
+
+use crate::bits::Bits;
+use crate::ledger::{Above, PerKind, Sought};
+use crate::limit::Turn;
+use crate::round::Decision;
+use crate::sorter::Sorter;
+use crate::wants::{Wants, pack};
+use crate::{Agent, Allocator};
+
+/// An agent at some time.
+#[derive(Clone, Copy)]
+pub(crate) struct Spot<'a> {
+    pub(crate) at: u32,
+    pub(crate) agent: &'a Agent,
+    pub(crate) now_ms: u64,
+}
+
+impl Allocator {
+    pub(crate) fn spot(&self, at: u32, now_ms: u64) -> Spot<'_> {
+        Spot { at, agent: self.agent(at), now_ms }
+    }
+
+    /// Whether only shares, reservations and filters decide on this agent.
+    pub(crate) fn is_plain(&self, agent: &Agent) -> bool {
+        self.ledger.is_empty() && agent.earmarks.is_empty() && self.stating.is_empty()
+    }
+
+    /// As [`Self::decide`], on an agent that is not plain.
+    pub(crate) fn decide_fitted(&self, order: &Sorter, spot: Spot<'_>, row: &mut Bits) -> Decision {
+        let Spot { agent, now_ms, .. } = spot;
+        let is_ordered = self.answering() > 0;
+        row.copy_from(&self.active);
+        if !is_ordered {
+            row.add_all(&self.last);
+        }
+        agent.layers.take_from(row, &agent.free, now_ms);
+        if !self.sizes.may_fit(&agent.free) {
+            row.remove_all(&self.stating);
+        }
+        // A gang may wait for more than is free.
+        row.add_within(&self.gangs, if is_ordered { &self.active } else { &self.gangs });
+        let few = row.len() as u64;
+        let mut take = |client| row.contains(client).then(|| self.take(client, spot)).flatten();
+        let decision = if few == 0 {
+            None
+        } else if is_ordered && few * few > 4 * self.active_count && agent.earmarks.is_empty() {
+            self.search(order, agent, &mut take)
+        } else {
+            let group = |client: u32| {
+                let client = self.client(client);
+                let is_marked =
+                    agent.earmarks.iter().any(|m| now_ms < m.until_ms && client.role.is_within(&m.role));
+                (!is_marked, !self.ledger.is_owed(client.account))
+            };
+            let takers = row.iter().filter_map(|at| Some((at, take(at)?)));
+            let within = |a: u32, b: u32| match is_ordered {
+                true => order.compare(a, b),
+                false => self.client(a).turn().cmp(&self.client(b).turn()),
+            };
+            let first =
+                takers.min_by(|(a, _), (b, _)| group(*a).cmp(&group(*b)).then_with(|| within(*a, *b)));
+            first.map(|(_, decision)| decision)
+        };
+        decision.unwrap_or(Decision::Unwanted)
+    }
+
+    /// Walks the role tree, and skips the subtrees that can take nothing.
+    fn search(
+        &self,
+        order: &Sorter,
+        agent: &Agent,
+        take: &mut impl FnMut(u32) -> Option<Decision>,
+    ) -> Option<Decision> {
+        // The walk must reach a gang that has no room yet, so that resources are kept for it.
+        let with_room = !agent.free.has_reservations() && self.gangs.is_empty();
+        let keeping = with_room && self.ledger.is_all_kept();
+        let mut walk = |owed| {
+            let sought = Sought { owed, with_room, keeping };
+            order.find_where(
+                Above::default(),
+                &|above, account| self.ledger.enter(sought, above, account),
+                take,
+            )
+        };
+        self.ledger.is_anyone_short().then(|| walk(true)).flatten().or_else(|| walk(false))
+    }
+
+    /// What happens if it is this client's turn on an agent; `None` if it passes.
+    pub(crate) fn take(&self, client: u32, spot: Spot<'_>) -> Option<Decision> {
+        let Spot { agent, now_ms, .. } = spot;
+        let wants = self.client(client).wants.as_deref();
+        if wants.is_some_and(|wants| self.eligible(client, wants, spot).next().is_none())
+            || self.must_answer(client)
+        {
+            return None;
+        }
+        let usable = self.usable(client, spot, &agent.free, &self.room_on(client, &[spot.at], now_ms));
+        if let Some(wants) = wants {
+            if wants.is_gang {
+                return self.turn_of_gang(client, wants, spot, &usable);
+            }
+            let (instances, taken) = pack(wants, &usable, |item| self.is_eligible(client, wants, item, spot));
+            return (!instances.is_empty())
+                .then(|| Decision::One(client, with_claims(taken, &usable), instances));
+        }
+        if !self.policy.is_enough(&usable) {
+            return None;
+        }
+        let (offer, saving) = match self.is_limited(client).then(|| self.turn_of(client, agent, &usable)) {
+            Some(Turn::Useless) => return None,
+            Some(Turn::Take(part)) => (part, None),
+            // What was freed for a role does not wait.
+            Some(Turn::Save(part, saving)) => (part, Some(saving).filter(|_| agent.earmarks.is_empty())),
+            None => (self.part_for(client, agent, &usable).unwrap_or_else(|| usable.into_owned()), None),
+        };
+        if agent.layers.longest(client, &offer, now_ms).is_some() {
+            return None;
+        }
+        Some(saving.map_or(Decision::One(client, offer, Default::default()), |saving| {
+            Decision::Save(client, saving)
+        }))
+    }
+
+    /// How much of each kind with a quota a client may take of these agents. Its earmarks are exempt from the headroom.
+    pub(crate) fn room_on(&self, client: u32, agents: &[u32], now_ms: u64) -> PerKind {
+        let client = self.client(client);
+        let marks = agents.iter().flat_map(|at| self.kept(self.agent(*at), now_ms));
+        let own = marks.filter(|(role, _)| client.role.is_within(role)).map(|(_, kept)| kept);
+        let Some(own) = own.reduce(|sum, kept| sum.saturating_add(&kept)) else {
+            return self.ledger.room(client.account);
+        };
+        let bounds = self.ledger.bounds(client.account).zip(self.ledger.amounts(&own));
+        bounds.map(|(bounds, own)| bounds.under_limit().min(bounds.headroom.max(own))).collect()
+    }
+
+    /// What a client may have of `free`: no reservations or earmarks of others, and no more than `room`.
+    pub(crate) fn usable<'a>(
+        &self,
+        client: u32,
+        spot: Spot<'_>,
+        free: &'a Resources,
+        room: &[u64],
+    ) -> Cow<'a, Resources> {
+        let role = &self.client(client).role;
+        let mut usable =
+            if free.has_reservations() { Cow::Owned(free.available_to(role)) } else { Cow::Borrowed(free) };
+        for (_, kept) in self.kept(spot.agent, spot.now_ms).filter(|(owner, _)| !role.is_within(owner)) {
+            let kept = usable.unreserved_part().map(|free| free.intersection(&kept)).unwrap_or_default();
+            usable.to_mut().sub(&kept.into()).expect("the intersection is part of it");
+        }
+        self.ledger.cut(usable, room)
+    }
+
+    /// The shapes of which a client wants an instance on this agent.
+    pub(crate) fn eligible(&self, client: u32, wants: &Wants, spot: Spot<'_>) -> impl Iterator<Item = usize> {
+        (0..wants.items.len()).filter(move |item| {
+            wants.items[*item].unmet() > 0 && self.is_eligible(client, wants, *item, spot)
+        })
+    }
+
+    /// Whether a shape accepts the agent, and does not fit into an offer of it that the client has declined.
+    pub(crate) fn is_eligible(&self, client: u32, wants: &Wants, item: usize, spot: Spot<'_>) -> bool {
+        self.accepts(wants, item, spot.at)
+            && spot.agent.layers.longest_for(client, &wants.items[item].shape, spot.now_ms).is_none()
+    }
+}
+
+/// Adds the volumes and labelled reservations in `usable`. A shape cannot always name them, and no other role can use
+/// them.
+pub(crate) fn with_claims(mut taken: Resources, usable: &Resources) -> Resources {
+    if usable.has_reservations() {
+        let left = usable.checked_sub(&taken).expect("it was drawn from this");
+        let claims =
+            left.filter(|attribution| attribution.role().is_some() && !attribution.is_interchangeable());
+        taken.add(&claims).expect("parts of what is free");
+    }
+    taken
+}

@@ -1,0 +1,285 @@
+//! Stated demand: how many instances of each shape are still to be launched, and how many of them offers cover.
+
+use std::collections::BTreeMap;
+
+use proffer_types::demand::{Demand, Shape};
+use proffer_types::{AgentId, FrameworkId, Quantities, Resources, Role};
+use smallvec::SmallVec;
+
+use crate::{Allocator, Refused};
+
+/// Numbers of instances, by the position of their shape; none is 0.
+pub(crate) type Instances = SmallVec<[(u32, u32); 2]>;
+
+/// One client's demand.
+#[derive(Clone, Debug)]
+pub(crate) struct Wants {
+    pub(crate) items: Vec<Item>,
+    pub(crate) is_gang: bool,
+    /// Instances that are neither launched nor covered by an offer.
+    pub(crate) unmet: u64,
+    /// The agents of which it holds offers.
+    pub(crate) places: BTreeMap<u32, Place>,
+}
+
+/// One shape of a demand.
+#[derive(Clone, Debug)]
+pub(crate) struct Item {
+    /// Launches lower its count, and add their agent to those that it avoids if it has one instance per agent.
+    pub(crate) shape: Shape,
+    /// The numbers of its constraints in [`Matches`](crate::matches::Matches).
+    pub(crate) constraints: SmallVec<[u32; 4]>,
+    pub(crate) covered: u32,
+}
+
+/// What the offers of one agent are meant for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Place {
+    pub(crate) instances: Instances,
+    /// What was launched from them and does not make a whole instance yet, such as the first tasks of a group.
+    launched: Option<Box<Quantities>>,
+}
+
+/// The CPUs and the memory of all stated shapes. If an agent has less than the least of them, no shape need be tried.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sizes([BTreeMap<u64, u64>; 2]);
+
+impl Sizes {
+    fn count(&mut self, shape: &Shape, by: i64) {
+        let sizes = [shape.resources.cpus_milli(), shape.resources.memory_bytes()];
+        for (counts, size) in self.0.iter_mut().zip(sizes) {
+            let count = counts.entry(size).or_default();
+            *count = count.checked_add_signed(by).expect("shapes are counted");
+            if *count == 0 {
+                counts.remove(&size);
+            }
+        }
+    }
+
+    pub(crate) fn may_fit(&self, free: &Resources) -> bool {
+        let mut sizes = self.0.iter().zip([free.cpus_milli(), free.memory_bytes()]);
+        sizes.all(|(counts, free)| counts.first_key_value().is_some_and(|(least, _)| *least <= free))
+    }
+}
+
+impl Item {
+    pub(crate) fn unmet(&self) -> u32 {
+        self.shape.count - self.covered
+    }
+}
+
+impl Wants {
+    /// Whether an offer of this agent covers an instance of this shape.
+    pub(crate) fn is_placed(&self, item: usize, agent: u32) -> bool {
+        self.places
+            .get(&agent)
+            .is_some_and(|place| place.instances.iter().any(|(of, _)| *of as usize == item))
+    }
+
+    pub(crate) fn cover(&mut self, agent: u32, more: &[(u32, u32)]) {
+        let instances = &mut self.places.entry(agent).or_default().instances;
+        for (item, count) in more {
+            self.items[*item as usize].covered += count;
+            self.unmet -= u64::from(*count);
+            match instances.binary_search_by_key(item, |(item, _)| *item) {
+                Ok(found) => instances[found].1 += count,
+                Err(at) => instances.insert(at, (*item, *count)),
+            }
+        }
+    }
+
+    /// Counts launched resources as instances that the agent's offers cover: one of exactly this size, or else the first
+    /// ones that fit.
+    fn launch(&mut self, agent: u32, id: AgentId, resources: &Resources) {
+        let Some(place) = self.places.get_mut(&agent) else { return };
+        let mut launched = place.launched.take().unwrap_or_default().saturating_add(&size(resources));
+        loop {
+            let sizes = || {
+                let covered = place.instances.iter().enumerate().filter(|(_, (_, count))| *count > 0);
+                covered.map(|(at, (item, _))| (at, size(&self.items[*item as usize].shape.resources)))
+            };
+            let exact = sizes().find(|(_, size)| *size == launched);
+            let Some((at, size)) = exact.or_else(|| sizes().find(|(_, size)| launched.contains(size))) else {
+                break;
+            };
+            launched = launched.without(&size);
+            place.instances[at].1 -= 1;
+            let Item { shape, covered, .. } = &mut self.items[place.instances[at].0 as usize];
+            (shape.count, *covered) = (shape.count - 1, *covered - 1);
+            if shape.one_per_agent {
+                shape.avoid.insert(id);
+            }
+        }
+        place.launched = (!launched.is_empty()).then(|| Box::new(launched));
+    }
+
+    /// Keeps only the instances that the offers of an agent still have room for.
+    fn trim(&mut self, agent: u32, offered: &Resources) {
+        let Some(place) = self.places.get_mut(&agent) else { return };
+        let mut left = size(offered);
+        if let Some(launched) = place.launched.as_ref().filter(|_| !offered.is_empty()) {
+            left = left.saturating_add(launched);
+        }
+        place.instances.retain(|(item, count)| {
+            let item = &mut self.items[*item as usize];
+            let one = size(&item.shape.resources);
+            let kept =
+                one.amounts().map(|(kind, one)| left.amount(kind) / one).fold((*count).into(), u64::min);
+            left = left.without(&one.times(kept));
+            let lost = *count - kept as u32;
+            (item.covered, *count) = (item.covered - lost, kept as u32);
+            self.unmet += u64::from(lost);
+            kept > 0
+        });
+        if offered.is_empty() {
+            self.places.remove(&agent);
+        }
+    }
+
+    /// Whether `demand` has an instance that this one lacks.
+    fn is_exceeded_by(&self, demand: &Demand) -> bool {
+        fn counts<'a>(shapes: impl Iterator<Item = &'a Shape>) -> BTreeMap<impl Ord, u64> {
+            let mut counts = BTreeMap::new();
+            for Shape { resources, ports, count, constraints, agent, .. } in shapes {
+                *counts.entry((resources, ports, constraints, agent)).or_default() += u64::from(*count);
+            }
+            counts
+        }
+        let old: Vec<&Shape> = self.items.iter().map(|item| &item.shape).collect();
+        let [old, new] = [old, demand.shapes.iter().collect()].map(|shapes| counts(shapes.into_iter()));
+        new.iter().any(|(shape, count)| *count > old.get(shape).copied().unwrap_or(0))
+    }
+}
+
+/// The scalars of all attributions together.
+pub(crate) fn size(resources: &Resources) -> Quantities {
+    let scalars = resources.entries().iter().map(|entry| entry.quantities.only_scalars());
+    scalars.reduce(|sum, more| sum.saturating_add(&more)).unwrap_or_default()
+}
+
+impl Allocator {
+    pub(crate) fn state_demand(
+        &mut self,
+        framework: FrameworkId,
+        role: &Role,
+        demand: Option<&Demand>,
+    ) -> Result<(), Refused> {
+        let client = self.subscribed(framework, std::slice::from_ref(role))?[0];
+        demand.map(Demand::validate).transpose().map_err(Refused::Demand)?;
+        let has_grown = match (&self.client(client).wants, demand) {
+            (None, None) => return Ok(()),
+            (Some(old), Some(new)) => old.is_exceeded_by(new),
+            _ => true,
+        };
+        let offered = self.agents_offered_to(client);
+        // The new constraints first, so that those that stay are not evaluated again.
+        let wants = demand.map(|demand| Box::new(self.wants_for(demand)));
+        self.forget_demand(client);
+        self.client_mut(client).wants = wants;
+        if demand.is_some() {
+            offered.into_iter().for_each(|at| self.count_offers(client, at));
+        }
+        if has_grown {
+            self.forget_refusals(client);
+        }
+        self.refresh_active(client);
+        self.wake(client);
+        Ok(())
+    }
+
+    fn wants_for(&mut self, demand: &Demand) -> Wants {
+        let mut items = Vec::with_capacity(demand.shapes.len());
+        for shape in &demand.shapes {
+            let agents =
+                || self.agents.iter().zip(0..).filter_map(|(agent, at)| Some((at, &*agent.as_ref()?.facts)));
+            let constraints =
+                shape.constraints.iter().map(|each| self.matches.acquire(each, agents())).collect();
+            self.sizes.count(shape, 1);
+            items.push(Item { shape: shape.clone(), constraints, covered: 0 });
+        }
+        let unmet = demand.shapes.iter().map(|shape| u64::from(shape.count)).sum();
+        Wants { items, is_gang: demand.gang, unmet, places: BTreeMap::new() }
+    }
+
+    /// The caller must refresh whether the client is active.
+    pub(crate) fn forget_demand(&mut self, client: u32) {
+        for item in self.client_mut(client).wants.take().into_iter().flat_map(|wants| wants.items) {
+            item.shape.constraints.iter().for_each(|constraint| self.matches.release(constraint));
+            self.sizes.count(&item.shape, -1);
+        }
+    }
+
+    /// In the order of their ids. O(agents) if it holds offers without having stated demand.
+    fn agents_offered_to(&self, client: u32) -> Vec<u32> {
+        let mut agents: Vec<u32> = match &self.client(client).wants {
+            Some(wants) => wants.places.keys().copied().collect(),
+            None if self.client(client).offers == 0 => Vec::new(),
+            None => self
+                .agent_numbers
+                .values()
+                .copied()
+                .filter(|at| self.offered(*at, client).is_some())
+                .collect(),
+        };
+        agents.sort_by_key(|at| self.agent(*at).id);
+        agents
+    }
+
+    /// Counts the offers that a client holds of an agent against its new demand.
+    fn count_offers(&mut self, client: u32, at: u32) {
+        let wants = self.client(client).wants.as_deref().expect("it was just stated");
+        let offered = self.offered(at, client).expect("it holds an offer");
+        let (instances, _) = pack(wants, offered, |item| self.accepts(wants, item, at));
+        self.client_mut(client).wants.as_mut().expect("it was just stated").cover(at, &instances);
+    }
+
+    /// Whether a shape may have another instance on an agent.
+    pub(crate) fn accepts(&self, wants: &Wants, item: usize, at: u32) -> bool {
+        let Item { shape, constraints, .. } = &wants.items[item];
+        constraints.iter().all(|constraint| self.matches.allows(*constraint, at))
+            && !shape.excludes(self.agent(at).id)
+            && !(shape.one_per_agent && wants.is_placed(item, at))
+    }
+
+    /// A client holds less of an agent than before, because it launched tasks or because offers ended.
+    pub(crate) fn offers_shrank(&mut self, client: u32, at: u32, launched: Option<&Resources>) {
+        let Some(mut wants) = self.client_mut(client).wants.take() else { return };
+        let before = wants.unmet;
+        if let Some(launched) = launched {
+            wants.launch(at, self.agent(at).id, launched);
+        }
+        wants.trim(at, self.offered(at, client).unwrap_or(&Resources::new()));
+        let has_grown = wants.unmet > before;
+        self.client_mut(client).wants = Some(wants);
+        if has_grown {
+            self.refresh_active(client);
+            self.wake(client);
+        }
+    }
+}
+
+/// As many unmet instances of the `eligible` shapes as fit into `free`, earlier shapes first, and what they take.
+pub(crate) fn pack(
+    wants: &Wants,
+    free: &Resources,
+    eligible: impl Fn(usize) -> bool,
+) -> (Instances, Resources) {
+    let (mut instances, mut taken) = (Instances::new(), Resources::new());
+    let mut left = None;
+    for (at, item) in wants.items.iter().enumerate() {
+        if item.unmet() == 0 || !eligible(at) {
+            continue;
+        }
+        if left.is_none() && !taken.is_empty() {
+            left = Some(free.checked_sub(&taken).expect("it was drawn from what is free"));
+        }
+        let from = left.as_ref().unwrap_or(free);
+        let count = item.shape.fits(from).min(item.unmet().into());
+        let Some(drawn) = (count > 0).then(|| item.shape.draw(from, count)).flatten() else { continue };
+        instances.push((at as u32, count as u32));
+        taken =
+            if taken.is_empty() { drawn } else { taken.checked_add(&drawn).expect("parts of what is free") };
+        left = None;
+    }
+    (instances, taken)
+}
