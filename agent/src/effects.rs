@@ -7,7 +7,7 @@ use std::time::Duration;
 use proffer_containerizer::{ContainerSpec, Containerizer, InstanceId};
 use proffer_types::event::{AgentReport, DataAction, LaunchKind, LaunchOrder};
 use proffer_types::executor::ExecutorEvent;
-use proffer_types::{AgentId, CellTag, Epoch, LaunchId};
+use proffer_types::{AgentId, CellTag, Epoch, LaunchId, limits};
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_item::Item;
 use proffer_wire::to_proto;
@@ -192,7 +192,14 @@ impl Effects {
             Effect::Volumes(job) => self.makers.volumes.run(job),
             Effect::Launch { order, instance } => self.launch(core, &order, instance),
             Effect::LaunchGroup { orders, instance } => self.launch_group(core, &orders, instance),
-            Effect::Listen(executor) => self.served.listen(executor, self.containerizer.as_mut()),
+            Effect::Listen(executor) => {
+                let order = core.launch(executor).and_then(|held| held.order);
+                let data_max = match order.is_some_and(|order| order.spec.is_mesos_executor()) {
+                    true => limits::MESOS_STATUS_DATA_BYTES_MAX,
+                    false => limits::STATUS_DATA_BYTES_MAX,
+                };
+                self.served.listen(executor, data_max, self.containerizer.as_mut());
+            }
             Effect::EndListening(executor) => self.served.end(executor),
             Effect::Hand { executor, orders } => self.hand(core, executor, &orders),
             Effect::ToExecutor { executor, event } => self.served.tell(executor, &event),

@@ -129,6 +129,8 @@ struct Serving {
     /// Ends with this.
     worker: JoinSet<()>,
     stream: Option<(u64, mpsc::Sender<pb::Event>)>,
+    /// The most data in one status.
+    data_max: usize,
 }
 
 impl Served {
@@ -139,25 +141,31 @@ impl Served {
         (Self { executors: BTreeMap::new(), streams: 0, mouth }, Ears { said, lost })
     }
 
-    /// Begins to serve an executor.
-    pub(crate) fn listen(&mut self, executor: LaunchId, containerizer: &mut dyn Containerizer) {
+    /// Begins to serve an executor, whose statuses may have `data_max` bytes of data.
+    pub(crate) fn listen(
+        &mut self,
+        executor: LaunchId,
+        data_max: usize,
+        containerizer: &mut dyn Containerizer,
+    ) {
         let serving = self.executors.entry(executor).or_default();
+        serving.data_max = data_max;
         let (answer, listener) = oneshot::channel();
         containerizer.listener(executor, Box::new(move |result| drop(answer.send(result))));
         serving.worker.abort_all();
-        serving.worker.spawn(serve(executor, listener, self.mouth.clone()));
+        serving.worker.spawn(serve(executor, data_max, listener, self.mouth.clone()));
     }
 
     /// The same again, unless it has ended meanwhile.
     pub(crate) fn listen_again(&mut self, executor: LaunchId, containerizer: &mut dyn Containerizer) {
-        if self.executors.contains_key(&executor) {
-            self.listen(executor, containerizer);
+        if let Some(serving) = self.executors.get(&executor) {
+            self.listen(executor, serving.data_max, containerizer);
         }
     }
 
     /// Serves an executor no more.
     pub(crate) fn end(&mut self, executor: LaunchId) {
-        if let Some(Serving { worker, stream }) = self.executors.remove(&executor) {
+        if let Some(Serving { worker, stream, .. }) = self.executors.remove(&executor) {
             drop(stream);
             // What was said to it may still be on its way.
             tokio::spawn(async move {
@@ -210,7 +218,12 @@ impl Served {
 }
 
 /// Serves one executor until it has ended.
-async fn serve(executor: LaunchId, listener: oneshot::Receiver<Result<OwnedFd, NotThere>>, mouth: Mouth) {
+async fn serve(
+    executor: LaunchId,
+    data_max: usize,
+    listener: oneshot::Receiver<Result<OwnedFd, NotThere>>,
+    mouth: Mouth,
+) {
     let listener = match listener.await {
         Ok(Ok(socket)) => UnixListener::from_std(socket.into()).map_err(|error| error.to_string()),
         Ok(Err(why)) => Err(why.to_string()),
@@ -225,7 +238,7 @@ async fn serve(executor: LaunchId, listener: oneshot::Receiver<Result<OwnedFd, N
             return;
         }
     };
-    let service = Service { executor, mouth, budget: Arc::default() };
+    let service = Service { executor, data_max, mouth, budget: Arc::default() };
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     loop {
@@ -251,6 +264,7 @@ async fn serve(executor: LaunchId, listener: oneshot::Receiver<Result<OwnedFd, N
 #[derive(Clone)]
 struct Service {
     executor: LaunchId,
+    data_max: usize,
     mouth: Mouth,
     budget: Arc<Mutex<Budget>>,
 }
@@ -320,8 +334,8 @@ impl ExecutorService for Service {
         &self,
         request: Request<pb::UpdateRequest>,
     ) -> Result<Response<pb::UpdateResponse>, Status> {
-        let updates =
-            from_proto::executor_updates(request.into_inner()).map_err(|e| status::malformed(&e))?;
+        let updates = from_proto::executor_updates(request.into_inner(), self.data_max)
+            .map_err(|e| status::malformed(&e))?;
         self.spend(|budget, now| budget.statuses.take(STATUSES, updates.len() as f64, now))?;
         let executor = self.executor;
         self.ask(|answer| Said::Updates { executor, updates, answer }).await?;

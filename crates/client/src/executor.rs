@@ -187,6 +187,15 @@ impl Handle {
     /// Reports a task's new status. Returns when the agent has stored it. Statuses are sent in the order in which the
     /// returned futures are first polled.
     pub async fn update(&self, launch: LaunchId, status: Status) -> Result<(), UpdateError> {
+        if status.data.len() > STATUS_DATA_BYTES_MAX {
+            return Err(UpdateError::TooLong);
+        }
+        self.update_unchecked(launch, status).await
+    }
+
+    /// For the Mesos relay, which has a higher limit on data and checks it itself.
+    #[doc(hidden)]
+    pub async fn update_unchecked(&self, launch: LaunchId, status: Status) -> Result<(), UpdateError> {
         let (answer, result) = oneshot::channel();
         let command = Command::Update(launch, status, answer);
         self.commands.send(command).await.map_err(|_| UpdateError::Ended)?;
@@ -300,9 +309,6 @@ impl Tasks {
         );
         if !sayable || said.state.is_some_and(|before| !before.may_become(state)) {
             return Err(UpdateError::Impossible { before: said.state, next: state });
-        }
-        if data.len() > STATUS_DATA_BYTES_MAX {
-            return Err(UpdateError::TooLong);
         }
         said.seq += 1;
         said.state = Some(state);
@@ -536,15 +542,19 @@ mod tests {
         let after = say(&mut tasks, 1, Status::new(TaskState::Running));
         assert!(matches!(after, Err(UpdateError::Impossible { before: Some(TaskState::Finished), .. })));
         assert!(say(&mut tasks, 2, Status::new(TaskState::Dropped)).is_err());
-        let data = vec![0; STATUS_DATA_BYTES_MAX + 1];
-        let long = Status { data, ..Status::new(TaskState::Running) };
-        assert_eq!(say(&mut tasks, 2, long), Err(UpdateError::TooLong));
         say(&mut tasks, 2, Status::new(TaskState::Running)).unwrap();
         let numbers: Vec<_> = tasks.next().iter().map(|update| (update.launch.0, update.seq)).collect();
         assert_eq!(numbers, [(1, 1), (2, 1)]);
         tasks.written(2);
         assert_eq!(tasks.live.keys().collect::<Vec<_>>(), [&LaunchId(2)]);
         assert!(tasks.take_new(vec![task(1)]).is_empty(), "its end was said");
+    }
+
+    #[tokio::test]
+    async fn too_much_data_is_refused_before_it_is_sent() {
+        let handle = Handle { commands: mpsc::channel(1).0, stop: Default::default() };
+        let long = Status { data: vec![0; STATUS_DATA_BYTES_MAX + 1], ..Status::new(TaskState::Running) };
+        assert_eq!(handle.update(LaunchId(1), long).await, Err(UpdateError::TooLong));
     }
 
     #[test]

@@ -64,9 +64,10 @@ impl TaskSpec {
         self.encoded_bytes() - 7 * self.opaque_bytes()
     }
 
-    /// What counts towards the limit of one spec. Its files have a limit of their own.
+    /// What counts towards the limit of one spec. Its files, and data for a Mesos executor, have their own limits.
     pub fn limited_bytes(&self) -> u64 {
-        self.plain_bytes() - self.container.file_bytes()
+        let data = if self.has_mesos_executor() { self.data.len() as u64 } else { 0 };
+        self.plain_bytes() - self.container.file_bytes() - data
     }
 
     /// The length of its files and data, and of its executor's.

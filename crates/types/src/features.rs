@@ -52,3 +52,6 @@ pub const EXEC_USER: &str = "exec_user";
 pub const PERSISTENT_VOLUMES: &str = "persistent_volumes";
 /// Revocable resources. An agent lists it only while it oversubscribes.
 pub const REVOCABLE: &str = "revocable";
+/// A custom executor that speaks Mesos's executor API, through the agent's relay. No spec implies it: an executor names it
+/// in `needs`.
+pub const MESOS_EXECUTOR: &str = "mesos_executor";

@@ -99,6 +99,10 @@ pub const STATUS_DATA_BYTES_MAX: usize = 4 << 10;
 pub const EXECUTOR_MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// Most bytes of a task's data for its executor.
 pub const TASK_DATA_BYTES_MAX: usize = 32 << 10;
+/// Most bytes of a task's data for a Mesos executor. They do not count as part of the spec.
+pub const MESOS_TASK_DATA_BYTES_MAX: usize = 256 << 10;
+/// Most bytes that a Mesos executor may add to a status.
+pub const MESOS_STATUS_DATA_BYTES_MAX: usize = 64 << 10;
 /// Most statuses in one message of an executor.
 pub const EXECUTOR_UPDATES_MAX: usize = 1_024;
 /// How long an executor has to register after its start (milliseconds).

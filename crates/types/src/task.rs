@@ -90,6 +90,7 @@ impl TaskSpec {
             _ if self.has_passive_checks() || self.has_https_checks() => level::V0_3,
             // By its needs, because the log has always been able to store such paths.
             _ if self.needs.iter().any(|need| need == features::MOUNTS) => level::V0_3,
+            _ if self.is_mesos_executor() => level::V0_3,
             _ if self.has_large_files() => level::LARGE_FILES,
             _ if self.has_new_checks() => level::VOLUMES,
             container if container.has_volume_settings() => level::VOLUMES,
@@ -97,6 +98,16 @@ impl TaskSpec {
             _ => level::FIRST,
         };
         own.max(executor)
+    }
+
+    /// Whether it is an executor that speaks Mesos's API. Such an executor needs no resources of its own.
+    pub fn is_mesos_executor(&self) -> bool {
+        self.needs.iter().any(|need| need == features::MESOS_EXECUTOR)
+    }
+
+    /// Whether a Mesos executor runs it. Such a task needs no memory of its own, and may have more data.
+    pub fn has_mesos_executor(&self) -> bool {
+        self.executor.as_ref().is_some_and(|executor| executor.spec.is_mesos_executor())
     }
 
     /// Whether its user names a group too.

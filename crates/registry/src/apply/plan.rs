@@ -338,7 +338,8 @@ impl<'s, 'a> Plan<'s, 'a> {
             same(there.digest)?;
             return Ok((Runner::Executor(there.launch_id), None));
         }
-        if spec.spec.resources.is_empty() || spec.spec.executor.is_some() {
+        if (spec.spec.resources.is_empty() && !spec.spec.is_mesos_executor()) || spec.spec.executor.is_some()
+        {
             return Err(Refusal::InvalidSpec);
         }
         let made = Made { agent: part.agent, role: &part.role, id, spec, resources: Resources::new() };

@@ -3,8 +3,7 @@
 use proffer_types::event::Group;
 use proffer_types::executor::{ExecutorEvent, ExecutorTask, ExecutorUpdate};
 use proffer_types::limits::{
-    EXECUTOR_MESSAGE_BYTES_MAX, EXECUTOR_UPDATES_MAX, MESSAGE_BYTES_MAX, STATUS_DATA_BYTES_MAX,
-    TASK_DATA_BYTES_MAX,
+    EXECUTOR_MESSAGE_BYTES_MAX, EXECUTOR_UPDATES_MAX, MESOS_TASK_DATA_BYTES_MAX, MESSAGE_BYTES_MAX,
 };
 use proffer_types::{AgentId, ExecutorId, FrameworkId, LaunchId};
 
@@ -22,8 +21,11 @@ pub fn executor_subscribe(request: pb::SubscribeRequest) -> Result<Vec<LaunchId>
     })
 }
 
-/// What an executor says of its tasks.
-pub fn executor_updates(request: pb::UpdateRequest) -> Result<Vec<ExecutorUpdate>, Malformed> {
+/// What an executor says of its tasks. A status may have `data_max` bytes of data.
+pub fn executor_updates(
+    request: pb::UpdateRequest,
+    data_max: usize,
+) -> Result<Vec<ExecutorUpdate>, Malformed> {
     parse(|problems| {
         let given = request.statuses.len();
         if given > EXECUTOR_UPDATES_MAX {
@@ -31,11 +33,16 @@ pub fn executor_updates(request: pb::UpdateRequest) -> Result<Vec<ExecutorUpdate
             return problems.invalid(Path::Root.field("statuses"), why);
         }
         let each = request.statuses.into_iter().enumerate();
-        each.map(|(i, status)| update(status, &Path::Root.item("statuses", i), problems)).collect()
+        each.map(|(i, status)| update(status, &Path::Root.item("statuses", i), data_max, problems)).collect()
     })
 }
 
-fn update(mut given: pb::Status, at: &Path<'_>, problems: &mut Problems) -> Option<ExecutorUpdate> {
+fn update(
+    mut given: pb::Status,
+    at: &Path<'_>,
+    data_max: usize,
+    problems: &mut Problems,
+) -> Option<ExecutorUpdate> {
     let launch = LaunchId(id(given.launch_id, at.field("launch_id"), problems)?);
     if given.seq == 0 {
         return problems.invalid(at.field("seq"), "must be given: statuses count from 1");
@@ -43,9 +50,8 @@ fn update(mut given: pb::Status, at: &Path<'_>, problems: &mut Problems) -> Opti
     let Some(state) = task_state(given.state, at.field("state"), problems)? else {
         return problems.invalid(at.field("state"), "must not be UNKNOWN here");
     };
-    if given.data.len() > STATUS_DATA_BYTES_MAX {
-        return problems
-            .invalid(at.field("data"), format_args!("is longer than {STATUS_DATA_BYTES_MAX} bytes"));
+    if given.data.len() > data_max {
+        return problems.invalid(at.field("data"), format_args!("is longer than {data_max} bytes"));
     }
     cut(&mut given.message, MESSAGE_BYTES_MAX);
     Some(ExecutorUpdate {
@@ -117,9 +123,9 @@ fn event(event: pb::event::Event, at: &Path<'_>, problems: &mut Problems) -> Opt
 }
 
 fn task(given: pb::Task, at: &Path<'_>, problems: &mut Problems) -> Option<ExecutorTask> {
-    if given.data.len() > TASK_DATA_BYTES_MAX {
+    if given.data.len() > MESOS_TASK_DATA_BYTES_MAX {
         return problems
-            .invalid(at.field("data"), format_args!("is longer than {TASK_DATA_BYTES_MAX} bytes"));
+            .invalid(at.field("data"), format_args!("is longer than {MESOS_TASK_DATA_BYTES_MAX} bytes"));
     }
     Some(ExecutorTask {
         launch: LaunchId(id(given.launch_id, at.field("launch_id"), problems)?),
@@ -137,11 +143,16 @@ fn task(given: pb::Task, at: &Path<'_>, problems: &mut Problems) -> Option<Execu
 
 #[cfg(test)]
 mod tests {
+    use proffer_types::limits::STATUS_DATA_BYTES_MAX;
     use std::collections::BTreeMap;
 
     use proffer_types::{ClusterId, Resources, Role, TaskId, TaskState};
 
     use super::*;
+
+    fn executor_updates(request: pb::UpdateRequest) -> Result<Vec<ExecutorUpdate>, Malformed> {
+        super::executor_updates(request, STATUS_DATA_BYTES_MAX)
+    }
     use crate::to_proto;
 
     #[test]

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use proffer_types::checks::{CheckKind, CheckResult};
 use proffer_types::container::{Burst, Container, ExecutorSpec};
+use proffer_types::features::MESOS_EXECUTOR;
 use proffer_types::limits::{
-    CHECKS_MAX, KILL_GRACE_MAX_MS, KILL_GRACE_MS, MESSAGE_BYTES_MAX, NAME_BYTES_MAX, REPORT_CHECKS_MAX,
-    SPEC_BYTES_MAX, STATUS_DATA_BYTES_MAX, TASK_DATA_BYTES_MAX, TASK_ENV_BYTES_MAX, TASK_PIDS_LIMIT,
+    CHECKS_MAX, KILL_GRACE_MAX_MS, KILL_GRACE_MS, MESOS_STATUS_DATA_BYTES_MAX, MESOS_TASK_DATA_BYTES_MAX,
+    MESSAGE_BYTES_MAX, NAME_BYTES_MAX, REPORT_CHECKS_MAX, SPEC_BYTES_MAX, TASK_DATA_BYTES_MAX,
+    TASK_ENV_BYTES_MAX, TASK_PIDS_LIMIT,
 };
 use proffer_types::preemption::{EVICTED, PREEMPTED};
 use proffer_types::{ExecutorId, Reason, Source, Status, TaskId, TaskLaunch, TaskSpec, TaskState};
@@ -27,7 +29,16 @@ pub(crate) fn task_spec(
 ) -> Option<Arc<TaskSpec>> {
     let Some(spec) = spec else { return problems.invalid(*at, "must be given") };
     let files = spec.container.iter().flat_map(|container| &container.files);
-    let bytes = spec.encoded_len() - files.map(|file| file.content.len()).sum::<usize>();
+    let is_mesos = |spec: &pb::TaskSpec| spec.needs.iter().any(|need| need == MESOS_EXECUTOR);
+    let is_mesos_executor = is_mesos(&spec);
+    let has_mesos_executor =
+        spec.executor.as_ref().and_then(|given| given.spec.as_deref()).is_some_and(is_mesos);
+    let (data_max, uncounted) = if has_mesos_executor {
+        (MESOS_TASK_DATA_BYTES_MAX, spec.data.len())
+    } else {
+        (TASK_DATA_BYTES_MAX, 0)
+    };
+    let bytes = spec.encoded_len() - uncounted - files.map(|file| file.content.len()).sum::<usize>();
     // What a master sends on has its defaults and its user filled in: only what users send is measured.
     if bytes > SPEC_BYTES_MAX && allowed == Attributions::Refused {
         return problems.invalid(*at, format_args!("has {bytes} bytes, the limit is {SPEC_BYTES_MAX}"));
@@ -47,9 +58,11 @@ pub(crate) fn task_spec(
     let user = user_and_group(spec.user, at.field("user"), problems);
     let nothing = spec.resources.is_empty();
     let resources = resources(spec.resources, at, "resources", allowed, problems);
-    if nothing {
+    // A Mesos executor and its tasks share one memory limit, so either may hold the memory.
+    let needs_memory = !is_mesos_executor && !has_mesos_executor;
+    if nothing && !is_mesos_executor {
         problems.invalid::<()>(at.field("resources"), "a task must hold something");
-    } else if resources.as_ref().is_some_and(|held| held.memory_bytes() == 0) {
+    } else if needs_memory && resources.as_ref().is_some_and(|held| held.memory_bytes() == 0) {
         // Its limit is what it holds, and nothing runs in no memory.
         problems.invalid::<()>(at.field("resources"), "a task must hold some mem");
     }
@@ -70,9 +83,8 @@ pub(crate) fn task_spec(
         .map(|(i, health)| container::health_check(health, &at.item("more_health_checks", i), problems))
         .collect();
     let readiness = spec.readiness_check.map(|c| container::check(c, &at.field("readiness_check"), problems));
-    if spec.data.len() > TASK_DATA_BYTES_MAX {
-        return problems
-            .invalid(at.field("data"), format_args!("is longer than {TASK_DATA_BYTES_MAX} bytes"));
+    if spec.data.len() > data_max {
+        return problems.invalid(at.field("data"), format_args!("is longer than {data_max} bytes"));
     }
     let mut parsed = TaskSpec {
         argv: argv?,
@@ -344,7 +356,7 @@ pub(crate) fn status_or_unknown(
         healthy: status.healthy,
         ready: status.ready,
         output_dropped_bytes: status.output_dropped_bytes,
-        data: status.data.slice(..status.data.len().min(STATUS_DATA_BYTES_MAX)).into(),
+        data: status.data.slice(..status.data.len().min(MESOS_STATUS_DATA_BYTES_MAX)).into(),
         image,
     };
     if !checks.is_empty() {
