@@ -8,6 +8,7 @@ mod crowd;
 pub mod daemon;
 pub mod driver;
 mod endpoints;
+mod head_timer;
 mod history;
 pub mod listen;
 mod meter;

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::crowd::{Crowd, Place};
+use crate::head_timer::{HeadTimer, IDLE_TIMEOUT};
 use crate::security::{Proof, Security};
 use crate::serve::Server;
 
@@ -35,8 +36,6 @@ const TLS_BYTE: u8 = 0x16;
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The length of HTTP/2's preface: whoever has said less in [`PREFACE_TIMEOUT`] is not going to speak.
 const PREFACE_BYTES: u64 = 24;
-/// How long an HTTP/1 request's head may take.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 pings find dead peers in the sum of both.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -183,7 +182,7 @@ where
         has_asked.store(true, Ordering::Relaxed);
         server.call(request, connection.clone())
     });
-    let builder = builder();
+    let builder = builder(HeadTimer::new(read.clone()));
     let mut http = pin!(builder.serve_connection(io, service));
     let mut silence = pin!(sleep(PREFACE_TIMEOUT));
     let proof_of = used.clone();
@@ -231,9 +230,10 @@ where
     }
 }
 
-fn builder() -> Builder<TokioExecutor> {
+fn builder(head_timer: HeadTimer) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    // Some Mesos clients compare header names with their case.
+    builder.http1().timer(head_timer).header_read_timeout(IDLE_TIMEOUT).title_case_headers(true);
     builder
         .http2()
         .timer(TokioTimer::new())

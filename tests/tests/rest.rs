@@ -187,7 +187,7 @@ async fn pages_show_what_tasks_did() {
             .expect("sent");
         let mut head = String::new();
         while stream.read_line(&mut head).await.expect("a header") > 2 {}
-        assert!(head.contains("x-accel-buffering: no"), "{path}: {head}");
+        assert!(head.contains("X-Accel-Buffering: no"), "{path}: {head}");
     }
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
