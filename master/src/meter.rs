@@ -31,6 +31,7 @@ pub(crate) struct Meter {
     tasks_ended: Counters,
     refused_launches: Counters,
     refused_calls: Counters,
+    refused_mesos_fields: Counters,
     commits: Durations,
     writes: Durations,
     /// Notices that waited when the driver looked last.
@@ -75,6 +76,11 @@ impl Default for Meter {
                 "proffer_refused_calls",
                 &["reason"],
                 "gRPC calls to this master that were refused or failed",
+            ),
+            refused_mesos_fields: list.counters(
+                "proffer_mesos_refused_fields",
+                &["field"],
+                "Tasks, operations and calls of the Mesos API that were refused because of this field",
             ),
             commits: list.durations(
                 "proffer_raft_commit_seconds",
@@ -153,6 +159,10 @@ impl Meter {
 
     pub(crate) fn launch_refused(&self, reason: &str) {
         self.refused_launches.add(&[reason], 1.0);
+    }
+
+    pub(crate) fn mesos_field_refused(&self, field: &'static str) {
+        self.refused_mesos_fields.add(&[field], 1.0);
     }
 
     pub(crate) fn call_refused(&self, reason: &str) {

@@ -347,6 +347,15 @@ impl Registry {
         self.task(*launch)
     }
 
+    /// A framework's executors on an agent.
+    pub fn executors_on(&self, framework: FrameworkId, agent: AgentId) -> impl Iterator<Item = &Task> + '_ {
+        let least = ExecutorId::new(" ").expect("a space is the lowest valid name");
+        let first = (framework, agent, least, LaunchId(0));
+        let own =
+            self.index.executors.range(first..).take_while(move |key| (key.0, key.1) == (framework, agent));
+        own.filter_map(|(.., launch)| self.task(*launch))
+    }
+
     /// A framework's tasks and executors that are not in the history yet, by launch id.
     pub fn launches_of_framework(&self, framework: FrameworkId) -> impl Iterator<Item = &Task> + '_ {
         let keys = (framework, LaunchId(0))..=(framework, LaunchId(u64::MAX));

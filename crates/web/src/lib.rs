@@ -61,7 +61,7 @@ use history::History;
 pub use master::{Budget, Client, Connection, Master, SignedIn};
 use problem::Problem;
 use routes::Call;
-pub use session::token;
+pub use session::{token, token_or_password};
 use token::Tokens;
 
 /// The reason given while there is no leader.
@@ -135,6 +135,16 @@ impl Web {
             tokens: Tokens::new(),
             open: live::Open::default(),
         }
+    }
+
+    /// Refuses a request that a browser sent for another website, with an HTTP status and a text.
+    pub fn check_site(&self, request: &Parts, is_encrypted: bool) -> Result<(), (u16, String)> {
+        self.hosts.check(request, is_encrypted).map_err(|problem| {
+            (
+                problem.status,
+                [problem.detail].into_iter().chain(problem.advice).collect::<Vec<_>>().join(": "),
+            )
+        })
     }
 
     /// A client of the admin service in this process.

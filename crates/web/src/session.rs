@@ -40,7 +40,12 @@ pub(super) fn shown_token(headers: &HeaderMap) -> Option<String> {
 
 /// The token of a request for this path. The APIs of frameworks also accept the forms that Marathon's tools use.
 pub fn token(path: &str, headers: &HeaderMap) -> Option<String> {
-    service::Route::of(path).and_then(|_| service::marathon_token(headers)).or_else(|| shown_token(headers))
+    if service::Route::of(path).is_some() { token_or_password(headers) } else { shown_token(headers) }
+}
+
+/// The token of a request from a tool for Mesos or Marathon, which may send it as the password of Basic authentication.
+pub fn token_or_password(headers: &HeaderMap) -> Option<String> {
+    service::marathon_token(headers).or_else(|| shown_token(headers))
 }
 
 /// Who has signed in; empty where nobody has to.

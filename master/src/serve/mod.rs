@@ -10,6 +10,7 @@ mod backups;
 mod body;
 mod gate;
 mod listing;
+mod mesos;
 pub(crate) mod pack;
 pub(crate) mod proxy;
 mod relay;
@@ -163,6 +164,7 @@ pub struct Server {
     budget: Budget,
     gate: Gate,
     web: Web,
+    mesos: proffer_mesos::Adapter,
     backend: Arc<web::Backend>,
     security: Security,
     leader: Receiver<Leader>,
@@ -198,6 +200,7 @@ impl Server {
         let gate = Gate::new();
         let proxy = proxy::Proxy::new(handle.clone(), audit.clone());
         let metrics = Default::default();
+        let driver = Arc::new(mesos::Backend { handle: handle.clone(), audit: audit.clone() });
         let backend = web::Backend {
             handle,
             security: security.clone(),
@@ -218,11 +221,13 @@ impl Server {
             .add_service(reflection().build_v1alpha().expect("our descriptors are valid"))
             .prepare();
         let web = Web::new(backend.clone(), routes.clone(), hosts, masters);
+        let mesos = proffer_mesos::Adapter::new(backend.clone(), driver, routes.clone(), web.clone());
         Self {
             routes: routes.into_axum_router(),
             budget: Budget::new(),
             gate,
             web,
+            mesos,
             backend,
             security,
             leader,
@@ -269,7 +274,10 @@ impl Server {
         headers: &HeaderMap,
         connection: &Connection,
     ) -> Result<Connection, Status> {
-        let token = proffer_web::token(path, headers);
+        let token = match proffer_mesos::serves(path) {
+            true => proffer_web::token_or_password(headers),
+            false => proffer_web::token(path, headers),
+        };
         let party = self.security.identify(&connection.proof, token.as_deref(), connection.from);
         if party.as_ref().is_ok_and(|party| party.rights == Rights::Tolerated) {
             self.security.note_plain(connection.from, path);
@@ -307,8 +315,13 @@ impl Server {
         let identified = self.identify(request.uri().path(), request.headers(), &connection);
         // A browser sends other types without asking first, whatever website tells it to.
         if !is_grpc(request.headers()) {
-            let (web, connection) = (self.web.clone(), self.backend.client(connection));
+            let connection = self.backend.client(connection);
             let identified = identified.map(|identified| self.backend.client(identified));
+            if proffer_mesos::serves(request.uri().path()) {
+                let mesos = self.mesos.clone();
+                return Box::pin(async move { Ok(mesos.serve(request, &connection, identified).await) });
+            }
+            let web = self.web.clone();
             return Box::pin(async move { Ok(web.serve(request, &connection, identified).await) });
         }
         if is_of_browser(request.headers()) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proffer_launcher::IdRange;
 use proffer_node::{Input, Need, Request, Size, Unfit};
-use proffer_types::container::Network;
+use proffer_types::container::{Network, UserNamespace};
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::{Descriptor, Graft};
 
@@ -18,7 +18,7 @@ use super::grafts::{self, Sandbox};
 use super::listeners;
 use super::machine::Machine;
 use super::moved::Moving;
-use super::user::Account;
+use super::user::{Account, Refused};
 use super::volumes::Own;
 use crate::cgroup::Room;
 use crate::{ContainerSpec, Error, Isolation, Mounted, Users, VolumeFiles};
@@ -141,7 +141,15 @@ impl Machine {
             // An image has users of its own.
             Some(image) if ids.is_some() => Account { uid: image.uid, gid: image.gid },
             _ => {
-                let found = self.accounts.find(&spec.user, ids.is_some(), &self.options.task_users);
+                let mut found = self.accounts.find(&spec.user, ids.is_some(), &self.options.task_users);
+                // Mesos clients send the user of their scheduler's host. In a user namespace a name grants nothing.
+                let is_mesos = || spec.env.iter().any(|(name, _)| name == "MESOS_SANDBOX");
+                if matches!(found, Err(Refused::Unknown(_)))
+                    && spec.container.users == UserNamespace::Private
+                    && is_mesos()
+                {
+                    found = self.accounts.find("", ids.is_some(), &self.options.task_users);
+                }
                 found.map_err(|why| Unfit {
                     reason: Reason::UserRefused,
                     message: why.to_string(),

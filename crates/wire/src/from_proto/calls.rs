@@ -106,23 +106,31 @@ fn part(
     let offers = offer_ids(given.offer_ids, at, seen, problems);
     let mut operations = Vec::with_capacity(given.operations.len());
     for (i, operation) in given.operations.into_iter().enumerate() {
-        let at = at.item("operations", i);
-        operations.extend(match operation.operation {
-            // Protobuf drops an operation that this version does not know.
-            None => problems.unsupported(
-                at,
-                "this operation is not supported by this version; supported: launch, launch_group, convert",
-            ),
-            Some(Given::Launch(given)) => launch(given, &at.field("launch"), problems).map(Operation::Launch),
-            Some(Given::Convert(given)) => {
-                super::volumes::conversion(given, &at.field("convert"), problems).map(Operation::Convert)
-            }
-            Some(Given::LaunchGroup(given)) => {
-                group(given, &at.field("launch_group"), problems).map(Operation::LaunchGroup)
-            }
-        });
+        operations.extend(self::operation(operation, &at.item("operations", i), problems));
     }
     Some(AcceptCallPart { offers: offers?, operations })
+}
+
+/// Converts one operation of an Accept, for callers that must refuse operations separately.
+pub fn accept_operation(given: pb::Operation) -> Result<Operation, Malformed> {
+    parse(|problems| operation(given, &ROOT, problems))
+}
+
+fn operation(operation: pb::Operation, at: &Path<'_>, problems: &mut Problems) -> Option<Operation> {
+    match operation.operation {
+        // Protobuf drops an operation that this version does not know.
+        None => problems.unsupported(
+            *at,
+            "this operation is not supported by this version; supported: launch, launch_group, convert",
+        ),
+        Some(Given::Launch(given)) => launch(given, &at.field("launch"), problems).map(Operation::Launch),
+        Some(Given::Convert(given)) => {
+            super::volumes::conversion(given, &at.field("convert"), problems).map(Operation::Convert)
+        }
+        Some(Given::LaunchGroup(given)) => {
+            group(given, &at.field("launch_group"), problems).map(Operation::LaunchGroup)
+        }
+    }
 }
 
 fn launch(given: pb::Launch, at: &Path<'_>, problems: &mut Problems) -> Option<Launch> {

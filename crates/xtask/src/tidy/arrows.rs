@@ -55,6 +55,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "reads",
         ],
     ),
+    ("proffer-mesos", &["types", "wire", "mesos-wire", "reads", "web"]),
     ("proffer-edge", &["types", "wire", "client", "marathon"]),
     (
         "proffer-services",
@@ -105,6 +106,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "view",
             "reads",
             "web",
+            "mesos",
         ],
     ),
     ("proffer-manual", &["cli", "master", "agent", "executor", "services"]),

@@ -1,0 +1,135 @@
+use proffer_mesos_wire::{Media, v1};
+use proffer_types::command::Operation;
+use proffer_types::container::UserNamespace;
+use proffer_types::{AgentInfo, AttributeValue, CellTag, Epoch, OfferId, Role, TaskSpec, features};
+use proffer_wire::scheduler::v1::{self as native, operation::Operation as Native};
+
+use super::task::{self, Context};
+use super::{BadField, ids, operation, resources, seconds_to_ms};
+
+const CPUS: &str = r#""resources":[{"name":"cpus","type":"SCALAR","scalar":{"value":0.1}}]"#;
+
+fn isolated() -> AgentInfo {
+    AgentInfo { features: [features::CONTAINMENT.to_owned()].into(), ..AgentInfo::default() }
+}
+
+fn task_info(fields: &str) -> v1::TaskInfo {
+    Media::Json
+        .decode(format!(r#"{{"name":"t","task_id":{{"value":"t"}},{CPUS},{fields}}}"#).as_bytes())
+        .unwrap()
+}
+
+/// The spec for a task of a framework whose user is root.
+fn spec_on(agent: &AgentInfo, task: &v1::TaskInfo) -> Result<TaskSpec, BadField> {
+    let framework = v1::FrameworkInfo { user: "root".into(), ..Default::default() };
+    let (spec, task) =
+        Context { framework: &framework, role: &Role::star(), agent, agent_id: "a" }.task(task, None)?;
+    match operation::validate(Native::Launch(native::Launch { spec: Some(spec), tasks: vec![task] }))? {
+        Operation::Launch(launch) => Ok(TaskSpec::clone(&launch.spec)),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn spec(fields: &str) -> Result<TaskSpec, BadField> {
+    spec_on(&isolated(), &task_info(fields))
+}
+
+#[test]
+fn what_was_offered_always_fits() {
+    for bytes in (0..10_000_u64).map(|n| n * 7_919_104_729 % (1 << 42)) {
+        let shown = resources::scalar_to_mesos("mem", bytes);
+        let asked = resources::scalar_from_mesos("mem", shown).unwrap();
+        assert!(asked <= bytes && bytes - asked < 1_100, "{bytes} {shown} {asked}");
+    }
+    assert_eq!(resources::scalar_from_mesos("cpus", 0.1 + 0.2), Some(300));
+    assert_eq!(
+        [-1.0, f64::NAN, f64::INFINITY].map(|value| resources::scalar_from_mesos("cpus", value)),
+        [None; 3]
+    );
+    assert_eq!([0.0, 0.0001, 1.1, -1.0, f64::NAN].map(seconds_to_ms), [0, 1, 1_100, 0, 0]);
+}
+
+#[test]
+fn offer_ids_of_other_clusters_are_unknown() {
+    let id = OfferId { epoch: Epoch { generation: 1, term: 26 }, n: 255 };
+    assert_eq!(ids::offer(&id.text(CellTag(7)), CellTag(7)), Some(id));
+    assert_eq!(ids::offer(&id.text(CellTag(7)), CellTag(8)), None);
+}
+
+#[test]
+fn root_is_never_root_on_the_node() {
+    let task = task_info(r#""command":{"value":"id"}"#);
+    let private = spec_on(&isolated(), &task).unwrap();
+    assert_eq!((private.user.as_str(), private.container.users), ("root", UserNamespace::Private));
+    let mut plain = AgentInfo::default();
+    assert_eq!(spec_on(&plain, &task).unwrap().user, "");
+    plain.attributes.insert("mesos_root_user".into(), AttributeValue::Text("batch".into()));
+    assert_eq!(spec_on(&plain, &task).unwrap().user, "batch");
+}
+
+#[test]
+fn commands_follow_their_containerizer() {
+    let docker = r#""container":{"type":"DOCKER","docker":{"image":"redis"}}"#;
+    let mesos =
+        r#""container":{"type":"MESOS","mesos":{"image":{"type":"DOCKER","docker":{"name":"redis"}}}}"#;
+    for (container, command, argv, no_entrypoint) in [
+        (docker, r#"{"value":"a b"}"#, &["/bin/sh", "-c", "a b"][..], true),
+        (docker, r#"{"shell":false,"value":"a","arguments":["b"]}"#, &["a", "b"], true),
+        (mesos, r#"{"shell":false,"value":"a","arguments":["argv0","b"]}"#, &["a", "b"], true),
+        (mesos, r#"{"shell":false,"arguments":["b"]}"#, &["b"], false),
+    ] {
+        let spec = spec(&format!(r#"{container},"command":{command}"#)).unwrap();
+        assert_eq!(spec.argv, argv);
+        assert_eq!(spec.container.no_entrypoint, no_entrypoint, "{command}");
+    }
+}
+
+#[test]
+fn refusals_name_the_mesos_field() {
+    for (fields, path) in [
+        (
+            r#""container":{"type":"DOCKER","docker":{"image":"a","privileged":true}}"#,
+            "container.docker.privileged",
+        ),
+        (r#""container":{"type":"DOCKER","docker":{"image":"UPPER"}}"#, "container.image"),
+        (r#""container":{"type":"MESOS","network_infos":{"name":"calico"}}"#, "container.network_infos"),
+        (
+            r#""container":{"type":"MESOS","rlimit_info":{"rlimits":{"type":"RLMT_NICE"}}}"#,
+            "container.rlimit_info",
+        ),
+        (r#""command":{"uris":{"value":"http://a/b","output_file":"../c"}}"#, "command.uris"),
+        (r#""command":{"environment":{"variables":{"name":"A","type":"SECRET"}}}"#, "command.environment"),
+        (r#""health_check":{"type":"TCP","tcp":{"port":0}}"#, "health_check"),
+        (r#""limits":{"cpus":{"value":0.01}}"#, "limits"),
+        (r#""executor":{"executor_id":{"value":"e"}}"#, "command"),
+    ] {
+        assert_eq!(
+            spec(&format!(r#""command":{{"value":"true"}},{fields}"#)).unwrap_err().path,
+            path,
+            "{fields}"
+        );
+    }
+}
+
+#[test]
+fn an_executor_needs_no_resources_and_its_tasks_have_room_for_data() {
+    let mut task = task_info(r#""executor":{"executor_id":{"value":"e"},"command":{"value":"run"}}"#);
+    task.data = Some(vec![7; 250 << 10]);
+    let spec = spec_on(&isolated(), &task).unwrap();
+    assert!(spec.has_mesos_executor() && spec.executor.unwrap().spec.resources.is_empty());
+    let handover: v1::executor::Handover = Media::Protobuf.decode(&spec.data).unwrap();
+    assert!(handover.task.data == task.data);
+    task.data = Some(vec![7; 256 << 10]);
+    assert_eq!(spec_on(&isolated(), &task).unwrap_err().path, "data");
+}
+
+#[test]
+fn labels_and_discovery_are_kept_as_given() {
+    let labels =
+        r#""labels":{"labels":[{"key":"a","value":"1"},{"key":"a"},{"key":"mesos.task","value":"x"}]}"#;
+    let task = task_info(&format!(
+        r#""command":{{"value":"true"}},{labels},"discovery":{{"visibility":"CLUSTER"}}"#
+    ));
+    let spec = spec_on(&isolated(), &task).unwrap();
+    assert_eq!((task::labels(&spec), task::discovery(&spec)), (task.labels, task.discovery));
+}
