@@ -27,6 +27,7 @@ mod images;
 mod interactive;
 mod maintenance;
 mod masters;
+mod mesos;
 mod messages;
 mod metrics;
 mod nodes;

@@ -8,6 +8,7 @@
 pub mod audit;
 mod daemon;
 mod framework;
+pub mod mesos;
 pub mod net;
 mod played;
 mod programs;

@@ -15,6 +15,7 @@ mod launch;
 mod load;
 mod look;
 mod many;
+mod mesos;
 mod peers;
 mod restart;
 mod services;
@@ -65,6 +66,8 @@ enum What {
     Dashboard,
     /// Many containers at once, and many one after the other: how fast, how large, and what is left.
     Many(many::Args),
+    /// The launch rate through the Mesos JSON API, relative to gRPC.
+    Mesos(mesos::Args),
     /// Many services on simulated agents: planning time, memory, takeover, and the start of a new app.
     Services(services::Args),
     /// A compressed day of nginx, Redis and a batch backlog on one agent: utilization, throughput and web latency.
@@ -94,6 +97,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             Ok(process::show(std::process::Command::new(&program.program), LIMIT)?.ok())
         }
         What::Many(args) => many::run(args),
+        What::Mesos(args) => mesos::run(args),
         What::Services(args) => services::run(args),
         What::Sharing(args) => sharing::run(args),
         What::Siblings(args) => siblings::run(args),
