@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proffer_allocator::Event;
 use proffer_registry::Registry;
 use proffer_types::command::{CallId, Rejection};
 use proffer_types::demand::Demand;
@@ -48,7 +49,7 @@ impl Broker {
                 _ => drop(calls.insert(role.clone(), *call)),
             }
         }
-        drop(demand);
+        self.tell(Event::DemandStated { framework, role, demand });
         Ok(())
     }
 
@@ -56,12 +57,18 @@ impl Broker {
     pub(crate) fn describe(&mut self, registry: &Registry, agent: AgentId) {
         if let Some(info) = registry.agent(agent).map(|record| &record.info) {
             let (hostname, attributes) = (info.hostname.clone(), info.attributes.clone());
-            drop((hostname, attributes));
+            self.tell(Event::AgentDescribed { agent, hostname, attributes });
         }
     }
 
     /// The unmet demand of all frameworks that want offers.
     pub fn demands(&self) -> Demands {
-        Demands::new()
+        let mut demands = Demands::new();
+        for wanting in self.allocator.wanting_clients() {
+            if let Some(unmet) = wanting.unmet {
+                demands.entry(wanting.framework).or_default().insert(wanting.role, unmet);
+            }
+        }
+        demands
     }
 }
