@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_allocator::{Allocator, Event, Grant, Policy, Refused};
 use proffer_registry::Registry;
 use proffer_types::call::{Call, ConnectionId};
+use proffer_types::demand::{Demand, Shape};
 use proffer_types::{AgentId, FrameworkId, Quantities, Resources, features, level};
 
 use crate::{Broker, OFFER_BUDGET};
@@ -49,6 +50,22 @@ impl Pool {
         {
             self.set_estimate(now, agent, Resources::new())?;
         }
+        if let Event::DemandStated { framework, role, demand } = &mut event {
+            if self.takers.contains(framework) {
+                let demand = demand.as_ref().map(demand_on_pool);
+                self.allocator
+                    .apply(now, &Event::DemandStated { framework: *framework, role: role.clone(), demand })?;
+            }
+            if let Some(demand) =
+                demand.as_mut().filter(|it| it.shapes.iter().any(|it| it.resources.has_revocable()))
+            {
+                demand
+                    .shapes
+                    .iter_mut()
+                    .for_each(|shape| shape.resources = shape.resources.without_revocable());
+                demand.shapes.retain(|shape| !shape.resources.is_empty());
+            }
+        }
         if let Event::FrameworkRemoved { framework } = event {
             self.takers.remove(&framework);
         }
@@ -59,6 +76,7 @@ impl Pool {
             Event::FrameworkActivated { framework } if !self.takers.contains(&framework) => {}
             Event::AgentPaused { .. }
             | Event::AgentLost { .. }
+            | Event::AgentDescribed { .. }
             | Event::AgentResumed { .. }
             | Event::AgentRemoved { .. }
             | Event::FrameworkAdded { .. }
@@ -115,6 +133,18 @@ fn grant_of(event: &mut Event) -> Option<&mut Grant> {
 /// Revocable resources as the pool's allocator sees them.
 fn plain(revocable: &Resources) -> Resources {
     Quantities::scalars(revocable.cpus_milli(), revocable.memory_bytes(), 0, 0).into()
+}
+
+/// The CPU and memory of a demand that revocable resources can meet.
+fn demand_on_pool(demand: &Demand) -> Demand {
+    let on_pool = |shape: &Shape| {
+        let wanted = match shape.resources.has_revocable() {
+            true => shape.resources.revocable_part(),
+            false => shape.resources.as_revocable().revocable_part(),
+        };
+        (!wanted.is_empty()).then(|| Shape { resources: plain(&wanted), ports: 0, ..shape.clone() })
+    };
+    Demand { shapes: demand.shapes.iter().filter_map(on_pool).collect(), gang: demand.gang }
 }
 
 /// Whether a call opts in before all masters can store that.

@@ -338,7 +338,7 @@ impl TestAgent {
             instance: self.instance,
             info: AgentInfo {
                 resources: self.resources.clone(),
-                features: ["task_group", "executor"].map(str::to_owned).into(),
+                features: ["task_group", "executor", "revocable"].map(str::to_owned).into(),
                 ..AgentInfo::default()
             },
             boot_id: BootId(1),

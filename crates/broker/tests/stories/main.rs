@@ -9,6 +9,7 @@ mod groups;
 mod harness;
 mod offers;
 mod reservations;
+mod revocable;
 mod rights;
 mod standby;
 mod volumes;
