@@ -79,6 +79,7 @@ struct Run<'a> {
     spec: Arc<TaskSpec>,
     ports: u16,
     role: proffer_types::Role,
+    revocable: bool,
     detach: bool,
     /// Whether what is typed goes to the task.
     interactive: bool,
@@ -161,6 +162,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         spec,
         ports: request.free_ports(),
         role,
+        revocable: args.revocable,
         detach: args.detach,
         interactive,
         out,
@@ -409,6 +411,10 @@ impl Run<'_> {
     fn on_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Launched(agent, copies, Ok(accepted)) => {
+                if self.revocable {
+                    // The leader subtracts a launch only from the demand for its own kind of resources.
+                    self.placement.forget();
+                }
                 for (copy, outcome) in copies.into_iter().zip(accepted.tasks()) {
                     match outcome {
                         Ok(_) => {
@@ -656,7 +662,8 @@ impl Run<'_> {
             if agents.iter().any(|agent| self.can_run_on(agent)) {
                 agents.retain(|agent| self.can_run_on(agent));
             }
-            self.explain(wait::explain(&self.spec.resources, self.ports, &self.role, &agents));
+            let why = wait::explain(&self.spec.resources, self.ports, &self.role, &agents);
+            self.explain(why + if self.revocable { wait::revocable(&agents) } else { "" });
         }
     }
 

@@ -72,6 +72,14 @@ pub(super) async fn for_quota(
     Some(format!("waiting for an offer of {want}. {}{advice}", answer.causes.first()?.text))
 }
 
+/// What [`explain`] omits for a task that also accepts revocable resources.
+pub(super) fn revocable(agents: &[AgentRow]) -> &'static str {
+    match agents.iter().any(|agent| agent.features.contains(proffer_types::features::REVOCABLE)) {
+        true => "; no revocable resources were offered either (see `proffer agent show`)",
+        false => "; no agent offers revocable resources: that needs `proffer-agent --oversubscribe`",
+    }
+}
+
 /// Why a task waits although its volume is free: it can run only on that volume's agent.
 pub(super) fn on_agent_of(
     volume: &Volume,
