@@ -80,7 +80,7 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         }
     }
     let good: Vec<&Counts> = results.values().filter_map(|r| r.as_ref().ok()).collect();
-    let columns: [Column; 39] = [
+    let columns: [Column; 41] = [
         ("events", |c| c.events),
         ("leaderships", |c| c.leaderships),
         ("master crashes", |c| c.crashes),
@@ -107,6 +107,8 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         ("agents drained", |c| c.drains),
         ("… by kills", |c| c.drain_kills),
         ("launches on reservations", |c| c.reserved),
+        ("launches on revocable resources", |c| c.revocable),
+        ("… evicted", |c| c.evicted),
         ("reservation changes", |c| c.reservations_changed),
         ("volumes made", |c| c.volumes_made),
         ("… grown", |c| c.volumes_grown),

@@ -133,6 +133,7 @@ impl World {
             ..AgentInfo::default()
         };
         self.declare_disks(n, &mut info);
+        self.declare_revocable(n, &mut info);
         let node = &mut self.agents[n];
         let config = Config { info, boot_id: node.boot_id, registration_ms: REGISTRATION_MS };
         let core = Core::recover(config, node.identity.clone(), node.records.clone(), instance);
@@ -279,6 +280,7 @@ impl World {
         while heard.len() > 30 {
             heard.pop_front();
         }
+        self.measure_usage(n);
         self.flush_agent(n);
     }
 

@@ -64,6 +64,10 @@ pub struct Counts {
     pub drain_kills: u64,
     /// Launches that got reserved resources.
     pub reserved: u64,
+    /// Launches on revocable resources, …
+    pub revocable: u64,
+    /// … and those that were evicted.
+    pub evicted: u64,
     /// Volumes that agents made, …
     pub volumes_made: u64,
     /// … grew …
@@ -107,7 +111,7 @@ pub(crate) struct Checker {
     states: BTreeMap<u64, [u8; 32]>,
     leaders: BTreeMap<u64, usize>,
     /// The state after the newest entry that anyone applied.
-    newest: Registry,
+    pub(super) newest: Registry,
     /// Every launch that any entry made.
     launched: BTreeSet<LaunchId>,
     /// The same for tasks, by their names: no framework here uses a name twice.
@@ -325,9 +329,18 @@ impl World {
             let is_allowed = task.resources.available_to(&task.role) == task.resources;
             assert!(is_allowed, "{:?} of role {} holds {}", task.launch_id, task.role, task.resources);
             self.checker.counts.reserved += u64::from(task.resources.has_reservations());
+            self.checker.counts.revocable += u64::from(task.resources.has_revocable());
         }
         for task in before.launches().filter(|task| !task.is_terminal()) {
             let ended = after.task(task.launch_id).is_none_or(|now| now.is_terminal());
+            if after.task(task.launch_id).is_some_and(|now| ended && now.status.reason_word() == "evicted") {
+                assert!(
+                    task.resources.has_revocable(),
+                    "{:?} is evicted from regular resources",
+                    task.launch_id
+                );
+                self.checker.counts.evicted += 1;
+            }
             let returned = ended && after.agent(task.agent).is_some();
             // Resources come back only when nothing of the task runs any more.
             if returned {

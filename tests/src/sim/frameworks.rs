@@ -137,6 +137,7 @@ impl World {
         let failover_timeout_ms = self.rng.one_of(&[0, 2_000, 10_000, 600_000]);
         let now = self.now;
         let by_name = self.subscribes_by_name(n);
+        let revocable = self.opts_in(n);
         let node = &mut self.frameworks[n];
         node.life += 1;
         let life = node.life;
@@ -144,6 +145,7 @@ impl World {
             name: format!("framework{}", node.first),
             roles: vec![own_role(n)],
             failover_timeout_ms,
+            revocable,
             ..FrameworkInfo::default()
         };
         let config = Config {
@@ -465,6 +467,7 @@ impl World {
         let pick = self.rng.next();
         let now = self.now;
         let (calm, by_name) = (self.calm, self.subscribes_by_name(n));
+        let revocable = self.opts_in(n) && !pick.is_multiple_of(5);
         let write = self.frameworks[n].id.filter(|_| (22..34).contains(&dice)).map(|id| self.some_write(id));
         let node = &mut self.frameworks[n];
         let live = node.live.as_mut().expect("it acts");
@@ -502,6 +505,7 @@ impl World {
                 },
                 roles: roles.collect(),
                 failover_timeout_ms: [2_000, 10_000, 600_000][pick as usize % 3],
+                revocable,
                 ..FrameworkInfo::default()
             };
             live.core.call(now, Request::UpdateFramework(info));
@@ -539,7 +543,8 @@ impl World {
             let (checked, packaged) = (self.rng.percent(30), self.rng.percent(30));
             let node = &mut self.frameworks[n];
             let count = count.min(room as u64);
-            if decline || count == 0 || offer.resources.filter(Attribution::is_interchangeable).is_empty() {
+            let is_usable = |given: &Attribution| given.is_interchangeable() || given.is_revocable();
+            if decline || count == 0 || offer.resources.filter(is_usable).is_empty() {
                 let live = node.live.as_mut().expect("it has offers");
                 live.core.call(now, Request::Decline { offers: vec![offer.id], filter_ms });
                 continue;
@@ -548,7 +553,7 @@ impl World {
             let resources = Resources::parse(size).expect("resources");
             let plain = TaskSpec { resources, kill_grace_ms: grace, ..TaskSpec::default() };
             let argv = vec!["true".to_owned()];
-            let spec = Arc::new(match run_by {
+            let spec = match run_by {
                 Some(pick) => TaskSpec {
                     executor: Some(executor(pick)),
                     needs: vec![features::EXECUTOR.into()],
@@ -560,7 +565,8 @@ impl World {
                 }
                 None if packaged => TaskSpec { argv, ..packaged_spec(plain) },
                 None => TaskSpec { argv, ..plain },
-            });
+            };
+            let spec = Arc::new(super::revocable::adapt(spec, &offer));
             let tasks = (0..count).map(|_| node.next_task(n));
             let operation = match together {
                 true => {

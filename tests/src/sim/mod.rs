@@ -18,6 +18,7 @@ mod makers;
 mod masters;
 mod operators;
 mod protocol;
+mod revocable;
 mod rng;
 mod specs;
 mod store;
