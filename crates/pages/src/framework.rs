@@ -136,6 +136,7 @@ fn facts(framework: &Framework) -> Vec<Fact> {
         Ok(wanted) if name == "wants" => Fact::text("Needs per task", amounts(&wanted)),
         _ => Fact::text(name, value.clone()),
     };
+    facts.extend(framework.demand.iter().map(|wanted| Fact::text("Waits for", wanted.summary.clone())));
     facts.extend(framework.labels.iter().map(label));
     Fact::said(facts)
 }
