@@ -229,3 +229,20 @@ fn the_largest_service_is_placed_and_halved() {
         assert_eq!(counts, [size / 200; 200]);
     }
 }
+
+#[test]
+fn demand_is_stated_only_for_what_lacks_room() {
+    let stated = |cluster: &Cluster| {
+        let by_role = unmet(&plan(&cluster.desired, &cluster.actual, cluster.now), &cluster.actual);
+        Vec::from_iter(by_role.into_values().flatten().map(|it| (it.scalars[0], it.count, it.avoid.len())))
+    };
+    let mut cluster = Cluster::new(3, 2);
+    cluster.deploy(app("/a", "v1", 5, json!({"constraints": [["zone", "CLUSTER", "z1"]]})));
+    assert_eq!(stated(&cluster), [(1_000, 3, 2)]);
+    // A service that fits needs whole offers, to choose its agents.
+    let desired = cluster.desired.clone();
+    let mut edit = desired.edit(cluster.now + 1);
+    edit.put(app("/b", "v1", 1, json!({})));
+    cluster.desired = desired.submit(edit.finish().unwrap(), &Request::default()).unwrap().0;
+    assert_eq!(stated(&cluster), []);
+}

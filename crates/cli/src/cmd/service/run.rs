@@ -231,6 +231,19 @@ mod tests {
     }
 
     #[test]
+    fn constraints_select_the_same_agents_as_with_run() {
+        for text in ["r=a.b", "r!=a.b", "r:EXISTS", "r:ABSENT", "r:LIKE:a.b", "r:UNLIKE:a.b"] {
+            let spec = Spec::from(app(&format!("web --constraint {text} -- true")).unwrap());
+            for value in [None, Some("a.b"), Some("a-b"), Some("c")] {
+                let attribute = value.map(|value| ("r".into(), proffer_types::AttributeValue::parse(value)));
+                let expected =
+                    text.parse::<Constraint>().unwrap().allows("", &attribute.into_iter().collect());
+                assert_eq!(spec.constraints()[0].allows(value), expected, "{text} on {value:?}");
+            }
+        }
+    }
+
+    #[test]
     fn flags_without_an_equivalent_are_refused() {
         for flags in
             ["--array 1-3", "-d", "--network none", "--hostname h", "--retries 1", "-v /a=memory:1MiB"]
