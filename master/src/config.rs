@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
+use proffer_broker::preemption;
 use proffer_identity::keyring;
 use proffer_settings::{Problems, Reader, parse_bool, parse_dir, parse_number};
 use proffer_telemetry::Format;
@@ -64,6 +65,12 @@ pub struct Flags {
     /// How long an offer may stay unanswered, in milliseconds [default: 30000]
     #[arg(long, env = "PROFFER_OFFER_TIMEOUT_MS", value_name = "MS")]
     offer_timeout_ms: Option<String>,
+    /// Time between a task's preemption notice and its SIGTERM, in milliseconds [default: 10000]
+    #[arg(long, env = "PROFFER_PREEMPTION_NOTICE_MS", value_name = "MS")]
+    preemption_notice_ms: Option<String>,
+    /// The longest grace period of a preempted task, in milliseconds [default: 30000]
+    #[arg(long, env = "PROFFER_PREEMPTION_GRACE_MAX_MS", value_name = "MS")]
+    preemption_grace_max_ms: Option<String>,
     /// Additional host names under which browsers reach this master, such as that of a reverse proxy. Browser
     /// requests for other names are refused, to prevent DNS rebinding
     #[arg(long, env = "PROFFER_WEB_HOSTS", value_name = "NAME,…")]
@@ -159,6 +166,8 @@ pub struct Config {
     pub heartbeat_ms: u64,
     /// How long an offer may stay unanswered (milliseconds).
     pub offer_timeout_ms: u64,
+    /// The notice period and the longest grace period of preempted tasks.
+    pub preemption: preemption::Settings,
     /// Other names under which browsers reach this master.
     pub web_hosts: Vec<String>,
     /// The files with the certificate that browsers are shown, and with its key.
@@ -227,6 +236,14 @@ impl Config {
             offer_timeout_ms: reader
                 .get("offer-timeout-ms", |text| parse_number(text, 100, 86_400_000))
                 .unwrap_or(limits::OFFER_TIMEOUT_MS),
+            preemption: preemption::Settings {
+                notice_ms: reader
+                    .get("preemption-notice-ms", |text| parse_number(text, 0, 3_600_000))
+                    .unwrap_or(preemption::NOTICE_MS),
+                grace_max_ms: reader
+                    .get("preemption-grace-max-ms", |text| parse_number(text, 0, 3_600_000))
+                    .unwrap_or(preemption::GRACE_MAX_MS),
+            },
             web_hosts: reader.get("web-hosts", parse_names).unwrap_or_default(),
             browser_cert,
             scaling: crate::scaling::Config::read(&mut reader),
@@ -331,6 +348,8 @@ impl Flags {
             ("services-dir", &self.services_dir),
             ("heartbeat-ms", &self.heartbeat_ms),
             ("offer-timeout-ms", &self.offer_timeout_ms),
+            ("preemption-notice-ms", &self.preemption_notice_ms),
+            ("preemption-grace-max-ms", &self.preemption_grace_max_ms),
             ("web-hosts", &self.web_hosts),
             ("browser-cert", &self.browser_cert),
             ("browser-key", &self.browser_key),

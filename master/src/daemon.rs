@@ -60,6 +60,7 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
         broker: proffer_broker::Settings {
             heartbeat_ms: config.heartbeat_ms,
             offer_timeout_ms: config.offer_timeout_ms,
+            preemption: config.preemption,
             // Whoever hears the master less often finds out later that it is another.
             reconnect_grace_ms: limits::RECONNECT_GRACE_MS
                 .max(config.heartbeat_ms * u64::from(limits::PINGS_MISSED_MAX)),

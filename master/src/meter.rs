@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use proffer_broker::{EndedOffer, OfferEnd};
+use proffer_registry::PreemptionStep;
 use proffer_telemetry::metrics::{Catalogue, Counters, Durations};
 use proffer_types::{AgentId, Reason, Role, Status, TaskState};
 use proffer_wire::agent::v1::AgentFigures;
@@ -29,6 +30,8 @@ pub(crate) struct Meter {
     launches: Durations,
     updates: Durations,
     tasks_ended: Counters,
+    preemption_notices: Counters,
+    preemptions: Counters,
     refused_launches: Counters,
     refused_calls: Counters,
     refused_mesos_fields: Counters,
@@ -67,6 +70,16 @@ impl Default for Meter {
                 "Time from committing a task's status until its framework acknowledged it",
             ),
             tasks_ended: list.counters("proffer_tasks_ended", &["state", "reason"], "Tasks that reached a terminal state"),
+            preemption_notices: list.counters(
+                "proffer_preemption_notices",
+                &["role", "how"],
+                "Preemption notices for tasks and executors of a role: `given` or `withdrawn`",
+            ),
+            preemptions: list.counters(
+                "proffer_preemptions",
+                &["role", "for_role"],
+                "Tasks and executors of a role that were killed for another role's guarantee",
+            ),
             refused_launches: list.counters(
                 "proffer_refused_launches",
                 &["reason"],
@@ -151,6 +164,15 @@ impl Meter {
 
     pub(crate) fn task_ended(&self, status: &Status) {
         self.tasks_ended.add(&[status.state.name(), status.reason_word()], 1.0);
+    }
+
+    pub(crate) fn preemption(&self, role: &Role, step: &PreemptionStep) {
+        let role = self.role(role);
+        match step {
+            PreemptionStep::Noticed => self.preemption_notices.add(&[&role, "given"], 1.0),
+            PreemptionStep::Withdrawn => self.preemption_notices.add(&[&role, "withdrawn"], 1.0),
+            PreemptionStep::Killed { for_role } => self.preemptions.add(&[&role, &self.role(for_role)], 1.0),
+        }
     }
 
     pub(crate) fn acknowledged(&self, role: &Role, after: Duration) {

@@ -90,6 +90,7 @@ impl Watch for Stopwatch {
                     }
                     self.status_changed(registry, *launch, status, now);
                 }
+                Change::Preemption { role, step } => self.meter.preemption(role, step),
                 Change::Acknowledged { launch, .. } => self.acknowledged(registry, *launch, now),
                 Change::Answered { answer, repeated: false } => {
                     answer.outcomes.iter().flatten().for_each(|refusal| {

@@ -34,6 +34,7 @@ mod metrics;
 mod nodes;
 mod offers;
 mod oversubscription;
+mod preemption;
 mod proxy;
 mod python;
 mod recovery;

@@ -101,6 +101,7 @@ impl Broker {
         let is_reserved = !converted.is_empty() && matches!(then, Some(Then::Answer));
         if is_reserved || changes.iter().any(|change| matches!(change, Change::RoleChanged { .. })) {
             self.enforce_quotas(registry);
+            self.guarantees_changed(registry);
         }
         if let Some(waiting) = waiting {
             self.settle(registry, index, waiting, changes);
@@ -197,6 +198,7 @@ impl Broker {
             Change::TaskRetired { launch, .. } => self.disarm_retry(*launch),
             Change::Rejected { .. }
             | Change::Formed
+            | Change::Preemption { .. }
             | Change::VolumeChanged { .. }
             | Change::Masters(_)
             | Change::Access(_)

@@ -17,6 +17,7 @@ mod frameworks;
 mod maintenance;
 mod masters;
 mod offers;
+pub mod preemption;
 mod quota;
 mod revocable;
 mod rights;
@@ -63,6 +64,7 @@ pub struct Settings {
     /// An agent that has been unreachable for this long is removed; 0 for never.
     pub agent_expiry_ms: u64,
     pub policy: Policy,
+    pub preemption: preemption::Settings,
 }
 
 impl Default for Settings {
@@ -74,6 +76,7 @@ impl Default for Settings {
             reconnect_grace_ms: limits::RECONNECT_GRACE_MS,
             agent_expiry_ms: limits::AGENT_EXPIRY_MS,
             policy: Policy::default(),
+            preemption: preemption::Settings::default(),
         }
     }
 }
@@ -169,6 +172,7 @@ pub struct Broker {
     offers_made: u64,
     ended_offers: Vec<EndedOffer>,
     answers: AnswerBook,
+    preemptor: preemption::Preemptor,
     waiting: BTreeMap<Tag, Waiting>,
     open_calls: BTreeMap<(SessionId, u64), OpenCall>,
     /// Roles that get a limit by a proposal. An entry is void once that is no longer waiting.
@@ -212,6 +216,7 @@ impl Broker {
             offers_made: 0,
             ended_offers: Vec::new(),
             answers: AnswerBook::default(),
+            preemptor: preemption::Preemptor::default(),
             waiting: BTreeMap::new(),
             open_calls: BTreeMap::new(),
             proposed_limits: Vec::new(),
@@ -264,6 +269,7 @@ impl Broker {
             self.watch(agent.id);
             self.arm_service(registry, agent.id);
         }
+        self.load_preemption(registry);
         self.at(self.now + self.settings.heartbeat_ms, Timer::Heartbeat);
         self.at(self.now + limits::TICK_MS, Timer::Tick);
     }
@@ -383,6 +389,7 @@ impl Broker {
     fn tell(&mut self, event: Event) {
         let regular = self.revocable.apply(self.now, event);
         let Some(event) = self.expect_applied(regular).flatten() else { return };
+        self.watch_appetite(&event);
         if let Err(refused) = self.allocator.apply(self.now, &event) {
             debug_assert!(false, "allocator refused {event:?}: {refused}");
             self.alarm(format!("allocator refused {event:?}: {refused}"));

@@ -40,6 +40,8 @@ pub(crate) enum Timer {
     Newcomer(AgentId),
     /// Something that was decided or planned for an agent is due.
     Service(AgentId),
+    /// The next plan of preemption is due.
+    Preemption,
     /// Send pings to agents and heartbeats to frameworks.
     Heartbeat,
     /// Commit the cluster time, if no other entry has.
@@ -99,6 +101,7 @@ impl Broker {
             Timer::Expiry(agent) => self.remove_expired(registry, agent),
             Timer::Newcomer(agent) => self.admit_newcomer(registry, agent),
             Timer::Service(agent) => self.service_is_due(registry, agent),
+            Timer::Preemption => self.preemption_is_due(registry),
             Timer::Heartbeat => self.beat(),
             Timer::Tick => {
                 let due = self.last_applied_ms + limits::TICK_MS;

@@ -213,6 +213,8 @@ pub enum Change {
     },
     /// A task has a kill order: a new one, or one with a shorter grace. It has a new number in the agent's order.
     KillOrdered { launch: LaunchId, agent: AgentId },
+    /// A launch of this role has reached a step of its preemption. Its status or kill order is a change of its own.
+    Preemption { role: Role, step: PreemptionStep },
     /// A task or an executor has a new status. Frameworks receive and acknowledge those of tasks only.
     StatusChanged {
         launch: LaunchId,
@@ -250,4 +252,15 @@ pub enum Change {
     Acknowledged { launch: LaunchId, framework: FrameworkId },
     /// A task is terminal and acknowledged; its record moved to the history.
     TaskRetired { launch: LaunchId, framework: FrameworkId },
+}
+
+/// A step of a launch's preemption.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PreemptionStep {
+    /// It got a notice.
+    Noticed,
+    /// Its notice was withdrawn.
+    Withdrawn,
+    /// Its kill was ordered.
+    Killed { for_role: Role },
 }

@@ -24,8 +24,9 @@ mod table;
 mod tests;
 
 pub use access::Access;
-pub use change::{AccessChange, Change, MastersChange};
+pub use change::{AccessChange, Change, MastersChange, PreemptionStep};
 pub use check::Violation;
+pub use preemption::{Account, Accounts, Unit, is_leaving};
 pub use roles::{RoleConflict, RoleUsage, amounts, chargeable, total_guarantee};
 pub use snapshot::Error;
 pub use state::{Order, Registry};

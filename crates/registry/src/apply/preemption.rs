@@ -1,9 +1,10 @@
 //! Preemption notices and kills.
 
 use proffer_types::preemption::{Preemption, PreemptionOrder};
-use proffer_types::{LaunchId, Reason, Role, Source, Status, TaskState};
+use proffer_types::{LaunchId, Quantities, Reason, Role, Source, Status, TaskState};
 
 use super::Step;
+use crate::{Accounts, Change, PreemptionStep, is_leaving};
 
 impl Step<'_> {
     pub(super) fn preempt(&mut self, order: &PreemptionOrder) {
@@ -13,8 +14,11 @@ impl Step<'_> {
         for (launch, role) in &order.notices {
             self.set_notice(*launch, Some(role), order.notice_ms);
         }
-        for launch in &order.kills {
-            self.kill_noticed(*launch, order.grace_max_ms);
+        if !order.kills.is_empty() {
+            let mut accounts = self.state.accounts(order.grace_max_ms);
+            for launch in &order.kills {
+                self.kill_noticed(*launch, order.grace_max_ms, &mut accounts);
+            }
         }
     }
 
@@ -26,6 +30,11 @@ impl Step<'_> {
             return;
         }
         let kill_at = before.map_or(self.now().plus_ms(notice_ms), |before| before.kill_at);
+        let step = match role {
+            Some(_) => before.is_none().then_some(PreemptionStep::Noticed),
+            None => Some(PreemptionStep::Withdrawn),
+        };
+        let change = step.map(|step| Change::Preemption { role: task.role.clone(), step });
         let mut status = task.status.clone();
         status.clear_notice();
         status.master_seq = status.master_seq.saturating_add(1);
@@ -40,23 +49,36 @@ impl Step<'_> {
         if let Some(task) = self.state.tasks.get_mut(&launch) {
             task.preemption = role.map(|role| Preemption { role: role.clone(), kill_at, killed: false });
         }
+        self.changes.extend(change);
         self.put_status(launch, status);
     }
 
-    /// Kills a launch whose notice has expired, with everything that would not survive it.
-    fn kill_noticed(&mut self, launch: LaunchId, grace_max_ms: u64) {
+    /// Kills the unit of a launch whose notice has expired. The state may have changed since the leader decided, so the
+    /// guarantees are checked again; if they forbid the kill, the leader withdraws the notice.
+    fn kill_noticed(&mut self, launch: LaunchId, grace_max_ms: u64, accounts: &mut Accounts) {
         let Some(task) = self.state.task(launch).filter(|task| !task.is_terminal()) else { return };
         let is_due = |notice: &Preemption| notice.kill_at <= self.now();
         let Some(notice) = task.preemption.clone().filter(is_due) else { return };
-        let members = self.state.unit_of(task);
-        let graces: Vec<_> =
-            members.iter().map(|task| (task.launch_id, task.spec.kill_grace_ms.min(grace_max_ms))).collect();
+        let unit = self.state.unit_of(task);
+        let is_counted = self.state.agent(task.agent).is_some_and(|agent| agent.is_reachable());
+        let has_guarantee = accounts.of(&notice.role).any(|account| !account.quota.guarantee.is_empty());
+        if !is_counted || !has_guarantee || !accounts.may_take(&unit, &notice.role, &Quantities::default()) {
+            return;
+        }
+        accounts.take(&unit);
         // Tasks come before their executor, which is the oldest launch.
-        for (launch, grace_ms) in graces.into_iter().rev() {
+        let members = unit.members.iter().rev().filter(|task| !is_leaving(task, grace_max_ms));
+        let members: Vec<_> =
+            members.map(|task| (task.launch_id, task.role.clone(), task.spec.kill_grace_ms)).collect();
+        for (launch, role, grace_ms) in members {
             if let Some(task) = self.state.tasks.get_mut(&launch) {
                 task.preemption = Some(Preemption { killed: true, ..notice.clone() });
             }
-            self.order_kill(launch, Some(grace_ms), Reason::KilledByOperator);
+            self.tell(Change::Preemption {
+                role,
+                step: PreemptionStep::Killed { for_role: notice.role.clone() },
+            });
+            self.order_kill(launch, Some(grace_ms.min(grace_max_ms)), Reason::KilledByOperator);
         }
     }
 

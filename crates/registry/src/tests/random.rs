@@ -517,6 +517,7 @@ fn kind(change: &Change) -> &'static str {
         Change::AgentRemoved { .. } => "agent removed",
         Change::ServiceChanged { .. } => "service changed",
         Change::AgentDueDone { .. } => "agent due",
+        Change::Preemption { .. } => "preemption",
         Change::ClaimsChanged { .. } => "claims changed",
         Change::VolumeChanged { .. } => "volume changed",
         Change::FrameworkAdded { .. } => "framework added",
