@@ -80,7 +80,7 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         }
     }
     let good: Vec<&Counts> = results.values().filter_map(|r| r.as_ref().ok()).collect();
-    let columns: [Column; 41] = [
+    let columns: [Column; 47] = [
         ("events", |c| c.events),
         ("leaderships", |c| c.leaderships),
         ("master crashes", |c| c.crashes),
@@ -122,6 +122,12 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         ("entries void", |c| c.void),
         ("state writes", |c| c.state_writes),
         ("takeovers by name", |c| c.takeovers),
+        ("role changes", |c| c.role_changes),
+        ("launches under a limit", |c| c.limited),
+        ("demands stated", |c| c.demands),
+        ("preemption notices", |c| c.notices),
+        ("… withdrawn", |c| c.notices_withdrawn),
+        ("launches preempted", |c| c.preempted),
     ];
     println!("{:<20}{:>12}{:>12}{:>12}{:>14}", "per seed", "min", "median", "max", "sum");
     for (name, column) in columns {

@@ -98,6 +98,18 @@ pub struct Counts {
     pub checks: u64,
     /// Things that were made for launches before they started.
     pub made: u64,
+    /// Entries that changed the settings of roles.
+    pub role_changes: u64,
+    /// Entries that launched in a role with a limit.
+    pub limited: u64,
+    /// Demands that frameworks stated.
+    pub demands: u64,
+    /// Preemption notices, …
+    pub notices: u64,
+    /// … those that were withdrawn, …
+    pub notices_withdrawn: u64,
+    /// … and launches that were killed after one.
+    pub preempted: u64,
     /// Hash over the whole history.
     pub trace: u64,
 }
@@ -138,6 +150,7 @@ pub(crate) struct Checker {
     pub(crate) join_tokens: BTreeMap<TokenId, u32>,
     pub(crate) writes: super::store::Writes,
     pub(crate) creates: super::claims::Creates,
+    pub(crate) absences: super::sharing::Absences,
     pub(crate) fates: super::volumes::Fates,
 }
 
@@ -290,6 +303,7 @@ impl World {
             self.on_first_applied(before, after);
             self.check_access(entry, before, after);
             self.check_store(entry, before, after);
+            self.check_sharing(before, after);
             if self.is_stateful() {
                 self.note_destroyed(entry, before, after);
                 self.check_claims(before, after);

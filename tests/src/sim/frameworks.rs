@@ -66,6 +66,8 @@ pub(crate) struct LiveFramework {
     pub(crate) suppressed: bool,
     /// That call, until it is answered.
     suppressing: Option<Ticket>,
+    /// Whether it has stated a demand and not withdrawn it.
+    pub(crate) has_demand: bool,
 }
 
 /// What a call's answer must be brought back to.
@@ -166,6 +168,7 @@ impl World {
             requests: BTreeMap::new(),
             suppressed: false,
             suppressing: None,
+            has_demand: false,
         });
         self.at(0, Happening::FrameworkTime { framework: n, life });
         self.at(50, Happening::FrameworkActs { framework: n, life });
@@ -463,6 +466,8 @@ impl World {
         }
         self.at(delay, Happening::FrameworkActs { framework: n, life });
         self.check_suppression(n);
+        self.change_demand(n);
+        let second_role = self.second_role();
         let dice = self.rng.below(100);
         let pick = self.rng.next();
         let now = self.now;
@@ -494,7 +499,7 @@ impl World {
             let (agent, executor) = (running[pick as usize % running.len()].agent, executor_id(pick));
             live.core.call(now, Request::ShutdownExecutor { agent, executor });
         } else if live.core.is_live() && dice == 21 {
-            let other = [Role::new("other").expect("a role")];
+            let other = [second_role];
             let roles =
                 std::iter::once(own_role(n)).chain(other.into_iter().filter(|_| pick.is_multiple_of(2)));
             let info = FrameworkInfo {

@@ -86,6 +86,7 @@ pub(crate) fn settings() -> Settings {
         reconnect_grace_ms: 8_000,
         agent_expiry_ms: 30_000,
         policy: Policy::default(),
+        preemption: super::sharing::PREEMPTION,
     }
 }
 

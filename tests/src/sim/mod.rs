@@ -20,6 +20,7 @@ mod operators;
 mod protocol;
 mod revocable;
 mod rng;
+mod sharing;
 mod specs;
 mod store;
 mod volumes;

@@ -23,6 +23,7 @@ impl World {
             let change = MasterChange::FinishUpgrade { level: level::KNOWN };
             return self.call_masters(|call| Call::ChangeMasters { call, change: change.clone() });
         }
+        self.change_roles();
         if self.calm {
             for agent in self.out_of_service() {
                 self.order(agent, ServiceOrder::Reactivate { windows: true });
