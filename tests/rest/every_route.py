@@ -11,8 +11,9 @@ import pkgutil
 import sys
 from typing import Any
 
-# The routes of volumes and reservations in the order of their calls, with their bodies.
+# The routes of roles, volumes and reservations in the order of their calls, with their bodies.
 STORAGE: dict[str, dict[str, Any]] = {
+    "set_role": {"weight": 2.5, "limit": "gpus:0"},
     "add_reservation": {"role": "db", "resources": "cpus:0.5"},
     "list_reservations": {},
     "remove_reservation": {"role": "db"},
@@ -40,7 +41,7 @@ def main() -> None:
     order = list(STORAGE)
     names.sort(key=lambda name: (name.startswith("teardown"), name.startswith("kill"), name))
     names.sort(key=lambda name: order.index(name) if name in order else len(order))
-    known = {"framework": framework, "task": task, "agent": agent, "volume": "db/one"}
+    known = {"framework": framework, "task": task, "agent": agent, "volume": "db/one", "role": "eng/web"}
     has_volumes = "persistent_volumes" in call("get_agent", client, agent=agent).parsed.features
     for name in names:
         module = importlib.import_module(f"proffer_rest.api.default.{name}")
@@ -86,6 +87,8 @@ def check(name: str, parsed: Any, task: str) -> None:
         assert parsed.payload.read() == b"written\n", parsed
     elif name == "read_output":
         assert parsed.payload.read() == b"printed\n", parsed
+    elif name == "get_role":
+        assert (parsed.name, parsed.weight, parsed.limit.gpus) == ("eng/web", 2.5, 0), parsed
     elif name == "get_volume":
         assert parsed.name == "db/one" and parsed.size_bytes == 2 << 20, parsed
     elif name == "list_reservations":

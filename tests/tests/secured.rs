@@ -2,6 +2,7 @@
 
 mod restore;
 mod revocation;
+mod roles;
 
 use std::fs;
 use std::net::SocketAddr;

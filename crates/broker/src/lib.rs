@@ -24,6 +24,7 @@ mod rights;
 mod roles;
 mod standby;
 mod timers;
+pub mod what_if;
 
 pub use agents::reattach_spread_ms;
 pub use applied::Lost;

@@ -78,8 +78,8 @@ pub fn roles(frame: &Frame, data: &Roles) -> Page {
         ("Guarantee", "p2 w-m", ""),
         ("Limit", "p2 w-m", ""),
         ("Tasks", "num p3 w-n", "-tasks"),
-        ("Volumes", "num p4 w-n", ""),
-        ("Frameworks", "p4 w-m", ""),
+        ("Volumes", "num p4 w-v", ""),
+        ("Frameworks", "p5 w-m", ""),
         ("Settings", "num w-n", ""),
     ];
     let headers = headers.into_iter().filter(|(title, ..)| frame.has_gpus || *title != "GPUs");
@@ -171,7 +171,7 @@ fn row(given: &RoleRow, depth: usize, most: u64, colour: &'static str) -> Row {
         edit: url::query("/ui/roles", &[("view", "edit"), ("role", &role.name)]),
         weight: role.weight.to_string(),
         share: percent((role.share * 1e6).round() as u64, 1_000_000),
-        guarantee: quota(exact.guarantee.amounts()) + if role.lend { "" } else { " (not lent)" },
+        guarantee: quota(exact.guarantee.amounts()) + if role.lend { "" } else { " (not\u{a0}lent)" },
         limit: quota(exact.limit.iter()),
         preemption: role.preemption.clone().unwrap_or_default(),
         cpus: cpus(used),

@@ -2,6 +2,7 @@
 //! allocator decided, counted and put into sentences.
 
 mod claims;
+mod quota;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +21,8 @@ use proffer_view::{Cause, Explanation, meaning, text};
 use crate::rows;
 use crate::{Verdicts, View};
 pub use claims::WANTS_VOLUMES;
+pub use quota::need;
+pub(crate) use quota::preemption;
 
 /// A framework that wants offers and has got none for so long waits (milliseconds).
 const STARVES_MS: u64 = 30_000;
@@ -31,8 +34,16 @@ pub const WANTS: &str = "wants";
 /// hold for equally many agents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
+    DemandMet,
+    Constraints,
     TooLarge,
     Reserved,
+    Limit,
+    Headroom,
+    Earmarked,
+    Gang,
+    KeptForGang,
+    NoShapeFits,
     Held,
     Behind,
     Filter,
@@ -49,6 +60,14 @@ enum Kind {
 impl Kind {
     fn name(self) -> &'static str {
         match self {
+            Self::DemandMet => "demand_met",
+            Self::Constraints => "constraints",
+            Self::Limit => "limit",
+            Self::Headroom => "headroom",
+            Self::Earmarked => "earmarked",
+            Self::Gang => "gang",
+            Self::KeptForGang => "kept_for_gang",
+            Self::NoShapeFits => "demand_does_not_fit",
             Self::TooLarge => "too_large",
             Self::Reserved => "reserved",
             Self::Held => "held_by_others",
@@ -138,7 +157,15 @@ pub fn framework(view: &View, framework: &Framework, verdicts: &Verdicts, wall_m
         cause(kind.name(), Some(agents), &title(kind, agents), &tally.text)
     });
     let withheld = if only.is_none() { claims::withheld(view, framework) } else { Vec::new() };
-    Explanation { summary, causes: causes.chain(withheld).collect(), advice }
+    let preemptions = view.registry.roles_of(framework).filter_map(|role| preemption(view, role));
+    let (active, stuck): (Vec<Cause>, Vec<Cause>) = preemptions.partition(|cause| cause.kind == "preemption");
+    let advice =
+        if active.is_empty() { advice } else { Some("wait until the preempted tasks have stopped".into()) };
+    Explanation {
+        summary,
+        causes: active.into_iter().chain(causes).chain(stuck).chain(withheld).collect(),
+        advice,
+    }
 }
 
 /// The same in few words, without a look at each agent.
@@ -169,7 +196,11 @@ pub fn starves(view: &View, framework: &Framework, standings: &[Standing]) -> bo
     if let Some(wants) = framework.info.labels.get(WANTS).and_then(|text| Resources::parse(text).ok()) {
         let roles = &framework.info.roles;
         let fits = |free: Resources| roles.iter().any(|role| free.available_to(role).draw(&wants).is_some());
-        return !view.registry.agents().any(|agent| agent.free().is_some_and(fits));
+        let has_room = view.registry.agents().any(|agent| agent.free().is_some_and(fits));
+        // Quota can keep it from what is free.
+        if !has_room || !quota::is_in_use(view) {
+            return !has_room;
+        }
     }
     let last = wanting.filter_map(|standing| standing.last_grant_ms).max();
     last.is_none_or(|last| view.time.0.saturating_sub(last) > STARVES_MS)
@@ -296,7 +327,34 @@ fn judge(
                 format!("{first} has a smaller share and is offered what is free on {host} first."),
             )
         }
-        Verdict::NothingFree | Verdict::BelowMinimum(_) if offers().next().is_some() => {
+        Verdict::AtLimit { role, kind } => (Kind::Limit, quota::at_limit(view, role, kind)),
+        Verdict::Headroom { kind } => (Kind::Headroom, quota::headroom(kind)),
+        Verdict::Earmarked { role } => {
+            (Kind::Earmarked, format!("What is free on {host} was freed for {}.", quota::named(view, role)))
+        }
+        Verdict::Constraint(constraint) => {
+            (Kind::Constraints, format!("{host} does not meet `{}`.", text::clean(&constraint.to_string())))
+        }
+        Verdict::AgentExcluded => (
+            Kind::Constraints,
+            format!("Its demand excludes {host}: it names another agent, or wants no more instances there."),
+        ),
+        Verdict::DemandMet => {
+            (Kind::DemandMet, "It has launched, or was offered, everything that it asked for.".into())
+        }
+        Verdict::GangDoesNotFit { placed, wanted } => {
+            (Kind::Gang, format!("It needs {wanted} instances at once, and {placed} fit now."))
+        }
+        Verdict::KeptForGang { framework, .. } => (
+            Kind::KeptForGang,
+            format!(
+                "{} comes first, and is collecting {host} to launch all its tasks at once.",
+                other(view, *framework)
+            ),
+        ),
+        Verdict::NothingFree | Verdict::BelowMinimum(_) | Verdict::NoShapeFits(_)
+            if offers().next().is_some() =>
+        {
             let live = offers().next().expect("just seen");
             let seconds = view.time.0.saturating_sub(live.made_at) / 1_000;
             let holder = other(view, live.offer.framework);
@@ -314,6 +372,10 @@ fn judge(
                 ),
             )
         }
+        Verdict::NoShapeFits(free) => (
+            Kind::NoShapeFits,
+            format!("Only {} is free on {host}, and nothing that it asks for fits.", readable(free)),
+        ),
         Verdict::BelowMinimum(free) => (
             Kind::BelowMinimum,
             format!("Only {} is free on {host}, which is less than the smallest offer.", readable(free)),
@@ -330,15 +392,7 @@ fn judge(
         Verdict::AgentPaused | Verdict::AgentLost | Verdict::UnknownAgent => {
             (Kind::AgentAway, format!("{host} is not connected."))
         }
-        Verdict::AtLimit { .. }
-        | Verdict::Headroom { .. }
-        | Verdict::Constraint(_)
-        | Verdict::AgentExcluded
-        | Verdict::NoShapeFits(_)
-        | Verdict::GangDoesNotFit { .. }
-        | Verdict::KeptForGang { .. }
-        | Verdict::Earmarked { .. } => (Kind::InUse, format!("Its quota or its demand rules out {host}.")),
-        Verdict::Disconnected | Verdict::NotInRole | Verdict::Suppressed { .. } | Verdict::DemandMet => {
+        Verdict::Disconnected | Verdict::NotInRole | Verdict::Suppressed { .. } => {
             (Kind::InUse, "It wants no offers in this role.".into())
         }
     }
@@ -365,6 +419,14 @@ fn title(kind: Kind, agents: u64) -> String {
         (format!("{agents} agents"), "are", "have")
     };
     match kind {
+        Kind::DemandMet => "Its demand is met".into(),
+        Kind::Constraints => format!("{count} {is} excluded by its constraints"),
+        Kind::Limit => format!("{count} would take it over a limit"),
+        Kind::Headroom => format!("{count} {is} kept for guarantees"),
+        Kind::Earmarked => format!("{count} {is} kept for a role that preempted"),
+        Kind::Gang => format!("{count} cannot hold all its tasks at once"),
+        Kind::KeptForGang => format!("{count} {is} kept for another framework"),
+        Kind::NoShapeFits => format!("{count} {has} too little free"),
         Kind::TooLarge => format!("{count} {is} too small"),
         Kind::Reserved => format!("{count} {is} reserved for other roles"),
         Kind::Held => format!("{count} {is} offered to others"),
@@ -408,7 +470,14 @@ fn advice(kind: Kind, wants: Option<&Resources>, view: &View) -> Option<String> 
         }
         Kind::Behind => "wait until others have what they want, or let some of its tasks end".into(),
         Kind::Filter => "wait, or let its scheduler call Revive, which clears all filters".into(),
-        Kind::BelowMinimum | Kind::InUse => "wait until tasks end, or add agents".into(),
+        Kind::DemandMet => "if it should launch more, its scheduler must state a new demand".into(),
+        Kind::Constraints => "relax its constraints, or add agents that meet them".into(),
+        Kind::Limit => quota::limit_advice("ROLE"),
+        Kind::Headroom => quota::HEADROOM_ADVICE.into(),
+        Kind::Earmarked | Kind::KeptForGang => "wait: what the other does not use is offered again".into(),
+        Kind::BelowMinimum | Kind::InUse | Kind::Gang | Kind::NoShapeFits => {
+            "wait until tasks end, or add agents".into()
+        }
         Kind::MustAnswer | Kind::ServedLast => "let its scheduler accept or decline every offer soon".into(),
         Kind::OutOfService => "wait, or give agents tasks again with `proffer agent reactivate`".into(),
         Kind::AgentAway => "see `proffer agent list`, and the logs of the agents".into(),
@@ -531,6 +600,9 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         let title = format!("Not wanted by {}", frameworks(silent));
         causes.push(cause("not_wanted", None, &title, "They have suppressed offers, or are not connected."));
     }
+    let withheld = quota::of_agent(&count);
+    let is_withheld = !withheld.is_empty();
+    causes.extend(withheld);
     let is_offered = causes.iter().any(|cause| cause.kind == "offered");
     let summary = match agent.free().filter(|free| !free.is_empty()).as_ref() {
         _ if agent.info.resources.is_empty() && withholds => {
@@ -541,6 +613,9 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         }
         None => format!("Tasks use everything that {host} has."),
         Some(_) if is_offered => format!("What is free on {host} is offered."),
+        Some(free) if is_withheld => {
+            format!("{} is free on {host}, and no framework that wants offers can have it.", readable(free))
+        }
         Some(free) if verdicts.iter().any(|(_, verdict)| matches!(verdict, Verdict::BelowMinimum(_))) => {
             format!("{} is free on {host}, which is less than the smallest offer.", readable(free))
         }
@@ -590,6 +665,7 @@ pub fn task(view: &View, task: &Task) -> Explanation {
         causes.push(why);
         advice = Some(todo.to_owned()).filter(|todo| !todo.is_empty() && todo != "nothing");
     }
+    causes.extend(quota::notice(view, task));
     if matches!(status.state, TaskState::Killing | TaskState::Unreachable) {
         causes.extend(claims::held_by(view, task));
     }

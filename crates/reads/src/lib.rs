@@ -8,6 +8,7 @@ pub mod roles;
 pub mod rows;
 pub mod seen;
 pub mod storage;
+pub mod what_if;
 
 use std::sync::Arc;
 
@@ -47,6 +48,8 @@ pub struct View {
     /// Agents with an open session.
     pub connected: Arc<std::collections::BTreeSet<AgentId>>,
     pub volume_reports: VolumeReports,
+    /// The roles on whose behalf preemption is active, paused or blocked.
+    pub preemption: Arc<std::collections::BTreeMap<Role, proffer_broker::preemption::RoleState>>,
     /// The agents' estimates of revocable resources.
     pub revocable: Arc<std::collections::BTreeMap<AgentId, proffer_types::Resources>>,
     /// Unmet demand, that of hidden frameworks and roles too.
@@ -68,6 +71,7 @@ impl View {
             unfiltered_offers: Arc::default(),
             connected: Arc::default(),
             volume_reports: Arc::default(),
+            preemption: Arc::default(),
             revocable: Arc::default(),
             demands: Arc::default(),
             masters: Arc::default(),

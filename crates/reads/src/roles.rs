@@ -69,10 +69,15 @@ impl<'a> Ledger<'a> {
 pub fn list(view: &View) -> Vec<pb::Role> {
     let ledger = view.registry.ledger(view.all_offers());
     let names = ledger.names().into_iter().filter(|role| view.registry.sees_role(role));
-    names.map(|role| ledger.row(&role)).collect()
+    names.map(|role| row(view, &ledger, &role)).collect()
 }
 
 /// One role, if the caller may view it.
 pub fn one(view: &View, role: &Role) -> Option<pb::Role> {
-    view.registry.sees_role(role).then(|| view.registry.ledger(view.all_offers()).row(role))
+    view.registry.sees_role(role).then(|| row(view, &view.registry.ledger(view.all_offers()), role))
+}
+
+fn row(view: &View, ledger: &Ledger<'_>, role: &Role) -> pb::Role {
+    let preemption = crate::explain::preemption(view, role).map(|cause| cause.text).unwrap_or_default();
+    pb::Role { preemption, ..ledger.row(role) }
 }

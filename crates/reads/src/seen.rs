@@ -236,6 +236,11 @@ impl Seen {
         self.registry.roles().filter(|(role, _)| self.sees_role(role))
     }
 
+    /// The state itself, to compute sums and causes from. Readers check [`Self::sees_role`] before they show a role's.
+    pub(crate) fn unfiltered(&self) -> &Registry {
+        &self.registry
+    }
+
     /// The sums of all roles, hidden ones too. Readers check [`Self::sees_role`] before they show one.
     pub(crate) fn ledger(&self, offers: &[LiveOffer]) -> crate::roles::Ledger<'_> {
         crate::roles::Ledger::new(&self.registry, offers)

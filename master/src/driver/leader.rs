@@ -32,6 +32,7 @@ impl Ask {
             | Self::View { .. }
             | Self::State { .. }
             | Self::Verdicts { .. }
+            | Self::Wanting { .. }
             | Self::Open { .. } => true,
             Self::Registry { .. } | Self::Figures { .. } | Self::Data { .. } => false,
         }

@@ -21,7 +21,7 @@ pub use run::{Driver, MasterSettings};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use proffer_broker::{Standing, Verdict};
+use proffer_broker::{Standing, Verdict, Wanting};
 use proffer_registry::Registry;
 use proffer_types::access::AccessOrder;
 use proffer_types::call::{Call, ConnectionId};
@@ -71,6 +71,8 @@ pub(crate) enum Ask {
         most: usize,
         reply: oneshot::Sender<Result<Verdicts, Refused>>,
     },
+    /// Ask the allocator who wants offers.
+    Wanting { reply: oneshot::Sender<Result<Vec<Wanting>, Refused>> },
     /// Read the registry of this master, whether it leads or not.
     Registry { reply: oneshot::Sender<Registry> },
     /// Read the numbers that only the driver has, whether this master leads or not.
@@ -168,6 +170,13 @@ impl Handle {
     pub async fn state(&self) -> Result<State, Refused> {
         let (reply, answer) = oneshot::channel();
         self.ask(Ask::State { reply }).await?;
+        answer.await.unwrap_or(Err(Refused::OutcomeUnknown))
+    }
+
+    /// The frameworks that want offers, with their demand.
+    pub(crate) async fn wanting(&self) -> Result<Vec<Wanting>, Refused> {
+        let (reply, answer) = oneshot::channel();
+        self.ask(Ask::Wanting { reply }).await?;
         answer.await.unwrap_or(Err(Refused::OutcomeUnknown))
     }
 

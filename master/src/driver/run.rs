@@ -455,6 +455,10 @@ impl Driver {
             Ask::Verdicts { framework, after, most, reply } => {
                 let _ = reply.send(self.verdicts(framework, after, most).ok_or_else(|| self.not_leader()));
             }
+            Ask::Wanting { reply } => {
+                let _ =
+                    reply.send(self.replica.broker().map(|it| it.wanting()).ok_or_else(|| self.not_leader()));
+            }
             Ask::Registry { reply } => drop(reply.send(self.replica.registry().clone())),
             Ask::Figures { reply } => drop(reply.send(self.figures())),
             Ask::Open { sight, order, reply } => {
@@ -558,6 +562,7 @@ impl Driver {
             unfiltered_offers: offers,
             connected,
             volume_reports,
+            preemption: Arc::new(broker.preemption_states()),
             revocable,
             demands,
             masters: Arc::new(self.masters()),

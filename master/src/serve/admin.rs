@@ -93,7 +93,7 @@ fn missing(field: &str) -> Status {
     status::malformed(&Malformed::Invalid { fields: vec![field], more: 0 })
 }
 
-fn stamp(view: &View) -> pb::View {
+pub(super) fn stamp(view: &View) -> pb::View {
     to_proto::admin_view(&view_stamp(view))
 }
 
@@ -103,7 +103,9 @@ fn view_stamp(view: &View) -> ViewStamp {
 }
 
 /// Reads what may take some milliseconds, off the thread that serves heartbeats.
-async fn read<T: Send + 'static>(reader: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+pub(super) async fn read<T: Send + 'static>(
+    reader: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
     tokio::task::spawn_blocking(reader)
         .await
         .map_err(|error| Status::internal(format!("a read failed: {error}")))
@@ -369,8 +371,13 @@ impl AdminService for Admin {
         Ok(Response::new(read(response).await?))
     }
 
-    async fn what_if(&self, _: Request<pb::WhatIfRequest>) -> Result<Response<pb::WhatIfResponse>, Status> {
-        Err(status::unsupported("WhatIf"))
+    async fn what_if(
+        &self,
+        request: Request<pb::WhatIfRequest>,
+    ) -> Result<Response<pb::WhatIfResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let scenario = parsed(from_proto::what_if(request.into_inner()))?;
+        super::roles::what_if(&self.handle, sight, scenario).await.map(Response::new)
     }
 
     async fn list_masters(
@@ -451,7 +458,10 @@ impl AdminService for Admin {
                 let (framework, task) = parsed(from_proto::named_task(name.framework_id, &name.task_id))?;
                 why::task(&self.handle, sight, framework, &task).await?
             }
-            Some(Subject::Need(_)) => return Err(status::unsupported("need")),
+            Some(Subject::Need(need)) => {
+                let (role, resources) = parsed(from_proto::task_need(need))?;
+                super::roles::need(&self.handle, sight, role, resources).await?
+            }
             None => return Err(missing("subject")),
         };
         Ok(Response::new(explanation.into()))

@@ -14,6 +14,7 @@ mod mesos;
 pub(crate) mod pack;
 pub(crate) mod proxy;
 mod relay;
+mod roles;
 #[cfg(test)]
 mod rpc_tests;
 mod scaling;

@@ -10,6 +10,7 @@ mod groups;
 mod harness;
 mod offers;
 mod preemption;
+mod quota;
 mod reservations;
 mod revocable;
 mod rights;
