@@ -243,7 +243,7 @@ impl Effects {
 
     fn spec(&self, core: &Core, order: &LaunchOrder, instance: InstanceId) -> ContainerSpec {
         let spec = self.in_place(core, order, Some(instance), |place| container_spec(order, instance, place));
-        self.makers.complete(core, order, spec)
+        crate::mesos::with_relay(core, order, self.makers.complete(core, order, spec))
     }
 
     fn hand(&mut self, core: &Core, executor: LaunchId, orders: &[LaunchOrder]) {

@@ -17,6 +17,7 @@ mod firewall;
 mod history;
 pub mod keys;
 pub mod make;
+pub mod mesos;
 mod metrics;
 mod oversubscribe;
 mod public;

@@ -7,9 +7,10 @@ use proffer_agent::config::{Config, Flags};
 use proffer_agent::start;
 
 fn main() -> ExitCode {
-    // These never return in a process that was started to download a file or to serve DNS.
+    // These never return in a process that was started to download a file, to serve DNS or to run a Mesos executor.
     proffer_images::download_process();
     proffer_agent::discovery::dns_process();
+    proffer_agent::mesos::relay_process();
     proffer_client::credentials::keep_memory_private();
     let flags = Flags::parse();
     let config = match Config::load(&flags) {

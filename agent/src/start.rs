@@ -246,6 +246,7 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
         features::TASK_GROUP,
         features::EXECUTOR,
         features::EXEC_USER,
+        features::MESOS_EXECUTOR,
     ];
     let contained = [features::CONTAINMENT, features::IMAGES, features::VOLUMES, features::DOWNLOADS]
         .into_iter()

@@ -21,9 +21,27 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// for it, but enough for a small program to start.
 const MEMORY_BYTES_MIN: u64 = 4 << 20;
 
+/// The least that a Mesos executor gets, as in Mesos. It may hold nothing, but must run before and between its tasks.
+const MESOS_MEMORY_BYTES_MIN: u64 = 32 << 20;
+const MESOS_CPUS_MILLI_MIN: u64 = 100;
+
+/// The CPU that a launch's container is promised (milli).
+pub(super) fn cpus_promised(order: &LaunchOrder) -> u64 {
+    order.resources.cpus_milli().max(if is_mesos_executor(order) { MESOS_CPUS_MILLI_MIN } else { 0 })
+}
+
 /// The memory that a launch's container is promised (bytes): its limit, but for a burst.
 pub(super) fn memory_promised(order: &LaunchOrder) -> u64 {
-    order.resources.memory_bytes().max(MEMORY_BYTES_MIN)
+    order.resources.memory_bytes().max(if is_mesos_executor(order) {
+        MESOS_MEMORY_BYTES_MIN
+    } else {
+        MEMORY_BYTES_MIN
+    })
+}
+
+/// Whether a launch is an executor that needs the Mesos relay.
+pub fn is_mesos_executor(order: &LaunchOrder) -> bool {
+    matches!(order.kind, LaunchKind::Executor(_)) && order.spec.is_mesos_executor()
 }
 
 /// The memory limit of a launch's container (bytes); 0 for none.
@@ -63,7 +81,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         argv: spec.argv.clone(),
         env: environment(order, place).into_iter().collect(),
         user: if spec.user.is_empty() { order.framework_user.clone() } else { spec.user.clone() },
-        cpus_milli: order.resources.cpus_milli(),
+        cpus_milli: cpus_promised(order),
         memory_bytes: memory_promised(order),
         pids_max: if spec.pids_max == 0 { TASK_PIDS_MAX } else { spec.pids_max },
         burst: spec.burst,

@@ -360,12 +360,17 @@ impl Core {
             // What it may use was said once and for all.
             return;
         }
-        let mut cpus_milli = own.resources.cpus_milli();
+        let mut cpus_milli = super::container::cpus_promised(own);
         let mut memory_bytes = super::container::memory_promised(own);
         for (_, task) in self.tasks_of(executor).filter(|(_, task)| task.has_been_handed()) {
             let Some(order) = &task.order else { continue };
             cpus_milli = cpus_milli.saturating_add(order.resources.cpus_milli());
             memory_bytes = memory_bytes.saturating_add(order.resources.memory_bytes());
+        }
+        if super::container::is_mesos_executor(own) {
+            // Mesos never lowers the limit, and its executors rely on that between tasks.
+            let before = self.links.get(&executor).and_then(|link| link.size);
+            memory_bytes = memory_bytes.max(before.map_or(0, |(_, memory_bytes)| memory_bytes));
         }
         let size = Some((cpus_milli, memory_bytes));
         if let Some(link) = self.links.get_mut(&executor).filter(|link| link.size != size) {

@@ -33,7 +33,7 @@ mod model;
 #[cfg(test)]
 pub(crate) mod stories;
 
-pub use container::{Place, container_spec, executor_task};
+pub use container::{Place, container_spec, executor_task, is_mesos_executor};
 pub use executors::ExecutorRefusal;
 pub use idle::{NodeMemory, Oversubscription, Sample};
 pub use proffer_containerizer::Need;
@@ -278,6 +278,11 @@ impl Core {
     /// Who this agent is.
     pub fn identity(&self) -> &Identity {
         &self.identity
+    }
+
+    /// How long an executor may take to subscribe (milliseconds).
+    pub fn registration_ms(&self) -> u64 {
+        self.registration_ms
     }
 
     /// What it is configured to tell masters of its node.

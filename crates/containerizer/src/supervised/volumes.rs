@@ -3,7 +3,7 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use proffer_launcher::{IdRange, RootFile, RootMount, RootSource, RootSpec, Roots};
+use proffer_launcher::{IdRange, RootFile, RootMount, RootSource, RootSpec, Roots, detached_mount};
 use proffer_types::Role;
 use proffer_types::canonical::digest;
 use proffer_types::container::{SECRETS_DIR, SERVICES_PROGRAM};
@@ -62,6 +62,12 @@ pub(super) fn mounts(
                     field: "container.volumes".into(),
                     why: format!("{}: {why}", path.display()),
                 })?)
+            }
+            VolumeFiles::Trusted(path) => {
+                let opened = openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+                let opened = opened.map_err(path_error("executor", &path.to_string_lossy()))?;
+                // Without an id mapping, which the node's root file system may not support.
+                RootSource::Mount(detached_mount(opened.as_fd(), true, None).map_err(root_error)?)
             }
             VolumeFiles::Memory(bytes) => {
                 RootSource::Memory { bytes: *bytes, mode: 0o1777, files: Vec::new() }
