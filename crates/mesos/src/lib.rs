@@ -1,11 +1,12 @@
 //! The Mesos v1 HTTP API on the masters' port.
 //!
 //! The adapter translates requests into proffer's calls, and proffer's events into Mesos events. It makes no scheduling or
-//! authorization decisions, and keeps nothing that outlives an event stream.
+//! authorization decisions, and keeps nothing that outlives its master.
 
 mod convert;
 mod driver;
 mod failure;
+mod operator;
 mod scheduler;
 mod transport;
 
@@ -30,12 +31,15 @@ use failure::Failure;
 #[derive(Clone, Debug)]
 enum Route {
     Scheduler,
+    Operator(operator::Route),
 }
 
 impl Route {
     fn of(path: &str) -> Option<Self> {
         let bare = path.strip_prefix("/master").unwrap_or(path).trim_end_matches('/');
-        (bare == "/api/v1/scheduler").then_some(Self::Scheduler)
+        (bare == "/api/v1/scheduler")
+            .then_some(Self::Scheduler)
+            .or_else(|| operator::Route::of(path).map(Self::Operator))
     }
 }
 
@@ -49,16 +53,16 @@ pub fn serves(path: &str) -> bool {
 pub struct Adapter {
     master: Arc<dyn Master>,
     driver: Arc<dyn Driver>,
-    #[expect(dead_code, reason = "for the operator API")]
     grpc: Routes,
     web: Web,
     sessions: scheduler::Sessions,
+    operator: Arc<operator::State>,
 }
 
 impl Adapter {
     /// `grpc` has the admin service. `web` knows which sites may send requests.
     pub fn new(master: Arc<dyn Master>, driver: Arc<dyn Driver>, grpc: Routes, web: Web) -> Self {
-        Self { master, driver, grpc, web, sessions: scheduler::Sessions::default() }
+        Self { master, driver, grpc, web, sessions: scheduler::Sessions::default(), operator: Arc::default() }
     }
 
     /// Responds to a request that came on `connection`. `identified` is its caller.
@@ -94,6 +98,9 @@ impl Adapter {
         }
         match Route::of(parts.uri.path()) {
             Some(Route::Scheduler) => scheduler::serve(self, parts, body, identified).await,
+            Some(Route::Operator(route)) => {
+                Box::pin(operator::serve(self, route, parts, body, identified)).await
+            }
             None => Err(Failure::new(404, "Not a path of the Mesos API")),
         }
     }

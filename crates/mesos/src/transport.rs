@@ -48,6 +48,20 @@ pub(crate) async fn read_call<M: prost::Name + Default + 'static>(
     body: Incoming,
     caller: &Connection,
 ) -> Result<M, Failure> {
+    let (media, bytes, budget) = read_body(parts, body, caller).await?;
+    if bytes.len() <= INLINE_BYTES_MAX {
+        return Ok(media.decode(&bytes)?);
+    }
+    let decoded = tokio::task::spawn_blocking(move || (media.decode(&bytes), budget).0).await;
+    Ok(decoded.map_err(|_| Failure::new(503, "The master is shutting down"))??)
+}
+
+/// Reads the body of a POST. It counts towards the caller's memory budget until that is dropped.
+pub(crate) async fn read_body(
+    parts: &Parts,
+    body: Incoming,
+    caller: &Connection,
+) -> Result<(Media, Vec<u8>, Budget), Failure> {
     let media = match header(parts, "content-type") {
         _ if parts.method != Method::POST => Err(Failure::new(405, "Expecting a POST request")),
         None => Err(Failure::new(400, "Expecting 'Content-Type' to be present")),
@@ -62,11 +76,7 @@ pub(crate) async fn read_call<M: prost::Name + Default + 'static>(
     let mut budget = caller.budget();
     let late = |_| Failure::new(408, format!("Failed to read the body within {} s", BODY_TIMEOUT.as_secs()));
     let bytes = timeout(BODY_TIMEOUT, read(body, &mut budget)).await.map_err(late)??;
-    if bytes.len() <= INLINE_BYTES_MAX {
-        return Ok(media.decode(&bytes)?);
-    }
-    let decoded = tokio::task::spawn_blocking(move || (media.decode(&bytes), budget).0).await;
-    Ok(decoded.map_err(|_| Failure::new(503, "The master is shutting down"))??)
+    Ok((media, bytes, budget))
 }
 
 async fn read(mut body: Incoming, budget: &mut Budget) -> Result<Vec<u8>, Failure> {

@@ -355,12 +355,17 @@ impl Event {
         self.whose.is_seen(sight)
     }
 
-    /// The launch that it is about.
-    pub fn launch(&self) -> Option<LaunchId> {
+    /// The change of the state; `None` for an election.
+    pub fn change(&self) -> Option<&Change> {
         match &self.fact {
-            Fact::Changed(change) => launch_of(change),
+            Fact::Changed(change) => Some(change),
             Fact::Elected { .. } => None,
         }
+    }
+
+    /// The launch that it is about.
+    pub fn launch(&self) -> Option<LaunchId> {
+        self.change().and_then(launch_of)
     }
 
     /// As operators are told.

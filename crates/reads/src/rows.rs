@@ -380,7 +380,8 @@ impl Totals {
         self
     }
 
-    fn resources(&self) -> Resources {
+    /// The sums as unreserved resources.
+    pub fn resources(&self) -> Resources {
         let [cpus, memory, disk, gpus] = self.scalars;
         let custom = Custom { scalars: self.custom.clone(), ..Custom::default() };
         Resources::unreserved(Quantities::scalars(cpus, memory, disk, gpus).with_custom(custom))

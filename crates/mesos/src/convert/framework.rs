@@ -86,7 +86,6 @@ pub(crate) fn stored(framework: &Framework) -> Option<v1::FrameworkInfo> {
 }
 
 /// Describes any framework, also one that uses gRPC.
-#[expect(dead_code, reason = "for the operator API")]
 pub(crate) fn to_mesos(framework: &Framework, cell: CellTag) -> v1::FrameworkInfo {
     let info = &framework.info;
     let native = || v1::FrameworkInfo {

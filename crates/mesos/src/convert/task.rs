@@ -288,7 +288,6 @@ fn stored_labels(task: &v1::TaskInfo) -> BTreeMap<String, String> {
 }
 
 /// The labels of any task, as a Mesos framework gave them.
-#[cfg_attr(not(test), expect(dead_code, reason = "for the operator API"))]
 pub(crate) fn labels(spec: &TaskSpec) -> Option<v1::Labels> {
     from_label::<v1::TaskInfo>(spec.labels.get(EXTRAS))
         .and_then(|task| task.labels)
@@ -296,7 +295,6 @@ pub(crate) fn labels(spec: &TaskSpec) -> Option<v1::Labels> {
 }
 
 /// The DiscoveryInfo that a Mesos framework gave.
-#[cfg_attr(not(test), expect(dead_code, reason = "for the operator API"))]
 pub(crate) fn discovery(spec: &TaskSpec) -> Option<v1::DiscoveryInfo> {
     from_label::<v1::TaskInfo>(spec.labels.get(EXTRAS))?.discovery
 }

@@ -55,7 +55,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "reads",
         ],
     ),
-    ("proffer-mesos", &["types", "wire", "mesos-wire", "reads", "web"]),
+    ("proffer-mesos", &["types", "wire", "mesos-wire", "registry", "reads", "web"]),
     ("proffer-edge", &["types", "wire", "client", "marathon"]),
     (
         "proffer-services",
@@ -83,6 +83,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "wal",
             "containerizer",
             "images",
+            "mesos-wire",
             "client",
             "dns",
             "volumes",
