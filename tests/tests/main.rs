@@ -29,6 +29,7 @@ mod interactive;
 mod maintenance;
 mod masters;
 mod mesos;
+mod mesos_operator;
 mod messages;
 mod metrics;
 mod nodes;

@@ -1,4 +1,4 @@
-//! Measures a master with many agents that only pretend to run tasks, with the dashboard closed and open:
+//! Measures a master with many agents that only pretend to run tasks, with and without dashboards and reads of `/state`:
 //! `proffer-scale [--agents N] [--tasks N] [--dashboards N]`. The master is the one that was built beside this. Prints one
 //! JSON object per figure.
 
@@ -32,7 +32,7 @@ const TASKS_PER_LAUNCH: usize = 20;
 /// Launches that are timed in each round, and rounds of each kind.
 const TIMED: usize = 60;
 const ROUNDS: usize = 5;
-const PAGES: [&str; 9] = [
+const PAGES: [&str; 12] = [
     "/ui",
     "/ui/agents",
     "/ui/agents?view=table",
@@ -42,6 +42,9 @@ const PAGES: [&str; 9] = [
     "/ui/roles",
     "/ui/events",
     "/ui/masters",
+    "/state",
+    "/state-summary",
+    "/metrics/snapshot",
 ];
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -110,7 +113,7 @@ async fn measure(args: &Args, master: &str, pid: i32) -> Result<(), Failure> {
     // In turn, so that whatever else the machine does hits both alike.
     let closed_memory = memory(pid);
     let (mut closed, mut open) = (Vec::new(), Vec::new());
-    let mut open_memory = 0;
+    let (mut open_memory, mut polled) = (0, Vec::new());
     for _ in 0..ROUNDS {
         closed.push(framework.latency(TIMED).await?);
         let watched = ["%2Fui", "%2Fui%2Fagents", "%2Fui%2Ftasks", "%2Fui%2Fframeworks", "%2Fui%2Fevents"];
@@ -123,6 +126,10 @@ async fn measure(args: &Args, master: &str, pid: i32) -> Result<(), Failure> {
         open.push(framework.latency(TIMED).await?);
         open_memory = open_memory.max(memory(pid));
         streams.iter().for_each(tokio::task::JoinHandle::abort);
+        let address = master.to_owned();
+        let poller = tokio::spawn(async move { while get(&address, "/state").await.is_ok() {} });
+        polled.push(framework.latency(TIMED).await?);
+        poller.abort();
         framework.settle(Duration::from_secs(1)).await;
     }
     figure(
@@ -130,6 +137,7 @@ async fn measure(args: &Args, master: &str, pid: i32) -> Result<(), Failure> {
         json!({
             "median_ms": median(&mut closed),
             "median_ms_with_dashboards": median(&mut open),
+            "median_ms_with_state_reads": median(&mut polled),
             "dashboards": args.dashboards,
             "master_mib": closed_memory >> 20,
             "master_mib_with_dashboards": open_memory >> 20,
