@@ -141,7 +141,8 @@ async fn through_json(master: &str, tasks: usize, connections: u16) -> Result<Du
             return Err("the stream ended".into());
         }
         while let Some(offer) = framework.offers.pop_front() {
-            let cpus = offer["resources"][0]["scalar"]["value"].as_f64().unwrap_or_default();
+            let cpus = offer["resources"].as_array().into_iter().flatten().find(|of| of["name"] == "cpus");
+            let cpus = cpus.and_then(|cpus| cpus["scalar"]["value"].as_f64()).unwrap_or_default();
             let count = usize::try_from((cpus * 1e3).round() as u64 / TASK_CPUS_MILLI)?.min(tasks - launched);
             if count > 0 {
                 let tasks: Vec<Value> =

@@ -14,7 +14,9 @@ async fn containers_and_volumes_are_mapped() {
     let Some(busybox) = images::busybox("containers_and_volumes_are_mapped") else { return };
     let registry = Registry::start(busybox).await;
     let resources = "cpus:4;mem:4GiB;disk:1GiB;ports:[31870-31879]";
-    let cluster = Cluster::start(proffer_tests::cluster::Options { resources, ..volumes::options(1) }).await;
+    let mut cluster = Cluster::prepare(&proffer_tests::cluster::Options { resources, ..volumes::options(1) });
+    cluster.agents[0].flag("--image-mirrors", &format!("files.example=http://{}", registry.image("files")));
+    let cluster = cluster.started().await;
     let master = &cluster.masters[0].address;
     Box::pin(containers(master, &registry)).await;
     for refined in [false, true] {
@@ -36,7 +38,7 @@ async fn containers(master: &str, registry: &Registry) {
     let ports =
         json!({"name": "ports", "type": "RANGES", "ranges": {"range": [{"begin": 31870, "end": 31871}]}});
     let quick = json!({"delay_seconds": 0, "interval_seconds": 0.1, "grace_period_seconds": 0});
-    let uri = json!({"value": format!("http://{}", registry.image("files/tool")), "executable": true});
+    let uri = json!({"value": "http://files.example/tool", "executable": true});
     let tasks = [
         task(
             "root",
