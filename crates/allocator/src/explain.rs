@@ -197,16 +197,19 @@ impl Allocator {
         if !self.policy.is_enough(&offer) {
             return Verdict::BelowMinimum(offer);
         }
-        let usable = match self.why_unusable(number, spot, offer) {
-            Ok(usable) => usable,
-            Err(verdict) => return verdict,
-        };
-        if let Some(wants) = wants.filter(|wants| wants.is_gang) {
+        let usable = self.why_unusable(number, spot, offer);
+        let gang =
+            wants.filter(|wants| wants.is_gang && matches!(usable, Ok(_) | Err(Verdict::NoShapeFits(_))));
+        if let Some(wants) = gang {
             let placed = self.place(number, Basis::Free, now_ms).placed;
             if placed < wants.unmet {
                 return Verdict::GangDoesNotFit { placed, wanted: wants.unmet };
             }
         }
+        let usable = match usable {
+            Ok(usable) => usable,
+            Err(verdict) => return verdict,
+        };
         match agent.layers.longest(number, &usable, now_ms) {
             Some(layer) => Verdict::Filtered { refused: layer.shape.clone(), until_ms: layer.until_ms },
             None => self.in_order(number, spot, usable),

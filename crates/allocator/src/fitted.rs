@@ -42,16 +42,20 @@ impl Allocator {
             row.add_all(&self.last);
         }
         agent.layers.take_from(row, &agent.free, now_ms);
-        if !self.sizes.may_fit(&agent.free) {
+        let may_fit = self.sizes.may_fit(&agent.free);
+        if !may_fit {
             row.remove_all(&self.stating);
         }
         // A gang may wait for more than is free.
         row.add_within(&self.gangs, if is_ordered { &self.active } else { &self.gangs });
-        let few = row.len() as u64;
+        if row.is_empty() {
+            return Decision::Unwanted;
+        }
+        // If few clients are left, comparing them is faster than walking through all others.
+        let are_few = || (row.len() as u64).pow(2) <= 4 * self.active_count;
+        let are_few = !(may_fit && agent.layers.is_empty()) && are_few();
         let mut take = |client| row.contains(client).then(|| self.take(client, spot)).flatten();
-        let decision = if few == 0 {
-            None
-        } else if is_ordered && few * few > 4 * self.active_count && agent.earmarks.is_empty() {
+        let decision = if is_ordered && !are_few && agent.earmarks.is_empty() {
             self.search(order, agent, &mut take)
         } else {
             let group = |client: u32| {

@@ -93,20 +93,16 @@ impl Wants {
     fn launch(&mut self, agent: u32, id: AgentId, resources: &Resources) {
         let Some(place) = self.places.get_mut(&agent) else { return };
         let mut launched = place.launched.take().unwrap_or_default().saturating_add(&size(resources));
-        loop {
-            let sizes = || {
-                let covered = place.instances.iter().enumerate().filter(|(_, (_, count))| *count > 0);
-                covered.map(|(at, (item, _))| (at, size(&self.items[*item as usize].shape.resources)))
-            };
-            let exact = sizes().find(|(_, size)| *size == launched);
-            let Some((at, size)) = exact.or_else(|| sizes().find(|(_, size)| launched.contains(size))) else {
-                break;
-            };
-            launched = launched.without(&size);
-            place.instances[at].1 -= 1;
-            let Item { shape, covered, .. } = &mut self.items[place.instances[at].0 as usize];
-            (shape.count, *covered) = (shape.count - 1, *covered - 1);
-            if shape.one_per_agent {
+        let one = |items: &[Item], item: u32| size(&items[item as usize].shape.resources);
+        let exact =
+            place.instances.iter().map(|(item, _)| *item).find(|item| one(&self.items, *item) == launched);
+        for (item, count) in
+            place.instances.iter_mut().filter(|(item, _)| exact.is_none_or(|exact| exact == *item))
+        {
+            let made = take_instances(&mut launched, &one(&self.items, *item), *count);
+            let Item { shape, covered, .. } = &mut self.items[*item as usize];
+            (shape.count, *covered, *count) = (shape.count - made, *covered - made, *count - made);
+            if shape.one_per_agent && made > 0 {
                 shape.avoid.insert(id);
             }
         }
@@ -122,12 +118,9 @@ impl Wants {
         }
         place.instances.retain(|(item, count)| {
             let item = &mut self.items[*item as usize];
-            let one = size(&item.shape.resources);
-            let kept =
-                one.amounts().map(|(kind, one)| left.amount(kind) / one).fold((*count).into(), u64::min);
-            left = left.without(&one.times(kept));
-            let lost = *count - kept as u32;
-            (item.covered, *count) = (item.covered - lost, kept as u32);
+            let kept = take_instances(&mut left, &size(&item.shape.resources), *count);
+            let lost = std::mem::replace(count, kept) - kept;
+            item.covered -= lost;
             self.unmet += u64::from(lost);
             kept > 0
         });
@@ -149,6 +142,13 @@ impl Wants {
         let [old, new] = [old, demand.shapes.iter().collect()].map(|shapes| counts(shapes.into_iter()));
         new.iter().any(|(shape, count)| *count > old.get(shape).copied().unwrap_or(0))
     }
+}
+
+/// Takes up to `most` instances of the size `one` out of `left`; returns how many.
+fn take_instances(left: &mut Quantities, one: &Quantities, most: u32) -> u32 {
+    let count = one.amounts().map(|(kind, one)| left.amount(kind) / one).fold(most.into(), u64::min);
+    *left = left.without(&one.times(count));
+    count as u32
 }
 
 /// The scalars of all attributions together.

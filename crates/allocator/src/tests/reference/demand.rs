@@ -39,12 +39,12 @@ impl Stated {
     pub(super) fn launch(&mut self, agent: AgentId, resources: &Resources) {
         let launched = self.launched.entry(agent).or_default();
         *launched = launched.saturating_add(&size(resources));
-        loop {
+        for round in 0.. {
             let one = |shape: usize| size(&self.demand.shapes[shape].resources);
             let exact = self.covered.iter().position(|(on, shape)| *on == agent && one(*shape) == *launched);
             let within =
                 self.covered.iter().position(|(on, shape)| *on == agent && launched.contains(&one(*shape)));
-            let Some(at) = exact.or(within) else { return };
+            let Some(at) = exact.filter(|_| round == 0).or(within) else { return };
             let shape = &mut self.demand.shapes[self.covered.remove(at).1];
             *launched = launched.without(&size(&shape.resources));
             shape.count -= 1;

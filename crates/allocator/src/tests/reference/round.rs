@@ -69,6 +69,9 @@ impl Reference {
         let before = grants.len();
         for client in &order {
             let left = self.agents[&id].free().unwrap();
+            if !self.stated.contains_key(client) && !self.is_enough(&for_role(&left, &client.1)) {
+                continue;
+            }
             let usable = self.usable(&client.1, id, &left, &self.room(&client.1, Some(&[id])));
             self.cuts += u64::from(usable != for_role(&left, &client.1));
             let parts: Vec<(AgentId, Part)> = if self.limit(client, id, &left).is_none() {
