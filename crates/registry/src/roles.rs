@@ -1,9 +1,9 @@
 //! The settings of roles, what roles consume, and the checks that keep the settings satisfiable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_types::event::Refused;
-use proffer_types::quota::{Limit, Quota, QuotaError, check_quotas, show_amount};
+use proffer_types::quota::{KINDS_MAX, Limit, Quota, QuotaError, check_quotas, show_amount};
 use proffer_types::roles::{ROLES_MAX, RoleOrder, RoleSettings, WEIGHT_MAX_MILLI};
 use proffer_types::{Agent, Attribution, Quantities, Resources, Role};
 
@@ -155,6 +155,16 @@ impl Registry {
         if after.len() > ROLES_MAX {
             let reason = format!("at most {ROLES_MAX} roles can have settings: unset some");
             return Err(RoleConflict { change: 0, field: "role", reason });
+        }
+        // The allocator keeps a sum for each of these kinds in each role.
+        let amounts =
+            after.values().flat_map(|own| own.quota.guarantee.amounts().chain(own.quota.limit.iter()));
+        if amounts.map(|(kind, _)| kind).collect::<BTreeSet<&str>>().len() > KINDS_MAX {
+            let field =
+                if order.changes.iter().any(|change| change.limit.is_some()) { "limit" } else { "guarantee" };
+            let reason =
+                format!("all guarantees and limits together may name at most {KINDS_MAX} kinds of resources");
+            return Err(RoleConflict { change: 0, field, reason });
         }
         let quotas = after.iter().map(|(role, own)| (role.clone(), own.quota.clone())).collect();
         check_quotas(&quotas, None).map_err(|error| blame(order, error))?;
