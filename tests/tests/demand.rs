@@ -48,6 +48,11 @@ async fn gang(masters: &[String], name: &str, subscribed: &AtomicUsize) {
     handle.teardown().await.expect("torn down");
 }
 
+/// Whether some framework has a demand with this summary.
+async fn waits_for(cluster: &Cluster, summary: &str) -> Option<()> {
+    good(cluster.run(LIMIT, &["framework", "list", "-o", "json"]).await).contains(summary).then_some(())
+}
+
 #[tokio::test]
 async fn gangs_take_turns_and_constraints_select_agents() {
     let _machine = beside_others().await;
@@ -101,8 +106,7 @@ async fn gangs_take_turns_and_constraints_select_agents() {
     let leader = cluster.leader().await;
     cluster.masters[leader].kill();
     until("the demand", LIMIT, async || {
-        let shown = cluster.run(LIMIT, &["framework", "show", "lost"]).await;
-        shown.stdout.contains("1 x cpus 0.1, mem 64MiB in role *; zone=x").then_some(())
+        waits_for(&cluster, "1 x cpus 0.1, mem 64MiB in role *; zone=x").await
     })
     .await;
     run.kill().await.expect("killed");
@@ -117,8 +121,7 @@ async fn a_service_without_room_states_its_demand_and_gets_what_is_freed() {
         async |line: &str| good(services.cluster.run(LIMIT, &line.split(' ').collect::<Vec<_>>()).await);
     run("run -d --name batch --cpus 3.5 -- sleep 600").await;
     run("service run web --cpus 1 --instances 2 --ports 1 --constraint rack!=r.1 -- sleep 600").await;
-    let waits = async || run("framework show marathon").await.contains("2 x cpus 1, mem 64MiB");
-    until("the demand", LIMIT, async || waits().await.then_some(())).await;
+    until("the demand", LIMIT, async || waits_for(&services.cluster, "2 x cpus 1, mem 64MiB").await).await;
     run("kill batch").await;
     let runs = async || run("service show web -o json").await.contains("\"running\": 2");
     until("both instances", LIMIT, async || runs().await.then_some(())).await;
