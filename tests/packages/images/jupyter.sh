@@ -4,7 +4,8 @@ debian $JAVA
 account jovyan 1000 /home/jovyan
 pip install --quiet --no-compile --target "$root/opt/conda/site" --python-version 3.11 --only-binary :all: jupyterlab==4.6.6
 script /opt/conda/bin/jupyter <<'END'
-export PYTHONPATH=/opt/conda/site JUPYTER_PATH=/opt/conda/site/share/jupyter JUPYTERLAB_DIR=/opt/conda/site/share/jupyter/lab
+export PYTHONPATH=/opt/conda/site${PYTHONPATH:+:$PYTHONPATH}
+export JUPYTER_PATH=/opt/conda/site/share/jupyter JUPYTERLAB_DIR=/opt/conda/site/share/jupyter/lab
 command=$1
 shift
 exec python3 "/opt/conda/site/bin/jupyter-$command" "$@"
