@@ -1,4 +1,4 @@
-"""The demo stores each row once in Cassandra and in HDFS, as their own clients confirm, although store and job are killed."""
+"""The demo stores each row once in HDFS and in Cassandra, as their own clients confirm, although store and job are killed."""
 
 import json
 from typing import Any
@@ -8,20 +8,21 @@ from cluster import Cluster, get, until
 ROWS = 10_000
 WANTED = {"produced": ROWS, "in_kafka": ROWS, "in_influxdb": ROWS, "in_store": ROWS, "on_map": ROWS * 9 // 10}
 
-with Cluster() as cluster:
+with Cluster(agents=1) as cluster:
 
     def status() -> dict[str, Any]:
         return dict(json.loads(cluster.call("crime-demo", "status", "--json").stdout or "{}"))
 
-    for store in ("cassandra", "hdfs"):
+    for store in ("hdfs", "cassandra"):
         cluster.install("crime-demo", f"store={store}", f"rows={ROWS}", "rate=100")
         assert "redis" not in [package["name"] for package in cluster.json("package", "list")["packages"]]
         assert until("the first rows", lambda: status().get("in_store")) < ROWS, "the rows ran out before the faults"
         cluster.answered(f"crime-demo store={store}")
         cluster.kill(store, max(cluster.pods(store), key=lambda pod: pod["leads"])["name"])
         cluster.kill("crime-demo", "job-0")
-        cluster.run("package", "upgrade", "crime-demo", "--set=rate=20000")
         cluster.settle(store)
+        cluster.settle("crime-demo")
+        cluster.run("package", "upgrade", "crime-demo", "--set=rate=20000")
 
         final = until("all rows", lambda: (now := status()).get("on_map", 0) >= WANTED["on_map"] and now["in_store"] >= ROWS and now)
         assert {key: final[key] for key in WANTED} == WANTED and final["synthetic"], final

@@ -3,7 +3,7 @@ debian $JAVA
 account hadoop 1000 /opt/hadoop
 share=/opt/hadoop/share/hadoop
 maven $share/common/lib $(printf 'org.apache.hadoop:hadoop-%s:3.5.0 ' common hdfs hdfs-client yarn-server-resourcemanager \
-    yarn-server-nodemanager mapreduce-client-jobclient mapreduce-client-hs)
+    yarn-server-nodemanager yarn-server-timelineservice mapreduce-client-jobclient mapreduce-client-hs)
 mkdir "$root$share/mapreduce"
 mv "$root$share/common/lib"/hadoop-mapreduce-*.jar "$root$share/mapreduce"
 # The examples of later versions were not available from Maven Central.

@@ -135,22 +135,22 @@ class Cassandra:
         replication = {"class": "SimpleStrategy", "replication_factor": min(3, len(self.addresses))}
         with self.session() as stream:
             self.query(stream, f"CREATE KEYSPACE IF NOT EXISTS {NAME} WITH replication = {replication}")
-            columns = "batch int, position text, report text, PRIMARY KEY (batch, position)"
+            columns = "batch_id int, position text, report text, PRIMARY KEY (batch_id, position)"
             self.query(stream, f"CREATE TABLE IF NOT EXISTS {NAME}.reports ({columns})")
-            self.query(stream, f"CREATE TABLE IF NOT EXISTS {NAME}.cells (batch int PRIMARY KEY, cells text)")
+            self.query(stream, f"CREATE TABLE IF NOT EXISTS {NAME}.cells (batch_id int PRIMARY KEY, cells text)")
 
     def write(self, batch: int, rows: Rows, cells: str) -> None:
         key = struct.pack(">i", batch)
         with self.session() as stream:
             values: list[tuple[bytes, ...]] = [(key, position.encode(), report.encode()) for position, report in rows]
-            self.insert(stream, f"INSERT INTO {NAME}.reports (batch, position, report) VALUES (?, ?, ?)", values)
-            self.insert(stream, f"INSERT INTO {NAME}.cells (batch, cells) VALUES (?, ?)", [(key, cells.encode())])
+            self.insert(stream, f"INSERT INTO {NAME}.reports (batch_id, position, report) VALUES (?, ?, ?)", values)
+            self.insert(stream, f"INSERT INTO {NAME}.cells (batch_id, cells) VALUES (?, ?)", [(key, cells.encode())])
 
     def count(self) -> int:
         """One query per partition, because a count of a large table times out."""
         with self.session() as stream:
-            batches = (int.from_bytes(key, "big") for key in self.query(stream, f"SELECT DISTINCT batch FROM {NAME}.reports"))
-            counts = (self.query(stream, f"SELECT count(*) FROM {NAME}.reports WHERE batch = {batch}") for batch in batches)
+            batches = (int.from_bytes(key, "big") for key in self.query(stream, f"SELECT DISTINCT batch_id FROM {NAME}.reports"))
+            counts = (self.query(stream, f"SELECT count(*) FROM {NAME}.reports WHERE batch_id = {batch}") for batch in batches)
             return sum(int.from_bytes(count, "big") for (count,) in counts)
 
     def cells(self) -> list[bytes]:
