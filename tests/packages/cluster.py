@@ -78,10 +78,12 @@ class Cluster:
 
     def install(self, package: str, *options: str) -> None:
         """Pulls the images first, so that the times do not depend on the registry."""
-        install = ("package", "install", package, "--yes", "--timeout=15m", *(f"--set={option}" for option in options))
+        settings = [f"--set={option}" for option in options]
+        install = ("package", "install", package, "--yes", "--timeout=15m", *settings)
         previews = self.json(*install, "--dry-run")["packages"]
         for image in sorted({pod["image"] for preview in previews for pod in preview["pods"]}):
             self.run("image", "pull", image)
+        self.run("package", "check", package, *settings)
         self.steps = Steps(self.env, self.call("auth", "ca").stdout, [preview["name"] for preview in previews])
         self.started = time.monotonic()
         with self.steps:

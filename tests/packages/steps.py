@@ -10,11 +10,15 @@ from typing import Any
 POLL = 0.1
 
 
+def is_in_hook(pod: dict[str, Any]) -> bool:
+    return str(pod["waiting"]).endswith(" is running")
+
+
 class Steps:
     """Polls the REST API while it is entered.
 
-    A pod is due at the start, or when the last pod before its launch became ready. Both ends are rounded outwards to a
-    poll, so each result is an upper bound.
+    A pod is due at the start of the command, or when a pod last passed its readiness check or finished a hook. Both ends are
+    rounded outwards to a poll.
     """
 
     def __init__(self, env: dict[str, str], ca: str, names: list[str]) -> None:
@@ -39,22 +43,26 @@ class Steps:
         return {f"{name}/{pod['name']}": pod for pod in json.load(self.master.getresponse()).get("pods", [])}
 
     def watch(self) -> None:
-        ready: set[str] = set()
+        seen: set[tuple[str, str]] = set()
         due: dict[str, float] = {}
-        last_ready = last_poll = time.monotonic()
+        # When a pod last finished a part of its start, by package.
+        progress: dict[str, float] = {}
+        started = last_poll = time.monotonic()
         is_last = False
         while not is_last:
             is_last, asked = self.done.wait(POLL), time.monotonic()
-            pods = {key: pod for name in self.names for key, pod in self.pods(name).items()}
-            now_ready = {key for key, pod in pods.items() if pod["state"] == "READY"}
-            # A pod that is launched and ready within one poll does not count for itself.
-            if now_ready - ready and now_ready - ready <= due.keys():
-                last_ready = last_poll
-            for key, pod in pods.items():
-                if pod["task"]:
-                    due.setdefault(key, last_ready)
-                if pod["task_state"] == "RUNNING":
-                    self.seconds.setdefault(key, time.monotonic() - due[key])
-            if now_ready - ready:
-                last_ready = last_poll
-            ready, last_poll = ready | now_ready, asked
+            for name in self.names:
+                pods = self.pods(name)
+                # A hook starts once the readiness check passes.
+                marks = {(key, pod["state"]) for key, pod in pods.items() if pod["state"] == "READY" or is_in_hook(pod)}
+                if any(key in due for key, _ in marks - seen):
+                    progress[name] = last_poll
+                # The last package waits for those that it requires.
+                since = progress.get(name) or max([started, *(progress.values() if name == self.names[-1] else [])])
+                for key, pod in pods.items():
+                    if pod["task"]:
+                        due.setdefault(key, since)
+                    if pod["task_state"] == "RUNNING":
+                        self.seconds.setdefault(key, time.monotonic() - due[key])
+                seen |= marks
+            last_poll = asked
