@@ -4,6 +4,7 @@ use proffer_catalog::client::{Requirement, words};
 use proffer_catalog::{Package, merge};
 use proffer_client::api::Request;
 use proffer_plans::records::{Detail, Install, Preview, State};
+use proffer_types::resources::milli;
 use serde_json::{Value, json};
 
 use super::change::{confirm, fits};
@@ -93,16 +94,22 @@ fn post(install: &Install, dry_run: bool) -> Request {
 /// Each preview assumes that the other packages take nothing.
 async fn fit_together(cluster: &Cluster, previews: &[Preview]) -> Result<(), Failure> {
     let summary = cluster.admin.status().await?.1;
-    let free = summary.total.memory_bytes().saturating_sub(summary.used.memory_bytes());
-    let needed: u64 = previews.iter().map(|preview| preview.mem_bytes).sum();
-    if needed <= free {
-        return Ok(());
-    }
-    let what = format!(
-        "these packages need {} of memory together: {} is missing",
-        size(needed),
-        size(needed - free)
-    );
+    let (total, used) = (&summary.total, &summary.used);
+    let lack = |of: fn(&Preview) -> u64, free: u64| {
+        let needed: u64 = previews.iter().map(of).sum();
+        (needed > free).then(|| (needed, needed - free))
+    };
+    let memory = lack(|it| it.mem_bytes, total.memory_bytes().saturating_sub(used.memory_bytes()));
+    let cpus = lack(|it| it.cpus_milli, total.cpus_milli().saturating_sub(used.cpus_milli()));
+    let what = match (memory, cpus) {
+        (Some((needed, missing)), _) => {
+            format!("these packages need {} of memory together: {} is missing", size(needed), size(missing))
+        }
+        (_, Some((needed, missing))) => {
+            format!("these packages need {} CPUs together: {} are missing", milli(needed), milli(missing))
+        }
+        (None, None) => return Ok(()),
+    };
     Err(Failure::new(Code::Usage, what).next("nothing was installed; add an agent or stop other services"))
 }
 
