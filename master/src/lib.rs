@@ -7,6 +7,7 @@ pub mod config;
 mod crowd;
 pub mod daemon;
 pub mod driver;
+pub mod embedded;
 mod endpoints;
 mod head_timer;
 mod history;

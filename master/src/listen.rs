@@ -114,6 +114,22 @@ pub async fn listen(
     let _ = timeout(DRAIN_TIMEOUT, crowd.emptied()).await;
 }
 
+/// Serves one connection without TLS that no listener of this master has accepted.
+pub(crate) async fn serve_plain<S>(stream: S, server: Server, security: Security)
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let (_running, stop) = watch::channel(false);
+    let crowd = Arc::new(Crowd::new(16));
+    if let Some(place) = crowd.enter([127, 0, 0, 1].into(), std::time::Instant::now()) {
+        let hang_up = place.hang_up.clone();
+        tokio::select! {
+            () = serve(stream, Proof::Plain, place, Port { server, security, stop }) => {}
+            () = hang_up.notified() => {}
+        }
+    }
+}
+
 /// What every connection needs.
 struct Port {
     server: Server,

@@ -8,6 +8,7 @@ mod leader;
 mod masters;
 mod outbox;
 mod run;
+mod simulated;
 
 pub use data::{DataLink, DataOrder, PendingData, Target};
 pub(crate) use data::{find_target, needed};
@@ -17,6 +18,7 @@ pub(crate) use masters::Wish;
 pub use outbox::{AgentStream, FrameworkItem, FrameworkStream};
 pub use proffer_reads::{MasterView, Verdicts, View};
 pub use run::{Driver, MasterSettings};
+pub use simulated::{Proposals, Simulated};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use proffer_broker::{Effect, LiveOffer, Settings, reply_of};
 use proffer_raft::{Event as RaftEvent, Outcome, Role};
@@ -19,6 +19,7 @@ use super::figures::Waits;
 use super::handover::{Handover, Signals};
 use super::masters::{self, Action, Wish};
 use super::outbox::Outbox;
+use super::simulated::Simulated;
 use super::{
     Ask, DataLink, DataOrder, FrameworkItem, Handle, Inbox, MasterView, Notice, PendingData, State, Verdicts,
     View, channel,
@@ -93,7 +94,10 @@ pub struct Driver {
     pub(super) replica: Replica,
     pub(super) inbox: Inbox,
     pub(super) raft: Option<proffer_raft::Handle>,
-    started: Instant,
+    /// Replaces `raft` and the wall clock in a simulation.
+    pub(super) simulated: Option<Simulated>,
+    /// Tokio's clock, which a simulation controls.
+    pub(super) started: tokio::time::Instant,
     pub(super) frameworks: BTreeMap<ConnectionId, Arc<Outbox<FrameworkItem>>>,
     pub(super) agents: BTreeMap<ConnectionId, Arc<Outbox<AgentOrder>>>,
     replies: BTreeMap<ReplyId, Answer>,
@@ -138,7 +142,8 @@ impl Driver {
             settings,
             inbox,
             raft: None,
-            started: Instant::now(),
+            simulated: None,
+            started: tokio::time::Instant::now(),
             frameworks: BTreeMap::new(),
             agents: BTreeMap::new(),
             replies: BTreeMap::new(),
@@ -177,21 +182,23 @@ impl Driver {
     pub fn run(mut self, raft: proffer_raft::Handle) -> anyhow::Result<()> {
         self.raft = Some(raft);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        runtime.block_on(async {
-            while !self.stop {
-                self.turn().await;
-                if let Some(fault) = self.fault.take() {
-                    anyhow::bail!("{fault}; no files were changed");
-                }
+        runtime.block_on(self.turns())
+    }
+
+    pub(super) async fn turns(mut self) -> anyhow::Result<()> {
+        while !self.stop {
+            self.turn().await;
+            if let Some(fault) = self.fault.take() {
+                anyhow::bail!("{fault}; no files were changed");
             }
-            Ok(())
-        })
+        }
+        Ok(())
     }
 
     async fn turn(&mut self) {
         let deadline = self.replica.next_deadline().map(|due| self.started + Duration::from_millis(due));
-        let idle = Instant::now() + Duration::from_secs(1);
-        let wake = tokio::time::Instant::from_std(deadline.map_or(idle, |d| d.min(idle)));
+        let idle = tokio::time::Instant::now() + Duration::from_secs(1);
+        let wake = deadline.map_or(idle, |d| d.min(idle));
         let mut notices = Vec::new();
         let mut asks = Vec::new();
         tokio::select! {
@@ -279,11 +286,6 @@ impl Driver {
         self.next_reply += 1;
         self.replies.insert(ReplyId(self.next_reply), reply);
         ReplyId(self.next_reply)
-    }
-
-    pub(super) fn now(&self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now { mono_ms: self.started.elapsed().as_millis() as u64, wall_ms: wall.as_millis() as u64 }
     }
 
     fn on_notice(&mut self, notice: Notice) {
@@ -714,12 +716,8 @@ impl Driver {
                 Output::Fatal { message } => self.fault = Some(message),
             }
         }
-        if !proposals.is_empty()
-            && let Some(raft) = &self.raft
-        {
-            let now = Instant::now();
-            self.proposed.extend(proposals.iter().map(|(tag, _)| (*tag, now)));
-            raft.propose(term, proposals);
+        if !proposals.is_empty() {
+            self.propose(term, proposals);
         }
     }
 

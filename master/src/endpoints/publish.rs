@@ -5,11 +5,12 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proffer_types::Epoch;
 use proffer_wire::agent::v1 as pb;
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
 use super::table::{self, Table};
 use crate::driver::{Handle, State};
@@ -42,7 +43,7 @@ impl Publisher {
             let mut pause = PAUSE_MIN;
             if let Ok(State { registry, epoch }) = handle.state().await {
                 let publisher = self.clone();
-                let update = tokio::task::spawn_blocking(move || {
+                let update = crate::embedded::off_thread(move || {
                     let (started, before) = (Instant::now(), publisher.table().entries());
                     let entries = table::entries(&registry, &before);
                     (publisher.table().replace(entries), started.elapsed())
@@ -53,6 +54,7 @@ impl Publisher {
             }
             tokio::time::sleep(pause).await;
             let woken = tokio::select! {
+                biased;
                 woken = applied.changed() => woken,
                 woken = leader.changed() => woken,
             };

@@ -146,7 +146,6 @@ impl Security {
     }
 
     /// For a cluster that asks nobody who he is.
-    #[cfg(test)]
     pub(crate) fn none() -> Self {
         let (master, keys_dir) = (MasterId(1), "/nonexistent/proffer-keys".into());
         Self::open(Settings { master, secure: false, keys_dir, names: Vec::new() }).expect("no keys to read")

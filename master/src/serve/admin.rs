@@ -106,7 +106,7 @@ fn view_stamp(view: &View) -> ViewStamp {
 pub(super) async fn read<T: Send + 'static>(
     reader: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    tokio::task::spawn_blocking(reader)
+    crate::embedded::off_thread(reader)
         .await
         .map_err(|error| Status::internal(format!("a read failed: {error}")))
 }

@@ -1,6 +1,6 @@
 //! The service for frameworks: their calls and their event stream.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{FrameworkEvent, Reply, StreamEnd, Update};
@@ -11,6 +11,7 @@ use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::scheduler::v1::scheduler_service_server::SchedulerService;
 use proffer_wire::{from_proto, status, to_proto};
 use prost::Message;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
