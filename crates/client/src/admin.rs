@@ -133,7 +133,8 @@ impl Known {
 impl AdminClient {
     /// Creates a client. `masters` are addresses as `host:port`. Connects with the first call.
     pub fn new(masters: &[String]) -> Self {
-        Self { masters: masters.into(), deadline: DEADLINE, credentials: None, known: Arc::default() }
+        let credentials = Credentials::simulated(masters);
+        Self { masters: masters.into(), deadline: DEADLINE, credentials, known: Arc::default() }
     }
 
     /// Changes the deadline of each call.
@@ -146,6 +147,7 @@ impl AdminClient {
     /// Uses other credentials than this process's.
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
+        let credentials = Credentials::simulated(&self.masters).unwrap_or(credentials);
         // The connections so far are shared with clones that go on with the former ones.
         Self { credentials: Some(credentials), known: Arc::default(), ..self }
     }

@@ -23,6 +23,7 @@ use tower::ServiceExt;
 
 use crate::core::{Failure, Refused, RefusedKind};
 use crate::credentials::{self, Credentials, RELAYED_FROM, TOKEN_VARIABLE};
+use crate::in_process;
 
 /// Largest message that is received: masters send at most 1 MiB.
 pub(crate) const RECEIVE_BYTES_MAX: usize = 4 << 20;
@@ -99,7 +100,10 @@ pub async fn connect(
     let endpoint = endpoint(master, habits)?;
     let inner = match credentials {
         None => endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await?,
-        Some(credentials) => endpoint.connect_with_connector(connector(credentials.tls())).await?,
+        Some(credentials) => match credentials.network() {
+            Some(network) => endpoint.connect_with_connector(in_process::connector(network)).await?,
+            None => endpoint.connect_with_connector(connector(credentials.tls())).await?,
+        },
     };
     Ok(Channel::new(inner, credentials))
 }
@@ -109,7 +113,10 @@ pub(crate) fn lazy(master: &str, credentials: Option<&Credentials>) -> Result<Ch
     let endpoint = endpoint(master, &BUSY).map_err(|error| Failure::Transport(reason(&error)))?;
     let inner = match credentials {
         None => endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy(),
-        Some(credentials) => endpoint.connect_with_connector_lazy(connector(credentials.tls())),
+        Some(credentials) => match credentials.network() {
+            Some(network) => endpoint.connect_with_connector_lazy(in_process::connector(network)),
+            None => endpoint.connect_with_connector_lazy(connector(credentials.tls())),
+        },
     };
     Ok(Channel::new(inner, credentials))
 }

@@ -9,10 +9,12 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use proffer_identity::Trust;
 use proffer_identity::client::Client;
 use proffer_identity::token::{Kind, Token};
+use proffer_identity::{Pin, Trust};
 use tonic::codegen::http::HeaderValue;
+
+use crate::in_process::{self, Network};
 
 pub use proffer_identity::keep_memory_private;
 pub use proffer_identity::token::TokenError;
@@ -34,6 +36,8 @@ pub struct Credentials {
     /// The header that shows the token.
     bearer: Option<HeaderValue>,
     relayed_from: Option<HeaderValue>,
+    /// Replaces TCP and TLS if the cluster is simulated.
+    network: Option<Arc<dyn Network>>,
 }
 
 impl Credentials {
@@ -52,12 +56,25 @@ impl Credentials {
             key: None,
             bearer: Some(bearer),
             relayed_from: None,
+            network: None,
         })
     }
 
     /// The key of a node, or of a master for root on its machine.
     pub fn node(trust: Trust, key: &Arc<proffer_identity::Credentials>) -> Self {
-        Self { tls: Client::node(trust, key), key: Some(Arc::clone(key)), bearer: None, relayed_from: None }
+        let (tls, key) = (Client::node(trust, key), Some(Arc::clone(key)));
+        Self { tls, key, bearer: None, relayed_from: None, network: None }
+    }
+
+    /// What connects to `masters` if they are simulated in this process.
+    pub(crate) fn simulated(masters: &[String]) -> Option<Self> {
+        let network = Some(in_process::find(masters.first()?)?);
+        let tls = Client::new(Trust::pin(Pin([0; 16])));
+        Some(Self { tls, key: None, bearer: None, relayed_from: None, network })
+    }
+
+    pub(crate) fn network(&self) -> Option<&Arc<dyn Network>> {
+        self.network.as_ref()
     }
 
     /// For a master that passes on what somebody with this token has asked it for, from this address. Calls count as that

@@ -129,10 +129,12 @@ impl Driver {
             let paused = self.backlog.len() >= BACKLOG_MAX;
             let deadline = self.core.next_deadline().map(|at| self.began + Duration::from_millis(at));
             let happening = tokio::select! {
-                command = self.commands.recv() => Happening::Asked(command),
-                Some((dial, item)) = self.streams.recv(), if !paused => Happening::Heard(dial, item),
-                Some((dial, ticket, result)) = self.replies.recv() => Happening::Answered(dial, ticket, result),
+                // A fixed order lets the test kit repeat a run. No branch starves a later one: each needs a message on a
+                // stream or a response before it is ready again.
+                biased;
+                () = sleep_until(deadline) => Happening::Due,
                 Ok(()) = self.leader.changed() => Happening::Elected,
+                Some((dial, ticket, result)) = self.replies.recv() => Happening::Answered(dial, ticket, result),
                 permit = self.events.reserve(), if !self.backlog.is_empty() => {
                     match permit {
                         Ok(permit) => if let Some(item) = self.backlog.pop_front() { permit.send(item) },
@@ -141,7 +143,8 @@ impl Driver {
                     }
                     continue;
                 }
-                () = sleep_until(deadline) => Happening::Due,
+                command = self.commands.recv() => Happening::Asked(command),
+                Some((dial, item)) = self.streams.recv(), if !paused => Happening::Heard(dial, item),
             };
             self.on_happening(happening, paused);
         }

@@ -12,8 +12,8 @@ use proffer_wire::common::v1 as common;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::channel;
 use crate::credentials::{self, Credentials};
+use crate::{channel, in_process};
 
 /// Pauses before another master is asked: the first, and the longest. Each is random up to its length.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
@@ -63,6 +63,8 @@ type Source = dyn Fn() -> Result<Option<Credentials>, ()> + Send + Sync;
 
 async fn ask_in_turn(given: Vec<String>, credentials: &Source, told: &watch::Sender<Option<Leader>>) {
     let mut masters = given.clone();
+    let network = in_process::find(given.first().map_or("", String::as_str));
+    let random = |n: u64| network.as_ref().map_or_else(|| random(n), |network| network.random() % n.max(1));
     // Not all clients ask the same master.
     let mut at = random(masters.len() as u64) as usize;
     let mut longest = PAUSES.0;

@@ -46,6 +46,8 @@ pub mod explain {
 }
 mod failure;
 pub mod images;
+#[doc(hidden)]
+pub mod in_process;
 pub mod interactive;
 pub mod leader;
 pub mod logs;

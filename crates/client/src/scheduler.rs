@@ -150,8 +150,12 @@ impl Scheduler {
         }
         let checked = options.demand.values().try_for_each(check_demand);
         checked.map_err(|refused| ConnectError::Ended(Ended::Refused(refused)))?;
+        let given = Credentials::simulated(masters).or(given);
         let mut random = [0; 24];
-        getrandom::fill(&mut random).map_err(|error| ConnectError::Random(error.to_string()))?;
+        match given.as_ref().and_then(Credentials::network) {
+            Some(network) => random.fill_with(|| network.random() as u8),
+            None => getrandom::fill(&mut random).map_err(|error| ConnectError::Random(error.to_string()))?,
+        }
         let number = |bytes: &[u8]| bytes.iter().fold(0u128, |n, byte| n << 8 | u128::from(*byte));
         let core = new_core(Config {
             masters: masters.to_vec(),
