@@ -330,6 +330,17 @@ pub(crate) struct DevArgs {
     /// Pass a flag to every agent, as in --agent-flag=--volume-dirs=/srv/data. May be repeated.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
     pub(crate) agent_flag: Vec<String>,
+    /// Simulate N agents instead, for testing a scheduler. Tasks are not executed, and root is not needed. At the end it
+    /// reports orphaned tasks, leaked reservations and hoarded offers, and exits with 1 if there are any.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=5_000),
+        conflicts_with_all = ["agents", "public_agents", "dir", "containerizer", "secure", "agent_flag"])]
+    pub(crate) simulate: Option<u16>,
+    /// With --simulate: fail the leader, agents, tasks and connections every few seconds.
+    #[arg(long, requires = "simulate")]
+    pub(crate) chaos: bool,
+    /// With --simulate: the seed of the faults [default: from the clock].
+    #[arg(long, requires = "simulate")]
+    pub(crate) seed: Option<u64>,
 }
 
 /// How tasks are isolated.

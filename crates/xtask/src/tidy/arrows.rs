@@ -110,6 +110,11 @@ const ARROWS: &[(&str, &[&str])] = &[
             "mesos",
         ],
     ),
+    (
+        "proffer-simulate",
+        &["types", "wire", "raft", "registry", "broker", "node", "volumes", "agent", "master"],
+    ),
+    ("proffer-testkit", &["types", "client", "simulate"]),
     ("proffer-manual", &["cli", "master", "agent", "executor", "services"]),
 ];
 /// Packages that may depend on everything.

@@ -8,6 +8,7 @@ mod programs;
 mod public;
 mod secure;
 mod share;
+mod simulate;
 mod tidy;
 
 use std::io::Write;
@@ -49,6 +50,9 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(16);
 const LOG_LINES: usize = 15;
 
 pub(crate) async fn dev(args: DevArgs, out: &Out) -> Result<u8, Failure> {
+    if let Some(agents) = args.simulate {
+        return Err(simulate::exec(agents, &args));
+    }
     if !nix::unistd::geteuid().is_root() && args.containerizer != Containerizer::Process {
         let what = "`proffer dev` needs root to run tasks in containers";
         let next = "run it as root, or run tasks as plain processes, without isolation or limits: \

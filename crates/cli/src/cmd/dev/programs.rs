@@ -14,11 +14,15 @@ const CLONE: &str = "--git file://PATH_OF_YOUR_CLONE";
 
 /// The directory that has all of them: this program's own.
 pub(super) fn find(services: bool) -> Result<PathBuf, Failure> {
+    beside(PROGRAMS.into_iter().filter(|program| services || *program != SERVICES))
+}
+
+/// This program's directory, if it has the others too.
+pub(super) fn beside<'a>(needed: impl Iterator<Item = &'a str>) -> Result<PathBuf, Failure> {
     let failed =
         |error| Failure::new(Code::Failed, format!("cannot find the directory of this binary: {error}"));
     let own = std::env::current_exe().map_err(failed)?;
     let dir = own.parent().expect("a program lies in a directory");
-    let needed = PROGRAMS.into_iter().filter(|program| services || *program != SERVICES);
     let missing: Vec<&str> = needed.filter(|program| !dir.join(program).is_file()).collect();
     if missing.is_empty() {
         return Ok(dir.to_owned());
@@ -37,7 +41,11 @@ fn install(dir: &Path, installed: &str, missing: &[&str]) -> String {
             format!("cargo install --locked --root {} {source} {}", root.display(), missing.join(" "))
         }
         // cargo installs into no directory of another name.
-        None => format!("cargo install --locked {CLONE} {OWN} {}", PROGRAMS.join(" ")),
+        None => {
+            let more = missing.iter().copied().filter(|program| !PROGRAMS.contains(program));
+            let all: Vec<&str> = PROGRAMS.into_iter().chain(more).collect();
+            format!("cargo install --locked {CLONE} {OWN} {}", all.join(" "))
+        }
     }
 }
 
