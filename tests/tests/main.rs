@@ -38,6 +38,7 @@ mod oversubscription;
 mod preemption;
 mod proxy;
 mod python;
+mod python_sdk;
 mod recovery;
 mod refusals;
 mod relaunch;

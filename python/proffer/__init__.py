@@ -1,0 +1,37 @@
+"""Write frameworks for proffer. `proffer.aio.Scheduler` is for asyncio, and `proffer.blocking.Scheduler` for threads.
+
+The guide is docs/python.md. The generated protocol messages are in `proffer.common.v1`, `proffer.scheduler.v1` and so on.
+"""
+
+from . import aio, blocking
+from .errors import Closed, Completed, Ended, Fenced, NoLeader, OutcomeUnknown, ProfferError, Refused
+from .events import Disconnected, Event, Notice, Offers, Rescinded, Subscribed, Synced, Update
+from .model import Offer, Options, StateEntry, Task, TaskSpec, TaskState, command
+
+__all__ = [
+    "Closed",
+    "Completed",
+    "Disconnected",
+    "Ended",
+    "Event",
+    "Fenced",
+    "NoLeader",
+    "Notice",
+    "Offer",
+    "Offers",
+    "Options",
+    "OutcomeUnknown",
+    "ProfferError",
+    "Refused",
+    "Rescinded",
+    "StateEntry",
+    "Subscribed",
+    "Synced",
+    "Task",
+    "TaskSpec",
+    "TaskState",
+    "Update",
+    "aio",
+    "blocking",
+    "command",
+]
