@@ -38,7 +38,8 @@ impl Embedded {
             Box::pin(driver.run_simulated(simulated)).await.expect("a simulated log has only valid entries");
         });
         let security = Security::none();
-        let server = Server::new(handle.clone(), security.clone(), heartbeat_ms, &[], &masters, None).await;
+        let server =
+            Server::new(handle.clone(), security.clone(), heartbeat_ms, &[], &masters, None, None).await;
         Self { handle, server, security }
     }
 
