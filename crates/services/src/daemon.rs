@@ -22,7 +22,7 @@ use crate::config::{Config, Flags};
 use crate::metrics::Metrics;
 
 /// The framework's name, which is also its DNS domain and the path of its API.
-const NAME: &str = "marathon";
+pub(crate) const NAME: &str = "marathon";
 /// The pause after a failure, and between two reads of the token file.
 const RETRY: Duration = Duration::from_secs(1);
 /// After an abdication, standbys have this long to take over before this instance competes again.
@@ -80,7 +80,7 @@ async fn serve(flags: &Flags, config: &Config, level: &Level) -> anyhow::Result<
 }
 
 /// Stands by and serves, in turns. `subscription` holds the session while there is one.
-async fn alternate(config: &Config, metrics: &Arc<Metrics>, subscription: &mut Option<Handle>) {
+pub(crate) async fn alternate(config: &Config, metrics: &Arc<Metrics>, subscription: &mut Option<Handle>) {
     let mut last_problem = String::new();
     loop {
         let (token, began) = (read_token(config), Instant::now());

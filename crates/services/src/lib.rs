@@ -14,6 +14,8 @@ mod metrics;
 mod offers;
 mod packages;
 mod quota;
+#[cfg(test)]
+mod simulated;
 mod stock;
 mod store;
 pub mod task_spec;
@@ -25,7 +27,11 @@ pub use handle::{Error, Services, View};
 pub use store::VERSIONS_MAX;
 
 /// The wall time in milliseconds since 1970.
+#[cfg(not(test))]
 pub fn now_ms() -> u64 {
     let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     since.as_millis().try_into().unwrap_or(u64::MAX)
 }
+
+#[cfg(test)]
+pub use proffer_testkit::wall_ms as now_ms;

@@ -101,12 +101,18 @@ fn paths(text: &str) -> Vec<&str> {
 }
 
 /// Documents that quote programs: which, in which language, and which programs.
-const QUOTATIONS: [(&str, &str, &[&str]); 2] = [
+const QUOTATIONS: [(&str, &str, &[&str]); 4] = [
+    ("docs/python.md", "python", &["examples/python/replicas.py"]),
+    ("docs/testing-frameworks.md", "rust", &["crates/testkit/src/tests.rs"]),
     ("docs/framework-in-python.md", "python", &["examples/python/session.py", "examples/python/batch.py"]),
     (
         "docs/frameworks.md",
         "rust",
-        &["crates/client/examples/batch.rs", "crates/client/examples/stateful.rs"],
+        &[
+            "crates/client/examples/batch.rs",
+            "crates/client/examples/stateful.rs",
+            "crates/client/examples/replicas.rs",
+        ],
     ),
 ];
 
