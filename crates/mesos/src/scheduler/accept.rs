@@ -234,7 +234,7 @@ impl Request {
         Ok(())
     }
 
-    fn forget_offers(&self, offers: &[OfferId]) {
+    pub(super) fn forget_offers(&self, offers: &[OfferId]) {
         let mut state = self.session.state();
         offers.iter().for_each(|id| drop(state.offers.remove(id)));
     }

@@ -83,11 +83,9 @@ impl Request {
 
     pub(super) async fn decline(&self, given: &[v1::Id], filter_ms: u64) -> Result<(), Failure> {
         let CallId { framework, session, .. } = self.session.header;
-        let offers: Vec<_> = {
-            let mut state = self.session.state();
-            let ids = given.iter().filter_map(|id| ids::offer(&id.value, self.session.cell));
-            ids.filter(|id| state.offers.remove(id).is_some()).collect()
-        };
+        // Rescinded offers are passed on too: a late response tells the broker that the framework is slow, and not stuck.
+        let offers: Vec<_> = given.iter().filter_map(|id| ids::offer(&id.value, self.session.cell)).collect();
+        self.forget_offers(&offers);
         self.tell(Call::Decline { framework, session, offers, filter_ms }).await
     }
 
