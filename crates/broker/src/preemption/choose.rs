@@ -119,16 +119,15 @@ impl Scene<'_> {
         let victims = self.victims(role, &need, at)?;
         let loss = |fresh_only: bool| {
             let victims = victims.iter().map(|victim| &self.candidates[*victim]);
-            victims.filter(|victim| !fresh_only || victim.noticed_for != Some(role)).fold(
-                Loss::default(),
-                |loss, victim| {
+            victims
+                .filter(|victim| !fresh_only || !self.follows_notices || victim.noticed_for != Some(role))
+                .fold(Loss::default(), |loss, victim| {
                     let sizes = short
                         .amounts()
                         .map(|(kind, _)| millionths(victim.frees.amount(kind), need.amounts.amount(kind)));
                     let size = loss.size.saturating_add(sizes.max().unwrap_or(0));
                     Loss { size, launches: loss.launches + victim.unit.members.len() }
-                },
-            )
+                })
         };
         let oldest = victims.iter().map(|victim| self.candidates[*victim].first_launch()).min();
         let node = &self.nodes[at];
@@ -137,7 +136,7 @@ impl Scene<'_> {
             left_out,
             fresh: loss(true),
             all: loss(false),
-            is_elsewhere: !is_earmarked,
+            is_elsewhere: !(is_earmarked && self.follows_notices),
             waits: !need.fits(&node.idle.intersection(&node.free)),
             oldest: Reverse(oldest.unwrap_or_default()),
         };
@@ -173,7 +172,7 @@ impl Scene<'_> {
     /// another role come last.
     pub(super) fn reluctance(&self, at: usize, role: &Role) -> u8 {
         let candidate = &self.candidates[at];
-        match candidate.noticed_for {
+        match candidate.noticed_for.filter(|other| self.follows_notices || *other != role) {
             Some(other) if other == role => 0,
             None if candidate.unit.members.iter().all(|task| task.kill.is_some()) => 1,
             None => 2,

@@ -127,6 +127,18 @@ type Queue = BinaryHeap<Reverse<(Cost, usize)>>;
 
 impl Planner<'_> {
     fn place_demand(&mut self, role: &Role, demand: &Demand) -> Result<(), Obstacle> {
+        let mut result = self.place_shapes(role, demand);
+        // Placement is greedy, so taking a gang's own victims in another order can fail. Without a second try, its
+        // notices would be withdrawn and given again for ever.
+        if demand.gang && result.is_err() && self.situation.earmarks.keys().any(|(of, _)| of == role) {
+            self.scene.follows_notices = false;
+            result = self.place_shapes(role, demand);
+            self.scene.follows_notices = true;
+        }
+        result
+    }
+
+    fn place_shapes(&mut self, role: &Role, demand: &Demand) -> Result<(), Obstacle> {
         let (start, mut result) = (self.scene.steps.len(), Ok(()));
         let is_revocable =
             |shape: &Shape| shape.resources.entries().iter().any(|it| it.attribution.is_revocable());

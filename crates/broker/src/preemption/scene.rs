@@ -61,6 +61,8 @@ pub(super) struct Scene<'a> {
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) candidates: Vec<Candidate<'a>>,
     pub(super) steps: Vec<Step>,
+    /// Whether choices prefer the victims and agents of the previous plan.
+    pub(super) follows_notices: bool,
     /// How many agents and units were examined.
     pub(super) work: u64,
 }
@@ -84,6 +86,7 @@ impl<'a> Scene<'a> {
             nodes: Vec::new(),
             candidates: Vec::new(),
             steps: Vec::new(),
+            follows_notices: true,
             work: (registry.tasks_len() + registry.agents_len()) as u64,
         };
         let is_open = |agent: &&Agent| {

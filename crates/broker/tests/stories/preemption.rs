@@ -196,11 +196,11 @@ fn a_role_that_leaves_the_resources_unused_does_not_kill_again() {
     let killed = f.kills();
     assert_eq!(killed.len(), 2, "a framework without demand wants the guarantee");
     killed.iter().for_each(|task| f.h.status(&f.agent, *task, 2, TaskState::Killed));
+    f.h.call(Call::Suppress { call: f.web.call_id(), roles: Vec::new() });
     let offers = f.h.offers(&f.web);
     f.h.call(f.web.decline(&offers, 3_600_000));
-    f.h.call(Call::Suppress { call: f.web.call_id(), roles: Vec::new() });
     f.pass(1_000);
-    let offers: Vec<_> = f.h.offers(&f.batch).iter().map(|offer| offer.id).collect();
+    let offers: Vec<_> = f.h.broker.offers().map(|live| live.offer.id).collect();
     f.h.call(f.batch.accept(&offers, &[("e", ONE), ("f", ONE)], 0));
     assert_eq!(f.h.registry.tasks().filter(|task| !task.is_terminal()).count(), 4);
     f.pass(10_000);
