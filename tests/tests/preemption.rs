@@ -67,7 +67,7 @@ async fn a_role_at_zero_gets_its_guarantee_and_no_more_is_killed() {
     let admin = cluster.admin();
     let victim = admin.task(before[0].framework, &before[0].task_id).await.expect("the task");
     assert_eq!(victim.status.reclaim(), Some(Reclaim::Preempted { role: Role::new("web").expect("a role") }));
-    assert!(good(cluster.run(LIMIT, &["task", "list", "--all"]).await).contains("preempted for web"));
+    assert!(good(cluster.run(LIMIT, &["task", "list"]).await).contains("preempted for web"));
 
     let framework = running(&cluster, "web", 3).await[0].framework.text(admin.cell());
     good(cluster.run(LIMIT, &["framework", "teardown", &framework]).await);
