@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use proffer_types::Resources;
+use proffer_types::{Quantities, Resources};
 
 use crate::bits::Bits;
 use crate::ledger::{Above, PerKind, Sought};
@@ -54,9 +54,14 @@ impl Allocator {
         // If few clients are left, comparing them is faster than walking through all others.
         let are_few = || (row.len() as u64).pow(2) <= 4 * self.active_count;
         let are_few = !(may_fit && agent.layers.is_empty()) && are_few();
-        let mut take = |client| row.contains(client).then(|| self.take(client, spot)).flatten();
+        let is_candidate = |client: u32| row.contains(client) && self.matches.may_allow(client, spot.at);
         let decision = if is_ordered && !are_few && agent.earmarks.is_empty() {
-            self.search(order, agent, &mut take)
+            let mut decision = None;
+            self.search(order, agent, &mut |client| {
+                is_candidate(client).then(|| decision = self.take(client, spot))?;
+                decision.is_some().then_some(())
+            });
+            decision
         } else {
             let group = |client: u32| {
                 let client = self.client(client);
@@ -64,7 +69,8 @@ impl Allocator {
                     agent.earmarks.iter().any(|m| now_ms < m.until_ms && client.role.is_within(&m.role));
                 (!is_marked, !self.ledger.is_owed(client.account))
             };
-            let takers = row.iter().filter_map(|at| Some((at, take(at)?)));
+            let takers =
+                row.iter().filter(|at| is_candidate(*at)).filter_map(|at| Some((at, self.take(at, spot)?)));
             let within = |a: u32, b: u32| match is_ordered {
                 true => order.compare(a, b),
                 false => self.client(a).turn().cmp(&self.client(b).turn()),
@@ -77,12 +83,7 @@ impl Allocator {
     }
 
     /// Walks the role tree, and skips the subtrees that can take nothing.
-    fn search(
-        &self,
-        order: &Sorter,
-        agent: &Agent,
-        take: &mut impl FnMut(u32) -> Option<Decision>,
-    ) -> Option<Decision> {
+    fn search(&self, order: &Sorter, agent: &Agent, take: &mut impl FnMut(u32) -> Option<()>) -> Option<()> {
         // The walk must reach a gang that has no room yet, so that resources are kept for it.
         let with_room = !agent.free.has_reservations() && self.gangs.is_empty();
         let keeping = with_room && self.ledger.is_all_kept();
@@ -101,9 +102,7 @@ impl Allocator {
     pub(crate) fn take(&self, client: u32, spot: Spot<'_>) -> Option<Decision> {
         let Spot { agent, now_ms, .. } = spot;
         let wants = self.client(client).wants.as_deref();
-        if wants.is_some_and(|wants| self.eligible(client, wants, spot).next().is_none())
-            || self.must_answer(client)
-        {
+        if self.must_answer(client) {
             return None;
         }
         let usable = self.usable(client, spot, &agent.free, &self.room_on(client, &[spot.at], now_ms));
@@ -136,11 +135,12 @@ impl Allocator {
     /// How much of each kind with a quota a client may take of these agents. Its earmarks are exempt from the headroom.
     pub(crate) fn room_on(&self, client: u32, agents: &[u32], now_ms: u64) -> PerKind {
         let client = self.client(client);
+        if self.earmarked.is_empty() {
+            return self.ledger.room(client.account);
+        }
         let marks = agents.iter().flat_map(|at| self.kept(self.agent(*at), now_ms));
         let own = marks.filter(|(role, _)| client.role.is_within(role)).map(|(_, kept)| kept);
-        let Some(own) = own.reduce(|sum, kept| sum.saturating_add(&kept)) else {
-            return self.ledger.room(client.account);
-        };
+        let own = own.fold(Quantities::default(), |sum, kept| sum.saturating_add(&kept));
         let bounds = self.ledger.bounds(client.account).zip(self.ledger.amounts(&own));
         bounds.map(|(bounds, own)| bounds.under_limit().min(bounds.headroom.max(own))).collect()
     }

@@ -27,6 +27,8 @@ pub(crate) struct Matches {
     numbers: BTreeMap<Constraint, (u32, u64)>,
     agents: Vec<Bits>,
     vacant: Vec<u32>,
+    /// For each client, a constraint that all its shapes have. It rules out most agents without a look at the shapes.
+    required: Vec<Option<u32>>,
 }
 
 impl Matches {
@@ -66,6 +68,17 @@ impl Matches {
 
     pub(crate) fn allows(&self, number: u32, agent: u32) -> bool {
         self.agents[number as usize].contains(agent)
+    }
+
+    /// Notes the constraints that all shapes of a client have, and keeps the one that the fewest agents meet.
+    pub(crate) fn require(&mut self, client: u32, common: impl Iterator<Item = u32>) {
+        self.required.resize(self.required.len().max(client as usize + 1), None);
+        self.required[client as usize] = common.min_by_key(|number| self.agents[*number as usize].len());
+    }
+
+    /// False only if no shape of the client accepts the agent.
+    pub(crate) fn may_allow(&self, client: u32, agent: u32) -> bool {
+        self.required.get(client as usize).copied().flatten().is_none_or(|number| self.allows(number, agent))
     }
 
     /// How often shapes have a constraint, in all.

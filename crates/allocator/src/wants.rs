@@ -175,6 +175,10 @@ impl Allocator {
         // The new constraints first, so that those that stay are not evaluated again.
         let wants = demand.map(|demand| Box::new(self.wants_for(demand)));
         self.forget_demand(client);
+        if let Some([first, others @ ..]) = wants.as_ref().map(|wants| &wants.items[..]) {
+            let is_common = |number: &u32| others.iter().all(|item| item.constraints.contains(number));
+            self.matches.require(client, first.constraints.iter().copied().filter(is_common));
+        }
         self.client_mut(client).wants = wants;
         if demand.is_some() {
             offered.into_iter().for_each(|at| self.count_offers(client, at));
@@ -203,6 +207,7 @@ impl Allocator {
 
     /// The caller must refresh whether the client is active.
     pub(crate) fn forget_demand(&mut self, client: u32) {
+        self.matches.require(client, std::iter::empty());
         for item in self.client_mut(client).wants.take().into_iter().flat_map(|wants| wants.items) {
             item.shape.constraints.iter().for_each(|constraint| self.matches.release(constraint));
             self.sizes.count(&item.shape, -1);
