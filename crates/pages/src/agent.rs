@@ -160,6 +160,9 @@ fn held(agent: &Agent, tasks: &[Task], colours: &Palette<'_>) -> Vec<Held> {
     let mut rest = used;
     for task in tasks {
         let amount = Amount::from(&task.row.resources.without_revocable());
+        if task.row.resources.has_revocable() && amount == Amount::default() {
+            continue;
+        }
         let (number, sum) = roles.entry(&task.role).or_default();
         *number += 1;
         *sum = each(*sum, amount, u64::saturating_add);
@@ -197,7 +200,7 @@ fn held(agent: &Agent, tasks: &[Task], colours: &Palette<'_>) -> Vec<Held> {
         let [estimate, lent] = [&agent.row.revocable, &agent.row.revocable_used].map(Amount::from);
         let borrowers = tasks.iter().filter(|task| task.row.resources.has_revocable()).count() as u64;
         held.push(line(None, "Revocable, in use", Some(borrowers), lent, "u"));
-        held.push(line(None, "Revocable, unused", None, each(estimate, lent, u64::saturating_sub), "bed"));
+        held.push(line(None, "Revocable, free", None, each(estimate, lent, u64::saturating_sub), "bed"));
     }
     held
 }
