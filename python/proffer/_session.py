@@ -39,8 +39,12 @@ class _Link:
     async def unless_lost(self, work: Coroutine[Any, Any, T]) -> T | Retry | ProfferError:
         task = asyncio.create_task(work)
         try:
-            await asyncio.wait([task, self.lost], return_when=asyncio.FIRST_COMPLETED)
-            return task.result() if task.done() and not task.cancelled() else await asyncio.shield(self.lost)
+            either: list[asyncio.Future[Any]] = [task, self.lost]
+            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+            if task.done() and not task.cancelled():
+                return task.result()
+            self.lose(Retry("the call was cancelled"))
+            return self.lost.result()
         except grpc.aio.AioRpcError as error:
             return interpret(error)
         finally:
