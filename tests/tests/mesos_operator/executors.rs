@@ -14,7 +14,8 @@ use crate::{LIMIT, beside_others};
 
 const UUIDS: [&str; 2] = ["AAAAAAAAAAAAAAAAAAAAAQ==", "AAAAAAAAAAAAAAAAAAAAAg=="];
 
-/// Runs the task that has its own id, until it gets a message. It keeps its stream in a file.
+/// Runs the task that has its own id, until it gets a message. It keeps its stream in a file, where
+/// this script appears too, with its quotes escaped.
 const EXECUTOR: &str = r#"
 cd "$MESOS_SANDBOX"
 printf %s "$MESOS_AGENT_ENDPOINT" > endpoint
@@ -26,7 +27,7 @@ call() {
 update() {
     call '"type":"UPDATE","update":{"status":{"task_id":'$id',"state":"'$1'","source":"SOURCE_EXECUTOR","uuid":"'$2'","data":"b3V0"}}'
 }
-await() { until grep -q "$1" events; do sleep 0.05; done; }
+await() { until grep -q '"type":"'$1'"' events; do sleep 0.05; done; }
 update TASK_RUNNING AAAAAAAAAAAAAAAAAAAAAA==
 call '"type":"SUBSCRIBE"' > events &
 await LAUNCH
@@ -83,13 +84,14 @@ async fn an_executor_gets_its_task_once_and_outlives_the_agent() {
         // A message is lost until the relay has found the agent again.
         until("the message", LIMIT, async || {
             scheduler.caller.tell("MESSAGE", merged(executor.clone(), json!({ "data": "cGluZw==" }))).await;
-            file(name, "events").await.contains("MESSAGE").then_some(())
+            file(name, "events").await.contains(r#""type":"MESSAGE""#).then_some(())
         })
         .await;
         assert_eq!(scheduler.event("MESSAGE", |_| true).await["data"], "cG9uZw==");
         scheduler.state(name, "TASK_FINISHED").await;
         let stream = until("both acknowledgements", LIMIT, async || {
-            Some(file(name, "events").await).filter(|stream| stream.contains(UUIDS[1]))
+            Some(file(name, "events").await)
+                .filter(|stream| stream.contains(&format!(r#""uuid":"{}""#, UUIDS[1])))
         });
         let mut stream = stream.await.into_bytes();
         let records: Vec<Value> = std::iter::from_fn(|| take_record(&mut stream)).collect();
