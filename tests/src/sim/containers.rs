@@ -79,6 +79,8 @@ impl World {
             return self.begin_program(n, launch);
         };
         let runs_for = if self.rng.percent(30) { self.rng.below(50) } else { self.rng.below(8_000) };
+        // Nothing is preempted unless the cluster is full.
+        let runs_for = if self.is_sharing() && !self.calm { 4 * runs_for } else { runs_for };
         self.at(runs_for, Happening::ProgramExits { agent: n, launch });
         if is_checked {
             self.at(20, Happening::CheckSays { agent: n, launch });

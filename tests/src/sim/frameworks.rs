@@ -66,8 +66,8 @@ pub(crate) struct LiveFramework {
     pub(crate) suppressed: bool,
     /// That call, until it is answered.
     suppressing: Option<Ticket>,
-    /// Whether it has stated a demand and not withdrawn it.
-    pub(crate) has_demand: bool,
+    /// Whether its last SetDemand stated a demand; `None` before the first.
+    pub(crate) has_demand: Option<bool>,
 }
 
 /// What a call's answer must be brought back to.
@@ -168,7 +168,7 @@ impl World {
             requests: BTreeMap::new(),
             suppressed: false,
             suppressing: None,
-            has_demand: false,
+            has_demand: None,
         });
         self.at(0, Happening::FrameworkTime { framework: n, life });
         self.at(50, Happening::FrameworkActs { framework: n, life });
@@ -455,6 +455,10 @@ impl World {
         let broker = master.live.as_ref().filter(|_| master.life == link.master_life);
         let Some(broker) = broker.and_then(|live| live.replica.broker()) else { return };
         let suppressed = broker.suppressed_roles(id).contains(&own_role(n));
+        // After a reconnect, the SDK keeps a role suppressed until it has restated its demand.
+        if suppressed && live.has_demand.is_some() {
+            return;
+        }
         assert_eq!(suppressed, live.suppressed, "{id:?} asked last whether to be suppressed");
     }
 

@@ -25,13 +25,14 @@ impl World {
         }
         self.change_roles();
         if self.calm {
-            for agent in self.out_of_service() {
-                self.order(agent, ServiceOrder::Reactivate { windows: true });
-            }
-            return;
+            return self.reactivate_agents();
         }
         self.change_access();
         (0..3).for_each(|_| self.change_claims());
+        // Preemption needs agents that are in service.
+        if self.is_sharing() && self.rng.percent(75) {
+            return self.reactivate_agents();
+        }
         let node = self.rng.below(self.agents.len() as u64) as usize;
         let Some(agent) = self.agents[node].agent_id() else { return };
         let grace_max_ms = if self.rng.percent(50) { Some(self.rng.below(4_000)) } else { None };
@@ -52,6 +53,12 @@ impl World {
             _ => ServiceOrder::Reactivate { windows: self.rng.percent(30) },
         };
         self.order(agent, order);
+    }
+
+    fn reactivate_agents(&mut self) {
+        for agent in self.out_of_service() {
+            self.order(agent, ServiceOrder::Reactivate { windows: true });
+        }
     }
 
     pub(crate) fn order(&mut self, agent: AgentId, order: ServiceOrder) {

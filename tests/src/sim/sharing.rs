@@ -26,6 +26,11 @@ const CONSTRAINTS: [&str; 3] = ["hostname:LIKE:host[02].*", "hostname:UNLIKE:hos
 #[derive(Default)]
 pub(crate) struct Absences(BTreeMap<AgentId, u64>);
 
+/// Whether a seed has role settings and demand. These seeds overlap with those that have volumes.
+pub(super) fn is_sharing(seed: u64) -> bool {
+    seed % 3 == 2
+}
+
 /// What a task adds to its role's consumption of one kind.
 fn charge(task: &Task, kind: &str) -> u64 {
     let entries = task.resources.entries().iter();
@@ -49,9 +54,8 @@ fn reserved(registry: &Registry, role: &Role, kind: &str) -> u64 {
 }
 
 impl World {
-    /// Whether this seed has role settings and demand. It overlaps with the seeds that have volumes.
     pub(crate) fn is_sharing(&self) -> bool {
-        self.seed % 3 == 2
+        is_sharing(self.seed)
     }
 
     /// The role that frameworks join and leave.
@@ -76,7 +80,7 @@ impl World {
         } else {
             let rng = &mut self.rng;
             let role = Role::new(rng.one_of(&ROLES)).expect("a role");
-            let cpus = rng.below(9) * 500;
+            let cpus = rng.below(13) * 500;
             let memory = if rng.percent(30) { cpus << 20 } else { 0 };
             let limit = rng.percent(40).then(|| ("cpus".to_owned(), cpus + rng.below(6) * 500));
             vec![RoleChange {
@@ -88,7 +92,7 @@ impl World {
             }]
         };
         if !changes.is_empty() {
-            let order = RoleOrder { changes, force: self.rng.percent(50) };
+            let order = RoleOrder { changes, force: self.rng.percent(80) };
             self.call_masters(|call| Call::SetRoles { call, order: order.clone() });
         }
     }
@@ -100,7 +104,8 @@ impl World {
         }
         let Some(live) = self.frameworks[n].live.as_mut().filter(|live| live.core.is_live()) else { return };
         let rng = &mut self.rng;
-        if if self.calm { !live.has_demand } else { !rng.percent(15) } {
+        let changes = if self.calm { live.has_demand == Some(true) } else { rng.percent(8) };
+        if !changes {
             return;
         }
         let demand = (!self.calm && rng.percent(75)).then(|| {
@@ -118,7 +123,7 @@ impl World {
             Demand { shapes: (0..count).map(shape).collect(), gang }
         });
         self.checker.counts.demands += u64::from(demand.is_some());
-        (live.has_demand, live.waits_since) = (demand.is_some(), self.now);
+        (live.has_demand, live.waits_since) = (Some(demand.is_some()), self.now);
         live.core.call(self.now, Request::SetDemand { role: own_role(n), demand });
     }
 

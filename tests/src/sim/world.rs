@@ -204,6 +204,10 @@ impl World {
         let masters = rng.one_of(&[1, 3, 3, 3, 5]);
         let agents = 1 + rng.below(4) as usize;
         let mut manners = vec![Manner::Prompt; 1 + rng.below(3) as usize];
+        if super::sharing::is_sharing(seed) {
+            // Two roles must compete.
+            manners.push(Manner::Prompt);
+        }
         if rng.percent(50) {
             manners.extend(vec![Manner::Silent; 1 + rng.below(4) as usize]);
         }
