@@ -87,7 +87,7 @@ pub fn predict(now: &Registry, wanting: Vec<Wanting>, scenario: &Scenario) -> Re
         gain(role, &RoleUsage { used: amounts.clone(), consumed: amounts.clone(), tasks: 0 });
     }
     let assumption =
-        |role| format!("Role {role} wants nothing now. This assumes that it claims its whole guarantee.");
+        |role| format!("Role {role} states no demand. This assumes that it claims its whole guarantee.");
     warnings.extend(claimed.iter().map(assumption));
     let placements = placed.report(&registry, &batches, &usage, unaided.as_ref());
     let lost = lost.iter().map(|task| task.launch_id).collect();
