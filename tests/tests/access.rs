@@ -363,8 +363,10 @@ async fn each_method_is_open_to_those_whom_the_table_names() {
     let mut wrong: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (name, way, rights) in &callers {
         for (rpc, let_in, told) in call_all(&address, way).await {
+            // An empty WhatIf is a valid request, and about all roles.
+            let object = if rpc == Rpc::WhatIf { proffer_types::Object::Cluster } else { rpc.object() };
             let allowed = match rights {
-                Some(rights) => authorise(&Caller::anonymous(), rights, rpc.action(), rpc.object()).is_ok(),
+                Some(rights) => authorise(&Caller::anonymous(), rights, rpc.action(), object).is_ok(),
                 None => rpc.action() == Action::Ask,
             };
             if let_in != allowed {

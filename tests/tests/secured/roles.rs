@@ -111,8 +111,12 @@ async fn role_settings_bound_offers_and_survive_a_failover_and_a_restore() {
     );
 
     let mut notices = BufReader::new(waiting.stderr.take().expect("piped")).lines();
-    let notice = tokio::time::timeout(LIMIT, notices.next_line()).await.expect("a notice").expect("text");
-    assert!(notice.as_ref().is_some_and(|line| line.contains("Role ci has a limit of cpus:1")), "{notice:?}");
+    let mut notice = String::new();
+    while !notice.contains("waiting") {
+        let line = tokio::time::timeout(LIMIT, notices.next_line()).await.expect("a notice");
+        notice = line.expect("text").expect("it still waits");
+    }
+    assert!(notice.contains("Role ci has a limit of cpus:1"), "{notice}");
 
     let leader = admin.json(&cluster, "status").await["leader"].clone();
     let leader = cluster.masters.iter().position(|master| leader == master.address).expect("a leader");
