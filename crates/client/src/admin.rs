@@ -535,13 +535,28 @@ impl AdminClient {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let until = Instant::now() + self.deadline;
+        self.ask_for(what, Duration::ZERO, call).await
+    }
+
+    /// The same for a call on which a healthy leader may work for as long as `work`.
+    pub(crate) async fn ask_for<T, F>(
+        &self,
+        what: &'static str,
+        work: Duration,
+        call: impl Fn(Channel) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let waited = self.deadline + work;
+        let until = Instant::now() + waited;
         let mut search = self.known(|known| known.search(&self.masters));
+        search.patience += work;
         loop {
             let master = search.next(until).await;
             let left = until.saturating_duration_since(Instant::now());
             let Some(master) = master.filter(|_| !left.is_zero()) else {
-                return Err(Error::Unavailable { what, waited: self.deadline, masters: search.report() });
+                return Err(Error::Unavailable { what, waited, masters: search.report() });
             };
             let outcome = match self.channel(&master) {
                 Ok(channel) => match tokio::time::timeout(search.patience.min(left), call(channel)).await {
@@ -582,7 +597,7 @@ impl AdminClient {
     }
 }
 
-fn admin_service(channel: Channel) -> AdminServiceClient<Channel> {
+pub(crate) fn admin_service(channel: Channel) -> AdminServiceClient<Channel> {
     AdminServiceClient::new(channel).max_decoding_message_size(RECEIVE_BYTES_MAX)
 }
 

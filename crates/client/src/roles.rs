@@ -11,17 +11,22 @@
 //! # }
 //! ```
 
+use std::time::Duration;
+
 use proffer_types::{Resources, Role};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::to_proto;
 
-use crate::admin::{AdminClient, Error, fresh};
+use crate::admin::{AdminClient, Error, admin_service, fresh};
 use crate::explain::{ExplainSubject, Explanation};
 
 pub use pb::{Role as RoleRow, WhatIfResponse as Prediction};
 pub use proffer_types::quota::{Limit, parse_guarantee};
 pub use proffer_types::roles::RoleChange;
 pub use proffer_types::what_if::{Scenario, Workload};
+
+/// Predictions run one at a time, and take seconds on a large cluster.
+const PREDICTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl AdminClient {
     /// Lists the roles that the caller may view, each before its sub-roles.
@@ -77,7 +82,10 @@ impl AdminClient {
             workloads: scenario.workloads.iter().map(workload).collect(),
         };
         let what = "predict the changes";
-        let answer = self.ask(what, async |mut c| c.what_if(request.clone()).await).await?;
+        // Finds the leader first, so that the long timeout is not spent on a master that hangs.
+        self.status().await?;
+        let call = async |channel| admin_service(channel).what_if(request.clone()).await;
+        let answer = self.ask_for(what, PREDICTION_TIMEOUT, call).await?;
         self.seen_in(what, answer.view.clone())?;
         Ok(answer)
     }

@@ -79,7 +79,7 @@ fn outcome(one: &Placement) -> String {
         "constraints" => "no other agent meets the constraints",
         "too_large" => "no agent is large enough",
         "gang" => "all are needed at once",
-        "no_room" => "no room for the rest",
+        "no_room" => "no more room",
         other => other,
     });
     let preempting = (one.by_preemption > 0).then(|| format!("{} after preemption", one.by_preemption));
