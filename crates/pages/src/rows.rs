@@ -78,6 +78,7 @@ impl TaskRow {
         let framework = names.get(&task.framework_id).filter(|name| !name.is_empty());
         let framework = framework.unwrap_or(&task.framework_id);
         let why = match (task.row.status.state.is_terminal(), task.healthy, task.ready) {
+            _ if task.preempted_for.is_some() => task.why(),
             (false, Some(false), _) => "unhealthy".into(),
             (false, _, Some(false)) => "not ready".into(),
             _ if task.reason == Some("check_changed") => String::new(),
