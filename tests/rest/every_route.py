@@ -55,6 +55,8 @@ def main() -> None:
         if name == "run_task":
             models = importlib.import_module("proffer_rest.models")
             given["body"] = models.NewTask(command=["true"], name="ran")
+        elif name == "scale_cluster":
+            given["body"] = module.ScaleClusterBody(agents=2)
         elif "body" in wanted:
             kind = [part for part in dir(module) if part.endswith("Body")][0]
             given["body"] = getattr(module, kind)(**STORAGE.get(name, {}))
@@ -62,6 +64,9 @@ def main() -> None:
         if name == "adopt_volume" or (name.endswith("_volume") and not has_volumes):
             # The volume is not unclaimed, or the agent has none.
             assert answer.status_code in (404, 409) and answer.parsed.reason, answer
+            continue
+        if name == "scale_cluster":
+            assert answer.status_code == 409 and b"NO_PROVIDER" in answer.content, answer
             continue
         if name == "remove_agent":
             # It is there, so it is not gone.
