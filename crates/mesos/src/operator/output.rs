@@ -18,7 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 /// A client that reads nothing for this long loses its connection.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNK_BYTES: usize = 256 << 10;
-const NICE: i32 = 10;
+/// Half the weight of other threads. With much less, a busy machine would take seconds to serve `/state`.
+const NICE: i32 = 3;
 
 type Job = Box<dyn FnOnce() + Send>;
 
