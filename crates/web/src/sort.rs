@@ -210,15 +210,13 @@ mod tests {
     fn sorted_roles_stay_below_their_parents() {
         let role = |(name, live_tasks): (&str, u64)| RoleRow {
             volumes: (0, 0),
-            name: name.into(),
-            used: Amount::default(),
-            live_tasks,
+            role: proffer_view::Role { live_tasks, ..proffer_view::Role::unused(name) },
             frameworks: Vec::new(),
         };
         let all = [("a", 9), ("a-b", 5), ("a/x", 1), ("a/y", 8), ("c", 20)].map(role);
         let names = |given| {
             let sorted = roles(&all, &parse(given, String::new()).unwrap());
-            sorted.into_iter().map(|role| role.name).collect::<Vec<_>>()
+            sorted.into_iter().map(|row| row.role.name).collect::<Vec<_>>()
         };
         assert_eq!(names(""), ["a", "a/x", "a/y", "a-b", "c"]);
         assert_eq!(names("-tasks"), ["c", "a", "a/y", "a/x", "a-b"]);

@@ -518,6 +518,7 @@ fn kind(change: &Change) -> &'static str {
         Change::ServiceChanged { .. } => "service changed",
         Change::AgentDueDone { .. } => "agent due",
         Change::Preemption { .. } => "preemption",
+        Change::RoleChanged { .. } => "role changed",
         Change::ClaimsChanged { .. } => "claims changed",
         Change::VolumeChanged { .. } => "volume changed",
         Change::FrameworkAdded { .. } => "framework added",
