@@ -86,10 +86,11 @@ impl TaskSpec {
         let own = match &self.container {
             container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
             _ if !self.discovery.is_empty() || self.resources.is_dynamic() => level::V0_3,
-            _ if self.resources.has_revocable() => level::V0_3,
             _ if self.has_passive_checks() || self.has_https_checks() => level::V0_3,
-            // By its needs, because the log has always been able to store such paths.
-            _ if self.needs.iter().any(|need| need == features::MOUNTS) => level::V0_3,
+            // By its needs, because the log has always been able to store such paths and resources.
+            _ if self.needs.iter().any(|need| need == features::MOUNTS || need == features::REVOCABLE) => {
+                level::V0_3
+            }
             _ if self.is_mesos_executor() => level::V0_3,
             _ if self.has_large_files() => level::LARGE_FILES,
             _ if self.has_new_checks() => level::VOLUMES,
