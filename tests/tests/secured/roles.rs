@@ -148,6 +148,7 @@ async fn role_settings_bound_offers_and_survive_a_failover_and_a_restore() {
     fs::write(&key_file, key).expect("a file of ours");
     let restored = master.run_to_end(&["restore", &backup, "--recovery-key-file", &key_file]);
     assert!(restored.status.success(), "{restored:?}");
+    master.drop_flag("--peers");
     master.start();
     assert_eq!(admin.settings(&cluster).await, settings);
     good(admin.run(&cluster, "role unset ci").await);
