@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proffer_agent::core::{Config, Core, Effect, Identity, Need, Record};
 use proffer_node::{Event, Input, InstanceId, Size};
+use proffer_simulate::Rng;
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{AgentOrder, AgentReport};
 use proffer_types::{AgentId, AgentInfo, BootId, Epoch, LaunchId, RequestId, Resources, features};
@@ -17,7 +18,6 @@ use super::host::{Host, Machine};
 use super::links::{Client, Up};
 use super::makers::Things;
 use super::masters::master_at;
-use super::rng::Rng;
 use super::volumes::{DiskEvent, Disks};
 use super::world::{Happening, World};
 
@@ -78,7 +78,7 @@ impl AgentNode {
             identity: None,
             has_joined: false,
             records: Vec::new(),
-            host: Host::new(rng.next()),
+            host: Host::new(rng.draw()),
             alarms: BTreeSet::new(),
             payloads: BTreeMap::new(),
             things: Things::default(),
@@ -288,7 +288,7 @@ impl World {
     pub(crate) fn replay(&mut self, n: usize) {
         let delay = 500 + self.rng.below(3_000);
         self.at(delay, Happening::Replay { agent: n });
-        let pick = self.rng.next();
+        let pick = self.rng.draw();
         let node = &mut self.agents[n];
         if node.heard.is_empty() {
             return;

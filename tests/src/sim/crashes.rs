@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_node::{Event, Input, Known, Size};
+use proffer_simulate::Rng;
 use proffer_types::{FrameworkId, LaunchId};
 
 use super::host::{Host, Machine, News};
-use super::rng::Rng;
 
 /// When faults end, and when everything must be over (milliseconds).
 const CALM_AT: u64 = 40_000;
@@ -56,7 +56,7 @@ impl Story {
     fn new(seed: u64, crash: u64) -> Self {
         let mut rng = Rng(seed);
         let mut story = Self {
-            host: Host::new(rng.next()),
+            host: Host::new(rng.draw()),
             rng,
             now: 0,
             scenes: BTreeMap::from([((0, 0), Scene::StartAgent), ((CALM_AT, 0), Scene::Calm)]),
@@ -83,7 +83,7 @@ impl Story {
 
     fn sometime(&mut self, scene: Scene) {
         let within = self.rng.one_of(&[10, 50, 50, 1_000, 8_000]);
-        self.scenes.insert((self.now + 1 + self.rng.below(within), self.rng.next()), scene);
+        self.scenes.insert((self.now + 1 + self.rng.below(within), self.rng.draw()), scene);
     }
 
     fn machine(&mut self) -> &mut Machine {

@@ -135,7 +135,7 @@ impl World {
             return;
         }
         let origin = RequestId(self.rng.wide());
-        let seed = self.rng.next();
+        let seed = self.rng.draw();
         let failover_timeout_ms = self.rng.one_of(&[0, 2_000, 10_000, 600_000]);
         let now = self.now;
         let by_name = self.subscribes_by_name(n);
@@ -473,7 +473,7 @@ impl World {
         self.change_demand(n);
         let second_role = self.second_role();
         let dice = self.rng.below(100);
-        let pick = self.rng.next();
+        let pick = self.rng.draw();
         let now = self.now;
         let (calm, by_name) = (self.calm, self.subscribes_by_name(n));
         let revocable = self.opts_in(n) && !pick.is_multiple_of(5);
@@ -548,7 +548,7 @@ impl World {
             let (size, grace) =
                 (self.rng.one_of(&["cpus:1;mem:512MiB", "cpus:0.5;mem:1GiB"]), self.rng.below(2_000));
             let atomic = self.rng.percent(10);
-            let (together, run_by) = (self.rng.percent(25), self.rng.percent(30).then(|| self.rng.next()));
+            let (together, run_by) = (self.rng.percent(25), self.rng.percent(30).then(|| self.rng.draw()));
             let (checked, packaged) = (self.rng.percent(30), self.rng.percent(30));
             let node = &mut self.frameworks[n];
             let count = count.min(room as u64);

@@ -169,7 +169,7 @@ impl World {
             }
             self.end_master(n, live);
         }
-        let seed = self.rng.next();
+        let seed = self.rng.draw();
         if loses_power {
             self.checker.counts.lossy_crashes += u64::from(disk.crash(seed) > 0);
         } else {
@@ -341,7 +341,7 @@ impl World {
                 _ => MasterChange::Remove { master: any },
             };
             let time = self.masters[n].live.as_ref().map_or(ClusterTime(0), |l| l.replica.registry().time());
-            let call = AdminId { request: RequestId(u128::from(self.rng.next())), time };
+            let call = AdminId { request: RequestId(u128::from(self.rng.draw())), time };
             calls.push(Call::ChangeMasters { call, change });
         }
         let Some(live) = &mut self.masters[n].live else { return };

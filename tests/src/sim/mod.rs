@@ -19,7 +19,6 @@ mod masters;
 mod operators;
 mod protocol;
 mod revocable;
-mod rng;
 mod sharing;
 mod specs;
 mod store;

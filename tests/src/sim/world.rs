@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proffer_raft::Snapshot;
+use proffer_simulate::Rng;
 use proffer_types::resources::Attribution;
 use proffer_types::{Epoch, LaunchId};
 
@@ -13,7 +14,6 @@ use super::frameworks::{FrameworkNode, Manner};
 use super::host::Machine;
 use super::links::Link;
 use super::masters::MasterNode;
-use super::rng::Rng;
 
 /// A machine of the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

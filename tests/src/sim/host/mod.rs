@@ -9,9 +9,9 @@ use proffer_node::{
     Config, Counters, Effect, Event, Facts, Found, Input, InstanceId, Known, Need, Needs, Node, Recorded,
     Request,
 };
+use proffer_simulate::Rng;
 use proffer_types::{FrameworkId, LaunchId};
 
-use super::rng::Rng;
 use makers::Makers;
 use supervisors::{Act, Message, Supervisor};
 
