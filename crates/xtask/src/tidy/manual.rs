@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use crate::workspace;
 
 /// The settings of each daemon, and the heading in the manual below which they are listed.
-const DAEMONS: [(&str, &str); 3] = [
-    ("master/src/config.rs", "Master"),
-    ("agent/src/config.rs", "Agent"),
-    ("crates/services/src/config.rs", "Services"),
+const DAEMONS: [(&[&str], &str); 3] = [
+    (&["master/src/config.rs", "master/src/scaling/config.rs"], "Master"),
+    (&["agent/src/config.rs"], "Agent"),
+    (&["crates/services/src/config.rs"], "Services"),
 ];
 const SETTINGS_PAGE: &str = "docs/settings.md";
 const REASONS: &str = "crates/types/src/task.rs";
@@ -31,9 +31,9 @@ pub(super) fn check() -> Result<Vec<String>> {
     };
     let mut problems = Vec::new();
     let page = read(SETTINGS_PAGE)?;
-    for (source, heading) in DAEMONS {
-        let settings = settings(&read(source)?);
-        anyhow::ensure!(!settings.is_empty(), "{source}: no settings were found in it");
+    for (sources, heading) in DAEMONS {
+        let settings = settings(&sources.iter().copied().map(read).collect::<Result<String>>()?);
+        anyhow::ensure!(!settings.is_empty(), "{sources:?}: no settings were found");
         problems.extend(compare(&settings, section(&page, heading), heading));
     }
     let source = read(REASONS)?;
