@@ -9,7 +9,7 @@ const MISTAKES: [(&str, &str, &str); 4] = [
     ("correct", "Scheduler::standby", "Scheduler::standby"),
     ("forgets_its_framework", "Scheduler::standby", "Scheduler::connect"),
     ("never_declines", "handle.decline(vec![offer.id], None).await?;", ""),
-    ("never_revives", "handle.revive(Vec::new()).await?", "()"),
+    ("never_revives", "handle.revive(Vec::new()).await?", "tokio::task::yield_now().await"),
 ];
 
 fn main() {

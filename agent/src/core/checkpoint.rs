@@ -37,7 +37,7 @@ impl Core {
                 self.last_seq = self.last_seq.max(order.agent_seq);
                 if let Some(task) = self.held.get_mut(&launch) {
                     task.kill = Some(order);
-                    task.eviction = task.eviction.or(Eviction::of_order(order));
+                    task.eviction = task.eviction.or_else(|| Eviction::of_order(order));
                 }
             }
             Record::Seen(seq) => self.last_seq = seq,

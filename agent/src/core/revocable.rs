@@ -135,7 +135,7 @@ impl Core {
             let Some(order) = task.order.as_ref().filter(|order| order.resources.has_revocable()) else {
                 continue;
             };
-            let first = task.executor().or(task.group().map(|group| group.first)).unwrap_or(launch);
+            let first = task.executor().or_else(|| task.group().map(|group| group.first)).unwrap_or(launch);
             let unit = units.entry(first).or_insert_with(|| Unit { is_leaving: true, ..Unit::default() });
             let used = self.lending.histories.get(&launch).map_or(0, |history| history.last.memory_bytes);
             let burst =

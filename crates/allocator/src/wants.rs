@@ -131,6 +131,10 @@ impl Wants {
 
     /// Whether `demand` has an instance that this one lacks.
     fn is_exceeded_by(&self, demand: &Demand) -> bool {
+        #[allow(
+            clippy::mutable_key_type,
+            reason = "the order of constraints ignores the cache of their expressions"
+        )]
         fn counts<'a>(shapes: impl Iterator<Item = &'a Shape>) -> BTreeMap<impl Ord, u64> {
             let mut counts = BTreeMap::new();
             for Shape { resources, ports, count, constraints, agent, .. } in shapes {
@@ -253,7 +257,8 @@ impl Allocator {
         if let Some(launched) = launched {
             wants.launch(at, self.agent(at).id, launched);
         }
-        wants.trim(at, self.offered(at, client).unwrap_or(&Resources::new()));
+        let nothing = Resources::new();
+        wants.trim(at, self.offered(at, client).unwrap_or(&nothing));
         let has_grown = wants.unmet > before;
         self.client_mut(client).wants = Some(wants);
         if has_grown {

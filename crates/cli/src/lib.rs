@@ -56,7 +56,7 @@ async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
     }
     let cluster = cmd::Cluster::new(masters, out);
     let needs = cmd::auth::advice::needs(&cli.verb);
-    match execute(cli, cluster.clone(), out).await {
+    match Box::pin(execute(cli, cluster.clone(), out)).await {
         Err(failure) => Err(cmd::auth::advice::refine(&cluster, needs, failure).await),
         done => done,
     }

@@ -178,7 +178,7 @@ fn row(given: &RoleRow, depth: usize, most: u64, colour: &'static str) -> Row {
         meter,
         tasks: count(role.live_tasks),
         memory: bytes(exact.used.amount("mem")),
-        gpus: Some(exact.used.amount("gpus")).filter(|gpus| *gpus > 0).map_or(NONE.into(), cpus),
+        gpus: Some(exact.used.amount("gpus")).filter(|gpus| *gpus > 0).map_or_else(|| NONE.into(), cpus),
         volumes: match given.volumes {
             (0, _) => Word::text(NONE),
             (number, size) => Word::link(

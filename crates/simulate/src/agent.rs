@@ -82,7 +82,6 @@ impl Agent {
             isolation: "linux".into(),
             version: env!("CARGO_PKG_VERSION").into(),
             features: FEATURES.map(str::to_owned).into(),
-            ..AgentInfo::default()
         };
         let mut host = Host::new(Arc::clone(&shared), info.hostname.clone(), rng);
         let core = boot(&info, None, &mut host.rng);

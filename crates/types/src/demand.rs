@@ -76,6 +76,10 @@ impl Demand {
         let shapes = &self.shapes;
         check_sizes(shapes.len(), shapes.iter().map(|shape| shape.constraints.len()).sum())?;
         at_most("avoided agents", shapes.iter().map(|shape| shape.avoid.len()).sum(), AVOIDED_MAX)?;
+        #[allow(
+            clippy::mutable_key_type,
+            reason = "the order of constraints ignores the cache of their expressions"
+        )]
         let patterns: BTreeSet<&Constraint> = (shapes.iter().flat_map(|shape| &shape.constraints))
             .filter(|constraint| matches!(constraint.operator(), Operator::Like | Operator::Unlike))
             .collect();

@@ -87,8 +87,9 @@ impl Provider {
         let subject = request.name.map(|name| format!(" for {name}")).unwrap_or_default();
         let failed = |why: String| format!("`{} {action}`{subject} {why}", self.program.display());
         // A script that traces its commands prints the token.
-        let redacted =
-            |text: &str| clean(&request.token.map_or(text.into(), |token| text.replace(token, "[token]")));
+        let redacted = |text: &str| {
+            clean(&request.token.map_or_else(|| text.into(), |token| text.replace(token, "[token]")))
+        };
         let input = serde_json::to_vec(&Request { version: 1, ..request }).expect("it has text keys only");
         let mut command = Command::new(&self.program);
         command.arg(action).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -143,7 +143,8 @@ impl Planner<'_> {
         let is_revocable =
             |shape: &Shape| shape.resources.entries().iter().any(|it| it.attribution.is_revocable());
         for shape in demand.shapes.iter().filter(|shape| shape.count > 0 && !is_revocable(shape)) {
-            result = result.and(self.place_shape(role, shape));
+            let placed = self.place_shape(role, shape);
+            result = result.and(placed);
             if demand.gang && result.is_err() {
                 self.scene.undo(start);
                 break;
@@ -335,7 +336,7 @@ impl Planner<'_> {
                     let amounts = unreserved.only_scalars();
                     let place = plan.places.entry((role.clone(), scene.nodes[*node].agent.id)).or_default();
                     *place = place.saturating_add(&amounts);
-                    let (sum, _) = placed.entry(*node).or_insert((Quantities::default(), role));
+                    let (sum, _) = placed.entry(*node).or_insert_with(|| (Quantities::default(), role));
                     *sum = sum.saturating_add(&amounts);
                 }
             }

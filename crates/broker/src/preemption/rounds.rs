@@ -200,7 +200,7 @@ impl Broker {
             self.preemptor
                 .handovers
                 .entry(role.clone())
-                .or_insert(Handover { active_at: now, ..Handover::default() });
+                .or_insert_with(|| Handover { active_at: now, ..Handover::default() });
         }
         // Every notice belongs to a handover.
         if !self.preemptor.handovers.is_empty() {

@@ -159,7 +159,7 @@ impl<'a> Scene<'a> {
                     free = free.saturating_add(&unreserved(&task.resources));
                 } else {
                     frees = frees.saturating_add(&unreserved(&task.resources));
-                    noticed_for = noticed_for.or(task.preemption.as_ref().map(|notice| &notice.role));
+                    noticed_for = noticed_for.or_else(|| task.preemption.as_ref().map(|notice| &notice.role));
                 }
             }
             if !frees.is_empty() {

@@ -77,7 +77,8 @@ impl Batch {
 
     /// Tasks with the same amounts, on any agent: the masters do not know their frameworks' constraints.
     pub(super) fn replacing(registry: &Registry, lost: &[&Task]) -> Vec<Self> {
-        let mut counts: BTreeMap<(FrameworkId, &Role), BTreeMap<(Quantities, u64), u32>> = BTreeMap::new();
+        type Shapes = BTreeMap<(Quantities, u64), u32>;
+        let mut counts: BTreeMap<(FrameworkId, &Role), Shapes> = BTreeMap::new();
         let is_movable =
             |task: &&&Task| task.spec.container.persistent.is_empty() && !task.resources.has_revocable();
         for task in lost.iter().filter(is_movable).filter(|task| !amounts(&task.resources).is_empty()) {

@@ -75,8 +75,9 @@ async fn scale(
 
 fn summary(state: &Scaling) -> String {
     let agents = |count: u64| format!("{count} agent{}", if count == 1 { "" } else { "s" });
-    let goal =
-        state.target.map_or("removing drained machines".into(), |n| format!("scaling to {}", agents(n)));
+    let goal = state
+        .target
+        .map_or_else(|| "removing drained machines".into(), |n| format!("scaling to {}", agents(n)));
     match (state.state.as_str(), &state.error, state.activity()) {
         ("NO_PROVIDER", ..) => "the leader has no provider: see the master setting `provider`".into(),
         (_, Some(error), _) => format!("{goal} failed: {}", clean(error)),

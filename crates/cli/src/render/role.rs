@@ -111,7 +111,8 @@ pub(crate) fn prediction(predicted: &Prediction, out: &Out) -> String {
     });
     table(&["TASKS OF", "STATE", "ROLE", "EACH", "FIT", "NOTE"], &["EACH"], rows.collect());
     let rows = stopped.iter().take(STOPPED_MAX).map(|task| {
-        let how = task.preempted_for.as_ref().map_or("lost".into(), |role| format!("preempted for {role}"));
+        let how =
+            task.preempted_for.as_ref().map_or_else(|| "lost".into(), |role| format!("preempted for {role}"));
         vec![
             shown(format!("{}/{}", task.framework_id, task.task_id)),
             shown(&task.role),

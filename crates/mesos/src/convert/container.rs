@@ -115,7 +115,9 @@ impl Builder<'_> {
         self.container.image.clone_from(&docker.image);
         for v1::Parameter { key, value } in &docker.parameters {
             let pair = || {
-                value.split_once('=').map_or((value.clone(), String::new()), |(a, b)| (a.into(), b.into()))
+                value
+                    .split_once('=')
+                    .map_or_else(|| (value.clone(), String::new()), |(a, b)| (a.into(), b.into()))
             };
             match key.as_str() {
                 "env" => self.spec.env.extend([pair()]),

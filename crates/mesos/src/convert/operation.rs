@@ -52,7 +52,10 @@ pub(crate) fn validate(operation: native::operation::Operation) -> Result<Operat
         };
         let origin = ORIGINS.iter().find(|(part, _)| path.contains(part));
         bad(
-            origin.map_or(if path.contains("members") { "task_group" } else { "task" }, |origin| origin.1),
+            origin.map_or_else(
+                || if path.contains("members") { "task_group" } else { "task" },
+                |origin| origin.1,
+            ),
             why,
         )
     })

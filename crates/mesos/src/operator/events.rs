@@ -95,8 +95,8 @@ fn records_of(snapshot: &Snapshot, changes: &[&Change], media: Media) -> Vec<Vec
         registry.task(launch).or_else(|| retired.get(&launch).copied()).filter(|task| !task.is_executor())
     };
     let changed = |id, held: Option<&Held<'_>>| {
-        let framework =
-            records::framework(snapshot, registry.framework(id)?, held.unwrap_or(&Held::default()));
+        let nothing = Held::default();
+        let framework = records::framework(snapshot, registry.framework(id)?, held.unwrap_or(&nothing));
         Some(event::FrameworkChanged { framework })
     };
     let event = |change: &Change| {

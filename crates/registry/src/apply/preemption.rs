@@ -29,7 +29,7 @@ impl Step<'_> {
         if before.is_some_and(|before| before.killed) || before.map(|before| &before.role) == role {
             return;
         }
-        let kill_at = before.map_or(self.now().plus_ms(notice_ms), |before| before.kill_at);
+        let kill_at = before.map_or_else(|| self.now().plus_ms(notice_ms), |before| before.kill_at);
         let step = match role {
             Some(_) => before.is_none().then_some(PreemptionStep::Noticed),
             None => Some(PreemptionStep::Withdrawn),

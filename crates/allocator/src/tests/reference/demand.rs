@@ -171,7 +171,7 @@ impl Reference {
     /// Whether a gang could use an agent now, or may wait for it.
     pub(super) fn concerns_gang(&self, client: &Client, id: AgentId, usable: &Resources) -> bool {
         let fits = |all: &Resources| !self.pack(client, id, all, true).1.is_empty();
-        let waits = self.hold.as_ref().map_or(!self.rests(client), |hold| hold.0 == *client);
+        let waits = self.hold.as_ref().map_or_else(|| !self.rests(client), |hold| hold.0 == *client);
         fits(usable) || waits && fits(&for_role(&self.agents[&id].total, &client.1))
     }
 

@@ -57,7 +57,7 @@ fn panel(
 ) {
     let highest = day.iter().map(|hour| series.iter().map(|(.., of)| of(hour)).sum()).fold(1.0, f64::max);
     // An even number, so that the middle line has a whole one.
-    let most = most.unwrap_or((highest / 2.0).ceil() * 2.0);
+    let most = most.unwrap_or_else(|| (highest / 2.0).ceil() * 2.0);
     let (right, bottom) = (LEFT + day.len() as f64 * BAR, top + height);
     lines.push(format!(
         r#"<text x="{LEFT}" y="{}" font-size="14" font-weight="bold">{title}</text>"#,
