@@ -266,7 +266,7 @@ impl Checker {
     }
 
     fn mix(&mut self, word: u64) {
-        self.counts.trace = super::rng::Rng(self.counts.trace ^ word).next();
+        self.counts.trace = proffer_simulate::Rng(self.counts.trace ^ word).draw();
     }
 }
 
