@@ -96,9 +96,9 @@ pub(super) async fn sessions(master: &str) {
     assert_eq!(other.call("UNKNOWN", Value::Null).await.status, 501);
     other.headers.truncate(1);
     assert_eq!(other.call("DECLINE", decline.clone()).await.status, 400, "no stream id");
-    let mut stranger = first.caller.another(master).await;
-    stranger.framework_id = json!({"value": "unknown"});
-    assert_eq!(stranger.call("DECLINE", decline.clone()).await.status, 400);
+    let mut unknown = first.caller.another(master).await;
+    unknown.framework_id = json!({"value": "unknown"});
+    assert_eq!(unknown.call("DECLINE", decline.clone()).await.status, 400);
 
     let mut second = Scheduler::subscribe(master, json!({"id": id, "user": "changed"})).await;
     assert_eq!(first.end().await.as_deref(), Some("Framework failed over"));

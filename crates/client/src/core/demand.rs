@@ -39,7 +39,7 @@ impl Demands {
     }
 }
 
-/// The sums of the scalars, whoever they are reserved for.
+/// The sums of the scalars, reserved or not.
 fn amounts<'a>(all: impl IntoIterator<Item = &'a Resources>) -> BTreeMap<&'a str, u64> {
     let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
     for (kind, amount) in

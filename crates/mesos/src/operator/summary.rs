@@ -8,7 +8,7 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use crate::convert::resources::scalar_to_mesos;
 
-/// The amounts of resources, whoever they are reserved for.
+/// The amounts of resources, reserved or not.
 pub(super) struct Summary<'a>(Cow<'a, Quantities>);
 
 impl<'a> Summary<'a> {

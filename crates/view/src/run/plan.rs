@@ -363,7 +363,7 @@ impl Plan {
     }
 }
 
-/// Whether a task failed, was lost with its node, or had to yield its resources. One that somebody killed stays dead.
+/// Whether a task failed, was lost with its node, or had to yield its resources. One that was killed on request is not relaunched.
 fn is_retried(status: &Status) -> bool {
     match status.state {
         TaskState::Failed | TaskState::GoneByOperator => true,
