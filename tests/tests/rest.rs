@@ -94,7 +94,7 @@ async fn another_website_can_neither_read_nor_end_anything() {
             raw(&own, &format!("{head}content-length: 5\r\nconnection: close\r\n\r\n\0\0\0\0\0")).await;
         assert!(!answer.contains("cluster_id"), "{head}: {answer}");
         let status = answer.split(' ').nth(1).unwrap_or_default().to_owned();
-        let refused = status.starts_with('4') || answer.contains("grpc-status: 7");
+        let refused = status.starts_with('4') || answer.to_lowercase().contains("grpc-status: 7");
         assert!(refused, "{head}: {answer}");
     }
     let task = json(cluster.run(LIMIT, &["task", "show", "prey", "-o", "json"]).await);

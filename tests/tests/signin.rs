@@ -174,6 +174,7 @@ async fn programs_show_their_token_on_every_route() {
     let paths = description["paths"].as_object().expect("paths");
     for (path, methods) in paths {
         let there = path.replace("{framework}", "none").replace("{task}", "none").replace("{agent}", "none");
+        let there = there.replace("{role}", "none");
         for method in methods.as_object().expect("methods").keys() {
             let method: Method = method.to_uppercase().parse().expect("a method");
             for master in [&follower, &leader] {
@@ -188,6 +189,10 @@ async fn programs_show_their_token_on_every_route() {
                     answer.status == 200 || answer.status == 404 || answer.text.contains("NO_OFFER");
                 // A body is validated only after the permission is checked.
                 let expected = expected || (path.starts_with("/api/v1/volumes") && answer.status == 400);
+                // Scaling creates join tokens, which an operator may not. The refusal names the account.
+                let expected = expected
+                    || (path == "/api/v1/cluster/scale"
+                        && answer.text.contains("account ci lacks the permission auth.change"));
                 assert!(expected, "{method} {path}: {answer:?}");
             }
         }
