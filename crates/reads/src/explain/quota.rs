@@ -22,7 +22,8 @@ pub(super) fn is_in_use(view: &View) -> bool {
 
 /// How quota affects a task that is not launched yet. There are no causes if it does not.
 pub fn need(view: &View, role: &Role, resources: &Resources) -> Explanation {
-    let found = is_in_use(view).then(|| obstacle(view, &view.registry.ledger(&[]), role, resources)).flatten();
+    let found =
+        is_in_use(view).then(|| obstacle(view, &view.registry.ledger(&[]), role, resources)).flatten();
     let Some((cause, advice)) = found else {
         return Explanation { summary: "Quota does not keep it waiting.".into(), ..Explanation::default() };
     };
