@@ -16,7 +16,7 @@ pub use generated::mesos::v1;
 pub use media::{Malformed, Media};
 pub use to_json::{write_json, write_string};
 
-#[allow(clippy::all, clippy::pedantic, unreachable_pub)]
+#[allow(clippy::all, clippy::pedantic, unreachable_pub, reason = "generated code")]
 mod generated {
     include!(concat!(env!("OUT_DIR"), "/packages.rs"));
 }
