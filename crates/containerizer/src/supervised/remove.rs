@@ -64,7 +64,8 @@ pub fn remove_all(options: &Options, within: Duration) -> Result<(), Error> {
         }
     }
     Attachments::new(options).remove_all();
-    instances.into_iter().for_each(|instance| dirs.remove_instance(instance));
+    // Listed again: a supervisor that was still starting may have created its directory before it was killed.
+    dirs.instances().into_iter().for_each(|instance| dirs.remove_instance(instance));
     dirs.remove_runtime();
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStderr, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use proffer_types::FrameworkId;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
@@ -15,6 +16,8 @@ use crate::{Error, InstanceId, Isolation, Options};
 
 /// How long a supervisor may take until it listens.
 const START_MAX: Duration = Duration::from_secs(30);
+/// How long a stopping agent waits for a start in progress.
+const STOP_MAX: Duration = Duration::from_secs(5);
 /// How much of its complaint is kept.
 const COMPLAINT_MAX: usize = 2048;
 
@@ -101,6 +104,10 @@ impl Starting {
 
 impl Drop for Starting {
     fn drop(&mut self) {
+        // Killing the starter does not kill the supervisor that it forked, which would then create files that nobody expects.
+        let wait = self.deadline.saturating_duration_since(Instant::now()).min(STOP_MAX);
+        let timeout = PollTimeout::try_from(wait).unwrap_or(PollTimeout::ZERO);
+        let _ = poll(&mut [PollFd::new(self.pidfd.as_fd(), PollFlags::POLLIN)], timeout);
         // A starter that has ended is reaped; one that hangs is ended first.
         if !matches!(self.child.try_wait(), Ok(Some(_))) {
             let _ = self.child.kill();

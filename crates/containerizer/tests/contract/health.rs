@@ -6,7 +6,7 @@ use std::process::Command;
 
 use proffer_containerizer::{ContainerSpec, Error, Event, Isolation, open};
 
-use crate::bench::{Bench, FRAMEWORK, Program, copy_program};
+use crate::bench::{Bench, FRAMEWORK, Program, copy_program, until};
 
 /// Launches it as an agent does: anew, if its supervisor is not to have it.
 fn run(bench: &mut Bench, program: &Program) -> ContainerSpec {
@@ -157,6 +157,27 @@ fn a_full_disk_is_said_to_be_and_said_to_be_no_more() {
     fs::remove_file(&filled).expect("removed");
     bench.expect("it is taken back", |event| *event == Event::Health { problem: None });
     runs_to_its_end(&mut bench);
+    bench.close();
+}
+
+#[test]
+fn a_stopping_agent_leaves_no_half_started_supervisor() {
+    let Some(mut bench) = Bench::real(Isolation::Process) else { return };
+    let [script, slow, begun] =
+        ["script", "slow-executor", "begun"].map(|name| bench.work().with_file_name(name));
+    let real = bench.options().executor.display().to_string();
+    let text = format!("#!/bin/sh\n: > '{}'\n/bin/sleep 0.2\nexec '{real}' \"$@\"\n", begun.display());
+    fs::write(&script, text).expect("written");
+    fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("executable");
+    copy_program(&script, &slow);
+    bench.options().executor = slow;
+    bench.restart(&[]);
+    bench.expect("recovery ends", |event| *event == Event::Recovered);
+    let spec = bench.launch(&Program::Gate(0));
+    until("the supervisor is starting", || begun.exists());
+    bench.stop();
+    // Its identity is written, so the cleanup finds it.
+    assert!(bench.supervisor_pid(spec.instance) > 0);
     bench.close();
 }
 
