@@ -2,4 +2,5 @@
 //! start real clusters.
 
 pub mod cluster;
+pub mod load;
 pub mod sim;

@@ -6,6 +6,7 @@
 
 mod attached;
 mod cluster;
+mod control_plane;
 mod etcd;
 mod failover;
 mod floor;
@@ -50,6 +51,8 @@ enum What {
         #[arg(long, default_value_t = 5)]
         iterations: u64,
     },
+    /// The masters under up to 50,000 simulated agents: launches per CPU-second, memory, failover and snapshots.
+    ControlPlane(control_plane::Args),
     /// What the kernel takes to start a process, a container, to make an append durable, to send a message.
     Floor {
         /// Another program of the same modes, in C: measured in turn with ours.
@@ -85,16 +88,14 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             command.args(["bench_allocator", "--", &iterations.to_string(), &agents.to_string()]);
             Ok(process::show(command, LIMIT)?.ok())
         }
+        What::ControlPlane(args) => control_plane::run(args),
         What::Floor { floor_c } => floor::run(floor_c.as_deref()),
         What::Launch(args) => launch::run(args),
         What::AgentRestart(args) => restart::run(args),
         What::Failover(args) => failover::run(args),
         What::Dashboard => {
-            let flags = ["--profile=dist", "-p", "proffer-master", "-p", "proffer-tests", "--bins"];
-            let built = workspace::build(&flags, LIMIT)?;
-            let program = built.iter().find(|built| built.name == "proffer-scale");
-            let program = program.ok_or_else(|| anyhow::anyhow!("cargo built no proffer-scale"))?;
-            Ok(process::show(std::process::Command::new(&program.program), LIMIT)?.ok())
+            let program = control_plane::build("proffer-scale")?;
+            Ok(process::show(std::process::Command::new(program), LIMIT)?.ok())
         }
         What::Many(args) => many::run(args),
         What::Mesos(args) => mesos::run(args),

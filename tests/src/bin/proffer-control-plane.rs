@@ -1,0 +1,281 @@
+//! Measures the masters of one cluster under simulated agents and frameworks. The master is the one that was built beside
+//! this program. Prints one JSON object.
+
+#![allow(clippy::print_stdout, reason = "results are printed")]
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use clap::Parser;
+use proffer_client::{Expect, StateWrite};
+use proffer_tests::cluster::{Cluster, Daemon, Failure, Options, open_many_files};
+use proffer_tests::load::{Fleet, Job, Keys, Launcher, Usage, percentile, secure};
+use proffer_types::limits::{HEARTBEAT_MS, STATE_VALUE_BYTES_MAX};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+/// Offers that the framework which times single launches holds.
+const PROBE_OFFERS: usize = 500;
+/// The pause between its launches.
+const PROBE_PAUSE: Duration = Duration::from_millis(2);
+/// How long it measures when nothing else happens.
+const PROBE_TIME: Duration = Duration::from_secs(3);
+/// Time for the last acknowledgements and declines of a phase.
+const SETTLE: Duration = Duration::from_millis(500);
+/// Lines of the master's log.
+const SNAPSHOT_STARTED: &str = "taking a snapshot";
+const SNAPSHOT_STORED: &str = "snapshot stored";
+
+#[derive(Debug, Parser)]
+struct Args {
+    #[arg(long, default_value_t = 1)]
+    masters: usize,
+    #[arg(long, default_value_t = 1_000)]
+    agents: usize,
+    #[arg(long, default_value_t = 20_000)]
+    tasks: usize,
+    #[arg(long, default_value_t = 1)]
+    frameworks: usize,
+    /// Tasks per Accept.
+    #[arg(long, default_value_t = 20)]
+    per_accept: usize,
+    /// Accepts that await their response, divided among the frameworks.
+    #[arg(long, default_value_t = 16)]
+    in_flight: usize,
+    /// Tasks finish as soon as they run.
+    #[arg(long)]
+    finish: bool,
+    /// Secure the cluster. Each agent then has its own key and connection.
+    #[arg(long)]
+    tls: bool,
+    /// Measure the leader's CPU use while nothing is launched.
+    #[arg(long)]
+    idle: bool,
+    /// How often to cause a snapshot.
+    #[arg(long, default_value_t = 0)]
+    snapshots: usize,
+    /// How often to kill the leader. A single master is restarted.
+    #[arg(long, default_value_t = 0)]
+    failovers: usize,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Failure> {
+    let args = Args::parse();
+    open_many_files()?;
+    let mut cluster =
+        Cluster::start(Options { masters: args.masters, agents: 0, ..Options::default() }).await;
+    let keys = if args.tls { Some(secure(&cluster, args.agents).await?) } else { None };
+    let masters = cluster.addresses();
+    let mut result = json!({
+        "masters": args.masters, "agents": args.agents, "tasks": args.tasks, "frameworks": args.frameworks,
+        "per_accept": args.per_accept, "in_flight": args.in_flight, "finish": args.finish, "tls": args.tls,
+    });
+
+    let (empty, begun) = (usage(leader(&cluster)?), Instant::now());
+    let mut fleet = Fleet::start(&masters, args.agents, keys.as_ref()).await?;
+    result["register_s"] = rounded(begun.elapsed().as_secs_f64());
+    let registered = usage(leader(&cluster)?);
+    let mut retired = JoinSet::new();
+    result["launch"] = launch(&args, &cluster, keys.as_ref(), &mut retired).await?;
+    let loaded = usage(leader(&cluster)?);
+    let per = |after: Usage, before: Usage, count: usize| {
+        rounded(after.rss_kib.saturating_sub(before.rss_kib) as f64 / count as f64)
+    };
+    result["memory"] = json!({
+        "mib": loaded.rss_kib >> 10,
+        "kib_per_agent": per(registered, empty, args.agents),
+        "kib_per_task": per(loaded, registered, args.tasks),
+    });
+
+    if args.idle {
+        let (period, before) = (Duration::from_millis(HEARTBEAT_MS), usage(leader(&cluster)?));
+        tokio::time::sleep(period).await;
+        result["idle_cpus"] = rounded((usage(leader(&cluster)?).cpu_s - before.cpu_s) / period.as_secs_f64());
+    }
+    if args.snapshots + args.failovers > 0 {
+        let credentials = keys.map(|keys| keys.framework);
+        let mut probe = Launcher::connect(&masters, credentials, "probe", PROBE_OFFERS).await?;
+        probe.idle(PROBE_TIME).await?;
+        if args.snapshots > 0 {
+            result["snapshot"] = snapshots(args.snapshots, leader(&cluster)?, &mut probe).await?;
+        }
+        result["memory"]["peak_mib"] = (usage(leader(&cluster)?).peak_kib >> 10).into();
+        if args.failovers > 0 {
+            result["failover"] = failovers(args.failovers, &mut cluster, &mut fleet, &mut probe).await?;
+        }
+    }
+    if let Some(ended) = retired.try_join_next() {
+        ended??;
+    }
+    result["disk_mib"] = (bytes_below(&leader(&cluster)?.dir) >> 20).into();
+    println!("{result}");
+    Ok(())
+}
+
+/// Launches all tasks. The frameworks stay connected, in `retired`.
+async fn launch(
+    args: &Args,
+    cluster: &Cluster,
+    keys: Option<&Keys>,
+    retired: &mut JoinSet<Result<(), Failure>>,
+) -> Result<Value, Failure> {
+    let own = i32::try_from(std::process::id())?;
+    let leader = leader(cluster)?;
+    let cpu = || {
+        [usage(leader).cpu_s, cluster.masters.iter().map(|it| usage(it).cpu_s).sum(), Usage::of(own).cpu_s]
+    };
+    let (before, begun) = (cpu(), Instant::now());
+    let mut running = JoinSet::new();
+    for n in 0..args.frameworks {
+        let (masters, credentials) = (cluster.addresses(), keys.map(|keys| keys.framework.clone()));
+        let job = Job {
+            tasks: (args.tasks + n) / args.frameworks,
+            per_accept: args.per_accept,
+            in_flight: args.in_flight.div_ceil(args.frameworks),
+            finish: args.finish,
+        };
+        running.spawn(async move {
+            let mut launcher =
+                Launcher::connect(&masters, credentials, &format!("load-{n}"), usize::MAX).await?;
+            let times = launcher.run(job).await?;
+            Ok::<_, Failure>((launcher, times))
+        });
+    }
+    let mut times = Vec::with_capacity(args.tasks);
+    while let Some(done) = running.join_next().await {
+        let (launcher, own_times) = done??;
+        times.extend(own_times);
+        retired.spawn(launcher.retire());
+    }
+    let seconds = begun.elapsed().as_secs_f64();
+    tokio::time::sleep(SETTLE).await;
+    let after = cpu();
+    let [leader_s, masters_s, load_s] = [0, 1, 2].map(|n| after[n] - before[n]);
+    Ok(json!({
+        "per_s": (args.tasks as f64 / seconds).round(),
+        "per_cpu_s": (args.tasks as f64 / leader_s).round(),
+        "per_cpu_s_of_all_masters": (args.tasks as f64 / masters_s).round(),
+        "leader_cpu_s": rounded(leader_s),
+        "load_cpu_s": rounded(load_s),
+        "latency_ms": percentiles(&mut times),
+    }))
+}
+
+/// Times single launches while the leader takes snapshots, and between them.
+async fn snapshots(rounds: usize, leader: &Daemon, probe: &mut Launcher) -> Result<Value, Failure> {
+    let count = |line: &str| leader.log_text().matches(line).count();
+    let (mut quiet, mut during, mut seconds) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..rounds {
+        let begun = Instant::now();
+        quiet.extend(time_launches(probe, || begun.elapsed() > PROBE_TIME).await?);
+        // A snapshot is due when the log has grown enough.
+        let started = count(SNAPSHOT_STARTED);
+        while count(SNAPSHOT_STARTED) == started {
+            let filler = StateWrite::put("filler", vec![0; STATE_VALUE_BYTES_MAX], Expect::Any);
+            probe.handle.put_state(vec![filler]).await?;
+        }
+        let begun = Instant::now();
+        during.extend(time_launches(probe, || count(SNAPSHOT_STORED) > started).await?);
+        seconds.push(begun.elapsed().as_secs_f64());
+        probe.idle(PROBE_TIME).await?;
+    }
+    Ok(json!({
+        "seconds": rounded(percentile(&mut seconds, 0.5)),
+        "p99_ratio": rounded(percentile(&mut during, 0.99) / percentile(&mut quiet, 0.99)),
+        "latency_ms": percentiles(&mut during),
+        "latency_ms_otherwise": percentiles(&mut quiet),
+    }))
+}
+
+async fn time_launches(probe: &mut Launcher, is_over: impl Fn() -> bool) -> Result<Vec<f64>, Failure> {
+    let mut times = Vec::new();
+    loop {
+        times.extend(probe.run(Job { tasks: 1, per_accept: 1, in_flight: 1, finish: true }).await?);
+        probe.idle(PROBE_PAUSE).await?;
+        if is_over() {
+            return Ok(times);
+        }
+    }
+}
+
+/// Kills the leader, and times the first offer of the next one and the return of the last agent.
+async fn failovers(
+    rounds: usize,
+    cluster: &mut Cluster,
+    fleet: &mut Fleet,
+    probe: &mut Launcher,
+) -> Result<Value, Failure> {
+    let (mut offered, mut back) = (Vec::new(), Vec::new());
+    for _ in 0..rounds {
+        let (old, sessions, begun) = (leader_index(cluster)?, fleet.sessions(), Instant::now());
+        let is_alone = cluster.masters.len() == 1;
+        cluster.masters[old].kill();
+        if is_alone {
+            cluster.masters[old].start();
+        }
+        let framework = async {
+            probe.offered_again().await?;
+            offered.push(begun.elapsed().as_secs_f64() * 1e3);
+            probe.idle(Duration::MAX).await
+        };
+        tokio::select! {
+            ended = framework => ended?,
+            reconnected = async {
+                fleet.reconnected(sessions).await?;
+                back.push(begun.elapsed().as_secs_f64() * 1e3);
+                tokio::time::sleep(PROBE_TIME).await;
+                Ok::<_, Failure>(())
+            } => reconnected?,
+        }
+        if !is_alone {
+            cluster.masters[old].start();
+            // It replays its log, which would slow the next failover down.
+            let mut cpu_s = -1.0;
+            while usage(&cluster.masters[old]).cpu_s - cpu_s > 0.1 {
+                cpu_s = usage(&cluster.masters[old]).cpu_s;
+                probe.idle(Duration::from_secs(1)).await?;
+            }
+        }
+    }
+    if offered.len() < rounds {
+        return Err("all agents were back, but no offer was made".into());
+    }
+    Ok(json!({ "first_offer_ms": percentiles(&mut offered), "all_agents_back_ms": percentiles(&mut back) }))
+}
+
+/// Read from the logs, because asking would cost the leader CPU time.
+fn leader_index(cluster: &Cluster) -> Result<usize, Failure> {
+    let elected = |master: &Daemon| {
+        let text = master.log_text();
+        // A line starts with its time.
+        text.lines().rfind(|line| line.contains("this master is the leader")).map(str::to_owned)
+    };
+    let latest =
+        cluster.masters.iter().enumerate().filter_map(|(n, master)| Some((elected(master)?, n))).max();
+    Ok(latest.ok_or("no master has led")?.1)
+}
+
+fn leader(cluster: &Cluster) -> Result<&Daemon, Failure> {
+    Ok(&cluster.masters[leader_index(cluster)?])
+}
+
+fn usage(master: &Daemon) -> Usage {
+    Usage::of(master.pid().as_raw())
+}
+
+fn bytes_below(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| bytes_below(&entry.path())).sum(),
+        Err(_) => std::fs::metadata(path).map_or(0, |metadata| metadata.len()),
+    }
+}
+
+fn percentiles(values: &mut [f64]) -> Value {
+    let [p50, p99, max] = [0.5, 0.99, 1.0].map(|fraction| rounded(percentile(values, fraction)));
+    json!({ "p50": p50, "p99": p99, "max": max, "of": values.len() })
+}
+
+fn rounded(value: f64) -> Value {
+    ((value * 1e3).round() / 1e3).into()
+}
