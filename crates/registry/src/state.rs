@@ -465,5 +465,5 @@ impl Registry {
 
 /// The newest `task_seq` that the agent has reported for the task, or 0.
 pub(crate) fn agent_task_seq(task: &Task) -> u32 {
-    task.agent_status.as_ref().map_or(0, |status| status.task_seq)
+    task.agent_status().map_or(0, |status| status.task_seq)
 }

@@ -321,7 +321,7 @@ mod tests {
             agent_seq: 1,
             kill: None,
             status: Status::new(TaskState::Running, Reason::None, Source::Agent),
-            agent_status: None,
+            agent_status: Default::default(),
             pending: Vec::new(),
             created_at: ClusterTime(0),
             created_wall_ms: 0,

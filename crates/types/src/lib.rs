@@ -63,6 +63,6 @@ pub use master::Master;
 pub use names::{ExecutorId, NameError, Role, TaskId};
 pub use offer::Offer;
 pub use resources::{Attribution, Quantities, Ranges, ResourceError, Resources};
-pub use task::{Reason, Source, Status, Task, TaskLaunch, TaskSpec, TaskState};
+pub use task::{AgentStatus, Reason, Source, Status, Task, TaskLaunch, TaskSpec, TaskState};
 pub use time::ClusterTime;
 pub use volume::VolumeName;

@@ -178,7 +178,7 @@ pub struct FinishedImage {
 
 impl From<&Task> for TaskImage {
     fn from(task: &Task) -> Self {
-        let task = task.clone();
+        let (agent_status, task) = (task.agent_status().cloned(), task.clone());
         Self {
             launch_id: task.launch_id,
             task_id: task.task_id,
@@ -193,7 +193,7 @@ impl From<&Task> for TaskImage {
             agent_seq: task.agent_seq,
             kill: task.kill,
             status: task.status,
-            agent_status: task.agent_status,
+            agent_status,
             pending: task.pending,
             created_at: task.created_at,
             created_wall_ms: task.created_wall_ms,
@@ -223,8 +223,8 @@ impl TaskImage {
             resources: self.resources,
             agent_seq: self.agent_seq,
             kill: self.kill,
+            agent_status: crate::AgentStatus::beside(&self.status, self.agent_status),
             status: self.status,
-            agent_status: self.agent_status,
             pending: self.pending,
             created_at: self.created_at,
             created_wall_ms: self.created_wall_ms,
@@ -279,10 +279,10 @@ impl Canonical for Task {
         (name, framework).encode(out);
         (agent, role).encode(out);
         (digest, (env, array)).encode(out);
-        let Self { resources, agent_seq, kill, status, agent_status, pending, .. } = self;
+        let Self { resources, agent_seq, kill, status, pending, .. } = self;
         (resources, agent_seq).encode(out);
         (kill, status).encode(out);
-        (agent_status, pending).encode(out);
+        (self.agent_status(), pending).encode(out);
         let Self { created_at, created_wall_ms, started_wall_ms, finished_wall_ms, group, kind, .. } = self;
         (created_at, created_wall_ms).encode(out);
         (started_wall_ms, finished_wall_ms).encode(out);

@@ -448,8 +448,8 @@ pub struct Task {
     pub kill: Option<KillOrder>,
     /// The newest status.
     pub status: Status,
-    /// The newest status from the agent. It is reported again when an unreachable agent returns.
-    pub agent_status: Option<Status>,
+    /// See [`Task::agent_status`].
+    pub agent_status: AgentStatus,
     /// Statuses the framework has not acknowledged, in order; the last one is the newest.
     pub pending: Vec<Status>,
     /// When it was accepted.
@@ -469,7 +469,46 @@ pub struct Task {
     pub preemption: Option<Preemption>,
 }
 
+/// Where a task's record has the newest status from its agent. Usually that is the task's status, which is not stored twice.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum AgentStatus {
+    /// The agent has reported none.
+    #[default]
+    None,
+    /// It equals [`Task::status`].
+    Current,
+    /// It differs from [`Task::status`].
+    Other(Box<Status>),
+}
+
+impl AgentStatus {
+    /// How a record whose status is `current` stores `from_agent`.
+    pub fn beside(current: &Status, from_agent: Option<Status>) -> Self {
+        match from_agent {
+            None => Self::None,
+            Some(status) if status == *current => Self::Current,
+            Some(status) => Self::Other(Box::new(status)),
+        }
+    }
+}
+
 impl Task {
+    /// The newest status from the agent. It is reported again when an unreachable agent returns.
+    pub fn agent_status(&self) -> Option<&Status> {
+        match &self.agent_status {
+            AgentStatus::None => None,
+            AgentStatus::Current => Some(&self.status),
+            AgentStatus::Other(status) => Some(status),
+        }
+    }
+
+    /// Replaces the status, and the agent's if there is a new one.
+    pub fn set_status(&mut self, status: Status, from_agent: Option<Status>) {
+        let from_agent = from_agent.or_else(|| self.agent_status().cloned());
+        self.agent_status = AgentStatus::beside(&status, from_agent);
+        self.status = status;
+    }
+
     /// Whether it is an executor.
     pub fn is_executor(&self) -> bool {
         matches!(self.kind, LaunchKind::Executor(_))

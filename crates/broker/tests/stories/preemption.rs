@@ -165,7 +165,7 @@ fn a_notice_keeps_its_deadline_across_a_failover() {
     let held =
         f.h.registry
             .tasks()
-            .map(|it| Held { launch: it.launch_id, status: it.agent_status.clone().expect("ran") });
+            .map(|it| Held { launch: it.launch_id, status: it.agent_status().cloned().expect("ran") });
     let held = held.collect();
     f.h.attach_listing(&mut f.agent, held);
     f.web.connection = f.h.connection();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use proffer_types::command::{AcceptPart, CallId, Operation, Refusal, Rejection};
 use proffer_types::event::{Group, LaunchKind};
 use proffer_types::{
-    AgentId, ClusterTime, FrameworkId, FrameworkState, LaunchId, Reason, Resources, Role, Source, SpecDigest,
-    Status, Task, TaskId, TaskLaunch, TaskSpec, TaskState,
+    AgentId, AgentStatus, ClusterTime, FrameworkId, FrameworkState, LaunchId, Reason, Resources, Role,
+    Source, SpecDigest, Status, Task, TaskId, TaskLaunch, TaskSpec, TaskState,
 };
 
 use super::Step;
@@ -126,7 +126,7 @@ impl Step<'_> {
             agent_seq,
             kill: None,
             status: Status::new(TaskState::Staging, Reason::None, Source::Master),
-            agent_status: None,
+            agent_status: AgentStatus::None,
             pending: Vec::new(),
             created_at: self.now(),
             created_wall_ms: self.entry.wall_ms,

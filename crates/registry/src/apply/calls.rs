@@ -133,6 +133,8 @@ impl Step<'_> {
             }
             let Some(task) = self.state.tasks.get_mut(&launch) else { continue };
             task.pending.retain(|status| !seen(status.position()));
+            // Most tasks have nothing pending for most of their life.
+            task.pending.shrink_to_fit();
             let retire = task.is_terminal() && task.pending.is_empty();
             self.tell(Change::Acknowledged { launch, framework });
             if retire {

@@ -6,7 +6,7 @@ use proffer_types::limits::{
     PENDING_STATUSES_MAX,
 };
 use proffer_types::task::KillOrder;
-use proffer_types::{AgentId, FrameworkId, LaunchId, Reason, Source, Status, Task, TaskState};
+use proffer_types::{AgentId, AgentStatus, FrameworkId, LaunchId, Reason, Source, Status, Task, TaskState};
 
 use super::Step;
 use crate::Change;
@@ -16,7 +16,7 @@ use crate::state::{Counts, agent_task_seq};
 /// counts. States that only a master can know are never accepted from an agent.
 pub(super) fn is_news(task: &Task, status: &Status) -> bool {
     let from = match task.status.state {
-        TaskState::Unreachable => task.agent_status.as_ref().map_or(TaskState::Staging, |s| s.state),
+        TaskState::Unreachable => task.agent_status().map_or(TaskState::Staging, |s| s.state),
         state => state,
     };
     status.task_seq > agent_task_seq(task)
@@ -40,7 +40,7 @@ impl Step<'_> {
     /// Records a status from the agent for which [`is_news`] holds. When the task returns from UNREACHABLE,
     /// `master_seq` grows, so that the status is later than the ones the master created meanwhile.
     pub(super) fn agent_status(&mut self, launch: LaunchId, status: &Status) {
-        let Some(task) = self.state.tasks.get_mut(&launch) else { return };
+        let Some(task) = self.state.task(launch) else { return };
         let mut status = status.clone();
         let returned = task.status.state == TaskState::Unreachable;
         status.master_seq = task.status.master_seq.saturating_add(u32::from(returned));
@@ -50,18 +50,18 @@ impl Step<'_> {
         if status.message.len() > MESSAGE_BYTES_MAX {
             status.message.truncate(status.message.floor_char_boundary(MESSAGE_BYTES_MAX));
         }
-        task.agent_status = Some(status.clone());
+        let from_agent = Some(status.clone());
         if returned && status.reason == Reason::None && !status.state.is_terminal() {
             status.reason = Reason::AgentReturned;
         }
-        self.put_status(launch, status);
+        self.record_status(launch, status, from_agent);
     }
 
     /// Reports the agent's last status of a task that was UNREACHABLE again, with a new number.
     pub(super) fn repeat_agent_status(&mut self, launch: LaunchId) {
         let Some(task) = self.state.task(launch) else { return };
         let nothing = || Status::new(TaskState::Staging, Reason::None, Source::Master);
-        let last = task.agent_status.clone().unwrap_or_else(nothing);
+        let last = task.agent_status().cloned().unwrap_or_else(nothing);
         let status = Status {
             master_seq: task.status.master_seq.saturating_add(1),
             reason: Reason::AgentReturned,
@@ -71,7 +71,11 @@ impl Step<'_> {
         self.put_status(launch, status);
     }
 
-    pub(super) fn put_status(&mut self, launch: LaunchId, mut status: Status) {
+    pub(super) fn put_status(&mut self, launch: LaunchId, status: Status) {
+        self.record_status(launch, status, None);
+    }
+
+    fn record_status(&mut self, launch: LaunchId, mut status: Status, from_agent: Option<Status>) {
         self.mark_preemption(launch, &mut status);
         let Some(task) = self.state.task(launch) else { return };
         let framework = task.framework;
@@ -80,7 +84,7 @@ impl Step<'_> {
         let wall_ms = if status.wall_ms > 0 { status.wall_ms } else { self.entry.wall_ms };
         let Some(task) = self.state.tasks.get_mut(&launch) else { return };
         let (from, agent) = (task.status.state, task.agent);
-        task.status = status.clone();
+        task.set_status(status.clone(), from_agent);
         if status.state == TaskState::Running {
             task.started_wall_ms.get_or_insert(wall_ms);
         }
@@ -90,6 +94,7 @@ impl Step<'_> {
             if task.pending.last().is_some_and(latest_check) {
                 task.pending.pop();
             }
+            task.pending.reserve_exact(1);
             task.pending.push(status.clone());
             if task.pending.len() > PENDING_STATUSES_MAX {
                 // This never drops the terminal status, which is always the last.
@@ -142,7 +147,7 @@ impl Step<'_> {
         let Some(mut task) = self.state.tasks.remove(&launch) else { return };
         let framework = task.framework;
         // The history only shows how a task ended.
-        task.agent_status = None;
+        task.agent_status = AgentStatus::None;
         task.pending = Vec::new();
         let index = &mut self.state.index;
         if !task.is_executor() {

@@ -65,7 +65,7 @@ fn retired_since<'a>(before: &Registry, after: &'a Registry) -> BTreeMap<LaunchI
 fn task_step(a: &Task, b: &Task) -> Result<(), Violation> {
     let id = a.launch_id;
     end_step(a, b)?;
-    let grew = a.agent_status.as_ref().map(|s| s.task_seq) <= b.agent_status.as_ref().map(|s| s.task_seq);
+    let grew = a.agent_status().map(|s| s.task_seq) <= b.agent_status().map(|s| s.task_seq);
     ensure("what the agent said is not forgotten", grew, || format!("{id:?}"))?;
     let kill = match (a.kill, b.kill) {
         (None, _) => true,

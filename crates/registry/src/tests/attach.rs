@@ -134,7 +134,7 @@ fn on_return_the_last_state_is_said_again_under_a_new_number() {
         let task = lab.task(running);
         assert_eq!((task.status.state, task.status.reason), (TaskState::Running, Reason::AgentReturned));
         assert_eq!(task.status.position(), (2, 1));
-        assert_eq!(task.agent_status.as_ref().map(|s| s.reason), Some(Reason::None));
+        assert_eq!(task.agent_status().map(|s| s.reason), Some(Reason::None));
         let states: Vec<TaskState> = task.pending.iter().map(|s| s.state).collect();
         assert_eq!(states, [TaskState::Running, TaskState::Unreachable, TaskState::Running]);
         let task = lab.task(staging);

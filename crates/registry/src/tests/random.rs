@@ -147,7 +147,7 @@ impl World<'_> {
             let mut held: Vec<Held> = Vec::new();
             for launch in live {
                 if self.rng.chance(80) {
-                    let newest = self.registry.task(launch).and_then(|t| t.agent_status.clone());
+                    let newest = self.registry.task(launch).and_then(|t| t.agent_status().cloned());
                     let status = newest.filter(|_| self.rng.chance(60)).unwrap_or_else(|| self.status());
                     held.push(Held { launch, status });
                 }
