@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build_client(rpc)
         .build_server(rpc)
         .build_transport(rpc)
+        .codec_path("crate::codec::Codec")
         .btree_map(".")
         .bytes(".")
         .include_file("packages.rs")

@@ -11,6 +11,8 @@ mod generated {
 
 pub use generated::proffer::*;
 
+#[cfg(feature = "rpc")]
+mod codec;
 mod content;
 pub mod from_proto;
 pub mod http2;

@@ -113,12 +113,11 @@ impl<T> Outbox<T> {
                 let mut queue = self.lock();
                 if !queue.items.is_empty() {
                     queue.taken_at = Instant::now();
-                    let count = queue.items.len().min(max);
-                    let some = queue.items.drain(..count).collect();
-                    if queue.items.is_empty() && queue.items.capacity() > OUTBOX_ITEMS {
-                        queue.items = VecDeque::new();
+                    if queue.items.len() > max {
+                        return Ok(queue.items.drain(..max).collect());
                     }
-                    return Ok(some);
+                    // With its allocation, so that an idle stream holds none.
+                    return Ok(std::mem::take(&mut queue.items).into());
                 }
                 if let Some(end) = queue.end {
                     return Err(end);

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::pack::Outlet;
+use super::pack::{Messages, Outlet};
 use super::relay::{self, Answers, Relay};
 use super::scheduler::settle;
 use super::{connection, watch, why};
@@ -114,7 +114,7 @@ pub(super) async fn read<T: Send + 'static>(
 #[tonic::async_trait]
 impl AdminService for Admin {
     type ReadLogsStream = Answers<pb::ReadLogsResponse>;
-    type WatchEventsStream = Answers<pb::WatchEventsResponse>;
+    type WatchEventsStream = Messages<pb::WatchEventsResponse>;
     type ExecStream = Answers<pb::ExecResponse>;
     type AttachStream = Answers<pb::AttachResponse>;
     type ReadFilesStream = Answers<pb::ReadFilesResponse>;
@@ -494,7 +494,7 @@ impl AdminService for Admin {
         let sight = connection.sight();
         feed.read(&sight, after, 0).map_err(|lost| watch::resync(&lost))?;
         tokio::spawn(watch::tell(feed, sight, after, request.follow, outlet));
-        Ok(Response::new(ReceiverStream::new(messages)))
+        Ok(Response::new(messages))
     }
 
     async fn exec(

@@ -18,7 +18,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::agent_keys::KeyNews;
 use super::body::Budget;
 use super::listing::Listing;
-use super::pack::{Gone, ITEMS_MAX, Outlet, Packer};
+use super::pack::{Gone, ITEMS_MAX, Messages, Outlet, Packer};
 use super::relay::carry;
 use super::{connection, leader};
 use crate::audit::Audit;
@@ -57,7 +57,7 @@ impl Agents {
 
 #[tonic::async_trait]
 impl AgentService for Agents {
-    type SessionStream = ReceiverStream<Result<pb::MasterMessage, Status>>;
+    type SessionStream = Messages<pb::MasterMessage>;
     type DataStream = ReceiverStream<Result<pb::DataRequest, Status>>;
 
     async fn get_secrets(
@@ -118,11 +118,11 @@ impl AgentService for Agents {
             listing: Listing::new(self.listings.for_connection()),
             inbound: request.into_inner(),
         };
-        tokio::spawn(listener.run(failed));
+        tokio::spawn(Box::new(listener).run(failed));
         let keys = self.keys.listen(client.proof());
         let teller = Teller { handle: self.handle.clone(), epoch, stream, outlet, failure, keys, endpoints };
-        tokio::spawn(teller.run(opening));
-        Ok(Response::new(ReceiverStream::new(messages)))
+        tokio::spawn(Box::new(teller).run(opening));
+        Ok(Response::new(messages))
     }
 
     async fn data(
@@ -183,7 +183,8 @@ struct Listener {
 }
 
 impl Listener {
-    async fn run(mut self, failed: watch::Sender<Option<Status>>) {
+    /// This future lives as long as the session, so it is kept small: `self` and the rarely used parts are boxed.
+    async fn run(mut self: Box<Self>, failed: watch::Sender<Option<Status>>) {
         let result = loop {
             let message = tokio::select! {
                 message = self.message() => message,
@@ -191,7 +192,7 @@ impl Listener {
                 () = failed.closed() => return,
             };
             let outcome = match message {
-                Ok(Some(message)) => self.hear(message).await,
+                Ok(Some(message)) => Box::pin(self.hear(message)).await,
                 Ok(None) => break Status::ok(""),
                 Err(status) => Err(status),
             };
@@ -300,7 +301,7 @@ struct Teller {
     /// What the listener met with.
     failure: watch::Receiver<Option<Status>>,
     /// What it is to be told of keys.
-    keys: mpsc::Receiver<pb::MasterItem>,
+    keys: mpsc::Receiver<Box<pb::MasterItem>>,
     endpoints: Subscription,
 }
 
@@ -312,7 +313,8 @@ enum Turn {
 }
 
 impl Teller {
-    async fn run(mut self, opening: Opening) {
+    /// Kept small like [`Listener::run`].
+    async fn run(mut self: Box<Self>, opening: Opening) {
         let mut opening = Some(opening);
         let mut welcomed = false;
         let late = tokio::time::sleep(OPENING_TIMEOUT);
@@ -325,7 +327,7 @@ impl Teller {
                     break status::deadline(text);
                 }
                 // Only what has been welcomed belongs to this cluster.
-                Some(item) = self.keys.recv(), if opening.is_none() => Turn::Item(Box::new(item)),
+                Some(item) = self.keys.recv(), if opening.is_none() => Turn::Item(item),
                 Some(item) = self.endpoints.next(), if welcomed => Turn::Item(Box::new(item)),
                 () = self.outlet.closed() => return,
                 failure = self.failure.wait_for(Option::is_some) => {
@@ -338,7 +340,7 @@ impl Teller {
             };
             match turn {
                 Turn::Item(item) => {
-                    if self.send(vec![*item]).await.is_err() {
+                    if Box::pin(self.send(vec![*item])).await.is_err() {
                         return;
                     }
                 }
@@ -350,19 +352,19 @@ impl Teller {
                     {
                         opening = None;
                     }
-                    if self.tell(orders).await.is_err() {
+                    if Box::pin(self.tell(orders)).await.is_err() {
                         return;
                     }
                 }
                 Turn::Orders(Err(StreamEnd::NotLeader)) => {
-                    let leader = leader(&self.handle).await;
+                    let leader = Box::pin(leader(&self.handle)).await;
                     break status::stream_end(StreamEnd::NotLeader, leader.as_deref());
                 }
                 Turn::Orders(Err(end)) => break status::stream_end(end, None),
             }
         };
         drop(opening);
-        self.outlet.end(None, status).await;
+        Box::pin(self.outlet.end(None, status)).await;
     }
 
     async fn tell(&self, orders: Vec<AgentOrder>) -> Result<(), Gone> {

@@ -41,7 +41,7 @@ impl KeyNews {
     }
 
     /// What an agent whose connection has proved this is to be told, until nobody listens any more.
-    pub(super) fn listen(&self, proof: &Proof) -> mpsc::Receiver<pb::MasterItem> {
+    pub(super) fn listen(&self, proof: &Proof) -> mpsc::Receiver<Box<pb::MasterItem>> {
         let encrypted = !matches!(proof, Proof::Plain);
         let mut listener =
             Listener { news: self.clone(), encrypted, told: Vec::new(), changes: self.security.changes() };
@@ -63,7 +63,7 @@ impl KeyNews {
 
 impl Listener {
     /// The next thing to tell.
-    async fn next(&mut self) -> pb::MasterItem {
+    async fn next(&mut self) -> Box<pb::MasterItem> {
         loop {
             self.changes.borrow_and_update();
             let current = self.news.security.current();
@@ -76,7 +76,8 @@ impl Listener {
                     return item(Item::Authorities(pb::Authorities { certificates }));
                 }
             } else if current.protection == Protection::Optional {
-                if let Some(token) = self.enrolment().await {
+                // Boxed, because every session would otherwise hold room for it.
+                if let Some(token) = Box::pin(self.enrolment()).await {
                     return item(Item::Enrol(pb::Enrol { token }));
                 }
                 continue;
@@ -114,6 +115,6 @@ impl Listener {
     }
 }
 
-fn item(item: Item) -> pb::MasterItem {
-    pb::MasterItem { item: Some(item) }
+fn item(item: Item) -> Box<pb::MasterItem> {
+    Box::new(pb::MasterItem { item: Some(item) })
 }

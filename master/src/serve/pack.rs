@@ -1,11 +1,14 @@
 //! Streams to clients: what waits is put into one message up to a size, and a reader that has stopped is let go.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
+use tokio_stream::Stream;
 use tonic::Status;
 
 /// A message is sent once it has this many bytes. A single item may be larger (an agent's launch by its spec), and so
@@ -24,16 +27,28 @@ pub(crate) struct Gone;
 /// The writing end of a stream to a client. The transport takes a message when the client has room for it, and one
 /// more waits here.
 pub(crate) struct Outlet<T> {
-    to_client: mpsc::Sender<Result<T, Status>>,
+    /// Boxed, because a channel allocates room for 32 items at once.
+    to_client: mpsc::Sender<Box<Result<T, Status>>>,
     hang_up: Arc<Notify>,
     grace: Duration,
 }
 
+/// The reading end of an [`Outlet`].
+pub(crate) struct Messages<T>(mpsc::Receiver<Box<Result<T, Status>>>);
+
+impl<T> Stream for Messages<T> {
+    type Item = Result<T, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_recv(context).map(|message| message.map(|message| *message))
+    }
+}
+
 impl<T> Outlet<T> {
     /// A stream and its writing end. `hang_up` ends its connection.
-    pub(crate) fn new(hang_up: Arc<Notify>) -> (Self, mpsc::Receiver<Result<T, Status>>) {
+    pub(crate) fn new(hang_up: Arc<Notify>) -> (Self, Messages<T>) {
         let (to_client, stream) = mpsc::channel(1);
-        (Self { to_client, hang_up, grace: GRACE }, stream)
+        (Self { to_client, hang_up, grace: GRACE }, Messages(stream))
     }
 
     /// Waits until the client is gone.
@@ -49,7 +64,7 @@ impl<T> Outlet<T> {
         loop {
             tokio::select! {
                 room = self.to_client.reserve() => {
-                    room.map_err(|_| Gone)?.send(Ok(message));
+                    room.map_err(|_| Gone)?.send(Box::new(Ok(message)));
                     return Ok(());
                 }
                 () = sleep_until(look) => {
@@ -68,11 +83,11 @@ impl<T> Outlet<T> {
     pub(crate) async fn end(self, last: Option<T>, status: Status) {
         let sent = async {
             if let Some(last) = last {
-                self.to_client.send(Ok(last)).await?;
+                self.to_client.send(Box::new(Ok(last))).await.ok()?;
             }
-            self.to_client.send(Err(status)).await?;
+            self.to_client.send(Box::new(Err(status))).await.ok()?;
             // The status has left when the transport has taken it.
-            self.to_client.reserve().await.map(drop).map_err(|_| mpsc::error::SendError(Err(Status::ok(""))))
+            self.to_client.reserve().await.map(drop).ok()
         };
         if tokio::time::timeout(self.grace, sent).await.is_err() {
             self.hang_up.notify_one();
@@ -117,6 +132,7 @@ impl<I: Message> Packer<I> {
 mod tests {
     use super::*;
     use proffer_wire::common::v1::Set;
+    use tokio_stream::StreamExt;
 
     fn item(bytes: usize) -> Set {
         Set { items: vec!["x".repeat(bytes)] }
@@ -148,7 +164,7 @@ mod tests {
 
     const SHORT: Duration = Duration::from_millis(100);
 
-    fn impatient(hang_up: Arc<Notify>) -> (Outlet<u32>, mpsc::Receiver<Result<u32, Status>>) {
+    fn impatient(hang_up: Arc<Notify>) -> (Outlet<u32>, Messages<u32>) {
         let (outlet, stream) = Outlet::new(hang_up);
         (Outlet { grace: SHORT, ..outlet }, stream)
     }
@@ -162,7 +178,7 @@ mod tests {
         assert!(outlet.send(2, || true).await.is_err());
         assert!(began.elapsed() >= SHORT);
         hang_up.notified().await;
-        assert!(matches!(stream.recv().await, Some(Ok(1))));
+        assert!(matches!(stream.next().await, Some(Ok(1))));
     }
 
     #[tokio::test]
@@ -171,7 +187,7 @@ mod tests {
         assert!(outlet.send(1, || false).await.is_ok());
         let slow = tokio::spawn(async move {
             tokio::time::sleep(5 * SHORT).await;
-            [stream.recv().await, stream.recv().await].map(|message| message.and_then(Result::ok))
+            [stream.next().await, stream.next().await].map(|message| message.and_then(Result::ok))
         });
         assert!(outlet.send(2, || false).await.is_ok());
         assert_eq!(slow.await.expect("the reader"), [Some(1), Some(2)]);

@@ -12,10 +12,9 @@ use proffer_wire::scheduler::v1::scheduler_service_server::SchedulerService;
 use proffer_wire::{from_proto, status, to_proto};
 use prost::Message;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::pack::{Gone, ITEMS_MAX, MESSAGE_BYTES, Outlet, Packer};
+use super::pack::{Gone, ITEMS_MAX, MESSAGE_BYTES, Messages, Outlet, Packer};
 use super::{connection, leader, store};
 use crate::driver::{FrameworkItem, FrameworkStream, Handle, State};
 
@@ -39,7 +38,7 @@ impl Scheduler {
         &self,
         request: Request<pb::SubscribeRequest>,
         parse: fn(pb::SubscribeRequest, ConnectionId) -> Result<Call, Malformed>,
-    ) -> Result<Response<ReceiverStream<Result<pb::Events, Status>>>, Status> {
+    ) -> Result<Response<Messages<pb::Events>>, Status> {
         let client = connection(&request)?;
         let (id, stream) = self.handle.open_framework();
         self.ask(request, |request| parse(request, id)).await?;
@@ -53,7 +52,7 @@ impl Scheduler {
             hosts: None,
         };
         tokio::spawn(teller.run());
-        Ok(Response::new(ReceiverStream::new(events)))
+        Ok(Response::new(events))
     }
 
     /// Parses a request, makes the call and waits for its answer.
@@ -81,7 +80,7 @@ pub(crate) fn settle(reply: Reply) -> Result<Reply, Status> {
 
 #[tonic::async_trait]
 impl SchedulerService for Scheduler {
-    type SubscribeStream = ReceiverStream<Result<pb::Events, Status>>;
+    type SubscribeStream = Messages<pb::Events>;
 
     async fn subscribe(
         &self,
@@ -123,7 +122,7 @@ impl SchedulerService for Scheduler {
         store::get(&self.handle, sight, request.into_inner()).await.map(Response::new)
     }
 
-    type WatchStateStream = ReceiverStream<Result<pb::WatchStateResponse, Status>>;
+    type WatchStateStream = Messages<pb::WatchStateResponse>;
 
     async fn watch_state(
         &self,
@@ -136,7 +135,7 @@ impl SchedulerService for Scheduler {
         let first = watch.read().await?;
         let (outlet, changes) = Outlet::new(client.hang_up());
         tokio::spawn(watch.run(first, outlet));
-        Ok(Response::new(ReceiverStream::new(changes)))
+        Ok(Response::new(changes))
     }
 
     async fn accept(
