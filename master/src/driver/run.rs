@@ -409,6 +409,7 @@ impl Driver {
         // Cloning the registry is cheap. Encoding it is not, and would block the loop.
         let registry = self.replica.registry().clone();
         let audit = self.audit.clone();
+        info!(raft.index = registry.applied(), "taking a snapshot");
         std::thread::spawn(move || {
             if let Some(audit) = audit {
                 audit.flush();

@@ -35,7 +35,11 @@ pub(super) fn start_images(shared: &Arc<Shared>, store: SnapshotStore) -> Result
     shared.spawn("image", move |shared| {
         while let Ok(ImageOrder { index, segments }) = queue.recv() {
             match segments.iter().map(|segment| store.put(segment)).collect() {
-                Ok(segments) => shared.tell(Input::ImageStored { index, segments }),
+                Ok(stored) => {
+                    let bytes: usize = segments.iter().map(Bytes::len).sum();
+                    tracing::info!(index, bytes, "snapshot stored");
+                    shared.tell(Input::ImageStored { index, segments: stored });
+                }
                 // The log goes on without it; the node will ask for another image.
                 Err(error) => tracing::error!(index, %error, "cannot store a snapshot"),
             }
