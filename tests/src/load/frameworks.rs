@@ -117,7 +117,7 @@ impl Launcher {
             Event::Disconnected => self.offers.clear(),
             Event::Update(view) => {
                 let state = view.status.state;
-                if !matches!(state, TaskState::Running | TaskState::Finished) {
+                if !matches!(state, TaskState::Staging | TaskState::Running | TaskState::Finished) {
                     return Err(format!("{} is {state}: {}", view.task, view.status.reason).into());
                 }
                 return Ok(Some((view.task.as_str().trim_start_matches("task-").parse()?, state)));
