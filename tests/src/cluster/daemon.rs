@@ -76,6 +76,11 @@ impl Daemon {
         self.args.drain(at..at + 2);
     }
 
+    /// Removes a flag that takes no value.
+    pub fn drop_switch(&mut self, name: &str) {
+        self.args.retain(|arg| arg != name);
+    }
+
     /// Starts it, or starts it again.
     ///
     /// # Panics
@@ -161,6 +166,16 @@ impl Daemon {
     /// How it ended, if it has by itself.
     pub fn poll(&mut self) -> Option<ExitStatus> {
         self.child.as_mut().and_then(|child| child.try_wait().ok().flatten())
+    }
+
+    /// Like [`Daemon::poll`], but a daemon that has exited can then be started again.
+    pub fn reap(&mut self) -> Option<ExitStatus> {
+        self.poll().inspect(|_| self.child = None)
+    }
+
+    /// Whether it was started, and has not been killed, stopped or reaped since.
+    pub fn is_running(&self) -> bool {
+        self.child.is_some()
     }
 
     /// Everything it has written.

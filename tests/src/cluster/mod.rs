@@ -21,6 +21,7 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use proffer_client::AdminClient;
 use proffer_client::rows::{AgentRow, StatusSummary};
 use tempfile::TempDir;
@@ -82,6 +83,8 @@ pub struct Cluster {
     /// Instances of `proffer-services`; see [`Cluster::add_services`].
     pub services: Vec<Daemon>,
     net: Option<net::Net>,
+    /// The mount points of [`Cluster::mount_tmpfs`].
+    mounts: Vec<PathBuf>,
     dir: Option<TempDir>,
 }
 
@@ -188,7 +191,7 @@ impl Cluster {
         };
         let masters = masters.into_iter().enumerate().map(master).collect();
         let agents = agents.into_iter().enumerate().map(agent).collect();
-        Ok(Self { masters, agents, services: Vec::new(), net, dir: Some(dir) })
+        Ok(Self { masters, agents, services: Vec::new(), net, mounts: Vec::new(), dir: Some(dir) })
     }
 
     /// Adds a master with an empty data directory that asks to join, and starts it. Returns its place in `masters`; its id is
@@ -245,6 +248,18 @@ impl Cluster {
             None,
         ));
         &mut self.services[i]
+    }
+
+    /// Mounts a tmpfs on one of the cluster's directories, until the cluster is dropped.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn mount_tmpfs(&mut self, dir: &Path, size_mib: u32) -> Result<(), String> {
+        let options = format!("size={size_mib}m,mode=755");
+        mount(Some("proffer-disk"), dir, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))
+            .map_err(|error| format!("mount a tmpfs on {}: {error}", dir.display()))?;
+        self.mounts.push(dir.to_owned());
+        Ok(())
     }
 
     /// Everything that the cluster keeps lies below it.
@@ -413,6 +428,10 @@ impl Cluster {
             }
         }
         self.masters.iter_mut().for_each(Daemon::put_down);
+        for mount in self.mounts.drain(..) {
+            // The audit below reports a mount that stays.
+            let _ = umount2(&mount, MntFlags::MNT_DETACH);
+        }
         for top in audit::hierarchies() {
             // Only goes if no other agent has groups there.
             let _ = fs::remove_dir(top.join("proffer"));

@@ -2,12 +2,26 @@
 //!
 //! A partition takes ports off the bridge: packets are lost without a word in both directions, as with a dead switch.
 //! (The interfaces inside stay up, so nobody gets an error that a real loss would not give.) The test itself is on the
-//! bridge, too.
+//! bridge, too. Faults of single links are nftables rules inside the namespaces.
 
+use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 static NETWORKS: AtomicU8 = AtomicU8::new(0);
+
+/// The number of the test's own address on the bridge.
+pub const HOST: u8 = 254;
+
+/// Packet loss in one direction between two namespaces, or between one and [`HOST`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    pub from: u8,
+    pub to: u8,
+    /// From 1 to 100.
+    pub percent: u8,
+}
 
 /// The bridge and its namespaces; gone when dropped.
 #[derive(Debug)]
@@ -15,6 +29,8 @@ pub struct Net {
     mark: String,
     subnet: String,
     nodes: u8,
+    /// The rules that each namespace has.
+    rules: Mutex<BTreeMap<u8, String>>,
 }
 
 impl Net {
@@ -27,12 +43,13 @@ impl Net {
         let n = NETWORKS.fetch_add(1, Ordering::Relaxed);
         // An interface's name has at most 15 bytes.
         let mark = format!("{:x}{n:x}", pid & 0x3f_ffff);
-        let net = Self { mark, subnet: format!("10.213.{}", (pid + u32::from(n)) % 250), nodes: 0 };
+        let subnet = format!("10.213.{}", (pid + u32::from(n)) % 250);
+        let net = Self { mark, subnet, nodes: 0, rules: Mutex::default() };
         run("ip", &["link", "add", &net.bridge(), "type", "bridge"])?;
         // The agent of another test drops what crosses links that do not forward. With br_netfilter, that includes bridged packets.
         let forwarding = format!("/proc/sys/net/ipv4/conf/{}/forwarding", net.bridge());
         std::fs::write(&forwarding, "1").map_err(|error| format!("{forwarding}: {error}"))?;
-        run("ip", &["addr", "add", &format!("{}.254/24", net.subnet), "dev", &net.bridge()])?;
+        run("ip", &["addr", "add", &format!("{}.{HOST}/24", net.subnet), "dev", &net.bridge()])?;
         run("ip", &["link", "set", &net.bridge(), "up"])?;
         Ok(net)
     }
@@ -74,6 +91,41 @@ impl Net {
     /// If the kernel refuses.
     pub fn heal(&self, node: u8) {
         run("ip", &["link", "set", &self.port(node), "master", &self.bridge()]).unwrap();
+    }
+
+    /// Silently drops packets on these links, and on no others.
+    ///
+    /// # Errors
+    /// If `nft` is missing or fails.
+    ///
+    /// # Panics
+    /// If an earlier call panicked.
+    pub fn set_losses(&self, losses: &[Loss]) -> Result<(), String> {
+        let mut current = self.rules.lock().expect("no earlier panic");
+        for node in 1..=self.nodes {
+            let rule = |field: &str, peer: u8, percent: u8| {
+                let chance =
+                    if percent < 100 { format!("numgen random mod 100 < {percent}") } else { String::new() };
+                format!("ip {field} {}.{peer} {chance} drop;", self.subnet)
+            };
+            // The receiver drops, because a sender that does gets an error. The host's rules are never changed, so
+            // packets to it are the exception.
+            let inbound = losses.iter().filter(|loss| loss.to == node);
+            let inbound: String = inbound.map(|loss| rule("saddr", loss.from, loss.percent)).collect();
+            let outbound = losses.iter().filter(|loss| loss.from == node && loss.to == HOST);
+            let outbound: String = outbound.map(|loss| rule("daddr", HOST, loss.percent)).collect();
+            // One transaction. Declaring the table first lets the deletion succeed if there was none.
+            let rules = format!(
+                "table ip proffer-loss; delete table ip proffer-loss; table ip proffer-loss {{ \
+                 chain inbound {{ type filter hook prerouting priority -400; {inbound} }}; \
+                 chain outbound {{ type filter hook postrouting priority 400; {outbound} }}; }}"
+            );
+            if current.get(&node) != Some(&rules) {
+                run("nsenter", &[&format!("--net=/run/netns/{}", self.namespace(node)), "nft", &rules])?;
+                current.insert(node, rules);
+            }
+        }
+        Ok(())
     }
 
     fn bridge(&self) -> String {
