@@ -1,0 +1,181 @@
+//! Chaos tests: real daemons under a seeded schedule of faults, and a checker for what their clients and tasks observed.
+//!
+//! `docs/chaos.md` describes the method. `schedule`, `history` and `check` do no I/O.
+
+#![allow(clippy::print_stdout, reason = "the schedule is printed while it runs")]
+
+mod check;
+mod converge;
+mod history;
+mod inject;
+mod schedule;
+mod testbed;
+mod workload;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use history::History;
+use inject::Round;
+use schedule::{Kind, Schedule};
+use testbed::Testbed;
+use workload::Workload;
+
+/// A fault can miss, for example if another one has killed its target. A run is extended until every kind has had an
+/// effect, but not beyond so many rounds.
+const EXTENDED_ROUNDS_MAX: u64 = 30;
+/// The report lists so many violations. The history file has all.
+const LISTED_MAX: usize = 20;
+
+type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
+
+/// The parameters of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    pub seed: u64,
+    /// Rounds of faults are started for at least this long.
+    pub duration: Duration,
+    /// 3 or 5.
+    pub masters: usize,
+    pub agents: usize,
+}
+
+/// Why a run has no verdict.
+#[derive(Debug)]
+pub enum Error {
+    /// The machine lacks this.
+    Unsupported(String),
+    /// The cluster could not be set up, or the results could not be read or saved.
+    Failed(String),
+}
+
+/// The verdict of a run.
+#[derive(Debug)]
+pub struct Report {
+    /// Empty if the run passed.
+    pub violations: Vec<String>,
+    /// The parameters, the counts of faults and operations, and where the logs of a failed run are.
+    pub summary: Value,
+}
+
+/// Runs a chaos test. Needs a multi-threaded runtime, because injecting a fault blocks. Dropping the future removes the
+/// cluster.
+///
+/// # Errors
+/// If there is no verdict.
+pub async fn run(config: Config) -> Result<Report, Error> {
+    check_machine().map_err(Error::Unsupported)?;
+    let cluster = Testbed::prepare(config.masters, config.agents).map_err(Error::Unsupported)?;
+    // A kernel can have the namespaces and lack nftables.
+    cluster.net().set_losses(&[]).map_err(Error::Unsupported)?;
+    Box::pin(run_on(cluster, config)).await.map_err(|error| Error::Failed(error.to_string()))
+}
+
+fn check_machine() -> Result<(), String> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err("needs root".into());
+    }
+    for (program, package) in [(testbed::REDIS, "redis-tools"), ("flock", "util-linux")] {
+        let found = Command::new(program).arg("--version").output();
+        found.map_err(|error| format!("{program} (Debian package {package}): {error}"))?;
+    }
+    Ok(())
+}
+
+async fn run_on(cluster: Cluster, config: Config) -> Result<Report> {
+    let mut testbed = Testbed::start(cluster).await?;
+    let mut workload = Workload::new(&testbed)?;
+    let (start, mut recoveries) = (Instant::now(), Vec::new());
+    if let Err(error) = exercise(&mut testbed, &mut workload, config, &mut recoveries).await {
+        workload.violation(error.to_string());
+    }
+    let seconds = start.elapsed().as_secs();
+    let (history, notes, mut violations) = workload.finish().await?;
+    let cluster = testbed.cluster;
+    let daemons = cluster.masters.iter().chain(&cluster.agents).chain(&cluster.services);
+    let logs: Vec<(String, String)> =
+        daemons.map(|daemon| (daemon.name.clone(), daemon.log_text())).collect();
+    for (name, log) in &logs {
+        let panic = log.lines().find(|line| line.contains("panicked at"));
+        violations.extend(panic.map(|line| format!("{name}: {line}")));
+    }
+    violations.extend(cluster.end().into_iter().map(|left| format!("left behind: {left}")));
+    violations.extend(check::check(&history));
+
+    let kept = if violations.is_empty() { None } else { Some(keep(&history, notes, &violations, &logs)?) };
+    let faults = history.faults.iter().map(|(kind, count)| (kind.name().to_owned(), json!(count)));
+    recoveries.sort_unstable();
+    let summary = json!({
+        "name": "chaos", "seed": config.seed, "masters": config.masters, "agents": config.agents,
+        "seconds": seconds, "rounds": recoveries.len(),
+        "faults": serde_json::Map::from_iter(faults), "faults_total": history.faults.values().sum::<u64>(),
+        "recovery_ms": {"p50": recoveries.get(recoveries.len() / 2), "max": recoveries.last()},
+        "succeeded": check::counts(&history), "calls_checked": history.calls.len(),
+        "calls_with_unknown_outcome": history.calls.iter().filter(|call| call.end_us.is_none()).count(),
+        "violations": violations.len(), "first_violations": violations[..violations.len().min(LISTED_MAX)],
+        "logs": kept,
+    });
+    Ok(Report { violations, summary })
+}
+
+/// Runs the rounds, and notes how many milliseconds the cluster took to recover from each.
+async fn exercise(
+    testbed: &mut Testbed,
+    workload: &mut Workload,
+    config: Config,
+    recoveries: &mut Vec<u64>,
+) -> Result<()> {
+    workload.start(testbed, config.seed).await?;
+    converge::recover(&mut Round::new(testbed, workload), workload).await?;
+    let (start, mut schedule) = (Instant::now(), Schedule::new(config.seed, config.masters, config.agents));
+    for number in 1.. {
+        let faults = schedule.round();
+        println!("round {number} of seed {} at {} s", config.seed, start.elapsed().as_secs());
+        faults.iter().for_each(|fault| println!("  {fault}"));
+        let mut round = Round::new(testbed, workload);
+        let healed = round.run(&faults).await?;
+        converge::recover(&mut round, workload).await?;
+        recoveries.push(healed.elapsed().as_millis() as u64);
+        workload.note(&format!("recovered from round {number} in {:?}", healed.elapsed()));
+        let has_all_kinds = workload.record(|history| history.faults.len() == Kind::ALL.len());
+        if start.elapsed() >= config.duration && (has_all_kinds || number >= EXTENDED_ROUNDS_MAX) {
+            break;
+        }
+    }
+    let tasks = workload.wind_down(testbed).await?;
+    converge::settle(testbed, tasks).await?;
+    // A launch that was still in flight has ended by now, but its status may be on its way.
+    workload.await_terminal_statuses().await?;
+    workload.read_back().await
+}
+
+/// Saves the evidence of a failed run in a new temporary directory.
+fn keep(
+    history: &History,
+    mut lines: Vec<(u64, String)>,
+    violations: &[String],
+    logs: &[(String, String)],
+) -> Result<PathBuf> {
+    let dir = tempfile::Builder::new().prefix("proffer-chaos-").tempdir()?.keep();
+    lines.extend(history.calls.iter().map(|call| {
+        (call.start_us, format!("{} {:?} returned at {:?}", call.object, call.operation, call.end_us))
+    }));
+    lines.sort();
+    save(&dir, "history", lines.iter().map(|(time_us, line)| format!("{time_us} {line}")))?;
+    save(&dir, "statuses", history.updates.iter().map(|update| format!("{update:?}")))?;
+    save(&dir, "violations", violations.iter().cloned())?;
+    fs::write(dir.join("journal"), &history.journal)?;
+    for (name, log) in logs {
+        fs::write(dir.join(format!("{}.log", name.replace(' ', "-"))), log)?;
+    }
+    Ok(dir)
+}
+
+fn save(dir: &Path, name: &str, lines: impl Iterator<Item = String>) -> Result<()> {
+    Ok(fs::write(dir.join(name), lines.map(|line| line + "\n").collect::<String>())?)
+}

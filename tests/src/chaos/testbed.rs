@@ -1,0 +1,215 @@
+//! A secured cluster in network namespaces, with a small disk for each master and agent.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
+
+use proffer_client::AdminClient;
+use proffer_client::access::{self, Order};
+use proffer_client::credentials::Credentials;
+use proffer_client::node::NodeKeys;
+use proffer_identity::Credentials as KeyPair;
+use proffer_identity::authority::Key;
+use proffer_identity::keyring::{Keyring, dir_of, services_dir_of};
+use proffer_identity::seal::ClusterKey;
+use proffer_identity::token::{Kind, Token};
+use proffer_types::{AgentId, MasterId};
+
+use super::Result;
+use crate::cluster::{Cluster, Options};
+
+/// The deadline of every wait. It only has to tell a stuck cluster from a slow one on a busy machine.
+pub(super) const WAIT_LIMIT: Duration = Duration::from_secs(180);
+const POLL: Duration = Duration::from_millis(200);
+/// Room for the log between two snapshots.
+const MASTER_DISK_MIB: u32 = 384;
+const AGENT_DISK_MIB: u32 = 192;
+/// Debian's `redis-tools` has the server under this name, and does not install a service.
+pub(super) const REDIS: &str = "/usr/bin/redis-check-rdb";
+/// The role of the batch framework.
+pub(super) const ROLE: &str = "chaos";
+const TOKEN_TTL_MS: u64 = 30 * 24 * 3_600_000;
+
+/// Retries until `attempt` succeeds. After [`WAIT_LIMIT`] it returns the last error.
+pub(super) async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let start = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(why) if start.elapsed() > WAIT_LIMIT => {
+                return Err(format!("{what}: not within {WAIT_LIMIT:?}: {why}").into());
+            }
+            Err(_) => tokio::time::sleep(POLL).await,
+        }
+    }
+}
+
+/// The cluster under test.
+pub(super) struct Testbed {
+    pub(super) cluster: Cluster,
+    /// A client with all permissions.
+    pub(super) admin: AdminClient,
+    /// The batch framework's credentials.
+    pub(super) framework: Credentials,
+    /// The id of the master on each master machine.
+    pub(super) master_ids: Vec<MasterId>,
+    pub(super) agent_ids: Vec<AgentId>,
+    /// The directory that all tasks mount.
+    pub(super) shared: PathBuf,
+    /// The first master's keys, for the CA's record and pin.
+    keyring: Keyring,
+}
+
+impl Testbed {
+    /// Prepares the namespaces. Fails only if the machine does not support them.
+    pub(super) fn prepare(masters: usize, agents: usize) -> Result<Cluster, String> {
+        Cluster::prepare_in_namespaces(&Options {
+            masters,
+            agents,
+            containerizer: "linux",
+            resources: "cpus:4;mem:2GiB;disk:128MiB;ports:[31000-31099]",
+            heartbeat_ms: 1_000,
+            offer_timeout_ms: 5_000,
+            // A tmpfs supports idmapped mounts only since Linux 6.3.
+            agent_flags: &["--user-namespaces", "off"],
+        })
+    }
+
+    /// Bootstraps one secured master, and joins the other machines with tokens, as `proffer join` does.
+    pub(super) async fn start(mut cluster: Cluster) -> Result<Self> {
+        let shared = shared_dir(cluster.dir())?;
+        for index in 0..cluster.masters.len() {
+            let dir = cluster.masters[index].dir.clone();
+            cluster.mount_tmpfs(&dir, MASTER_DISK_MIB)?;
+            fs::create_dir(services_dir_of(&dir))?;
+            cluster.masters[index].drop_switch("--insecure");
+            cluster.masters[index].flag("--secure", "true");
+            cluster.masters[index].flag("--join", "false");
+            let token = services_dir_of(&dir).join("token");
+            cluster.add_services().replace_flag("--token-file", &token.to_string_lossy());
+        }
+        let first = &mut cluster.masters[0];
+        first.replace_flag("--peers", &format!("1={}", first.address));
+        first.start();
+        let keys = dir_of(&first.dir);
+        let keyring = retry("create the keys", async || Ok(Keyring::open(&keys)?.ok_or("no keys")?)).await?;
+        let root = Credentials::node(keyring.trust(), &keyring.credentials(&[], SystemTime::now())?);
+        let root = cluster.admin().with_credentials(root).with_deadline(WAIT_LIMIT);
+        retry("secure the cluster", async || match access::get(&root).await?.encryption.as_str() {
+            "required" => Ok(()),
+            other => Err(format!("encryption is {other}").into()),
+        })
+        .await?;
+        // Root's certificate is revoked when the first master is replaced, so accounts are used from here on.
+        let admin = cluster.admin().with_credentials(account(&root, &keyring, "admin", "/").await?);
+        let framework = account(&root, &keyring, "framework", ROLE).await?;
+        let (master_ids, agent_ids) = (vec![keyring.master], Vec::new());
+        let mut testbed = Self { cluster, admin, framework, master_ids, agent_ids, shared, keyring };
+        for index in 1..testbed.cluster.masters.len() {
+            let keys = testbed.new_master_keys().await?;
+            testbed.master_ids.push(keys.master);
+            testbed.configure_master(index, &keys)?;
+            testbed.cluster.masters[index].start();
+            add_master(testbed.admin.clone(), keys.master, None).await?;
+        }
+        for index in 0..testbed.cluster.agents.len() {
+            testbed.start_agent(index).await?;
+        }
+        testbed.cluster.services.iter_mut().for_each(|daemon| daemon.start());
+        Ok(testbed)
+    }
+
+    /// Has the cluster assign an id and keys to a new master.
+    pub(super) async fn new_master_keys(&self) -> Result<Keyring> {
+        let key = Key::generate();
+        let joined = self.join(&KeyPair::node(&key), true).await?;
+        let given = joined.master.ok_or("the response to a join has no keys for a master")?;
+        let authority = self.keyring.authorities.last().ok_or("the first master has no CA")?.clone();
+        let cluster_key = ClusterKey::parse(&given.cluster_key)?;
+        Ok(Keyring::new(joined.cluster, MasterId(given.master_id), cluster_key, key, authority))
+    }
+
+    /// Sets a stopped master without data up to join as `keys.master`.
+    pub(super) fn configure_master(&mut self, index: usize, keys: &Keyring) -> Result<()> {
+        self.master_ids[index] = keys.master;
+        let peers =
+            self.master_ids.iter().zip(self.cluster.addresses()).filter(|(id, _)| **id != keys.master);
+        let peers: Vec<String> = peers.map(|(id, address)| format!("{}={address}", id.0)).collect();
+        let master = &mut self.cluster.masters[index];
+        master.replace_flag("--id", &keys.master.0.to_string());
+        master.replace_flag("--peers", &peers.join(","));
+        master.replace_flag("--join", "true");
+        Ok(keys.save(&dir_of(&master.dir))?)
+    }
+
+    async fn start_agent(&mut self, index: usize) -> Result<()> {
+        let (dir, hostname) = (self.cluster.agents[index].dir.clone(), format!("agent-{}", index + 1));
+        self.cluster.mount_tmpfs(&dir, AGENT_DISK_MIB)?;
+        let mut keys = NodeKeys::create(&dir)?;
+        let joined = self.join(keys.key(), false).await?;
+        keys.save_cluster(joined.cluster, &joined.authorities)?;
+        let agent = &mut self.cluster.agents[index];
+        agent.flag("--hostname", &hostname);
+        agent.flag("--volume-dirs", &self.shared.parent().expect("it was joined").to_string_lossy());
+        agent.start();
+        let id = retry("register an agent", async || {
+            let agents = self.admin.agents().await?;
+            Ok(agents.iter().find(|agent| agent.hostname == hostname).ok_or("it is not listed")?.id)
+        })
+        .await?;
+        self.agent_ids.push(id);
+        Ok(())
+    }
+
+    async fn join(&self, key: &std::sync::Arc<KeyPair>, for_masters: bool) -> Result<access::Joined> {
+        let token = Token::new(Kind::Join, self.keyring.signer()?.pin());
+        let (id, secret_sha256) = (token.id().to_string(), token.secret_hash().to_vec().into());
+        let stored = access::JoinToken {
+            id,
+            secret_sha256,
+            for_masters,
+            uses: 1,
+            ttl_ms: 600_000,
+            ..Default::default()
+        };
+        access::change(&self.admin.clone().with_deadline(WAIT_LIMIT), Order::AddJoinToken(stored)).await?;
+        let masters = self.cluster.addresses();
+        retry("join", async || Ok(access::join(&masters, &token.text(), key, "chaos", None).await?)).await
+    }
+}
+
+/// Retries until the cluster lists the master.
+pub(super) async fn add_master(admin: AdminClient, id: MasterId, replaces: Option<MasterId>) -> Result<()> {
+    retry(&format!("add master {}", id.0), async move || {
+        if !admin.masters().await?.iter().any(|master| master.id == id) {
+            admin.add_master(id, replaces).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Creates an account that is named after its policy.
+async fn account(root: &AdminClient, keyring: &Keyring, policy: &str, roles: &str) -> Result<Credentials> {
+    let account = format!("chaos-{policy}");
+    let grant = Some(access::Grant { policy: policy.into(), roles: roles.into(), users: Vec::new() });
+    access::change(root, Order::Grant(access::ChangeGrant { account: account.clone(), grant })).await?;
+    let token = Token::new(Kind::Account, keyring.signer()?.pin());
+    let (id, secret_sha256) = (token.id().to_string(), token.secret_hash().to_vec().into());
+    let stored = access::AccountToken { id, secret_sha256, ttl_ms: TOKEN_TTL_MS, ..Default::default() };
+    access::change(root, Order::AddToken(access::AddToken { account, token: Some(stored) })).await?;
+    Ok(Credentials::token(&token.text())?)
+}
+
+/// Creates the directory that all tasks mount. It is not on a disk that gets filled.
+fn shared_dir(cluster: &Path) -> Result<PathBuf> {
+    let (allowed, shared) = (cluster.join("host"), cluster.join("host/shared"));
+    fs::create_dir_all(&shared)?;
+    // An agent mounts a host directory writable only if users of the host cannot reach it.
+    fs::set_permissions(allowed, fs::Permissions::from_mode(0o700))?;
+    fs::set_permissions(&shared, fs::Permissions::from_mode(0o777))?;
+    // Redis selects its mode by its program name.
+    symlink(REDIS, shared.join("redis-server"))?;
+    Ok(shared)
+}

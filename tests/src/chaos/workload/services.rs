@@ -1,0 +1,161 @@
+//! Two services: a stateless one that is redeployed all the time, and Redis on a persistent volume with its client.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use proffer_client::AdminClient;
+use proffer_client::api::Request;
+use proffer_client::volumes::VolumeFilter;
+use proffer_simulate::Rng;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::{DATA, Part, SHARED, Shared, script_prefix};
+use crate::chaos::Result;
+use crate::chaos::testbed::{Testbed, retry};
+
+const INSTANCES: u64 = 3;
+const DEPLOY_INTERVAL: Duration = Duration::from_secs(10);
+const INSERT_INTERVAL: Duration = Duration::from_millis(50);
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Rows are padded so that the database soon needs another page of a full disk.
+const ROW_BYTES: usize = 200;
+/// The file in which the database's task publishes its address.
+const ADDRESS: &str = "database";
+
+fn app(shared: &Path, script: &str, instances: u64) -> Value {
+    json!({
+        "cmd": script, "instances": instances, "cpus": 0.5, "mem": 128,
+        "backoffSeconds": 1, "backoffFactor": 1, "taskKillGracePeriodSeconds": 1,
+        "container": {"volumes": [{"containerPath": SHARED, "hostPath": shared, "mode": "RW"}]},
+    })
+}
+
+/// The stateless service. A new `version` replaces all instances.
+fn web(shared: &Path, version: u64, instances: u64) -> Value {
+    app(shared, &format!("{} VERSION={version} exec sleep infinity", script_prefix(false)), instances)
+}
+
+fn database(shared: &Path) -> Value {
+    let script = format!(
+        "{} echo $HOST:$PORT0 > {SHARED}/{ADDRESS}; exec {SHARED}/redis-server --bind $HOST --port $PORT0 \
+         --protected-mode no --dir {DATA} --save '' --appendonly yes --appendfsync always",
+        script_prefix(true)
+    );
+    let mut app = app(shared, &script, 1);
+    let volume = json!({"containerPath": DATA, "mode": "RW", "persistent": {"size": 64}});
+    app["container"]["volumes"].as_array_mut().expect("it is an array").push(volume);
+    app
+}
+
+async fn call(admin: &AdminClient, request: Request) -> Result<Value> {
+    let response = admin.call_framework("marathon", request).await?;
+    match response.status {
+        200..300 => Ok(serde_json::from_slice(&response.body)?),
+        status => Err(format!("{status}: {}", String::from_utf8_lossy(&response.body)).into()),
+    }
+}
+
+async fn put(admin: &AdminClient, id: &str, app: &Value) -> Result<Value> {
+    call(admin, Request::new("PUT", &format!("/v2/apps/{id}?force=true")).with_json(app.to_string())).await
+}
+
+/// Deploys both services. Returns the index of the database's agent.
+pub(super) async fn deploy(testbed: &Testbed) -> Result<usize> {
+    for (id, app) in [("db", database(&testbed.shared)), ("web", web(&testbed.shared, 0, INSTANCES))] {
+        retry(&format!("deploy {id}"), async || put(&testbed.admin, id, &app).await).await?;
+    }
+    retry("create the database's volume", async || {
+        let volumes = testbed.admin.volumes(&VolumeFilter::default()).await?;
+        let agent = volumes.first().ok_or("there is no volume")?.agent_id;
+        Ok(testbed.agent_ids.iter().position(|id| id.0 == agent).ok_or("its agent is unknown")?)
+    })
+    .await
+}
+
+/// Keeps upgrading and scaling the stateless service, whether or not the previous deployment has finished.
+pub(super) async fn redeploy(shared: Arc<Shared>, admin: AdminClient, mut rng: Rng) {
+    for version in 1.. {
+        sleep(DEPLOY_INTERVAL).await;
+        if shared.stopping.load(Relaxed) {
+            return;
+        }
+        drop(put(&admin, "web", &web(&shared.dir, version, 1 + rng.below(INSTANCES + 1))).await);
+    }
+}
+
+/// Deploys a last version and waits for it. Returns the number of instances of both services.
+pub(super) async fn deploy_last(testbed: &Testbed) -> Result<usize> {
+    let (admin, last) = (&testbed.admin, web(&testbed.shared, u64::MAX, INSTANCES));
+    retry("finish the last deployment", async || {
+        // An earlier request may still have been on its way, so the definition is checked each time.
+        if call(admin, Request::new("GET", "/v2/apps/web")).await?["app"]["cmd"] != last["cmd"] {
+            put(admin, "web", &last).await?;
+        }
+        match call(admin, Request::new("GET", "/v2/deployments")).await? {
+            running if running == json!([]) => Ok(INSTANCES as usize + 1),
+            running => Err(running.to_string().into()),
+        }
+    })
+    .await
+}
+
+/// A connection to Redis, which takes commands as lines of text.
+struct Redis(BufReader<TcpStream>);
+
+impl Redis {
+    async fn connect(shared: &Shared) -> Result<Self> {
+        let address: std::net::SocketAddr =
+            std::fs::read_to_string(shared.dir.join(ADDRESS))?.trim().parse()?;
+        Ok(Self(BufReader::new(timeout(DATABASE_TIMEOUT, TcpStream::connect(address)).await??)))
+    }
+
+    /// Returns the first line of the response.
+    async fn command(&mut self, command: &str) -> Result<String> {
+        self.0.write_all(format!("{command}\r\n").as_bytes()).await?;
+        self.line().await
+    }
+
+    async fn line(&mut self) -> Result<String> {
+        let mut line = String::new();
+        timeout(DATABASE_TIMEOUT, self.0.read_line(&mut line)).await??;
+        Ok(line.strip_suffix("\r\n").ok_or("the connection was closed")?.to_owned())
+    }
+}
+
+/// Inserts rows, and records those that the database acknowledges.
+pub(super) async fn insert_rows(shared: Arc<Shared>) {
+    let (mut row, padding) = (0, "x".repeat(ROW_BYTES));
+    loop {
+        sleep(INSERT_INTERVAL).await;
+        let Ok(mut redis) = Redis::connect(&shared).await else { continue };
+        loop {
+            row += 1;
+            if !redis.command(&format!("HSET rows {row} {padding}")).await.is_ok_and(|reply| reply == ":1") {
+                break;
+            }
+            shared.lock().history.rows_acknowledged.insert(row);
+            shared.advance(Part::DatabaseWrites);
+            sleep(INSERT_INTERVAL).await;
+        }
+    }
+}
+
+/// Reads all rows.
+pub(super) async fn rows(shared: &Shared) -> Result<BTreeSet<u64>> {
+    let mut redis = Redis::connect(shared).await?;
+    let header = redis.command("HKEYS rows").await?;
+    let count: usize = header.strip_prefix('*').ok_or(header.as_str())?.parse()?;
+    let mut rows = BTreeSet::new();
+    for _ in 0..count {
+        // Each element is a line with its length, and a line with its content.
+        redis.line().await?;
+        rows.insert(redis.line().await?.parse()?);
+    }
+    Ok(rows)
+}
