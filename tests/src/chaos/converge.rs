@@ -72,9 +72,10 @@ pub(super) async fn settle(testbed: &Testbed, tasks: usize) -> Result<()> {
             return Err(format!("expected {tasks} running tasks, found {states:?}").into());
         }
         for (agent, id) in testbed.cluster.agents.iter().zip(&testbed.agent_ids) {
-            // With cgroup v1, a container has a group of the same name in each hierarchy.
-            let groups = audit::containers(&agent.dir);
-            let containers = BTreeSet::from_iter(groups.iter().filter_map(|group| group.file_name()));
+            // Empty cgroups are kept for reuse, so containers are counted by their PID namespaces.
+            let namespace = |pid| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+            let containers =
+                BTreeSet::from_iter(audit::contained(&agent.dir).into_iter().filter_map(namespace));
             let expected = rows.iter().filter(|row| row.agent == *id).count();
             if containers.len() != expected {
                 return Err(

@@ -26,9 +26,9 @@ use schedule::{Kind, Schedule};
 use testbed::Testbed;
 use workload::Workload;
 
-/// A fault can miss, for example if another one has killed its target. A run is extended until every kind has had an
-/// effect, but not beyond so many rounds.
-const EXTENDED_ROUNDS_MAX: u64 = 30;
+/// A fault can miss, for example if another one has killed its target. When the time is up, the kinds that have had no
+/// effect yet are taken from at most so many further rounds.
+const EXTRA_ROUNDS_MAX: u64 = 50;
 /// The report lists so many violations. The history file has all.
 const LISTED_MAX: usize = 20;
 
@@ -133,8 +133,20 @@ async fn exercise(
     workload.start(testbed, config.seed).await?;
     converge::recover(&mut Round::new(testbed, workload), workload).await?;
     let (start, mut schedule) = (Instant::now(), Schedule::new(config.seed, config.masters, config.agents));
+    let mut extra_rounds = 0;
     for number in 1.. {
-        let faults = schedule.round();
+        let mut faults = schedule.round();
+        if start.elapsed() >= config.duration {
+            let injected = workload.record(|history| history.faults.clone());
+            extra_rounds += 1;
+            if injected.len() == Kind::ALL.len() || extra_rounds > EXTRA_ROUNDS_MAX {
+                break;
+            }
+            faults.retain(|fault| !injected.contains_key(&fault.kind));
+            if faults.is_empty() {
+                continue;
+            }
+        }
         println!("round {number} of seed {} at {} s", config.seed, start.elapsed().as_secs());
         faults.iter().for_each(|fault| println!("  {fault}"));
         let mut round = Round::new(testbed, workload);
@@ -142,10 +154,6 @@ async fn exercise(
         converge::recover(&mut round, workload).await?;
         recoveries.push(healed.elapsed().as_millis() as u64);
         workload.note(&format!("recovered from round {number} in {:?}", healed.elapsed()));
-        let has_all_kinds = workload.record(|history| history.faults.len() == Kind::ALL.len());
-        if start.elapsed() >= config.duration && (has_all_kinds || number >= EXTENDED_ROUNDS_MAX) {
-            break;
-        }
     }
     let tasks = workload.wind_down(testbed).await?;
     converge::settle(testbed, tasks).await?;
