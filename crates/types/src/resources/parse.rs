@@ -97,6 +97,10 @@ impl Quantities {
                 }
                 let items: BTreeSet<String> =
                     list.split(',').map(|s| s.trim().to_owned()).filter(|s| !s.is_empty()).collect();
+                // A missing brace would otherwise turn the following kinds into items.
+                if let Some(item) = items.iter().find(|item| !is_balanced(item)) {
+                    return Err(wrong(&format!("the item `{item}` has an unmatched bracket")));
+                }
                 custom.sets.insert(name.into(), items);
             } else if let Some(kind) = scalar {
                 let amount = if kind.is_milli() { parse_cpus(value) } else { parse_bytes(value) };
@@ -125,6 +129,16 @@ fn split(text: &str) -> Vec<&str> {
         depth == 0 && matches!(c, ';' | ',' | '\n')
     };
     text.split(between).map(str::trim).filter(|part| !part.is_empty()).collect()
+}
+
+/// Whether [`split`] is outside of brackets again at the end of `text`.
+fn is_balanced(text: &str) -> bool {
+    let step = |depth: usize, c| match c {
+        '[' | '{' | '(' => Some(depth + 1),
+        ']' | '}' | ')' => depth.checked_sub(1),
+        _ => Some(depth),
+    };
+    text.chars().try_fold(0, step) == Some(0)
 }
 
 /// Name and value: `cpus:4`, `cpus=4`, or `cpus 4` as tables print it.
@@ -215,6 +229,8 @@ mod tests {
             ("cpus:-0", "minus"),
             ("cpus", "cpus:4"),
             ("fpga:2MiB", "decimal number"),
+            ("racks:{a;zones:{b}", "`a;zones:{b` has an unmatched bracket"),
+            ("racks:{a}b}", "`a}b` has an unmatched bracket"),
             ("cpus(eng:2", "name(role):value"),
             ("cpus():2", "the role"),
             ("cpus(a b):2", "the role"),
@@ -230,7 +246,8 @@ mod tests {
 
     #[test]
     fn custom_kinds_keep_their_names() {
-        for text in ["tpus:4", "cpus:4;cores:{0,1,2,3}", "cpus:4;cores:4", "network:10"] {
+        for text in ["tpus:4", "cpus:4;cores:{0,1,2,3}", "cpus:4;cores:4", "network:10", "models:{a(80GB),b}"]
+        {
             let read = Resources::parse(text).expect(text);
             assert_eq!(Resources::parse(&read.to_string()), Ok(read), "{text}");
         }
