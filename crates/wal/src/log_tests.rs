@@ -331,3 +331,11 @@ fn works_on_the_real_file_system() {
     let _lock = disk.lock(&temp.path().join("lock")).unwrap();
     assert_eq!(disk.lock(&temp.path().join("lock")).err().map(|e| e.kind()), Some(io::ErrorKind::WouldBlock));
 }
+
+#[test]
+fn a_segment_whose_numbers_would_overflow_is_refused() {
+    let disk = SimDisk::new();
+    disk.create_dir_all(Path::new(DIR)).unwrap();
+    create_segment(&disk, Path::new(DIR), Chain { seq: u64::MAX, crc: 0 }, 4096).unwrap();
+    assert!(matches!(open(&disk), Err(Error::Corrupt { offset: 16, .. })));
+}

@@ -15,6 +15,9 @@ const ALIGN: usize = 8;
 /// Longest payload. A length field beyond it is damage, not a record.
 pub(crate) const RECORD_MAX: usize = 64 << 20;
 
+/// No log gets this far, so counting on from a segment's first record cannot overflow.
+const FIRST_SEQ_MAX: u64 = u64::MAX / 2;
+
 const MAGIC: [u8; 8] = *b"PROFWAL\0";
 const VERSION: u32 = 1;
 
@@ -54,6 +57,9 @@ pub(crate) fn decode_header(path: &Path, bytes: &[u8]) -> Result<Chain, Error> {
         return Err(Error::corrupt(path, 12, "checksum of the segment header differs"));
     }
     match u32_at(bytes, 8) {
+        VERSION if u64_at(bytes, 16) > FIRST_SEQ_MAX => {
+            Err(Error::corrupt(path, 16, "the number of the first record is too large"))
+        }
         VERSION => Ok(Chain { seq: u64_at(bytes, 16), crc: u32_at(bytes, 24) }),
         other => Err(Error::unknown(path, 8, format!("log format version {other} (this one: {VERSION})"))),
     }

@@ -85,7 +85,7 @@ impl Manifest {
 
     /// The sum of the segments' lengths.
     pub fn bytes(&self) -> u64 {
-        self.segments.iter().map(|segment| segment.bytes).sum()
+        self.segments.iter().fold(0, |sum, segment| sum.saturating_add(segment.bytes))
     }
 }
 
@@ -445,6 +445,12 @@ mod tests {
         assert_eq!(store.read_chunk(segment.hash, 8, 100).unwrap().unwrap(), b"89"[..]);
         disk.crash(1);
         assert!(store.has(&segment), "a finished segment is durable");
+    }
+
+    #[test]
+    fn the_size_of_a_manifest_saturates() {
+        let segments = vec![SegmentRef { hash: hash_of(b"x"), bytes: u64::MAX }; 2];
+        assert_eq!(Manifest { meta: Bytes::new(), segments }.bytes(), u64::MAX);
     }
 
     #[test]
