@@ -197,7 +197,8 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 }
 
-fn put(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
+/// Appends a length-delimited field.
+pub(crate) fn put(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
     encode_key(number, WireType::LengthDelimited, out);
     encode_varint(bytes.len() as u64, out);
     out.extend_from_slice(bytes);

@@ -4,6 +4,7 @@
 //! transcoded to and from protobuf, and protobuf is validated before prost decodes it.
 
 mod from_json;
+mod map_values;
 mod media;
 pub mod recordio;
 mod schema;

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::validate::validate;
-use crate::{from_json, recordio, schema, write_json};
+use crate::{from_json, map_values, recordio, schema, write_json};
 
 /// The media type of a body or a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,10 @@ impl Media {
     /// Encodes a message of this crate.
     pub fn encode<M: prost::Name>(self, message: &M) -> Vec<u8> {
         match self {
-            Self::Protobuf => message.encode_to_vec(),
+            Self::Protobuf => {
+                let encoded = message.encode_to_vec();
+                map_values::restore(schema::of::<M>(), &encoded).unwrap_or(encoded)
+            }
             Self::Json => {
                 let mut out = Vec::with_capacity(512);
                 write_json(message, &mut out);

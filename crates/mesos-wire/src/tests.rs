@@ -25,6 +25,19 @@ fn json_round_trips_as_one_line_of_ascii() {
 }
 
 #[test]
+fn a_zero_in_a_map_keeps_its_required_field() {
+    let task = r#"{"name":"n","task_id":{"value":"t"},"limits":{"cpus":{"value":0.0},"mem":{"value":1.0}}}"#;
+    let text = format!(r#"{{"task_infos":[{task},{task}]}}"#);
+    let launch: v1::operation::Launch = json(&text).unwrap();
+    assert_eq!(String::from_utf8(Media::Json.encode(&launch)).unwrap(), text);
+
+    let protobuf = Media::Protobuf.encode(&launch);
+    let entry = b"\x0a\x04cpus\x12\x09\x09\0\0\0\0\0\0\0\0";
+    assert_eq!(protobuf.windows(entry.len()).filter(|bytes| bytes == entry).count(), 2);
+    assert_eq!(Media::Protobuf.decode(&protobuf), Ok(launch));
+}
+
+#[test]
 fn json_input_is_lenient() {
     let task: v1::TaskInfo = json(
         r#"{"name":"n","task_id":{"value":"t"},"slave_id":{"value":"a"},"executor":null,"new":[{"x":[1]}],

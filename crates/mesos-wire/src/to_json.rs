@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost_types::field_descriptor_proto::{Label, Type};
 
+use crate::map_values::default_of;
 use crate::schema::{self, Field, Message, Raw};
 
 /// Appends a message of this crate as JSON.
@@ -73,8 +74,9 @@ fn object(message: &Message, mut input: &[u8], out: &mut Vec<u8>) {
 /// prost leaves out a key or value that equals its default.
 fn map_entry(entry: &Message, mut input: &[u8], out: &mut Vec<u8>) {
     let is_delimited = matches!(entry.fields[1].kind, Type::Message | Type::String | Type::Bytes);
+    let default = entry.fields[1].message().map(default_of).unwrap_or_default();
     let (mut key, mut content) =
-        (Raw::Bytes(b""), if is_delimited { Raw::Bytes(b"") } else { Raw::Number(0) });
+        (Raw::Bytes(b""), if is_delimited { Raw::Bytes(&default) } else { Raw::Number(0) });
     while let Some((number, raw)) = schema::next(&mut input) {
         *(if number == 1 { &mut key } else { &mut content }) = raw;
     }
