@@ -116,3 +116,11 @@ fn a_restore_writes_nothing_outside_its_directory() {
     }
     assert_eq!(fs::read_dir(&outside).unwrap().count(), 0);
 }
+
+#[test]
+fn a_backup_that_replaces_a_directory_is_refused() {
+    let top = tempfile::tempdir().unwrap();
+    let archive = Archive::new().directory("a", 0o755).file("a", "x");
+    let result = restored(&archive.bytes(), &top.path().join("volume"), 1 << 20);
+    assert!(matches!(result, Err(RestoreError::Archive(_))), "{result:?}");
+}

@@ -300,6 +300,38 @@ fn bombs_end_early() {
 }
 
 #[test]
+fn the_extensions_of_an_entry_share_one_limit() {
+    if !is_root("the_extensions_of_an_entry_share_one_limit") {
+        return;
+    }
+    let value = vec![b'v'; 600 << 10];
+    let extended = |archive: Archive| archive.extensions(&[("SCHILY.xattr.trusted.a", &value)]);
+    unpacked(extended(extended(Archive::new()).file("a", "")).file("b", ""));
+    assert!(refused(extended(extended(Archive::new())).file("a", "")).contains("more than 1 MiB"));
+}
+
+/// Any other failure would be blamed on the node.
+#[test]
+fn entries_that_the_kernel_rejects_are_refused() {
+    if !is_root("entries_that_the_kernel_rejects_are_refused") {
+        return;
+    }
+    let with = |key, value: &str| Archive::new().extensions(&[(key, value.as_bytes())]);
+    let sparse = [("GNU.sparse.major", &b"1"[..]), ("GNU.sparse.realsize", b"9223372036854775809")];
+    let last_byte = format!("{:\0<512}x", "1\n9223372036854775808\n1\n");
+    let wrong = [
+        (with("path", &format!(".wh.{}", "n".repeat(300))).file("a", ""), "a name that is too long"),
+        (with("linkpath", "a\0b").link(EntryType::Symlink, "a", ""), "a NUL byte"),
+        (Archive::new().extensions(&sparse).file("a", &last_byte), "exceeds the maximum file size"),
+    ]
+    .map(|(archive, why)| match Unpacking::new().unpack(&archive.gzip()) {
+        Err(Failure::Refused(refusal)) if refusal.to_string().contains(why) => None,
+        other => Some(format!("expected {why:?}, found {other:?}")),
+    });
+    assert_eq!(wrong, [None, None, None]);
+}
+
+#[test]
 fn damaged_archives_are_refused() {
     if !is_root("damaged_archives_are_refused") {
         return;

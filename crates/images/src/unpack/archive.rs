@@ -12,7 +12,7 @@ use super::{Attributes, Failure, Refusal};
 use crate::digest::Hasher;
 
 const BLOCK: u64 = 512;
-/// Of a long name, or of all extensions of one entry; Go's libraries, which write most layers, have the same limit.
+/// Of the long names and pax headers of one entry together. Go's libraries, which write most layers, allow as much for each.
 const EXTENSION_BYTES_MAX: u64 = 1 << 20;
 /// Parts of a sparse file that have data.
 pub(crate) const EXTENTS_MAX: usize = 1 << 20;
@@ -55,6 +55,8 @@ pub(crate) struct Entry {
 /// What stands before an entry and changes it.
 #[derive(Default)]
 struct Extensions {
+    /// How much was read for them. Attributes accumulate, so a limit for each header would not bound the memory.
+    read_bytes: u64,
     path: Option<Vec<u8>>,
     link: Option<Vec<u8>>,
     bytes: Option<u64>,
@@ -123,10 +125,10 @@ impl Archive {
             let length = number(&old.size).and_then(|length| u64::try_from(length).ok());
             let length = length.ok_or_else(|| damaged("an entry has an invalid size"))?;
             match old.linkflag[0] {
-                b'L' => extensions.path = Some(self.name(length)?),
-                b'K' => extensions.link = Some(self.name(length)?),
+                b'L' => extensions.path = Some(self.name(length, &mut extensions.read_bytes)?),
+                b'K' => extensions.link = Some(self.name(length, &mut extensions.read_bytes)?),
                 b'x' => {
-                    let records = self.extension(length)?;
+                    let records = self.extension(length, &mut extensions.read_bytes)?;
                     extensions.read(&records)?;
                 }
                 // For all entries that follow: `git archive` has a comment there. A volume's label is none either.
@@ -257,8 +259,9 @@ impl Archive {
         self.padding = length.wrapping_neg() % BLOCK;
     }
 
-    fn extension(&mut self, length: u64) -> Result<Vec<u8>, Failure> {
-        if length > EXTENSION_BYTES_MAX {
+    fn extension(&mut self, length: u64, read_bytes: &mut u64) -> Result<Vec<u8>, Failure> {
+        *read_bytes = read_bytes.saturating_add(length);
+        if *read_bytes > EXTENSION_BYTES_MAX {
             return Err(damaged("an entry has a name or attributes of more than 1 MiB"));
         }
         self.begin(length);
@@ -273,8 +276,8 @@ impl Archive {
     }
 
     /// GNU's long names end with a zero.
-    fn name(&mut self, length: u64) -> Result<Vec<u8>, Failure> {
-        let mut name = self.extension(length)?;
+    fn name(&mut self, length: u64, read_bytes: &mut u64) -> Result<Vec<u8>, Failure> {
+        let mut name = self.extension(length, read_bytes)?;
         let end = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());
         name.truncate(end);
         Ok(name)

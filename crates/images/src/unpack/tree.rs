@@ -158,13 +158,16 @@ impl Tree {
                 _ if matches!(hidden, b"" | b"." | b"..") => {
                     Err(refused(entry, "is a whiteout without a name"))
                 }
-                _ => self.hide(parent, hidden),
+                _ => self.hide(entry, parent, hidden),
             };
         }
         match entry.kind {
             Kind::Directory => self.directory(entry, parent, name),
             Kind::File => self.file(entry, parent, name, archive),
             Kind::HardLink => self.hard_link(entry, parent, name),
+            Kind::SymbolicLink if entry.link.contains(&0) => {
+                Err(refused(entry, "has a target with a NUL byte"))
+            }
             Kind::SymbolicLink => {
                 let make = |directory: BorrowedFd<'_>| rustix::fs::symlinkat(&*entry.link, directory, name);
                 self.replacing(entry, parent, name, make)?;
@@ -202,7 +205,7 @@ impl Tree {
         for (at, name) in parents.iter().enumerate() {
             parent = match open(self.root.as_fd(), &parents[..=at].join(&b'/')) {
                 Err(Errno::NOTDIR) if is_whiteout(&parent, name) => {
-                    self.clear(&parent, name)?;
+                    self.clear(entry, &parent, name)?;
                     let made = self.implied(entry, &parent, name, unusable)?;
                     // Deleted below, and new here: the former content must not show through.
                     attributes::set_opaque(made.directory.as_fd()).map_err(failed("set an attribute"))?;
@@ -259,8 +262,8 @@ impl Tree {
                 Ok(directory) => directory,
                 Err(_) => {
                     let hidden = is_whiteout(parent, name);
-                    self.clear(parent, name)?;
-                    make().map_err(|errno| misnamed(entry, errno))?;
+                    self.clear(entry, parent, name)?;
+                    make().map_err(|errno| rejected(entry, "create a file", errno))?;
                     let directory = self.new_directory(entry, parent, name)?;
                     // Deleted below, and new here: the former content must not show through.
                     if hidden {
@@ -269,7 +272,7 @@ impl Tree {
                     directory
                 }
             },
-            Err(errno) => return Err(misnamed(entry, errno)),
+            Err(errno) => return Err(rejected(entry, "create a file", errno)),
         };
         self.describe(entry, directory.as_fd())
     }
@@ -306,14 +309,11 @@ impl Tree {
         };
         let mut end = 0;
         for (offset, length) in extents {
-            end = self.write(file.as_fd(), *offset, *length, archive)?.unwrap_or(end);
+            end = self.write(entry, file.as_fd(), *offset, *length, archive)?.unwrap_or(end);
         }
         // The file ends in a hole.
         if end < entry.bytes {
-            rustix::fs::ftruncate(&file, entry.bytes).map_err(|errno| match errno {
-                Errno::FBIG | Errno::INVAL => refused(entry, "exceeds the maximum file size"),
-                errno => failed("write a file")(errno),
-            })?;
+            rustix::fs::ftruncate(&file, entry.bytes).map_err(|errno| not_written(entry, errno))?;
         }
         describe(entry, file.as_fd())?;
         set_time(entry, file.as_fd())
@@ -322,6 +322,7 @@ impl Tree {
     /// Writes part of a file. Gives the end of what was written, if anything was.
     fn write(
         &mut self,
+        entry: &Entry,
         file: BorrowedFd<'_>,
         mut offset: u64,
         length: u64,
@@ -340,7 +341,7 @@ impl Tree {
                     *room = room.checked_sub(data.len() as u64).ok_or(Refusal::Bytes(self.limits.bytes))?;
                 }
                 let length = rustix::io::retry_on_intr(|| rustix::io::pwrite(file, data, offset));
-                let length = length.map_err(failed("write a file"))?;
+                let length = length.map_err(|errno| not_written(entry, errno))?;
                 written = Some(offset + length as u64);
                 length
             };
@@ -370,7 +371,7 @@ impl Tree {
     }
 
     /// Makes a whiteout, unless the layer has something of that name itself: only lower layers are meant.
-    fn hide(&mut self, parent: &Parent, name: &[u8]) -> Result<(), Failure> {
+    fn hide(&mut self, entry: &Entry, parent: &Parent, name: &[u8]) -> Result<(), Failure> {
         let mode = Mode::from_raw_mode(0);
         match rustix::fs::mknodat(&parent.directory, name, FileType::CharacterDevice, mode, Dev::MIN) {
             Err(Errno::EXIST) => match open_directory(parent, name) {
@@ -379,7 +380,7 @@ impl Tree {
                 }
                 Err(_) => Ok(()),
             },
-            done => done.map_err(failed("create a whiteout")),
+            done => done.map_err(|errno| rejected(entry, "create a whiteout", errno)),
         }
     }
 
@@ -398,16 +399,16 @@ impl Tree {
     ) -> Result<T, Failure> {
         let made = match make(parent.directory.as_fd()) {
             Err(Errno::EXIST) => {
-                self.clear(parent, name)?;
+                self.clear(entry, parent, name)?;
                 make(parent.directory.as_fd())
             }
             made => made,
         };
-        made.map_err(|errno| misnamed(entry, errno))
+        made.map_err(|errno| rejected(entry, "create a file", errno))
     }
 
     /// Removes what has a name. Directories go to the trash, since they may be full.
-    fn clear(&mut self, parent: &Parent, name: &[u8]) -> Result<(), Failure> {
+    fn clear(&mut self, entry: &Entry, parent: &Parent, name: &[u8]) -> Result<(), Failure> {
         match rustix::fs::unlinkat(&parent.directory, name, AtFlags::empty()) {
             Err(Errno::ISDIR) if self.room.is_none() => {
                 self.trashed += 1;
@@ -415,6 +416,7 @@ impl Tree {
                 rustix::fs::renameat(&parent.directory, name, &self.trash, trashed)
                     .map_err(failed("replace a directory"))
             }
+            Err(Errno::ISDIR) => Err(refused(entry, "replaces a directory")),
             done => done.map_err(failed("replace a file")),
         }
     }
@@ -460,12 +462,21 @@ fn is_whiteout(parent: &Parent, name: &[u8]) -> bool {
     })
 }
 
-/// What a system call says of a name that a layer chose.
-fn misnamed(entry: &Entry, errno: Errno) -> Failure {
+/// The failure to create an entry. It is a refusal if the entry is the cause, and not the node.
+fn rejected(entry: &Entry, operation: &'static str, errno: Errno) -> Failure {
     match errno {
         Errno::NAMETOOLONG => refused(entry, "has a name that is too long"),
         Errno::NOENT => refused(entry, "is a link without a target"),
-        errno => failed("create a file")(errno),
+        Errno::MLINK => refused(entry, "exceeds the maximum number of links"),
+        errno => failed(operation)(errno),
+    }
+}
+
+/// The same for an entry's data. The kernel takes offsets and lengths as signed numbers, and calls larger ones invalid.
+fn not_written(entry: &Entry, errno: Errno) -> Failure {
+    match errno {
+        Errno::FBIG | Errno::INVAL => refused(entry, "exceeds the maximum file size"),
+        errno => failed("write a file")(errno),
     }
 }
 
