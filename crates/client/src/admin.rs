@@ -577,6 +577,9 @@ impl AdminClient {
                 Failure::Fenced | Failure::Completed(_) | Failure::Resync => {
                     let (reason, message) = match outcome {
                         Failure::Resync => ("RESYNC", "the page token has expired"),
+                        Failure::Fenced => {
+                            ("SESSION_FENCED", "another instance of the framework has taken over")
+                        }
                         _ => ("FRAMEWORK_COMPLETED", "the framework is completed"),
                     };
                     let (reason, message) = (reason.into(), message.into());
@@ -705,5 +708,17 @@ mod tests {
         assert_eq!(search.why_silent("a", 2 * PATIENCE), "no response within 3s");
         search.patience = 4 * PATIENCE;
         assert_eq!(search.why_silent("a", 3 * PATIENCE), "no response within 9s");
+    }
+
+    #[tokio::test]
+    async fn a_fenced_session_is_not_reported_as_a_completed_framework() {
+        // The channel is lazy and never used, so nothing connects.
+        let client = AdminClient::new(&["master.invalid:5050".into()]);
+        for reason in ["SESSION_FENCED", "FRAMEWORK_COMPLETED"] {
+            let code = tonic::Code::FailedPrecondition;
+            let status = || proffer_wire::status::status(code, reason, String::new(), &[]);
+            let error = client.ask_any("call", async |_| Err::<Response<()>, _>(status())).await.unwrap_err();
+            assert_eq!(error.refused().map(|refused| refused.reason.as_str()), Some(reason));
+        }
     }
 }
