@@ -24,6 +24,8 @@ use crate::chaos::Result;
 use crate::chaos::history::{Operation, Record};
 
 const INTERVAL: Duration = Duration::from_millis(100);
+/// Followers refuse all reads, which would otherwise take most of a small machine's CPU time.
+const REFUSED_PAUSE: Duration = Duration::from_millis(500);
 /// Short, so that a paused master resumes with a read that started after its successor's writes.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bounds the history of a task.
@@ -58,9 +60,13 @@ pub(super) async fn run(
         let task = rng.percent(50).then(|| recent_task(&shared, &mut rng)).flatten();
         let key = timeout(READ_TIMEOUT, read_key(&shared, channel.clone(), identity, key));
         let task = timeout(READ_TIMEOUT, read_task(&shared, channel.clone(), identity, task));
-        if let (Ok(Ok(())), _) = tokio::join!(key, task) {
-            shared.leader.store(index, Relaxed);
-            shared.advance(Part::Reads);
+        match tokio::join!(key, task).0 {
+            Ok(Ok(())) => {
+                shared.leader.store(index, Relaxed);
+                shared.advance(Part::Reads);
+            }
+            Ok(Err(_)) => sleep(REFUSED_PAUSE).await,
+            Err(_) => {}
         }
     }
 }

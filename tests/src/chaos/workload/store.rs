@@ -8,7 +8,7 @@ use std::time::Duration;
 use proffer_client::{CallError, Expect, Handle, StateEntry, StateWrite};
 use proffer_simulate::Rng;
 use proffer_types::limits::STATE_VALUE_BYTES_MAX;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{Part, Shared};
 use crate::chaos::Result;
@@ -18,7 +18,7 @@ use crate::chaos::history::{ABSENT, Operation, Outcome};
 const WRITES_PER_KEY: u64 = 40;
 const PREFIX: &str = "key-";
 const PAUSE_MAX_MS: u64 = 300;
-/// With values of the largest size, a master starts a log segment twice a minute, and takes a snapshot every two.
+/// With values of the largest size, an idle machine's masters start a log segment twice a minute.
 const BALLAST_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The key that is in use after so many writes. No key is a prefix of another.
@@ -75,8 +75,10 @@ async fn put(shared: &Shared, handle: &Handle, key: String, value: u64, expect: 
 pub(super) async fn grow_log(shared: Arc<Shared>) {
     loop {
         let write = StateWrite::put("ballast", vec![0x5a; STATE_VALUE_BYTES_MAX], Expect::Any);
+        let start = Instant::now();
         drop(shared.handle().await.put_state(vec![write]).await);
-        sleep(BALLAST_INTERVAL).await;
+        // Backs off on a slow machine, so that the other clients are not starved.
+        sleep((start.elapsed() * 4).clamp(BALLAST_INTERVAL, BALLAST_INTERVAL * 10)).await;
     }
 }
 
