@@ -30,7 +30,7 @@ const DRAIN_DEADLINE_MS: u64 = 1_000;
 const FILLER: &str = "filler";
 const DISK_FULL: &str = "No space left on device";
 
-/// A resolved [`Target`]. A master's machine also runs the `proffer-services` with its index.
+/// A resolved [`Target`]. The first masters' machines also run `proffer-services`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Machine {
     Master(usize),

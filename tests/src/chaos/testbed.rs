@@ -22,6 +22,8 @@ use crate::cluster::{Cluster, Options};
 /// The deadline of every wait. It only has to tell a stuck cluster from a slow one on a busy machine.
 pub(super) const WAIT_LIMIT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(200);
+/// The instances of `proffer-services`. One standby is enough to test the takeover, and each costs CPU time.
+const SERVICES: usize = 2;
 /// Room for the log between two snapshots.
 const MASTER_DISK_MIB: u32 = 384;
 const AGENT_DISK_MIB: u32 = 192;
@@ -82,12 +84,14 @@ impl Testbed {
         for index in 0..cluster.masters.len() {
             let dir = cluster.masters[index].dir.clone();
             cluster.mount_tmpfs(&dir, MASTER_DISK_MIB)?;
-            fs::create_dir(services_dir_of(&dir))?;
             cluster.masters[index].drop_switch("--insecure");
             cluster.masters[index].flag("--secure", "true");
             cluster.masters[index].flag("--join", "false");
-            let token = services_dir_of(&dir).join("token");
-            cluster.add_services().replace_flag("--token-file", &token.to_string_lossy());
+        }
+        for index in 0..SERVICES {
+            let dir = services_dir_of(&cluster.masters[index].dir);
+            fs::create_dir(&dir)?;
+            cluster.add_services().replace_flag("--token-file", &dir.join("token").to_string_lossy());
         }
         let first = &mut cluster.masters[0];
         first.replace_flag("--peers", &format!("1={}", first.address));
