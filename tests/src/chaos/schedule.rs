@@ -9,7 +9,7 @@ const START_SPREAD_MS: u64 = 3_000;
 /// The longest fault outlasts the five missed heartbeats after which an agent is unreachable.
 const LENGTH_MS: (u64, u64) = (500, 8_000);
 /// A frozen leader must stay frozen until its successor has committed writes.
-const FREEZE_MIN_MS: u64 = 3_000;
+const FREEZE_MIN_MS: u64 = 5_000;
 const FAULTS_PER_ROUND: (u64, u64) = (2, 5);
 
 /// A kind of fault.
@@ -128,16 +128,21 @@ impl Schedule {
     pub(super) fn round(&mut self) -> Vec<Fault> {
         if self.deck.is_empty() {
             self.deck = Kind::ALL.map(|(kind, _)| kind).into();
+            // A stale read needs a successor that commits writes, which overlapping faults often prevent.
+            return vec![self.fault(Kind::FreezeLeader)];
         }
         let count = (self.between(FAULTS_PER_ROUND) as usize).min(self.deck.len());
-        let mut round: Vec<Fault> = (0..count).map(|_| self.fault()).collect();
+        let mut round: Vec<Fault> = Vec::new();
+        for _ in 0..count {
+            let index = self.index(self.deck.len());
+            let kind = self.deck.swap_remove(index);
+            round.push(self.fault(kind));
+        }
         round.sort_by_key(|fault| fault.start_ms);
         round
     }
 
-    fn fault(&mut self) -> Fault {
-        let index = self.index(self.deck.len());
-        let kind = self.deck.swap_remove(index);
+    fn fault(&mut self, kind: Kind) -> Fault {
         let start_ms = self.rng.below(START_SPREAD_MS);
         let shortest = if kind == Kind::FreezeLeader { FREEZE_MIN_MS } else { LENGTH_MS.0 };
         let end_ms = start_ms + self.between((shortest, LENGTH_MS.1));
@@ -208,7 +213,7 @@ mod tests {
     #[test]
     fn every_kind_occurs_early_and_never_twice_in_a_round() {
         for rounds in (0..100).map(rounds) {
-            let first = rounds.iter().flatten().take(Kind::ALL.len()).map(|fault| fault.kind);
+            let first = rounds[1..].iter().flatten().take(Kind::ALL.len()).map(|fault| fault.kind);
             assert_eq!(BTreeSet::from_iter(first).len(), Kind::ALL.len());
             for round in rounds {
                 assert_eq!(BTreeSet::from_iter(round.iter().map(|fault| fault.kind)).len(), round.len());
