@@ -1,5 +1,5 @@
 //! The project's verbs: `cargo xtask test`, `test-vm`, `test-dist`, `dist`, `dev`, `demo`, `images`, `lint`, `ci`,
-//! `sim`, `bench`.
+//! `sim`, `chaos`, `bench`.
 //!
 //! This crate refuses to know what the product knows: it builds and runs the programs, and looks at the machine from
 //! outside. It links none of the product's crates, so that it works while they do not compile.
@@ -7,6 +7,7 @@
 #![allow(clippy::print_stdout, reason = "a command line tool speaks on standard output")]
 
 mod bench;
+mod chaos;
 mod demo;
 mod dev;
 mod dist;
@@ -61,6 +62,8 @@ enum Verb {
     Images(images::Args),
     /// Run the simulator over many seeds, or show that it catches planted bugs.
     Sim(sim::Args),
+    /// Inject faults into a real cluster in network namespaces, and check what its clients and tasks observed.
+    Chaos(chaos::Args),
     /// Measure; one JSON object per result.
     Bench(bench::Args),
 }
@@ -82,6 +85,7 @@ fn main() -> ExitCode {
         Verb::Demo(args) => demo::run(&args),
         Verb::Images(args) => images::run(&args),
         Verb::Sim(args) => sim::run(&args),
+        Verb::Chaos(args) => chaos::run(&args),
         Verb::Bench(args) => bench::run(&args),
     };
     match result {
