@@ -1,5 +1,5 @@
 //! The project's verbs: `cargo xtask test`, `test-vm`, `test-dist`, `dist`, `dev`, `demo`, `images`, `lint`, `ci`,
-//! `sim`, `chaos`, `bench`.
+//! `sim`, `chaos`, `fuzz`, `bench`.
 //!
 //! This crate refuses to know what the product knows: it builds and runs the programs, and looks at the machine from
 //! outside. It links none of the product's crates, so that it works while they do not compile.
@@ -11,6 +11,7 @@ mod chaos;
 mod demo;
 mod dev;
 mod dist;
+mod fuzz;
 mod images;
 mod install;
 mod interrupt;
@@ -64,6 +65,8 @@ enum Verb {
     Sim(sim::Args),
     /// Inject faults into a real cluster in network namespaces, and check what its clients and tasks observed.
     Chaos(chaos::Args),
+    /// Fuzz the parsers with cargo-fuzz, one at a time.
+    Fuzz(fuzz::Args),
     /// Measure; one JSON object per result.
     Bench(bench::Args),
 }
@@ -86,6 +89,7 @@ fn main() -> ExitCode {
         Verb::Images(args) => images::run(&args),
         Verb::Sim(args) => sim::run(&args),
         Verb::Chaos(args) => chaos::run(&args),
+        Verb::Fuzz(args) => fuzz::run(&args),
         Verb::Bench(args) => bench::run(&args),
     };
     match result {

@@ -187,6 +187,10 @@ pub(super) fn check_manifests() -> Result<Vec<String>> {
         if !text.contains("[lints]\nworkspace = true") {
             problems.push(format!("{}: no `[lints] workspace = true`", file.display()));
         }
+        // The fuzz package is its own workspace, so it cannot inherit versions.
+        if text.contains("\n[workspace]\n") {
+            continue;
+        }
         problems.extend(own_versions(&text).map(|line| format!("{}: version here: {line}", file.display())));
     }
     Ok(problems)
