@@ -90,12 +90,7 @@ fn plant_one(name: &str, first: u64, seeds: u64) -> Result<bool> {
     if !plants()?.iter().any(|plant| plant == name) {
         bail!("there is no planted bug `{name}`; there are: {}", plants()?.join(" "));
     }
-    // One directory for all of them: cargo then builds anew only what a patch changes.
-    let copy = workspace::target().join("planted/tree");
-    mirror(&copy)?;
-    apply(&patch(name), &copy)?;
-    let target = workspace::target().join("planted/target");
-    let program = build(&copy, Some(&target)).with_context(|| format!("planted bug {name}"))?;
+    let program = build_copy(Some(&patch(name))).with_context(|| format!("planted bug {name}"))?;
     let mut command = command(&program, first, seeds);
     command.arg("--fail-fast");
     let (ended, text) = process::text(command, limit(seeds), Read::Both)?;
@@ -122,12 +117,26 @@ fn violation(text: &str) -> Option<(u64, String)> {
     })
 }
 
+/// Builds the simulator from a copy of the repository, to which `patch` is applied.
+///
+/// All calls share the copy and its target directory, so only the first is a cold build.
+pub(crate) fn build_copy(patch: Option<&Path>) -> Result<PathBuf> {
+    let copy = workspace::target().join("planted/tree");
+    mirror(&copy)?;
+    if let Some(patch) = patch {
+        apply(patch, &copy)?;
+    }
+    build(&copy, Some(&workspace::target().join("planted/target")))
+}
+
 /// Builds the simulator in the profile made for it, from the workspace at `root`.
-pub(crate) fn build(root: &Path, target: Option<&Path>) -> Result<PathBuf> {
+fn build(root: &Path, target: Option<&Path>) -> Result<PathBuf> {
     let mut command = workspace::cargo();
     command.current_dir(root).args(["build", "--profile", "sim", "-p", "proffer-tests", "--bin", PROGRAM]);
     if let Some(target) = target {
         command.env("CARGO_TARGET_DIR", target);
+        // A patch changes a few lines, so incremental builds pay off even in CI. Violations need no debug info.
+        command.env("CARGO_INCREMENTAL", "1").env("CARGO_PROFILE_SIM_DEBUG", "false");
     }
     let (ended, text) = process::text(command, BUILD_LIMIT, Read::Both)?;
     if !ended.ok() {

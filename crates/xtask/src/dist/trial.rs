@@ -16,7 +16,7 @@ use crate::install::{self, Needed};
 use crate::process::{self, Read};
 use crate::test::output::Report;
 use crate::vm::{self, Image};
-use crate::workspace::{self, Built};
+use crate::workspace;
 
 /// What `trial.sh` does, by its numbers.
 const STEPS: [&str; 12] = [
@@ -52,21 +52,21 @@ ExecStart=/root/trial.sh
 WantedBy=multi-user.target
 ";
 
-/// Builds the programs as for other tests, and tries their package; whether nothing failed.
+/// `cargo xtask test-dist`. Returns whether nothing failed.
 pub(crate) fn run() -> Result<bool> {
-    let mut flags = vec!["--bins", "-p", MANUAL];
-    PROGRAMS.iter().for_each(|(_, package)| flags.extend(["-p", package]));
-    let built = workspace::build(&flags, BUILD_LIMIT)?;
-    let report = test(&built)?;
+    let report = build_and_test()?;
     println!("\n{report}");
     Ok(report.failed == 0)
 }
 
-/// Tries a package of these programs. Without what that takes it is skipped.
+/// Builds the binaries as for other tests, and tests their package. It is skipped if a tool is missing.
 ///
 /// # Errors
 /// If the package or the machine cannot be made.
-pub(crate) fn test(built: &[Built]) -> Result<Report> {
+pub(crate) fn build_and_test() -> Result<Report> {
+    let mut flags = vec!["--bins", "-p", MANUAL];
+    PROGRAMS.iter().for_each(|(_, package)| flags.extend(["-p", package]));
+    let built = &workspace::build(&flags, BUILD_LIMIT)?;
     let mut report = Report::default();
     let needed = install::need(&TOOLS).and_then(|()| install::need(&DEBOOTSTRAP));
     let (kernel, debian) = match needed.and_then(|()| Ok((vm::prepare()?, debian()?))) {

@@ -9,8 +9,9 @@
 //! The tests of containers run again on pure cgroup v2 in a virtual machine (`vm`), which uses one processor, beside the
 //! other test programs. The stories of whole clusters, some of which measure, come when it is done. The simulator has
 //! what processor time the others leave, at the lowest priority. `--long` adds what takes long and seldom finds anything
-//! new: see [`Args::long`].
+//! new: see [`Part`].
 
+mod long;
 pub(crate) mod output;
 mod packages;
 pub(crate) mod prerequisites;
@@ -21,11 +22,12 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 
 use crate::process::{self, Limit, Read};
 use crate::workspace::{self, Built};
-use crate::{dist, install, sim, vm};
+use crate::{install, sim, vm};
+use long::Part;
 use output::Report;
 pub(crate) use prerequisites::cargo_has;
 
@@ -37,17 +39,15 @@ const PROGRAM_LIMIT: Duration = Duration::from_secs(5 * 60);
 const STORIES_LIMIT: Duration = Duration::from_secs(12 * 60);
 const DOCS_LIMIT: Duration = Duration::from_secs(6 * 60);
 const SEEDS: u64 = 40;
-const LONG_SEEDS: u64 = 1_000;
 const STORIES: &str = "proffer-tests";
 /// With this variable the test programs of a stable toolchain take unstable flags.
 const UNSTABLE: (&str, &str) = ("RUSTC_BOOTSTRAP", "1");
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Args {
-    /// Also run what takes long, as before a release: 1,000 seeds of the simulator, every planted bug, all tests of
-    /// containers on cgroup v2, an image with a million files, and the Debian package.
-    #[arg(long)]
-    long: bool,
+    /// Also run the slow tests, as before a release. With a PART, run only that part of them.
+    #[arg(long, value_name = "PART")]
+    long: Option<Option<Part>>,
     /// How many seeds the simulator runs [default: 40, or 1000 with --long].
     #[arg(long)]
     seeds: Option<u64>,
@@ -62,53 +62,85 @@ pub(crate) struct Args {
     packages: Option<Vec<String>>,
 }
 
+impl Args {
+    /// The parts that run one at a time, after any other tests.
+    fn parts(&self) -> Result<Vec<Part>> {
+        Ok(match self.long {
+            Some(Some(part)) => {
+                ensure!(
+                    self.package.is_empty() && !self.planted,
+                    "--long PART runs alone: omit -p and --planted"
+                );
+                ensure!(self.seeds.is_none() || part == Part::Sim, "--seeds applies only to the part `sim`");
+                vec![part]
+            }
+            _ if !self.package.is_empty() => Vec::new(),
+            // The other two parts extend runs that the ordinary tests have anyway.
+            Some(None) => vec![Part::Sim, Part::Planted, Part::Dist, Part::Fuzz],
+            None => Vec::from_iter(self.planted.then_some(Part::Planted)),
+        })
+    }
+}
+
+/// Which test binaries run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Selection {
+    /// Those of whole clusters, with the flag that selects their ignored tests.
+    Stories(Option<&'static str>),
+    Others,
+}
+
 /// Runs everything; whether nothing failed. `report` has what ran before. With `strict`, unexpected skips are failures.
 pub(crate) fn run(args: &Args, mut report: Report, strict: bool) -> Result<bool> {
     if let Some(names) = &args.packages {
         return packages::run(names, report);
     }
     let expected = strict.then(skips::Expected::read).transpose()?;
-    prerequisites::check(&args.package);
-    let (kernel, built) = std::thread::scope(|scope| {
-        // Its downloads need no processor, which the compiler does.
-        let kernel = vm::has_tests_of(&args.package, args.long).then(|| scope.spawn(vm::prepare));
-        let built = build(&args.package);
-        (kernel.map(|kernel| kernel.join().expect("it does not panic")), built)
-    });
-    let built = built?;
-    let in_machine = || match kernel {
-        Some(kernel) => vm::test(&built, kernel, args.long),
-        None => Ok(Report::default()),
-    };
-    std::thread::scope(|scope| -> Result<()> {
-        let machine = scope.spawn(in_machine);
-        let simulator =
-            (args.package.is_empty() && !args.long).then(|| scope.spawn(|| run_sim(args, &built)));
-        run_programs(args, &built, false, &mut report)?;
-        run_docs(args, &built, &mut report)?;
-        report.join(machine.join().expect("it does not panic")?);
-        run_programs(args, &built, true, &mut report)?;
-        if let Some(simulator) = simulator {
-            report.join(simulator.join().expect("it does not panic")?);
-        }
-        Ok(())
-    })?;
-    let whole = args.package.is_empty();
-    if whole && args.long {
-        report.join(run_sim(args, &built)?);
+    let parts = args.parts()?;
+    if args.long.flatten().is_none() {
+        run_ordinary(args, &mut report)?;
     }
-    if whole && (args.long || args.planted) {
-        let caught = sim::plant_all(sim::PLANT_SEEDS)?;
-        report.add_one("planted bugs", caught);
-    }
-    if whole && args.long {
-        report.join(dist::trial::test(&built)?);
+    for part in parts {
+        part.run(args.seeds, &mut report)?;
     }
     if let Some(expected) = &expected {
         report.fail_skips_except(expected);
     }
     println!("\n{report}");
     Ok(report.failed == 0)
+}
+
+/// Runs the tests of the crates. With `--long` they include the parts `stories` and `cgroup-v2`.
+fn run_ordinary(args: &Args, report: &mut Report) -> Result<()> {
+    let long = args.long.is_some();
+    prerequisites::check(&args.package);
+    let (kernel, built) = std::thread::scope(|scope| {
+        // Its downloads need no processor, which the compiler does.
+        let kernel = vm::has_tests_of(&args.package, long).then(|| scope.spawn(vm::prepare));
+        let built = build(&args.package);
+        (kernel.map(|kernel| kernel.join().expect("it does not panic")), built)
+    });
+    let built = built?;
+    let in_machine = || match kernel {
+        Some(kernel) => vm::test(&built, kernel, long),
+        None => Ok(Report::default()),
+    };
+    std::thread::scope(|scope| -> Result<()> {
+        let machine = scope.spawn(in_machine);
+        let simulate = || {
+            let simulator = built.iter().find(|built| built.name == sim::PROGRAM && !built.test);
+            run_sim(&simulator.context("the simulator was not built")?.program, args.seeds.unwrap_or(SEEDS))
+        };
+        let simulator = (args.package.is_empty() && !long).then(|| scope.spawn(simulate));
+        run_programs(&built, Selection::Others, report)?;
+        run_docs(args, &built, report)?;
+        report.join(machine.join().expect("it does not panic")?);
+        run_programs(&built, Selection::Stories(long.then_some("--include-ignored")), report)?;
+        if let Some(simulator) = simulator {
+            report.join(simulator.join().expect("it does not panic")?);
+        }
+        Ok(())
+    })
 }
 
 /// Builds the programs and their tests; examples are for `lint` to look at.
@@ -126,7 +158,8 @@ fn build(packages: &[String]) -> Result<Vec<Built>> {
 }
 
 /// Runs the test programs: those of whole clusters, or all others.
-fn run_programs(args: &Args, built: &[Built], stories: bool, report: &mut Report) -> Result<()> {
+fn run_programs(built: &[Built], selection: Selection, report: &mut Report) -> Result<()> {
+    let stories = selection != Selection::Others;
     let is_story = |built: &Built| built.package == STORIES && built.kind == "test";
     let mut programs: Vec<&Built> =
         built.iter().filter(|built| built.test && is_story(built) == stories).collect();
@@ -140,11 +173,11 @@ fn run_programs(args: &Args, built: &[Built], stories: bool, report: &mut Report
         command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir);
         command.env("PATH", install::path());
         command.arg("--show-output").args(time_flags(&program.program)).env(UNSTABLE.0, UNSTABLE.1);
-        if stories {
+        if let Selection::Stories(ignored) = selection {
             // They wait more than they work.
             let cpus = std::thread::available_parallelism().map_or(1, usize::from);
             command.arg(format!("--test-threads={}", cpus + 2));
-            command.args(args.long.then_some("--include-ignored"));
+            command.args(ignored);
         }
         let (ended, text) = process::text(command, limit, Read::Both)?;
         output::tell(&program.title(), &ended, &text, report);
@@ -185,22 +218,58 @@ fn run_docs(args: &Args, built: &[Built], report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Runs the simulator: beside other tests, or with `--long` alone.
-fn run_sim(args: &Args, built: &[Built]) -> Result<Report> {
-    let seeds = args.seeds.unwrap_or(if args.long { LONG_SEEDS } else { SEEDS });
-    // Many seeds are worth a build that runs them faster.
-    let program = match built.iter().find(|built| built.name == sim::PROGRAM && !built.test) {
-        Some(built) if !args.long => built.program.clone(),
-        _ => sim::build(workspace::root(), None)?,
-    };
-    let simulate = sim::command(&program, 1, seeds);
+/// Runs the simulator at the lowest priority.
+fn run_sim(program: &Path, seeds: u64) -> Result<Report> {
+    let simulate = sim::command(program, 1, seeds);
     let mut command = Command::new("nice");
     // Its limit is of the processor's time: what runs beside it comes first, for as long as it takes.
     let limit = format!("--cpu={}", sim::limit(seeds).as_secs());
     command.args(["-n", "19", "prlimit", &limit]).arg(simulate.get_program()).args(simulate.get_args());
-    let (ended, text) = process::text(command, sim::PATIENCE, Read::Both)?;
+    let (ended, text) = process::text(command, sim::PATIENCE.max(sim::limit(seeds)), Read::Both)?;
     println!("{text}simulator, {seeds} seeds: {} ({:.1} s)", ended.how(), ended.took.as_secs_f64());
     let mut report = Report::default();
     report.add_one("simulator", ended.ok());
     Ok(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    fn parts(flags: &str) -> Result<Vec<Part>> {
+        #[derive(Parser)]
+        struct Test {
+            #[command(flatten)]
+            args: Args,
+        }
+        Test::try_parse_from(["test"].into_iter().chain(flags.split_whitespace()))?.args.parts()
+    }
+
+    #[test]
+    fn flags_select_the_long_parts() {
+        for (flags, expected) in [
+            ("", &[][..]),
+            ("--planted", &[Part::Planted]),
+            ("--long --planted", &[Part::Sim, Part::Planted, Part::Dist, Part::Fuzz]),
+            ("--long -p proffer-wal", &[]),
+            ("--long cgroup-v2", &[Part::CgroupV2]),
+            ("--long sim --seeds 5", &[Part::Sim]),
+        ] {
+            assert_eq!(parts(flags).expect(flags), expected, "{flags}");
+        }
+    }
+
+    #[test]
+    fn unknown_parts_and_flags_without_effect_are_refused() {
+        for (flags, expected) in [
+            ("--long vm", "stories, cgroup-v2, sim, planted, dist, fuzz"),
+            ("--long fuzz -p proffer-wal", "runs alone"),
+            ("--long fuzz --seeds 5", "only to the part `sim`"),
+        ] {
+            let error = parts(flags).expect_err(flags).to_string();
+            assert!(error.contains(expected), "{flags}: {error}");
+        }
+    }
 }

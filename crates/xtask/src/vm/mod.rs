@@ -107,8 +107,24 @@ pub(crate) struct Args {
     filter: Vec<String>,
 }
 
+impl Default for Args {
+    fn default() -> Self {
+        Self { limit: LIMIT.as_secs(), package: Vec::new(), filter: Vec::new() }
+    }
+}
+
 /// `cargo xtask test-vm`; whether nothing failed.
 pub(crate) fn run(args: &Args) -> Result<bool> {
+    let report = build_and_test(args)?;
+    println!("\n{report}");
+    Ok(report.failed == 0)
+}
+
+/// Builds the selected tests, and runs them in the machine.
+///
+/// # Errors
+/// If they or the machine's disk cannot be built.
+pub(crate) fn build_and_test(args: &Args) -> Result<Report> {
     let asked = |name: &str| args.package.is_empty() || args.package.iter().any(|package| package == name);
     let packages: Vec<&str> = TESTS.into_iter().map(|(name, _)| name).filter(|name| asked(name)).collect();
     ensure!(!packages.is_empty(), "the machine has no tests of {}", args.package.join(", "));
@@ -137,8 +153,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         }
         Err(why) => report.skip("cgroup v2 in a virtual machine", &format!("{why:#}")),
     }
-    println!("\n{report}");
-    Ok(report.failed == 0)
+    Ok(report)
 }
 
 /// Whether any of these packages has tests for the machine; no names stand for all packages.

@@ -1,0 +1,65 @@
+//! The parts of `cargo xtask test --long`. Each builds only what it needs, so it can run alone.
+
+use anyhow::Result;
+use clap::ValueEnum;
+
+use super::output::Report;
+use super::{BUILD_LIMIT, Selection, prerequisites, run_programs, run_sim};
+use crate::{dist, fuzz, interrupt, sim, vm, workspace};
+
+/// How many seeds the part `sim` runs by default.
+const SEEDS: u64 = 1_000;
+
+/// A group of slow tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Part {
+    /// The cluster tests that are ignored because they take long.
+    Stories,
+    /// All container tests on cgroup v2, in a virtual machine.
+    CgroupV2,
+    /// 1,000 seeds of the simulator, or as many as --seeds says.
+    Sim,
+    /// Every planted bug, which the simulator must find.
+    Planted,
+    /// The Debian package, in a virtual machine.
+    Dist,
+    /// Every fuzz target, for ten minutes each.
+    Fuzz,
+}
+
+impl Part {
+    /// Runs the part. If it cannot be built or started, that is one failure, and later parts still run.
+    ///
+    /// # Errors
+    /// After an interrupt.
+    pub(super) fn run(self, seeds: Option<u64>, report: &mut Report) -> Result<()> {
+        match self.test(seeds) {
+            Ok(part) => report.join(part),
+            Err(error) if interrupt::asked() => return Err(error),
+            Err(error) => {
+                let name = self.to_possible_value().expect("no variant is skipped");
+                println!("{}: {error:#}", name.get_name());
+                report.add_one(name.get_name(), false);
+            }
+        }
+        Ok(())
+    }
+
+    fn test(self, seeds: Option<u64>) -> Result<Report> {
+        let mut report = Report::default();
+        match self {
+            Self::Stories => {
+                prerequisites::check(&[super::STORIES]);
+                let built = workspace::build(&["--workspace", "--bins", "--test", "main"], BUILD_LIMIT)?;
+                run_programs(&built, Selection::Stories(Some("--ignored")), &mut report)?;
+            }
+            Self::CgroupV2 => report = vm::build_and_test(&vm::Args::default())?,
+            // Many seeds are worth a build that runs them faster. The part `planted` reuses it.
+            Self::Sim => report = run_sim(&sim::build_copy(None)?, seeds.unwrap_or(SEEDS))?,
+            Self::Planted => report.add_one("planted bugs", sim::plant_all(sim::PLANT_SEEDS)?),
+            Self::Dist => report = dist::trial::build_and_test()?,
+            Self::Fuzz => report = fuzz::test()?,
+        }
+        Ok(report)
+    }
+}
