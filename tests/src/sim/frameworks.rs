@@ -456,7 +456,7 @@ impl World {
         let Some(broker) = broker.and_then(|live| live.replica.broker()) else { return };
         let suppressed = broker.suppressed_roles(id).contains(&own_role(n));
         // After a reconnect, the SDK keeps a role suppressed until it has restated its demand.
-        if suppressed && live.has_demand.is_some() {
+        if suppressed && live.core.is_restating_demand() {
             return;
         }
         assert_eq!(suppressed, live.suppressed, "{id:?} asked last whether to be suppressed");

@@ -59,6 +59,12 @@ impl Core {
         self
     }
 
+    /// Whether the core is restating the demand after subscribing. Until then the leader has its roles suppressed.
+    pub fn is_restating_demand(&self) -> bool {
+        let restates = |request: &Request| matches!(request, Request::SetDemand { .. } | Request::Revive(_));
+        self.open.values().any(|call| call.own && restates(&call.request))
+    }
+
     /// A subscription has begun.
     pub(super) fn restate_demand(&mut self, now: u64) {
         self.demands.resumed_at = Ticket(self.next_ticket);
