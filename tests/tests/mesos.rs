@@ -2,6 +2,8 @@
 
 mod containers;
 mod failover;
+mod fairness;
+mod manual;
 mod protocol;
 mod secured;
 mod tasks;

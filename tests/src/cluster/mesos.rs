@@ -60,6 +60,10 @@ impl Http {
 
     /// Sends a request, such as `GET /version`, and reads the response.
     pub async fn request(&mut self, line: &str, headers: &[&str], body: &[u8]) -> Reply {
+        self.try_request(line, headers, body).await.unwrap_or_else(|| panic!("no response to {line}"))
+    }
+
+    async fn try_request(&mut self, line: &str, headers: &[&str], body: &[u8]) -> Option<Reply> {
         let headers: String = headers.iter().flat_map(|header| [*header, "\r\n"]).collect();
         let head = format!(
             "{line} HTTP/1.1\r\nHost: {}\r\n{headers}Content-Length: {}\r\n\r\n",
@@ -67,7 +71,7 @@ impl Http {
             body.len()
         );
         self.write(&[head.as_bytes(), body].concat()).await;
-        self.reply().await.unwrap_or_else(|| panic!("no response to {line}"))
+        self.reply().await
     }
 
     /// Posts to the scheduler API.
@@ -165,9 +169,14 @@ pub struct Caller {
 impl Caller {
     /// Makes a call of this type.
     pub async fn call(&mut self, kind: &str, body: Value) -> Reply {
+        self.try_call(kind, body).await.unwrap_or_else(|| panic!("no response to {kind}"))
+    }
+
+    /// Makes a call of this type; `None` if the connection is lost.
+    pub async fn try_call(&mut self, kind: &str, body: Value) -> Option<Reply> {
         let call = json!({"framework_id": self.framework_id, "type": kind, kind.to_lowercase(): body});
         let headers: Vec<&str> = self.headers.iter().map(String::as_str).collect();
-        self.http.post(&headers, call.to_string()).await
+        self.http.try_request(&format!("POST {PATH}"), &headers, call.to_string().as_bytes()).await
     }
 
     /// Makes a call that must be accepted.
