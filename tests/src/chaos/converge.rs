@@ -57,14 +57,15 @@ async fn agents_are_healthy(testbed: &Testbed) -> Result<()> {
     unhealthy.map_or(Ok(()), |agent| Err(format!("an agent is {agent:?}").into()))
 }
 
-/// Waits until only `tasks` tasks are left, all are running, and the agents have one container for each.
-pub(super) async fn settle(testbed: &Testbed, tasks: usize) -> Result<()> {
+/// Waits until only the services' tasks are left, all are running, and the agents have one container for each.
+pub(super) async fn settle(testbed: &Testbed, workload: &Workload) -> Result<()> {
     use TaskState::{Killing, Running, Staging, Starting, Unreachable};
     let live = TaskFilter {
         states: [Staging, Starting, Running, Killing, Unreachable].into(),
         ..Default::default()
     };
     retry("settle", async || {
+        let tasks = workload.wind_down(testbed).await?;
         let rows = testbed.admin.tasks(&live).await?;
         if rows.len() != tasks || rows.iter().any(|row| row.status.state != Running) {
             let states =

@@ -117,7 +117,7 @@ impl<'a> Round<'a> {
     }
 
     /// Collects daemons that exited by themselves. That is a violation, unless their disk was full.
-    fn reap(&mut self) {
+    pub(super) fn reap(&mut self) {
         let cluster = &mut self.testbed.cluster;
         let masters = cluster.masters.iter_mut().enumerate().map(|(n, it)| (Some(Machine::Master(n)), it));
         let agents = cluster.agents.iter_mut().enumerate().map(|(n, it)| (Some(Machine::Agent(n)), it));
@@ -153,7 +153,10 @@ impl<'a> Round<'a> {
                 self.each_daemon(machines, Daemon::kill)
             }
             (PauseMaster | PauseAgent | PauseServices, _) => self.signal(machines, Signal::SIGSTOP),
-            (FreezeLeader, _) => self.drop_packets(kind, machines)? & self.signal(machines, Signal::SIGSTOP),
+            // Paused first: installing the rules takes longer than the leader needs to notice them and step down.
+            (FreezeLeader, _) => {
+                self.signal(machines, Signal::SIGSTOP) & self.drop_packets(kind, machines)?
+            }
             (Partition | PartialPartition | OneWayInbound | OneWayOutbound | PacketLoss, _) => {
                 self.drop_packets(kind, machines)?
             }

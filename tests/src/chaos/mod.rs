@@ -155,10 +155,9 @@ async fn exercise(
         recoveries.push(healed.elapsed().as_millis() as u64);
         workload.note(&format!("recovered from round {number} in {:?}", healed.elapsed()));
     }
-    let tasks = workload.wind_down(testbed).await?;
-    converge::settle(testbed, tasks).await?;
-    // A launch that was still in flight has ended by now, but its status may be on its way.
+    converge::settle(testbed, workload).await?;
     workload.await_terminal_statuses().await?;
+    Round::new(testbed, workload).reap();
     workload.read_back().await
 }
 

@@ -21,6 +21,8 @@ use crate::cluster::{Cluster, Options};
 
 /// The deadline of every wait. It only has to tell a stuck cluster from a slow one on a busy machine.
 pub(super) const WAIT_LIMIT: Duration = Duration::from_secs(180);
+/// Lets the client raise its timeout for one master several times, so that a starved leader can still respond.
+const CALL_LIMIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 /// The instances of `proffer-services`. One standby is enough to test the takeover, and each costs CPU time.
 const SERVICES: usize = 2;
@@ -107,6 +109,7 @@ impl Testbed {
         .await?;
         // Root's certificate is revoked when the first master is replaced, so accounts are used from here on.
         let admin = cluster.admin().with_credentials(account(&root, &keyring, "admin", "/").await?);
+        let admin = admin.with_deadline(CALL_LIMIT);
         let framework = account(&root, &keyring, "framework", ROLE).await?;
         let (master_ids, agent_ids) = (vec![keyring.master], Vec::new());
         let mut testbed = Self { cluster, admin, framework, master_ids, agent_ids, shared, keyring };

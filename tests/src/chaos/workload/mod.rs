@@ -199,12 +199,11 @@ impl Workload {
         Ok(())
     }
 
-    /// Stops launching, and waits for the last statuses and deployments. Returns how many tasks must then be running.
+    /// Stops launching, and deploys the services' last version. Fails until that is done, and then returns how many tasks
+    /// must be running. Each call checks the version again, because an earlier request may have been in flight.
     pub(super) async fn wind_down(&self, testbed: &Testbed) -> Result<usize> {
         self.shared.stopping.store(true, Relaxed);
-        let instances = services::deploy_last(testbed).await?;
-        self.await_terminal_statuses().await?;
-        Ok(instances)
+        services::deploy_last(testbed).await
     }
 
     /// Waits until the framework has a terminal status of every launch that was acknowledged or has started.

@@ -89,20 +89,17 @@ pub(super) async fn redeploy(shared: Arc<Shared>, admin: AdminClient, mut rng: R
     }
 }
 
-/// Deploys a last version and waits for it. Returns the number of instances of both services.
+/// Deploys a last version unless it is current, and fails while a deployment runs. Returns the number of instances of
+/// both services.
 pub(super) async fn deploy_last(testbed: &Testbed) -> Result<usize> {
     let (admin, last) = (&testbed.admin, web(&testbed.shared, u64::MAX, INSTANCES));
-    retry("finish the last deployment", async || {
-        // An earlier request may still have been on its way, so the definition is checked each time.
-        if call(admin, Request::new("GET", "/v2/apps/web")).await?["app"]["cmd"] != last["cmd"] {
-            put(admin, "web", &last).await?;
-        }
-        match call(admin, Request::new("GET", "/v2/deployments")).await? {
-            running if running == json!([]) => Ok(INSTANCES as usize + 1),
-            running => Err(running.to_string().into()),
-        }
-    })
-    .await
+    if call(admin, Request::new("GET", "/v2/apps/web")).await?["app"]["cmd"] != last["cmd"] {
+        put(admin, "web", &last).await?;
+    }
+    match call(admin, Request::new("GET", "/v2/deployments")).await? {
+        running if running == json!([]) => Ok(INSTANCES as usize + 1),
+        running => Err(format!("deployments are running: {running}").into()),
+    }
 }
 
 /// A connection to Redis, which takes commands as lines of text.
