@@ -13,6 +13,8 @@ const DEPTH_MAX: usize = 64;
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// Bounds nested list sections that produce no output.
 const STEPS_MAX: usize = 1_000_000;
+/// Bounds the cost of a step, which looks a name up in every open section.
+const NAME_BYTES_MAX: usize = 256;
 
 /// How strings are inserted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +113,9 @@ fn parse(template: &str) -> Result<Vec<Node<'_>>, Error> {
         nodes.push(Node::Text(before));
         match inner.chars().next() {
             Some('!') => {}
+            _ if name.len() > NAME_BYTES_MAX => {
+                return Err(fail(format!("a name is longer than {NAME_BYTES_MAX} bytes")));
+            }
             Some('#' | '^') if open.len() == DEPTH_MAX => {
                 return Err(fail(format!("more than {DEPTH_MAX} nested sections")));
             }
@@ -325,6 +330,11 @@ mod tests {
         assert_eq!(error("{{#l}}"), "the section `l` is not closed");
         assert!(error(&"{{#l}}".repeat(100)).contains("nested sections"));
         assert!(error(&("{{#l}}".repeat(9) + &"{{/l}}".repeat(9))).contains("a million tags"));
+        assert_eq!(
+            error(&format!("{{{{^{}}}}}", "n".repeat(257))),
+            "line 1: a name is longer than 256 bytes"
+        );
+        assert_eq!(render(&format!("{{{{!{}}}}}", "n".repeat(257)), &context, Escape::None).unwrap(), "");
         assert_eq!(render_universe("[{{x}}]", &context).unwrap(), "[]");
     }
 }
