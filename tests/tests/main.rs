@@ -8,6 +8,7 @@
 mod access;
 mod array;
 mod browser;
+mod chaos;
 mod checks;
 mod containers;
 mod demand;

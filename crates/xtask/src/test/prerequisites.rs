@@ -14,7 +14,7 @@ const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
 const PYTHON: &[&str] = &["containerizer", "executor", "launcher", "quota", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
-const TOOLS: [(Needed, &[&str]); 24] = [
+const TOOLS: [(Needed, &[&str]); 25] = [
     (("cc", "gcc libc6-dev", "to link the binaries"), ALL),
     (("sh", "dash", "as the command of tasks"), ALL),
     (("git", "git", "to list the repository's files"), &["xtask"]),
@@ -35,6 +35,7 @@ const TOOLS: [(Needed, &[&str]); 24] = [
     (("chromium", "chromium", "to open the dashboard"), CLUSTERS),
     (("prometheus", "prometheus", "to scrape metrics and test the alert rules"), CLUSTERS),
     (("psql", "postgresql-client", "to write to PostgreSQL as a service"), CLUSTERS),
+    (("redis-check-rdb", "redis-tools", "as the database of the chaos test"), CLUSTERS),
     (("mmdebstrap", "mmdebstrap", "to build images of real software"), CLUSTERS),
     (("umoci", "umoci", "to build images of real software"), CLUSTERS),
     (("skopeo", "skopeo", "to copy those images into a registry"), CLUSTERS),
