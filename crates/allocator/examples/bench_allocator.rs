@@ -147,7 +147,11 @@ impl Size {
             apply(
                 &mut engine,
                 0,
-                Event::AgentDescribed { agent: AgentId(n), hostname: format!("node-{n}"), attributes },
+                Event::AgentDescribed {
+                    agent: AgentId(n),
+                    hostname: format!("node-{n}"),
+                    attributes: std::sync::Arc::new(attributes),
+                },
             );
         }
         let one = Resources::parse("cpus:1;mem:256MiB;disk:1GiB").expect("constant");

@@ -379,6 +379,10 @@ impl Allocator {
             Err(place) => {
                 let mut holding = Holding::default();
                 *holding.column(column) = more.clone();
+                if holdings.capacity() == 0 {
+                    // Instead of room for four, which most agents never use.
+                    holdings.reserve_exact(1);
+                }
                 holdings.insert(place, (client, holding));
                 self.client_mut(client).holdings += 1;
                 Ok(())

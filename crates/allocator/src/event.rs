@@ -1,6 +1,7 @@
 //! What goes into the allocator and what comes out.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use proffer_types::demand::{Demand, DemandError};
 use proffer_types::quota::Quota;
@@ -143,7 +144,7 @@ pub enum Event {
     /// Replaces the quotas of all roles. Offers that are out, and tasks, may exceed a new limit.
     QuotasSet(BTreeMap<Role, Quota>),
     /// What constraints are tested against; empty until this says otherwise.
-    AgentDescribed { agent: AgentId, hostname: String, attributes: BTreeMap<String, AttributeValue> },
+    AgentDescribed { agent: AgentId, hostname: String, attributes: Arc<BTreeMap<String, AttributeValue>> },
     /// Replaces what a framework still wants to launch in one of its roles. It is then offered only that. Its offers
     /// that are out count against it, and so does each later [`Event::Launched`]. New or larger demand ends its filters.
     /// It is forgotten when the framework is deactivated or leaves the role.

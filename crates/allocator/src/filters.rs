@@ -58,6 +58,8 @@ impl Layers {
         let mut who = Members::default();
         who.insert(client);
         changed(client, 1);
+        // There are few layers, and most agents have one at most.
+        self.0.reserve_exact(1);
         self.0.push(Layer { until_ms, shape: shape.clone(), who });
         while self.0.len() > layers_max.max(1) {
             self.merge_two(&mut changed);

@@ -2,6 +2,7 @@
 //! stated, and when an agent's description changes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use proffer_types::AttributeValue;
 use proffer_types::constraint::Constraint;
@@ -12,7 +13,8 @@ use crate::bits::Bits;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Facts {
     pub(crate) hostname: String,
-    pub(crate) attributes: BTreeMap<String, AttributeValue>,
+    /// Shared with the allocator of revocable resources.
+    pub(crate) attributes: Arc<BTreeMap<String, AttributeValue>>,
 }
 
 impl Facts {

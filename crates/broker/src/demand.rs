@@ -56,7 +56,7 @@ impl Broker {
     /// Tells the allocator what constraints are matched against.
     pub(crate) fn describe(&mut self, registry: &Registry, agent: AgentId) {
         if let Some(info) = registry.agent(agent).map(|record| &record.info) {
-            let (hostname, attributes) = (info.hostname.clone(), info.attributes.clone());
+            let (hostname, attributes) = (info.hostname.clone(), info.attributes.clone().into());
             self.tell(Event::AgentDescribed { agent, hostname, attributes });
         }
     }

@@ -10,12 +10,12 @@ use proffer_types::{AgentId, CallerKind, Epoch, LaunchId, Sight, Status as TaskS
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_service_server::AgentService;
 use proffer_wire::{from_proto, status, to_proto};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::agent_keys::KeyNews;
+use super::agent_keys::{KeyNews, News};
 use super::body::Budget;
 use super::listing::Listing;
 use super::pack::{Gone, ITEMS_MAX, Messages, Outlet, Packer};
@@ -105,7 +105,7 @@ impl AgentService for Agents {
         let epoch = self.handle.state().await.map_err(|refused| status::refused(&refused))?.epoch;
         let (id, stream) = self.handle.open_agent();
         let (outlet, messages) = Outlet::new(client.hang_up());
-        let (failed, failure) = watch::channel(None);
+        let (failed, failure) = oneshot::channel();
         let (subscribe, endpoints) = self.endpoints.subscribe(epoch);
         let listener = Listener {
             handle: self.handle.clone(),
@@ -184,7 +184,7 @@ struct Listener {
 
 impl Listener {
     /// This future lives as long as the session, so it is kept small: `self` and the rarely used parts are boxed.
-    async fn run(mut self: Box<Self>, failed: watch::Sender<Option<Status>>) {
+    async fn run(mut self: Box<Self>, mut failed: oneshot::Sender<Box<Status>>) {
         let result = loop {
             let message = tokio::select! {
                 message = self.message() => message,
@@ -200,7 +200,7 @@ impl Listener {
                 break status;
             }
         };
-        let _ = failed.send(Some(result));
+        let _ = failed.send(Box::new(result));
     }
 
     async fn message(&mut self) -> Result<Option<pb::AgentMessage>, Status> {
@@ -299,9 +299,9 @@ struct Teller {
     stream: AgentStream,
     outlet: Outlet<pb::MasterMessage>,
     /// What the listener met with.
-    failure: watch::Receiver<Option<Status>>,
+    failure: oneshot::Receiver<Box<Status>>,
     /// What it is to be told of keys.
-    keys: mpsc::Receiver<Box<pb::MasterItem>>,
+    keys: News,
     endpoints: Subscription,
 }
 
@@ -327,13 +327,13 @@ impl Teller {
                     break status::deadline(text);
                 }
                 // Only what has been welcomed belongs to this cluster.
-                Some(item) = self.keys.recv(), if opening.is_none() => Turn::Item(item),
+                item = self.keys.next(), if opening.is_none() => Turn::Item(item),
                 Some(item) = self.endpoints.next(), if welcomed => Turn::Item(Box::new(item)),
                 () = self.outlet.closed() => return,
-                failure = self.failure.wait_for(Option::is_some) => {
+                failure = &mut self.failure => {
                     // The agent has ended its half, or the listener has reason to end the session.
-                    match failure.ok().and_then(|failure| failure.clone()) {
-                        Some(status) if status.code() != Code::Ok => break status,
+                    match failure {
+                        Ok(status) if status.code() != Code::Ok => break *status,
                         _ => return,
                     }
                 }
@@ -367,7 +367,7 @@ impl Teller {
         Box::pin(self.outlet.end(None, status)).await;
     }
 
-    async fn tell(&self, orders: Vec<AgentOrder>) -> Result<(), Gone> {
+    async fn tell(&mut self, orders: Vec<AgentOrder>) -> Result<(), Gone> {
         let mut packer = Packer::new();
         for order in &orders {
             // The launches of a group go in one message.
@@ -378,7 +378,8 @@ impl Teller {
         self.send(packer.take()).await
     }
 
-    async fn send(&self, items: Vec<pb::MasterItem>) -> Result<(), Gone> {
-        self.outlet.send(to_proto::master_message(self.epoch, items), || self.stream.ended().is_some()).await
+    async fn send(&mut self, items: Vec<pb::MasterItem>) -> Result<(), Gone> {
+        let stream = &self.stream;
+        self.outlet.send(to_proto::master_message(self.epoch, items), || stream.ended().is_some()).await
     }
 }

@@ -1,12 +1,13 @@
 //! What agents are told of keys: whose masters to trust, and, while a running cluster is being secured, that they are to join.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_types::access::Protection;
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::master_item::Item;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 use tracing::debug;
 
@@ -40,24 +41,31 @@ impl KeyNews {
         Self { security, keeper, enrolments: Arc::new(Semaphore::new(ENROLMENTS_MAX)) }
     }
 
-    /// What an agent whose connection has proved this is to be told, until nobody listens any more.
-    pub(super) fn listen(&self, proof: &Proof) -> mpsc::Receiver<Box<pb::MasterItem>> {
+    /// What an agent whose connection has proved this is to be told.
+    pub(super) fn listen(&self, proof: &Proof) -> News {
         let encrypted = !matches!(proof, Proof::Plain);
-        let mut listener =
-            Listener { news: self.clone(), encrypted, told: Vec::new(), changes: self.security.changes() };
-        let (items, news) = mpsc::channel(1);
-        tokio::spawn(async move {
-            loop {
-                let item = tokio::select! {
-                    item = listener.next() => item,
-                    () = items.closed() => return,
-                };
-                if items.send(item).await.is_err() {
-                    return;
-                }
-            }
-        });
-        news
+        News::of(Listener {
+            news: self.clone(),
+            encrypted,
+            told: Vec::new(),
+            changes: self.security.changes(),
+        })
+    }
+}
+
+/// The wait for an agent's next item. It is kept between calls of [`News::next`], because an enrolment must not be cancelled.
+pub(super) struct News(Pin<Box<dyn Future<Output = (Box<pb::MasterItem>, Listener)> + Send>>);
+
+impl News {
+    fn of(mut listener: Listener) -> Self {
+        Self(Box::pin(async move { (listener.next().await, listener) }))
+    }
+
+    /// Cancel safe.
+    pub(super) async fn next(&mut self) -> Box<pb::MasterItem> {
+        let (item, listener) = self.0.as_mut().await;
+        *self = Self::of(listener);
+        item
     }
 }
 

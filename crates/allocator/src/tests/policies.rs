@@ -59,7 +59,11 @@ impl Dealer {
                 let zone = self.pick(&[None, Some("a"), Some("b")]);
                 let attributes =
                     zone.map(|zone| ("zone".into(), AttributeValue::parse(zone))).into_iter().collect();
-                Event::AgentDescribed { agent, hostname: format!("h{}", agent.0), attributes }
+                Event::AgentDescribed {
+                    agent,
+                    hostname: format!("h{}", agent.0),
+                    attributes: std::sync::Arc::new(attributes),
+                }
             }
             (3..=7, Some((framework, role))) => {
                 let shapes = (0..self.pick(&[0, 1, 1, 1, 2, 3])).map(|_| self.some_shape()).collect();

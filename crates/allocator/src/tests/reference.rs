@@ -247,9 +247,11 @@ impl Reference {
                 self.quotas = quotas.clone();
                 true
             }
-            Event::AgentDescribed { agent, hostname, attributes } => {
-                self.agents.get_mut(agent).map(|a| a.facts = (hostname.clone(), attributes.clone())).is_some()
-            }
+            Event::AgentDescribed { agent, hostname, attributes } => self
+                .agents
+                .get_mut(agent)
+                .map(|a| a.facts = (hostname.clone(), (**attributes).clone()))
+                .is_some(),
             Event::DemandStated { framework, role, demand } => {
                 self.state((*framework, role.clone()), demand.as_ref())
             }

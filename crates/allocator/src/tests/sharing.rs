@@ -14,7 +14,14 @@ fn cluster(totals: &[&str]) -> Allocator {
         engine.apply(0, &Event::AgentAdded { agent: agent(n), total: r(total) }).unwrap();
         let attributes = [("zone".into(), AttributeValue::parse(["a", "b"][n as usize % 2]))].into();
         engine
-            .apply(0, &Event::AgentDescribed { agent: agent(n), hostname: format!("h{n}"), attributes })
+            .apply(
+                0,
+                &Event::AgentDescribed {
+                    agent: agent(n),
+                    hostname: format!("h{n}"),
+                    attributes: std::sync::Arc::new(attributes),
+                },
+            )
             .unwrap();
     }
     engine

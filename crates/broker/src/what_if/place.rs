@@ -74,7 +74,11 @@ impl Placed {
         for record in registry.agents().filter(|agent| agent.is_reachable()) {
             let (agent, hostname) = (record.id, record.info.hostname.clone());
             self.tell(Event::AgentAdded { agent, total: record.total().into_owned() });
-            self.tell(Event::AgentDescribed { agent, hostname, attributes: record.info.attributes.clone() });
+            self.tell(Event::AgentDescribed {
+                agent,
+                hostname,
+                attributes: record.info.attributes.clone().into(),
+            });
             for task in registry.launches_on_agent(agent).filter(|task| !victims.contains(&task.launch_id)) {
                 self.tell(Event::Used(grant(
                     task.framework,
