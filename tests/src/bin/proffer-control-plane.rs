@@ -65,7 +65,7 @@ async fn main() -> Result<(), Failure> {
     open_many_files()?;
     let mut cluster =
         Cluster::start(Options { masters: args.masters, agents: 0, ..Options::default() }).await;
-    let keys = if args.tls { Some(secure(&cluster, args.agents).await?) } else { None };
+    let keys = if args.tls { Some(secure(&mut cluster, args.agents).await?) } else { None };
     let masters = cluster.addresses();
     let mut result = json!({
         "masters": args.masters, "agents": args.agents, "tasks": args.tasks, "frameworks": args.frameworks,
