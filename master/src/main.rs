@@ -7,6 +7,10 @@ use clap::Parser;
 use proffer_master::config::{Config, Flags, Verb};
 use proffer_master::recovery;
 
+/// glibc's allocator took a quarter of the master's CPU time, and more as the heap grew.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     proffer_identity::keep_memory_private();
     let flags = Flags::parse();

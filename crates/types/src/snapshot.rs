@@ -201,7 +201,7 @@ impl From<&Task> for TaskImage {
             finished_wall_ms: task.finished_wall_ms,
             group: task.group,
             kind: task.kind,
-            preemption: task.preemption,
+            preemption: task.preemption.map(|notice| *notice),
         }
     }
 }
@@ -232,7 +232,7 @@ impl TaskImage {
             finished_wall_ms: self.finished_wall_ms,
             group: self.group,
             kind: self.kind,
-            preemption: self.preemption,
+            preemption: self.preemption.map(Box::new),
         }
     }
 }
@@ -294,7 +294,7 @@ impl Canonical for Task {
             LaunchKind::Executor(id) => (2u8, id).encode(out),
             LaunchKind::TaskOf(executor) => (3u8, executor).encode(out),
         }
-        if let Some(preemption) = &self.preemption {
+        if let Some(preemption) = self.preemption.as_deref() {
             (200u8, preemption).encode(out);
         }
     }

@@ -465,8 +465,8 @@ pub struct Task {
     /// Whether this is a task or an executor. An executor has a record like a task, with its executor id as `task_id`.
     /// Its framework gets no statuses of it, so none are pending.
     pub kind: LaunchKind,
-    /// Set while it has a preemption notice, and after it was killed for one.
-    pub preemption: Option<Preemption>,
+    /// Set while it has a preemption notice, and after it was killed for one. Boxed, because few tasks have one.
+    pub preemption: Option<Box<Preemption>>,
 }
 
 /// Where a task's record has the newest status from its agent. Usually that is the task's status, which is not stored twice.
@@ -523,6 +523,12 @@ impl Task {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// With its reference counts a record fits an allocation of 640 bytes. The next size is a fifth larger.
+    #[test]
+    fn a_record_stays_small() {
+        assert!(size_of::<Task>() <= 624, "{}", size_of::<Task>());
+    }
 
     #[test]
     fn a_task_has_time_to_end_unless_it_wants_none() {

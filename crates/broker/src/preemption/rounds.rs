@@ -213,7 +213,7 @@ impl Broker {
             }
             let is_empty = order.notices.is_empty() && order.withdrawals.is_empty() && order.kills.is_empty();
             let withdrawn =
-                order.withdrawals.iter().filter_map(|launch| registry.task(*launch)?.preemption.as_ref());
+                order.withdrawals.iter().filter_map(|launch| registry.task(*launch)?.preemption.as_deref());
             self.preemptor.end_handovers(&plan, &withdrawn.map(|notice| &notice.role).collect(), now);
             if !is_empty {
                 self.propose_own(Command::Preempt(order), Timer::Preemption);
@@ -260,7 +260,7 @@ impl Broker {
     ) -> PreemptionOrder {
         let super::Settings { notice_ms, grace_max_ms } = self.settings.preemption;
         let mut order = PreemptionOrder { notice_ms, grace_max_ms, ..PreemptionOrder::default() };
-        let notice_of = |launch: &LaunchId| registry.task(*launch)?.preemption.as_ref();
+        let notice_of = |launch: &LaunchId| registry.task(*launch)?.preemption.as_deref();
         let mut wanted: BTreeMap<&Role, Quantities> = BTreeMap::new();
         for ((role, _), amounts) in &plan.places {
             let sum = wanted.entry(role).or_default();

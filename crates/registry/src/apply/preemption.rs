@@ -25,7 +25,7 @@ impl Step<'_> {
     /// Gives, redirects or withdraws a notice, and reports the change in a status.
     fn set_notice(&mut self, launch: LaunchId, role: Option<&Role>, notice_ms: u64) {
         let Some(task) = self.state.task(launch).filter(|task| !task.is_terminal()) else { return };
-        let before = task.preemption.as_ref();
+        let before = task.preemption.as_deref();
         if before.is_some_and(|before| before.killed) || before.map(|before| &before.role) == role {
             return;
         }
@@ -47,7 +47,8 @@ impl Step<'_> {
             status.data.clear();
         }
         if let Some(task) = self.state.tasks.get_mut(&launch) {
-            task.preemption = role.map(|role| Preemption { role: role.clone(), kill_at, killed: false });
+            task.preemption =
+                role.map(|role| Box::new(Preemption { role: role.clone(), kill_at, killed: false }));
         }
         self.changes.extend(change);
         self.put_status(launch, status);
@@ -58,7 +59,7 @@ impl Step<'_> {
     fn kill_noticed(&mut self, launch: LaunchId, grace_max_ms: u64, accounts: &mut Accounts) {
         let Some(task) = self.state.task(launch).filter(|task| !task.is_terminal()) else { return };
         let is_due = |notice: &Preemption| notice.kill_at <= self.now();
-        let Some(notice) = task.preemption.clone().filter(is_due) else { return };
+        let Some(notice) = task.preemption.as_deref().cloned().filter(is_due) else { return };
         let unit = self.state.unit_of(task);
         let is_counted = self.state.agent(task.agent).is_some_and(|agent| agent.is_reachable());
         let has_guarantee = accounts.of(&notice.role).any(|account| !account.quota.guarantee.is_empty());
@@ -72,7 +73,7 @@ impl Step<'_> {
             members.map(|task| (task.launch_id, task.role.clone(), task.spec.kill_grace_ms)).collect();
         for (launch, role, grace_ms) in members {
             if let Some(task) = self.state.tasks.get_mut(&launch) {
-                task.preemption = Some(Preemption { killed: true, ..notice.clone() });
+                task.preemption = Some(Box::new(Preemption { killed: true, ..notice.clone() }));
             }
             self.tell(Change::Preemption {
                 role,
