@@ -405,18 +405,16 @@ impl Driver {
     }
 
     fn snapshot(&mut self) {
-        let Some(raft) = self.raft.clone() else { return };
+        let Some(raft) = &self.raft else { return };
         // Cloning the registry is cheap. Encoding it is not, and would block the loop.
         let registry = self.replica.registry().clone();
         let audit = self.audit.clone();
         info!(raft.index = registry.applied(), "taking a snapshot");
-        std::thread::spawn(move || {
+        raft.provide_snapshot(registry.applied(), move |store| {
             if let Some(audit) = audit {
                 audit.flush();
             }
-            let segments =
-                registry.image().map(|segment| proffer_wire::log::encode_segment(&segment)).collect();
-            raft.provide_snapshot(registry.applied(), segments);
+            registry.image().for_each(|segment| store(proffer_wire::log::encode_segment(&segment)));
         });
     }
 

@@ -476,9 +476,10 @@ impl Handle {
     }
 
     /// Gives the image of the state machine as of `index`. It becomes the node's snapshot, and the log before
-    /// it, but for a tail, goes.
-    pub fn provide_snapshot(&self, index: u64, segments: Vec<Bytes>) {
-        self.shared.tell(Input::Image { index, segments });
+    /// it, but for a tail, goes. `write` runs on a thread of low priority, and passes each segment to its argument, which
+    /// stores it at once.
+    pub fn provide_snapshot(&self, index: u64, write: impl FnOnce(&mut dyn FnMut(Bytes)) + Send + 'static) {
+        self.shared.tell(Input::Image(segments::ImageOrder { index, write: Box::new(write) }));
     }
 
     /// The state machine has applied all entries up to this one.

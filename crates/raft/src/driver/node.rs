@@ -38,10 +38,7 @@ pub(super) enum Input {
     Applied {
         index: u64,
     },
-    Image {
-        index: u64,
-        segments: Vec<Bytes>,
-    },
+    Image(ImageOrder),
     ImageStored {
         index: u64,
         segments: Vec<SegmentRef>,
@@ -265,8 +262,8 @@ impl<'a> Node<'a> {
             Input::Propose { term, batch } => self.core.propose(term, batch),
             Input::Read { ctx } => self.core.read_index(ctx),
             Input::Applied { index } => self.core.applied(index),
-            Input::Image { index, segments } => {
-                let _ = self.images.send(ImageOrder { index, segments });
+            Input::Image(order) => {
+                let _ = self.images.send(order);
             }
             Input::ImageStored { index, segments } => self.core.offer_snapshot(index, segments),
             Input::Fetched { snapshot } => self.core.snapshot_fetched(snapshot.index, snapshot.term),

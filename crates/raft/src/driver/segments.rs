@@ -20,28 +20,42 @@ const FRUITLESS_MAX: u32 = 10;
 /// The leader is told of progress this often: well within its patience.
 const NEWS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Of the thread that writes images: it yields to those that serve calls, but is not starved.
+const IMAGE_NICENESS: i32 = 10;
+
 const FOUND: u8 = 1;
 const ABSENT: u8 = 2;
 
 /// An image to store.
 pub(super) struct ImageOrder {
     pub(super) index: u64,
-    pub(super) segments: Vec<Bytes>,
+    pub(super) write: WriteImage,
 }
 
-/// Starts the thread that stores images, so that their fsyncs hold up nobody.
+/// Passes the segments of an image, in order, to its argument.
+pub(super) type WriteImage = Box<dyn FnOnce(&mut dyn FnMut(Bytes)) + Send>;
+
+/// Starts the thread that encodes and stores images, so that this and their fsyncs hold up nobody.
 pub(super) fn start_images(shared: &Arc<Shared>, store: SnapshotStore) -> Result<Sender<ImageOrder>, Error> {
     let (orders, queue) = mpsc::channel::<ImageOrder>();
     shared.spawn("image", move |shared| {
-        while let Ok(ImageOrder { index, segments }) = queue.recv() {
-            match segments.iter().map(|segment| store.put(segment)).collect() {
-                Ok(stored) => {
-                    let bytes: usize = segments.iter().map(Bytes::len).sum();
-                    tracing::info!(index, bytes, "snapshot stored");
-                    shared.tell(Input::ImageStored { index, segments: stored });
+        // On Linux this applies to the calling thread alone.
+        let _ = rustix::process::nice(IMAGE_NICENESS);
+        while let Ok(ImageOrder { index, write }) = queue.recv() {
+            let (mut segments, mut failure) = (Vec::new(), None);
+            write(&mut |segment| {
+                if failure.is_none() {
+                    failure = store.put(&segment).map(|stored| segments.push(stored)).err();
                 }
+            });
+            if let Some(error) = failure {
                 // The log goes on without it; the node will ask for another image.
-                Err(error) => tracing::error!(index, %error, "cannot store a snapshot"),
+                tracing::error!(index, %error, "cannot store a snapshot");
+                store.unpin(&segments);
+            } else {
+                let bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
+                tracing::info!(index, bytes, "snapshot stored");
+                shared.tell(Input::ImageStored { index, segments });
             }
         }
     })?;

@@ -124,7 +124,7 @@ fn run_machine(handle: &Handle, seen: &Mutex<Seen>, closing: &AtomicBool, queue:
             Event::SnapshotWanted { .. } => {
                 let image = seen.data.join(&b"\n"[..]);
                 let segments = image.chunks(1000).map(Bytes::copy_from_slice).collect();
-                handle.provide_snapshot(seen.index, segments);
+                handle.provide_snapshot(seen.index, move |store| Vec::into_iter(segments).for_each(store));
             }
             Event::Proposal { tag, outcome } => drop(seen.outcomes.insert(tag, outcome)),
             Event::Read { ctx, index } => drop(seen.reads.insert(ctx, index)),
