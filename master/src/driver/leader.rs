@@ -49,7 +49,7 @@ impl Driver {
             epoch: Epoch { generation: registry.generation(), term },
             masters: stay.map(|master| master.address.clone()).collect(),
             is_self: role.leader == Some(self.settings.id),
-            spread_ms: reattach_spread_ms(registry.agents_len()),
+            spread_ms: reattach_spread_ms(registry),
             address,
         };
         self.inbox.leader.send_if_modified(|known| {

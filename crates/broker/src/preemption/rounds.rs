@@ -135,7 +135,7 @@ impl Broker {
 
     /// Takes over the previous leader's preemptions. What they free stays earmarked until the first plan.
     pub(crate) fn load_preemption(&mut self, registry: &Registry) {
-        self.preemptor.not_before = self.now + STARTUP_MS + reattach_spread_ms(registry.agents_len());
+        self.preemptor.not_before = self.now + STARTUP_MS + reattach_spread_ms(registry);
         let mut earmarks: BTreeMap<(Role, AgentId), Quantities> = BTreeMap::new();
         for task in registry.launches().filter(|task| !task.is_terminal()) {
             let Some(preemption) = &task.preemption else { continue };
