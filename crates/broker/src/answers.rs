@@ -68,6 +68,8 @@ struct Answers {
     trial_at: u64,
     /// How many of its offers are idle.
     idle: usize,
+    /// When its queued offers are looked at again; `None` if that timer is not set.
+    queue_due_at: Option<u64>,
 }
 
 impl Answers {
@@ -83,6 +85,7 @@ impl Answers {
             service: Service::Full,
             trial_at: 0,
             idle: 0,
+            queue_due_at: None,
         }
     }
 
@@ -98,6 +101,9 @@ pub(crate) struct AnswerBook {
     frameworks: BTreeMap<FrameworkId, Answers>,
     /// Live offers whose holders have had their time: they go to whoever wants them.
     idle: BTreeSet<OfferId>,
+    /// Live offers that wait while their holder answers earlier ones. Each answer postpones all of them, so they share one
+    /// timer.
+    queued: BTreeSet<(FrameworkId, OfferId)>,
     /// Offers that were recalled or expired: whose, and when they were made.
     ended: BTreeMap<OfferId, (FrameworkId, u64)>,
     /// Frameworks that have never answered.
@@ -128,6 +134,7 @@ impl Broker {
         if let Some(answers) = self.answers.frameworks.remove(&framework) {
             self.answers.unproven -= u64::from(!answers.proven);
         }
+        self.watch_queued(framework);
     }
 
     /// A framework accepted or declined these offers, whether or not they are still live.
@@ -287,15 +294,62 @@ impl Broker {
     pub(crate) fn watch_offer(&mut self, id: OfferId) {
         let Some(live) = self.offers.get(&id) else { return };
         let (idle_at, end) = self.deadlines(live);
-        let due = if self.answers.idle.contains(&id) { end } else { idle_at };
+        let (framework, made_at) = (live.offer.framework, live.made_at);
+        let is_idle = self.answers.idle.contains(&id);
+        let due = match self.queue_deadline(framework) {
+            _ if is_idle => end,
+            Some((answered_at, queue_due)) if made_at < answered_at => {
+                self.answers.queued.insert((framework, id));
+                self.watch_queue(framework, queue_due);
+                made_at + 2 * self.settings.offer_timeout_ms
+            }
+            _ => idle_at,
+        };
         let live = self.offers.get_mut(&id).expect("it is live");
         let before = std::mem::replace(&mut live.due_at, due);
         self.timers.remove(&(before, Timer::Offer(id)));
         self.at(due, Timer::Offer(id));
     }
 
+    /// When a framework that is served in full last answered, and until when its older offers are therefore left to it.
+    /// `None` if that time is over.
+    fn queue_deadline(&self, framework: FrameworkId) -> Option<(u64, u64)> {
+        let answers = self.answers.frameworks.get(&framework).filter(|it| it.service == Service::Full)?;
+        let due = answers.answered_at + self.time_needed(framework);
+        (due > self.now).then_some((answers.answered_at, due))
+    }
+
+    fn watch_queue(&mut self, framework: FrameworkId, due: u64) {
+        let Some(answers) = self.answers.frameworks.get_mut(&framework) else { return };
+        if answers.queue_due_at.is_none() {
+            answers.queue_due_at = Some(due);
+            self.at(due, Timer::Queue(framework));
+        }
+    }
+
+    /// The timer of a framework's queued offers fired.
+    pub(crate) fn queue_is_due(&mut self, framework: FrameworkId) {
+        let Some(answers) = self.answers.frameworks.get_mut(&framework) else { return };
+        answers.queue_due_at = None;
+        match self.queue_deadline(framework) {
+            Some((_, due)) => self.watch_queue(framework, due),
+            None => self.watch_queued(framework),
+        }
+    }
+
+    /// Gives each queued offer of a framework its own timer again.
+    fn watch_queued(&mut self, framework: FrameworkId) {
+        let queued = self.answers.queued.range((framework, OfferId::default())..);
+        let ids: Vec<OfferId> = queued.take_while(|(of, _)| *of == framework).map(|(_, id)| *id).collect();
+        for id in ids {
+            self.answers.queued.remove(&(framework, id));
+            self.watch_offer(id);
+        }
+    }
+
     /// An offer is not live any more.
     pub(crate) fn unwatch_offer(&mut self, live: &LiveOffer) {
+        self.answers.queued.remove(&(live.offer.framework, live.offer.id));
         self.timers.remove(&(live.due_at, Timer::Offer(live.offer.id)));
         if self.answers.idle.remove(&live.offer.id)
             && let Some(answers) = self.answers.frameworks.get_mut(&live.offer.framework)

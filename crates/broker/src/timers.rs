@@ -28,6 +28,8 @@ pub(crate) enum Timer {
     Complete(FrameworkId),
     /// An offer was not answered.
     Offer(OfferId),
+    /// A framework may have stopped working through its offers.
+    Queue(FrameworkId),
     /// A framework that does not answer is tried again.
     Trial(FrameworkId),
     /// A status was not acknowledged.
@@ -95,6 +97,7 @@ impl Broker {
             Timer::Reconnect(framework) => self.give_up_on(registry, framework),
             Timer::Complete(framework) => self.complete_overdue(registry, framework),
             Timer::Offer(offer) => self.offer_is_due(offer),
+            Timer::Queue(framework) => self.queue_is_due(framework),
             Timer::Trial(framework) => self.trial_is_due(framework),
             Timer::Retry(launch) => self.repeat_statuses(registry, due, launch, repeats),
             Timer::Silence(agent) => self.check_silence(registry, agent),
