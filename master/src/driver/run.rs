@@ -124,6 +124,8 @@ pub struct Driver {
     masters_due: Instant,
     /// Peers that belong to another cluster.
     strangers: BTreeSet<u64>,
+    /// Shared with the snapshot that is being written, if there is one.
+    snapshotting: Arc<()>,
     /// An error after which the process must stop.
     fault: Option<String>,
     stop: bool,
@@ -164,6 +166,7 @@ impl Driver {
             epoch: Epoch::default(),
             masters_due: Instant::now(),
             strangers: BTreeSet::new(),
+            snapshotting: Arc::default(),
             fault: None,
             stop: false,
         };
@@ -406,15 +409,20 @@ impl Driver {
 
     fn snapshot(&mut self) {
         let Some(raft) = &self.raft else { return };
+        // Raft asks again if a large one takes long.
+        if Arc::strong_count(&self.snapshotting) > 1 {
+            return;
+        }
         // Cloning the registry is cheap. Encoding it is not, and would block the loop.
         let registry = self.replica.registry().clone();
-        let audit = self.audit.clone();
+        let (audit, snapshotting) = (self.audit.clone(), self.snapshotting.clone());
         info!(raft.index = registry.applied(), "taking a snapshot");
         raft.provide_snapshot(registry.applied(), move |store| {
             if let Some(audit) = audit {
                 audit.flush();
             }
             registry.image().for_each(|segment| store(proffer_wire::log::encode_segment(&segment)));
+            drop(snapshotting);
         });
     }
 
