@@ -19,7 +19,7 @@ use proffer_identity::keyring::{Keyring, dir_of};
 use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::{Kind, Pin, Token};
 use proffer_master::serve::Rpc;
-use proffer_tests::cluster::{Cluster, Options, ran, spec, until};
+use proffer_tests::cluster::{Cluster, Identity, Options, PlayedAgent, ran, spec, until};
 use proffer_types::access::{Action, Grant, NodeKind, Rights, authorise};
 use proffer_types::{Caller, ClusterId, FrameworkId, FrameworkInfo, MasterId, Role, TaskSpec};
 use proffer_wire::common::v1 as common;
@@ -589,5 +589,18 @@ async fn a_method_has_one_path() {
     ];
     for other in others {
         assert_eq!(call(&address, &root, &other).await.0, UNIMPLEMENTED, "{other}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_leader_rejects_a_key_as_unknown() {
+    let _machine = beside_others().await;
+    let mut secured = Secured::start().await;
+    let (leader, follower) = secured.with_follower().await;
+    let credentials = Credentials::node(secured.keyring.trust(), &KeyPair::node(&Key::generate()));
+    for (master, code) in [(follower, Code::Unavailable), (leader, Code::Unauthenticated)] {
+        let opened = PlayedAgent::open(&master, &credentials, &mut Identity::new(1)).await;
+        let error = opened.expect_err("the key has not joined");
+        assert_eq!(error.downcast_ref::<Status>().map(Status::code), Some(code), "{error}");
     }
 }
