@@ -306,6 +306,17 @@ impl Server {
         status::status(Code::Unauthenticated, reason, stranger.to_string(), &[])
     }
 
+    /// Only the leader can tell that a key is unknown: another master may not have applied its join yet.
+    fn redirect_unknown_key(&self, connection: &Connection) -> Option<Status> {
+        let is_unknown =
+            matches!(*connection.proof, Proof::Key { .. }) && *connection.rights() == Rights::Nobody;
+        let leader = self.leader.borrow();
+        (is_unknown && !leader.is_self).then(|| {
+            let leader = Some(leader.address.clone()).filter(|address| !address.is_empty());
+            status::refused(&Refused::NotLeader { leader })
+        })
+    }
+
     /// Handles a request.
     pub(crate) fn call(
         &self,
@@ -367,7 +378,7 @@ impl Server {
         let denial = match self.gate.admit(rpc, &connection) {
             Ok(_place) => return self.route(rpc, request, connection).await,
             Err(denial) if gate::handler_advises(rpc, &connection, &denial) => denial,
-            Err(status) => return Err(status),
+            Err(status) => return Err(self.redirect_unknown_key(&connection).unwrap_or(status)),
         };
         // The handler refuses too, and names the role. Nothing else that it says is passed on.
         let _place = self.gate.place(rpc, &connection)?;
