@@ -15,7 +15,7 @@ pub use usage::Usage;
 pub fn percentile(values: &mut [f64], fraction: f64) -> f64 {
     values.sort_by(f64::total_cmp);
     let place = (values.len() as f64 * fraction) as usize;
-    values.get(place).or(values.last()).copied().unwrap_or_default()
+    values.get(place).or_else(|| values.last()).copied().unwrap_or_default()
 }
 
 #[cfg(test)]
