@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use proffer_tests::cluster::{Cluster, Options, ran};
+use proffer_tests::cluster::{Cluster, Options, ran, until};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -58,6 +58,17 @@ async fn the_curl_commands_work_before_and_after_securing_the_cluster() {
     let mut ca = cluster.proffer(&cluster.addresses(), &["auth", "ca"]);
     ca.env("PROFFER_TOKEN", &token);
     std::fs::write(cluster.dir().join("ca.pem"), good(ran(ca, LIMIT).await)).expect("a file of ours");
+    // A running master loads the keys that `join` has written a moment later.
+    for master in cluster.addresses() {
+        until("TLS on every master", LIMIT, async || {
+            let mut curl = Command::new("curl");
+            curl.env_clear().env("PATH", "/usr/bin:/bin").current_dir(cluster.dir()).kill_on_drop(true);
+            curl.args(["-f", "--location-trusted", "--cacert", "ca.pem", "-u", &format!(":{token}")]);
+            curl.arg(format!("https://{master}/state-summary"));
+            (ran(curl, LIMIT).await.code == Some(0)).then_some(())
+        })
+        .await;
+    }
     // Two of them are followers.
     for master in cluster.addresses() {
         assert_eq!(
