@@ -244,9 +244,18 @@ async fn a_late_response_restores_the_turn(kind: &str) {
         assert!(slow.offers.is_empty());
         let operations = [launch(&[task("late", "true")])];
         slow.caller.tell(kind, json!({"offer_ids": [offer["id"]], "operations": operations})).await;
-        native.lose_a_task(&admin).await;
-        // The native framework takes whatever it is offered, so this offer must come first.
-        slow.offer().await;
+        // Recalled resources are withheld for 100 ms, so the first free slots may still go to the native framework. It
+        // takes whatever it is offered, so a framework that is served last would never get one.
+        let free_slots = async {
+            loop {
+                native.lose_a_task(&admin).await;
+                until_true("a full cluster", LIMIT, || native.count() == 2).await;
+            }
+        };
+        tokio::select! {
+            _ = slow.offer() => {}
+            () = free_slots => {}
+        }
     };
     tokio::select! {
         () = Box::pin(scenario) => {}
