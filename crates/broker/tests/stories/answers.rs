@@ -269,3 +269,46 @@ fn an_offer_that_nobody_else_wants_stays_out() {
     assert!(stage.players.iter().all(|player| player.queue.len() == 1), "one agent each");
     assert!(stage.h.broker.offers().all(|live| live.made_at < 2_000));
 }
+
+/// Each response postpones all older offers of a framework. When the responses stop, those offers must still be recalled.
+#[test]
+fn queued_offers_are_kept_while_their_holder_responds_and_recalled_when_it_stops() {
+    let mut h = Harness::new();
+    let _agents = Vec::from_iter((0..8).map(|_| h.agent("cpus:4;mem:4GiB")));
+    let holder = h.framework(&["*"]);
+    let offers = h.offers(&holder);
+    assert_eq!(offers.len(), 8);
+    let mut other = h.framework(&["*"]);
+    let held = |h: &Harness| h.broker.offers().filter(|live| live.offer.framework == holder.id).count();
+    for (done, offer) in offers[..5].iter().enumerate() {
+        h.pass(600);
+        assert_eq!(held(&h), 8 - done);
+        h.call(holder.decline(std::slice::from_ref(offer), 60_000));
+        for offer in h.offers(&other) {
+            h.launch(&mut other, &offer, &format!("t{done}"), "cpus:4;mem:4GiB");
+        }
+    }
+    h.pass(2_000);
+    assert_eq!(held(&h), 2, "the other one gets one of three, and must respond before it gets more");
+}
+
+/// However late it comes, a response to a recalled offer puts a framework back into the order of shares.
+#[test]
+fn a_late_response_restores_the_turn() {
+    for late_ms in [200, 1_500, 4_000, 20_000] {
+        let mut h = Harness::new();
+        let agent = h.agent("cpus:2;mem:512MiB");
+        let late = h.framework(&["*"]);
+        let recalled = h.offers(&late);
+        let mut busy = h.framework(&["*"]);
+        h.pass(1_200);
+        let first = h.offers(&busy).remove(0);
+        let half = "cpus:1;mem:256MiB";
+        let reply = h.call(busy.accept(&[first.id], &[("a", half), ("b", half)], 0));
+        let Ok(Reply::Accepted(answer)) = h.answers[&reply].clone() else { panic!("refused") };
+        h.pass(late_ms);
+        h.call(late.decline(&recalled, 5_000));
+        h.status(&agent, answer.first_launch, 1, TaskState::Finished);
+        assert_eq!((h.offers(&late).len(), h.offers(&busy).len()), (1, 0), "{late_ms} ms late");
+    }
+}
