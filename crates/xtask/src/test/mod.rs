@@ -32,7 +32,7 @@ use output::Report;
 pub(crate) use prerequisites::cargo_has;
 
 /// From cold on two slow cores.
-const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
+const BUILD_LIMIT: Duration = Duration::from_secs(40 * 60);
 /// From one test of a program to the next.
 const PROGRAM_LIMIT: Duration = Duration::from_secs(5 * 60);
 /// The same for those with whole clusters, one of which first makes images of real software.

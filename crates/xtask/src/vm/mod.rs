@@ -83,7 +83,7 @@ const PRODUCTS: [(&str, &str); 6] = [
 ];
 /// Of the whole machine, booting included.
 const LIMIT: Duration = Duration::from_secs(40 * 60);
-const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
+const BUILD_LIMIT: Duration = Duration::from_secs(40 * 60);
 
 /// What making and running the machine takes.
 const PROGRAMS: [Needed; 5] = [
