@@ -16,6 +16,9 @@ use crate::{Broker, Effect, Then, Waiting};
 /// framework that returns is not flooded.
 const REPEATS_AT_ONCE: usize = 512;
 
+/// The most agents that are pinged at once. Their responses delay other calls by some milliseconds.
+const PINGS_AT_ONCE: usize = 100;
+
 /// Delay before a decision or proposal is tried again (milliseconds).
 pub(crate) const AGAIN_MS: u64 = 1_000;
 
@@ -46,6 +49,8 @@ pub(crate) enum Timer {
     Preemption,
     /// Send pings to agents and heartbeats to frameworks.
     Heartbeat,
+    /// Continue the pings of a heartbeat, from this agent on.
+    Pings(AgentId),
     /// Commit the cluster time, if no other entry has.
     Tick,
 }
@@ -106,6 +111,7 @@ impl Broker {
             Timer::Service(agent) => self.service_is_due(registry, agent),
             Timer::Preemption => self.preemption_is_due(registry),
             Timer::Heartbeat => self.beat(),
+            Timer::Pings(first) => self.ping_from(due, first),
             Timer::Tick => {
                 let due = self.last_applied_ms + limits::TICK_MS;
                 if due > self.now {
@@ -254,14 +260,26 @@ impl Broker {
             let connection = subscriber.connection;
             self.effects.push(Effect::ToFramework { connection, event: FrameworkEvent::Heartbeat });
         }
-        for session in self.agents.values_mut() {
+        self.ping_from(self.now, AgentId(0));
+        self.at(self.now + self.settings.heartbeat_ms, Timer::Heartbeat);
+    }
+
+    /// Pings a batch of agents and schedules the next, so that all are pinged within half a heartbeat period. A batch is
+    /// scheduled from when the last was `due`, so that delays do not add up.
+    fn ping_from(&mut self, due: u64, first: AgentId) {
+        let pause_ms =
+            self.settings.heartbeat_ms / 2 / self.agents.len().div_ceil(PINGS_AT_ONCE).max(1) as u64;
+        let mut agents = self.agents.range_mut(first..);
+        for (_, session) in agents.by_ref().take(PINGS_AT_ONCE) {
             if let Some(connection) = session.open_connection() {
                 session.pings += 1;
                 self.effects
                     .push(Effect::ToAgent { connection, order: AgentOrder::Ping { n: session.pings } });
             }
         }
-        self.at(self.now + self.settings.heartbeat_ms, Timer::Heartbeat);
+        if let Some((&next, _)) = agents.next() {
+            self.at(due + pause_ms, Timer::Pings(next));
+        }
     }
 }
 

@@ -126,6 +126,24 @@ fn pings_keep_an_agent_reachable() {
 }
 
 #[test]
+fn many_agents_are_pinged_in_batches_and_each_once_per_period() {
+    let mut h = Harness::new();
+    let agents = Vec::from_iter((0..450).map(|_| h.agent("cpus:1;mem:1GiB")));
+    let (mut pings, mut largest_batch) = (vec![0; agents.len()], 0);
+    // Two heartbeats, and the batches of the second.
+    for _ in 0..40 {
+        h.pass(1_000);
+        let before: usize = pings.iter().sum();
+        for (agent, count) in agents.iter().zip(&mut pings) {
+            let orders = h.orders(agent.connection);
+            *count += orders.iter().filter(|order| matches!(order, AgentOrder::Ping { .. })).count();
+        }
+        largest_batch = largest_batch.max(pings.iter().sum::<usize>() - before);
+    }
+    assert_eq!((pings, largest_batch), (vec![2; agents.len()], 100));
+}
+
+#[test]
 fn a_launch_that_was_never_delivered_is_sent_at_the_next_attachment() {
     let mut h = Harness::new();
     let mut framework = h.framework(&["a"]);
