@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use proffer_broker::{Broker, Effect, EndedOffer, Lost, Settings, Tag};
 use proffer_raft::{Entry as LogEntry, Outcome, Role as RaftRole, RoleChange};
-use proffer_registry::{Change, Registry};
+use proffer_registry::{AccessChange, Change, Registry};
 use proffer_types::call::{Call, ConnectionId, MasterChange, ReplyId};
 use proffer_types::command::{AdminId, Command, Entry};
 use proffer_types::event::{Refused, StreamEnd};
@@ -54,7 +54,10 @@ pub enum Output {
         masters: Vec<Master>,
     },
     /// What the state says of who may come in has changed.
-    Access,
+    Access {
+        /// Whether that may concern open connections.
+        affects_connections: bool,
+    },
     /// What people and programs have done, for the audit log.
     Audited(Vec<AuditLine>),
     /// This master has become the leader and may serve calls.
@@ -258,7 +261,7 @@ impl Replica {
         let mut told = Vec::new();
         let mut audited = Vec::new();
         let mut masters_changed = false;
-        let mut access_changed = false;
+        let (mut access_changed, mut affects_connections) = (false, false);
         for (place, entry) in entries.iter().enumerate() {
             if entry.data.is_empty() || entry.change {
                 // An empty entry for each new leader, or a change of Raft's members. A linearizable read may wait for its
@@ -289,6 +292,7 @@ impl Replica {
             masters_changed |= changes.iter().any(|change| matches!(change, Change::Masters(_)));
             access_changed |=
                 changes.iter().any(|change| matches!(change, Change::Access(_) | Change::Formed));
+            affects_connections |= changes.iter().any(may_affect_connections);
             if let Some(leadership) = &mut self.leadership {
                 let own = entry.term == leadership.term;
                 let tag = if own { leadership.queue.pop_front() } else { None };
@@ -309,7 +313,7 @@ impl Replica {
             self.outputs.push(Output::Audited(audited));
         }
         if access_changed {
-            self.outputs.push(Output::Access);
+            self.outputs.push(Output::Access { affects_connections });
         }
         if let Some(last) = entries.last() {
             self.outputs.push(Output::Told { applied: last.index, events: told });
@@ -336,7 +340,7 @@ impl Replica {
     pub fn on_restore(&mut self, registry: Registry) {
         self.registry = registry;
         self.tell_masters();
-        self.outputs.push(Output::Access);
+        self.outputs.push(Output::Access { affects_connections: true });
     }
 
     /// Before the log has the level for it, the masters cannot change.
@@ -438,9 +442,49 @@ fn connection_of(call: &Call) -> Option<ConnectionId> {
     }
 }
 
+/// Whether open connections must be checked again. The exceptions are frequent in a large cluster, and end no right.
+fn may_affect_connections(change: &Change) -> bool {
+    match change {
+        Change::Access(
+            AccessChange::JoinTokenAdded { .. }
+            | AccessChange::NodeJoined { .. }
+            | AccessChange::AgentBound { .. }
+            | AccessChange::FrameworkTaken { .. }
+            | AccessChange::SecretPut { .. }
+            | AccessChange::SecretResealed { .. }
+            | AccessChange::Audited { .. },
+        ) => false,
+        change => matches!(change, Change::Access(_) | Change::Formed),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use proffer_types::access::{AccessOrder, KeyId, NodeKind};
+
     use super::*;
+
+    /// Otherwise the time to join a cluster's agents would be quadratic in their number.
+    #[test]
+    fn a_join_does_not_affect_connections_but_a_revocation_does() {
+        let (mut replica, key) = (Replica::new(Settings::default()), KeyId([1; 32]));
+        let mut affects = |order| {
+            let index = replica.registry().applied() + 1;
+            let call = AdminId { request: RequestId(index.into()), time: ClusterTime(0) };
+            let (caller, command) = (Caller::master(), Command::ChangeAccess { call, order });
+            let entry = Entry { term: 1, time: ClusterTime(0), wall_ms: 0, caller, command };
+            let data = proffer_wire::log::encode_entry(&entry);
+            replica.on_committed(&[LogEntry { index, term: 1, data, change: false }], Now::default());
+            replica.take_outputs().into_iter().find_map(|output| match output {
+                Output::Access { affects_connections } => Some(affects_connections),
+                _ => None,
+            })
+        };
+        let join =
+            AccessOrder::Admit { key, kind: NodeKind::Agent, name: "n".into(), token: None, master: None };
+        assert_eq!(affects(join), Some(false));
+        assert_eq!(affects(AccessOrder::RevokeNode { key }), Some(true));
+    }
 
     /// On an idle cluster, the empty entry of a new leader may be the last one for a long time.
     #[test]

@@ -696,7 +696,7 @@ impl Driver {
                     let leader = self.replica.leader_address().unwrap_or_default().to_owned();
                     self.publish_leader(&self.replica.role(), leader);
                 }
-                Output::Access => self.publish_access(),
+                Output::Access { affects_connections } => self.publish_access(affects_connections),
                 Output::Audited(lines) => {
                     if let Some(audit) = &self.audit {
                         audit.applied(lines);
@@ -729,11 +729,12 @@ impl Driver {
     }
 
     /// Tells the port who may come in.
-    fn publish_access(&self) {
+    fn publish_access(&self, affects_connections: bool) {
         let registry = self.replica.registry();
         let (cluster, access) = (registry.cluster(), registry.access().clone());
         let (time, at) = (self.replica.time(self.now()), Some(Instant::now()));
-        let _ = self.inbox.known.send(Known { cluster, access, time, at });
+        let revision = self.inbox.known.borrow().revision + u64::from(affects_connections);
+        let _ = self.inbox.known.send(Known { cluster, access, revision, time, at });
     }
 
     fn effect(&mut self, effect: Effect) {

@@ -56,6 +56,8 @@ pub struct Settings {
 pub struct Known {
     pub cluster: Option<ClusterId>,
     pub access: Access,
+    /// Counts the changes of `access` that may concern open connections.
+    pub revision: u64,
     /// The cluster's time, and when it was that.
     pub time: ClusterTime,
     pub at: Option<Instant>,
@@ -108,6 +110,8 @@ pub struct Security {
     alone: Arc<AtomicBool>,
     /// Counts the changes of the picture.
     changes: watch::Sender<u64>,
+    /// Counts those that may concern open connections. Each wakes all of them, so a node that joins must not be one.
+    revisions: watch::Sender<u64>,
     /// Opened later than the keys.
     audit: Arc<OnceLock<Audit>>,
 }
@@ -141,6 +145,7 @@ impl Security {
             site,
             alone: Arc::default(),
             changes: watch::channel(0).0,
+            revisions: watch::channel(0).0,
             audit: Arc::default(),
         })
     }
@@ -211,6 +216,11 @@ impl Security {
         self.changes.subscribe()
     }
 
+    /// Changes when a caller may have lost a right, and when the protection or the CAs change.
+    pub(crate) fn revisions(&self) -> watch::Receiver<u64> {
+        self.revisions.subscribe()
+    }
+
     /// What a connection has proved by the certificates that it has sent.
     pub(crate) fn proof(&self, chain: Option<&[CertificateDer<'static>]>) -> Proof {
         let current = self.current.load();
@@ -248,6 +258,7 @@ impl Security {
     fn set_alone(&self, alone: bool) {
         if self.alone.swap(alone, Ordering::Relaxed) != alone {
             self.changes.send_modify(|count| *count += 1);
+            self.revisions.send_modify(|count| *count += 1);
         }
     }
 
@@ -263,7 +274,7 @@ impl Security {
 
     /// Returns when plaintext is refused, if it was not before.
     pub(crate) async fn plaintext_ends(&self) {
-        let mut changes = self.changes();
+        let mut changes = self.revisions();
         if self.current.load().protection == Protection::Required {
             // What it may ask for has been so little from its beginning.
             return std::future::pending().await;
@@ -283,8 +294,12 @@ impl Security {
     }
 
     fn replace(&self, current: Current) {
-        self.current.store(Arc::new(current));
+        let revision = (current.protection, current.known.revision);
+        let before = self.current.swap(Arc::new(current));
         self.changes.send_modify(|count| *count += 1);
+        if (before.protection, before.known.revision) != revision {
+            self.revisions.send_modify(|count| *count += 1);
+        }
     }
 }
 

@@ -47,19 +47,22 @@ impl Used {
     pub(crate) async fn lost(self, security: &Security) {
         // Most connections of a cluster without keys never come further.
         self.proven().await;
-        let mut changes = security.changes();
+        let mut changes = security.revisions();
         loop {
-            let all_stand = {
+            let (all_stand, may_expire) = {
                 let parties = self.parties.lock().unwrap_or_else(PoisonError::into_inner);
                 // Who else has come is not known any more.
-                parties.len() < PARTIES_MAX && parties.iter().all(|party| security.stands(party))
+                let all_stand =
+                    parties.len() < PARTIES_MAX && parties.iter().all(|party| security.stands(party));
+                // An agent's key does not expire, and its connection accepts no token.
+                (all_stand, parties.iter().all(|party| party.caller.kind != CallerKind::Agent))
             };
             if !all_stand {
                 return;
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return std::future::pending().await },
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(LOOK_EVERY), if may_expire => {}
             }
         }
     }

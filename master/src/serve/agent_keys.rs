@@ -48,7 +48,7 @@ impl KeyNews {
             news: self.clone(),
             encrypted,
             told: Vec::new(),
-            changes: self.security.changes(),
+            changes: self.security.revisions(),
         })
     }
 }

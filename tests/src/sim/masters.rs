@@ -547,7 +547,7 @@ impl World {
                 }
                 // Nobody here watches what is told of the log.
                 ReplicaOutput::Told { .. }
-                | ReplicaOutput::Access
+                | ReplicaOutput::Access { .. }
                 | ReplicaOutput::Audited(_)
                 | ReplicaOutput::Follows => {}
                 ReplicaOutput::Fatal { message } => panic!("master {n}: {message}"),
