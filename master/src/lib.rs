@@ -9,6 +9,7 @@ pub mod daemon;
 pub mod driver;
 pub mod embedded;
 mod endpoints;
+mod handshakes;
 mod head_timer;
 mod history;
 pub mod listen;

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::crowd::{Crowd, Place};
+use crate::handshakes::{Client, HANDSHAKES};
 use crate::head_timer::{HeadTimer, IDLE_TIMEOUT};
 use crate::security::{Proof, Security};
 use crate::serve::Server;
@@ -31,6 +32,8 @@ use crate::serve::Server;
 pub const RAFT_BYTE: u8 = 0xB7;
 /// The first byte of a TLS connection: a handshake record.
 const TLS_BYTE: u8 = 0x16;
+/// How much of a connection's first message is examined: enough for the ClientHello of a node.
+pub(crate) const PEEK_BYTES: usize = 1_024;
 /// How long a connection may take to say its first byte, to finish a TLS handshake, and then to say the rest of HTTP/2's
 /// preface.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -147,13 +150,13 @@ async fn welcome(
     if stream.set_nodelay(true).is_err() {
         return;
     }
-    let mut first = [0];
-    // One byte decides. Waiting for more by peeking would spin: what was peeked stays readable.
-    match timeout(PREFACE_TIMEOUT, stream.peek(&mut first)).await {
-        Ok(Ok(1)) => {}
-        _ => return,
-    }
-    match first[0] {
+    let (first, client) = {
+        let mut start = [0; PEEK_BYTES];
+        // One byte decides. Waiting for more by peeking would spin: what was peeked stays readable.
+        let Ok(Ok(length @ 1..)) = timeout(PREFACE_TIMEOUT, stream.peek(&mut start)).await else { return };
+        (start[0], Client::of(&start[..length]))
+    };
+    match first {
         RAFT_BYTE => {
             // Masters do not count among the clients of their address.
             drop(place);
@@ -164,7 +167,18 @@ async fn welcome(
         }
         TLS_BYTE => {
             let Some(tls) = port.security.current().tls.clone() else { return };
-            match timeout(PREFACE_TIMEOUT, tls.greeter.accept(stream)).await {
+            // Boxed, or the future of every connection would have room for it, also without TLS.
+            let accept = async move { tls.greeter.accept(stream).await.map(Box::new) };
+            // The time in the queue is not the client's fault.
+            let Some(mut handshake) =
+                HANDSHAKES.start(client, async { timeout(PREFACE_TIMEOUT, accept).await })
+            else {
+                debug!(peer = %place.from, "too many TLS handshakes are waiting; closing a connection");
+                return;
+            };
+            let Some(Ok(result)) = handshake.join_next().await else { return };
+            drop(handshake);
+            match result {
                 Ok(Ok(stream)) => {
                     let proof = port.security.proof(stream.get_ref().1.peer_certificates());
                     serve(stream, proof, place, port).await;
