@@ -14,14 +14,20 @@ use proffer_types::limits::{HEARTBEAT_MS, STATE_VALUE_BYTES_MAX};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+/// The load generator shares the CPUs with the masters, and glibc's allocator would take a fifth of its time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Offers that the framework which times single launches holds.
 const PROBE_OFFERS: usize = 500;
 /// The pause between its launches.
 const PROBE_PAUSE: Duration = Duration::from_millis(2);
 /// How long it measures when nothing else happens.
 const PROBE_TIME: Duration = Duration::from_secs(3);
-/// Time for the last acknowledgements and declines of a phase.
-const SETTLE: Duration = Duration::from_millis(500);
+/// A master has finished a phase when it uses less than this part of a CPU for this long.
+const QUIET_CPUS: f64 = 0.25;
+const QUIET_TIME: Duration = Duration::from_millis(400);
+const QUIET_LIMIT: Duration = Duration::from_secs(120);
 /// Lines of the master's log.
 const SNAPSHOT_STARTED: &str = "taking a snapshot";
 const SNAPSHOT_STORED: &str = "snapshot stored";
@@ -149,7 +155,8 @@ async fn launch(
         retired.spawn(launcher.retire());
     }
     let seconds = begun.elapsed().as_secs_f64();
-    tokio::time::sleep(SETTLE).await;
+    // The last acknowledgements and declines belong to the cost.
+    until_quiet(leader).await?;
     let after = cpu();
     let [leader_s, masters_s, load_s] = [0, 1, 2].map(|n| after[n] - before[n]);
     Ok(json!({
@@ -224,17 +231,15 @@ async fn failovers(
             reconnected = async {
                 fleet.reconnected(sessions).await?;
                 back.push(begun.elapsed().as_secs_f64() * 1e3);
-                tokio::time::sleep(PROBE_TIME).await;
-                Ok::<_, Failure>(())
+                until_quiet(leader(cluster)?).await
             } => reconnected?,
         }
         if !is_alone {
             cluster.masters[old].start();
             // It replays its log, which would slow the next failover down.
-            let mut cpu_s = -1.0;
-            while usage(&cluster.masters[old]).cpu_s - cpu_s > 0.1 {
-                cpu_s = usage(&cluster.masters[old]).cpu_s;
-                probe.idle(Duration::from_secs(1)).await?;
+            tokio::select! {
+                ended = probe.idle(Duration::MAX) => ended?,
+                quiet = until_quiet(&cluster.masters[old]) => quiet?,
             }
         }
     }
@@ -242,6 +247,18 @@ async fn failovers(
         return Err("all agents were back, but no offer was made".into());
     }
     Ok(json!({ "first_offer_ms": percentiles(&mut offered), "all_agents_back_ms": percentiles(&mut back) }))
+}
+
+async fn until_quiet(master: &Daemon) -> Result<(), Failure> {
+    let deadline = Instant::now() + QUIET_LIMIT;
+    while Instant::now() < deadline {
+        let before = usage(master).cpu_s;
+        tokio::time::sleep(QUIET_TIME).await;
+        if usage(master).cpu_s - before < QUIET_CPUS * QUIET_TIME.as_secs_f64() {
+            return Ok(());
+        }
+    }
+    Err(format!("a master is still busy after {QUIET_LIMIT:?}").into())
 }
 
 /// Read from the logs, because asking would cost the leader CPU time.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use proffer_client::leader::{Leader, watch_leader_as};
 use proffer_identity::client::Client;
 use proffer_types::command::Held;
 use proffer_types::event::{AgentOrder, AgentReport, Hello};
@@ -36,6 +37,8 @@ const AGENTS_PER_ADDRESS: usize = 500;
 /// Agents that register, and that join, at once.
 const REGISTERING_MAX: usize = 500;
 const JOINING_MAX: usize = 16;
+/// Real agents perform their TLS handshakes in parallel. One thread that interleaves thousands finishes none in time.
+static HANDSHAKES: Semaphore = Semaphore::const_new(128);
 const BACKOFF_MIN_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 2_000;
 /// The command of a task that finishes as soon as it runs. All others run for ever.
@@ -59,6 +62,9 @@ impl Fleet {
         let (count, opened) = watch::channel(0);
         let mut fleet = Self { size, opened, agents: JoinSet::new() };
         let (masters, joining): (Arc<[String]>, _) = (masters.into(), Arc::new(Semaphore::new(JOINING_MAX)));
+        // Each real agent has such a watch, on a connection to a follower.
+        let credentials = keys.map(|keys| keys.framework.clone());
+        let elected = watch_leader_as(&masters, move || Ok(credentials.clone()));
         let mut shared: Arc<[Channel]> = Arc::new([]);
         for n in 0..size {
             if keys.is_none() && n % SESSIONS_PER_CONNECTION == 0 {
@@ -66,7 +72,7 @@ impl Fleet {
                 shared = masters.iter().map(lazy).collect::<Result<_, Failure>>()?;
             }
             let (masters, shared, count) = (masters.clone(), shared.clone(), count.clone());
-            let (keys, joining) = (keys.cloned(), joining.clone());
+            let (keys, joining, elected) = (keys.cloned(), joining.clone(), elected.clone());
             fleet.agents.spawn(async move {
                 let route = match keys {
                     None => Route::Shared(shared),
@@ -75,7 +81,7 @@ impl Fleet {
                         Route::Own(keys.join(&masters).await?, source_address(n))
                     }
                 };
-                Agent::new(n)?.run(&masters, &route, &count).await
+                Agent::new(n)?.run(&masters, &route, &elected, &count).await
             });
             fleet.opened(n.saturating_sub(REGISTERING_MAX)).await?;
         }
@@ -127,6 +133,7 @@ impl Route {
             Self::Shared(channels) => return Ok(channels[master].clone()),
             Self::Own(tls, from) => (tls.clone(), *from),
         };
+        let _turn = HANDSHAKES.acquire().await?;
         let to: SocketAddr = masters[master].parse()?;
         let connector = tower::service_fn(move |_| {
             let tls = tls.clone();
@@ -187,10 +194,15 @@ impl Agent {
         mut self,
         masters: &[String],
         route: &Route,
+        elected: &watch::Receiver<Option<Leader>>,
         opened: &watch::Sender<usize>,
     ) -> Result<(), Failure> {
         let (mut master, mut backoff_ms, mut failures) = (0, BACKOFF_MIN_MS, 0);
         loop {
+            if let Some(leader) = elected.borrow().as_ref().filter(|leader| leader.epoch > self.epoch) {
+                self.epoch = leader.epoch;
+                master = masters.iter().position(|address| *address == leader.address).unwrap_or(master);
+            }
             let ended = match route.connect(masters, master).await {
                 Ok(channel) => self.session(channel, opened).await,
                 Err(error) => Err(error),
