@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::tree::{Tree, mode, tool};
-use super::{MANUAL, PROGRAMS, TOOLS, deb, find, one, version};
+use super::{MANUAL, TOOLS, deb, find, one, version};
 use crate::install::{self, Needed};
 use crate::process::{self, Read};
 use crate::test::output::Report;
@@ -38,7 +38,7 @@ const PACKAGES: &str =
     "systemd,systemd-sysv,init-system-helpers,passwd,ca-certificates,libgcc-s1,diffutils,findutils";
 const DEBOOTSTRAP: [Needed; 1] = [("debootstrap", "debootstrap", "to make a clean Debian")];
 const DEBOOTSTRAP_LIMIT: Duration = Duration::from_secs(15 * 60);
-const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
+const BUILD_LIMIT: Duration = Duration::from_secs(40 * 60);
 const LIMIT: Duration = Duration::from_secs(40 * 60);
 
 const UNIT: &str = "\
@@ -64,9 +64,8 @@ pub(crate) fn run() -> Result<bool> {
 /// # Errors
 /// If the package or the machine cannot be made.
 pub(crate) fn build_and_test() -> Result<Report> {
-    let mut flags = vec!["--bins", "-p", MANUAL];
-    PROGRAMS.iter().for_each(|(_, package)| flags.extend(["-p", package]));
-    let built = &workspace::build(&flags, BUILD_LIMIT)?;
+    // Without a test, cargo would select other features and build most crates a second time.
+    let built = &workspace::build(&["--workspace", "--bins", "--test", "main"], BUILD_LIMIT)?;
     let mut report = Report::default();
     let needed = install::need(&TOOLS).and_then(|()| install::need(&DEBOOTSTRAP));
     let (kernel, debian) = match needed.and_then(|()| Ok((vm::prepare()?, debian()?))) {
