@@ -15,7 +15,7 @@ use crate::{install, workspace};
 const LINES: [&str; 2] = ["linux-image-6.12-cloud-amd64", "linux-image-cloud-amd64"];
 const APT_LIMIT: Duration = Duration::from_secs(180);
 /// What tests mount: disks in files, roots of containers, and file systems with quotas. And the links and rules of networks.
-const MODULES: [&str; 17] = [
+const MODULES: [&str; 18] = [
     "loop",
     "overlay",
     "quota_v2",
@@ -33,6 +33,7 @@ const MODULES: [&str; 17] = [
     "nft_ct",
     "nft_fib_inet",
     "nft_reject_inet",
+    "nft_limit",
 ];
 
 /// A kernel that qemu can boot. Root on ext4 on an NVMe disk is built into it, so that it boots without modules, and it
