@@ -193,6 +193,9 @@ class Session:
 
     async def _retry(self, name: str, request: Any) -> Any:
         async def send(link: _Link) -> Any:
+            # This runs as a task, so the channel may have been closed since `connected` returned. Nothing was sent yet.
+            if link.lost.done():
+                return Retry("the connection was lost", delay=0)
             return await getattr(link.stub, name)(request, timeout=CALL_TIMEOUT)
 
         try:

@@ -200,6 +200,25 @@ class Secured(unittest.TestCase):
                 self.assertRaises(proffer.Fenced, third.put_state, {"late": "x"})
                 fourth.teardown()
 
+    def test_calls_that_start_while_the_stream_ends_report_its_cause(self) -> None:
+        async def run() -> list[object]:
+            async with await aio.Scheduler.connect(None, "late", proffer.Options(suppressed=True)) as first:
+                await first.get_state()
+                again = proffer.Options(framework_id=first.framework_id, suppressed=True)
+                # This blocks the loop, so the end of the first stream is queued before the calls start.
+                with blocking.Scheduler.connect(None, "late", again) as second:
+                    second.get_state()
+                    calls = []
+                    # One in every iteration of the loop, including the one that closes the channel.
+                    for _ in range(50):
+                        calls.append(asyncio.create_task(first.get_state()))
+                        await asyncio.sleep(0)
+                    results = await asyncio.gather(*calls, return_exceptions=True)
+                    second.teardown()
+                    return list(results)
+
+        self.assertEqual({type(it) for it in asyncio.run(asyncio.wait_for(run(), LIMIT))}, {proffer.Fenced})
+
     def test_the_state_store_compares_and_pages(self) -> None:
         with blocking.Scheduler.connect(None, "store", proffer.Options(suppressed=True)) as scheduler:
             values = {f"big/{n}": bytes([n]) * 200_000 for n in range(8)}
