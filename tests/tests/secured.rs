@@ -162,6 +162,19 @@ async fn a_running_cluster_is_secured_and_no_task_notices() {
     .await;
 }
 
+#[tokio::test]
+async fn an_agent_that_failed_to_join_is_asked_again() {
+    let _machine = beside_others().await;
+    let cluster = Cluster::start(Options::default()).await;
+    let (agent, obstacle) = (&cluster.agents[0], cluster.agents[0].dir.join("keys.new"));
+    fs::write(&obstacle, "").expect("a file in place of the directory");
+    let begun = good(on_master(&cluster, 0, &["init"]).await);
+    until_true("a failed join", LIMIT, || agent.log_text().contains("cannot join the cluster")).await;
+    fs::remove_file(obstacle).expect("removed");
+    let credentials = Credentials::token(&tokens(&begun, "pft_")[0]).expect("a token");
+    an_agent_has_a_key(&AdminClient::new(&cluster.addresses()).with_credentials(credentials)).await;
+}
+
 /// Nothing else happens afterwards that would have them look for their keys.
 #[tokio::test]
 async fn masters_that_run_use_their_keys_as_soon_as_they_have_joined() {

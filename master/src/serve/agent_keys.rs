@@ -17,8 +17,9 @@ use crate::security::{Keeper, Proof, Security};
 const ENROLMENTS_MAX: usize = 32;
 /// How long one may take. Its token ends with that time.
 const ENROLMENT: Duration = Duration::from_secs(30);
-/// An agent that could not join, or may not by itself, is asked again after this time.
-const ASK_AGAIN: Duration = Duration::from_secs(10 * 60);
+/// An agent that has not joined is asked again, with exponential backoff: it may have timed out, or run with `--no-enrol`.
+const BACKOFF_MIN: Duration = Duration::from_secs(10);
+const BACKOFF_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Makes what agents are told of keys. Cheap to clone.
 #[derive(Clone)]
@@ -33,6 +34,8 @@ struct Listener {
     news: KeyNews,
     encrypted: bool,
     told: Vec<Vec<u8>>,
+    /// The pause before the next enrolment. Zero until the agent was asked once.
+    backoff: Duration,
     changes: watch::Receiver<u64>,
 }
 
@@ -48,6 +51,7 @@ impl KeyNews {
             news: self.clone(),
             encrypted,
             told: Vec::new(),
+            backoff: Duration::ZERO,
             changes: self.security.revisions(),
         })
     }
@@ -97,15 +101,11 @@ impl Listener {
 
     /// A token for this agent alone, when its turn has come.
     async fn enrolment(&mut self) -> Option<String> {
-        if !self.told.is_empty() {
-            // It was asked before, and has not joined.
-            self.told.clear();
-            sleep(ASK_AGAIN).await;
-        }
+        sleep(self.backoff).await;
         let place = self.news.enrolments.clone().acquire_owned().await.ok()?;
         match self.news.keeper.enrolment_token(ENROLMENT).await {
             Ok(token) => {
-                self.told.push(Vec::new());
+                self.backoff = (2 * self.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
                 tokio::spawn(async move {
                     sleep(ENROLMENT / 10).await;
                     drop(place);
