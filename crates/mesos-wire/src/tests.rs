@@ -25,6 +25,14 @@ fn json_round_trips_as_one_line_of_ascii() {
 }
 
 #[test]
+fn floats_survive_json_exactly() {
+    for value in [1.844_674_407_370_915_2e19].into_iter().chain((1..1_000).map(|n| f64::from(n) * 0.1)) {
+        let scalar = v1::Scalar { value };
+        assert_eq!(Media::Json.decode(&Media::Json.encode(&scalar)), Ok(scalar));
+    }
+}
+
+#[test]
 fn a_zero_in_a_map_keeps_its_required_field() {
     let task = r#"{"name":"n","task_id":{"value":"t"},"limits":{"cpus":{"value":0.0},"mem":{"value":1.0}}}"#;
     let text = format!(r#"{{"task_infos":[{task},{task}]}}"#);
