@@ -23,7 +23,9 @@ fn parse(text: &str) -> Option<Resources> {
     // Reservations are printed in another form than they are typed.
     for entry in resources.entries() {
         let part = Resources::from(entry.quantities.clone());
-        assert_eq!(Resources::parse(&part.to_string()).as_ref(), Ok(&part), "printed as {part}");
+        // `cores` and `ram` are taken for mistakes unless the text also has cpus and memory.
+        let text = format!("{part};cpus(other):0;mem(other):0MiB");
+        assert_eq!(Resources::parse(&text).as_ref(), Ok(&part), "printed as {part}");
     }
     Some(resources)
 }

@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn subtraction_needs_the_same_attribution() {
         let eng = Attribution::reserved(vec![Role::new("eng").unwrap()]);
-        let reserved = Resources::of(eng, Quantities::parse("cpus:1").unwrap());
+        let reserved = Resources::of(eng, Quantities::parse("cpus:1", &[]).unwrap());
         assert!(!r("cpus:4").contains(&reserved));
         let both = r("cpus:4").checked_add(&reserved).unwrap();
         assert_eq!(both.cpus_milli(), 5000);
@@ -347,12 +347,12 @@ mod tests {
             volume: Some(Volume { id: "v1".into(), container_path: "data".into() }),
             ..Default::default()
         };
-        let volume = Resources::of(parts.clone().into(), Quantities::parse("disk:1GiB").unwrap());
-        let half = Resources::of(parts.clone().into(), Quantities::parse("disk:512MiB").unwrap());
+        let volume = Resources::of(parts.clone().into(), Quantities::parse("disk:1GiB", &[]).unwrap());
+        let half = Resources::of(parts.clone().into(), Quantities::parse("disk:512MiB", &[]).unwrap());
         assert!(!volume.contains(&half));
         assert!(volume.checked_add(&volume).is_err());
         parts.shared = true;
-        let shared = Resources::of(parts.into(), Quantities::parse("disk:1GiB").unwrap());
+        let shared = Resources::of(parts.into(), Quantities::parse("disk:1GiB", &[]).unwrap());
         let twice = shared.checked_add(&shared).unwrap();
         assert_eq!(twice.entries()[0].copies, 2);
         assert_eq!(twice.scalar(ScalarKind::Disk), 1 << 30);

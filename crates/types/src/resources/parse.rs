@@ -40,10 +40,11 @@ pub(super) fn resources(text: &str) -> Result<Resources, ResourceError> {
         };
         by_role.entry(role).or_default().push(plain);
     }
+    let given: Vec<&str> = by_role.values().flatten().flat_map(|part| Quantities::kinds_in(part)).collect();
     let mut all = Resources::new();
-    for (role, parts) in by_role {
-        let stack = if role == Role::star() { Vec::new() } else { vec![role] };
-        all.add(&Resources::of(Attribution::reserved(stack), Quantities::parse(&parts.join(";"))?))?;
+    for (role, parts) in &by_role {
+        let stack = if *role == Role::star() { Vec::new() } else { vec![role.clone()] };
+        all.add(&Resources::of(Attribution::reserved(stack), Quantities::parse(&parts.join(";"), &given)?))?;
     }
     all.check_disjoint()?;
     Ok(all)
@@ -55,13 +56,12 @@ impl Quantities {
         split(bare(text)).into_iter().filter_map(named).map(|(name, _)| name)
     }
 
-    pub(super) fn parse(text: &str) -> Result<Self, ResourceError> {
+    /// Reads the amounts of one role. `given` are the names of the kinds in all roles.
+    pub(super) fn parse(text: &str, given: &[&str]) -> Result<Self, ResourceError> {
         let mut quantities = Self::default();
         let mut custom = Custom::default();
-        let parts = split(bare(text));
-        let names: Vec<&str> = parts.iter().filter_map(|part| named(part)).map(|(name, _)| name).collect();
         let mut seen = BTreeSet::new();
-        for part in parts {
+        for part in split(bare(text)) {
             let wrong = |why: &str| ResourceError::Syntax { text: part.into(), why: why.into() };
             let Some((name, value)) = named(part) else {
                 let digits = part.bytes().all(|b| b.is_ascii_digit());
@@ -71,7 +71,7 @@ impl Quantities {
             if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b)) {
                 return Err(wrong("a name may contain only letters, digits, `_`, `-` and `.`"));
             }
-            if let Some(kind) = misnamed(name, value, &names) {
+            if let Some(kind) = misnamed(name, value, given) {
                 return Err(wrong(&format!("this kind is called `{kind}`: write {kind}:{value}")));
             }
             if is_known(value) && name.starts_with(|c: char| c.is_ascii_digit()) {
@@ -251,6 +251,13 @@ mod tests {
             let read = Resources::parse(text).expect(text);
             assert_eq!(Resources::parse(&read.to_string()), Ok(read), "{text}");
         }
+    }
+
+    #[test]
+    fn a_custom_kind_may_be_in_another_role_than_the_kind_that_it_resembles() {
+        let read = Resources::parse("cpus:4;cores(db):2").expect("there are cpus");
+        assert_eq!(read.entries().len(), 2);
+        assert!(Resources::parse("mem:1GiB;cores(db):2").is_err());
     }
 
     proptest! {
