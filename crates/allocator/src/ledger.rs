@@ -356,6 +356,16 @@ impl Ledger {
         self.kinds.iter().any(|kind| kind.headroom > 0 && clamp(kind.idle - kind.headroom) < kind.least)
     }
 
+    /// Whether a grant of `amounts` takes all the headroom of a kind of which too little is idle for any task.
+    pub(crate) fn ends_last_headroom(&self, account: u32, amounts: &[u64]) -> bool {
+        self.kinds.iter().zip(amounts).enumerate().any(|(at, (kind, amount))| {
+            let spare = |account: u32| self.accounts[account as usize].lines[at].spare(KEPT);
+            kind.idle < kind.least.into()
+                && (1..=i128::from(*amount)).contains(&kind.headroom)
+                && kind.headroom <= self.chain(Some(account)).map(spare).sum()
+        })
+    }
+
     /// Steps down to a node of the role tree, which may have an account; `None` if no client below it is `sought`.
     pub(crate) fn enter(&self, sought: Sought, above: Above, account: Option<u32>) -> Option<Above> {
         let Some(account) = account.map(|at| &self.accounts[at as usize]) else {

@@ -60,11 +60,15 @@ impl Allocator {
         }
     }
 
-    /// Counts a grant in the client's share and quota. It gives nobody room.
+    /// Counts a grant in the client's share and quota.
     pub(crate) fn charge_grant(&mut self, client: u32, resources: &Resources) {
         self.sorter.charge(client, resources, true);
         let Some(account) = self.client(client).account else { return };
         let amounts = self.ledger.unreserved(resources);
+        // While the last of a kind is kept as headroom, other roles get no unreserved resources at all. That ends here.
+        if self.ledger.ends_last_headroom(account, &amounts) {
+            self.before_more_room(None);
+        }
         self.ledger.charge(account, &amounts, 1);
         if let Some(at) = self.ledger.overdrawn(account, &amounts) {
             self.overdrawn = Some(self.ledger.role_of(at).clone());

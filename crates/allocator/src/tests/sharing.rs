@@ -111,6 +111,22 @@ fn tv_6_a_guarantee_that_is_not_lent_stays_free() {
 }
 
 #[test]
+fn others_are_served_again_when_a_grant_ends_the_headroom() {
+    // The order of the two visits depends on the seed.
+    for seed in 0..8 {
+        let mut engine = cluster(&["cpus:1;mem:1GiB", "mem:1GiB"]);
+        engine.quotas(&[("r", "cpus:1", "", false)]);
+        engine.join(1, "s");
+        assert_eq!(engine.round(0), []);
+        engine.join(2, "r");
+        engine.state(2, false, &[shape("cpus:1;mem:1GiB", 1)]);
+        let grants = engine.next(0, seed, usize::MAX);
+        let takers: Vec<_> = grants.iter().map(|grant| (grant.framework, grant.agent)).collect();
+        assert_eq!(takers, [(framework(2), agent(0)), (framework(1), agent(1))], "seed {seed}");
+    }
+}
+
+#[test]
 fn tv_7_reservations_count_against_the_limit() {
     let mut engine = cluster(&["cpus(r):6", "cpus:20"]);
     engine.quotas(&[("r", "cpus:8", "cpus:10", true)]);
