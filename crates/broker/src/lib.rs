@@ -354,7 +354,8 @@ impl Broker {
             let sum = record.used.checked_add(offered).map_err(|e| format!("{agent:?}: {e}"))?;
             // An Accept that the registry has applied and the broker has not handled yet would count twice. Callers
             // check only when the broker has handled everything.
-            if !record.total().contains(&sum) {
+            // An agent that came back with less than its tasks use can still have an offer of revocable resources.
+            if !offered.is_empty() && !record.total().contains(&sum) {
                 return Err(format!(
                     "{agent:?}: used {} + offered {offered} > {}",
                     record.used,
