@@ -1,7 +1,8 @@
 #!/bin/sh
 # build.sh NAME DIR: builds the test image NAME.sh as DIR/layout:NAME, an OCI layout. Requires root.
 #
-# A test image has the programs, paths and user of the official image, and is built from Debian, Maven Central and PyPI.
+# A test image has the programs, paths, user and variables of the official image's Dockerfile. It is built from Debian,
+# conda-forge, Maven Central and PyPI.
 # A recipe calls `debian` once, may add files below $root, and ends with `finish`.
 set -eu
 name=$1 dir=$2
@@ -34,12 +35,28 @@ debian() {
     cp "$dir/$base.group" "$root/etc/group"
 }
 
-# account NAME ID HOME: replaces Debian's account of that name with the official image's.
+# account NAME ID[:GROUP_ID] HOME [DIR…]: replaces Debian's account of that name with the official image's, and gives it
+# the directories. Many images do not create the home, so it exists only if it is among them.
 account() {
-    sed -i "/^$1:/d; /^[^:]*:x:$2:/d" "$root/etc/passwd" "$root/etc/group"
-    echo "$1:x:$2:$2::$3:/bin/sh" >> "$root/etc/passwd"
-    echo "$1:x:$2:" >> "$root/etc/group"
-    install -d -o "$2" -g "$2" "$root$3"
+    uid=${2%:*} gid=${2#*:}
+    sed -i "/^$1:/d; /^[^:]*:x:$uid:/d" "$root/etc/passwd"
+    echo "$1:x:$uid:$gid::$3:/bin/sh" >> "$root/etc/passwd"
+    if [ "$gid" != 0 ]; then
+        sed -i "/^$1:/d; /^[^:]*:x:$gid:/d" "$root/etc/group"
+        echo "$1:x:$gid:" >> "$root/etc/group"
+    fi
+    shift 3
+    for owned; do
+        install -d -o "$uid" -g "$gid" "$root$owned"
+    done
+}
+
+# english: the locale en_US.UTF-8.
+english() {
+    mkdir -p "$root/from" "$root/usr/lib/locale"
+    (cd "$root/from" && apt-get -qq -o APT::Sandbox::User=root download locales && dpkg-deb --extract locales_*.deb .)
+    I18NPATH=$root/from/usr/share/i18n localedef --prefix="$root" --inputfile=en_US --charmap=UTF-8 en_US.UTF-8
+    rm -r "${root:?}/from"
 }
 
 # maven DIR GROUP:ARTIFACT:VERSION…: these jars and their dependencies.
@@ -55,6 +72,28 @@ maven() {
     mvn --batch-mode --quiet --file "$dir/pom.xml" -Dmaven.repo.local="$dir/maven" \
         org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies \
         -DincludeScope=runtime -DoutputDirectory="$into"
+}
+
+# conda DIR FLAG_OR_PACKAGE…: an environment from conda-forge, for versions that Debian lacks.
+conda() {
+    if ! command -v micromamba > /dev/null; then
+        echo "the test image of $name needs micromamba: see https://mamba.readthedocs.io" >&2
+        exit 1
+    fi
+    prefix=$1
+    shift
+    micromamba create --quiet --yes --no-rc --root-prefix "$dir/conda" --override-channels --channel conda-forge \
+        --always-copy --prefix "$root$prefix" --relocate-prefix "$prefix" "$@"
+}
+
+# java21: as /opt/java/openjdk, and first in PATH.
+java21() {
+    conda /from --no-deps openjdk=21
+    mkdir -p "$root/opt/java"
+    rm -r "$root/from/lib/jvm/jmods" "$root/from/lib/jvm/lib/src.zip"
+    mv "$root/from/lib/jvm" "$root/opt/java/openjdk"
+    rm -r "${root:?}/from"
+    path=/opt/java/openjdk/bin:$path
 }
 
 # script PATH: an executable from standard input.

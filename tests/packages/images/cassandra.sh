@@ -1,6 +1,6 @@
 # Image: library/cassandra:5.0
 debian $JAVA
-account cassandra 999 /var/lib/cassandra
+account cassandra 999 /home/cassandra /var/lib/cassandra /var/log/cassandra /etc/cassandra
 maven /opt/cassandra/lib org.apache.cassandra:cassandra-all:5.0.9
 pip install --quiet --disable-pip-version-check --root-user-action ignore --target "$root/opt/cassandra/pylib" \
     --python-version 3.11 --only-binary :all: cqlsh==6.2.2
@@ -15,14 +15,20 @@ for package in java.base/jdk.internal.misc java.base/jdk.internal.ref java.base/
 done
 script /opt/cassandra/bin/cassandra <<END
 [ "\$1" = -f ] && shift
-exec $java -Xmx"\$MAX_HEAP_SIZE" -javaagent:\$(echo /opt/cassandra/lib/jamm-*.jar) -Djdk.attach.allowAttachSelf=true \\
+exec $java -XX:+UseG1GC -Xmx"\$MAX_HEAP_SIZE" -javaagent:\$(echo /opt/cassandra/lib/jamm-*.jar) -Djdk.attach.allowAttachSelf=true \\
     -Dcassandra-foreground=yes "\$@" \${JVM_EXTRA_OPTS:-} org.apache.cassandra.service.CassandraDaemon
 END
 script /opt/cassandra/bin/nodetool <<END
-exec $java -Xmx128m -Dlogback.configurationFile=/opt/cassandra/logback-tools.xml org.apache.cassandra.tools.NodeTool "\$@"
+# The real one reads cassandra-env.sh without the server's G1 flag, and so demands both sizes or neither.
+if [ "\${MAX_HEAP_SIZE:+set}" != "\${HEAP_NEWSIZE:+set}" ]; then
+    echo 'only one of MAX_HEAP_SIZE and HEAP_NEWSIZE is set'
+    exit 1
+fi
+exec $java -Xmx"\${MAX_HEAP_SIZE:-128m}" -Dlogback.configurationFile=/opt/cassandra/logback-tools.xml org.apache.cassandra.tools.NodeTool "\$@"
 END
 echo '<configuration><root level="OFF"/></configuration>' > "$root/opt/cassandra/logback-tools.xml"
 script /opt/cassandra/bin/cqlsh <<'END'
 PYTHONPATH=/opt/cassandra/pylib exec python3 /opt/cassandra/pylib/bin/cqlsh "$@"
 END
-finish
+path=/opt/cassandra/bin:$path
+finish --config.env CASSANDRA_HOME=/opt/cassandra --config.env CASSANDRA_CONF=/etc/cassandra

@@ -1,6 +1,6 @@
 # Image: library/flink:2.3.0-java17
 debian $JAVA
-account flink 9999 /opt/flink
+account flink 9999 /opt/flink /opt/flink
 # The launchers and the configuration are in one package, and the jars in the other.
 pip download --quiet --no-deps --only-binary :all: --dest "$dir/pypi" apache-flink==2.3.0 apache-flink-libraries==2.3.0
 for wheel in "$dir"/pypi/apache_flink*-2.3.0-*.whl; do
@@ -8,6 +8,8 @@ for wheel in "$dir"/pypi/apache_flink*-2.3.0-*.whl; do
 done
 mv "$root/from/pyflink/bin" "$root/from/pyflink/conf" "$root/from/pyflink/lib" "$root/opt/flink"
 mkdir "$root/opt/flink/log" "$root/opt/flink/plugins" "$root/opt/flink/examples"
+# The official image listens on every address unless it is told otherwise.
+sed -i -E 's/^( *(bind-host|bind-address): )localhost/\10.0.0.0/' "$root/opt/flink/conf/config.yaml"
 # The test's job.
 cat > "$root/from/Sum.java" <<'END'
 public class Sum {
@@ -26,4 +28,5 @@ python3 -m zipfile --create "$root/opt/flink/examples/sum.jar" "$root/from/Sum.c
 chmod 755 "$root"/opt/flink/bin/*
 chown -R 9999:9999 "$root/opt/flink"
 rm -r "${root:?}/from"
+path=/opt/flink/bin:$path
 finish --config.user flink --config.workingdir /opt/flink --config.env FLINK_HOME=/opt/flink

@@ -1,6 +1,7 @@
 # Image: apache/hadoop:3.5.0
 debian $JAVA
-account hadoop 1000 /opt/hadoop
+account ubuntu 1000 /home/ubuntu /home/ubuntu
+account hadoop 1001 /opt/hadoop /opt/hadoop
 share=/opt/hadoop/share/hadoop
 maven $share/common/lib $(printf 'org.apache.hadoop:hadoop-%s:3.5.0 ' common hdfs hdfs-client yarn-server-resourcemanager \
     yarn-server-nodemanager yarn-server-timelineservice mapreduce-client-jobclient mapreduce-client-hs)
@@ -21,7 +22,8 @@ case $1 in
     haadmin) class=hdfs.tools.DFSHAAdmin ;;
     dfsadmin) class=hdfs.tools.DFSAdmin ;;
     fsck) class=hdfs.tools.DFSck ;;
-    dfs) class=fs.FsShell ;;
+    getconf) class=hdfs.tools.GetConf ;;
+    dfs | fs) class=fs.FsShell ;;
     jar) class=util.RunJar ;;
     resourcemanager) class=yarn.server.resourcemanager.ResourceManager ;;
     nodemanager) class=yarn.server.nodemanager.NodeManager ;;
@@ -38,4 +40,7 @@ END
 for launcher in hdfs yarn mapred; do
     ln -s hadoop "$root/opt/hadoop/bin/$launcher"
 done
-finish --config.user hadoop --config.workingdir /opt/hadoop --config.env JAVA_HOME=/usr
+install -d -m 1777 "$root/var/log/hadoop"
+path=$path:/opt/hadoop/bin
+finish --config.user hadoop --config.workingdir /opt/hadoop --config.env JAVA_HOME=/usr \
+    --config.env HADOOP_CONF_DIR=/opt/hadoop/etc/hadoop --config.env HADOOP_LOG_DIR=/var/log/hadoop

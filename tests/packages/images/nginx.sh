@@ -1,4 +1,4 @@
 # Image: library/nginx:1.30
 debian nginx
-account nginx 101 /var/cache/nginx
-finish
+account nginx 101 /nonexistent
+finish --config.stopsignal SIGQUIT

@@ -1,3 +1,4 @@
-# Image: prom/prometheus:v3.5.0
+# Image: prom/prometheus:v3.5.5
 debian prometheus
-finish --config.user nobody
+install -d -o 65534 -g 65534 "$root/prometheus"
+finish --config.user nobody --config.workingdir /prometheus

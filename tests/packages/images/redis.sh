@@ -1,4 +1,4 @@
 # Image: library/redis:7.2
 debian redis-server
-account redis 999 /data
+account redis 999 /home/redis /data
 finish --config.workingdir /data

@@ -1,6 +1,9 @@
 # Image: library/spark:4.3.0-java17
 debian $JAVA
-account spark 185 /opt/spark/work-dir
+account spark 185 /nonexistent /opt/spark /opt/spark/work-dir
+conda /opt/python python=3.10
+mkdir -p "$root/usr/local/bin"
+ln -s /opt/python/bin/python3 "$root/usr/local/bin"
 pip download --quiet --no-deps --dest "$dir/pypi" pyspark==4.3.0
 tar --extract --file "$dir/pypi/pyspark-4.3.0.tar.gz" --directory "$root" --no-same-owner
 from=$root/pyspark-4.3.0 to=$root/opt/spark
