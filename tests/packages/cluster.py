@@ -8,9 +8,11 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Optional
 
@@ -18,6 +20,9 @@ from steps import Steps
 
 PROFFER, AGENT_FLAG = sys.argv[1:3]
 PATIENCE = 600
+# As /proc/net/tcp and tcp6 print them: 0.0.0.0, :: and ::ffff:0.0.0.0, and the state LISTEN.
+WILDCARDS = {"0" * 8, "0" * 32, "0" * 16 + "FFFF0000" + "0" * 8}
+LISTEN = "0A"
 
 
 def until(what: str, check: Callable[[], Any]) -> Any:
@@ -33,6 +38,23 @@ def get(url: str, body: Optional[bytes] = None) -> str:
         return str(response.read().decode())
 
 
+def wildcard_listeners(directory: Path) -> Iterator[str]:
+    """The TCP ports on which tasks with their sandbox in `directory` accept connections to any address."""
+    tables = filter(Path.exists, (Path("/proc/net/tcp"), Path("/proc/net/tcp6")))
+    rows = [line.split() for table in tables for line in table.read_text().splitlines()[1:]]
+    ports = {f"socket:[{row[9]}]": int(row[1][-4:], 16) for row in rows if row[3] == LISTEN and row[1][:-5] in WILDCARDS}
+    for process in Path("/proc").glob("[0-9]*") if ports else ():
+        # Processes end, and files close, at any time.
+        with suppress(OSError):
+            mounts = (process / "mountinfo").read_text().splitlines()
+            if not any(directory.name in mount and " /mnt/proffer/sandbox " in mount for mount in mounts):
+                continue
+            command = (process / "cmdline").read_text().replace("\0", " ")
+            for file in (process / "fd").iterdir():
+                with suppress(OSError, KeyError):
+                    yield f"port {ports[os.readlink(file)]} of {command[:60]} … {command[60:][-140:]}"
+
+
 class Cluster:
     def __init__(self, masters: int = 1, agents: int = 2) -> None:
         self.dir = Path(tempfile.mkdtemp(prefix="proffer-packages-"))
@@ -44,13 +66,26 @@ class Cluster:
         flags = [f"--masters={masters}", f"--agents={agents}", f"--port={port}", f"--dir={self.dir}/cluster"]
         flags += ["--secure", "--containerizer=linux", f"--agent-flag={AGENT_FLAG}"]
         self.dev = subprocess.Popen([PROFFER, "dev", *flags], stdout=subprocess.PIPE, text=True)
+        self.exposed: set[str] = set()
+        self.ended = threading.Event()
 
     def __enter__(self) -> "Cluster":
         export = next(line for line in self.dev.stdout or [] if line.startswith("export "))
         self.env.update(word.split("=", 1) for word in export.split()[1:])
+        threading.Thread(target=self.watch_listeners, daemon=True).start()
         return self
 
+    def watch_listeners(self) -> None:
+        """Jobs, hooks and commands open ports too, and only for a while."""
+        while not self.ended.wait(2):
+            self.exposed.update(wildcard_listeners(self.dir))
+
+    def check_listeners(self) -> None:
+        self.exposed.update(wildcard_listeners(self.dir))
+        assert not self.exposed, "\n".join(["tasks listen on a wildcard address:", *sorted(self.exposed)])
+
     def __exit__(self, failed: Any, *_: Any) -> None:
+        self.ended.set()
         if failed:
             for package in json.loads(self.call("package", "list", "--json").stdout or "{}").get("packages", []):
                 print(self.call("package", "show", package["name"]).stdout)
@@ -61,6 +96,8 @@ class Cluster:
         self.dev.send_signal(signal.SIGINT)
         self.dev.wait(120)
         shutil.rmtree(self.dir)
+        if not failed:
+            self.check_listeners()
 
     def call(self, *args: str, text: str = "") -> subprocess.CompletedProcess[str]:
         return subprocess.run([PROFFER, *args], env=self.env, input=text, capture_output=True, text=True, timeout=1500)
@@ -88,6 +125,7 @@ class Cluster:
         self.started = time.monotonic()
         with self.steps:
             self.run(*install)
+        self.check_listeners()
 
     def answered(self, package: str) -> None:
         seconds = round(time.monotonic() - self.started, 1)
@@ -123,6 +161,7 @@ class Cluster:
 
     def uninstall(self, *names: str) -> None:
         """Checks that only volumes are kept, and that --delete-data leaves nothing."""
+        self.check_listeners()
         for name in names:
             left = self.json("package", "uninstall", name, "--yes")["left"]
             assert all(one["kind"] == "volume" for one in left), left
