@@ -1,6 +1,23 @@
-"""Redis keeps its keys through a kill, a broken upgrade, and an uninstall that keeps the volume."""
+"""Redis keeps its keys through a kill, a broken upgrade, and an uninstall that keeps the volume. When it is full, it refuses writes."""
 
-from cluster import Cluster
+import socket
+
+from cluster import Cluster, until
+
+VALUE = b"x" * 20_000
+
+
+def write(address: str, keys: range) -> int:
+    """Sets the keys until one is refused for lack of memory, and returns how many were accepted."""
+    host, port = address.split(":")
+    with socket.create_connection((host, int(port)), 60) as connection, connection.makefile("rb") as replies:
+        for count, key in enumerate(keys):
+            connection.sendall(b"SET %d %s\r\n" % (key, VALUE))
+            if (reply := replies.readline()).startswith(b"-OOM"):
+                return count
+            assert reply == b"+OK\r\n", (key, reply)
+    return len(keys)
+
 
 with Cluster() as cluster:
     cluster.install("redis", "auth=true", "fsync=always")
@@ -22,4 +39,26 @@ with Cluster() as cluster:
     cluster.run("package", "uninstall", "redis")
     cluster.install("redis")
     assert cluster.run("redis", "cli", "GET", "bird") == "a 'canary'\n"
+    cluster.uninstall("redis")
+
+    cluster.install("redis", "mem=64", "fsync=always")
+    (full,) = cluster.addresses("redis", "redis")
+    task = cluster.pod("redis", "server-0")["task"]
+    stored = write(full, range(10_000))
+    assert 500 < stored < 3_000, stored
+    assert cluster.run("redis", "cli", "DEL", *map(str, range(100))) == "100\n"
+    assert "exceeds maximum" in cluster.run("redis", "cli", "SETRANGE", "huge", "400000000", "x")
+    # The worst case for memory: every value changes while a rewrite of the log holds the old ones.
+    cluster.run("redis", "cli", "CONFIG", "SET", "rdb-key-save-delay", "10000")
+    cluster.run("redis", "cli", "BGREWRITEAOF")
+    assert write(full, range(100, stored)) == stored - 100
+    cluster.run("redis", "cli", "CONFIG", "SET", "rdb-key-save-delay", "0")
+    stored = stored - 100 + write(full, range(stored, 10_000))
+    until("the rewrite", lambda: "aof_rewrite_in_progress:0" in cluster.call("redis", "cli", "INFO").stdout)
+    assert "aof_last_bgrewrite_status:ok" in cluster.run("redis", "cli", "INFO")
+    assert cluster.kill("redis", "server-0") == task, "it was restarted"
+    cluster.settle("redis")
+    assert cluster.run("redis", "cli", "DBSIZE") == f"{stored}\n"
+    assert cluster.run("redis", "cli", "GET", "100") == VALUE.decode() + "\n"
+    assert write(full, range(10_000, 20_000)) < 100
     cluster.uninstall("redis")
