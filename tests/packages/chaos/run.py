@@ -17,15 +17,13 @@ MB_PER_MINUTE_MIN = 50
 # How long a run may continue for the kinds of command that have not succeeded yet.
 OVERTIME = 30 * 60
 
-parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("proffer")
-parser.add_argument("agent_flag")
+parser = argparse.ArgumentParser(prog="run.py PROFFER AGENT_FLAG", description=__doc__)
 parser.add_argument("package")
 parser.add_argument("--minutes", type=float, default=1)
 parser.add_argument("--seed", type=int, default=1)
 parser.add_argument("--source", help="install from this directory instead of the catalog")
 parser.add_argument("--plant", choices=["outdated_backup"], help="lose writes, and succeed if the checker notices")
-args = parser.parse_args()
+args = parser.parse_args(sys.argv[3:])
 
 driver = importlib.import_module(f"drivers.{args.package}").Driver
 cluster = Cluster(agents=driver.agents)
