@@ -27,4 +27,9 @@ with Cluster() as cluster:
         assert running.stdout.read() == "780\n"
     assert running.returncode == 7
     cluster.settle("spark")
+
+    # The image's user has no home, where downloads go by default.
+    job.write_text("import pyspark; print(pyspark.SparkContext().getConf().get('spark.jars'))")
+    library = ("--conf=spark.jars.packages=org.example:main:1", "--conf=spark.jars.ivySettings=/opt/spark/examples/ivy.xml")
+    assert "org.example_main-1.jar" in cluster.run("spark", "submit", *library, str(job))
     cluster.uninstall("spark")
