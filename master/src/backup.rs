@@ -3,18 +3,25 @@
 //! It begins with `PROFFERB`, the version (2 bytes), the term of the last entry (8) and, from version 2, the time at which it
 //! was saved (8, milliseconds since 1970). Each snapshot segment follows behind its length (4). After a length of 0 comes the
 //! SHA-256 of everything before. All numbers are little-endian.
+//!
+//! In version 3, which a secured cluster writes, the first segment is a [`Summary`] in JSON, and the others are encrypted with
+//! the cluster key.
 
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use proffer_identity::seal::{ClusterKey, Context, key_number};
 use proffer_registry::Registry;
-use proffer_types::level;
+use proffer_types::{ClusterId, level};
 use proffer_view::text::now_ms;
 use proffer_wire::log::{decode_segment, encode_segment};
 use sha2::{Digest, Sha256};
 
+use crate::recovery::Summary;
+
 const MAGIC: &[u8; 8] = b"PROFFERB";
-const VERSION: u16 = 2;
+const VERSION: u16 = 3;
+const VERSION_UNENCRYPTED: u16 = 2;
 /// Written until the upgrade to 0.3 is finished, so that a master that is downgraded can still restore it.
 const VERSION_WITHOUT_TIME: u16 = 1;
 const DIGEST_BYTES: usize = 32;
@@ -36,21 +43,34 @@ pub enum Error {
     Short,
     #[error("the backup is damaged: its checksum does not match. Copy it again")]
     Damaged,
+    #[error("it is encrypted with recovery key {0}")]
+    Encrypted(u32),
     /// A segment of another version, or a state that contradicts itself.
     #[error("its state cannot be read: {0}")]
     State(String),
 }
 
 /// Encodes a backup and passes it on piece by piece, until `write` says that nobody reads it any more.
-pub(crate) fn encode(registry: &Registry, term: u64, mut write: impl FnMut(Bytes) -> bool) {
+pub(crate) fn encode(
+    registry: &Registry,
+    term: u64,
+    key: Option<&ClusterKey>,
+    mut write: impl FnMut(Bytes) -> bool,
+) {
     let mut hash = Sha256::new();
     let head = if registry.level() >= level::V0_3 {
-        [&MAGIC[..], &VERSION.to_le_bytes(), &term.to_le_bytes(), &now_ms().to_le_bytes()].concat()
+        let version = if key.is_some() { VERSION } else { VERSION_UNENCRYPTED };
+        [&MAGIC[..], &version.to_le_bytes(), &term.to_le_bytes(), &now_ms().to_le_bytes()].concat()
     } else {
         [&MAGIC[..], &VERSION_WITHOUT_TIME.to_le_bytes(), &term.to_le_bytes()].concat()
     };
-    let segments = registry.image().flat_map(|segment| {
+    let cluster = registry.cluster().unwrap_or_default();
+    let summary = key.map(|_| serde_json::to_vec(&Summary::of(registry)).expect("texts and numbers").into());
+    let segments = registry.image().zip(0..).map(|(segment, index)| {
         let bytes = encode_segment(&segment);
+        key.map_or_else(|| bytes.clone(), |key| key.seal(&context(cluster, index), &bytes).into())
+    });
+    let segments = summary.into_iter().chain(segments).flat_map(|bytes: Bytes| {
         let length = u32::try_from(bytes.len()).expect("segments are small").to_le_bytes();
         [Bytes::copy_from_slice(&length), bytes]
     });
@@ -64,6 +84,10 @@ pub(crate) fn encode(registry: &Registry, term: u64, mut write: impl FnMut(Bytes
     write(Bytes::copy_from_slice(&hash.finalize()));
 }
 
+fn context(cluster: ClusterId, segment: u64) -> Context<'static> {
+    Context { cluster, kind: "backup", name: "", version: segment }
+}
+
 /// The content of a backup.
 #[derive(Debug)]
 pub struct Backup {
@@ -74,11 +98,24 @@ pub struct Backup {
     pub saved_ms: Option<u64>,
 }
 
-/// Reads a backup and verifies its checksum.
+/// A backup whose checksum is verified.
+pub(crate) struct Verified {
+    pub(crate) term: u64,
+    pub(crate) saved_ms: Option<u64>,
+    /// Present if it is encrypted.
+    pub(crate) encrypted: Option<(ClusterId, Summary)>,
+    segments: Vec<Vec<u8>>,
+}
+
+/// Reads a backup that is not encrypted.
 ///
 /// # Errors
 /// See [`Error`].
-pub fn read(mut file: impl Read) -> Result<Backup, Error> {
+pub fn read(file: impl Read) -> Result<Backup, Error> {
+    verify(file)?.decode(&[])
+}
+
+pub(crate) fn verify(mut file: impl Read) -> Result<Verified, Error> {
     let mut hash = Sha256::new();
     let mut take = |length: usize| -> Result<Vec<u8>, Error> {
         let mut bytes = Vec::new();
@@ -119,11 +156,34 @@ pub fn read(mut file: impl Read) -> Result<Backup, Error> {
     if take(DIGEST_BYTES)? != hash.finalize().as_slice() {
         return Err(Error::Damaged);
     }
-    let decoded: Result<Vec<_>, _> = segments.iter().map(|bytes| decode_segment(bytes)).collect();
-    let registry = Registry::from_image(decoded.map_err(|error| Error::State(error.to_string()))?);
-    // What exactly contradicts what is the error's source.
-    let registry = registry.map_err(|error| Error::State(format!("{:#}", anyhow::Error::new(error))))?;
-    Ok(Backup { registry, term, saved_ms })
+    let mut encrypted = None;
+    if version == VERSION && !segments.is_empty() {
+        let summary: Summary =
+            serde_json::from_slice(&segments.remove(0)).map_err(|error| Error::State(error.to_string()))?;
+        encrypted = Some((summary.cluster_id.parse().map_err(|_| Error::Damaged)?, summary));
+    }
+    Ok(Verified { term, saved_ms, encrypted, segments })
+}
+
+impl Verified {
+    /// Decodes the state, with the one of `keys` that decrypts it.
+    pub(crate) fn decode(self, keys: &[ClusterKey]) -> Result<Backup, Error> {
+        let Self { term, saved_ms, encrypted, mut segments } = self;
+        if let Some((cluster, _)) = encrypted {
+            let first = segments.first().ok_or(Error::Damaged)?;
+            let number = key_number(first).ok_or(Error::Damaged)?;
+            let key = keys.iter().find(|key| key.open(&context(cluster, 0), first).is_ok());
+            let key = key.ok_or(Error::Encrypted(number))?;
+            for (segment, index) in segments.iter_mut().zip(0..) {
+                *segment = key.open(&context(cluster, index), segment).map_err(|_| Error::Damaged)?.to_vec();
+            }
+        }
+        let decoded: Result<Vec<_>, _> = segments.iter().map(|bytes| decode_segment(bytes)).collect();
+        let registry = Registry::from_image(decoded.map_err(|error| Error::State(error.to_string()))?);
+        // What exactly contradicts what is the error's source.
+        let registry = registry.map_err(|error| Error::State(format!("{:#}", anyhow::Error::new(error))))?;
+        Ok(Backup { registry, term, saved_ms })
+    }
 }
 
 #[cfg(test)]
@@ -132,7 +192,7 @@ mod tests {
 
     fn backup() -> Vec<u8> {
         let mut bytes = Vec::new();
-        encode(&Registry::new(), 7, |piece| {
+        encode(&Registry::new(), 7, None, |piece| {
             bytes.extend_from_slice(&piece);
             true
         });

@@ -13,6 +13,7 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use proffer_identity::seal::ClusterKey;
 use proffer_raft::found::{self, Content, DirLock, Image};
 use proffer_registry::Registry;
 use proffer_types::{Master, MasterId, TaskState};
@@ -20,12 +21,13 @@ use proffer_view::text::{age, now_ms};
 use proffer_wire::log::{decode_entry, decode_segment, encode_segment};
 
 use crate::audit;
-use crate::backup::{self, Backup};
+use crate::backup::{self, Backup, Verified};
 use crate::config::Config;
 use dirs::Created;
+pub(crate) use inspect::Summary;
 pub use inspect::inspect;
 pub use keys::KeyOptions;
-use keys::Prepared;
+use keys::{Candidates, Prepared};
 
 /// Where [`recover`] puts what was in the data directory.
 const BEFORE: &str = "before-recovery";
@@ -46,13 +48,18 @@ pub fn restore(
 ) -> anyhow::Result<String> {
     let dir = &config.data_dir;
     let unchanged = || format!("nothing is changed in {}", dir.display());
-    let Backup { mut registry, term, .. } = open(file)?;
+    let verified = open(file)?;
+    let cluster = verified.encrypted.as_ref().map(|(cluster, _)| *cluster);
+    let candidates = cluster.map(|cluster| Candidates::read(config, cluster, options));
+    let candidates = candidates.transpose().with_context(unchanged)?;
+    let all = candidates.as_ref().map(Candidates::all).unwrap_or_default();
+    let Backup { mut registry, term, .. } = decode(verified, file, &all).with_context(unchanged)?;
     let cluster = registry.cluster().with_context(|| format!("{} contains no cluster", file.display()))?;
     let (summary, applied) = (summary(&registry), registry.applied());
     let least = next_generation(&registry)?;
     let generation = generation.unwrap_or(least);
     ensure!(generation >= least, "--generation {generation}: the backup needs at least {least}");
-    let keys = Prepared::new(config, &registry, options).with_context(unchanged)?;
+    let keys = Prepared::new(config, &registry, options, candidates).with_context(unchanged)?;
     if revoke_tokens {
         registry.end_tokens();
     }
@@ -89,9 +96,17 @@ fn set_audit_aside(dir: &Path) -> anyhow::Result<String> {
     Ok(format!("The previous audit log is in {}.\n", kept.display()))
 }
 
-fn open(file: &Path) -> anyhow::Result<Backup> {
+fn open(file: &Path) -> anyhow::Result<Verified> {
     let opened = fs::File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
-    backup::read(BufReader::new(opened)).with_context(|| file.display().to_string())
+    backup::verify(BufReader::new(opened)).with_context(|| file.display().to_string())
+}
+
+fn decode(verified: Verified, file: &Path, keys: &[ClusterKey]) -> anyhow::Result<Backup> {
+    let cluster = verified.encrypted.as_ref().map(|(cluster, _)| *cluster).unwrap_or_default();
+    match verified.decode(keys) {
+        Err(backup::Error::Encrypted(number)) => Err(keys::missing(cluster, number, keys)),
+        other => other.with_context(|| file.display().to_string()),
+    }
 }
 
 /// Writes a restored state and its keys, or neither.
@@ -157,7 +172,7 @@ fn recover_locked(config: &Config, options: &KeyOptions) -> anyhow::Result<Strin
     let cluster = registry.cluster().context("its cluster was never formed: there is nothing to recover")?;
     let generation = next_generation(&registry)?;
     let (summary, applied) = (summary(&registry), registry.applied());
-    let keys = Prepared::new(config, &registry, options).with_context(unchanged)?;
+    let keys = Prepared::new(config, &registry, options, None).with_context(unchanged)?;
     let registry = recovered(config, registry, generation, keys.as_ref());
     let new = dir.join(AFTER);
     // Left by an interrupted attempt.

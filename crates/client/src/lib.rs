@@ -55,6 +55,7 @@ pub mod node;
 pub mod roles;
 pub mod scaling;
 pub mod scheduler;
+pub mod sealed;
 mod store;
 pub mod volumes;
 

@@ -31,6 +31,10 @@ const REQUIRED: &str = "required";
 /// The number of the last cluster key of which an operator has a copy.
 const COPIED: &str = "recovery-key-shown";
 
+/// The sealed part of an authority's record is its key, after the data keys of earlier cluster keys. Each of those is this
+/// byte, which starts no DER key, its number and its bytes. They so change atomically with the cluster key.
+const DATA_KEY: u8 = 0;
+
 /// Notes that plaintext is refused, for the next start.
 ///
 /// # Errors
@@ -254,6 +258,35 @@ impl Keyring {
         open_authority(self.cluster, &self.cluster_key, record)
     }
 
+    /// The next authority, signed by the current one and sealed with `key`. With `keeps_data_key`, values sealed under the
+    /// current cluster key stay readable; releases before 0.4 cannot read such a record.
+    ///
+    /// # Errors
+    /// The current authority's key cannot be opened.
+    pub fn successor(
+        &self,
+        key: &ClusterKey,
+        keeps_data_key: bool,
+        now: SystemTime,
+    ) -> Result<Record, Error> {
+        let record = self.authorities.last().ok_or(Error::Empty)?;
+        let (signer, mut data_keys) = open_record(self.cluster, &self.cluster_key, record)?;
+        data_keys.extend(keeps_data_key.then(|| self.cluster_key.data_key()));
+        let next = Authority::new(self.cluster, signer.number() + 1, now)?;
+        let cross = signer.cross_sign(&next, now)?;
+        Ok(seal_record(&next, Some(&cross), key, self.cluster, &data_keys))
+    }
+
+    /// The keys for frameworks' values.
+    ///
+    /// # Errors
+    /// The current authority's key cannot be opened.
+    pub fn data_keys(&self) -> Result<DataKeys, Error> {
+        let record = self.authorities.last().ok_or(Error::Empty)?;
+        let (_, earlier) = open_record(self.cluster, &self.cluster_key, record)?;
+        Ok(DataKeys { cluster: self.cluster, current: self.cluster_key.data_key(), earlier })
+    }
+
     /// Takes up what the log says of authorities; whether that was different.
     pub fn learn(&mut self, authorities: &[Record], master_authority: u32) -> bool {
         let news = self.authorities != authorities || self.master_authority != master_authority;
@@ -359,6 +392,30 @@ impl Keyring {
     }
 }
 
+/// Encrypts values for roles. The masters cannot find such values to re-encrypt them, so they keep every key.
+#[derive(Debug)]
+pub struct DataKeys {
+    cluster: ClusterId,
+    current: ClusterKey,
+    earlier: Vec<ClusterKey>,
+}
+
+impl DataKeys {
+    /// Encrypts a value with the newest key.
+    pub fn seal(&self, role: &str, value: &[u8]) -> Vec<u8> {
+        self.current.seal(&self.context(role), value)
+    }
+
+    /// Decrypts a value, if it was sealed for this role with one of the keys.
+    pub fn open(&self, role: &str, sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+        self.earlier.iter().chain([&self.current]).find_map(|key| key.open(&self.context(role), sealed).ok())
+    }
+
+    fn context<'a>(&self, role: &'a str) -> Context<'a> {
+        Context { cluster: self.cluster, kind: "value", name: role, version: 0 }
+    }
+}
+
 /// The record of an authority, its key sealed.
 pub fn record_of(
     authority: &Authority,
@@ -366,12 +423,29 @@ pub fn record_of(
     key: &ClusterKey,
     cluster: ClusterId,
 ) -> Record {
+    seal_record(authority, cross, key, cluster, &[])
+}
+
+fn seal_record(
+    authority: &Authority,
+    cross: Option<&Cross>,
+    key: &ClusterKey,
+    cluster: ClusterId,
+    data_keys: &[ClusterKey],
+) -> Record {
     let context = context(cluster, authority.number());
+    let mut plain = Zeroizing::new(Vec::new());
+    for data_key in data_keys {
+        plain.push(DATA_KEY);
+        plain.extend(data_key.number().to_be_bytes());
+        plain.extend(data_key.bytes());
+    }
+    plain.extend_from_slice(authority.key().der());
     Record {
         number: authority.number(),
         certificate: authority.certificate().to_vec(),
         cross: cross.map(|cross| cross.certificate.to_vec()).unwrap_or_default(),
-        key: key.seal(&context, authority.key().der()),
+        key: key.seal(&context, &plain),
         sealed_with: key.number(),
     }
 }
@@ -381,10 +455,25 @@ pub fn record_of(
 /// # Errors
 /// It was sealed with another key.
 pub fn open_authority(cluster: ClusterId, key: &ClusterKey, record: &Record) -> Result<Authority, Error> {
+    Ok(open_record(cluster, key, record)?.0)
+}
+
+fn open_record(
+    cluster: ClusterId,
+    key: &ClusterKey,
+    record: &Record,
+) -> Result<(Authority, Vec<ClusterKey>), Error> {
     let number = record.number;
     let opened = key.open(&context(cluster, number), &record.key);
     let opened = opened.map_err(|error| Error::Sealed { number, why: error.to_string() })?;
-    Ok(Authority::load(cluster, number, record.certificate.clone().into(), &opened)?)
+    let (mut rest, mut data_keys) = (&opened[..], Vec::new());
+    while let Some((&[DATA_KEY, a, b, c, d], after)) = rest.split_first_chunk::<5>()
+        && let Some((bytes, after)) = after.split_first_chunk()
+    {
+        data_keys.push(ClusterKey::from_bytes(u32::from_be_bytes([a, b, c, d]), *bytes));
+        rest = after;
+    }
+    Ok((Authority::load(cluster, number, record.certificate.clone().into(), rest)?, data_keys))
 }
 
 fn cluster_key(text: &str) -> Result<ClusterKey, String> {
@@ -520,6 +609,32 @@ mod tests {
         let mut read = Keyring::open(dir.path()).expect("readable").expect("there");
         assert_eq!((read.other_keys.len(), read.master_authority), (1, 2));
         assert!(read.forget_keys(&BTreeSet::new()) && read.open_sealed(&context, &secret).is_err());
+    }
+
+    #[test]
+    fn sealed_values_open_with_only_the_newest_cluster_key() {
+        let (mut keys, mut sealed) = (keyring(), Vec::new());
+        // The second step replaces only the CA.
+        for number in [2, 2, 3] {
+            sealed.push(keys.data_keys().expect("opens").seal("eng", b"swordfish"));
+            let is_new = number != keys.cluster_key.number();
+            let next = if is_new { ClusterKey::new(number) } else { keys.cluster_key.clone() };
+            let record = keys.successor(&next, is_new, SystemTime::now()).expect("an authority");
+            keys = Keyring::new(keys.cluster, keys.master, next, Key::generate(), record);
+        }
+        let (own, foreign) = (keys.data_keys().expect("opens"), keyring().data_keys().expect("opens"));
+        for value in &sealed {
+            assert_eq!(&**own.open("eng", value).expect("its key is kept"), b"swordfish");
+            assert_eq!((own.open("ops", value), foreign.open("eng", value)), (None, None));
+        }
+    }
+
+    #[test]
+    fn a_record_without_data_keys_has_the_layout_of_earlier_releases() {
+        let (keys, next) = (keyring(), ClusterKey::new(2));
+        let record = keys.successor(&next, false, SystemTime::now()).expect("an authority");
+        let plain = next.open(&context(keys.cluster, 2), &record.key).expect("opens");
+        assert!(Authority::load(keys.cluster, 2, record.certificate.into(), &plain).is_ok());
     }
 
     fn keyring_of(other: &Keyring) -> Keyring {

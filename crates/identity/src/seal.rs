@@ -4,6 +4,7 @@ use std::fmt;
 
 use proffer_types::ClusterId;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac;
 use zeroize::Zeroizing;
 
 use crate::{base32, random, token};
@@ -99,6 +100,12 @@ impl ClusterKey {
         let (number, key) = body.strip_prefix(PREFIX)?.strip_prefix('_')?.split_once('_')?;
         let key = Self { number: number.parse().ok()?, bytes: Zeroizing::new(base32::decode(key)?) };
         (check == token::checksum(body)).then_some(key)
+    }
+
+    /// The key for frameworks' values. It outlives a rotation, and reveals nothing of this key or of backups.
+    pub(crate) fn data_key(&self) -> Self {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.bytes()), b"proffer data key");
+        Self::from_bytes(self.number, tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
     /// Encrypts `plain`.

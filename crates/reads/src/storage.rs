@@ -2,7 +2,7 @@
 
 use proffer_types::resources::Entry;
 use proffer_types::volume::PersistentVolume;
-use proffer_types::{Agent, AgentId, FrameworkId, Resources, Role};
+use proffer_types::{Action, Agent, AgentId, FrameworkId, Object, Resources, Role};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::to_proto;
 
@@ -22,6 +22,9 @@ pub struct Filter {
     /// Only on later agents than this one.
     pub after: AgentId,
 }
+
+/// Volume labels with this prefix are hidden from viewers. They may be in plain text, from before the cluster was secured.
+const SECRET_LABELS: &str = "proffer.secret.";
 
 impl Filter {
     fn passes(&self, role: &Role, agent: AgentId, creator: Option<FrameworkId>) -> bool {
@@ -57,6 +60,9 @@ pub fn volume(view: &View, volume: &PersistentVolume) -> pb::Volume {
     let hostname = hostname.or_else(|| registry.gone_agent(volume.agent).map(|gone| &gone.hostname));
     let (in_use, users) = registry.volume_users(volume);
     let users = users.take(USERS_MAX);
+    let role = Object::Role { role: info.name.role(), own: true, user: None };
+    let is_trusted = registry.sight().rights().allow(Action::ChangeVolumes, role);
+    let is_shown = |(key, _): &(&String, &String)| is_trusted || !key.starts_with(SECRET_LABELS);
     pb::Volume {
         name: info.name.to_string(),
         uid: info.uid,
@@ -71,7 +77,12 @@ pub fn volume(view: &View, volume: &PersistentVolume) -> pb::Volume {
         size_enforced: measured.map(|report| report.enforced),
         shared: info.shared,
         disk: info.disk.clone(),
-        labels: info.labels.clone(),
+        labels: info
+            .labels
+            .iter()
+            .filter(is_shown)
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect(),
         framework_id: volume.creator.unwrap_or_default().0,
         framework_name: name_of(view, volume.creator),
         orphan: registry.is_orphan(volume.creator),

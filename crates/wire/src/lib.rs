@@ -24,6 +24,7 @@ pub mod operations;
 mod principal;
 pub mod record;
 pub mod rows;
+pub mod sealed;
 #[cfg(feature = "rpc")]
 pub mod status;
 pub mod to_proto;

@@ -6,8 +6,8 @@ use anyhow::{Context, ensure};
 use proffer_raft::found::{self, DirLock};
 use proffer_registry::Registry;
 use proffer_types::TaskState;
-use proffer_view::text::time;
-use serde::Serialize;
+use proffer_view::text::{clean, time};
+use serde::{Deserialize, Serialize};
 
 use super::keys::{self, Unlocked};
 use crate::backup::Backup;
@@ -16,21 +16,30 @@ use crate::backup::Backup;
 #[derive(Serialize)]
 struct Report {
     file: String,
-    cluster_id: String,
     /// Absent in backups of cluster versions before 7.
     saved_at: Option<String>,
+    term: u64,
+    /// Whether the whole state is encrypted.
+    encrypted: bool,
+    /// Whether keys were given and decrypt everything.
+    recovery_key_verified: bool,
+    #[serde(flatten)]
+    state: Summary,
+}
+
+/// A description of a state. It is all that an encrypted backup reveals without its key.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    pub(crate) cluster_id: String,
     /// The newest timestamp in the state: the backup is at least this recent.
     last_activity_at: Option<String>,
     index: u64,
-    term: u64,
     generation: u16,
     cluster_version: u32,
     secured: bool,
-    encryption: &'static str,
+    encryption: String,
     /// The numbers of the recovery keys that a restore needs.
     recovery_keys: Vec<u32>,
-    /// Whether keys were given and decrypt everything.
-    recovery_key_verified: bool,
     masters: usize,
     agents: usize,
     frameworks: usize,
@@ -40,40 +49,60 @@ struct Report {
     secrets: usize,
 }
 
+impl Summary {
+    pub(crate) fn of(registry: &Registry) -> Self {
+        let access = registry.access();
+        Self {
+            cluster_id: registry.cluster().unwrap_or_default().to_string(),
+            last_activity_at: last_activity(registry).map(time),
+            index: registry.applied(),
+            generation: registry.generation(),
+            cluster_version: registry.level(),
+            secured: !access.authorities().is_empty(),
+            encryption: access.protection().name().into(),
+            recovery_keys: keys::needed(registry).into_iter().collect(),
+            masters: registry.masters().len(),
+            agents: registry.agents_len(),
+            frameworks: registry.frameworks().filter(|framework| !framework.is_completed()).count(),
+            tasks: registry.tasks().filter(|task| !task.is_terminal()).count(),
+            running_tasks: registry.tasks().filter(|task| task.status.state == TaskState::Running).count(),
+            accounts: access.accounts().count(),
+            secrets: access.secrets().count(),
+        }
+    }
+}
+
 /// Verifies a backup, and that the keys in `key_files` decrypt it if there are any. Returns its description as text or JSON.
 ///
 /// # Errors
 /// The file is not an intact backup, or the keys do not fit.
 pub fn inspect(file: &Path, key_files: &[PathBuf], json: bool) -> anyhow::Result<String> {
-    let backup = if file.is_dir() { read_data_dir(file)? } else { super::open(file)? };
-    let (registry, access) = (&backup.registry, backup.registry.access());
-    let secured = !access.authorities().is_empty();
-    let verifies = secured && !key_files.is_empty();
-    if verifies {
-        Unlocked::find(registry, &keys::read(key_files)?)?.check_secrets()?;
-    }
-    let report = Report {
-        file: file.display().to_string(),
-        cluster_id: registry.cluster().unwrap_or_default().to_string(),
-        saved_at: backup.saved_ms.map(time),
-        last_activity_at: last_activity(registry).map(time),
-        index: registry.applied(),
-        term: backup.term,
-        generation: registry.generation(),
-        cluster_version: registry.level(),
-        secured,
-        encryption: access.protection().name(),
-        recovery_keys: keys::needed(registry).into_iter().collect(),
-        recovery_key_verified: verifies,
-        masters: registry.masters().len(),
-        agents: registry.agents_len(),
-        frameworks: registry.frameworks().filter(|framework| !framework.is_completed()).count(),
-        tasks: registry.tasks().filter(|task| !task.is_terminal()).count(),
-        running_tasks: registry.tasks().filter(|task| task.status.state == TaskState::Running).count(),
-        accounts: access.accounts().count(),
-        secrets: access.secrets().count(),
-    };
+    let report = report(file, key_files)?;
     Ok(if json { serde_json::to_string(&report)? } else { report.text() })
+}
+
+fn report(file: &Path, key_files: &[PathBuf]) -> anyhow::Result<Report> {
+    let (given, mut encrypted) = (keys::read(key_files)?, false);
+    let describe = |state, term, saved_ms: Option<u64>, encrypted, recovery_key_verified| {
+        let (file, saved_at) = (file.display().to_string(), saved_ms.map(time));
+        Report { file, saved_at, term, encrypted, recovery_key_verified, state }
+    };
+    let Backup { registry, term, saved_ms } = if file.is_dir() {
+        read_data_dir(file)?
+    } else {
+        let verified = super::open(file)?;
+        if let Some((_, summary)) = verified.encrypted.as_ref().filter(|_| given.is_empty()) {
+            return Ok(describe(summary.clone(), verified.term, verified.saved_ms, true, false));
+        }
+        encrypted = verified.encrypted.is_some();
+        super::decode(verified, file, &given)?
+    };
+    let state = Summary::of(&registry);
+    let verifies = state.secured && !given.is_empty();
+    if verifies {
+        Unlocked::find(&registry, &given)?.check_secrets()?;
+    }
+    Ok(describe(state, term, saved_ms, encrypted, verifies))
 }
 
 /// The state that `recover` would continue from. Without a quorum, a secured master serves no metrics that tell it.
@@ -100,34 +129,36 @@ fn last_activity(registry: &Registry) -> Option<u64> {
 
 impl Report {
     fn text(&self) -> String {
-        let saved = match (&self.saved_at, &self.last_activity_at) {
+        let state = &self.state;
+        let saved = match (&self.saved_at, &state.last_activity_at) {
             (Some(saved), _) => saved.clone(),
             (None, Some(last)) => format!("{last} or later (this backup format has no timestamp)"),
             (None, None) => "unknown (this backup format has no timestamp)".to_owned(),
         };
-        let keys = self.recovery_keys.iter().map(|number| format!("key {number} (pfk_{number}_…)"));
+        let keys = state.recovery_keys.iter().map(|number| format!("key {number} (pfk_{number}_…)"));
         let keys = keys.collect::<Vec<_>>().join(" and ");
-        let key = match (self.secured, self.recovery_key_verified) {
+        let key = match (state.secured, self.recovery_key_verified) {
             (false, _) => "not needed".to_owned(),
             (true, false) => format!("needs {keys}"),
             (true, true) => format!("needs {keys}; verified"),
         };
         let lines = [
             ("file", format!("{} (checksum verified)", self.file)),
-            ("cluster", self.cluster_id.clone()),
+            ("cluster", state.cluster_id.clone()),
             ("saved", saved),
-            ("index", format!("{} (term {})", self.index, self.term)),
-            ("generation", self.generation.to_string()),
-            ("cluster version", self.cluster_version.to_string()),
-            ("secured", if self.secured { format!("yes (TLS {})", self.encryption) } else { "no".into() }),
+            ("index", format!("{} (term {})", state.index, self.term)),
+            ("generation", state.generation.to_string()),
+            ("cluster version", state.cluster_version.to_string()),
+            ("secured", if state.secured { format!("yes (TLS {})", state.encryption) } else { "no".into() }),
+            ("encrypted", if self.encrypted { "yes" } else { "no" }.to_owned()),
             ("recovery key", key),
-            ("masters", self.masters.to_string()),
-            ("agents", self.agents.to_string()),
-            ("frameworks", self.frameworks.to_string()),
-            ("tasks", format!("{} ({} running)", self.tasks, self.running_tasks)),
-            ("accounts", self.accounts.to_string()),
-            ("secrets", self.secrets.to_string()),
+            ("masters", state.masters.to_string()),
+            ("agents", state.agents.to_string()),
+            ("frameworks", state.frameworks.to_string()),
+            ("tasks", format!("{} ({} running)", state.tasks, state.running_tasks)),
+            ("accounts", state.accounts.to_string()),
+            ("secrets", state.secrets.to_string()),
         ];
-        lines.map(|(name, value)| format!("{name:<17}{value}")).join("\n")
+        lines.map(|(name, value)| format!("{name:<17}{}", clean(&value))).join("\n")
     }
 }

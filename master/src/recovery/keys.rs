@@ -10,8 +10,8 @@ use proffer_identity::authority::Key;
 use proffer_identity::keyring::{self, Keyring, open_authority};
 use proffer_identity::seal::{ClusterKey, Context};
 use proffer_registry::Registry;
-use proffer_types::MasterId;
 use proffer_types::access::{KeyId, NodeRole, Protection, Secret};
+use proffer_types::{ClusterId, MasterId};
 use proffer_view::text::clean;
 
 use crate::config::Config;
@@ -63,6 +63,57 @@ pub(super) fn needed(registry: &Registry) -> BTreeSet<u32> {
     signer.into_iter().chain(access.secrets().map(|secret| secret.sealed_with)).collect()
 }
 
+/// The error for a cluster key that is not among `keys`.
+pub(super) fn missing(cluster: ClusterId, number: u32, keys: &[ClusterKey]) -> anyhow::Error {
+    let numbers: BTreeSet<u32> = keys.iter().map(ClusterKey::number).collect();
+    let why = match numbers.last() {
+        None => "none was given, and this machine does not have it".to_owned(),
+        Some(_) if numbers.contains(&number) => "the key belongs to another cluster".to_owned(),
+        Some(found) => format!(
+            "found only key {found}. Every `rotate-key` and `master remove --stolen` creates a new key, and a backup needs \
+             the one that was in use when it was saved"
+        ),
+    };
+    anyhow::anyhow!(
+        "cluster {cluster} is secured and needs its recovery key {number} (pfk_{number}_…): {why}. Pass the saved output of \
+         `proffer auth recovery-key` with --recovery-key-file PATH"
+    )
+}
+
+/// The keys that the operator has given, and those on this machine.
+pub(super) struct Candidates {
+    given: Vec<ClusterKey>,
+    /// All cluster keys in this machine's keyring.
+    own: Vec<ClusterKey>,
+    /// That keyring, if it belongs to the cluster.
+    local: Option<Keyring>,
+    is_unusable: bool,
+}
+
+impl Candidates {
+    /// Call it only once: it may read standard input.
+    pub(super) fn read(config: &Config, cluster: ClusterId, options: &KeyOptions) -> anyhow::Result<Self> {
+        let given = read(&options.recovery_key_file)?;
+        let (local, is_unusable) = match Keyring::open(&config.keys_dir) {
+            Ok(local) => (local, false),
+            Err(error) if given.is_empty() => {
+                bail!(
+                    "cannot use this machine's keys: {error}. Pass the recovery key with --recovery-key-file PATH"
+                )
+            }
+            Err(_) => (None, true),
+        };
+        let own = local.iter().flat_map(|local| local.other_keys.iter().chain([&local.cluster_key]));
+        let own: Vec<ClusterKey> = own.cloned().collect();
+        let local = local.filter(|local| local.cluster == cluster);
+        Ok(Self { given, own, local, is_unusable })
+    }
+
+    pub(super) fn all(&self) -> Vec<ClusterKey> {
+        self.given.iter().chain(self.own.iter().filter(|_| self.local.is_some())).cloned().collect()
+    }
+}
+
 /// The keys that decrypt a state.
 pub(super) struct Unlocked {
     current: ClusterKey,
@@ -76,22 +127,8 @@ impl Unlocked {
     pub(super) fn find(registry: &Registry, keys: &[ClusterKey]) -> anyhow::Result<Self> {
         let (access, cluster) = (registry.access(), registry.cluster().unwrap_or_default());
         let signer = access.authorities().last().context("the cluster is not secured")?;
-        let number = signer.sealed_with;
-        let Some(current) = keys.iter().find(|key| open_authority(cluster, key, signer).is_ok()) else {
-            let numbers: BTreeSet<u32> = keys.iter().map(ClusterKey::number).collect();
-            let why = match numbers.last() {
-                None => "none was given, and this machine does not have it".to_owned(),
-                Some(_) if numbers.contains(&number) => "the key belongs to another cluster".to_owned(),
-                Some(found) => format!(
-                    "found only key {found}. Every `rotate-key` and `master remove --stolen` creates a new key, and a backup \
-                     needs the one that was in use when it was saved"
-                ),
-            };
-            bail!(
-                "cluster {cluster} is secured and needs its recovery key {number} (pfk_{number}_…): {why}. Pass the saved \
-                 output of `proffer auth recovery-key` with --recovery-key-file PATH"
-            );
-        };
+        let current = keys.iter().find(|key| open_authority(cluster, key, signer).is_ok());
+        let current = current.ok_or_else(|| missing(cluster, signer.sealed_with, keys))?;
         let mut unlocked = Self { current: current.clone(), previous: Vec::new(), unreadable: Vec::new() };
         for secret in access.secrets() {
             let name = format!("{}/{}", secret.role, secret.name);
@@ -145,26 +182,15 @@ impl Prepared {
         config: &Config,
         registry: &Registry,
         options: &KeyOptions,
+        candidates: Option<Candidates>,
     ) -> anyhow::Result<Option<Self>> {
         let (access, cluster) = (registry.access(), registry.cluster().unwrap_or_default());
         if access.authorities().is_empty() {
             return Ok(None);
         }
-        let given = read(&options.recovery_key_file)?;
-        let (local, is_unusable) = match Keyring::open(&config.keys_dir) {
-            Ok(local) => (local, false),
-            Err(error) if given.is_empty() => {
-                bail!(
-                    "cannot use this machine's keys: {error}. Pass the recovery key with --recovery-key-file PATH"
-                )
-            }
-            Err(_) => (None, true),
-        };
-        let own = local.iter().flat_map(|local| local.other_keys.iter().chain([&local.cluster_key]));
-        let own: Vec<ClusterKey> = own.cloned().collect();
-        let local = local.filter(|local| local.cluster == cluster);
-        let candidates = if local.is_some() { [&given[..], &own[..]].concat() } else { given.clone() };
-        let unlocked = Unlocked::find(registry, &candidates)?;
+        let candidates = candidates.map_or_else(|| Candidates::read(config, cluster, options), Ok)?;
+        let unlocked = Unlocked::find(registry, &candidates.all())?;
+        let Candidates { given, own, local, is_unusable } = candidates;
         if !given.is_empty() && !given.iter().any(|key| unlocked.uses(key)) {
             // The machine's own keys would do, but the operator must learn that the saved one would not.
             Unlocked::find(registry, &given)?;

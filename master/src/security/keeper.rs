@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use proffer_identity::authority::{Authority, Key};
-use proffer_identity::keyring::{self, Keyring, record_of};
+use proffer_identity::keyring::{self, DataKeys, Keyring, record_of};
 use proffer_identity::seal::{ClusterKey, Context};
 use proffer_identity::token::{Kind, Token};
 use proffer_registry::{Access, Registry};
@@ -340,6 +340,42 @@ impl Keeper {
         let name = format!("{role}/{name}");
         let context = Context { cluster: keyring.cluster, kind: "secret", name: &name, version: 0 };
         Ok((keyring.cluster_key.seal(&context, value), keyring.cluster_key.number()))
+    }
+
+    /// The keys that open frameworks' values; `None` if this master has no keys.
+    pub(crate) async fn data_keys(&self) -> Result<Option<DataKeys>, Refusal> {
+        match self.keyring().await {
+            Ok(keyring) => Ok(Some(keyring.data_keys()?)),
+            Err(Refusal::NoKeys) => Ok(None),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// The same keys, if every master that may lead later can open what they seal.
+    pub(crate) async fn sealing_keys(&self, registry: &Registry) -> Result<Option<DataKeys>, Refusal> {
+        let is_secured = registry.access().protection() != Protection::Off;
+        // A master that was added without keys to a cluster that requires TLS cannot lead.
+        let is_shared = registry.access().protection() == Protection::Required
+            || masters_without_keys(registry).is_empty();
+        if !is_secured || !is_shared || registry.level() < level::V0_4 {
+            return Ok(None);
+        }
+        // A rotation that began before `finish-upgrade` does not keep the current data key.
+        let _turn = self.hold_keys().await;
+        self.data_keys().await
+    }
+
+    /// The key that encrypts a backup of this state. Before cluster version 8, older masters must be able to restore it.
+    pub(crate) async fn backup_key(&self, registry: &Registry) -> Result<Option<ClusterKey>, Refusal> {
+        if registry.access().authorities().is_empty() || registry.level() < level::V0_4 {
+            return Ok(None);
+        }
+        match self.keyring().await {
+            Ok(keyring) => keyring.signer().map(|_| Some(keyring.cluster_key)).map_err(Refusal::Keys),
+            // The cluster is still being secured.
+            Err(Refusal::NoKeys) if registry.access().protection() != Protection::Required => Ok(None),
+            Err(refusal) => Err(refusal),
+        }
     }
 
     /// **The value** of a secret.

@@ -28,6 +28,7 @@ use crate::backup;
 use crate::driver::{DataOrder, Handle, Target, View, Wish};
 use crate::events::Cursor;
 use crate::rows;
+use crate::security::Keeper;
 
 /// A page's rows are below 1 MiB, the most that is sent in one message, with room for what is beside them.
 const PAGE_BYTES: usize = 1_000_000;
@@ -41,13 +42,14 @@ const SNAPSHOT_PIECES: usize = 4;
 #[derive(Clone)]
 pub(crate) struct Admin {
     handle: Handle,
+    keeper: Keeper,
     relay: Relay,
 }
 
 impl Admin {
-    pub(crate) fn new(handle: Handle, audit: Option<Audit>) -> Self {
+    pub(crate) fn new(handle: Handle, keeper: Keeper, audit: Option<Audit>) -> Self {
         let relay = Relay::new(handle.clone(), audit);
-        Self { handle, relay }
+        Self { handle, keeper, relay }
     }
 
     async fn view(&self, sight: Sight, read: ReadOptions) -> Result<View, Status> {
@@ -423,6 +425,8 @@ impl AdminService for Admin {
         request: Request<pb::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let sight = connection(&request)?.sight();
+        // The key must be the one that the saved state names.
+        let _turn = self.keeper.hold_keys().await;
         let view = self.view(sight, ReadOptions { min_index: 0, linearizable: true }).await?;
         // Whoever may take everything away sees everything.
         let hidden = || {
@@ -431,9 +435,10 @@ impl AdminService for Admin {
             )
         };
         let registry = view.registry.whole().cloned().ok_or_else(hidden)?;
+        let key = self.keeper.backup_key(&registry).await.map_err(super::access::refused)?;
         let (pieces, messages) = mpsc::channel(SNAPSHOT_PIECES);
         tokio::task::spawn_blocking(move || {
-            backup::encode(&registry, view.epoch.term, |bytes| {
+            backup::encode(&registry, view.epoch.term, key.as_ref(), |bytes| {
                 let mut parts = bytes.chunks(PAGE_BYTES).map(|part| bytes.slice_ref(part));
                 parts.all(|data| pieces.blocking_send(Ok(pb::SaveSnapshotResponse { data })).is_ok())
             });

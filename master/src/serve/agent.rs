@@ -20,7 +20,7 @@ use super::body::Budget;
 use super::listing::Listing;
 use super::pack::{Gone, ITEMS_MAX, Messages, Outlet, Packer};
 use super::relay::carry;
-use super::{connection, leader};
+use super::{connection, leader, sealed};
 use crate::audit::Audit;
 use crate::driver::{AgentStream, Handle};
 use crate::endpoints::{Publisher, Subscription};
@@ -120,7 +120,8 @@ impl AgentService for Agents {
         };
         tokio::spawn(Box::new(listener).run(failed));
         let keys = self.keys.listen(client.proof());
-        let teller = Teller { handle: self.handle.clone(), epoch, stream, outlet, failure, keys, endpoints };
+        let (handle, keeper) = (self.handle.clone(), self.keeper.clone());
+        let teller = Teller { handle, keeper, epoch, stream, outlet, failure, keys, endpoints };
         tokio::spawn(Box::new(teller).run(opening));
         Ok(Response::new(messages))
     }
@@ -295,6 +296,7 @@ fn out_of_place(text: &str) -> Status {
 /// Tells an agent what the driver has for it.
 struct Teller {
     handle: Handle,
+    keeper: Keeper,
     epoch: Epoch,
     stream: AgentStream,
     outlet: Outlet<pb::MasterMessage>,
@@ -344,7 +346,10 @@ impl Teller {
                         return;
                     }
                 }
-                Turn::Orders(Ok(orders)) => {
+                Turn::Orders(Ok(mut orders)) => {
+                    if let Err(status) = Box::pin(sealed::open_launches(&self.keeper, &mut orders)).await {
+                        break status;
+                    }
                     welcomed |= orders.iter().any(|order| matches!(order, AgentOrder::Welcome { .. }));
                     if orders
                         .iter()

@@ -19,6 +19,7 @@ mod roles;
 mod rpc_tests;
 mod scaling;
 mod scheduler;
+mod sealed;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -192,10 +193,10 @@ impl Server {
         tokio::spawn(keeper.clone().run(handle.known()));
         tokio::spawn(security::follow(security.clone(), handle.leader()));
         let access = access::Access::new(handle.clone(), security.clone(), keeper.clone());
-        let scheduler = scheduler::Scheduler::new(handle.clone(), heartbeat_ms);
+        let scheduler = scheduler::Scheduler::new(handle.clone(), keeper.clone(), heartbeat_ms);
         let keys = agent_keys::KeyNews::new(security.clone(), keeper.clone());
         let agent = agent::Agents::new(handle.clone(), keeper.clone(), keys, audit.clone());
-        let admin = Admin::new(handle.clone(), audit.clone());
+        let admin = Admin::new(handle.clone(), keeper.clone(), audit.clone());
         let scaler = crate::scaling::Scaler::start(handle.clone(), scaling);
         let scaling = scaling::Scaling { scaler, security: security.clone() };
         let gate = Gate::new();

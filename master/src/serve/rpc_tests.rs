@@ -39,7 +39,10 @@ fn every_method_of_every_service_has_a_row() {
 fn every_call_of_a_framework_but_a_read_may_have_taken_effect() {
     let calls = Rpc::ALL.iter().filter(|rpc| rpc.action() == Action::RunFramework);
     let harmless: Vec<Rpc> = calls.filter(|rpc| !rpc.mutates()).copied().collect();
-    assert_eq!(harmless, [Rpc::KeepAlive, Rpc::GetState, Rpc::WatchState, Rpc::Reconcile]);
+    assert_eq!(
+        harmless,
+        [Rpc::KeepAlive, Rpc::GetState, Rpc::WatchState, Rpc::Seal, Rpc::Unseal, Rpc::Reconcile]
+    );
 }
 
 /// A place is held until the answer begins: here that is when the caller has said everything.

@@ -15,8 +15,9 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::pack::{Gone, ITEMS_MAX, MESSAGE_BYTES, Messages, Outlet, Packer};
-use super::{connection, leader, store};
+use super::{connection, leader, sealed, store};
 use crate::driver::{FrameworkItem, FrameworkStream, Handle, State};
+use crate::security::Keeper;
 
 /// Largest age of the host names and attributes that are sent with offers.
 const HOSTS_AGE_MAX: Duration = Duration::from_secs(1);
@@ -25,12 +26,13 @@ const HOSTS_AGE_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Scheduler {
     handle: Handle,
+    keeper: Keeper,
     heartbeat_ms: u64,
 }
 
 impl Scheduler {
-    pub(crate) fn new(handle: Handle, heartbeat_ms: u64) -> Self {
-        Self { handle, heartbeat_ms }
+    pub(crate) fn new(handle: Handle, keeper: Keeper, heartbeat_ms: u64) -> Self {
+        Self { handle, keeper, heartbeat_ms }
     }
 
     /// Subscribes, and opens the event stream.
@@ -120,6 +122,19 @@ impl SchedulerService for Scheduler {
     ) -> Result<Response<pb::GetStateResponse>, Status> {
         let sight = connection(&request)?.sight();
         store::get(&self.handle, sight, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn seal(&self, request: Request<pb::SealRequest>) -> Result<Response<pb::SealResponse>, Status> {
+        let client = connection(&request)?;
+        sealed::seal(&self.handle, &self.keeper, &client, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn unseal(
+        &self,
+        request: Request<pb::UnsealRequest>,
+    ) -> Result<Response<pb::UnsealResponse>, Status> {
+        let client = connection(&request)?;
+        sealed::unseal(&self.keeper, &client, request.into_inner()).await.map(Response::new)
     }
 
     type WatchStateStream = Messages<pb::WatchStateResponse>;

@@ -69,6 +69,7 @@ async fn a_backup_and_the_recovery_key_restore_a_secured_cluster() {
     assert_eq!(found["recovery_keys"], serde_json::json!([2]), "{found}");
     assert!(found["saved_at"].is_string() && found["running_tasks"] == 1 && found["secrets"] == 1, "{found}");
     let mut damaged = fs::read(&backup).expect("ours");
+    assert!(found["encrypted"] == true && !String::from_utf8_lossy(&damaged).contains("steady"), "{found}");
     damaged[20] ^= 1;
     fs::write(path("damaged"), damaged).expect("ours");
     let refused = secured.cluster.run(LIMIT, &["admin", "snapshot", "inspect", &path("damaged")]).await;

@@ -432,6 +432,14 @@ impl SchedulerService for Fake {
         Err(status::unsupported("GetState"))
     }
 
+    async fn seal(&self, _: Request<pb::SealRequest>) -> Answer<pb::SealResponse> {
+        Err(status::unsupported("Seal"))
+    }
+
+    async fn unseal(&self, _: Request<pb::UnsealRequest>) -> Answer<pb::UnsealResponse> {
+        Err(status::unsupported("Unseal"))
+    }
+
     type WatchStateStream = Stream<pb::WatchStateResponse>;
 
     async fn watch_state(&self, _: Request<pb::WatchStateRequest>) -> Answer<Self::WatchStateStream> {

@@ -20,6 +20,8 @@ rpcs! {
             PutState: RunFramework, Write, mutates;
             GetState: RunFramework, Read;
             WatchState: RunFramework, Read, gives_stream;
+            Seal: RunFramework, Read;
+            Unseal: RunFramework, Read;
             Accept: RunFramework, Write, mutates;
             Decline: RunFramework, Vital, mutates;
             Suppress: RunFramework, Vital, mutates;

@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use proffer_client::access;
 use proffer_client::credentials::Credentials;
-use proffer_identity::authority::{Authority, cut_off_by_rotation};
-use proffer_identity::keyring::{self, Keyring, record_of};
+use proffer_identity::authority::cut_off_by_rotation;
 use proffer_identity::seal::{ClusterKey, Context};
 use proffer_registry::{Access, Registry};
 use proffer_types::access::{AccessOrder, Authority as Record, Secret};
@@ -37,7 +36,7 @@ impl Keeper {
         if keyring.authorities.len() > 1 {
             return Err(Refusal::Unretired);
         }
-        let authority = successor(&keyring, &keyring.cluster_key)?;
+        let authority = keyring.successor(&keyring.cluster_key, false, SystemTime::now())?;
         info!(%caller, number = authority.number, "rotating the CA");
         Ok(AccessOrder::AddAuthority(authority))
     }
@@ -72,7 +71,7 @@ impl Keeper {
             if let Some((master, why)) = self.obstacle(&masters, &absent, stolen).await? {
                 return Err(Refusal::Away { master, why });
             }
-            let authority = successor(&keyring, &next)?;
+            let authority = keyring.successor(&next, registry.level() >= level::V0_4, SystemTime::now())?;
             number = authority.number;
             info!(%caller, key = next.number(), authority = number, "rotating the cluster key and the CA");
             let order = AccessOrder::ReplaceKey { authority, masters: masters.clone() };
@@ -224,12 +223,4 @@ fn locks_out(authorities: &[Record]) -> bool {
     let listed: Vec<_> =
         authorities.iter().map(|one| (one.number, &one.certificate[..], &one.cross[..])).collect();
     !cut_off_by_rotation(&listed).is_empty()
-}
-
-/// The next authority, signed by the current one and sealed with `key`.
-fn successor(keyring: &Keyring, key: &ClusterKey) -> Result<Record, keyring::Error> {
-    let (signer, now) = (keyring.signer()?, SystemTime::now());
-    let next = Authority::new(keyring.cluster, signer.number() + 1, now)?;
-    let cross = signer.cross_sign(&next, now)?;
-    Ok(record_of(&next, Some(&cross), key, keyring.cluster))
 }

@@ -45,12 +45,12 @@ pub(crate) struct Access {
 }
 
 /// A field of a request that cannot be used.
-fn invalid(path: &str, reason: impl Into<String>) -> Status {
+pub(super) fn invalid(path: &str, reason: impl Into<String>) -> Status {
     let field = InvalidField { path: path.into(), reason: reason.into() };
     status::malformed(&Malformed::Invalid { fields: vec![field], more: 0 })
 }
 
-fn refused(refusal: KeyRefusal) -> Status {
+pub(super) fn refused(refusal: KeyRefusal) -> Status {
     match refusal {
         KeyRefusal::Refused(refused) => status::refused(&refused),
         other => status::status(Code::FailedPrecondition, "KEYS", other.to_string(), &[]),
