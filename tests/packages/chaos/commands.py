@@ -56,7 +56,7 @@ class Operator:
         missing = self.missing()
         kinds = self.random.sample(list(self.commands), len(self.commands))
         if self.random.random() < 0.85:
-            kinds.sort(key=lambda kind: kind not in missing)
+            kinds.sort(key=lambda kind: (0, self.outcomes[kind].total()) if kind in missing else (1, 0))
         kill = self.random.choice([kind for kind in KILLS if kind in missing] or [*KILLS, "kill_pod", "kill_pod"])
         killer = threading.Timer(self.random.uniform(0, 4), self.kill, [kill, self.random.randrange(1000)])
         kills, hurries, settles = (self.random.random() < chance for chance in (0.4, 0.6, 0.4))

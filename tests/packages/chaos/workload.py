@@ -44,6 +44,7 @@ class Workload:
         self.ledger = Ledger(system.mb_per_minute)
         self.accepted: set[int] = set()
         self.lost: set[int] = set()
+        self.error = "the client has reported no error"
         self.healthy_seconds = 0.0
         self.healthy_bytes = 0
         # Counts the starts and ends of commands and kills. A pod can restart between two samples of the status.
@@ -65,7 +66,8 @@ class Workload:
         while not self.ledger.closed.is_set():
             try:
                 self.system.write(self.ledger)
-            except Unavailable:
+            except Unavailable as error:
+                self.error = f"the client's last error is: {error}"
                 self.ledger.closed.wait(1)
 
     def measure(self) -> None:
@@ -83,7 +85,15 @@ class Workload:
 
     def await_write(self) -> None:
         before = self.ledger.bytes
-        retry("an acknowledged write", self.system.timeout, lambda: self.ledger.bytes > before)
+
+        def has_written() -> bool:
+            if not self.threads[0].is_alive():
+                raise Violation("the driver's `write` has raised an exception")
+            if self.ledger.bytes == before:
+                raise Unavailable(self.error)
+            return True
+
+        retry("an acknowledged write", self.system.timeout, has_written)
 
     def check(self) -> None:
         """Stops the client, and records the acknowledged writes that are missing."""
