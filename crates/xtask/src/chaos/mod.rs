@@ -1,5 +1,6 @@
 //! `cargo xtask chaos`: builds the daemons and `proffer-chaos`, which injects the faults and checks the results.
 
+mod operator;
 pub(crate) mod plant;
 
 use std::io::{BufRead, BufReader};
@@ -31,6 +32,9 @@ const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// Instead, send operator commands and kills to these packages' real software, one at a time [default: all].
+    #[arg(long, value_name = "PACKAGE", num_args = 0.., conflicts_with_all = ["masters", "agents"])]
+    operator: Option<Vec<String>>,
     /// How long to inject faults. A run continues until every kind of fault has occurred.
     #[arg(long, default_value_t = 1)]
     minutes: u32,
@@ -43,10 +47,12 @@ pub(crate) struct Args {
     /// The number of agents.
     #[arg(long, default_value_t = 3)]
     agents: u8,
-    /// Test the binaries in this directory instead of building them. It must also have `proffer-chaos`.
+    /// Test the binaries in this directory instead of building them. It must also have `proffer-chaos`, or
+    /// with `--operator`, `proffer`.
     #[arg(long, value_name = "DIR", conflicts_with = "plant")]
     programs: Option<PathBuf>,
     /// Build the master with this bug from `tests/planted/chaos`. The command succeeds if the checker finds it.
+    /// With `--operator redis`: `outdated_backup`.
     #[arg(long, value_name = "NAME")]
     plant: Option<String>,
 }
@@ -63,6 +69,9 @@ impl Drop for Scratch {
 /// Returns whether the run found no violation, or with `--plant` whether it found the bug.
 pub(crate) fn run(args: &Args) -> Result<bool> {
     ensure!(nix::unistd::geteuid().is_root(), "chaos tests create namespaces and mounts: run this as root");
+    if let Some(names) = &args.operator {
+        return operator::run(names, args);
+    }
     let plant = args.plant.as_deref().map(plant::Plant::named).transpose()?;
     install::need(&TOOLS)?;
     let source = match &args.programs {
