@@ -230,7 +230,7 @@ class Operator:
         return outcomes[-1]
 
     def volume_states(self, volume: str) -> list[str]:
-        return [one["state"] for one in self.query("volume", "list")["volumes"] if f"{one['role']}/{one['name']}" == volume]
+        return [one["state"] for one in self.query("volume", "list")["volumes"] if one["name"] == volume]
 
     def restore(self, outdated: bool = False) -> Optional[str]:
         """With `outdated`, the pod accepts writes after the backup, which loses them."""
@@ -285,9 +285,8 @@ class Operator:
         return "succeeded"
 
     def agent_directory(self, pod: Any) -> Path:
-        name = pod["volume"].rpartition("/")[2]
         files = self.cluster.dir.glob("cluster/agent-*/work/volumes/*/volume.json")
-        return next(file.parents[3] for file in files if f'{name}"' in file.read_text())
+        return next(file.parents[3] for file in files if json.loads(file.read_text())["name"] == pod["volume"])
 
     def kill(self, kind: str, choice: int) -> None:
         self.workload.disturbances += 1
