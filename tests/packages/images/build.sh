@@ -86,7 +86,7 @@ conda() {
         --always-copy --prefix "$root$prefix" --relocate-prefix "$prefix" "$@"
 }
 
-# java21: as /opt/java/openjdk, and first in PATH.
+# java21: as /opt/java/openjdk, and first in PATH. It needs libstdc++6 in the base layer.
 java21() {
     conda /from --no-deps openjdk=21
     mkdir -p "$root/opt/java"

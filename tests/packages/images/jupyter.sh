@@ -1,12 +1,12 @@
 # Image: jupyter/base-notebook:lab-4.6.6
 # Image: jupyter/pyspark-notebook:spark-4.3.0
-debian tar
+debian $JAVA
 account jovyan 1000:100 /home/jovyan /home/jovyan /home/jovyan/work
 java21
 conda /opt/conda python=3.13
 # With pandas and pyarrow, PySpark takes other code paths, which expect them on the workers too.
-pip install --quiet --no-compile --upgrade --target "$root/opt/conda/lib/python3.13/site-packages" --python-version 3.13 \
-    --only-binary :all: jupyterlab==4.6.6 'pandas<3' pyarrow
+pip install --quiet --root-user-action ignore --no-warn-conflicts --no-compile --upgrade --target "$root/opt/conda/lib/python3.13/site-packages" \
+    --python-version 3.13 --only-binary :all: jupyterlab==4.6.6 'pandas<3' pyarrow
 cp -r "$root/opt/conda/lib/python3.13/site-packages/share" "$root/opt/conda/lib/python3.13/site-packages/etc" "$root/opt/conda"
 script /opt/conda/bin/jupyter <<'END'
 command=$1

@@ -1,5 +1,5 @@
 # Image: apache/kafka:4.4.0
-debian busybox
+debian busybox,libstdc++6
 account appuser 1000 /home/appuser /home/appuser /opt/kafka /etc/kafka /var/lib/kafka /var/lib/kafka/data
 # The official image is Alpine with bash: it has BusyBox's utilities, and no Python.
 mkdir -p "$root/usr/local/bin"
