@@ -19,7 +19,7 @@ while read -r tool class; do
 done <<END
 kafka-server-start kafka.Kafka
 kafka-storage kafka.tools.StorageTool
-kafka-configs kafka.admin.ConfigCommand
+kafka-configs org.apache.kafka.tools.ConfigCommand
 kafka-topics org.apache.kafka.tools.TopicCommand
 kafka-cluster org.apache.kafka.tools.ClusterTool
 kafka-metadata-quorum org.apache.kafka.tools.MetadataQuorumCommand
