@@ -1,4 +1,4 @@
-"""Kafka grows from one broker to three, and then loses neither records nor offsets with its first broker."""
+"""Kafka grows from one broker to three, and loses neither records nor offsets through a full stop, a replacement and a removal."""
 
 from cluster import Cluster
 
@@ -23,6 +23,9 @@ with Cluster() as cluster:
 
     cluster.run("kafka", "broker", "add", "1..2")
     cluster.run("kafka", "broker", "start", "1..2")
+    cluster.settle("kafka")
+    described = cluster.run("kafka", "topic", "describe", "early")
+    assert "ReplicationFactor: 3" in described and "min.insync.replicas=2" in described, described
     cluster.run("kafka", "topic", "create", "late")
     cluster.run("kafka", "topic", "produce", "late", text=lines(range(100)))
     assert consume("late", 60) == lines(range(60))
@@ -30,10 +33,21 @@ with Cluster() as cluster:
     cluster.run("kafka", "broker", "stop", "0")
     assert consume("late", 40) == lines(range(60, 100))
 
-    # `early` has its only replica on broker 0.
+    # Broker 0 lacks writes, so no other volume may go. After a full stop it needs the others to catch up.
+    assert cluster.call("kafka", "broker", "replace", "1").returncode != 0
+    cluster.run("kafka", "broker", "stop", "1..2")
+    cluster.run("kafka", "broker", "start", "0..2")
+    cluster.settle("kafka")
+    cluster.run("kafka", "broker", "replace", "0", "--delete-data", "--yes")
+    cluster.settle("kafka")
+
+    # Each broker has the only replica of one partition.
+    cluster.run("kafka", "topic", "create", "single", "--partitions=3", "--replicas=1")
+    cluster.run("kafka", "topic", "produce", "single", text=lines(range(100)))
     cluster.kill("kafka", "controller-0")
-    cluster.run("kafka", "broker", "remove", "0", "--delete-data")
+    cluster.run("kafka", "broker", "remove", "1..2", "--delete-data", "--yes")
+    assert sorted(consume("single", 100).split()) == sorted(lines(range(100)).split())
     assert consume("early", 60) == lines(range(40, 100))
     cluster.run("kafka", "topic", "delete", "late")
-    assert cluster.run("kafka", "topic", "list") == "early\n"
+    assert cluster.run("kafka", "topic", "list") == "early\nsingle\n"
     cluster.uninstall("kafka")

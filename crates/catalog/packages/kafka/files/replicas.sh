@@ -1,55 +1,107 @@
-# replicas.sh join|leave ID READY_IDS
+# replicas.sh catch-up
+# replicas.sh join|leave MEMBERS READY LEAVING, each a list of broker ids.
 #
-# join: gives the internal topics up to three replicas, then waits until this broker has caught up. Kafka never changes
-# a topic's replication by itself, so losing the first broker would lose all consumer offsets.
+# join: starts adding replicas, up to three, to the internal topics and to those that have one on each broker. Kafka never
+# changes a topic's replication by itself, so they would be lost with the first broker. It does not wait for other brokers.
+# catch-up: waits until all replicas on this broker are in sync.
 # leave: moves all replicas off this broker.
 set -eu
-mode=$1 self=$2 ready=$3
-state=/tmp/partitions plan=/tmp/reassignment.json
+mode=$1 members=${2:-} ready=${3:-} leaving=${4:-} self=$POD_INDEX
+state=/tmp/partitions.$mode plan=/tmp/reassignment.$mode
 tool() { sh /etc/kafka/tool.sh "$@"; }
+fail() { echo "$*" >&2; exit 1; }
 
-# Writes one line per partition: topic, number, replicas, in-sync replicas, replicas being added or removed.
+# Writes one line per partition: topic, number, leader, and the lists of replicas, in-sync ones and those being removed.
 describe() {
-    tool topics --describe > $state.raw
+    tool topics --describe > $state.raw || fail "this broker cannot list the topics; a majority of the controllers must run"
     awk -F'\t' '/\tPartition: / {
         split("", field)
         for (i = 1; i <= NF; i++) if (split($i, pair, ": *") == 2) field[pair[1]] = pair[2]
-        print field["Topic"], field["Partition"], field["Replicas"], "," field["Isr"] ",",
-            field["Adding Replicas"] field["Removing Replicas"]
+        print field["Topic"], field["Partition"], field["Leader"], "," field["Replicas"] ",", "," field["Isr"] ",",
+            "," field["Removing Replicas"] ","
     }' $state.raw > $state
 }
 
-describe
-if [ "$mode" = join ] && ! grep -q '^__transaction_state ' $state; then
-    for topic in __consumer_offsets __transaction_state; do
-        tool topics --create --if-not-exists --topic $topic --partitions 16 --replication-factor 1 \
-            --config cleanup.policy=compact --config segment.bytes=104857600
-    done
-    describe
-fi
-
-awk -v mode="$mode" -v self="$self" -v ready="$ready" '
-    BEGIN { brokers = split(ready " " self, id, " ") }
-    $5 == "" {
-        count = split($3, old, ",")
-        wanted = mode == "join" && $1 ~ /^__/ && count < 3 ? 3 : count
-        new = ""; count = 0
-        for (i = 1; i in old; i++) if (mode == "join" || old[i] != self) { new = new "," old[i]; count++ }
-        for (i = 0; i < brokers && count < wanted; i++) {
-            other = id[($2 + i) % brokers + 1]
-            if (!index(new ",", "," other ",") && (mode == "join" || other != self)) { new = new "," other; count++ }
+# Starts the moves that are due. Brokers that were removed with --force lose their replicas too.
+reassign() {
+    awk -v mode="$mode" -v self="$self" -v members=" $members " -v ready=" $ready $self " -v leaving=" $leaving " '
+        function has(list, id) { return index(list, " " id " ") }
+        BEGIN { brokers = split(ready, broker, " ") }
+        {
+            old = " "; size = 0
+            for (i = 2; i < split($4, replica, ","); i++) if (!index($6, "," replica[i] ",")) { old = old replica[i] " "; size++ }
         }
-        if (count == 0) { print "no other broker is ready to take over " $1 > "/dev/stderr"; exit 1 }
-        if (new != "," $3) printf "%s{\"topic\":\"%s\",\"partition\":%s,\"replicas\":[%s]}", moves++ ? "," : "", $1, $2, substr(new, 2)
-    }' $state > $plan.moves
-if [ -s $plan.moves ]; then
-    echo "{\"version\":1,\"partitions\":[$(cat $plan.moves)]}" > $plan
-    tool reassign-partitions --execute --additional --reassignment-json-file $plan > /dev/null
-    describe
-fi
+        NR == FNR { if ($1 == "__transaction_state") full = size; next }
+        mode == "leave" && !has(old, self) { next }
+        {
+            wanted = mode == "join" && size < 3 && ($1 ~ /^__/ || size == full) ? 3 : size
+            new = " "; count = 0; down = ""
+            for (i = 1; i <= split(old, replica, " "); i++) {
+                if (!has(members, replica[i]) || (mode == "leave" && replica[i] == self)) continue
+                new = new replica[i] " "; count++
+                if (!has(ready, replica[i])) down = replica[i]
+            }
+            if (mode == "join" && !count) next
+            for (i = 0; i < brokers && count < wanted; i++) {
+                other = broker[($2 + i) % brokers + 1]
+                if (!has(new, other) && !has(leaving, other)) { new = new other " "; count++ }
+            }
+            if (new == old) next
+            if (!count) blocked = "no other broker is ready to take over " $1 "; start one"
+            if (down != "") blocked = $1 " has a replica on broker " down ", which must be started or replaced"
+            gsub(/^ | $/, "", new); gsub(/ /, ",", new)
+            move[moves++] = "{\"topic\":\"" $1 "\",\"partition\":" $2 ",\"replicas\":[" new "]}"
+        }
+        END {
+            if (blocked != "" && mode == "leave") { print blocked > "/dev/stderr"; exit 1 }
+            # The broker that is down makes these moves when it joins.
+            if (blocked != "" || !moves) exit
+            printf "{\"version\":1,\"partitions\":["
+            for (i = 0; i < moves; i++) printf "%s%s", i ? "," : "", move[i]
+            print "]}"
+        }' $state $state > $plan
+    [ -s $plan ] || return 0
+    tool reassign-partitions --execute --additional --reassignment-json-file $plan > $plan.out || fail "$(grep -m 1 -i error $plan.out)"
+}
 
-until awk -v mode="$mode" -v self=",$self," \
-    'index("," $3 ",", self) && (mode == "leave" || !index($4, self)) { exit 1 }' $state; do
-    sleep 1
-    describe
-done
+# Kafka ignores the brokers' files for this setting once it tracks eligible leaders.
+set_min_insync() {
+    wanted=$MIN_INSYNC
+    [ "$wanted" != 0 ] || wanted=$(awk '$1 == "__transaction_state" { print (split($5, id, ",") > 4 ? 2 : split($4, id, ",") > 4 ? "" : 1); exit }' $state)
+    actual=$(sed -n 's/^Topic: __transaction_state\s.*min\.insync\.replicas=\([0-9]*\).*/\1/p' $state.raw)
+    [ -z "$wanted" ] || [ "$wanted" = "${actual:-1}" ] ||
+        tool configs --alter --entity-type brokers --entity-default --add-config "min.insync.replicas=$wanted"
+}
+
+describe
+case $mode in
+    join)
+        if ! grep -q '^__transaction_state ' $state; then
+            for topic in __consumer_offsets __transaction_state; do
+                tool topics --create --if-not-exists --topic $topic --partitions 16 --replication-factor 1 \
+                    --config cleanup.policy=compact --config segment.bytes=104857600
+            done
+            describe
+        fi
+        reassign
+        ;;
+    catch-up)
+        polls=0
+        while awk -v self=",$self," 'index($4, self) && !index($5, self) { print $3, $1 "-" $2 }' $state > $state.behind; [ -s $state.behind ]; do
+            offline=$(sed -n 's/^none //p' $state.behind | head -n 1)
+            polls=$((polls + 1))
+            [ -z "$offline" ] || [ $polls -lt 5 ] || fail "the partition $offline has no leader; start the broker that led it last"
+            sleep 2
+            describe
+        done
+        set_min_insync
+        ;;
+    leave)
+        while awk -v self=",$self," 'index($4, self) { found = 1 } END { exit !found }' $state; do
+            reassign
+            sleep 2
+            describe
+        done
+        set_min_insync
+        ;;
+esac
