@@ -1,36 +1,227 @@
-"""PostgreSQL keeps every committed row through failovers in both directions, and stops cleanly under a client."""
+"""PostgreSQL keeps every committed row. Further arguments select parts: failover, restore or upgrade."""
 
 import subprocess
+import sys
+from pathlib import Path
 
 from cluster import PROFFER, Cluster, until
 
-with Cluster() as cluster:
+HERE = Path(__file__).resolve().parent
+SOURCE = str(HERE.parents[1] / "crates/catalog/packages/postgresql")
+PREVIOUS = str(HERE / "postgresql-ffd024bd")
 
-    def sql(statement: str) -> str:
-        return cluster.run("postgresql", "psql", "--tuples-only", "--no-align", "--command", statement).strip()
 
-    def primary() -> str:
-        return str(next(pod["name"] for pod in cluster.pods("postgresql") if pod["leads"]))
+class Postgres:
+    def __init__(self, cluster: Cluster, name: str = "postgresql", commits: int = 0) -> None:
+        self.cluster, self.name, self.commits = cluster, name, commits
 
-    cluster.install("postgresql")
-    sql("create table birds as select generate_series(1, 1000) as n")
+    def sql(self, *statements: str) -> str:
+        return self.cluster.run(self.name, "psql", "-qAt", *(f"--command={one}" for one in statements)).strip()
+
+    def check(self) -> None:
+        """Waits until it has settled, commits a row, and checks that the rows of all earlier calls are there."""
+        self.cluster.settle(self.name)
+        self.commits += 1
+        statements = ("create table if not exists commits ()", "insert into commits default values")
+        assert self.sql(*statements, "select count(*) from commits") == str(self.commits)
+
+    def set(self, *options: str) -> None:
+        self.cluster.run("package", "upgrade", self.name, "--keep-version", *(f"--set={option}" for option in options))
+
+    def verb(self, verb: str, pod: str, *flags: str) -> None:
+        self.cluster.run("package", "pod", self.name, verb, *pod.split("-"), *flags)
+
+    def primary(self) -> str:
+        return str(next(pod["name"] for pod in self.cluster.pods(self.name) if pod["leads"]))
+
+    def standby(self) -> str:
+        return str(next(pod["name"] for pod in self.cluster.pods(self.name) if not pod["leads"]))
+
+    def task(self, pod: str) -> str:
+        return str(self.cluster.pod(self.name, pod)["task"])
+
+    def log(self, pod: str) -> str:
+        return self.cluster.call("logs", self.task(pod)).stderr
+
+    def shell(self, pod: str, script: str) -> str:
+        return self.cluster.run("exec", self.task(pod), "--", "sh", "-ec", script)
+
+    def password(self) -> str:
+        return str(self.cluster.json("package", "show", self.name)["secrets"]["password"])
+
+    def accepts(self, password: str) -> bool:
+        login = ["sh", "-c", 'PGPASSWORD=$0 psql --host="$HOST" --no-password --command=', password]
+        return self.cluster.call("exec", self.task(self.primary()), "--", *login).returncode == 0
+
+    def recycle_wal(self) -> None:
+        """Moves on by more WAL than a volume of 512 MiB keeps, without a commit."""
+        self.sql(*["select pg_logical_emit_message(false, '', ''), pg_switch_wal()", "checkpoint"] * 8)
+
+
+def failover(cluster: Cluster) -> None:
+    db = Postgres(cluster)
+    cluster.install(SOURCE, "disk=512")
+    # More than one WAL segment, which a crash recovery before the rewind must keep.
+    db.sql("create table birds as select n, repeat('x', 900) from generate_series(1, 40000) n")
     cluster.answered("postgresql")
-    cluster.run("package", "upgrade", "postgresql", "--set=servers=2")
-    for rows in (1001, 1002):
-        sql(f"insert into birds values ({rows})")
-        before = primary()
-        cluster.kill("postgresql", before)
-        cluster.settle("postgresql")
-        assert primary() != before
-        assert sql("select count(*) from birds") == str(rows)
+    db.set("servers=2")
+    db.sql("update birds set n = -n")
 
-    name = primary()
-    task = cluster.pod("postgresql", name)["task"]
+    print("A crashed primary is rewound, in both directions.")
+    for _ in range(2):
+        before = db.primary()
+        cluster.kill(db.name, before)
+        db.check()
+        assert db.primary() != before
+        assert "cloning" not in db.log(before)
+
+    print("Neither hooks nor replication use the password of postgres.")
+    db.sql("alter role postgres password 'mine'; alter role postgres set default_transaction_read_only = on")
+    before = db.standby()
+    cluster.run(db.name, "switchover", before[-1])
+    cluster.settle(db.name)
+    assert db.primary() == before and db.accepts("mine") and not db.accepts(db.password())
+    db.sql("set default_transaction_read_only = off", "alter role postgres reset all")
+    db.check()
+
+    print("Only the standby acknowledges commits, and it rejoins when its WAL is gone.")
+    standby = db.standby()
+    archiver = ["sh", "-c", "mkdir /tmp/wal; exec pg_receivewal --synchronous --no-loop -D /tmp/wal"]
+    with subprocess.Popen([PROFFER, "exec", db.task(db.primary()), "--", *archiver], env=cluster.env):
+        db.verb("stop", standby)
+        until("the archiver", lambda: db.sql("select application_name from pg_stat_replication") == "pg_receivewal")
+        assert db.sql("select sync_state from pg_stat_replication") == "async"
+        db.sql("select pg_terminate_backend(pid) from pg_stat_replication")
+    db.recycle_wal()
+    db.verb("start", standby)
+    db.check()
+    assert "the WAL that it needs is gone" in db.log(standby)
+
+    print("An interrupted rewind or clone is not taken for a copy.")
+    db.shell(standby, 'touch "$PGDATA.rewinding"; mkdir "$PGDATA.new"; touch "$PGDATA.new/part"; rm "$PGDATA"/base/5/1259')
+    cluster.kill(db.name, standby)
+    db.check()
+    assert db.shell(standby, 'ls "$PGDATA/.."; psql -Atc "select count(*) > 0 from birds"').split() == ["pg", "t"]
+
+    print("A standby is ready only while it streams, and keeps running meanwhile.")
+    task = db.task(standby)
+    db.shell(db.primary(), 'sed -i "1i host replication all all reject" "$PGHOST/pg_hba.conf"')
+    db.sql("select pg_reload_conf()")
+
+    def is_cut_off() -> bool:
+        db.sql("select pg_terminate_backend(pid) from pg_stat_replication")
+        return bool(cluster.pod(db.name, standby)["state"] != "READY")
+
+    until("the standby to be unready", is_cut_off)
+    db.shell(db.primary(), 'sed -i 1d "$PGHOST/pg_hba.conf"')
+    db.sql("select pg_reload_conf()")
+    db.check()
+    assert db.task(standby) == task
+
+    print("Settings are text, limits can be lowered, and harmful ones are refused.")
+    db.set(r"""settings=["max_connections=30", "app.note=it's $(id) \"a\" \\ b"]""")
+    assert db.sql("show max_connections") == "30" and db.sql("show app.note") == 'it\'s $(id) "a" \\ b'
+    for setting, cause in [("FSYNC=off", "lose"), ("wal_level=minimal", "replication"), ("port=1", "addresses")]:
+        refused = cluster.call("package", "upgrade", db.name, "--keep-version", f'--set=settings=["{setting}"]')
+        assert refused.returncode == 2 and cause in refused.stderr, refused
+
+    print("Scaling keeps the primary, whichever index it has, and a kept volume does not lead.")
+    if db.primary() != "server-1":
+        cluster.run(db.name, "switchover", "1")
+        cluster.settle(db.name)
+    db.set("servers=1")
+    db.check()
+    db.sql("create unlogged table notes as select 1")
+    db.verb("restart", "server-1")
+    db.check()
+    assert db.sql("table notes") == "1"
+    db.recycle_wal()
+    db.set("servers=2")
+    db.check()
+    cluster.run("package", "uninstall", db.name)
+    cluster.install(SOURCE)
+    db.check()
+
+    name = db.primary()
+    task = db.task(name)
     with subprocess.Popen([PROFFER, "postgresql", "psql", "-c", "select pg_sleep(600)"], env=cluster.env):
-        until("the client", lambda: sql("select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == "1")
-        cluster.run("package", "pod", "postgresql", "restart", "server", name[-1])
+        until("the client", lambda: db.sql("select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == "1")
+        db.verb("restart", name)
     assert "database system is shut down" in cluster.call("logs", task).stderr
-    cluster.settle("postgresql")
-    sql("insert into birds values (0)")
-    assert "COPY public.birds" in cluster.run("postgresql", "dump")
+    db.check()
+    assert db.sql("select count(*) from birds") == "40000"
     cluster.uninstall("postgresql")
+
+
+def restore(cluster: Cluster) -> None:
+    old, new = Postgres(cluster, "old"), Postgres(cluster, "new")
+
+    def install(db: Postgres, *flags: str) -> None:
+        cluster.run("package", "install", SOURCE, f"--name={db.name}", "--set=disk=512", *flags)
+
+    install(old)
+    old.sql("create role app login password 'secret'", "create database shop owner app")
+    old.check()
+    dump, complete = cluster.run("old", "dump"), old.shell("server-0", "pg_dumpall")
+    assert "proffer_internal" not in dump
+
+    print("Dumps load into a new installation, which keeps its password.")
+    install(new, "--set=servers=2")
+    for text in (dump, complete):
+        cluster.run("new", "psql", "--set=ON_ERROR_STOP=1", text=text)
+        new.commits = old.commits
+        new.check()
+        assert new.accepts(new.password()) and not new.accepts(old.password())
+        new.sql("drop table commits", "drop database shop", "drop role app")
+    # Past the filter of `proffer new psql`, as with any other client.
+    cluster.run("exec", "-i", new.task(new.primary()), "--", "psql", text=complete)
+    until("the generated password", lambda: new.accepts(new.password()))
+    new.commits = old.commits
+    new.verb("restart", new.standby())
+    new.check()
+
+    print("Another database on a stale volume is set aside.")
+    backup = str(cluster.dir / "backup.tar")
+    old.verb("stop", "server-0")
+    cluster.run("volume", "backup", "services/old/server-0", backup)
+    standby = new.standby()
+    new.verb("stop", standby)
+    cluster.run("volume", "destroy", f"services/new/{standby}", "--yes")
+    until("its deletion", lambda: len(cluster.json("volume", "list")["volumes"]) == 2)
+    cluster.run("volume", "restore", f"services/new/{standby}", backup)
+    new.verb("start", standby)
+    new.check()
+    assert "PG_VERSION" in new.shell(standby, 'ls "$PGDATA".[0-9]*')
+    cluster.uninstall("old", "new")
+
+    print("A volume backup loads into a new installation.")
+    for index, servers in [(0, 1), (1, 2)]:
+        copy = Postgres(cluster, f"copy{index}", old.commits)
+        cluster.run("volume", "restore", f"services/{copy.name}/server-{index}", backup)
+        install(copy, f"--set=servers={servers}")
+        copy.check()
+        assert copy.accepts(copy.password())
+        cluster.uninstall(copy.name)
+
+
+def upgrade(cluster: Cluster) -> None:
+    for servers in (1, 2):
+        db = Postgres(cluster)
+        cluster.run("package", "install", PREVIOUS, f"--set=servers={servers}")
+        db.check()
+        password = db.password()
+        cluster.run("package", "upgrade", db.name, f"--from={SOURCE}")
+        db.check()
+        assert db.accepts(password)
+        cluster.run("package", "rollback", db.name)
+        db.check()
+        cluster.run("package", "upgrade", db.name, f"--from={SOURCE}")
+        cluster.kill(db.name, db.primary())
+        db.check()
+        cluster.uninstall(db.name)
+
+
+PARTS = {part.__name__: part for part in (failover, restore, upgrade)}
+with Cluster() as secured:
+    for chosen in sys.argv[3:] or PARTS:
+        PARTS[chosen](secured)

@@ -40,6 +40,10 @@ class Driver(System):
             "PGCONNECT_TIMEOUT": "5",
         }
 
+    def may_discard_volume(self) -> bool:
+        # Replacing the only server is a request for an empty database.
+        return sum(pod["state"] != "REMOVING" for pod in self.show()["pods"]) > 1
+
     def prepare(self) -> None:
         self.output([*PSQL, "--command", SCHEMA], self.env())
 

@@ -1,54 +1,398 @@
-# server.sh start ADDRESSES | check
+# server.sh start [SETTING...] | lead | caught_up | ready | health
 #
-# Of two servers, each starts as a standby, and only the `lead` hook promotes one. Commits are synchronous, so either
-# has every row that a client saw committed.
-set -eu
-founder='{{#pod.first}}{{^pod.replaces}}yes{{/pod.replaces}}{{/pod.first}}'
-led_last='{{leader.server.name}}'
-peer=
-[ "$1" = start ] && echo "$2" > /tmp/servers
-for address in $(cat /tmp/servers); do
-    [ "$address" = "$PGHOST:$PGPORT" ] || peer="host=${address%:*} port=${address##*:} user=postgres"
+# `start` supervises the server. It follows the primary until the hook `lead` chooses this pod, and only then accepts
+# writes. The other verbs communicate with it through files in $run.
+#
+# A copy is changed in place only while it is stale. Otherwise a clone replaces it in one step, once that is complete.
+set -u
+run=$PGHOST
+role=proffer_internal
+PATH=$(dirname "$(command -v postgres)"):$PATH
+# One random line for each time that a server began to accept writes. Timelines cannot tell whether two copies share
+# their history, because a restored backup reuses their numbers.
+terms=$PGDATA/proffer_terms
+password=$PGPASSWORD
+unset PGPASSWORD
+
+hosts= ports= standbys= count=0
+for entry in $SERVERS; do
+    IFS=, read -r name host port <<< "$entry"
+    [ "$name" = "$POD_NAME" ] && continue
+    hosts+=,$host ports+=,$port standbys+=,\"proffer-$name\" count=$((count + 1))
 done
-ask() { psql --no-psqlrc --tuples-only --no-align --command "$@" 2> /dev/null || true; }
-peer_is_standby() { ask 'select pg_is_in_recovery()' "$peer"; }
+primary="host=${hosts#,} port=${ports#,} user=$role dbname=postgres passfile=$run/pgpass target_session_attrs=primary"
+primary+=" connect_timeout=5 keepalives_idle=10 keepalives_interval=5 keepalives_count=3"
+this="from pg_stat_replication where application_name = 'proffer-$POD_NAME' and state = 'streaming'"
 
-if [ "$1" = check ]; then
-    pg_isready --quiet
-    # A standby that cannot follow the primary has diverged, and is rewound at its restart.
-    [ -z "$peer" ] || [ "$(peer_is_standby)" != f ] || [ "$(ask 'select count(*) from pg_stat_wal_receiver')" != 0 ]
+log() { echo "proffer: $*" >&2; }
+fail() { log "$@"; exit 1; }
+# Overrides what users can set for a role or a database, and keeps passwords out of the log.
+options='-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=5s -c default_transaction_read_only=off
+    -c synchronous_commit=local -c password_encryption=scram-sha-256
+    -c log_statement=none -c log_min_error_statement=panic -c log_min_duration_statement=-1'
+sql() {
+    PGOPTIONS=$options timeout "${limit:-20}" psql --no-psqlrc --no-password -qAt --set=ON_ERROR_STOP=1 --dbname="$1" \
+        <<< "$2" 2> /dev/null
+}
+here() { sql "user=$role dbname=postgres" "$1"; }
+there() { [ -n "$hosts" ] && sql "$primary" "$1"; }
+control() { LC_ALL=C pg_controldata 2> /dev/null | sed -n "s/^$1: *//p"; }
+is_chosen() { [ -e "$run/chosen" ]; }
+is_stale() { [ "$POD_DATA" = stale ] && [ ! -e "$run/caught_up" ]; }
+is_streaming() { [ -e "$run/following" ] && [ "$(here 'select status from pg_stat_wal_receiver')" = streaming ]; }
+
+case $1 in
+lead)
+    until touch "$run/chosen" 2> /dev/null && [ -e "$run/leading" ]; do sleep 0.1; done
     exit
-fi
+    ;;
+caught_up)
+    # An earlier version of this package accepts any client as its synchronous standby, hence the check of the setting.
+    named="position('\"proffer-$POD_NAME\"' in current_setting('synchronous_standby_names')) > 0"
+    until
+        lsn=$(there "select pg_current_wal_flush_lsn() $this and sync_state = 'sync' and $named limit 1") && [ -n "$lsn" ]
+    do sleep 0.5; done
+    # The primary can still list a connection from a previous volume of this pod, so both sides must agree.
+    until
+        [ "$(there "select bool_or(flush_lsn >= '$lsn') $this and sync_state = 'sync'")" = t ] &&
+            [ "$(here "select greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) >= '$lsn'")" = t ] &&
+            is_streaming
+    do sleep 0.2; done
+    touch "$run/caught_up" && is_streaming
+    exit
+    ;;
+ready)
+    if [ -e "$run/leading" ]; then pg_isready --quiet; else is_streaming; fi
+    exit
+    ;;
+health)
+    # Exit code 1 means that the server is recovering or shutting down.
+    [ -e "$run/answered" ] || exit 0
+    pg_isready --quiet --timeout=15
+    [ $? != 2 ] || [ ! -e "$run/answered" ]
+    exit
+    ;;
+esac
 
-# The lock of a killed server names a process id that another process may have now.
-rm -f "$PGDATA/postmaster.pid"
-if [ ! -d "$PGDATA" ]; then
-    rm -rf "$PGDATA.new"
-    if [ -z "$peer" ] || { [ -n "$founder" ] && [ -z "$(peer_is_standby)" ]; }; then
-        echo "$PGPASSWORD" > /tmp/password
-        initdb --pgdata="$PGDATA.new" --username=postgres --pwfile=/tmp/password --auth=scram-sha-256 --encoding=UTF8 --data-checksums
-        printf 'host %s all all scram-sha-256\n' all replication >> "$PGDATA.new/pg_hba.conf"
-    else
-        until [ "$(peer_is_standby)" = f ]; do sleep 0.5; done
-        pg_basebackup --dbname="$peer" --pgdata="$PGDATA.new" --checkpoint=fast
-    fi
-    mv "$PGDATA.new" "$PGDATA"
-elif [ -n "$peer" ]; then
-    while state=$(peer_is_standby); [ "$state" != f ] && [ ! -e "$PGDATA/standby.signal" ]; do
-        # This was the primary. A running peer is about to be promoted, and an absent one may have been.
-        [ -z "$state" ] && [ "$led_last" = "$POD_NAME" ] && break
-        sleep 0.5
+shift
+server= job= raised= cloned= needs_clone= reported= stopping=
+
+# Sleeps for 0.1 s without starting a process.
+nap() { read -r -t 0.1 <> "$run/never"; }
+# A trap that interrupts `read` cannot wait for children, so signals are handled here.
+tick() {
+    [ -n "$stopping" ] || nap
+    [ -n "$stopping" ] || return 0
+    is_running "$job" && kill "$job"
+    stop_server
+    exit 0
+}
+trap stopping=yes INT TERM
+is_running() { [ -n "$1" ] && kill -0 "$1" 2> /dev/null; }
+# Sleeps for $1 ticks, or until the server exits or this pod is chosen.
+pause() {
+    for ((ticks = $1; ticks > 0; ticks--)); do
+        { [ -n "$server" ] && ! is_running "$server"; } || { is_chosen && [ ! -e "$run/leading" ]; } && return
+        tick
     done
-    if [ "$state" = f ]; then
-        ask checkpoint "$peer"
-        rm -f "$PGDATA/standby.signal"
-        pg_rewind --target-pgdata="$PGDATA" --source-server="$peer dbname=postgres"
-    fi
-fi
+}
+report() { [ "$reported" = "$1" ] || log "$1"; reported=$1; }
+# Runs a long command so that a signal is handled at once.
+await() {
+    "$@" &
+    job=$!
+    while is_running "$job"; do tick; done
+    wait "$job"
+}
 
-set -- -c listen_addresses="$PGHOST" -c unix_socket_directories= -c wal_keep_size=512MB
-if [ -n "$peer" ]; then
-    touch "$PGDATA/standby.signal"
-    set -- "$@" -c primary_conninfo="$peer" -c synchronous_standby_names='*' -c wal_retrieve_retry_interval=1s
-fi
-exec postgres "$@"
+stop_server() {
+    rm -f "$run/following" "$run/leading" "$run/answered"
+    # A server that has only just started ignores the signal.
+    while is_running "$server"; do kill -INT "$server" && nap; done
+    server=
+}
+
+configure() {
+    mkdir -m 700 "$run" && mkfifo "$run/never" || exit
+    echo "*:*:*:$role:$INTERNAL_PASSWORD"$'\n'"*:*:*:postgres:$password" > "$run/pgpass"
+    # PostgreSQL's defaults would let the WAL fill a small volume.
+    local eighth=$((DISK / 8 < 16 ? 16 : DISK / 8))
+    cat > "$run/postgresql.conf" << END
+include '$PGDATA/postgresql.conf'
+wal_keep_size = $((eighth < 512 ? eighth : 512))MB
+max_wal_size = $((eighth < 512 ? eighth * 2 : 1024))MB
+min_wal_size = $((eighth < 40 ? eighth * 2 : 80))MB
+max_slot_wal_keep_size = $((eighth * 2))MB
+wal_retrieve_retry_interval = 1s
+END
+    flags=(-c config_file="$run/postgresql.conf")
+    # Of two values the later one takes precedence, and all of them override ALTER SYSTEM.
+    [ -z "$hosts" ] || flags+=(-c synchronous_commit=on -c fsync=on -c full_page_writes=on)
+    for setting; do flags+=(-c "$setting"); done
+    [ -z "$hosts" ] || flags+=(-c synchronous_standby_names="FIRST $count (${standbys#,})")
+    flags+=(-c listen_addresses="$HOST" -c port="$PGPORT" -c unix_socket_directories="$run" -c hba_file="$run/pg_hba.conf")
+    flags+=(-c hot_standby=on -c primary_slot_name= -c recovery_min_apply_delay=0 -c recovery_target_timeline=latest)
+}
+
+# Prints the flags for limits that must be higher than configured: recovery needs those of the server that wrote the WAL.
+raised_limits() {
+    local pair recorded configured
+    for pair in max_connections max_worker_processes max_wal_senders \
+        max_prepared_xacts:max_prepared_transactions max_locks_per_xact:max_locks_per_transaction; do
+        recorded=$(control "${pair%:*} setting")
+        configured=$(postgres -C "${pair#*:}" "${flags[@]}") || return
+        [ "${recorded:-0}" -le "$configured" ] || echo "--${pair#*:}=$recorded"
+    done
+}
+
+start_server() {
+    # Only this container's user can reach the socket.
+    {
+        printf 'local %s all trust\n' all replication
+        printf "host %s $role all scram-sha-256\n" postgres replication
+        cat "$PGDATA/pg_hba.conf"
+    } > "$run/pg_hba.conf"
+    raised=
+    if [ -e "$PGDATA/standby.signal" ]; then
+        raised=$(raised_limits) || fail 'the server rejects its configuration; check the option `settings`'
+    fi
+    postgres "${flags[@]}" $raised -c primary_conninfo="${hosts:+$primary application_name=proffer-$POD_NAME}" &
+    server=$!
+}
+
+# Creates or repairs the package's role. If its password is not this installation's, the roles come from another
+# installation's dump or backup, so `postgres` gets the generated password too.
+repair_roles() {
+    local proof="'Managed by proffer. ' || encode(sha256(convert_to('$INTERNAL_PASSWORD' || rolpassword, 'UTF8')), 'hex')"
+    local own="from pg_authid where rolname = '$role'"
+    sql "$1 dbname=postgres" "
+        select count(*) = 0 as missing,
+            bool_or(shobj_description(oid, 'pg_authid') = $proof) is not true as replaced,
+            bool_or(rolsuper and rolcanlogin and rolvaliduntil = 'infinity') is not true as restricted $own \\gset
+        begin;
+        \\if :missing
+            create role $role;
+        \\endif
+        \\if :restricted
+            alter role $role superuser login replication valid until 'infinity';
+        \\endif
+        \\if :replaced
+            alter role $role password '$INTERNAL_PASSWORD';
+            select format('comment on role $role is %L', $proof) $own \\gexec
+            select format('alter role postgres password %L', '$password') from pg_authid where rolname = 'postgres' \\gexec
+        \\endif
+        commit"
+}
+
+# Sets $identifier and $history to those of the primary. An earlier version of this package lacks the role.
+find_primary() {
+    local query="select system_identifier || ' ' || coalesce(pg_read_file('${terms##*/}', 0, 1 << 28, true), '')
+        from pg_control_system()" found
+    [ -n "$hosts" ] || return
+    found=$(there "$query") || { repair_roles "$primary user=postgres" && found=$(there "$query"); } || return
+    identifier=${found%% *} history=${found#* }
+}
+is_same_database() { [ "$(control 'Database system identifier')" = "$identifier" ]; }
+is_related() { is_same_database && [[ $history == *"$(tail -n 1 "$terms" 2> /dev/null)"* ]]; }
+write_terms() { printf '%s\n' "$@" > "$terms.new" && sync "$terms.new" && mv "$terms.new" "$terms" && sync "$PGDATA"; }
+
+discard() { mv "$PGDATA" "$PGDATA.old" && sync "${PGDATA%/*}" && rm -rf "$PGDATA.old"; }
+
+# Completes or removes what an interrupted rewind or clone has left.
+tidy() {
+    rm -rf "$PGDATA.new" "$PGDATA.old"
+    if [ -e "$PGDATA.rewinding" ] || [ -d "$PGDATA.complete" ]; then
+        [ ! -d "$PGDATA" ] || discard || exit
+        [ ! -d "$PGDATA.complete" ] || mv "$PGDATA.complete" "$PGDATA" || exit
+        rm -f "$PGDATA.rewinding"
+        sync "${PGDATA%/*}"
+    fi
+    # The lock of a killed server names a process id that another process may have now.
+    rm -f "$PGDATA/postmaster.pid"
+}
+
+initialize() {
+    await initdb --pgdata="$PGDATA.new" --username=postgres --pwfile=<(echo "$password") --auth=scram-sha-256 \
+        --encoding=UTF8 --data-checksums --no-instructions || exit
+    printf 'host %s all all scram-sha-256\n' all replication >> "$PGDATA.new/pg_hba.conf"
+    sync "$PGDATA.new/pg_hba.conf" && mv "$PGDATA.new" "$PGDATA" && sync "${PGDATA%/*}" || exit
+}
+
+# Turns a former primary into a standby.
+rewind() {
+    local command=(pg_rewind --target-pgdata="$PGDATA" --source-server="$primary" --no-ensure-shutdown)
+    # pg_rewind would do this itself, but its checkpoint would remove the WAL that it then needs.
+    if [ "$(control 'Database cluster state')" != 'shut down' ]; then
+        await postgres --single "${flags[@]}" -c wal_keep_size=1000TB template1 > /dev/null || return
+    fi
+    # pg_rewind reads the timeline from the control file, which has the new one only after a checkpoint.
+    limit=1h await there checkpoint || return
+    # Most failures occur before the first change, and then the copy is still intact.
+    LC_ALL=C await "${command[@]}" --dry-run 2> "$run/rewind" || { cat "$run/rewind" >&2; return 1; }
+    if ! grep -q 'no rewind required' "$run/rewind"; then
+        log 'rewinding to the point where the primary was promoted'
+        touch "$PGDATA.rewinding" && sync "${PGDATA%/*}" || return
+        await "${command[@]}" || return
+    fi
+    touch "$PGDATA/standby.signal" && sync "$PGDATA" && rm -f "$PGDATA.rewinding" && sync "${PGDATA%/*}"
+}
+
+clone() {
+    log 'cloning the primary'
+    LC_ALL=C pg_basebackup --dbname="$primary" --no-password --pgdata="$PGDATA.new" --checkpoint=fast --no-manifest 2> "$run/clone" &
+    job=$!
+    while is_running "$job"; do
+        is_chosen && kill "$job"
+        tick
+    done
+    if wait "$job" && touch "$PGDATA.new/standby.signal" && sync "$PGDATA.new"; then
+        if [ -d "$PGDATA" ] && is_other_database; then
+            local kept=$PGDATA.$(control 'Database system identifier').$(date +%s)
+            mv "$PGDATA" "$kept" || exit
+            log "this volume held another database, which is kept in $kept"
+        fi
+        mv "$PGDATA.new" "$PGDATA.complete" && sync "${PGDATA%/*}" || exit
+        cloned=yes needs_clone=
+        tidy
+        return
+    fi
+    cat "$run/clone" >&2
+    tidy
+    if grep -qE 'No space left|quota exceeded' "$run/clone"; then
+        [ -d "$PGDATA" ] || fail 'the volume is too small for the database; raise the option `disk`'
+        is_stale && ! is_other_database ||
+            fail "the volume has no room for a second copy; raise the option \`disk\`, or replace $POD_NAME"
+        log 'deleting the stale copy to make room'
+        is_chosen || discard
+    fi
+    pause 20
+    return 1
+}
+is_other_database() { [ -n "$(control 'Database system identifier')" ] && ! is_same_database; }
+
+# Prepares the volume for following the primary. Fails if that has to wait.
+join() {
+    if ! find_primary; then
+        # A current standby runs without a primary, so that it can be promoted at once.
+        [ -e "$PGDATA/standby.signal" ] && ! is_stale && return
+        report 'waiting for a primary, or to be chosen as the primary'
+        return 1
+    fi
+    if [ ! -d "$PGDATA" ]; then
+        clone
+    elif ! is_related && { [ "$POD_DATA" = first ] || { ! is_stale && ! is_same_database; }; }; then
+        report "the primary has another database than this current volume; replace the pod with the wrong one"
+        return 1
+    elif ! is_related || [ -n "$needs_clone" ]; then
+        clone
+    elif [ ! -e "$PGDATA/standby.signal" ] && ! { is_stale && rewind; }; then
+        tidy
+        # The primary may have been the cause, and then the next attempt can rewind.
+        find_primary && clone
+    fi
+}
+
+# Prints the title of the startup process, which names a WAL segment. Succeeds if it is waiting and not working.
+startup_waits() {
+    local process state
+    for process in $(grep -l ': startup' /proc/[0-9]*/cmdline 2> /dev/null); do
+        read -r _ _ state parent _ < "${process%/*}/stat" && [ "$parent" = "$server" ] || continue
+        tr -d '\0' < "$process"
+        [ "$state" = S ]
+        return
+    done 2> /dev/null
+    return 1
+}
+
+# Runs a standby until this pod is chosen, or until the server has to be stopped.
+follow() {
+    local receiver= confirmed= status idle=0 title before=
+    start_server
+    while is_running "$server"; do
+        is_chosen && return
+        status=$(here "select (select pid from pg_stat_wal_receiver where status = 'streaming'), pg_is_wal_replay_paused()") &&
+            : > "$run/answered"
+        receiver=${status%|*}
+        # Replay pauses when the primary's limits have been raised above this server's.
+        if [ "${status#*|}" = t ] && [ "$(raised_limits)" != "$raised" ]; then
+            stop_server
+            return
+        elif [ -n "$receiver" ] && [ "$receiver" = "$confirmed" ]; then
+            pause 20
+            continue
+        fi
+        rm -f "$run/following"
+        if ! find_primary; then
+            idle=0
+            # An earlier version of this package does not restart a primary while its standby runs.
+            is_stale && stop_server && return
+        elif ! is_related; then
+            stop_server
+            return
+        elif [ -n "$receiver" ] && [ "$(there "select count(*) > 0 $this")" = t ]; then
+            write_terms $history && : > "$run/following" && confirmed=$receiver idle=0 cloned=
+        elif title=$(startup_waits); then
+            [ "$title" = "$before" ] && [ "$(there "select count(*) from pg_stat_replication
+                where application_name = 'proffer-$POD_NAME' and flush_lsn is not null")" = 0 ] || idle=0
+            before=$title
+            if ((++idle > 20)); then
+                log 'this server cannot follow the primary: it has diverged, or the WAL that it needs is gone'
+                needs_clone=yes
+                stop_server
+                return
+            fi
+        fi
+        pause 5
+    done
+    wait "$server"
+    status=$?
+    stop_server
+    [ "$status" = 1 ] && [ "$(raised_limits)" != "$raised" ] && return
+    # A stale copy that recovery rejects is replaced. If a new clone fails too, the data is not the cause.
+    [ "$status" = 1 ] && is_stale && [ -z "$confirmed$cloned" ] && needs_clone=yes || exit "$status"
+}
+
+await_primary() {
+    until [ ! -e "$PGDATA/standby.signal" ] && [ "$(control 'Database cluster state')" = 'in production' ] && pg_isready --quiet; do
+        is_running "$server" || fail 'the server has exited before it accepted writes'
+        # This is refused or forgotten early in a start, so it is repeated.
+        [ ! -e "$PGDATA/standby.signal" ] || pg_ctl promote --no-wait --silent 2> /dev/null
+        tick
+    done
+}
+
+lead() {
+    rm -f "$run/following"
+    [ -d "$PGDATA" ] || fail "this volume has no database; promote the other server, or restore a backup"
+    write_terms $(cat "$terms" 2> /dev/null) "$(cat /proc/sys/kernel/random/uuid)" || exit
+    # A copy that was not shut down may be a backup that a standby is ahead of, so it starts a new timeline. After a
+    # shutdown that is not needed, and would empty the unlogged tables.
+    if [ -z "$server" ]; then
+        [ "$(control 'Database cluster state')" = 'shut down' ] || [ "$(control 'wal_level setting')" = minimal ] ||
+            touch "$PGDATA/standby.signal" || exit
+        start_server
+    fi
+    await_primary
+    if [ -n "$raised" ]; then
+        log 'restarting to apply the lowered limits'
+        stop_server
+        start_server
+        await_primary
+    fi
+    while is_running "$server"; do
+        repair_roles "user=$role" || repair_roles user=postgres
+        : > "$run/answered"
+        : > "$run/leading"
+        pause 50
+    done
+    wait "$server"
+}
+
+umask 077
+configure "$@"
+tidy
+[ -d "$PGDATA" ] || [ "$POD_DATA" != first ] || initialize
+until is_chosen; do
+    if join; then is_chosen || follow; else pause 5; fi
+done
+lead
