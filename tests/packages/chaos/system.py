@@ -1,8 +1,10 @@
 """What a driver provides for one system, and what it can use."""
 
+import importlib
 import json
 import queue
 import subprocess
+import sys
 import threading
 import time
 from dataclasses import dataclass
@@ -123,6 +125,13 @@ class System:
     def may_discard_volume(self) -> bool:
         """Whether an operator's own checks allow `replace` now. By default the harness relies on proffer to refuse."""
         return True
+
+    def library(self, requirement: str, module: str) -> Any:
+        """Installs a client from PyPI for this run, and imports it."""
+        directory = str(self.cluster.dir / "clients")
+        self.output([sys.executable, "-m", "pip", "install", "--quiet", "--target", directory, requirement])
+        sys.path.append(directory)
+        return importlib.import_module(module)
 
     def query(self, *args: str) -> Any:
         """Returns the JSON output of a proffer command."""
