@@ -1,9 +1,9 @@
-"""HDFS accepts writes again after its active NameNode is killed, and loses no block with a DataNode."""
+"""HDFS loses nothing through a failover, the removal of a DataNode, the replacement of each kind of node, and a reinstall."""
 
 import json
 import time
 
-from cluster import Cluster
+from cluster import Cluster, until
 
 TEXT = "".join(f"line {number}\n" for number in range(100_000))
 
@@ -29,4 +29,28 @@ with Cluster() as cluster:
     assert cluster.run("hdfs", "dfs", "-cat", "/first", "/second") == TEXT * 2
     assert "is HEALTHY" in cluster.run("hdfs", "fsck", "/")
     assert cluster.run("hdfs", "dfs", "-stat", "%r", "/first") == "2\n", "the option data.replication"
+
+    def pod(*args: str) -> None:
+        cluster.run("package", "pod", "hdfs", *args, "--yes", "--timeout=15m")
+        cluster.settle("hdfs")
+
+    pod("start", "data", "0")
+    pod("replace", "data", "1", "--delete-data")
+    # Small blocks with one replica each, so that every DataNode has some.
+    cluster.run("hdfs", "dfs", "-Ddfs.blocksize=1m", "-put", "-", "/single", text=TEXT * 20)
+    cluster.run("hdfs", "dfs", "-setrep", "-w", "1", "/single")
+    cluster.run("package", "upgrade", "hdfs", "--set=data.count=2", "--timeout=15m")
+    assert cluster.run("hdfs", "dfs", "-cat", "/single") == TEXT * 20
+    cluster.call("package", "upgrade", "hdfs", "--set=data.count=1", "--timeout=1s")
+    until("the refusal", lambda: "lower data.replication" in (cluster.pod("hdfs", "data-1")["waiting"] or ""))
+    cluster.run("package", "upgrade", "hdfs", "--set=data.count=2", "--timeout=15m")
+
+    # Afterwards, name-0 can get the edits only from JournalNodes that have copied them.
+    pod("replace", "journal", "0", "--delete-data")
+    pod("replace", "journal", "1", "--delete-data")
+    cluster.run("package", "pod", "hdfs", "stop", "journal", "2")
+    pod("replace", "name", "0", "--delete-data")
+    cluster.run("package", "uninstall", "hdfs", "--yes")
+    cluster.run("package", "install", "hdfs", "--yes", "--timeout=15m")
+    assert cluster.run("hdfs", "dfs", "-cat", "/first", "/second", "/single") == TEXT * 22
     cluster.uninstall("hdfs")

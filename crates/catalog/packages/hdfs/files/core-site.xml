@@ -11,5 +11,6 @@
   <!-- Unless these are final, hdfs-default.xml overrides them, because it is read after this file. -->
   <property><name>dfs.client.failover.sleep.max.millis</name><value>2000</value><final>true</final></property>
   <property><name>dfs.client.failover.max.attempts</name><value>40</value><final>true</final></property>
+  <property><name>dfs.client.use.datanode.hostname</name><value>true</value><final>true</final></property>
   <property><name>dfs.replication</name><value>{{data.replication}}</value><final>true</final></property>
 </configuration>

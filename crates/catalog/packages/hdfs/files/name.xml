@@ -8,4 +8,13 @@
   <property><name>dfs.namenode.safemode.extension</name><value>3000</value></property>
   <!-- A lost DataNode is noticed after a minute instead of ten. -->
   <property><name>dfs.namenode.heartbeat.recheck-interval</name><value>15000</value></property>
+  <!-- name.sh writes this file, from an attribute that it polls. -->
+  <property><name>dfs.hosts.exclude</name><value>/tmp/exclude</value></property>
+  <property><name>dfs.namenode.audit.log.debug.cmdlist</name><value>getXAttrs</value></property>
+  <!-- With the defaults, a DataNode hands over less than one block per second. -->
+  <property><name>dfs.namenode.decommission.interval</name><value>3s</value></property>
+  <property><name>dfs.namenode.replication.work.multiplier.per.iteration</name><value>32</value></property>
+  <property><name>dfs.namenode.replication.max-streams</name><value>16</value></property>
+  <property><name>dfs.namenode.replication.max-streams-hard-limit</name><value>32</value></property>
+  <property><name>dfs.namenode.reconstruction.pending.timeout-sec</name><value>60</value></property>
 </configuration>

@@ -1,0 +1,95 @@
+# data.sh catch-up|leave NAMENODES DATANODES: their HTTP and transfer addresses.
+. /etc/hdfs/common.sh
+names=$2 members=" $3 " self=$HOST:$PORT_TRANSFER
+
+# live NAMENODE: prints a line for each live DataNode: its address, the one that the NameNode sees, and its state.
+live() {
+    local rest pattern='([^{,]+):\{(infoAddr:[^}]*)\}(.*)'
+    rest=$(jmx "$1" NameNode NameNodeInfo LiveNodes)
+    while [[ $rest =~ $pattern ]]; do
+        rest=${BASH_REMATCH[3]}
+        echo "${BASH_REMATCH[1]} $(field xferaddr ",${BASH_REMATCH[2]}") $(field adminState ",${BASH_REMATCH[2]}")"
+    done
+}
+
+# Sets $active, $nodes, $serving, and this DataNode's $seen and $state, or else $why.
+survey() {
+    why="waiting for an active NameNode"
+    find_active $names || return 1
+    why="the NameNode is in safe mode; start all DataNodes, or accept missing blocks with \`dfsadmin -safemode leave\`"
+    [ "$(value "$active" FSNamesystemState FSState)" = Operational ] || return 1
+    nodes=$(live "$active")
+    serving=$(grep -c ' InService$' <<< "$nodes") || :
+    why="waiting to be registered with the active NameNode"
+    read -r _ seen state < <(grep "^$self " <<< "$nodes")
+}
+
+# The NameNode counts the replicas of a replaced or removed DataNode until it declares that node dead.
+has_no_ghost() {
+    why="waiting for the NameNode to declare a lost DataNode dead"
+    while read -r address _; do
+        [[ $members == *" $address "* ]] || return 1
+    done <<< "$nodes"
+    [ "$(value "$active" FSNamesystemState NumStaleDataNodes)" = 0 ]
+}
+
+# set_leaving ADDRESS: see `attribute`. The standby must know too, or it would count this node's replicas after a failover.
+set_leaving() {
+    local name its result=0
+    why="waiting for the NameNodes to change the state of this DataNode"
+    if [ "$(leaving)" != "$1" ] && [[ -n $1 || $(leaving) == "$seen" ]]; then
+        if [ -n "$1" ]; then attribute PUT "op=SETXATTR&flag=CREATE,REPLACE&xattr.value=%22$1%22"; else attribute PUT op=REMOVEXATTR; fi > /dev/null
+        sleep 6
+    fi
+    for name in $names; do
+        read -r _ _ its < <(live "$name" | grep "^$self ") || continue
+        if [[ ($its == InService && -n $1) || ($its != InService && -z $1) ]]; then
+            admin "$name" -refreshNodes > /dev/null
+            result=1
+        fi
+    done
+    return $result
+}
+
+has_copies() {
+    why="blocks are missing; start all DataNodes"
+    [ "$(value "$active" ReplicatedBlocksState MissingReplicatedBlocks)" = 0 ] || [ "$(wc -l <<< "$nodes")" -ge "$(wc -w <<< "$members")" ] || return 1
+    [ "$serving" -gt 1 ] || return 0
+    why="waiting until no block depends on a single DataNode"
+    [ "$(value "$active" FSNamesystemState PendingReconstructionBlocks)" = 0 ] || return 1
+    [ "$(value "$active" ReplicatedBlocksState LowRedundancyReplicatedBlocks)" != 0 ] || return 0
+    # Files may ask for more copies than there are nodes. This finer count is cached for 10 s.
+    [ "$(value "$active" FSNamesystem HighestPriorityLowRedundancyReplicatedBlocks)" = 0 ] || return 1
+    polls=8
+}
+
+case $1 in
+    catch-up)
+        # The NameNode updates its counts every 3 s, so one good poll is not enough.
+        good=0 polls=3
+        while :; do
+            if survey && set_leaving '' && has_no_ghost && has_copies; then
+                [ $((++good)) -lt $polls ] || exit 0
+                sleep 2
+            else
+                good=0
+                pause "$why"
+            fi
+        done
+        ;;
+    leave)
+        while :; do
+            if survey && { [ "$state" != InService ] || has_no_ghost; }; then
+                copies=$(http GET "$active" '/conf?name=dfs.replication' | grep -o '<value>[0-9]*' | cut -d '>' -f 2)
+                [ "$state" != InService ] || serving=$((serving - 1))
+                [ "$serving" -ge "${copies:-1}" ] ||
+                    fail "only $serving other DataNodes serve, and each block needs $copies; start another one, or lower data.replication"
+                if set_leaving "$seen"; then
+                    [ "$state" != Decommissioned ] || exit 0
+                    SECONDS=0
+                fi
+            fi
+            pause "$why"
+        done
+        ;;
+esac
