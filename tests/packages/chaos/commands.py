@@ -258,10 +258,15 @@ class Operator:
     def drain(self) -> Optional[str]:
         if not (agent := self.any_pod()["agent"]):
             return None
-        self.pending.append(lambda: self.insist("agent", "reactivate", agent))
+        self.pending.append(partial(self.reactivate, agent))
         if self.hurried:
             return "interrupted" if (outcome := self.call("agent", "drain", agent, "--deadline=5s")) == "succeeded" else outcome
         return self.call("agent", "drain", agent, "--deadline=10s", "--wait")
+
+    def reactivate(self, agent: str) -> None:
+        """An active agent refuses. It is active if the drain failed, was sent twice, or a response was lost."""
+        outcomes = ("succeeded", "refused")
+        retry(f"the reactivation of {agent}", self.system.timeout, lambda: self.call("agent", "reactivate", agent) in outcomes)
 
     def gone(self) -> Optional[str]:
         """A node loses power and is declared gone. It returns as a new agent, and its volumes are adopted."""
