@@ -113,6 +113,15 @@ fn access(order: &AccessOrder, cell: CellTag) -> (Action, String) {
             (Action::ChangeSecret, format!("put {}/{}", secret.role, secret.name))
         }
         AccessOrder::DeleteSecret { role, name } => (Action::ChangeSecret, format!("delete {role}/{name}")),
+        AccessOrder::PutMachine(record) => {
+            let verb = if record.fenced_until.0 > 0 { "fence" } else { "record" };
+            (Action::ChangeAgents, format!("{verb} machine {}", record.name))
+        }
+        AccessOrder::NoteUnknownAgent(agent) => change(format!(
+            "wait for unknown agent {} at {} with key {}",
+            agent.hostname, agent.address, agent.key
+        )),
+        AccessOrder::FinishRestore => change("finish restore".into()),
         AccessOrder::Audited { action, object } => (*action, object.clone()),
     }
 }

@@ -78,8 +78,9 @@ pub fn restore(
     Ok(format!(
         "Restored cluster {cluster} as of log index {applied} into {}: {summary}. This is recovery generation \
          {generation}.\n\
-         Later changes are lost: agents stop the tasks that were launched after the backup.\n{audit}{installed}{valid}{}",
+         Later changes are lost: agents stop the tasks that were launched after the backup.\n{audit}{installed}{valid}{}{}",
         dir.display(),
+        later_agents(keys.is_some()),
         next(config, keys.is_some())
     ))
 }
@@ -197,10 +198,11 @@ fn recover_locked(config: &Config, options: &KeyOptions) -> anyhow::Result<Strin
     Ok(format!(
         "Master {} is now the only master of cluster {cluster}, as of log index {applied}: {summary}. This is recovery \
          generation {generation}.\n{}\n\
-         The previous content of the data directory is in {}.\n{installed}{}",
+         The previous content of the data directory is in {}.\n{installed}{}{}",
         config.id,
         lost(&content, &last),
         kept.display(),
+        later_agents(keys.is_some()),
         next(config, keys.is_some())
     ))
 }
@@ -260,6 +262,22 @@ fn summary(registry: &Registry) -> String {
     let running = registry.tasks().filter(|task| task.status.state == TaskState::Running).count();
     let frameworks = registry.frameworks().filter(|framework| !framework.is_completed()).count();
     format!("{} agents, {frameworks} frameworks, {running} running tasks", registry.agents_len())
+}
+
+/// How agents that the state lacks return with their volumes.
+fn later_agents(is_secured: bool) -> String {
+    let (how, finish) = match is_secured {
+        true => (
+            "are rejected, and block the creation of volumes once they have connected. Run `proffer join` on each, with a \
+             token from `proffer auth join-token --agent`; no reset is needed",
+            " When all are back, or will never return, run `proffer admin finish-restore`.",
+        ),
+        false => ("register again by themselves", ""),
+    };
+    format!(
+        "Agents that joined later {how}. They keep their volumes: `proffer volume list` shows them as UNCLAIMED, and \
+         `proffer volume adopt` makes them usable.{finish}\n"
+    )
 }
 
 fn next(config: &Config, is_secured: bool) -> String {

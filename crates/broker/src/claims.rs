@@ -189,6 +189,14 @@ fn explain(registry: &Registry, sight: &Sight, order: &ClaimOrder, refusal: Refu
         (Refusal::UnknownVolume, O::Adopt { .. }) => {
             "no agent reports an unclaimed volume with this name: `proffer volume list` shows them".into()
         }
+        (Refusal::Recovering, _) if let Some(all @ [first, ..]) = registry.access().unknown_agents() => format!(
+            "the masters were restored, and {} agents that they do not know may hold volumes, such as {} at {}: run \
+             `proffer join` on each with a token from `proffer auth join-token --agent`, or stop waiting for them with \
+             `proffer admin finish-restore`",
+            all.len(),
+            first.hostname,
+            first.address,
+        ),
         (Refusal::Recovering, _) => {
             let agent = registry.unreported_agents().next()?;
             let id = agent.id.text(registry.cluster()?.tag());
@@ -211,6 +219,11 @@ fn explain(registry: &Registry, sight: &Sight, order: &ClaimOrder, refusal: Refu
         }
         (Refusal::FeatureUnknown, _) => {
             "the agent does not support persistent volumes: it needs version 0.3 and the containerizer `linux`".into()
+        }
+        (Refusal::AgentUnavailable, O::Create { agent: Some(agent), .. })
+            if registry.is_being_deleted(registry.agent(*agent)?, registry.time()) =>
+        {
+            "scaling is deleting the agent's machine: choose another agent".into()
         }
         (Refusal::AgentUnavailable, _) => "the agent is unreachable".into(),
         (Refusal::InvalidOperation, O::Reserve { labels, .. }) => check_labels(labels)

@@ -236,6 +236,10 @@ impl Broker {
 
     /// How long an agent may be unreachable before it is removed; `None` for ever.
     fn patience_ms(&self, registry: &Registry, agent: AgentId) -> Option<u64> {
+        // It may hold volumes that were lost from the records in a restore.
+        if registry.agent(agent).is_some_and(|record| record.claims.unreported) {
+            return None;
+        }
         let service = registry.agent(agent).map(|record| record.service);
         if let Some(AgentService::Drained(Drain { then: AfterDrain::Remove, .. })) = service {
             return Some(0);

@@ -720,6 +720,11 @@ pub(crate) enum AdminVerb {
     ///
     /// Until then masters can be downgraded, and features that the previous version lacks are refused.
     FinishUpgrade,
+    /// Stop waiting for agents that joined after the backup from which a secured cluster was restored.
+    ///
+    /// Until then no volume is created while such an agent has connected but not joined again, because it may hold one with
+    /// the same name. Nothing is deleted, and those agents can still return with `proffer join`.
+    FinishRestore,
     /// Back up the cluster's state, or restore a cluster from a backup.
     #[command(subcommand)]
     Snapshot(SnapshotVerb),

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use proffer_types::access::{
-    Account, AccountToken, Authority, JoinToken, KeyId, Node, NodeRole, Protection, Secret, TokenId,
+    Account, AccountToken, Authority, JoinToken, KeyId, MachineRecord, Node, NodeRole, Protection, Secret,
+    TokenId, UnknownAgent,
 };
 use proffer_types::command::Rejection;
+use proffer_types::limits::UNKNOWN_AGENTS_MAX;
 use proffer_types::snapshot::AccessMeta;
 use proffer_types::{AgentId, Caller, CallerKind, MasterId, Role};
 
@@ -65,6 +67,30 @@ impl Access {
     /// version 7 or later.
     pub fn pins_previous_ca(&self, token: TokenId) -> bool {
         self.meta.previous_ca_tokens.binary_search(&token).is_ok()
+    }
+
+    /// The agents that were rejected since a restore because their keys are unknown. `None` if no such agents are expected.
+    pub fn unknown_agents(&self) -> Option<&[UnknownAgent]> {
+        self.meta.unknown_agents.as_deref()
+    }
+
+    /// Whether an agent with this unknown key would be added to [`unknown_agents`](Self::unknown_agents).
+    pub fn would_note(&self, key: KeyId) -> bool {
+        let has_room = |noted: &[UnknownAgent]| {
+            noted.len() < UNKNOWN_AGENTS_MAX && noted.iter().all(|agent| agent.key != key)
+        };
+        self.node(key).is_none() && self.unknown_agents().is_some_and(has_room)
+    }
+
+    /// The provider's machines that are being created or deleted, by name.
+    pub fn machines(&self) -> &[MachineRecord] {
+        &self.meta.machines
+    }
+
+    /// One of [`machines`](Self::machines).
+    pub fn machine(&self, name: &str) -> Option<&MachineRecord> {
+        let at = self.machines().binary_search_by(|record| record.name.as_str().cmp(name)).ok()?;
+        self.machines().get(at)
     }
 
     /// The node with this key, also if the key was revoked.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proffer_types::access::{KeyId, Node, NodeRole};
+use proffer_types::access::{KeyId, Node, NodeRole, Protection};
 use proffer_types::{Master, MasterId, Role, level};
 
 use crate::Registry;
@@ -60,6 +60,14 @@ impl Registry {
         }
         self.access.is_recovered = true;
         self.access.end_short_lived(self.meta.applied);
+        let is_secured = self.access.protection() != Protection::Off;
+        let access = Arc::make_mut(&mut self.access.meta);
+        // A machine that was new at the time of this state may have joined since.
+        access.machines.clear();
+        // In an insecure cluster, an agent that this state lacks registers by itself.
+        if is_secured {
+            access.unknown_agents.get_or_insert_default();
+        }
         self.meta.masters = vec![master];
         self.meta.level = level::KNOWN;
         self.meta.recovered_at = Some(self.meta.time);

@@ -262,13 +262,24 @@ macro_rules! in_order {
     };
 }
 
+impl Canonical for GoneAgent {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { id, hostname, since, was_empty } = self;
+        (id, hostname).encode(out);
+        since.encode(out);
+        // States from before this field keep their hash.
+        if *was_empty {
+            was_empty.encode(out);
+        }
+    }
+}
+
 in_order! {
     crate::task::KillOrder { grace_ms, agent_seq, reason }
     AgentInfo { hostname, resources, attributes, features, isolation, version }
     Moment { at, wall_ms }
     Drain { since, deadline, grace_max_ms, then }
     Window { begins, length_ms, notice_ms, grace_max_ms }
-    GoneAgent { id, hostname, since }
     Answer { index, content, first_launch, outcomes, rejected }
     crate::volume::Mount { volume, path, writable }
     crate::volume::VolumeInfo { name, uid, bytes, disk, shared, labels }

@@ -242,7 +242,7 @@ impl Refusal {
             Self::OtherRole => "the volume or reservation belongs to another role",
             Self::NoRoom => "not enough resources are free",
             Self::Recovering => {
-                "the masters were restored, and not all agents have reported their volumes yet: try again later"
+                "the masters were restored, and not all agents have reported their volumes yet: try again later; `proffer volume create` names a missing agent"
             }
             Self::TooManyClaims => {
                 "the agent has reached its limit of 256 volumes, 256 reservations, or 256 KiB of their names and labels"

@@ -63,6 +63,9 @@ impl Command {
                         | Action::ChangeRoles,
                     ..
                 } => V0_3,
+                AccessOrder::PutMachine(_)
+                | AccessOrder::NoteUnknownAgent(_)
+                | AccessOrder::FinishRestore => V0_4,
                 _ => ACCESS,
             },
             Self::ClaimName { .. }

@@ -184,3 +184,5 @@ pub const ACCEPT_CONVERSIONS_MAX: usize = 1_000;
 /// How long after a disaster recovery no volume is created, so that agents that the backup does not know can register
 /// and report theirs (milliseconds).
 pub const RECOVERY_VOLUMES_MS: u64 = 30_000;
+/// Most agents with unknown keys that restored masters remember. Others keep retrying, and are noted when there is room.
+pub const UNKNOWN_AGENTS_MAX: usize = 256;

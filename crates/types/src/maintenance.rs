@@ -203,4 +203,6 @@ pub struct GoneAgent {
     pub hostname: String,
     /// When it was removed.
     pub since: Moment,
+    /// It was known to have no volumes. Never set before cluster version 8.
+    pub was_empty: bool,
 }

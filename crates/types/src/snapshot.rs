@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::access::{Account, Authority, JoinToken, KeyId, Node, Protection, Secret};
+use crate::access::{
+    Account, Authority, JoinToken, KeyId, MachineRecord, Node, Protection, Secret, UnknownAgent,
+};
 use crate::canonical::{Canonical, Sink};
 use crate::command::Answer;
 use crate::event::{Group, LaunchKind};
@@ -99,6 +101,10 @@ pub struct AccessMeta {
     pub master_authority: u32,
     /// The tokens that existed when the newest authority was added, sorted. Clients that use them trust an earlier one.
     pub previous_ca_tokens: Vec<crate::access::TokenId>,
+    /// By name.
+    pub machines: Vec<MachineRecord>,
+    /// `Some` from the restore of a secured cluster until an operator finishes it.
+    pub unknown_agents: Option<Vec<UnknownAgent>>,
 }
 
 /// A framework's session.

@@ -28,11 +28,57 @@ pub struct Scaling {
 pub struct Machine {
     /// Also the host name of its agent.
     pub name: String,
-    /// `CREATING`, `JOINING`, `READY`, `DRAINING` or `DELETING`.
+    /// `CREATING`, `JOINING`, `READY`, `DRAINING` or `DELETING`. A machine that was kept instead of deleted has the cause:
+    /// `HAS_VOLUMES`, `MAINTENANCE`, `UNREPORTED`, `UNKNOWN`, `AGENT_GONE` or `OTHER_HOSTNAME`.
     pub state: String,
 }
 
+/// The states of kept machines, with the cause and the remedy.
+const KEPT: [(&str, &str); 6] = [
+    (
+        "HAS_VOLUMES",
+        "it holds persistent volumes; `proffer volume list` shows them, and `proffer volume destroy` deletes one",
+    ),
+    (
+        "MAINTENANCE",
+        "its agent is drained or deactivated for maintenance; allow its deletion with `proffer agent reactivate AGENT_ID`",
+    ),
+    (
+        "UNREPORTED",
+        "its agent is disconnected or has not reported its volumes; start it, or if it is lost, run `proffer agent gone \
+         AGENT_ID`",
+    ),
+    (
+        "UNKNOWN",
+        "the masters have no record of what it holds, as after a restore; run `proffer join` on it, or delete it with your \
+         cloud's tools",
+    ),
+    (
+        "AGENT_GONE",
+        "its agent was removed, and may have left volumes; start the agent and `proffer volume adopt` them, or delete the \
+         machine with your cloud's tools",
+    ),
+    (
+        "OTHER_HOSTNAME",
+        "its agent has another host name, which `proffer auth status` shows; correct that and restart the agent",
+    ),
+];
+/// How many machines a line names.
+const NAMES_MAX: usize = 5;
+
 impl Scaling {
+    /// Why machines were kept instead of deleted, and what to do about it: one line for each cause.
+    pub fn kept(&self) -> Vec<String> {
+        let line = |(state, advice): (&str, &str)| {
+            let machines = self.machines.iter().filter(|machine| machine.state == state);
+            let names: Vec<&str> = machines.map(|machine| machine.name.as_str()).collect();
+            let (shown, rest) = names.split_at(names.len().min(NAMES_MAX));
+            let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+            (!names.is_empty()).then(|| format!("kept {}{more}: {advice}", shown.join(", ")))
+        };
+        KEPT.into_iter().filter_map(line).collect()
+    }
+
     /// The machines that are changing, as in `2 joining, 1 draining`; empty if none are.
     pub fn activity(&self) -> String {
         let counted = ["CREATING", "JOINING", "DRAINING", "DELETING"].into_iter().filter_map(|state| {

@@ -1,14 +1,16 @@
 //! When autoscaling adds and removes machines. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_broker::Demands;
 use proffer_registry::Registry;
+use proffer_types::access::machine_name;
 use proffer_types::demand::Shape;
 use proffer_types::{Agent, AgentId, Role};
 
 use super::config::Limits;
-use super::decide::{Fleet, short};
+use super::decide::Goal;
+use super::fleet::Fleet;
 
 /// How long demand must be unmet before machines are added (milliseconds). Tasks that end make room too.
 const UNMET_MS: u64 = 5_000;
@@ -23,15 +25,16 @@ pub(super) struct Load {
     missing: usize,
     /// Whether waiting tasks could use one of the provider's machines.
     is_wanted: bool,
-    /// The provider's machines without tasks and volumes.
-    idle: Vec<AgentId>,
+    /// The agents without tasks whose machines could be deleted, each with the number of its last order. That reveals tasks that
+    /// ran between two checks.
+    idle: Vec<(AgentId, u64)>,
 }
 
 impl Load {
     /// New machines are assumed to be like the provider's newest one. While there is none, one is added to find out.
     pub(super) fn of(registry: &Registry, fleet: &Fleet, demands: &Demands) -> Self {
         let serving = || registry.agents().filter(|agent| agent.takes_tasks());
-        let own = || serving().filter(|agent| fleet.number(short(&agent.info.hostname)).is_some());
+        let own = || serving().filter(|agent| fleet.number(machine_name(&agent.info.hostname)).is_some());
         let model = own().last();
         let shapes = demands
             .values()
@@ -48,10 +51,8 @@ impl Load {
             missing = missing.saturating_add(if each > 0 { unmet.div_ceil(each) } else { 0 });
         }
         let is_idle = |agent: &&Agent| {
-            fleet
-                .agents_of(short(&agent.info.hostname))
-                .iter()
-                .all(|node| node.tasks == 0 && !node.has_volumes)
+            let machine = machine_name(&agent.info.hostname);
+            fleet.obstacle(machine).is_none() && fleet.agents_of(machine).iter().all(|node| node.tasks == 0)
         };
         let missing =
             usize::try_from(if model.is_some() { missing } else { missing.min(1) }).unwrap_or(usize::MAX);
@@ -59,7 +60,7 @@ impl Load {
             size: fleet.size(),
             missing,
             is_wanted,
-            idle: own().filter(is_idle).map(|agent| agent.id).collect(),
+            idle: own().filter(is_idle).map(|agent| (agent.id, agent.last_seq)).collect(),
         }
     }
 }
@@ -83,27 +84,30 @@ fn new_room(shape: &Shape, role: &Role, model: &Agent) -> u64 {
 #[derive(Debug, Default)]
 pub(super) struct History {
     unmet_since: Option<u64>,
-    idle_since: BTreeMap<AgentId, u64>,
+    idle_since: BTreeMap<(AgentId, u64), u64>,
 }
 
 impl History {
-    /// The number of agents to scale to, if it should change now.
-    pub(super) fn target(&mut self, limits: Limits, load: &Load, now: u64) -> Option<usize> {
+    /// What to scale to, if the number of agents should change now.
+    pub(super) fn goal(&mut self, limits: Limits, load: &Load, now: u64) -> Option<Goal> {
         self.unmet_since = (load.missing > 0).then(|| self.unmet_since.unwrap_or(now));
-        let since = |agent: &AgentId| (*agent, self.idle_since.get(agent).copied().unwrap_or(now));
+        let since = |agent: &(AgentId, u64)| (*agent, self.idle_since.get(agent).copied().unwrap_or(now));
         self.idle_since = load.idle.iter().filter(|_| !load.is_wanted).map(since).collect();
-        let expired = self.idle_since.values().filter(|since| *since + limits.idle_ms <= now).count();
+        let expired = self.idle_since.iter().filter(|(_, since)| *since + limits.idle_ms <= now);
+        let expired: BTreeSet<AgentId> = expired.map(|((agent, _), _)| *agent).collect();
         let wanted = match self.unmet_since {
             // A cluster above the maximum loses only idle machines.
             Some(since) if since + UNMET_MS <= now => {
                 load.size.saturating_add(load.missing).min(limits.max).max(load.size)
             }
-            _ => load.size.saturating_sub(expired),
+            _ => load.size.saturating_sub(expired.len()),
         };
         let target = Some(wanted.max(limits.min)).filter(|target| *target != load.size)?;
         // New machines get time to be offered.
         self.unmet_since = None;
-        Some(target)
+        // Those that the operation cannot delete must not start another one at every check.
+        self.idle_since.retain(|(agent, _), _| !expired.contains(agent));
+        Some(Goal { target: Some(target), idle: Some(expired), ..Goal::default() })
     }
 }
 
@@ -112,6 +116,12 @@ mod tests {
     use super::*;
 
     const LIMITS: Limits = Limits { min: 2, max: 5, idle_ms: 60_000 };
+
+    impl History {
+        fn target(&mut self, limits: Limits, load: &Load, now: u64) -> Option<usize> {
+            self.goal(limits, load, now)?.target
+        }
+    }
 
     #[test]
     fn lasting_demand_grows_the_cluster_up_to_the_maximum() {
@@ -132,7 +142,7 @@ mod tests {
         let mut history = History::default();
         let idle = |ids: &[u64]| Load {
             size: 4,
-            idle: ids.iter().copied().map(AgentId).collect(),
+            idle: ids.iter().copied().map(|id| (AgentId(id), 0)).collect(),
             ..Load::default()
         };
         assert_eq!(history.target(LIMITS, &idle(&[1]), 0), None);

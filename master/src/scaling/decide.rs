@@ -1,42 +1,25 @@
 //! Which machines to create, drain and delete. No I/O.
 //!
-//! The only inputs are the target, the provider's machines and the registry's agents, so a new leader needs no record of what
-//! the previous one did. Names are deterministic: two leaders that grow the same cluster request the same machines.
+//! The only inputs are the goal, the provider's machines and the [`Fleet`], so a new leader needs no record of what the previous
+//! one did. Names are deterministic: two leaders that grow the same cluster request the same machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_registry::Registry;
-use proffer_types::maintenance::AfterDrain;
-use proffer_types::{AgentId, AgentService, ClusterId};
+use proffer_types::AgentId;
 
-/// Whether an agent is being emptied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
-    Drained,
-    Draining,
-    InService,
-}
+use super::fleet::{Fleet, Node, Obstacle, Stage};
 
-/// What scaling needs to know about an agent.
-#[derive(Clone, Debug)]
-pub(super) struct Node {
-    pub(super) id: AgentId,
-    pub(super) stage: Stage,
-    /// It is drained in order to be removed, and no longer counts towards the size of the cluster.
-    pub(super) is_leaving: bool,
-    pub(super) has_volumes: bool,
-    pub(super) tasks: usize,
-}
-
-/// The cluster, as scaling sees it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Fleet {
-    /// The start of the name of each of this cluster's machines.
-    pub(super) prefix: String,
-    /// Agents by host name, without its domain.
-    pub(super) hosts: BTreeMap<String, Vec<Node>>,
-    /// Host names of removed agents. They are not used again, so that a late `delete` cannot hit a new machine.
-    pub(super) retired: BTreeSet<String>,
+/// What an operation is to achieve.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Goal {
+    /// The number of agents. `None` to only finish removals.
+    pub(super) target: Option<usize>,
+    /// For autoscaling: the only agents that may be removed, and only while they have no tasks.
+    pub(super) idle: Option<BTreeSet<AgentId>>,
+    /// The agents that this operation has drained.
+    pub(super) drained: BTreeSet<AgentId>,
+    /// Whether to wait for agents that have not reported yet, instead of keeping their machines.
+    pub(super) waits: bool,
 }
 
 /// The next actions.
@@ -44,104 +27,95 @@ pub(super) struct Fleet {
 pub(super) struct Plan {
     pub(super) create: Vec<String>,
     pub(super) drain: Vec<AgentId>,
+    /// Agents that got a volume, or a task that autoscaling must not kill, after they were chosen.
+    pub(super) reactivate: Vec<AgentId>,
     pub(super) delete: Vec<String>,
     /// Machines that have no agent yet.
     pub(super) joining: Vec<String>,
     /// Machines that are deleted once their tasks have left.
     pub(super) draining: Vec<String>,
+    /// Whether a machine would be removed if its agent had reported.
+    pub(super) awaits_report: bool,
+    /// Machines that would be deleted without their obstacle.
+    pub(super) kept: BTreeMap<String, Obstacle>,
     /// Agents above the target that must not be deleted.
     pub(super) excess: usize,
 }
 
-/// The start of the names of a cluster's machines.
-pub(super) fn prefix(cluster: ClusterId) -> String {
-    format!("proffer-{:.8}-", cluster.to_string())
-}
-
-/// A host name without its domain.
-pub(super) fn short(hostname: &str) -> &str {
-    hostname.split('.').next().unwrap_or(hostname)
-}
-
-impl Fleet {
-    pub(super) fn of(registry: &Registry) -> Self {
-        let mut hosts: BTreeMap<String, Vec<Node>> = BTreeMap::new();
-        for agent in registry.agents() {
-            hosts.entry(short(&agent.info.hostname).to_owned()).or_default().push(Node {
-                id: agent.id,
-                stage: match agent.service {
-                    AgentService::Drained(_) => Stage::Drained,
-                    AgentService::Draining(_) => Stage::Draining,
-                    AgentService::Active | AgentService::Deactivated => Stage::InService,
-                },
-                is_leaving: agent.service.drain().is_some_and(|drain| drain.then == AfterDrain::Remove),
-                has_volumes: !agent.claims.volumes.is_empty() || agent.claims.unreported,
-                tasks: registry.launches_on_agent(agent.id).count(),
-            });
+impl Goal {
+    /// Notes that an agent is back in service.
+    pub(super) fn reactivated(&mut self, agent: AgentId) {
+        self.drained.remove(&agent);
+        if let Some(idle) = &mut self.idle {
+            idle.remove(&agent);
         }
-        let retired = registry.gone_agents().map(|gone| short(&gone.hostname).to_owned()).collect();
-        Self { prefix: prefix(registry.cluster().unwrap_or_default()), hosts, retired }
     }
 
-    /// The number in the name of one of this cluster's machines; `None` for any other name.
-    pub(super) fn number(&self, name: &str) -> Option<u32> {
-        let digits = name.strip_prefix(&self.prefix)?;
-        digits.parse().ok().filter(|number: &u32| number.to_string() == digits)
-    }
-
-    /// The agents of a machine. There are several if it was reinstalled.
-    pub(super) fn agents_of(&self, machine: &str) -> &[Node] {
-        self.hosts.get(machine).map_or(&[], Vec::as_slice)
-    }
-
-    /// The number of agents that are not leaving.
-    pub(super) fn size(&self) -> usize {
-        self.hosts.values().flatten().filter(|node| !node.is_leaving).count()
-    }
-
-    /// Whether a machine was drained for removal, perhaps by a previous leader, and is ready to be deleted.
-    pub(super) fn has_leftover(&self) -> bool {
-        let is_done = |node: &Node| node.is_leaving && node.stage == Stage::Drained && !node.has_volumes;
-        self.hosts.iter().any(|(host, nodes)| self.number(host).is_some() && nodes.iter().all(is_done))
+    fn may_remove(&self, node: &Node) -> bool {
+        self.idle.as_ref().is_none_or(|idle| idle.contains(&node.id) && node.tasks == 0)
     }
 }
 
-/// Plans the way to `target` agents. Without a target, it only finishes removals.
-pub(super) fn decide(fleet: &Fleet, machines: &BTreeSet<String>, target: Option<usize>) -> Plan {
-    let mut plan = Plan::default();
-    let own = machines.iter().filter(|name| fleet.number(name).is_some());
-    let spared = |name: &&String| fleet.agents_of(name).iter().any(|node| node.has_volumes);
-    // What each adds to the size of the cluster: a machine without an agent is about to have one.
-    let weight = |name: &str| match fleet.agents_of(name) {
-        [] => 1,
-        nodes => nodes.iter().filter(|node| !node.is_leaving).count(),
+impl Plan {
+    /// Whether there is nothing to do, and nothing to wait for.
+    pub(super) fn is_final(&self) -> bool {
+        let machines = [&self.create, &self.delete, &self.joining, &self.draining];
+        machines.iter().all(|names| names.is_empty()) && self.reactivate.is_empty() && !self.awaits_report
+    }
+}
+
+/// Plans the way to a goal.
+pub(super) fn decide(fleet: &Fleet, machines: &BTreeSet<String>, goal: &Goal) -> Plan {
+    let mut own: Vec<&String> = machines.iter().filter(|name| fleet.number(name).is_some()).collect();
+    let is_mistake = |node: &&Node| {
+        let is_needed = node.obstacle == Some(Obstacle::HasVolumes) || !goal.may_remove(node);
+        goal.drained.contains(&node.id) && node.stage != Stage::Staying && is_needed
     };
-    let mut size = fleet.size() + own.clone().filter(|name| fleet.agents_of(name).is_empty()).count();
-    let mut candidates: Vec<&String> = own.filter(|name| !spared(name)).collect();
-    // The cheapest to lose first: without an agent, already drained, with the fewest tasks, the newest.
-    candidates.sort_by_key(|name| {
+    let mistakes = own.iter().flat_map(|name| fleet.agents_of(name)).filter(is_mistake);
+    let mut plan = Plan { reactivate: mistakes.map(|node| node.id).collect(), ..Plan::default() };
+    if !plan.reactivate.is_empty() {
+        return plan;
+    }
+    let staying = |name| fleet.agents_of(name).iter().filter(|node| node.stage == Stage::Staying);
+    // What each adds to the size of the cluster: a new machine is about to have an agent.
+    let weight = |name| staying(name).count() + usize::from(fleet.is_joining(name));
+    let mut size = fleet.size() + own.iter().filter(|name| fleet.is_joining(name)).count();
+    // The cheapest to lose first: without an agent, already leaving, with the fewest tasks, the newest.
+    own.sort_by_key(|name| {
         let nodes = fleet.agents_of(name);
         let tasks: usize = nodes.iter().map(|node| node.tasks).sum();
         (nodes.iter().map(|node| node.stage).max(), tasks, std::cmp::Reverse(fleet.number(name)))
     });
-    for name in candidates {
-        let (nodes, weight) = (fleet.agents_of(name), weight(name));
-        if weight > 0 && target.is_none_or(|target| size < target + weight) {
-            plan.joining.extend((nodes.is_empty() && target.is_some()).then(|| name.clone()));
+    for name in own {
+        let (obstacle, weight) = (fleet.obstacle(name), weight(name));
+        if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle != Obstacle::Unreported || !goal.waits) {
+            plan.kept.insert(name.clone(), obstacle);
+            continue;
+        }
+        let is_needed = weight > 0 && goal.target.is_none_or(|target| size < target + weight);
+        if is_needed || !staying(name).all(|node| goal.may_remove(node)) {
+            plan.joining.extend((fleet.is_joining(name) && goal.target.is_some()).then(|| name.clone()));
             continue;
         }
         size -= weight;
-        plan.drain.extend(nodes.iter().filter(|node| node.stage == Stage::InService).map(|node| node.id));
-        let is_empty = nodes.iter().all(|node| node.stage == Stage::Drained);
-        if is_empty { &mut plan.delete } else { &mut plan.draining }.push(name.clone());
+        if obstacle.is_some() {
+            plan.awaits_report = true;
+            continue;
+        }
+        plan.drain.extend(staying(name).map(|node| node.id));
+        if fleet.may_delete(name) { &mut plan.delete } else { &mut plan.draining }.push(name.clone());
     }
-    let Some(target) = target else { return plan };
+    let target = goal.target.unwrap_or(size);
     let is_free = |name: &String| {
-        !machines.contains(name) && !fleet.hosts.contains_key(name) && !fleet.retired.contains(name)
+        let is_known = fleet.hosts.contains_key(name) || fleet.used.contains_key(name);
+        !is_known && !machines.contains(name) && !fleet.fenced.contains(name)
     };
     let names = (1_u32..).map(|number| format!("{}{number}", fleet.prefix));
     plan.create = names.filter(is_free).take(target.saturating_sub(size)).collect();
     plan.excess = size.saturating_sub(target);
+    if plan.excess == 0 {
+        plan.kept.retain(|name, _| fleet.agents_of(name).iter().all(|node| node.stage != Stage::Staying));
+    }
     plan
 }
 
@@ -149,25 +123,28 @@ pub(super) fn decide(fleet: &Fleet, machines: &BTreeSet<String>, target: Option<
 mod tests {
     use super::*;
 
-    const IDLE: Node =
-        Node { id: AgentId(0), stage: Stage::InService, is_leaving: false, has_volumes: false, tasks: 0 };
+    const IDLE: Node = Node { id: AgentId(0), stage: Stage::Staying, obstacle: None, tasks: 0 };
 
     /// Agents are numbered from 1.
     fn fleet(agents: &[(&str, Node)]) -> Fleet {
         let numbered = agents.iter().zip(1..);
         let hosts =
             numbered.map(|((host, node), id)| ((*host).to_owned(), vec![Node { id: AgentId(id), ..*node }]));
-        Fleet { prefix: "m-".into(), hosts: hosts.collect(), retired: BTreeSet::new() }
+        Fleet { prefix: "m-".into(), hosts: hosts.collect(), ..Fleet::default() }
     }
 
     fn plan(fleet: &Fleet, machines: &[&str], target: Option<usize>) -> Plan {
-        decide(fleet, &machines.iter().map(|name| (*name).to_owned()).collect(), target)
+        decide(
+            fleet,
+            &machines.iter().map(|name| (*name).to_owned()).collect(),
+            &Goal { target, ..Goal::default() },
+        )
     }
 
     #[test]
     fn a_new_leader_requests_the_same_machines_however_far_the_old_one_got() {
         let mut fleet = fleet(&[("manual", IDLE)]);
-        fleet.retired.insert("m-2".into());
+        fleet.used.insert("m-2".into(), None);
         let first = plan(&fleet, &[], Some(4)).create;
         assert_eq!(first, ["m-1", "m-3", "m-4"]);
         for subset in 0..8 {
@@ -187,7 +164,7 @@ mod tests {
         let before = fleet(&[("m-1", IDLE), ("m-2", IDLE), ("m-3", busy)]);
         let first = plan(&before, &all, Some(2));
         assert_eq!((first.delete, first.drain), (vec!["m-4".into()], vec![AgentId(2)]));
-        let leaving = |stage| Node { stage, is_leaving: true, ..IDLE };
+        let leaving = |stage| Node { stage, ..IDLE };
         let during = fleet(&[("m-1", IDLE), ("m-2", leaving(Stage::Draining)), ("m-3", IDLE)]);
         assert_eq!(
             plan(&during, &all[..3], Some(2)),
@@ -200,13 +177,24 @@ mod tests {
     }
 
     #[test]
+    fn a_busy_machine_is_not_drained_while_an_idle_one_is_about_to_report() {
+        let silent = Node { obstacle: Some(Obstacle::Unreported), ..IDLE };
+        let fleet = fleet(&[("m-1", Node { tasks: 1, ..IDLE }), ("m-2", silent)]);
+        let machines = ["m-1", "m-2"].map(str::to_owned).into();
+        let plan = |waits| decide(&fleet, &machines, &Goal { target: Some(1), waits, ..Goal::default() });
+        assert_eq!(plan(true), Plan { awaits_report: true, ..Plan::default() });
+        assert_eq!(plan(false).drain, [AgentId(1)]);
+    }
+
+    #[test]
     fn only_own_machines_without_volumes_are_deleted() {
-        let stateful = Node { has_volumes: true, ..IDLE };
-        let drained = Node { stage: Stage::Drained, is_leaving: true, ..stateful };
+        let stateful = Node { obstacle: Some(Obstacle::HasVolumes), ..IDLE };
+        let drained = Node { stage: Stage::Drained, ..stateful };
         let fleet = fleet(&[("manual", IDLE), ("m-1", stateful), ("m-2", drained), ("m-3", IDLE)]);
         // The provider does not list m-3, and lists machines that are not this cluster's.
         let plan = plan(&fleet, &["manual", "database", "m-01", "m-+5", "m-1", "m-2"], Some(0));
-        assert_eq!(plan, Plan { excess: 3, ..Plan::default() });
+        let kept = ["m-1", "m-2"].map(|name| (name.to_owned(), Obstacle::HasVolumes)).into();
+        assert_eq!(plan, Plan { excess: 3, kept, ..Plan::default() });
         assert!(!fleet.has_leftover());
     }
 }

@@ -1,9 +1,12 @@
-//! Grows and shrinks the cluster through a provider, on the leader. Nothing of it is replicated: the provider knows which
-//! machines exist, and the registry knows which agents are leaving.
+//! Grows and shrinks the cluster through a provider, on the leader. The target is not replicated: the provider knows which
+//! machines exist, and the registry knows which are new, leaving or being deleted.
 
 mod auto;
 mod config;
 mod decide;
+mod fleet;
+#[cfg(test)]
+mod histories;
 mod operation;
 mod provider;
 
@@ -26,7 +29,8 @@ use tracing::{info, warn};
 use crate::driver::Handle;
 use config::AGENTS_MAX;
 pub use config::{Config, Flags};
-use decide::Fleet;
+use decide::Goal;
+use fleet::Fleet;
 use operation::Operation;
 
 /// How long tasks have to leave a machine unless the request specifies it (milliseconds).
@@ -41,8 +45,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(60);
 struct Order {
     number: u64,
     epoch: Epoch,
-    /// `None` to only finish removals.
-    target: Option<usize>,
+    goal: Goal,
     drain_deadline_ms: u64,
     /// The operation runs with this caller's permissions, and is audited in their name.
     sight: Sight,
@@ -101,7 +104,8 @@ impl Scaler {
             AccessOrder::Audited { action: Action::ChangeAgents, object: format!("scale to {target}") };
         operation::commit(&self.handle, &sight, state.epoch, |call| Call::ChangeAccess { call, order })
             .await?;
-        self.submit(Order { number: 0, epoch: state.epoch, target: Some(target), drain_deadline_ms, sight });
+        let goal = Goal { target: Some(target), ..Goal::default() };
+        self.submit(Order { number: 0, epoch: state.epoch, goal, drain_deadline_ms, sight });
         Ok(())
     }
 
@@ -120,7 +124,7 @@ impl Scaler {
         Ok(pb::Scaling {
             state: word.into(),
             error: error.into(),
-            target: latest.as_ref().and_then(|latest| latest.order.target).map(|target| target as u64),
+            target: latest.as_ref().and_then(|latest| latest.order.goal.target).map(|target| target as u64),
             agents: state.registry.agents_len() as u64,
             machines: latest.map(|latest| latest.machines).unwrap_or_default(),
             autoscale_min: limits.map_or(0, |limits| limits.min as u64),
@@ -132,8 +136,8 @@ impl Scaler {
         self.latest.send_modify(|latest| {
             // A repeated request joins the running operation, which keeps track of its tokens.
             let same = |running: &Order| {
-                (running.epoch, running.target, running.drain_deadline_ms)
-                    == (order.epoch, order.target, order.drain_deadline_ms)
+                (running.epoch, &running.goal, running.drain_deadline_ms)
+                    == (order.epoch, &order.goal, order.drain_deadline_ms)
             };
             if !latest.as_ref().is_some_and(|latest| latest.result.is_none() && same(&latest.order)) {
                 let number = latest.as_ref().map_or(0, |latest| latest.order.number + 1);
@@ -181,7 +185,7 @@ impl Scaler {
                 continue;
             };
             let cluster = self.handle.state().await.ok().and_then(|state| state.registry.cluster());
-            let (handle, prefix) = (self.handle.clone(), decide::prefix(cluster.unwrap_or_default()));
+            let (handle, prefix) = (self.handle.clone(), fleet::prefix(cluster.unwrap_or_default()));
             let result = match cluster {
                 Some(_) => {
                     Operation { handle, config: config.clone(), order: order.clone(), prefix }
@@ -191,10 +195,10 @@ impl Scaler {
                 None => Err("the leader has changed".into()),
             };
             if let Err(error) = &result {
-                warn!(target = order.target, error, "scaling failed");
+                warn!(target = order.goal.target, error, "scaling failed");
             }
             // Also if an agent is leaving whose machine the provider does not list, or it would be asked all the time.
-            if result.is_err() || order.target.is_none() {
+            if result.is_err() || order.goal.target.is_none() {
                 paused_until = Instant::now() + FAILURE_PAUSE;
             }
             self.update(&order, |latest| latest.result = Some(result));
@@ -209,14 +213,16 @@ impl Scaler {
             *history = auto::History::default();
             return;
         };
-        let fleet = Fleet::of(registry);
-        let target = config.autoscale.and_then(|limits| {
-            history.target(limits, &auto::Load::of(registry, &fleet, &view.demands), view.time.0)
+        let fleet = Fleet::of(registry, view);
+        let goal = config.autoscale.and_then(|limits| {
+            history.goal(limits, &auto::Load::of(registry, &fleet, &view.demands), view.time.0)
         });
-        if (target.is_some() || fleet.has_leftover()) && self.open_order().is_none() {
-            info!(target, agents = fleet.size(), "scaling without a request");
+        if let Some(goal) = goal.or_else(|| fleet.has_leftover().then(Goal::default))
+            && self.open_order().is_none()
+        {
+            info!(target = goal.target, agents = fleet.size(), "scaling without a request");
             let (epoch, sight) = (view.epoch, Sight::master());
-            self.submit(Order { number: 0, epoch, target, drain_deadline_ms: DRAIN_DEADLINE_MS, sight });
+            self.submit(Order { number: 0, epoch, goal, drain_deadline_ms: DRAIN_DEADLINE_MS, sight });
         }
     }
 }

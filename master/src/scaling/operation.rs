@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use proffer_identity::token::{Kind, Pin, Token};
 use proffer_registry::Registry;
-use proffer_types::access::{AccessOrder, JoinToken, NodeKind, TokenId};
+use proffer_types::access::{AccessOrder, JoinToken, MachineRecord, NodeKind, TokenId};
 use proffer_types::call::Call;
 use proffer_types::command::AdminId;
 use proffer_types::maintenance::{Moment, ServiceOrder};
-use proffer_types::{Action, AgentId, Epoch, RequestId, Sight};
+use proffer_types::{Action, AgentId, ClusterTime, Epoch, RequestId, Sight, level};
 use proffer_view::text::now_ms;
 use proffer_wire::scaling::v1 as pb;
 use proffer_wire::status;
@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tracing::{info, warn};
 
-use super::decide::{Fleet, Plan, decide};
+use super::decide::{Goal, Plan, decide};
+use super::fleet::{Fleet, Obstacle, Stage};
 use super::{Config, Order, Scaler};
 use crate::driver::Handle;
 use crate::serve::settle;
@@ -29,6 +30,10 @@ const POLL: Duration = Duration::from_millis(200);
 const PARALLEL_MAX: usize = 8;
 /// How many polls the agent of a deleted machine gets to disconnect. After that it is removed when it is unreachable.
 const DISCONNECT_POLLS: u32 = 25;
+/// How long an operation waits for an agent to reconnect and report its volumes. After a failover, that takes up to 10 s.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a fence outlasts the provider's timeout: a cloud may still act on a call that was killed.
+const FENCE_MARGIN: Duration = Duration::from_secs(60);
 
 /// What the tasks of an operation share.
 #[derive(Clone)]
@@ -46,10 +51,25 @@ impl Operation {
         let mut machines = self.config.provider.list(&self.prefix).await?;
         let mut tokens: BTreeMap<String, TokenId> = BTreeMap::new();
         let mut waiting_since: BTreeMap<String, Instant> = BTreeMap::new();
+        let mut goal = self.order.goal.clone();
+        let mut reports_since = Instant::now();
         while scaler.is_current(&self.order) {
-            let fleet = Fleet::of(&self.registry().await?);
+            let fleet = self.fleet().await?;
+            goal.waits = reports_since.elapsed() < REPORT_TIMEOUT;
             machines.retain(|name| fleet.number(name).is_some());
-            let mut plan = decide(&fleet, &machines, self.order.target);
+            let mut plan = decide(&fleet, &machines, &goal);
+            if goal.waits && !plan.awaits_report {
+                reports_since = Instant::now();
+            }
+            if !plan.reactivate.is_empty() {
+                for agent in plan.reactivate {
+                    let reactivated =
+                        self.order_service(agent, ServiceOrder::Reactivate { windows: false }).await;
+                    reactivated.map_err(|why| format!("cannot reactivate an agent: {why}"))?;
+                    goal.reactivated(agent);
+                }
+                continue;
+            }
             plan.create.truncate(PARALLEL_MAX);
             plan.delete.truncate(PARALLEL_MAX);
             scaler.report(&self.order, progress(&machines, &plan));
@@ -66,12 +86,18 @@ impl Operation {
                     >= self.config.join_timeout
             });
             if !late.is_empty() {
-                for name in &late {
-                    self.discard(name, tokens.remove(name)).await?;
-                    machines.remove(name);
+                let mut deleted = Vec::new();
+                for name in late {
+                    if self.discard(&name, tokens.remove(&name)).await? {
+                        machines.remove(&name);
+                        deleted.push(name);
+                    }
+                }
+                if deleted.is_empty() {
+                    continue;
                 }
                 scaler.report(&self.order, progress(&machines, &Plan { create: Vec::new(), ..plan }));
-                let (names, timeout) = (late.join(", "), self.config.join_timeout);
+                let (names, timeout) = (deleted.join(", "), self.config.join_timeout);
                 return Err(format!(
                     "deleted {names}: no agent with that host name joined within {timeout:?}"
                 ));
@@ -82,10 +108,11 @@ impl Operation {
                 self.order_service(*agent, drain)
                     .await
                     .map_err(|why| format!("cannot drain an agent: {why}"))?;
+                goal.drained.insert(*agent);
             }
             if plan.create.is_empty() && plan.delete.is_empty() {
-                if plan.joining.is_empty() && plan.draining.is_empty() {
-                    return verdict(&fleet, &machines, plan.excess);
+                if plan.is_final() {
+                    return verdict(&fleet, &machines, &plan, &goal);
                 }
                 sleep(POLL).await;
                 continue;
@@ -96,9 +123,8 @@ impl Operation {
                 calls.spawn(async move { this.create(&name).await.map(|token| (name, true, token)) });
             }
             for name in plan.delete.clone() {
-                let agents: Vec<AgentId> = fleet.agents_of(&name).iter().map(|node| node.id).collect();
                 let this = self.clone();
-                calls.spawn(async move { this.delete(&name, &agents).await.map(|()| (name, false, None)) });
+                calls.spawn(async move { this.delete(&name).await.map(|deleted| (name, !deleted, None)) });
             }
             let mut failure = None;
             for result in calls.join_all().await {
@@ -112,7 +138,7 @@ impl Operation {
                 }
             }
             if let Some(why) = failure {
-                scaler.report(&self.order, progress(&machines, &decide(&fleet, &machines, None)));
+                scaler.report(&self.order, progress(&machines, &decide(&fleet, &machines, &Goal::default())));
                 return Err(why);
             }
         }
@@ -128,6 +154,7 @@ impl Operation {
         let masters = self.handle.leader().borrow().masters.clone();
         let text = token.as_ref().map(Token::text);
         let token = token.map(|token| token.id());
+        self.put(MachineRecord { is_new: true, token, ..record(&registry, name) }).await?;
         info!(machine = name, "creating a machine");
         let Err(why) = self.config.provider.create(&self.prefix, name, &masters, text.as_deref()).await
         else {
@@ -139,25 +166,40 @@ impl Operation {
         Err(why)
     }
 
-    /// Revokes the token of a machine that has not joined, and deletes whatever exists of the machine.
-    async fn discard(&self, name: &str, token: Option<TokenId>) -> Result<(), String> {
+    /// Revokes the token of a machine that has not joined, and deletes whatever exists of the machine. Returns false if it has
+    /// joined after all.
+    async fn discard(&self, name: &str, token: Option<TokenId>) -> Result<bool, String> {
         if let Some(token) = token {
             self.revoke(token).await;
         }
-        // If its agent has registered after all, it may have tasks.
-        if Fleet::of(&self.registry().await?).agents_of(name).is_empty() {
-            self.delete(name, &[]).await?;
-        }
-        Ok(())
+        self.delete(name).await
     }
 
-    async fn delete(&self, name: &str, agents: &[AgentId]) -> Result<(), String> {
+    /// Returns false if the machine must be kept after all.
+    async fn delete(&self, name: &str) -> Result<bool, String> {
+        // The fence comes before the last check, so that no volume is created between that and the deletion.
+        let registry = self.registry().await?;
+        let before = record(&registry, name);
+        let fenced_until =
+            registry.time().plus_ms((self.config.provider.timeout + FENCE_MARGIN).as_millis() as u64);
+        self.put(MachineRecord { fenced_until: fenced_until.max(before.fenced_until), ..before.clone() })
+            .await?;
+        let fleet = self.fleet().await?;
+        // A previous leader's call may still be running, so its fence stays.
+        let fenced_until = before.fenced_until;
+        if !fleet.may_delete(name) {
+            self.put(MachineRecord { fenced_until, ..record(&self.registry().await?, name) }).await?;
+            return Ok(false);
+        }
         // Also proves that this master still leads.
         self.audit(format!("delete machine {name}")).await?;
         let registry = self.registry().await?;
+        if let Some(token) = before.token {
+            self.revoke(token).await;
+        }
         info!(machine = name, "deleting a machine");
         self.config.provider.delete(&self.prefix, name).await?;
-        for agent in agents {
+        for agent in fleet.agents_of(name).iter().map(|node| &node.id) {
             // The key may survive on a disk that is used again.
             if let Some(key) = registry.access().key_of_agent(*agent) {
                 let revoked = self.change_access(&self.order.sight, AccessOrder::RevokeNode { key }).await;
@@ -172,7 +214,16 @@ impl Operation {
                 sleep(POLL).await;
             }
         }
-        Ok(())
+        self.put(MachineRecord { is_new: false, token: None, fenced_until, ..before }).await?;
+        Ok(true)
+    }
+
+    /// Does nothing before the upgrade to cluster version 8 is finished.
+    async fn put(&self, record: MachineRecord) -> Result<(), String> {
+        if self.registry().await?.level() < level::V0_4 {
+            return Ok(());
+        }
+        self.change_access(&Sight::master(), AccessOrder::PutMachine(record)).await
     }
 
     async fn join_token(&self, registry: &Registry) -> Result<Option<Token>, String> {
@@ -219,6 +270,13 @@ impl Operation {
         committed.map_err(|status| status.message().into())
     }
 
+    async fn fleet(&self) -> Result<Fleet, String> {
+        let view = self.handle.view(Sight::master(), false, 0).await.ok();
+        let view = view.as_ref().filter(|view| view.epoch == self.order.epoch);
+        view.and_then(|view| Some(Fleet::of(view.registry.whole()?, view)))
+            .ok_or_else(|| "the leader has changed".into())
+    }
+
     async fn registry(&self) -> Result<Registry, String> {
         registry_in(&self.handle, self.order.epoch).await.map_err(|status| status.message().into())
     }
@@ -247,6 +305,13 @@ pub(super) async fn commit(
     settle(handle.call(sight.clone(), call).await.map_err(|refused| status::refused(&refused))?).map(drop)
 }
 
+/// The record of a machine, or an empty one.
+pub(super) fn record(registry: &Registry, name: &str) -> MachineRecord {
+    let empty =
+        || MachineRecord { name: name.into(), is_new: false, token: None, fenced_until: ClusterTime(0) };
+    registry.access().machine(name).cloned().unwrap_or_else(empty)
+}
+
 fn progress(machines: &BTreeSet<String>, plan: &Plan) -> Vec<pb::Machine> {
     let stages = [
         (&plan.create, "CREATING"),
@@ -255,21 +320,33 @@ fn progress(machines: &BTreeSet<String>, plan: &Plan) -> Vec<pb::Machine> {
         (&plan.delete, "DELETING"),
     ];
     let machine = |name: &String| {
-        let state = stages.iter().find(|(names, _)| names.contains(name)).map_or("READY", |(_, state)| state);
+        let otherwise = plan.kept.get(name).map_or("READY", |obstacle| obstacle.state());
+        let state =
+            stages.iter().find(|(names, _)| names.contains(name)).map_or(otherwise, |(_, state)| state);
         pb::Machine { name: name.clone(), state: state.into() }
     };
     machines.iter().chain(&plan.create).map(machine).collect()
 }
 
 /// The result of an operation that has nothing left to do.
-fn verdict(fleet: &Fleet, machines: &BTreeSet<String>, excess: usize) -> Result<(), String> {
-    if excess == 0 {
-        return Ok(());
-    }
+fn verdict(fleet: &Fleet, machines: &BTreeSet<String>, plan: &Plan, goal: &Goal) -> Result<(), String> {
+    // Autoscaling only wishes to shrink, and tries again later.
+    let Some(target) = goal.target.filter(|_| goal.idle.is_none()) else { return Ok(()) };
     let size = fleet.size();
-    let own = machines.iter().flat_map(|name| fleet.agents_of(name)).filter(|node| !node.is_leaving);
-    let (stateful, foreign) = (own.clone().filter(|node| node.has_volumes).count(), size - own.count());
-    Err(format!(
-        "the cluster cannot shrink below {size}: {foreign} not created by the provider, {stateful} with persistent volumes"
-    ))
+    let what = if plan.excess > 0 {
+        let own = machines.iter().flat_map(|name| fleet.agents_of(name));
+        let own = own.filter(|node| node.stage == Stage::Staying);
+        let stateful = own.clone().filter(|node| node.obstacle == Some(Obstacle::HasVolumes)).count();
+        let foreign = size - own.count();
+        format!(
+            "the cluster cannot shrink below {size}: {foreign} not created by the provider, {stateful} with persistent \
+             volumes"
+        )
+    } else if plan.kept.len() > target {
+        format!("{} of the provider's machines cannot be deleted", plan.kept.len())
+    } else {
+        return Ok(());
+    };
+    let state = pb::Scaling { machines: progress(machines, plan), ..pb::Scaling::default() };
+    Err([vec![what], proffer_view::Scaling::from(state).kept()].concat().join(". Scaling "))
 }

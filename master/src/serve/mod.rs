@@ -23,6 +23,7 @@ mod sealed;
 mod store;
 #[cfg(test)]
 mod tests;
+mod unknown_agents;
 mod until;
 mod watch;
 mod web;
@@ -379,7 +380,14 @@ impl Server {
         let denial = match self.gate.admit(rpc, &connection) {
             Ok(_place) => return self.route(rpc, request, connection).await,
             Err(denial) if gate::handler_advises(rpc, &connection, &denial) => denial,
-            Err(status) => return Err(self.redirect_unknown_key(&connection).unwrap_or(status)),
+            Err(status) => {
+                return Err(match self.redirect_unknown_key(&connection) {
+                    Some(redirect) => redirect,
+                    None => {
+                        Box::pin(self.reject_unknown_agent(rpc, request, &connection)).await.unwrap_or(status)
+                    }
+                });
+            }
         };
         // The handler refuses too, and names the role. Nothing else that it says is passed on.
         let _place = self.gate.place(rpc, &connection)?;

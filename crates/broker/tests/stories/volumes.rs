@@ -302,6 +302,19 @@ fn an_agent_with_a_volume_never_expires() {
     assert_eq!([keeper.id, empty.id].map(|agent| h.registry.agent(agent).is_some()), [true, false]);
 }
 
+#[test]
+fn an_agent_that_has_not_reported_since_a_restore_never_expires() {
+    let mut h = upgraded();
+    let agent = h.volume_agent();
+    let master = proffer_types::Master::founder(proffer_types::MasterId(1), "a:1".into());
+    h.registry = h.registry.clone().recovered(1, master);
+    h.new_leader();
+    h.pass(100_000);
+    h.now += limits::AGENT_EXPIRY_MS;
+    h.pass(20_000);
+    assert!(h.registry.agent(agent.id).is_some_and(|agent| !agent.is_reachable()));
+}
+
 /// The harness checks after each step that offers, uses and the allocator's free resources add up to the totals.
 #[test]
 fn the_allocator_follows_random_claims_with_proposals_in_flight() {

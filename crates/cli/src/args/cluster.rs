@@ -11,9 +11,9 @@ use crate::parse;
 pub(crate) enum ClusterVerb {
     /// Create or delete machines until the cluster has N agents.
     ///
-    /// The masters call their configured provider. Machines are drained before they are deleted. Agents that the provider
-    /// did not create and agents with persistent volumes count towards N, but are never deleted. It is idempotent, and
-    /// Ctrl-C only stops waiting.
+    /// The masters call their configured provider. Machines are drained before they are deleted. Only the provider's
+    /// machines are deleted, and only if they are known to hold no persistent volume and are not in maintenance. All agents
+    /// count towards N. It is idempotent, and Ctrl-C only stops waiting.
     #[command(after_help = "Examples:\n  proffer cluster scale 5\n  proffer cluster scale 2 --deadline 1m")]
     Scale {
         /// The number of agents.

@@ -7,6 +7,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use proffer_client::access::{self, Order, RevokeNode};
+use proffer_types::access::UNKNOWN_KEYS;
+
 use super::Cluster;
 use super::audit::audit;
 use super::master::show;
@@ -23,6 +26,13 @@ pub(crate) async fn admin(cluster: &Cluster, verb: AdminVerb, out: &Out) -> Resu
                 tell!("the upgrade is finished: masters of the previous release are now rejected");
             }
             show(masters, out)
+        }
+        AdminVerb::FinishRestore => {
+            let order = Order::RevokeNode(RevokeNode { agent_id: 0, key: UNKNOWN_KEYS.into() });
+            access::change(&cluster.admin, order).await?;
+            let text =
+                "the restore is finished: agents with unknown keys no longer block the creation of volumes";
+            out.said(&serde_json::json!({ "finished": true }), text)
         }
         AdminVerb::Snapshot(SnapshotVerb::Save { file }) => save(cluster, &file, out).await,
         AdminVerb::Snapshot(SnapshotVerb::Restore { file, generation, revoke_tokens, master }) => {

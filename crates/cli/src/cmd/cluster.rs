@@ -32,6 +32,9 @@ pub(crate) async fn cluster(cluster: &Cluster, verb: ClusterVerb, out: &Out) -> 
                     state.machines.iter().map(|it| vec![clean(&it.name).into(), clean(&it.state).into()]);
                 text += &format!("\n\n{}", out.table(&["MACHINE", "STATE"], &[], rows.collect()));
             }
+            // The error of a failed operation has them already, but only for administrators.
+            let advice = kept(&state).filter(|line| !text.contains(line.as_str())).collect::<Vec<_>>();
+            text.extend(advice.iter().map(|line| format!("\n{line}")));
             out.said(&state, &text)
         }
         ClusterVerb::LocalProvider { dir, action } => super::dev::machines::provide(&dir, action, out).await,
@@ -64,6 +67,9 @@ async fn scale(
         }
     }
     if state.error.is_none() {
+        if !out.is_quiet() {
+            kept(&state).for_each(|line| tell!("warning: {line}"));
+        }
         return out.said(&state, &summary(&state));
     }
     if out.format() != Format::Table {
@@ -71,6 +77,11 @@ async fn scale(
     }
     let next = "`proffer agent list` shows the agents; the command is safe to repeat";
     Err(Failure::new(Code::Failed, summary(&state)).next(next))
+}
+
+/// Why machines were not deleted, one line for each cause.
+fn kept(state: &Scaling) -> impl Iterator<Item = String> {
+    state.kept().into_iter().map(|line| clean(&line))
 }
 
 fn summary(state: &Scaling) -> String {

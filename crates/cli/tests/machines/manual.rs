@@ -28,7 +28,7 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
     let test = "every_procedure_of_the_manual_works_on_a_secured_cluster";
     let names = [
         YOU, "master-1", "master-2", "master-3", "master-4", "master-5", "master-6", "node-1", "node-2",
-        "edge-1",
+        "node-3", "edge-1",
     ];
     let Some(site) = site(test, names) else { return };
     let mut operator = Operator::new(&site, OPERATE);
@@ -77,6 +77,9 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
     assert_eq!(service_runs(you, 1), instances, "after the recovery");
 
     you.follow("Back up", 1);
+    let token = you.on(YOU, "proffer auth join-token --agent | grep -o 'pfj_[a-z0-9_]*' | head -1");
+    you.on("node-3", &format!("proffer join master-3.example:5050 {token}"));
+    you.on(YOU, "proffer volume create db/pg --size 1MiB --agent node-3");
     let lost_token = you.on("master-4", READ_TOKEN);
     for master in ["master-3", "master-4", "master-5"] {
         you.on(master, LOSE);
@@ -91,6 +94,7 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
     assert!(service_runs(you, 2).contains(&instances));
     let token = you.on("master-6", READ_TOKEN);
     assert_eq!([&lost_token, &token].map(|token| is_valid(you, token)), [false, true]);
+    late_agent_returns(you);
     // The lost masters must not block a change that needs all masters.
     you.on(YOU, "proffer auth rotate-key");
     works(you);
@@ -99,6 +103,24 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
 
     // These need apt and systemd: `cargo xtask test-dist` runs them.
     assert_eq!(Vec::from_iter(you.not_followed()), ["Install", "Uninstall"]);
+}
+
+/// `node-3` has joined after the backup, and holds the volume `db/pg`.
+fn late_agent_returns(you: &mut Operator<'_>) {
+    let new_address = r#"sed -i 's/^masters = .*/masters = ["master-6.example:5050"]/' /etc/proffer/agent.toml
+systemctl restart proffer-agent"#;
+    you.on("node-3", new_address);
+    let is_blocked =
+        "proffer volume create db/pg --size 1MiB 2>&1 | grep -q 'such as node-3 at' && echo true";
+    you.until(YOU, is_blocked, |_| true);
+    you.follow("Agents that joined after the backup", 1);
+    you.until(YOU, "proffer volume list -o json", |list| list["volumes"][0]["state"] == "UNCLAIMED");
+    you.follow("Agents that joined after the backup", 2);
+    you.until(YOU, "proffer volume list -o json", |list| list["volumes"][0]["state"] == "READY");
+    // The service's instances are counted on node-1.
+    let list = serde_json::from_str(&you.on(YOU, "proffer agent list -o json")).expect("JSON");
+    let id = agent(&list, "node-3")["agent_id"].as_str().expect("it has joined");
+    you.on(YOU, &format!("proffer agent deactivate {id}"));
 }
 
 /// Scales the manual's service, and returns the process ids of its instances once they run.

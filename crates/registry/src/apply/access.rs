@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proffer_types::access::{
-    AccessOrder, Account, AccountToken, Authority, Grant, JoinToken, KeyId, Node, NodeKind, NodeRole,
-    Protection, Secret, TokenId,
+    AccessOrder, Account, AccountToken, Authority, Grant, JoinToken, KeyId, MachineRecord, Node, NodeKind,
+    NodeRole, Protection, Secret, TokenId, UnknownAgent, machine_name,
 };
 use proffer_types::command::Rejection;
 use proffer_types::limits::{
@@ -43,6 +43,18 @@ impl Step<'_> {
             AccessOrder::GiveFramework { framework, account } => self.give_framework(*framework, account),
             AccessOrder::PutSecret(secret) => self.put_secret(secret),
             AccessOrder::DeleteSecret { role, name } => self.delete_secret(role, name),
+            AccessOrder::PutMachine(record) => {
+                self.put_machine(record.clone());
+                Ok(())
+            }
+            AccessOrder::NoteUnknownAgent(agent) => {
+                self.note_unknown_agent(agent);
+                Ok(())
+            }
+            AccessOrder::FinishRestore => {
+                self.access_meta().unknown_agents = None;
+                Ok(())
+            }
             AccessOrder::Audited { action, object } => {
                 self.tell_access(AccessChange::Audited { action: *action, object: object.clone() });
                 Ok(())
@@ -239,6 +251,39 @@ impl Step<'_> {
         if known.is_some_and(|known| !std::mem::replace(&mut known.revoked, true)) {
             self.tell_access(AccessChange::TokenRevoked { token, account: None });
         }
+    }
+
+    fn put_machine(&mut self, record: MachineRecord) {
+        let now = self.now();
+        let machines = &mut self.access_meta().machines;
+        machines.retain(|other| other.name != record.name);
+        machines.insert(machines.partition_point(|other| other.name < record.name), record);
+        machines.retain(|record| record.is_new || now < record.fenced_until);
+    }
+
+    /// An agent with this host name has registered, so its machine may get data from now on.
+    pub(super) fn machine_joined(&mut self, hostname: &str) {
+        if let Some(record) = self.state.access.machine(machine_name(hostname)) {
+            self.put_machine(MachineRecord { is_new: false, ..record.clone() });
+        }
+    }
+
+    fn note_unknown_agent(&mut self, agent: &UnknownAgent) {
+        if self.state.access.would_note(agent.key) {
+            self.access_meta().unknown_agents.get_or_insert_default().push(agent.clone());
+        }
+    }
+
+    /// If the calling agent is one of the unknown ones, drops that record and returns true. After `proffer reset` it has another
+    /// key, and only its host name identifies it.
+    pub(super) fn take_unknown_agent(&mut self, hostname: &str) -> bool {
+        let noted = self.state.access.unknown_agents().unwrap_or_default();
+        let at = noted.iter().position(|agent| Some(agent.key) == self.entry.caller.key());
+        let Some(at) = at.or_else(|| noted.iter().position(|agent| agent.hostname == hostname)) else {
+            return false;
+        };
+        self.access_meta().unknown_agents.get_or_insert_default().remove(at);
+        true
     }
 
     pub(super) fn check_agent_key(&self, agent: AgentId) -> Result<(), Rejection> {

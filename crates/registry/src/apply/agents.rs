@@ -1,5 +1,6 @@
 //! Agents: registration, loss of contact, removal, and the statuses they report.
 
+use proffer_types::claim::Claims;
 use proffer_types::command::Rejection;
 use proffer_types::maintenance::AfterDrain;
 use proffer_types::{
@@ -28,6 +29,9 @@ impl Step<'_> {
             return Ok(());
         }
         let id = AgentId(self.mint());
+        self.machine_joined(&info.hostname);
+        // It keeps blocking the creation of volumes until it has reported its own.
+        let claims = Claims { unreported: self.take_unknown_agent(&info.hostname), ..Claims::default() };
         let agent = Agent {
             id,
             info: info.clone(),
@@ -41,7 +45,7 @@ impl Step<'_> {
             registered_wall_ms: self.entry.wall_ms,
             service: AgentService::Active,
             windows: Vec::new(),
-            claims: Default::default(),
+            claims: claims.into(),
         };
         self.state.agents.insert(id, agent);
         self.state.index.instances.insert(instance, id);

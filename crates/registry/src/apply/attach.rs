@@ -69,6 +69,10 @@ impl Step<'_> {
             Arc::make_mut(&mut record.claims).unreported = false;
         }
         let (agent, attachment) = (record.id, record.attachment);
+        // The backup may have its record from before it had a key. That record is unreported already.
+        if self.state.access.key_of_agent(agent).is_none() && self.entry.caller.key().is_some() {
+            self.take_unknown_agent(&attach.info.hostname);
+        }
         self.bind_agent(agent);
         let Resolution { fates, forget, confirm } = resolution;
         self.tell(Change::AgentAttached { agent, attachment, forget, confirm, info_changed, returned });

@@ -3,7 +3,7 @@
 use proffer_types::command::Rejection;
 use proffer_types::limits::{GONE_AGENTS_MAX, WINDOWS_MAX};
 use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, ServiceOrder, Window};
-use proffer_types::{AgentId, AgentService, Reason, TaskState};
+use proffer_types::{AgentId, AgentService, Reason, TaskState, level};
 
 use super::Step;
 use crate::Change;
@@ -160,7 +160,10 @@ impl Step<'_> {
     pub(super) fn remove_for_good(&mut self, agent: AgentId, reason: Reason) {
         let since = self.moment();
         let Some(record) = self.state.agent(agent) else { return };
-        let gone = GoneAgent { id: agent, hostname: record.info.hostname.clone(), since };
+        let was_empty = self.state.level() >= level::V0_4
+            && record.claims.volumes.is_empty()
+            && !record.claims.unreported;
+        let gone = GoneAgent { id: agent, hostname: record.info.hostname.clone(), since, was_empty };
         self.forget_agent(agent, reason);
         self.remember_gone(gone);
     }

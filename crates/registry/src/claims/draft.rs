@@ -153,6 +153,7 @@ impl<'s> Draft<'s> {
     ) -> Result<Edit, Refusal> {
         require(agent.info.features.contains(features::PERSISTENT_VOLUMES), Refusal::FeatureUnknown)?;
         require(!from.is_volume(), Refusal::InvalidOperation)?;
+        require(!self.state.is_being_deleted(agent, self.now), Refusal::AgentUnavailable)?;
         let owns_reservation = from.role() != Some(info.name.role());
         let reservation = match owns_reservation {
             true => from.reserve(info.name.role(), &Labels::new()).ok_or(Refusal::OtherRole)?,

@@ -6,6 +6,7 @@ mod report;
 
 use std::ops::Bound;
 
+use proffer_types::access::machine_name;
 use proffer_types::claim::Claims;
 use proffer_types::limits::RECOVERY_VOLUMES_MS;
 use proffer_types::volume::{PersistentVolume, VolumeState};
@@ -83,7 +84,15 @@ impl Registry {
     /// name then.
     fn is_recovering(&self, now: ClusterTime) -> bool {
         self.meta.recovered_at.is_some_and(|at| now < at.plus_ms(RECOVERY_VOLUMES_MS))
+            || self.access.unknown_agents().is_some_and(|agents| !agents.is_empty())
             || self.unreported_agents().next().is_some()
+    }
+
+    /// Whether the provider may be deleting an agent's machine at `now`. A new volume would be deleted with it.
+    pub fn is_being_deleted(&self, agent: &Agent, now: ClusterTime) -> bool {
+        self.access
+            .machine(machine_name(&agent.info.hostname))
+            .is_some_and(|record| now < record.fenced_until)
     }
 
     pub(crate) fn index_volumes(&mut self, agent: AgentId, claims: &Claims) {

@@ -1,7 +1,10 @@
 //! Persistent volumes.
 
+use proffer_types::access::{
+    AccessOrder, Authority, KeyId, MachineRecord, NodeKind, Protection, UnknownAgent,
+};
 use proffer_types::claim::{ClaimOrder, Conversion};
-use proffer_types::limits::RECOVERY_VOLUMES_MS;
+use proffer_types::limits::{RECOVERY_VOLUMES_MS, UNKNOWN_AGENTS_MAX};
 use proffer_types::maintenance::ServiceOrder;
 use proffer_types::volume::{NewVolume, VolumeCondition as Condition, VolumeInfo, VolumeState as State};
 use proffer_types::{Attribution, Master};
@@ -314,6 +317,78 @@ fn after_a_recovery_agents_that_the_backup_lacks_have_time_to_register() {
     assert_eq!(lab.claim(restore_on(agent)), Ok(()));
     lab.time += 1;
     assert_eq!(lab.claim(create_on(None, new_volume("db/new", GIB))), Ok(()));
+}
+
+/// A secured cluster long after its restore, with one agent that has reported.
+fn restored() -> (Lab, AgentId) {
+    let mut lab = Lab::default();
+    let (certificate, cross, key) = (vec![1], Vec::new(), vec![2]);
+    lab.orders(AccessOrder::AddAuthority(Authority { number: 1, certificate, cross, key, sealed_with: 1 }));
+    lab.orders(AccessOrder::Protect(Protection::Required));
+    lab.registry = lab.registry.clone().recovered(1, Master::founder(MasterId(1), "a:1".into()));
+    lab.time += 100 * RECOVERY_VOLUMES_MS;
+    let agent = lab.volume_agent(r(NODE));
+    (lab, agent)
+}
+
+fn unknown(number: usize) -> AccessOrder {
+    let mut key = KeyId([1; 32]);
+    key.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
+    AccessOrder::NoteUnknownAgent(UnknownAgent { key, hostname: "late".into(), address: "10.0.0.9".into() })
+}
+
+#[test]
+fn an_unknown_agent_blocks_new_volumes_until_it_has_joined_and_reported() {
+    for was_reset in [false, true] {
+        let (mut lab, old) = restored();
+        lab.orders(unknown(0));
+        lab.registry = Registry::from_image(lab.registry.image()).unwrap();
+        let try_create = |lab: &mut Lab, text| lab.claim(create_on(Some(old), new_volume(text, GIB)));
+        assert_eq!(try_create(&mut lab, PG), Err(Refusal::Recovering));
+
+        let noted = lab.registry.access().unknown_agents().unwrap()[0].key;
+        let (key, hostname) = if was_reset { (KeyId([2; 32]), "late") } else { (noted, "renamed") };
+        let (kind, name) = (NodeKind::Agent, hostname.to_owned());
+        lab.orders(AccessOrder::Admit { key, kind, name, token: None, master: None });
+        assert_eq!(try_create(&mut lab, PG), Err(Refusal::Recovering));
+        let info = AgentInfo { hostname: hostname.into(), ..lab.agent_record(old).info.clone() };
+        let register = Command::RegisterAgent { instance: lab.fresh(), info, boot_id: BootId(1) };
+        let changes = lab.run_as(Caller::agent(key), register);
+        let [Change::AgentRegistered { agent, .. }, ..] = changes[..] else { panic!("{changes:?}") };
+        assert_eq!(try_create(&mut lab, PG), Err(Refusal::Recovering));
+
+        let NewVolume { name, bytes, shared, labels } = new_volume(PG, GIB);
+        let held = VolumeInfo { name, uid: 7, bytes, disk: String::new(), shared, labels };
+        let report = Command::ReportVolumes { agent, attachment: 0, volumes: vec![(held, Condition::Ready)] };
+        lab.run_as(Caller::agent(key), report);
+        assert_eq!(
+            [PG, "db/new"].map(|text| try_create(&mut lab, text)),
+            [Err(Refusal::VolumeUnclaimed), Ok(())]
+        );
+    }
+}
+
+#[test]
+fn unknown_agents_are_bounded_and_block_nothing_once_the_restore_is_finished() {
+    let (mut lab, _) = restored();
+    (0..=UNKNOWN_AGENTS_MAX).for_each(|number| lab.orders(unknown(number)));
+    assert_eq!(lab.registry.access().unknown_agents().map(<[_]>::len), Some(UNKNOWN_AGENTS_MAX));
+    lab.orders(AccessOrder::FinishRestore);
+    lab.orders(unknown(1_000));
+    assert_eq!(lab.claim(create_on(None, new_volume(PG, GIB))), Ok(()));
+}
+
+#[test]
+fn a_machine_gets_no_volume_while_it_may_be_deleted() {
+    let mut lab = Lab::default();
+    let (framework, agent) = (lab.framework(), lab.volume_agent(r(NODE)));
+    let fenced = MachineRecord { name: "node".into(), fenced_until: ClusterTime(100), ..Default::default() };
+    lab.orders(AccessOrder::PutMachine(fenced));
+    let outcomes = lab.operate(framework, (agent, "db"), vec![create(new_volume(PG, GIB))]);
+    assert_eq!(outcomes, [Some(Refusal::AgentUnavailable)]);
+    assert_eq!(lab.claim(restore_on(agent)), Err(Refusal::AgentUnavailable));
+    lab.time = 100;
+    assert_eq!(lab.claim(restore_on(agent)), Ok(()));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The canonical encoding of these records, for the hash of the replicated state.
 
 use super::{
-    Account, AccountToken, Authority, Grant, JoinToken, KeyId, Network, Node, NodeKind, NodeRole, Policy,
-    Protection, Secret, Subtree, TokenId,
+    Account, AccountToken, Authority, Grant, JoinToken, KeyId, MachineRecord, Network, Node, NodeKind,
+    NodeRole, Policy, Protection, Secret, Subtree, TokenId, UnknownAgent,
 };
 use crate::canonical::{Canonical, Sink};
 use crate::snapshot::AccessMeta;
@@ -23,6 +23,8 @@ in_order! {
     Account { name, revision, grants, tokens }
     AccountToken { id, secret, until, from, browser }
     Grant { policy, roles, users }
+    MachineRecord { name, is_new, token, fenced_until }
+    UnknownAgent { key, hostname, address }
     Secret { role, name, version, sealed, sealed_with, wall_ms }
 }
 
@@ -41,8 +43,16 @@ impl Canonical for Node {
 
 impl Canonical for AccessMeta {
     fn encode(&self, out: &mut dyn Sink) {
-        let Self { protection, authorities, last_master, last_version, master_authority, previous_ca_tokens } =
-            self;
+        let Self {
+            protection,
+            authorities,
+            last_master,
+            last_version,
+            master_authority,
+            previous_ca_tokens,
+            machines,
+            unknown_agents,
+        } = self;
         (protection, authorities).encode(out);
         (last_master, last_version).encode(out);
         // States from before there was such a number have the hash that they always had.
@@ -51,6 +61,10 @@ impl Canonical for AccessMeta {
         }
         if !previous_ca_tokens.is_empty() {
             previous_ca_tokens.encode(out);
+        }
+        if !machines.is_empty() || unknown_agents.is_some() {
+            (60u8, machines).encode(out);
+            unknown_agents.encode(out);
         }
     }
 }

@@ -16,10 +16,13 @@ pub use sight::Sight;
 
 use crate::command::Rejection;
 use crate::maintenance::Moment;
-use crate::{AgentId, FrameworkId, MasterId, NameError, Role};
+use crate::{AgentId, ClusterTime, FrameworkId, MasterId, NameError, Role};
 
 /// The account of `proffer-services`. The masters create it.
 pub const SERVICES_ACCOUNT: &str = "proffer-services";
+
+/// In a request to revoke a node, this key stands for all [`UnknownAgent`]s.
+pub const UNKNOWN_KEYS: &str = "unknown";
 
 /// Whether connections are encrypted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -192,6 +195,34 @@ pub struct Node {
     pub later_tokens: Vec<TokenId>,
     /// Its key opens nothing any more.
     pub revoked: bool,
+}
+
+/// An agent that was rejected after a restore because its key is unknown. It may have joined after the backup, and hold volumes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnknownAgent {
+    pub key: KeyId,
+    /// As it claims; nothing verifies this.
+    pub hostname: String,
+    /// The IP address that it connected from.
+    pub address: String,
+}
+
+/// A provider's machine that is being created or deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MachineRecord {
+    /// Its host name, without a domain.
+    pub name: String,
+    /// These masters created it, and no agent has registered with its name since.
+    pub is_new: bool,
+    /// The join token that it was given.
+    pub token: Option<TokenId>,
+    /// Until then the provider may be deleting it, so its agents get no volumes.
+    pub fenced_until: ClusterTime,
+}
+
+/// The name of the machine with this host name: the part before the domain.
+pub fn machine_name(hostname: &str) -> &str {
+    hostname.split('.').next().unwrap_or(hostname)
 }
 
 /// What a known node is.
@@ -462,6 +493,12 @@ pub enum AccessOrder {
     DeleteSecret { role: Role, name: Arc<str> },
     /// Somebody is about to do something that changes nothing here, but must be known afterwards.
     Audited { action: Action, object: String },
+    /// Replaces the record of a machine. One that is neither new nor fenced is dropped.
+    PutMachine(MachineRecord),
+    /// Blocks the creation of volumes until this agent has joined again and reported, or the restore is finished.
+    NoteUnknownAgent(UnknownAgent),
+    /// Stops waiting for unknown agents, until the next restore.
+    FinishRestore,
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Who may come in: the orders of the log and the records of snapshots.
 
 use proffer_types::access::{
-    AccessOrder, Account, AccountToken, Action, Authority, Grant, JoinToken, KeyId, Network, Node, NodeKind,
-    NodeRole, Policy, Protection, Secret, Subtree, TokenId,
+    AccessOrder, Account, AccountToken, Action, Authority, Grant, JoinToken, KeyId, MachineRecord, Network,
+    Node, NodeKind, NodeRole, Policy, Protection, Secret, Subtree, TokenId, UnknownAgent,
 };
 use proffer_types::snapshot::AccessMeta;
-use proffer_types::{AgentId, FrameworkId, MasterId};
+use proffer_types::{AgentId, ClusterTime, FrameworkId, MasterId};
 
 use super::records::{each, there};
 use super::role;
@@ -28,6 +28,9 @@ pub(super) fn order(
         },
         Order::Reseal(given) => AccessOrder::Reseal(secret(given, &at, problems)?),
         Order::TrustMasters(given) => AccessOrder::TrustMasters { from: given.from },
+        Order::PutMachine(given) => AccessOrder::PutMachine(machine(given)),
+        Order::NoteUnknownAgent(given) => AccessOrder::NoteUnknownAgent(unknown_agent(given, &at, problems)?),
+        Order::FinishRestore(_) => AccessOrder::FinishRestore,
         Order::Protect(given) => AccessOrder::Protect(protection(given.protection, at, problems)?),
         Order::AddJoinToken(given) => AccessOrder::AddJoinToken(join_token(given, &at, problems)?),
         Order::Admit(given) => AccessOrder::Admit {
@@ -112,6 +115,10 @@ fn key(bytes: &[u8], at: Path<'_>, problems: &mut Problems) -> Option<KeyId> {
 }
 
 pub(super) fn meta(given: pb::Access, at: Path<'_>, problems: &mut Problems) -> Option<AccessMeta> {
+    let unknown_agents = match given.unknown_agents {
+        Some(agents) => Some(each(agents.records, &at, "unknown_agents", problems, unknown_agent)?),
+        None => None,
+    };
     Some(AccessMeta {
         protection: protection(given.protection, at, problems)?,
         authorities: given.authorities.into_iter().map(authority).collect(),
@@ -119,7 +126,23 @@ pub(super) fn meta(given: pb::Access, at: Path<'_>, problems: &mut Problems) -> 
         last_version: given.last_version,
         master_authority: given.master_authority,
         previous_ca_tokens: given.previous_ca_tokens.into_iter().map(TokenId).collect(),
+        machines: given.machines.into_iter().map(machine).collect(),
+        unknown_agents,
     })
+}
+
+fn machine(given: pb::Machine) -> MachineRecord {
+    MachineRecord {
+        name: given.name,
+        is_new: given.is_new,
+        token: given.token.map(TokenId),
+        fenced_until: ClusterTime(given.fenced_until_ms),
+    }
+}
+
+fn unknown_agent(given: pb::UnknownAgent, at: &Path<'_>, problems: &mut Problems) -> Option<UnknownAgent> {
+    let key = key(&given.key, at.field("key"), problems)?;
+    Some(UnknownAgent { key, hostname: given.hostname, address: given.address })
 }
 
 fn authority(given: pb::Authority) -> Authority {

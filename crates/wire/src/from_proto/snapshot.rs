@@ -79,7 +79,12 @@ fn records(body: Body, problems: &mut Problems) -> Option<Segment> {
         Body::GoneAgents(given) => {
             Segment::GoneAgents(each(given.records, &ROOT, NAME, problems, |given, at, problems| {
                 let since = moment(given.since, at.field("since"), problems)?;
-                Some(GoneAgent { id: AgentId(given.id), hostname: given.hostname, since })
+                Some(GoneAgent {
+                    id: AgentId(given.id),
+                    hostname: given.hostname,
+                    since,
+                    was_empty: given.was_empty,
+                })
             })?)
         }
         Body::Roles(given) => {

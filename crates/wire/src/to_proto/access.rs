@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use proffer_types::access::{
-    AccessOrder, Account, AccountToken, Authority, Grant, JoinToken, KeyId, Node, NodeKind, NodeRole, Policy,
-    Secret, Subtree,
+    AccessOrder, Account, AccountToken, Authority, Grant, JoinToken, KeyId, MachineRecord, Node, NodeKind,
+    NodeRole, Policy, Secret, Subtree, UnknownAgent,
 };
 use proffer_types::snapshot::AccessMeta;
 
@@ -23,6 +23,9 @@ pub(super) fn order(order: &AccessOrder) -> pb::change_access::Order {
         }),
         AccessOrder::Reseal(given) => Order::Reseal(secret(given)),
         AccessOrder::TrustMasters { from } => Order::TrustMasters(of::TrustMasters { from: *from }),
+        AccessOrder::PutMachine(record) => Order::PutMachine(machine(record)),
+        AccessOrder::NoteUnknownAgent(agent) => Order::NoteUnknownAgent(unknown_agent(agent)),
+        AccessOrder::FinishRestore => Order::FinishRestore(of::FinishRestore {}),
         AccessOrder::Protect(protection) => Order::Protect(of::Protect { protection: *protection as u32 }),
         AccessOrder::AddJoinToken(token) => Order::AddJoinToken(join_token(token)),
         AccessOrder::Admit { key: id, kind, name, token, master } => Order::Admit(of::Admit {
@@ -78,7 +81,23 @@ pub(super) fn meta(meta: &AccessMeta) -> pb::Access {
         last_version: meta.last_version,
         master_authority: meta.master_authority,
         previous_ca_tokens: meta.previous_ca_tokens.iter().map(|token| token.0).collect(),
+        machines: meta.machines.iter().map(machine).collect(),
+        unknown_agents: (meta.unknown_agents.as_ref())
+            .map(|agents| pb::UnknownAgents { records: agents.iter().map(unknown_agent).collect() }),
     }
+}
+
+fn machine(record: &MachineRecord) -> pb::Machine {
+    pb::Machine {
+        name: record.name.clone(),
+        is_new: record.is_new,
+        token: record.token.map(|token| token.0),
+        fenced_until_ms: record.fenced_until.0,
+    }
+}
+
+fn unknown_agent(agent: &UnknownAgent) -> pb::UnknownAgent {
+    pb::UnknownAgent { key: key(agent.key), hostname: agent.hostname.clone(), address: agent.address.clone() }
 }
 
 fn authority(authority: &Authority) -> pb::Authority {

@@ -20,6 +20,7 @@ const REGISTER_AGENT: u32 = 18;
 const ATTACH_AGENT: u32 = 19;
 const ACCEPT: u32 = 25;
 const STATUSES: u32 = 32;
+const CHANGE_ACCESS: u32 = 50;
 const PREEMPT: u32 = 200;
 
 /// The canonical encoding of an entry.
@@ -67,7 +68,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::OrderService(_) => 45,
         Body::AgentDue(_) => 46,
         Body::Preempt(_) => PREEMPT,
-        Body::ChangeAccess(_) => 50,
+        Body::ChangeAccess(_) => CHANGE_ACCESS,
         Body::ClaimName(_) => 100,
         Body::PutState(_) => 101,
         Body::Claim(_) => 160,
@@ -83,8 +84,8 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         ACCEPT => Some(6),
         ATTACH_AGENT => Some(4),
         STATUSES => Some(3),
-        REGISTER_AGENT => Some(2),
-        16..=39 | 45..=46 | 50 | 100..=101 | 160..=161 | 230 => Some(1),
+        REGISTER_AGENT | CHANGE_ACCESS => Some(2),
+        16..=39 | 45..=46 | 100..=101 | 160..=161 | 230 => Some(1),
         _ => None,
     }
 }
@@ -106,6 +107,7 @@ pub(crate) fn version(command: &Command) -> u32 {
         Command::Statuses { statuses, .. } => {
             statuses.iter().map(|(_, status)| status_version(status)).max().unwrap_or(1)
         }
+        Command::ChangeAccess { .. } => newer(command.level() >= proffer_types::level::V0_4),
         Command::RegisterAgent { info, .. } => newer(info.address.is_some()),
         Command::AttachAgent(attach) if attach.info.address.is_some() => 4,
         Command::AttachAgent(attach) => {

@@ -25,6 +25,8 @@ const FRAMEWORKS: u32 = 18;
 const SPECS: u32 = 22;
 const TASKS: u32 = 23;
 const FINISHED: u32 = 24;
+const GONE_AGENTS: u32 = 45;
+const ACCESS: u32 = 50;
 
 /// The canonical encoding of a segment.
 pub fn segment(segment: &Segment) -> Vec<u8> {
@@ -44,8 +46,8 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::Specs(_) => SPECS,
         Body::Tasks(_) => TASKS,
         Body::Finished(_) => FINISHED,
-        Body::GoneAgents(_) => 45,
-        Body::Access(_) => 50,
+        Body::GoneAgents(_) => GONE_AGENTS,
+        Body::Access(_) => ACCESS,
         Body::Nodes(_) => 51,
         Body::AgentKeys(_) => 52,
         Body::JoinTokens(_) => 53,
@@ -64,7 +66,8 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         TASKS | FINISHED => Some(5),
         AGENTS => Some(4),
         META | FRAMEWORKS => Some(3),
-        16..=24 | 45 | 50..=55 | 100 | 160 | 230 => Some(1),
+        GONE_AGENTS | ACCESS => Some(2),
+        16..=24 | 51..=55 | 100 | 160 | 230 => Some(1),
         _ => None,
     }
 }
@@ -88,6 +91,8 @@ pub(crate) fn version(segment: &Segment) -> u32 {
         Segment::Finished(tasks) => {
             return tasks.iter().map(|finished| task_version(&finished.task)).max().unwrap_or(1);
         }
+        Segment::GoneAgents(agents) => agents.iter().any(|agent| agent.was_empty),
+        Segment::Access(meta) => !meta.machines.is_empty() || meta.unknown_agents.is_some(),
         _ => false,
     };
     if newer { 2 } else { 1 }
@@ -181,6 +186,7 @@ fn body(segment: &Segment) -> Body {
                 id: agent.id.0,
                 hostname: agent.hostname.clone(),
                 since: Some(moment(agent.since)),
+                was_empty: agent.was_empty,
             };
             Body::GoneAgents(pb::GoneAgents { records: agents.iter().map(gone).collect() })
         }

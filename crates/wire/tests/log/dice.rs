@@ -38,7 +38,7 @@ pub(crate) struct Dice {
 }
 
 /// Whatever this program knows.
-const NEWEST: u32 = 7;
+const NEWEST: u32 = 8;
 
 impl Dice {
     /// How many there are of something in its version.
@@ -733,6 +733,7 @@ impl Dice {
                 id: AgentId(dice.number()),
                 hostname: dice.text(),
                 since: dice.moment(),
+                was_empty: dice.version > 7 && dice.flag(),
             })),
             10 => Segment::Access(AccessMeta {
                 protection: self.of(&Protection::ALL),
@@ -741,6 +742,8 @@ impl Dice {
                 last_version: self.number(),
                 master_authority: if self.version > 4 { self.number() as u32 } else { 0 },
                 previous_ca_tokens: self.token_ids(),
+                machines: if self.version > 7 { self.some(3, Self::machine) } else { Vec::new() },
+                unknown_agents: (self.version > 7 && self.flag()).then(|| self.some(3, Self::unknown_agent)),
             }),
             11 => Segment::Nodes(self.some(3, Self::node)),
             12 => Segment::AgentKeys(self.some(3, |dice| (AgentId(dice.number()), KeyId(dice.digest())))),

@@ -41,6 +41,12 @@ pub(super) fn parse(
             }
             AccessOrder::RevokeToken { token }
         }
+        Order::RevokeNode(pb::RevokeNode { agent_id: 0, key })
+            if key == proffer_types::access::UNKNOWN_KEYS =>
+        {
+            all(Action::ChangeAccess)?;
+            AccessOrder::FinishRestore
+        }
         Order::RevokeNode(pb::RevokeNode { agent_id, key }) => {
             all(Action::ChangeAccess)?;
             let key = match agent_id {

@@ -25,6 +25,7 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
     match verb {
         Verb::Agent(AgentVerb::Gone { revoke: true, .. })
         | Verb::Auth(AuthVerb::JoinToken(_))
+        | Verb::Admin(AdminVerb::FinishRestore)
         | Verb::Framework(FrameworkVerb::Give { .. }) => everywhere(Action::ChangeAccess),
         Verb::Agent(
             AgentVerb::Drain(_)

@@ -82,9 +82,34 @@ impl Dice {
         }
     }
 
+    pub(super) fn machine(&mut self) -> proffer_types::access::MachineRecord {
+        proffer_types::access::MachineRecord {
+            name: self.word(),
+            is_new: self.flag(),
+            token: self.maybe(|dice| TokenId(dice.number())),
+            fenced_until: proffer_types::ClusterTime(self.number()),
+        }
+    }
+
+    pub(super) fn unknown_agent(&mut self) -> proffer_types::access::UnknownAgent {
+        proffer_types::access::UnknownAgent {
+            key: KeyId(self.digest()),
+            hostname: self.text(),
+            address: self.word(),
+        }
+    }
+
     pub(super) fn access_order(&mut self) -> AccessOrder {
         let account = Arc::from(self.word());
-        match self.below(if self.version > 4 { 18 } else { 15 }) {
+        let kinds = match self.version {
+            ..=4 => 15,
+            5..=7 => 18,
+            _ => 21,
+        };
+        match self.below(kinds) {
+            18 => AccessOrder::PutMachine(self.machine()),
+            19 => AccessOrder::NoteUnknownAgent(self.unknown_agent()),
+            20 => AccessOrder::FinishRestore,
             15 => AccessOrder::ReplaceKey {
                 authority: self.authority(),
                 masters: self.some(3, |dice| MasterId(dice.number())),
