@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use proffer_types::command::Ack;
@@ -71,6 +72,8 @@ pub(crate) struct Driver {
     events: mpsc::Sender<Delivered>,
     /// `None` once the session has ended: who still waits for an identity hears so.
     identity: Option<watch::Sender<Option<Identity>>>,
+    /// Of the leader of the last subscription.
+    pub(crate) generation: Arc<AtomicU16>,
     leader: watch::Receiver<Option<Leader>>,
     /// Instead of this process's.
     credentials: Option<Credentials>,
@@ -104,6 +107,7 @@ impl Driver {
             commands,
             events,
             identity: Some(identity),
+            generation: Arc::default(),
             leader,
             credentials,
             addresses: Addresses::default(),
@@ -239,6 +243,7 @@ impl Driver {
                         (&event, &self.identity)
                     {
                         let (framework, session, cluster) = (*framework, *session, *cluster);
+                        self.generation.store(self.core.generation(), Ordering::SeqCst);
                         known.send_replace(Some(Identity { framework, session, cluster }));
                     }
                     self.backlog.push_back(Delivered::Event { event, ack });

@@ -1,6 +1,8 @@
 //! The connection of a framework to its cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use proffer_types::command::Ack;
@@ -177,11 +179,17 @@ impl Scheduler {
         let source = given.clone();
         let leader = watch_leader_as(masters, move || credentials::or_own(source.as_ref()).map_err(drop));
         let driver = Driver::new(core, commands_in, events_out, identity_out, leader.clone(), given);
-        let addresses = driver.addresses.clone();
+        let (addresses, generation) = (driver.addresses.clone(), Arc::clone(&driver.generation));
         tokio::spawn(driver.run());
 
-        let handle =
-            Handle { commands: commands.clone(), identity: identity.clone(), leader, admin, addresses };
+        let handle = Handle {
+            commands: commands.clone(),
+            identity: identity.clone(),
+            generation,
+            leader,
+            admin,
+            addresses,
+        };
         let stream = EventStream {
             events,
             commands,
@@ -211,6 +219,7 @@ impl Scheduler {
 pub struct Handle {
     commands: mpsc::Sender<Command>,
     pub(crate) identity: watch::Receiver<Option<Identity>>,
+    generation: Arc<AtomicU16>,
     pub(crate) leader: watch::Receiver<Option<Leader>>,
     /// For what is done in running tasks.
     pub(crate) admin: AdminClient,
@@ -221,6 +230,11 @@ impl Handle {
     /// The ids of this framework and its session.
     pub fn identity(&self) -> Identity {
         self.identity.borrow().expect("connect returns a handle only after the first Subscribed")
+    }
+
+    /// Increases when the masters are restored from a backup. The state store may then have lost its latest writes.
+    pub fn generation(&self) -> u16 {
+        self.generation.load(Ordering::SeqCst)
     }
 
     /// Launches tasks on offered resources. Resources that the tasks do not use are declined, and not offered to this

@@ -196,6 +196,10 @@ impl Core {
         self.framework
     }
 
+    pub(crate) fn generation(&self) -> u16 {
+        self.epoch.generation
+    }
+
     /// The framework's tasks, as far as they are known.
     pub fn tasks(&self) -> &BTreeMap<TaskId, TaskView> {
         self.tasks.views()
