@@ -138,7 +138,7 @@ pub struct Installation {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Requirement {
-    /// Its name in the catalog, and of its installation.
+    /// Its name in the catalog, and of its installation unless that is taken.
     pub package: String,
     /// Its options as `KEY=VALUE`, if it has to be installed.
     #[serde(default)]
@@ -281,7 +281,7 @@ impl Command {
         let overlaps = |other: &Self| self.name.split(' ').zip(other.name.split(' ')).all(|(a, b)| a == b);
         let names: Vec<&str> = self.args.iter().map(|arg| arg.name.as_str()).chain(GLOBAL_FLAGS).collect();
         let positional: Vec<&Argument> = self.args.iter().filter(|arg| !arg.flag).collect();
-        let verbs = ["list", "add", "start", "stop", "restart", "replace", "remove"];
+        let verbs = ["list", "add", "start", "stop", "restart", "replace", "promote", "remove"];
         let actions = [self.pod.is_some(), self.exec.is_some(), self.run.is_some()];
         let problems = [
             (

@@ -45,7 +45,8 @@ pub(crate) fn check(schema: &Value, value: &Value, path: &str, problems: &mut Ve
         fail(format!("{value} must have exactly one of the forms that the package allows"));
     }
     if schema.get("not").filter(accepts).is_some() {
-        fail(format!("the package does not allow {value}"));
+        let why = schema["not"]["description"].as_str().map(|why| format!(": {why}")).unwrap_or_default();
+        fail(format!("the package does not allow {value}{why}"));
     }
     for part in schema["allOf"].as_array().into_iter().flatten() {
         check(part, value, path, problems);

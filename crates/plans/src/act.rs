@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proffer_types::{Quantities, TaskSpec};
 
 use crate::actual::Task;
+use crate::copies::Recovery;
 use crate::format::HookKind;
 use crate::installation::{Goal, Pod};
 use crate::place::Placer;
@@ -121,6 +122,9 @@ impl Survey<'_> {
             let note = if installed { actor.pod(id, pod) } else { actor.uninstall(id) };
             actor.actions.notes.insert(id.clone(), note);
         }
+        if let Some(Recovery::UntilMs(at_ms)) = self.installation.recovery {
+            actor.is_due(at_ms);
+        }
         actor.clean_up();
         actor.actions
     }
@@ -170,8 +174,9 @@ impl Actor<'_, '_> {
                 stopping = Some(waiting);
             }
         }
+        let pulling = self.pull(id);
         let (state, waiting) = match (pod.goal, current, stopping) {
-            (_, Some((name, task)), _) => self.running(pod, name, task, placing),
+            (_, Some((name, task)), _) => self.running(pod, name, task, placing.or(pulling)),
             (_, _, Some(stopping)) => stopping,
             (Goal::Stop, ..) => (PodState::Stopped, None),
             (Goal::Remove, ..) => match survey.heir(id) {
@@ -193,6 +198,24 @@ impl Actor<'_, '_> {
         }
     }
 
+    fn pull(&mut self, id: &PodId) -> Option<Note> {
+        let pulling = self.survey.pulling(id)?;
+        if let Some((step, from_ms, until_ms)) = pulling.step {
+            if until_ms < u64::MAX {
+                self.is_due(until_ms);
+            }
+            if self.is_due(from_ms) {
+                self.step(step, PodState::Ready);
+            }
+        }
+        Some(match pulling.failures {
+            Some(failures) => {
+                note(PodState::Ready, format!("its new image cannot be pulled: {}", failures.message))
+            }
+            None => note(PodState::Ready, "its new image is being pulled"),
+        })
+    }
+
     fn is_away(&self, task: &Task) -> bool {
         let agent = self.survey.actual.agents.get(&task.agent);
         task.state == TaskState::Unreachable || agent.is_none_or(|agent| agent.state == AgentState::Away)
@@ -201,7 +224,11 @@ impl Actor<'_, '_> {
     fn running(&mut self, pod: &Pod, name: &TaskName, task: &Task, placing: Option<Note>) -> Note {
         let (survey, id) = (self.survey, &name.pod);
         let host = survey.actual.host(task.agent);
-        if survey.ready(id).is_none() {
+        if survey.leader(&id.kind) == Some((name, false)) && survey.electable(id).is_some() {
+            return self.hook(id, HookKind::Lead, name);
+        } else if let Some(why) = survey.why_not_leading(id).filter(|_| !self.is_away(task)) {
+            return note(PodState::Pending, why);
+        } else if survey.ready(id).is_none() {
             let waiting = match (&task.state, task.running_since_ms) {
                 (TaskState::Unreachable, _) => {
                     return note(PodState::Unreachable, format!("its agent {host} is unreachable"));
@@ -216,7 +243,9 @@ impl Actor<'_, '_> {
             };
             return self.starting(id, waiting);
         }
-        if pod.goal == Goal::Empty {
+        if pod.goal == Goal::Empty && survey.installation.is_needed(id) {
+            return note(PodState::Pending, format!("waiting for another {} pod to catch up", id.kind));
+        } else if pod.goal == Goal::Empty {
             // One at a time, because moving data takes bandwidth and lowers the redundancy.
             let mut leaving = survey
                 .installation
@@ -227,10 +256,15 @@ impl Actor<'_, '_> {
                 None => self.hook(id, HookKind::BeforeRemove, name),
             };
         }
-        if survey.leader(&id.kind) == Some((name, false)) {
-            return self.hook(id, HookKind::Lead, name);
-        } else if !pod.proven {
+        if !pod.proven {
             return self.hook(id, HookKind::AfterReady, name);
+        } else if survey.may_catch_up(id) {
+            return self.hook(id, HookKind::CaughtUp, name);
+        } else if pod.data.is_behind() && survey.has_double(id) {
+            let why = "it cannot catch up until the agent of its earlier task returns or is declared gone";
+            return note(PodState::Unreachable, why);
+        } else if pod.data.is_behind() {
+            return note(PodState::Starting, format!("waiting for a {} pod to lead", id.kind));
         }
         let waiting = match (self.turn.drifts.get(id), placing, self.turn.blocker) {
             (Some(Drift::Broken(why)), ..) => Some(format!("cannot be updated: {why}")),
@@ -276,8 +310,10 @@ impl Actor<'_, '_> {
                 self.step(Step { agent, claim, operation: Operation::Grow(bytes) }, PodState::Placing)
             );
         }
-        if let Some(digest) = installation.digests.get(&spec.container.image) {
-            spec.container.image += &format!("@sha256:{digest}");
+        spec.container.image = installation.pinned(&spec.container.image);
+        if bytes > 0 {
+            // Not part of the fingerprint, because a change must not restart the task.
+            spec.env.insert("POD_DATA".into(), pod.data.variable().into());
         }
         let (package, fingerprint) = (installation.name.clone(), rendered.fingerprint);
         let task = TaskName { package, pod: id.clone(), epoch: pod.epoch, fingerprint, nonce: 0 };
@@ -371,6 +407,7 @@ impl Actor<'_, '_> {
                 self.stop(name, task);
             }
         }
+        self.actions.kill.extend(survey.obsolete_pulls().cloned());
         let owners =
             BTreeMap::from_iter(installation.present().map(|(id, pod)| (survey.claim(id), (id, pod))));
         // A task of an earlier epoch may hold any of its pod's claims on its agent.
@@ -399,8 +436,10 @@ impl Actor<'_, '_> {
                 let is_given_up = pod.doomed.contains(&incarnation)
                     && (incarnation < pod.incarnation || pod.goal == Goal::Gone);
                 self.actions.is_leaving |= is_given_up;
-                let is_due =
-                    is_given_up && volume.state != VolumeState::Destroying && !is_used(name, volume.agent);
+                let is_due = is_given_up
+                    && survey.may_destroy(&id.kind)
+                    && volume.state != VolumeState::Destroying
+                    && !is_used(name, volume.agent);
                 if is_due && self.refusal(name).is_none() {
                     self.actions.destroy.push((volume.agent, name.clone()));
                 }

@@ -59,6 +59,8 @@ pub enum VolumeState {
 /// A persistent volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
+    /// Differs between volumes that have had the same name.
+    pub uid: u64,
     /// The agent that has it.
     pub agent: u64,
     /// Its size.
@@ -94,6 +96,11 @@ impl TaskName {
             fingerprint: number(fingerprint)?,
             nonce: number(nonce)?,
         })
+    }
+
+    /// Whether the task only pulls the pod's next image. It runs on unreserved resources.
+    pub fn is_pull(&self) -> bool {
+        self.epoch == 0
     }
 }
 
@@ -195,9 +202,24 @@ pub(crate) struct HookState {
     pub failures: Option<Failures>,
 }
 
+/// The attempts to pull the images of one pod.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Pull {
+    pub task: Option<TaskName>,
+    pub kill_sent: bool,
+    pub succeeded: bool,
+    pub failures: Option<Failures>,
+}
+
 /// The cluster as the engine sees it. Agents and volumes must have been read after the last operation on them.
 #[derive(Clone, Debug, Default)]
 pub struct Actual {
+    /// How often the masters were restored from a backup.
+    pub(crate) generation: u16,
+    /// When the cluster was first observed.
+    pub(crate) since_ms: Option<u64>,
+    /// By the task's name without its nonce.
+    pub(crate) pulls: BTreeMap<TaskName, Pull>,
     pub(crate) agents: Arc<BTreeMap<u64, Agent>>,
     pub(crate) away_since_ms: BTreeMap<u64, u64>,
     pub(crate) volumes: Arc<BTreeMap<String, Volume>>,
@@ -213,10 +235,36 @@ impl Actual {
         let away = agents.iter().filter(|(_, agent)| agent.state == AgentState::Away);
         self.away_since_ms = away.map(|(id, _)| (*id, *self.away_since_ms.get(id).unwrap_or(&now))).collect();
         (self.agents, self.volumes) = (Arc::new(agents), Arc::new(volumes));
+        self.since_ms.get_or_insert(now);
+    }
+
+    /// Takes the masters' generation, which a restore from a backup increments.
+    pub fn set_generation(&mut self, generation: u16) {
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.hooks.retain(|hook, _| hook.kind != HookKind::CaughtUp);
+        }
+    }
+
+    fn report_pull(&mut self, name: TaskName, state: TaskState, now: u64) {
+        let key = TaskName { nonce: 0, ..name.clone() };
+        self.pulls.retain(|other, pull| {
+            pull.task.is_some() || *other == key || (&other.package, &other.pod) != (&key.package, &key.pod)
+        });
+        let pull = self.pulls.entry(key).or_default();
+        let TaskState::Ended { message, image_failed } = state else { return pull.task = Some(name) };
+        let earlier = pull.failures.as_ref().map_or(0, |failures| failures.count);
+        // Whether the image has the program does not matter.
+        let failures = image_failed.then(|| Failures::after(earlier, message, now));
+        *pull = Pull { succeeded: !image_failed && !pull.kill_sent, failures, ..Pull::default() };
     }
 
     /// Takes the newest state of a task.
     pub fn report(&mut self, name: TaskName, agent: u64, state: TaskState, now: u64) {
+        if name.is_pull() {
+            return self.report_pull(name, state, now);
+        } else if state == TaskState::Unreachable {
+            self.hooks.retain(|hook, _| hook.task != name || hook.kind != HookKind::CaughtUp);
+        }
         let known = self.tasks.remove(&name);
         let since = known.as_ref().and_then(|task| task.running_since_ms);
         let TaskState::Ended { message, image_failed } = state else {
@@ -239,6 +287,7 @@ impl Actual {
     /// Notes that the masters have accepted the order to kill a task.
     pub fn killed(&mut self, name: &TaskName) {
         self.tasks.entry(name.clone()).and_modify(|task| task.kill_sent = true);
+        self.pulls.entry(TaskName { nonce: 0, ..name.clone() }).and_modify(|pull| pull.kill_sent = true);
     }
 
     /// Notes that a hook has been started.
@@ -263,6 +312,7 @@ impl Actual {
     /// Forgets the failures of an installation that no longer exists.
     pub fn forget(&mut self, gone: &Installation) {
         self.crashes.retain(|(name, _), _| *name != gone.name);
+        self.pulls.retain(|task, _| task.package != gone.name);
         self.refusals.retain(|claim, _| !gone.owns(claim));
     }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::format::{Generated, HookKind};
-use crate::installation::Pod;
+use crate::installation::{Place, Pod};
 use crate::{Installation, PodId, Release};
 
 const ALPHANUMERIC: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
@@ -55,18 +55,23 @@ impl Installation {
             "host": place.address,
             "ports": place.ports,
             "dns": self.dns(id),
-            "generated": self.generate(&self.claim(id, pod.incarnation), &definition.generate, false),
+            "generated": self.generate(&self.origin(&self.claim(id, pod.incarnation)).scope, &definition.generate, false),
             "volume": definition.volume.as_ref().map(|it| absolute(&it.path).to_string_lossy().into_owned()),
             "leads": leads,
             "replaces": pod.replaces.as_ref().map(|old| json!({"host": old.address, "ports": old.ports})),
         }))
     }
 
-    /// The pod that leads or led last, or else the first one.
-    pub(crate) fn leader_index(&self, kind: &str) -> Option<u32> {
-        let known = self.leaders.get(kind).map(|leader| leader.index);
-        let candidates = self.of_kind(kind).filter(|(_, pod)| pod.is_member() || pod.runs());
-        candidates.min_by_key(|(id, pod)| (Some(id.index) != known, !pod.runs())).map(|(id, _)| id.index)
+    /// Whether the options of `other` name this installation's pods.
+    pub fn is_used_by(&self, other: &Self) -> bool {
+        let options = other.release().options.to_string();
+        let names = |place: &Place| {
+            place.ports.values().any(|port| options.contains(&format!("{}:{port}", place.address)))
+        };
+        other.name != self.name
+            && !other.is_uninstalled()
+            && (options.contains(&format!(".{}.marathon.mesos", self.name))
+                || self.present().filter_map(|(_, pod)| pod.place.as_ref()).any(names))
     }
 
     pub(crate) fn passwords(&self, release: &Release) -> Value {

@@ -1,7 +1,8 @@
 //! Builds the record of an installation.
 
+use crate::copies::{Data, Replication};
 use crate::installation::{Goal, Pod};
-use crate::records::{self, Detail, Endpoint, Left, PodState, State, Status, Summary};
+use crate::records::{self, Detail, Endpoint, Left, PodData, PodState, State, Status, Summary};
 use crate::survey::Drift;
 use crate::{AgentState, PodId, Survey, TaskState, VolumeState};
 
@@ -28,6 +29,10 @@ impl Survey<'_> {
                 current: pod.release == installation.target
                     && turn.drifts.get(id).is_none_or(|it| *it == Drift::None),
                 leads: self.leader(&id.kind).is_some_and(|(task, confirmed)| confirmed && task.pod == **id),
+                serves: state == PodState::Ready
+                    || (pod.goal == Goal::Run
+                        && self.is_good(id)
+                        && installation.replication(&id.kind) == Replication::Peers),
                 agent: place.map(|place| agent_text(place.agent)),
                 host: self.agent(id).map(|agent| agent.host.clone()),
                 address: place.map(|place| place.address.clone()),
@@ -36,6 +41,15 @@ impl Survey<'_> {
                 task: task.map(|(name, _)| name.to_string()),
                 task_state: task.map(|(_, task)| task.state.name().to_owned()),
                 failures: crash.map_or(0, |crash| crash.failures.count),
+                pull_failures: self.pulling(id).and_then(|it| it.failures).map_or(0, |it| it.count),
+                data: pod.has_volume.then_some(match pod.data {
+                    _ if pod.lost => PodData::Unavailable,
+                    _ if pod.goal == Goal::Empty => PodData::HandingOver,
+                    Data::New | Data::Joining => PodData::New,
+                    Data::Stale => PodData::Stale,
+                    Data::Unknown => PodData::Unknown,
+                    Data::Founding | Data::Current => PodData::Current,
+                }),
                 last_task: crash.map(|crash| crash.task.to_string()),
             }
         };
@@ -43,7 +57,10 @@ impl Survey<'_> {
         let (endpoints, left) = (self.endpoints(), self.left());
 
         // The first pod in the worst state explains the others.
+        let undecided =
+            Vec::from_iter(release.plan.pod.keys().filter(|it| installed && installation.needs_decision(it)));
         let rank = |pod: &&records::Pod| match pod.state {
+            PodState::Pending if undecided.contains(&&pod.kind) => 1,
             PodState::Failing => 0,
             PodState::Placing | PodState::Unreachable => 1,
             PodState::Pending | PodState::Ready => {
@@ -85,6 +102,7 @@ impl Survey<'_> {
             state: installation.state,
             status,
             settled,
+            needs_decision: !undecided.is_empty(),
             instances,
             running: present.iter().filter(|(id, _)| is_running(id)).count() as u32,
             healthy: present.iter().filter(|(id, _)| self.ready(id).is_some()).count() as u32,
@@ -99,7 +117,6 @@ impl Survey<'_> {
         let files = serde_json::to_value(&release.package).and_then(serde_json::from_value);
         Detail {
             summary,
-            framework: String::new(),
             pods,
             endpoints,
             left,
@@ -107,6 +124,8 @@ impl Survey<'_> {
             options: release.options.clone(),
             context: installation.context(release, Some(&|id| self.ready(id).is_some())),
             secrets: installation.passwords(release),
+            given: release.given.clone(),
+            ..Detail::default()
         }
     }
 
@@ -158,7 +177,15 @@ impl Survey<'_> {
         }
         for (id, pod) in &installation.pods {
             for (incarnation, name, volume) in self.volumes_of(id, pod) {
-                if pod.doomed.contains(&incarnation) || volume.state == VolumeState::Destroying {
+                let is_doomed = pod.doomed.contains(&incarnation);
+                if is_doomed && !self.may_destroy(&id.kind) && volume.state != VolumeState::Destroying {
+                    add(
+                        "volume",
+                        name.clone(),
+                        volume.agent,
+                        "it is deleted once another pod has all writes",
+                    );
+                } else if is_doomed || volume.state == VolumeState::Destroying {
                     add("volume", name.clone(), volume.agent, "it is being deleted");
                 } else if !installed || incarnation < pod.incarnation || pod.goal == Goal::Gone {
                     add("volume", name.clone(), volume.agent, KEPT);

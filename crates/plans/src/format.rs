@@ -62,6 +62,8 @@ pub(crate) struct PodType {
     before_remove: Option<Command>,
     after_remove: Option<Command>,
     lead: Option<Command>,
+    caught_up: Option<Command>,
+    pub synchronous: bool,
 }
 
 /// A value, or a template that gives one.
@@ -159,14 +161,21 @@ pub(crate) enum HookKind {
     BeforeRemove,
     AfterRemove,
     Lead,
+    CaughtUp,
 }
 
 impl HookKind {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::AfterReady, Self::BeforeStop, Self::BeforeRemove, Self::AfterRemove, Self::Lead];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::AfterReady,
+        Self::BeforeStop,
+        Self::BeforeRemove,
+        Self::AfterRemove,
+        Self::Lead,
+        Self::CaughtUp,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
-        ["after_ready", "before_stop", "before_remove", "after_remove", "lead"][self as usize]
+        ["after_ready", "before_stop", "before_remove", "after_remove", "lead", "caught_up"][self as usize]
     }
 }
 
@@ -216,8 +225,8 @@ impl Plan {
 
 impl PodType {
     pub(crate) fn hook(&self, kind: HookKind) -> Option<&Command> {
-        let Self { after_ready, before_stop, before_remove, after_remove, lead, .. } = self;
-        [after_ready, before_stop, before_remove, after_remove, lead][kind as usize].as_ref()
+        let Self { after_ready, before_stop, before_remove, after_remove, lead, caught_up, .. } = self;
+        [after_ready, before_stop, before_remove, after_remove, lead, caught_up][kind as usize].as_ref()
     }
 
     pub(crate) fn most(&self) -> u32 {
@@ -229,8 +238,11 @@ impl PodType {
         if self.ports.len() > PORTS_MAX || BTreeSet::from_iter(&self.ports).len() < self.ports.len() {
             return Err(format!("ports: expected at most {PORTS_MAX} different names"));
         }
-        if self.volume.is_none() && (!self.once.is_empty() || self.auto_replace) {
-            return Err("`once` and `auto_replace` need a `volume`".into());
+        if self.volume.is_none() && (!self.once.is_empty() || self.auto_replace || self.caught_up.is_some()) {
+            return Err("`once`, `auto_replace` and `caught_up` need a `volume`".into());
+        }
+        if self.synchronous && (self.lead.is_none() || self.caught_up.is_none()) {
+            return Err("`synchronous` needs `lead` and `caught_up`".into());
         }
         if self.generate.values().any(|kind| *kind == Generated::Password) {
             return Err("generate: passwords belong in the top-level [generate]".into());

@@ -1,4 +1,4 @@
-//! The stored facts of an installed package, and the changes that users make to them.
+//! The stored facts of an installed package, and its releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,10 +8,15 @@ use proffer_types::Role;
 use proffer_types::discovery::is_label;
 use serde::{Deserialize, Serialize};
 
+use crate::copies::{Data, Recovery};
 use crate::format::PodType;
+use crate::leaders::Leader;
 use crate::records::State;
 use crate::release::Shape;
-use crate::{Error, PODS_MAX, Release};
+use crate::{Actual, Error, Release};
+
+/// Volumes with a higher number in their name were not made by the engine.
+const INCARNATION_MAX: u32 = 100_000;
 
 /// A pod's type and index: `broker-0`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -89,6 +94,15 @@ pub(crate) struct Pod {
     pub emptied: bool,
     /// The incarnations whose volumes the user has ordered to be deleted.
     pub doomed: BTreeSet<u32>,
+    pub data: Data,
+    /// The uids of its volumes, by incarnation. A restored backup has another one.
+    pub uids: BTreeMap<u32, u64>,
+    /// Its volume has existed, and cannot be used now.
+    pub lost: bool,
+    /// The agent with its volume takes no tasks.
+    pub away: bool,
+    /// Its goal when the uninstall ended it.
+    pub kept: Option<Goal>,
 }
 
 impl Pod {
@@ -102,58 +116,38 @@ impl Pod {
         matches!(self.goal, Goal::Run | Goal::Stop)
     }
 
+    /// Whether it is a member, or will be one again after a reinstall.
+    pub(crate) fn belongs(&self) -> bool {
+        matches!(self.kept.unwrap_or(self.goal), Goal::Run | Goal::Stop)
+    }
+
     pub(crate) fn reincarnate(&mut self) {
         self.incarnation += 1;
         self.replaces = self.place.take().or_else(|| self.replaces.take());
-        (self.has_volume, self.emptied) = (false, false);
+        self.forget_volume();
+        self.emptied = false;
     }
-}
 
-/// The task that was chosen to lead. It is stored before `lead` runs, so that a failover cannot choose a second one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Leader {
-    pub index: u32,
-    pub task: String,
-    pub confirmed: bool,
-}
-
-/// An order for one pod.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verb {
-    /// Records a new pod.
-    Add {
-        /// Whether to start it too.
-        start: bool,
-    },
-    /// Starts a stopped pod.
-    Start,
-    /// Ends its task, and keeps its place.
-    Stop,
-    /// Gives it a new task in the same place.
-    Restart,
-    /// Gives it a new place and an empty volume.
-    Replace {
-        /// Whether to destroy the old volume.
-        delete_data: bool,
-    },
-    /// Removes it.
-    Remove {
-        /// Whether to destroy its volume.
-        delete_data: bool,
-        /// Whether to skip the hooks.
-        force: bool,
-    },
+    pub(crate) fn forget_volume(&mut self) {
+        (self.has_volume, self.data, self.lost) = (false, Data::New, false);
+    }
 }
 
 /// An installed package.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Installation {
+    #[serde(default)]
+    pub(crate) version: u32,
     /// Unique in the cluster.
     pub name: String,
     /// Has all its tasks, reservations and volumes, and nothing else.
     pub role: String,
     /// Generated values are derived from it, so they need no records of their own.
     pub(crate) seed: [u8; 32],
+    /// The first names of volumes that were restored under another one. Their pods' generated ids depend on those.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) scopes: BTreeMap<String, String>,
     #[serde(with = "crate::release::shared")]
     pub(crate) releases: BTreeMap<u32, Arc<Release>>,
     pub(crate) target: u32,
@@ -168,11 +162,19 @@ pub struct Installation {
     pub(crate) digests: BTreeMap<String, String>,
     pub(crate) state: State,
     pub(crate) changed_ms: u64,
+    /// The user has ordered an uninstall that deletes all volumes.
+    #[serde(default)]
+    pub(crate) deletes_all: bool,
+    /// The [`Actual::generation`] in which the facts were established.
+    #[serde(default)]
+    pub(crate) generation: u16,
+    #[serde(default)]
+    pub(crate) recovery: Option<Recovery>,
 }
 
 impl Installation {
     /// A new installation in the role `PARENT/NAME`. It takes over the volumes that `earlier`, an uninstalled one of the
-    /// same name, has kept.
+    /// same name, has kept, and those that it finds in its role.
     ///
     /// # Errors
     /// The name is invalid or in use, or a template cannot be rendered.
@@ -181,7 +183,7 @@ impl Installation {
         release: Release,
         earlier: Option<&Self>,
         seed: [u8; 32],
-        now: u64,
+        (actual, now): (&Actual, u64),
     ) -> Result<Self, Error> {
         if !is_label(name) {
             let rule = "1 to 63 of a-z, 0-9, `-` and `_`, with a letter or digit at both ends";
@@ -211,9 +213,11 @@ impl Installation {
             }
         }
         let mut new = Self {
+            version: crate::stored::VERSION,
             name: name.to_owned(),
             role,
             seed: earlier.map_or(seed, |earlier| earlier.seed),
+            scopes: earlier.map(|earlier| earlier.scopes.clone()).unwrap_or_default(),
             releases: [(1, Arc::new(release))].into(),
             target: 1,
             stable: None,
@@ -225,9 +229,13 @@ impl Installation {
             digests: BTreeMap::new(),
             state: State::Installed,
             changed_ms: now,
+            deletes_all: false,
+            generation: earlier.map_or(actual.generation, |earlier| earlier.generation),
+            recovery: earlier.and_then(|earlier| earlier.recovery),
         };
         new.samples()?;
-        new.rescale(&BTreeMap::new());
+        new.discover(actual, true);
+        new.reinstall(&earlier.map(|earlier| earlier.release().shapes.clone()).unwrap_or_default());
         Ok(new)
     }
 
@@ -285,65 +293,7 @@ impl Installation {
         Ok(next)
     }
 
-    /// Starts or continues the removal.
-    pub fn uninstall(&self, delete_data: bool, now: u64) -> Self {
-        let mut next = Self { state: State::Uninstalling, changed_ms: now, ..self.clone() };
-        if delete_data {
-            next.pods.values_mut().for_each(|pod| pod.doomed.extend(0..=pod.incarnation));
-        }
-        next
-    }
-
-    /// Applies an order to one pod.
-    ///
-    /// # Errors
-    /// There is no such pod, or the order does not apply to it.
-    pub fn order(&self, id: &PodId, verb: Verb, now: u64) -> Result<Self, Error> {
-        self.require_installed()?;
-        let (name, kind, plan) = (&self.name, &id.kind, &self.release().plan);
-        let goal = self.pods.get(id).map_or(Goal::Gone, |pod| pod.goal);
-        if goal == Goal::Gone && !plan.pod.contains_key(kind) {
-            let kinds = Vec::from_iter(plan.pod.keys().map(String::as_str)).join(", ");
-            return Err(Error::Missing(format!("{name} has no pod type {kind:?}; it has {kinds}")));
-        }
-        let (least, most) = plan.pod.get(kind).map_or((0, 0), |it| (it.min, it.most()));
-        let members = self.members(kind).len() as u32;
-        let conflict = |why: String| Err(Error::Conflict(why));
-        let mut next = Self { changed_ms: now, ..self.clone() };
-        match (verb, goal) {
-            (Verb::Add { .. }, Goal::Gone) if members >= most || id.index >= PODS_MAX * 100 => {
-                let last = PODS_MAX * 100 - 1;
-                return conflict(format!(
-                    "{name} allows at most {most} {kind} pods, with indexes up to {last}"
-                ));
-            }
-            (Verb::Add { start }, Goal::Gone) => next.add(id, if start { Goal::Run } else { Goal::Stop }),
-            (_, Goal::Gone) => return Err(Error::Missing(format!("{name} has no pod {id}; add it first"))),
-            (Verb::Remove { .. }, Goal::Run | Goal::Stop) if members <= least => {
-                return conflict(format!("{name} needs at least {least} {kind} pods; add another one first"));
-            }
-            (Verb::Remove { delete_data, force }, _) => {
-                let pod = next.remove(id, force);
-                pod.doomed.extend(delete_data.then_some(pod.incarnation));
-            }
-            (_, Goal::Empty | Goal::Remove) => {
-                return conflict(format!("{id} is being removed; wait, or remove it with --force"));
-            }
-            (Verb::Add { .. }, _) => return conflict(format!("{name} already has the pod {id}")),
-            (Verb::Start, Goal::Run) | (Verb::Stop, Goal::Stop) => return Ok(self.clone()),
-            (Verb::Restart, Goal::Stop) => return conflict(format!("{id} is stopped; start it instead")),
-            (Verb::Start | Verb::Restart, _) => next.renew(id).goal = Goal::Run,
-            (Verb::Stop, _) => next.renew(id).goal = Goal::Stop,
-            (Verb::Replace { delete_data }, _) => {
-                let pod = next.renew(id);
-                pod.doomed.extend(delete_data.then_some(pod.incarnation));
-                pod.reincarnate();
-            }
-        }
-        Ok(next)
-    }
-
-    fn require_installed(&self) -> Result<(), Error> {
+    pub(crate) fn require_installed(&self) -> Result<(), Error> {
         match self.state {
             State::Installed => Ok(()),
             _ => Err(Error::Conflict(format!("{} has been uninstalled; install it again", self.name))),
@@ -354,54 +304,6 @@ impl Installation {
         let before = self.release().shapes.clone();
         (self.target, self.changed_ms) = (release, now);
         self.rescale(&before);
-    }
-
-    /// Applies the counts that have changed, so that other updates keep the pods that were added or removed by hand.
-    fn rescale(&mut self, before: &BTreeMap<String, Shape>) {
-        let release = Arc::clone(&self.releases[&self.target]);
-        for kind in before.keys().chain(release.shapes.keys()) {
-            let count = release.shapes.get(kind).map(|shape| shape.count as usize);
-            if count == before.get(kind).map(|shape| shape.count as usize) {
-                continue;
-            }
-            let members = self.members(kind);
-            members.iter().skip(count.unwrap_or(0)).for_each(|id| _ = self.remove(id, false));
-            let ids = (0..).map(|index| PodId { kind: kind.clone(), index });
-            let free = ids
-                .filter(|id| self.pods.get(id).is_none_or(|it| matches!(it.goal, Goal::Gone | Goal::Empty)));
-            for id in Vec::from_iter(free.take(count.unwrap_or(0).saturating_sub(members.len()))) {
-                self.add(&id, Goal::Run);
-            }
-        }
-    }
-
-    fn members(&self, kind: &str) -> Vec<PodId> {
-        self.of_kind(kind).filter(|(_, pod)| pod.is_member()).map(|(id, _)| id.clone()).collect()
-    }
-
-    fn add(&mut self, id: &PodId, goal: Goal) {
-        let target = self.target;
-        let pod = self.renew(id);
-        if pod.goal == Goal::Gone {
-            if pod.emptied || pod.doomed.contains(&pod.incarnation) {
-                pod.reincarnate();
-                pod.replaces = None;
-            }
-            (pod.release, pod.started) = (target, false);
-        }
-        pod.doomed.remove(&pod.incarnation);
-        pod.goal = goal;
-    }
-
-    fn remove(&mut self, id: &PodId, force: bool) -> &mut Pod {
-        let pod = self.pods.entry(id.clone()).or_default();
-        if force || !pod.started {
-            // A pod that never ran has nothing to hand over.
-            (pod.goal, pod.started) = (Goal::Remove, false);
-        } else if pod.is_member() {
-            pod.goal = Goal::Empty;
-        }
-        pod
     }
 
     /// Ends the pod's task, if any. The next one has to prove itself.
@@ -437,6 +339,21 @@ impl Installation {
             0 => format!("{}/{id}", self.role),
             _ => format!("{}/{id}.{incarnation}", self.role),
         }
+    }
+
+    /// The pod and incarnation that have this claim, if the target release gives that type a volume.
+    pub(crate) fn parse_claim(&self, claim: &str) -> Option<(PodId, u32)> {
+        let name = claim.rsplit_once('/')?.1;
+        let (id, incarnation) = name.split_once('.').unwrap_or((name, "0"));
+        let (id, incarnation) = (PodId::try_from(id.to_owned()).ok()?, incarnation.parse().ok()?);
+        let has_volume = self.release().shapes.get(&id.kind).is_some_and(|shape| shape.disk_bytes > 0);
+        let is_valid = has_volume && incarnation <= INCARNATION_MAX && self.claim(&id, incarnation) == claim;
+        is_valid.then_some((id, incarnation))
+    }
+
+    /// The image with the digest that its tag had when it first ran.
+    pub(crate) fn pinned(&self, image: &str) -> String {
+        self.digests.get(image).map_or_else(|| image.to_owned(), |digest| format!("{image}@sha256:{digest}"))
     }
 
     pub(crate) fn owns(&self, claim: &str) -> bool {

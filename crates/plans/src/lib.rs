@@ -7,22 +7,30 @@
 mod act;
 mod actual;
 mod context;
+mod copies;
 mod describe;
 mod format;
 mod installation;
+mod leaders;
+mod orders;
+mod origin;
 mod place;
 mod preview;
+mod pull;
 pub mod records;
 mod release;
 mod render;
 mod settle;
+mod stored;
 mod survey;
 #[cfg(test)]
 mod tests;
 
 pub use act::{Actions, Hook, Launch, Operation, Step};
 pub use actual::{Actual, Agent, AgentState, HookId, TaskName, TaskState, Volume, VolumeState};
-pub use installation::{Installation, PodId, Verb};
+pub use installation::{Installation, PodId};
+pub use orders::Verb;
+pub use origin::{Origin, Provenance};
 pub use preview::check;
 pub use release::Release;
 pub use survey::Survey;

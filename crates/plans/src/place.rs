@@ -80,7 +80,11 @@ impl<'a> Survey<'a> {
 
     /// Whether its address and ports are known, and will not change before its first start.
     pub(crate) fn has_addresses(&self, id: &PodId, pod: &Pod) -> bool {
-        pod.place.is_some() && self.want(id).unassigned(pod) == 0 && (pod.started || self.has_room(id))
+        // A pod with data whose agent is out of service must not keep the others from returning.
+        let is_stuck = || pod.data.exists() && self.obstacle(id).is_some();
+        pod.place.is_some()
+            && self.want(id).unassigned(pod) == 0
+            && (pod.started || self.has_room(id) || is_stuck())
     }
 
     /// Whether it could run the target release as soon as its task has ended.

@@ -16,6 +16,8 @@ use crate::{Actual, Error, Installation, PodId, Release, Survey};
 
 /// How many pods without room are named.
 const MISSING_MAX: usize = 5;
+/// Stands for a generated password in a list of changes.
+const MASK: &str = "********";
 /// An address and ports for pods that have none yet. The address is reserved for documentation.
 const SAMPLE: (&str, u16) = ("192.0.2.1", 31_000);
 
@@ -26,7 +28,7 @@ const SAMPLE: (&str, u16) = ("192.0.2.1", 31_000);
 pub fn check(package: &Package, given: &Value) -> Result<Preview, Error> {
     let release = Release::new(package.clone(), given.clone())?;
     let name = proffer_types::discovery::label(&package.about().name);
-    Ok(Installation::new((&name, "services"), release, None, [0; 32], 0)?.needs())
+    Ok(Installation::new((&name, "services"), release, None, [0; 32], (&Actual::default(), 0))?.needs())
 }
 
 impl Installation {
@@ -116,7 +118,44 @@ impl Installation {
             sentences.push(format!("{} more pods have no room", missing.len() - MISSING_MAX));
         }
         let changes = before.filter(|it| !it.is_uninstalled()).map(|it| self.changes(it)).unwrap_or_default();
-        Preview { fits: missing.is_empty(), missing: sentences, changes, ..self.needs() }
+        let destroys = self.destroys(before, actual);
+        Preview { fits: missing.is_empty(), missing: sentences, changes, destroys, ..self.needs() }
+    }
+
+    fn destroys(&self, before: Option<&Self>, actual: &Actual) -> Vec<String> {
+        let mut names = Vec::new();
+        for (id, pod) in &self.pods {
+            let old = before.and_then(|before| before.pods.get(id)).filter(|_| !self.deletes_all);
+            let is_confirmed = |it: &u32| {
+                old.is_some_and(|old| {
+                    old.doomed.contains(it) && (old.goal == pod.goal || *it < pod.incarnation)
+                })
+            };
+            names.extend(pod.doomed.iter().filter(|it| !is_confirmed(it)).map(|it| self.claim(id, *it)));
+        }
+        names.retain(|name| actual.volumes.contains_key(name));
+        names
+    }
+
+    /// Refuses a size that is lower than in `before` and than an existing volume.
+    ///
+    /// # Errors
+    /// There is such a volume.
+    pub fn check_sizes(&self, before: &Self, actual: &Actual) -> Result<(), Error> {
+        for (id, pod) in self.pods.iter().filter(|(_, pod)| pod.is_member()) {
+            let [old, new] =
+                [before, self].map(|it| it.release().shapes.get(&id.kind).map_or(0, |it| it.disk_bytes));
+            let claim = self.claim(id, pod.incarnation);
+            if let Some(volume) = actual.volumes.get(&claim).filter(|it| 0 < new && new < old.min(it.bytes)) {
+                return Err(Error::Invalid(format!(
+                    "the volume {claim} has {} and cannot shrink to {}; keep its size, or move the data to a new \
+                     installation",
+                    size(volume.bytes),
+                    size(new)
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn missing(&self, actual: &Actual, now: u64) -> BTreeMap<PodId, String> {
@@ -128,6 +167,10 @@ impl Installation {
 
     fn changes(&self, before: &Self) -> Vec<Change> {
         let (old, new) = (before.release(), self.release());
+        let passwords = [old, new].map(|release| self.passwords(release));
+        let passwords = passwords.iter().filter_map(Value::as_object).flat_map(|all| all.values());
+        let passwords = Vec::from_iter(passwords.filter_map(Value::as_str));
+        let masked = |text: String| passwords.iter().fold(text, |text, it| text.replace(it, MASK));
         let placed = self.clone().with_places(old).with_places(new);
         let (mut old, mut new) = (Renderer::new(&placed, old, None), Renderer::new(&placed, new, None));
         let mut changes = Vec::new();
@@ -143,7 +186,11 @@ impl Installation {
                     for part in BTreeSet::from_iter(old.keys().chain(new.keys())) {
                         let [before, after] =
                             [&old, &new].map(|parts| parts.get(part).cloned().unwrap_or_default());
-                        changes.extend((before != after).then(|| Change { before, after, ..change(part) }));
+                        changes.extend((before != after).then(|| Change {
+                            before: masked(before),
+                            after: masked(after),
+                            ..change(part)
+                        }));
                     }
                 }
                 (false, false) => {}

@@ -17,9 +17,12 @@ pub struct Install {
     pub role: Option<String>,
     /// The package's files.
     pub package: Package,
-    /// The options that differ from the defaults.
+    /// The options that differ from the defaults. Over kept volumes, they are merged over the earlier ones.
     #[serde(default)]
     pub options: Value,
+    /// Whether to drop the earlier options.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace_options: bool,
 }
 
 /// Upgrades a package or changes its options.
@@ -65,6 +68,8 @@ pub struct Summary {
     pub status: Status,
     /// Whether nothing remains to be done.
     pub settled: bool,
+    /// Whether no pod can lead until a person has restored a volume or accepted a loss.
+    pub needs_decision: bool,
     /// The pods that should run.
     pub instances: u32,
     /// The pods that run.
@@ -110,6 +115,32 @@ pub struct Detail {
     pub context: Value,
     /// The generated passwords. Null for callers who may only view.
     pub secrets: Value,
+    /// The options that the user gave. Null for callers who may only view.
+    pub given: Value,
+    /// The installations whose options name its pods.
+    pub used_by: Vec<String>,
+    /// In the response to a change, what its author should know.
+    pub warnings: Vec<String>,
+}
+
+/// What a pod's volume contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum PodData {
+    /// Every acknowledged write.
+    Current,
+    /// Its pod was absent while others could accept writes.
+    Stale,
+    /// It started empty, and has not caught up.
+    New,
+    /// Its pod is being removed.
+    HandingOver,
+    /// The volume is lost, missing or not adopted.
+    Unavailable,
+    /// It may be current or stale.
+    #[serde(other)]
+    Unknown,
 }
 
 /// A pod's state in one word.
@@ -156,6 +187,8 @@ pub struct Pod {
     pub current: bool,
     /// Whether `lead` has succeeded in its task.
     pub leads: bool,
+    /// Whether it takes requests. Unless it is a follower, it does so while it catches up.
+    pub serves: bool,
     /// Its agent's id.
     pub agent: Option<String>,
     /// Its agent's host name.
@@ -174,6 +207,10 @@ pub struct Pod {
     pub failures: u32,
     /// The id of the last one of those.
     pub last_task: Option<String>,
+    /// How often in a row the pull of its next image has failed.
+    pub pull_failures: u32,
+    /// What its volume contains.
+    pub data: Option<PodData>,
 }
 
 /// A port of a pod that the package publishes.
@@ -232,6 +269,10 @@ pub struct Preview {
     pub missing: Vec<String>,
     /// What an update changes.
     pub changes: Vec<Change>,
+    /// The volumes that the change destroys.
+    pub destroys: Vec<String>,
+    /// What its author should know.
+    pub warnings: Vec<String>,
 }
 
 /// What each pod of a type uses.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::format::HookKind;
-use crate::installation::{Goal, Leader, Place, Pod};
+use crate::installation::{Goal, Place, Pod};
 use crate::place::Placer;
 use crate::records::State;
 use crate::{AgentState, Installation, PodId, Survey, TaskState, VolumeState};
@@ -11,7 +11,7 @@ use crate::{AgentState, Installation, PodId, Survey, TaskState, VolumeState};
 /// A pod without a volume leaves an agent that has been away this long.
 pub(crate) const AWAY_MS: u64 = 60_000;
 /// Each round takes at least one pod to its next state, and few can follow without an action in the cluster.
-const ROUNDS_MAX: usize = 16;
+const ROUNDS_MAX: usize = 64;
 
 impl Survey<'_> {
     /// The installation with all facts that follow; `None` once nothing is left of it. Store it before acting on it.
@@ -31,8 +31,10 @@ impl Survey<'_> {
     /// Each part reads the surveyed installation, so the round ends with the first one that changes it.
     fn round(&self) -> Installation {
         let mut next = self.installation.clone();
-        for part in [Self::removals, Self::places, Self::leaders, Self::progress, Self::turns, Self::releases]
-        {
+        // What the volumes contain comes first, because removals and leaders depend on it.
+        let contents = [Self::recovery, Self::volumes, Self::lapses, Self::catch_ups];
+        let pods = [Self::removals, Self::places, Self::origins, Self::leaders, Self::progress, Self::turns];
+        for part in contents.into_iter().chain(pods).chain([Self::releases as fn(&Self, &mut Installation)]) {
             part(self, &mut next);
             if next != *self.installation {
                 break;
@@ -48,9 +50,15 @@ impl Survey<'_> {
             match pod.goal {
                 Goal::Gone => {}
                 _ if installation.state != State::Installed => {
-                    pod.goal = if has_ended { Goal::Gone } else { pod.goal };
+                    if has_ended {
+                        pod.kept = Some(pod.goal).filter(|goal| *goal != Goal::Remove);
+                        pod.goal = Goal::Gone;
+                    }
                 }
-                Goal::Empty if pod.place.is_none() && pod.replaces.is_none() => pod.goal = Goal::Remove,
+                Goal::Empty if installation.is_needed(id) => {}
+                Goal::Empty if pod.place.is_none() && pod.replaces.is_none() && !pod.has_volume => {
+                    pod.goal = Goal::Remove;
+                }
                 Goal::Empty if self.is_done(id, HookKind::BeforeRemove, self.task(id).map(|it| it.0)) => {
                     pod.emptied = self.command(id, HookKind::BeforeRemove) != Ok(None);
                     pod.goal = Goal::Remove;
@@ -64,8 +72,12 @@ impl Survey<'_> {
                 _ => {}
             }
             pod.doomed.retain(|incarnation| volumes.contains_key(&installation.claim(id, *incarnation)));
+            if installation.state != State::Installed && !self.may_destroy(&id.kind) {
+                pod.doomed.clear();
+            }
             if pod.goal == Goal::Gone && self.volume(id).is_none() {
-                (pod.has_volume, pod.place) = (false, None);
+                pod.forget_volume();
+                (pod.place, pod.kept) = (None, None);
             }
         }
         next.pods.retain(|id, pod| pod.goal != Goal::Gone || self.volumes_of(id, pod).next().is_some());
@@ -76,6 +88,11 @@ impl Survey<'_> {
         {
             (next.state, next.stable, next.previous) = (State::Uninstalled, None, None);
         }
+    }
+
+    /// A volume that the user has given up may turn out to be the last one with all writes.
+    pub(crate) fn may_destroy(&self, kind: &str) -> bool {
+        self.installation.deletes_all || !self.installation.lacks_safe_copy(kind)
     }
 
     /// Records the reservations and volumes that the masters have made, and gives up places that are lost.
@@ -124,40 +141,16 @@ impl Survey<'_> {
     fn must_leave(&self, id: &PodId, pod: &Pod, home: u64) -> bool {
         let is_bound = self.want(id).disk_bytes > 0 && (pod.has_volume || self.volume(id).is_some());
         let Some(agent) = self.actual.agents.get(&home) else {
-            return !is_bound || self.installation.definition(id).0.auto_replace;
+            let is_last_copy = pod.data.exists()
+                && self.installation.lacks_safe_copy(&id.kind)
+                && self.installation.peers(id).any(|(_, other)| other.is_member());
+            return !is_bound || (self.installation.definition(id).0.auto_replace && !is_last_copy);
         };
         let is_lost = self.actual.away_since_ms.get(&home).is_some_and(|since| since + AWAY_MS <= self.now);
         let is_shut_out = agent.state == AgentState::Closed && pod.runs() && self.tasks(id).is_empty();
         !is_bound
             && (is_lost || is_shut_out || agent.state == AgentState::Draining)
             && Placer::new(self).choose(id).is_ok()
-    }
-
-    fn leaders(&self, next: &mut Installation) {
-        let installation = self.installation;
-        for kind in installation.release().plan.pod.keys().filter(|_| installation.state == State::Installed)
-        {
-            if let Some((task, confirmed)) = self.leader(kind) {
-                let is_done = !confirmed
-                    && self.task(&task.pod).is_some()
-                    && self.is_done(&task.pod, HookKind::Lead, Some(task));
-                next.leaders.entry(kind.clone()).and_modify(|leader| leader.confirmed |= is_done);
-                continue;
-            }
-            let has_lead = |id: &PodId| installation.definition(id).0.hook(HookKind::Lead).is_some();
-            let first = installation.leader_index(kind);
-            // The others have been told who leads first, so they wait for it.
-            let may_lead = |id: &PodId| installation.leaders.contains_key(kind) || Some(id.index) == first;
-            let pods = installation
-                .of_kind(kind)
-                .filter(|(id, pod)| pod.goal == Goal::Run && has_lead(id) && may_lead(id));
-            let chosen =
-                pods.filter_map(|(id, _)| self.ready(id)).min_by_key(|task| Some(task.pod.index) != first);
-            if let Some(task) = chosen {
-                let leader = Leader { index: task.pod.index, task: task.to_string(), confirmed: false };
-                next.leaders.insert(kind.clone(), leader);
-            }
-        }
     }
 
     fn progress(&self, next: &mut Installation) {

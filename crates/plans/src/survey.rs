@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use proffer_types::Quantities;
 
 use crate::actual::{Crash, HookState, Task};
+use crate::copies::{Data, Replication};
 use crate::format::HookKind;
 use crate::installation::{Goal, Pod};
 use crate::render::{Rendered, Renderer};
@@ -166,16 +167,6 @@ impl<'a> Survey<'a> {
         ready.min_by_key(|task| self.hook(id, HookKind::AfterRemove, task).1.is_none())
     }
 
-    /// The pod whose task is chosen to lead and has not ended, and whether `lead` has succeeded.
-    pub(crate) fn leader(&self, kind: &str) -> Option<(&'a TaskName, bool)> {
-        let leader = self.installation.leaders.get(kind)?;
-        let tasks = self.tasks(&PodId { kind: kind.to_owned(), index: leader.index });
-        tasks
-            .iter()
-            .find(|(name, _)| name.to_string() == leader.task)
-            .map(|(name, _)| (*name, leader.confirmed))
-    }
-
     fn drift(&self, id: &PodId, pod: &Pod) -> Drift {
         let (target, task) = (self.installation.target, self.task(id));
         if pod.place.is_none() && pod.release != target {
@@ -220,6 +211,13 @@ impl<'a> Survey<'a> {
             }
             turn.drifts.insert(id, drift);
         }
+        // Systems with a quorum wait for each other, so pods that have data start together.
+        let returning =
+            installation.pods.iter().filter(|(_, pod)| pod.runs() && !pod.started && pod.data != Data::New);
+        turn.start.extend(returning.filter(|(id, pod)| self.has_addresses(id, pod)).map(|(id, _)| id));
+        if let Some(first) = turn.start.first() {
+            return Turn { blocker: Some(first), ..turn };
+        }
         let mut phases = installation.release().plan.phases();
         turn.blocker = phases.find_map(|(kind, serial)| self.phase(kind, serial, &mut turn));
         turn
@@ -234,9 +232,10 @@ impl<'a> Survey<'a> {
         let busy = started.iter().find(|(id, pod)| is_busy(id, pod)).map(|(id, _)| *id);
         let leader = self.leader(kind);
         let leads = |id: &PodId| leader.is_some_and(|(task, _)| task.pod == *id);
+        let is_behind = |id: &PodId| self.installation.pods[id].data.is_behind();
         // One that is down anyway goes first, and the leader last, so that it changes only once.
         let due = started.iter().map(|(id, _)| *id).filter(|id| is_due(id));
-        let next = due.min_by_key(|id| (self.is_good(id), leads(id)));
+        let next = due.min_by_key(|id| (self.is_good(id), !is_behind(id), leads(id)));
 
         let starts = if serial { usize::from(busy.is_none()) } else { fresh.len() };
         turn.start.extend(fresh.iter().take(starts).map(|(id, _)| *id));
@@ -253,7 +252,15 @@ impl<'a> Survey<'a> {
             self.hook(&task.pod, HookKind::Lead, task).1.is_some_and(|it| it.failures.is_some())
         };
         let may_go = |id: &PodId| unled.is_none() || !self.is_good(id) || leader.is_some_and(is_failing);
-        let go = next.filter(|id| turn.drifts[id] == Drift::Restart && self.has_room(id) && may_go(id));
+        // A synchronous follower may catch up only after its leader has restarted with its address.
+        let waits = self.installation.replication(kind) != Replication::None
+            && self.installation.release().plan.pod.get(kind).is_some_and(|it| !it.synchronous);
+        let behind = started.iter().map(|(id, _)| *id).find(|id| waits && is_behind(id));
+        if let Some(behind) = behind.filter(|_| next.is_some_and(|id| self.is_good(id) && !is_behind(id))) {
+            return Some(behind);
+        }
+        let is_prepared = |id: &PodId| self.has_room(id) && self.pulling(id).is_none();
+        let go = next.filter(|id| turn.drifts[id] == Drift::Restart && is_prepared(id) && may_go(id));
         turn.go.extend(go.map(|id| (id, true)));
         unled.or(next)
     }

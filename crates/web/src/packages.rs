@@ -105,8 +105,13 @@ async fn request<T: serde::de::DeserializeOwned>(
         return Err(invalid("options", why).into());
     }
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-    let install =
-        Install { name: given(&form.name), role: given(&form.role), package: package.clone(), options };
+    let install = Install {
+        name: given(&form.name),
+        role: given(&form.role),
+        package: package.clone(),
+        options,
+        replace_options: false,
+    };
     let request =
         Request::new("POST", &format!("/packages?dry_run={dry_run}")).with_json(json!(install).to_string());
     Ok(send(web, connection, request).await?.parse()?)

@@ -99,6 +99,19 @@ async fn redis_is_installed_used_and_removed() {
     shell.fails("package install crime-demo --set data=absent.csv", 2, "absent.csv").await;
     assert_eq!(shell.json("package list --all").await, json!({"packages": []}));
 
+    shell.write("app.json", r#"{"id": "redis", "cmd": "sleep 600", "cpus": 0.1, "mem": 32, "instances": 0}"#);
+    shell.write("user/package.json", r#"{"name": "user", "version": "1"}"#);
+    shell.write("user/config.json", r#"{"properties": {"redis": {"type": "string", "default": ""}}}"#);
+    shell.write("user/plan.toml", "[pod.main]\ncpus = 0.1\nmem = 32\nargv = ['sleep', '600']");
+    shell.write("user/install.toml", "[[requires]]\npackage = 'redis'\nendpoint = 'redis'\noption = 'redis'");
+    shell.ok("proffer service add app.json; proffer package install ./user").await;
+    assert_eq!(shell.ok("proffer redis-2 cli PING").await, "PONG\n");
+    // It stays the provider when the name becomes free.
+    shell.ok("proffer service remove redis --yes; proffer package uninstall user").await;
+    let again = shell.json("package install ./user --dry-run").await;
+    assert_eq!(again["packages"].as_array().map(Vec::len), Some(1), "{again}");
+    shell.ok("proffer package uninstall redis-2 --delete-data --yes").await;
+
     shell.write("strict/package.json", r#"{"name": "strict", "version": "1"}"#);
     shell.fails("package check ./strict", 2, "no layout.toml").await;
     shell.write("strict/layout.toml", LAYOUT);
@@ -173,4 +186,70 @@ async fn a_package_written_from_the_manual_brings_its_commands() {
     shell.ok("proffer package uninstall counter").await;
     shell.fails("counter file sum /dev/null", 2, "unrecognized subcommand 'counter'").await;
     ran_on();
+}
+
+/// Its pod appends its password to a file, and its `before_remove` never ends.
+const VAULT: [(&str, &str); 4] = [
+    ("package.json", r#"{"name": "vault", "version": "1"}"#),
+    (
+        "config.json",
+        r#"{"properties": {"n": {"type": "integer", "default": 1}, "disk": {"type": "integer", "default": 8},
+            "peer": {"type": "string", "default": ""}, "image": {"type": "string", "default": ""}}}"#,
+    ),
+    (
+        "plan.toml",
+        r#"generate = { admin = "password" }
+        [pod.main]
+        count = "{{n}}"
+        cpus = 0.05
+        mem = 32
+        image = "{{image}}"
+        env = { PASSWORD = "{{secret.admin}}", PEER = "{{peer}}" }
+        volume = { path = "data", size = "{{disk}}" }
+        argv = ["sh", "-c", "echo $PASSWORD >> data/passwords; exec sleep 600"]
+        before_remove = { command = ["sleep", "600"], timeout = 600 }
+        stop = { grace = 1 }"#,
+    ),
+    (
+        "commands.toml",
+        "[[command]]\nname = 'cat'\nhelp = 'Print'\nexec = { pod = 'main', argv = ['cat', 'data/passwords'] }",
+    ),
+];
+
+#[tokio::test]
+async fn data_and_passwords_outlast_ordinary_commands() {
+    let _machine = beside_others().await;
+    let Some(registry) = Registry::of_software("data_and_passwords_outlast_ordinary_commands").await else {
+        return;
+    };
+    let (services, shell) = secured(&registry).await;
+    VAULT.iter().for_each(|(path, text)| shell.write(&format!("vault/{path}"), text));
+    let first = shell.json("package install ./vault --set n=2").await;
+    let password = first["secrets"]["admin"].as_str().expect("a password");
+    let upgrade = "package upgrade vault --keep-version --set";
+    shell.fails(&format!("{upgrade} disk=4"), 2, "cannot shrink").await;
+    shell.fails(&format!("{upgrade} image=absent:1"), 1, "keeps running with its old image").await;
+    assert_eq!(shell.json("package rollback vault").await["pods"], first["pods"]);
+
+    shell.fails("package pod vault replace main 0 --delete-data", 2, "destroys services/vault/main-0").await;
+    shell.fails("package pod vault remove main 1 --delete-data --yes --timeout 1s", 124, "timed out").await;
+    shell
+        .ok("proffer package install ./vault --name user --set n=0 --set peer=main.vault.marathon.mesos")
+        .await;
+    let uninstall = shell.run("proffer package uninstall vault").await;
+    assert!(uninstall.stderr.contains("warning: vault is used by user"), "{uninstall:?}");
+    assert!(good(uninstall).contains("services/vault/main-1"));
+    let again = shell.json("package install ./vault").await;
+    assert_eq!((&again["options"]["n"], &again["secrets"]), (&json!(2), &first["secrets"]));
+
+    shell.ok("proffer package uninstall vault; proffer volume backup services/vault/main-0 main.tar").await;
+    shell.ok("proffer volume restore services/copy/main-0 main.tar").await;
+    assert_eq!(shell.json("package install ./vault --name copy").await["secrets"], first["secrets"]);
+    assert!(shell.ok("proffer copy cat").await.lines().eq([password; 3]));
+
+    let masters = Vec::from_iter(services.cluster.masters.iter().map(|it| it.dir.display().to_string()));
+    shell.ok("proffer admin snapshot save proffer.backup").await;
+    let files = |text: &str| format!("grep -rlF -e {text} proffer.backup {} || true", masters.join(" "));
+    assert_ne!(shell.ok(&files("services/vault")).await, "");
+    assert_eq!(shell.ok(&files(password)).await, "");
 }

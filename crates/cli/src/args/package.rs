@@ -74,13 +74,13 @@ pub(crate) enum PackageVerb {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Start, stop, restart, replace, add or remove pods of an installed package.
+    /// Start, stop, restart, replace, promote, add or remove pods of an installed package.
     #[command(after_help = "Example:\n  proffer package pod spark restart worker 0..1")]
     Pod {
         #[command(flatten)]
         name: Installed,
-        /// What to do. `replace` gives a pod a new, empty volume.
-        #[arg(value_parser = ["add", "start", "stop", "restart", "replace", "remove"])]
+        /// What to do. `replace` gives a pod a new, empty volume, and `promote` makes it the leader.
+        #[arg(value_parser = ["add", "start", "stop", "restart", "replace", "promote", "remove"])]
         verb: String,
         /// The pod type, as in broker.
         #[arg(value_name = "TYPE", value_parser = word)]
@@ -144,6 +144,9 @@ pub(crate) struct InstallArgs {
     /// The installation uses the role ROLE/NAME [default: services].
     #[arg(long)]
     pub(crate) role: Option<String>,
+    /// Over kept volumes, start from the default options instead of the earlier ones.
+    #[arg(long)]
+    pub(crate) reset_options: bool,
     #[command(flatten)]
     pub(crate) options: OptionArgs,
     #[command(flatten)]
@@ -201,6 +204,12 @@ pub(crate) struct PodArgs {
     /// With `remove`: do not move data off the pod first.
     #[arg(long)]
     pub(crate) force: bool,
+    /// With `promote`, `replace` and `remove`: continue even if acknowledged writes may be lost.
+    #[arg(long)]
+    pub(crate) accept_data_loss: bool,
+    /// Do not ask for confirmation. Without a terminal, --delete-data needs this.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::text::{self, clean, or_dash, size};
-use super::{Cell, Out, Record};
+use super::{Cell, Out, Record, tell};
 use crate::cmd::package::check::Finding;
 use crate::cmd::package::repository::{Entry, Repository};
 use crate::fail::Failure;
@@ -90,14 +90,21 @@ listed!(
 listed!(
     Pod,
     "pods",
-    ["POD", "STATE", "ENDPOINT", "AGENT", "VOLUME"],
-    ["VOLUME", "AGENT"],
+    ["POD", "STATE", "ENDPOINT", "AGENT", "VOLUME", "DATA"],
+    ["VOLUME", "AGENT", "DATA"],
     |row| {
         let endpoints =
             row.address.iter().flat_map(|host| row.ports.values().map(|port| host_and_port(host, *port)));
         let state = name(row.state) + if row.leads { " (leads)" } else { "" };
         let (agent, volume) = (row.host.clone().unwrap_or_default(), row.volume.clone().unwrap_or_default());
-        [row.name.clone(), state, endpoints.collect::<Vec<_>>().join(" "), agent, volume]
+        [
+            row.name.clone(),
+            state,
+            endpoints.collect::<Vec<_>>().join(" "),
+            agent,
+            volume,
+            name(row.data).replace('_', " "),
+        ]
     },
     "WHY" = row.waiting
 );
@@ -214,6 +221,10 @@ pub(crate) fn changes(preview: &Preview) -> String {
         }
     }
     if text.is_empty() { "no pod changes".into() } else { lines(&text) }
+}
+
+pub(crate) fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| tell!("proffer: warning: {}", clean(warning)));
 }
 
 fn table<R: Record>(out: &Out, rows: &[R]) -> String {

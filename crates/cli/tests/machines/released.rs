@@ -90,3 +90,54 @@ fn is_complete(you: &Operator<'_>) {
     assert_eq!(you.on(MACHINE, READ), "hello from the image\nold secret");
     you.attempt(MACHINE, "PROFFER_TOKEN=$(cat revoked.token) proffer ps").expect_err("it stays revoked");
 }
+
+/// What `ffd024bd` stored after installing the package `pair` twice, with `motto=old` and two pods. `live` still ran, and `kept`
+/// was uninstalled. In both, `main-1` led last. Each pod appends its password and the motto to `starts`, and its name to `led`
+/// when it leads. The home directory has the package, the output of `package show`, and backups of the masters and of
+/// `services/kept/main-1`.
+#[test]
+fn installations_and_volumes_of_ffd024bd_open() {
+    const ARCHIVE: &[u8] = include_bytes!("../../../../tests/data/ffd024bd/secured.tar.gz");
+    let Some(site) = site("installations_and_volumes_of_ffd024bd_open", [MACHINE]) else { return };
+    let you = Operator::new(&site, OPERATE);
+    std::fs::write(you.machine(MACHINE).dir.join("lib/home/secured.tar.gz"), ARCHIVE).expect("written");
+    you.on(
+        MACHINE,
+        "tar -C / --numeric-owner --xattrs --xattrs-include='*' -xzf secured.tar.gz
+         chown -R proffer: /var/lib/proffer/master /var/lib/proffer/master-keys
+         systemctl start proffer-master proffer-agent",
+    );
+    let continues = |name: &str| {
+        let show = format!("proffer package show {name} -o json");
+        you.until(MACHINE, &show, |it| it["settled"] == true && it["pods"][1]["leads"] == true);
+        let old: Value = serde_json::from_str(&you.on(MACHINE, &format!("cat {name}.json"))).expect("JSON");
+        let start = format!("{} old", old["secrets"]["admin"].as_str().expect("a password"));
+        let starts = you.on(MACHINE, &format!("proffer {name} cat starts"));
+        assert!(starts.lines().count() > 1 && starts.lines().all(|line| line == start), "{starts}");
+        assert!(you.on(MACHINE, &format!("proffer {name} cat led")).lines().all(|pod| pod == "main-1"));
+    };
+    you.until(MACHINE, "proffer live cat starts | wc -l", |lines| lines.as_u64() > Some(1));
+    continues("live");
+    you.on(MACHINE, "proffer admin finish-upgrade\nproffer package install ./pair --name kept");
+    continues("kept");
+
+    you.on(MACHINE, "proffer package uninstall kept\nproffer volume destroy services/kept/main-1 --yes");
+    you.until(MACHINE, "proffer volume list -o json", |it| it["volumes"].as_array().map(Vec::len) == Some(3));
+    you.on(MACHINE, "proffer volume restore services/kept/main-1 volume.tar");
+    let refusal = you.attempt(MACHINE, "proffer package install ./pair --name kept").expect_err("undecided");
+    assert!(refusal.contains("proffer package pod kept promote main 1 --accept-data-loss"), "{refusal}");
+    you.on(MACHINE, "proffer package pod kept promote main 1 --accept-data-loss");
+    continues("kept");
+
+    you.on(
+        MACHINE,
+        "systemctl kill proffer-master
+         find /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth 1 -delete
+         sed -i 's/^id = 1$/id = 2/' /etc/proffer/master.toml
+         proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key
+         systemctl start proffer-master",
+    );
+    you.until(MACHINE, "proffer package show live -o json", |it| it["needs_decision"] == true);
+    you.on(MACHINE, "proffer package pod live promote main 1 --accept-data-loss");
+    continues("live");
+}

@@ -1,7 +1,7 @@
 //! An installed package.
 
 use askama::Template;
-use proffer_plans::records::{Detail, Endpoint, Pod, State as Stage, Summary};
+use proffer_plans::records::{Detail, Endpoint, Pod, PodData, State as Stage, Summary};
 
 use super::{links, service_url};
 use crate::data::Frame;
@@ -94,7 +94,12 @@ pub fn package(frame: &Frame, detail: &Detail, notes: &str) -> Page {
 }
 
 fn pod_row<'a>(frame: &Frame, framework: &str, pod: &'a Pod) -> PodRow<'a> {
-    let notes = [(pod.leads, "leader"), (!pod.current, "update pending")];
+    let notes = [
+        (pod.leads, "leader"),
+        (!pod.current, "update pending"),
+        (pod.data == Some(PodData::Stale), "stale data"),
+        (pod.data == Some(PodData::Unknown), "data may be stale"),
+    ];
     let failures = things(pod.failures.into(), "failure");
     let agent =
         pod.agent.as_deref().map(|id| Word::agent(pod.host.as_deref().unwrap_or_default(), id, frame));

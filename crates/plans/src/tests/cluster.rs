@@ -18,7 +18,7 @@ pub(super) struct Task {
     pub claim: String,
     pub spec: TaskSpec,
     pub state: TaskState,
-    has_led: bool,
+    pub has_led: bool,
 }
 
 #[derive(Clone, Default)]
@@ -39,9 +39,14 @@ pub(super) struct Cluster {
     /// The fewest ready brokers since this was last set.
     pub fewest_ready: usize,
     pub now: u64,
+    /// The hooks that run. They end by themselves unless `holds_hooks` is set.
+    pub hooks: Vec<Hook>,
+    pub holds_hooks: bool,
+    /// How often the masters were restored from a backup.
+    pub generation: u16,
     actual: Actual,
-    hooks: Vec<Hook>,
-    launches: u64,
+    /// Numbers launches and volumes.
+    last_id: u64,
 }
 
 fn disk(bytes: u64) -> Quantities {
@@ -69,7 +74,8 @@ impl Cluster {
 
     pub(super) fn candidate(&self, plan: &str, options: Value) -> Result<Installation, Error> {
         let seed = [self.events as u8; 32];
-        Installation::new(("log", "services"), release(plan, options)?, self.stored.as_ref(), seed, self.now)
+        let (release, earlier) = (release(plan, options)?, self.stored.as_ref());
+        Installation::new(("log", "services"), release, earlier, seed, (&self.clone().observed(), self.now))
     }
 
     pub(super) fn install(&mut self, plan: &str, options: Value) -> &mut Self {
@@ -101,11 +107,24 @@ impl Cluster {
     }
 
     pub(super) fn order(&mut self, pod: &str, verb: Verb) -> &mut Self {
-        self.change(|it| it.order(&id(pod), verb, 0).unwrap())
+        self.stored = Some(self.ordered(pod, verb, false).unwrap());
+        self.run()
+    }
+
+    pub(super) fn ordered(&self, pod: &str, verb: Verb, accepts_loss: bool) -> Result<Installation, Error> {
+        self.installed().order(&id(pod), verb, accepts_loss, self.now)
+    }
+
+    /// Creates a volume, or replaces one with a restored backup.
+    pub(super) fn put_volume(&mut self, name: &str, agent: u64, bytes: u64) -> Option<Volume> {
+        self.last_id += 1;
+        self.volumes
+            .insert(name.to_owned(), Volume { uid: self.last_id, agent, bytes, state: VolumeState::Ready })
     }
 
     pub(super) fn observed(&mut self) -> Actual {
         self.actual.observe(self.agents.clone(), self.volumes.clone(), self.now);
+        self.actual.set_generation(self.generation);
         self.actual.clone()
     }
 
@@ -133,25 +152,33 @@ impl Cluster {
     }
 
     pub(super) fn disconnect(&mut self, agent: u64, away: bool) -> &mut Self {
+        self.set_away(agent, away);
+        self.run()
+    }
+
+    pub(super) fn set_away(&mut self, agent: u64, away: bool) {
         self.agents.get_mut(&agent).unwrap().state = if away { AgentState::Away } else { AgentState::Open };
         let state = if away { TaskState::Unreachable } else { running(Some(true)) };
         self.on(agent).iter().for_each(|name| self.set(name, state.clone()));
         // The masters send the kills that were ordered meanwhile.
         let killed = self.on(agent).into_iter().filter(|name| !away && self.actual.tasks[name].kill_sent);
         Vec::from_iter(killed).iter().for_each(|name| self.set(name, TaskState::Killing));
-        self.run()
     }
 
     pub(super) fn remove_agent(&mut self, agent: u64) -> &mut Self {
+        self.set_gone(agent);
+        self.run()
+    }
+
+    pub(super) fn set_gone(&mut self, agent: u64) {
         self.agents.remove(&agent);
         for volume in self.volumes.values_mut().filter(|volume| volume.agent == agent) {
             volume.state = VolumeState::Unusable("is lost".into());
         }
         self.on(agent).iter().for_each(|name| self.set(name, ended("the agent is gone")));
-        self.run()
     }
 
-    fn on(&self, agent: u64) -> Vec<TaskName> {
+    pub(super) fn on(&self, agent: u64) -> Vec<TaskName> {
         self.tasks.iter().filter(|(_, task)| task.agent == agent).map(|(name, _)| name.clone()).collect()
     }
 
@@ -179,7 +206,7 @@ impl Cluster {
     }
 
     /// The new instance has only what is stored and what the masters report. Running hooks are hung up on.
-    fn fail_over(&mut self) {
+    pub(super) fn fail_over(&mut self) {
         self.stored = serde_json::from_str(&serde_json::to_string(&self.stored).unwrap()).unwrap();
         (self.actual, self.hooks) = Default::default();
         for (name, task) in &self.tasks {
@@ -187,7 +214,7 @@ impl Cluster {
         }
     }
 
-    fn event(&mut self) -> bool {
+    pub(super) fn event(&mut self) -> bool {
         let (actual, Some(stored)) = (self.observed(), self.stored.clone()) else { return false };
         let survey = Survey::new(&stored, &actual, self.now);
         self.stored = survey.settle();
@@ -212,10 +239,8 @@ impl Cluster {
             self.agents.entry(agent).and_modify(|agent| agent.free = agent.free.saturating_add(&disk(bytes)));
         } else if !actions.steps.is_empty() {
             self.perform(actions.steps.swap_remove(0));
-        } else if let Some(hook) = self.hooks.pop() {
-            let result =
-                if self.failing.contains(&*hook.argv[0]) { Err("exited with 1".into()) } else { Ok(()) };
-            self.actual.hook_ended(&hook.id, result, self.now);
+        } else if let Some(hook) = self.hooks.pop_if(|_| !self.holds_hooks) {
+            self.end(&hook, !self.failing.contains(&*hook.argv[0]));
         } else if let Some((name, state)) =
             self.tasks.iter().find_map(|(name, task)| Some((name.clone(), next(task)?)))
         {
@@ -227,7 +252,7 @@ impl Cluster {
         true
     }
 
-    fn set(&mut self, name: &TaskName, state: TaskState) {
+    pub(super) fn set(&mut self, name: &TaskName, state: TaskState) {
         let task = self.tasks.get_mut(name).unwrap();
         self.actual.report(name.clone(), task.agent, state.clone(), self.now);
         match &state {
@@ -236,6 +261,11 @@ impl Cluster {
             _ => {}
         }
         task.state = state;
+    }
+
+    pub(super) fn end(&mut self, hook: &Hook, succeeds: bool) {
+        let result = if succeeds { Ok(()) } else { Err("exited with 1".into()) };
+        self.actual.hook_ended(&hook.id, result, self.now);
     }
 
     fn start(&mut self, hook: Hook) {
@@ -279,8 +309,7 @@ impl Cluster {
                 self.log.push(format!("reserve {claim}"));
                 if let Some(bytes) = create {
                     self.log.push(format!("create {claim}"));
-                    let volume = Volume { agent: number, bytes, state: VolumeState::Ready };
-                    assert!(self.volumes.insert(claim, volume).is_none(), "created twice");
+                    assert!(self.put_volume(&claim, number, bytes).is_none(), "created twice");
                 }
             }
             Operation::Grow(bytes) => {
@@ -291,12 +320,13 @@ impl Cluster {
             }
             Operation::Launch(launch) => {
                 assert!(!is_used, "{claim} has two tasks");
-                assert!(agent.reserved[&claim].contains(launch.spec.resources.unreserved_part().unwrap()));
+                let source = if launch.task.is_pull() { &agent.free } else { &agent.reserved[&claim] };
+                assert!(source.contains(launch.spec.resources.unreserved_part().unwrap()));
                 assert!(launch.spec.container.persistent.is_empty() || self.volumes[&claim].agent == number);
-                self.launches += 1;
-                let (name, state) = (TaskName { nonce: self.launches, ..launch.task }, TaskState::Starting);
+                self.last_id += 1;
+                let (name, state) = (TaskName { nonce: self.last_id, ..launch.task }, TaskState::Starting);
                 assert_eq!(TaskName::parse(&name.to_string()).as_ref(), Some(&name));
-                self.log.push(format!("launch {}", name.pod));
+                self.log.push(format!("{} {}", if name.is_pull() { "pull" } else { "launch" }, name.pod));
                 self.actual.report(name.clone(), number, state.clone(), self.now);
                 self.tasks
                     .insert(name, Task { agent: number, claim, spec: launch.spec, state, has_led: false });
@@ -305,11 +335,11 @@ impl Cluster {
     }
 }
 
-fn running(ready: Option<bool>) -> TaskState {
+pub(super) fn running(ready: Option<bool>) -> TaskState {
     TaskState::Running { ready, image: None }
 }
 
-fn ended(message: &str) -> TaskState {
+pub(super) fn ended(message: &str) -> TaskState {
     TaskState::Ended { message: message.into(), image_failed: false }
 }
 
@@ -317,6 +347,10 @@ fn ended(message: &str) -> TaskState {
 fn next(task: &Task) -> Option<TaskState> {
     let has = |word: &str| task.spec.argv.iter().any(|argument| argument == word);
     match &task.state {
+        TaskState::Starting if task.spec.container.image.ends_with(":missing") => {
+            Some(TaskState::Ended { message: "no such tag".into(), image_failed: true })
+        }
+        TaskState::Running { .. } if has("true") => Some(ended("exited with code 0")),
         TaskState::Starting => {
             let image = (!task.spec.container.image.is_empty()).then(|| "d1".to_owned());
             Some(TaskState::Running { ready: None, image })

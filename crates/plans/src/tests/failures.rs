@@ -7,8 +7,8 @@ use serde_json::json;
 use super::cluster::Cluster;
 use super::lifecycle::three_brokers;
 use super::{LOG, WEB};
+use crate::Verb;
 use crate::records::{PodState, State, Status};
-use crate::{Verb, Volume, VolumeState};
 
 /// Runs `story` once for each of its events, with the engine killed there. The outcome must always be the same.
 fn with_every_kill<T: PartialEq + std::fmt::Debug>(
@@ -128,10 +128,7 @@ fn a_lost_volume_is_never_replaced_by_an_empty_one_unless_that_is_asked_for() {
 
     // Restored from a backup on another agent.
     let other = cluster.task("broker-1").1.agent;
-    cluster.volumes.insert(
-        "services/log/broker-2".into(),
-        Volume { agent: other, bytes: 100 << 20, state: VolumeState::Ready },
-    );
+    cluster.put_volume("services/log/broker-2", other, 100 << 20);
     assert_eq!(cluster.run().task("broker-2").1.agent, other);
 
     cluster.crash("broker-2").volumes.remove("services/log/broker-2");

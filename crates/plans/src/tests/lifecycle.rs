@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::cluster::Cluster;
-use super::{LOG, WEB, id};
+use super::{LOG, WEB};
 use crate::records::{PodState, State, Status};
 use crate::{Error, Verb};
 
@@ -194,7 +194,7 @@ fn a_preview_says_how_much_is_missing_and_what_changes() {
 fn orders_that_do_not_apply_are_refused() {
     let mut cluster = three_brokers();
     cluster.order("broker-3", Verb::Add { start: false });
-    let refusal = |pod, verb| cluster.installed().order(&id(pod), verb, 0).unwrap_err().to_string();
+    let refusal = |pod, verb| cluster.ordered(pod, verb, false).unwrap_err().to_string();
     assert!(refusal("broker-4", Verb::Add { start: true }).contains("at most 4 broker pods"));
     assert!(refusal("broker-0", Verb::Add { start: true }).contains("already has"));
     assert!(refusal("broker-9", Verb::Start).contains("add it first"));

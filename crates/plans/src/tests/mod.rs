@@ -1,7 +1,10 @@
 mod cluster;
+mod copies;
 mod failures;
+mod histories;
 mod lifecycle;
 mod rendering;
+mod system;
 
 use proffer_catalog::Package;
 use serde_json::{Value, json};

@@ -7,8 +7,13 @@ use super::{LOG, WEB, package, release};
 use crate::{Installation, check};
 
 fn first_task(plan: &str, options: Value, seed: u8) -> TaskSpec {
-    let installation =
-        Installation::new(("log", "services"), release(plan, options).unwrap(), None, [seed; 32], 0);
+    let installation = Installation::new(
+        ("log", "services"),
+        release(plan, options).unwrap(),
+        None,
+        [seed; 32],
+        (&crate::Actual::default(), 0),
+    );
     installation.unwrap().samples().unwrap().swap_remove(0).1
 }
 

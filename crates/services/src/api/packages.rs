@@ -1,9 +1,11 @@
 //! `/proffer/v1/packages`, and installed packages among the services.
 
+use std::collections::BTreeMap;
+
 use proffer_marathon::status::{self, Cause, Explanation, ServiceDetail};
 use proffer_marathon::{PathId, Version};
 use proffer_plans::records::{Detail, Install, PodState, Preview, Summary, Update};
-use proffer_plans::{Error, Installation, PodId, Release, Survey, Verb};
+use proffer_plans::{Error, Installation, PodId, Provenance, Release, Survey, Verb};
 use proffer_types::Role;
 use proffer_wire::from_proto::check_spec;
 use serde::de::DeserializeOwned;
@@ -19,6 +21,9 @@ use crate::task_spec::Needs;
 /// Every installation is surveyed at each event of any of them.
 const INSTALLATIONS_MAX: usize = 256;
 const OPTIONS_BYTES_MAX: usize = 64 << 10;
+
+/// What is known about the generated values in each volume of a role.
+type Origins = BTreeMap<String, Provenance>;
 
 /// What a change has to pass before it is stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,7 +49,13 @@ impl From<Error> for Fault {
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let snapshot = call.services.packages.snapshot();
-    let shown = |name: &str| Ok::<_, Fault>(detail(call, &snapshot, find(&call.access, &snapshot, name)?));
+    let shown = |name: &str| {
+        let installation = find(&call.access, &snapshot, name)?;
+        let users = snapshot.installations.values().filter(|other| call.access.sees(&other.role));
+        let used_by =
+            users.filter(|other| installation.is_used_by(other)).map(|it| it.name.clone()).collect();
+        Ok::<_, Fault>(Detail { used_by, ..detail(call, &snapshot, installation) })
+    };
     let (force, delete_data) = (call.flag("force", false)?, call.flag("delete_data", false)?);
     match (call.method(), path) {
         ("GET", []) => ok(&json!({"packages": summaries(call, call.flag("all", false)?)})),
@@ -54,10 +65,7 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         ("PATCH", [name]) => {
             let Update { package, options, replace_options } = body(call)?;
             edit(call, name, Checks::GrantsAndRoom, move |old, now| {
-                let mut given = if replace_options { json!({}) } else { old.release().given.clone() };
-                if !options.is_null() {
-                    proffer_catalog::merge(&mut given, &options);
-                }
+                let given = merged((!replace_options).then_some(old), &options);
                 old.update(
                     release(package.unwrap_or_else(|| old.release().package.clone()), given)?,
                     force,
@@ -79,11 +87,18 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
                 "stop" => (Verb::Stop, Checks::None),
                 "restart" => (Verb::Restart, Checks::None),
                 "replace" => (Verb::Replace { delete_data }, Checks::Grants),
+                "promote" => (Verb::Promote, Checks::None),
                 "remove" => (Verb::Remove { delete_data, force }, Checks::None),
-                _ => return Err(Fault::new(404, "expected add, start, stop, restart, replace or remove")),
+                _ => {
+                    return Err(Fault::new(
+                        404,
+                        "expected add, start, stop, restart, replace, promote or remove",
+                    ));
+                }
             };
             let id = PodId { kind: (*kind).to_owned(), index };
-            edit(call, name, checks, move |old, now| old.order(&id, verb, now)).await
+            let accepts_loss = call.flag("accept_data_loss", false)?;
+            edit(call, name, checks, move |old, now| old.order(&id, verb, accepts_loss, now)).await
         }
         _ => Err(call.no_route()),
     }
@@ -91,6 +106,24 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
 
 fn body<T: DeserializeOwned>(call: &Call) -> Result<T, Fault> {
     serde_json::from_value(call.body()?).map_err(|error| Fault::new(422, error))
+}
+
+/// `options` over those that were given to `earlier`.
+fn merged(earlier: Option<&Installation>, options: &Value) -> Value {
+    let mut given = earlier.map_or_else(|| json!({}), |earlier| earlier.release().given.clone());
+    if !options.is_null() {
+        proffer_catalog::merge(&mut given, options);
+    }
+    given
+}
+
+/// Names the options that a reinstall has in common with the earlier installation.
+fn kept_options(earlier: &Installation, new: &Installation) -> Option<String> {
+    let (old, given) = (earlier.release().given.as_object()?, new.release().given.as_object()?);
+    let kept = Vec::from_iter(old.keys().filter(|key| given.get(*key) == old.get(*key)).map(String::as_str));
+    let advice = "--reset-options starts from the defaults";
+    (!kept.is_empty())
+        .then(|| format!("{} keeps its earlier options for {}; {advice}", new.name, kept.join(", ")))
 }
 
 fn release(package: proffer_catalog::Package, given: Value) -> Result<Release, Error> {
@@ -107,11 +140,10 @@ fn find<'a>(access: &Access, snapshot: &'a Snapshot, name: &str) -> Result<&'a I
 }
 
 async fn install(call: &Call) -> Reply {
-    let Install { name, role, package, options } = body(call)?;
+    let Install { name, role, package, options, replace_options } = body(call)?;
     let name = name.unwrap_or_else(|| package.about().name.clone());
     let parent = role.unwrap_or_else(|| call.view.desired.options().default_role.clone());
     call.access.require(&format!("{parent}/{name}"))?;
-    let release = release(package, options)?;
     let taken = format!("the name {name} is in use; choose another one with --name");
     // They would have the same DNS names.
     let tree = call.view.desired.tree();
@@ -123,7 +155,8 @@ async fn install(call: &Call) -> Reply {
     getrandom::fill(&mut seed)
         .map_err(|error| Fault::new(500, format!("cannot generate a random number: {error}")))?;
     let access = call.access.clone();
-    commit(call, 201, Checks::GrantsAndRoom, move |snapshot, now| {
+    let origins = origins(call, &format!("{parent}/{name}")).await?;
+    commit(call, 201, Checks::GrantsAndRoom, origins, move |snapshot, now| {
         let earlier = snapshot.installations.get(&name).map(|earlier| &**earlier);
         if earlier.is_some_and(|earlier| !access.sees(&earlier.role)) {
             return Err(Fault::new(409, taken));
@@ -133,7 +166,14 @@ async fn install(call: &Call) -> Reply {
                 format!("a cluster has at most {INSTALLATIONS_MAX} packages; uninstall one"),
             ));
         }
-        Ok(Installation::new((&name, &parent), release, earlier, seed, now)?)
+        // Options such as `auth` protect the data, and must not fall back to their defaults.
+        let kept = earlier.filter(|earlier| {
+            earlier.is_uninstalled()
+                && earlier.role == format!("{parent}/{name}")
+                && earlier.release().package.about().name == package.about().name
+        });
+        let release = release(package, merged(kept.filter(|_| !replace_options), &options))?;
+        Ok(Installation::new((&name, &parent), release, earlier, seed, (&snapshot.actual, now))?)
     })
     .await
 }
@@ -145,7 +185,13 @@ async fn edit(
     edit: impl FnOnce(&Installation, u64) -> Result<Installation, Error> + Send + 'static,
 ) -> Reply {
     let (access, name) = (call.access.clone(), name.to_owned());
-    commit(call, 200, checks, move |snapshot, now| {
+    let snapshot = call.services.packages.snapshot();
+    // A pod that starts may have a restored volume.
+    let origins = match checks {
+        Checks::GrantsAndRoom => origins(call, &find(&access, &snapshot, &name)?.role).await?,
+        _ => Origins::new(),
+    };
+    commit(call, 200, checks, origins, move |snapshot, now| {
         let old = find(&access, snapshot, &name)?;
         access.require(&old.role)?;
         Ok(edit(old, now)?)
@@ -153,40 +199,52 @@ async fn edit(
     .await
 }
 
+async fn origins(call: &Call, role: &str) -> Result<Origins, Fault> {
+    let origins =
+        call.services.packages.origins(&call.services.handle, role, |role| call.access.changes(role));
+    origins.await.map_err(|error| Fault::new(503, error))
+}
+
 async fn commit(
     call: &Call,
     status: u16,
     checks: Checks,
+    origins: Origins,
     make: impl FnOnce(&Snapshot, u64) -> Result<Installation, Fault> + Send + 'static,
 ) -> Reply {
     let (access, dry_run) = (call.access.clone(), call.flag("dry_run", false)?);
-    let change = move |snapshot: &Snapshot, now| -> Result<(_, (Installation, Option<Preview>)), Fault> {
-        let new = make(snapshot, now)?;
+    let change = move |snapshot: &Snapshot, now| -> Result<(_, (Installation, Preview)), Fault> {
+        let mut new = make(snapshot, now)?;
+        let before = snapshot.installations.get(&new.name).map(|before| &**before);
+        let mut warnings = new.inherit(&origins, before);
+        let earlier = before.filter(|before| before.is_uninstalled() && status == 201);
+        warnings.extend(earlier.and_then(|earlier| kept_options(earlier, &new)));
         if checks != Checks::None {
             access.require_for_tasks(&needs(&new)?)?;
         }
-        let before = snapshot.installations.get(&new.name).map(|before| &**before);
-        let preview =
-            (dry_run || checks == Checks::GrantsAndRoom).then(|| new.preview(before, &snapshot.actual, now));
-        match preview {
-            Some(preview) if dry_run => Ok((None, (new, Some(preview)))),
-            Some(Preview { fits: false, missing, .. }) => {
-                let advice = "Add agents, free resources, or choose smaller options with --set";
-                let message = format!("{} does not fit. {}. {advice}", new.name, missing.join(". "));
-                Err(Fault(reply(422, &json!({"message": message, "missing": missing}))))
-            }
-            _ => Ok((Some(new.clone()), (new, None))),
+        let needs_room = checks == Checks::GrantsAndRoom;
+        if let Some(before) = before.filter(|_| needs_room) {
+            new.check_sizes(before, &snapshot.actual)?;
         }
+        let preview = (dry_run || needs_room).then(|| new.preview(before, &snapshot.actual, now));
+        let preview = Preview { warnings, ..preview.unwrap_or_default() };
+        if needs_room && !dry_run && !preview.fits {
+            let advice = "Add agents, free resources, or choose smaller options with --set";
+            let message = format!("{} does not fit. {}. {advice}", new.name, preview.missing.join(". "));
+            return Err(Fault(reply(422, &json!({"message": message, "missing": preview.missing}))));
+        }
+        Ok(((!dry_run).then(|| new.clone()), (new, preview)))
     };
     let (new, preview) = call.services.packages.change(change).await??;
-    if let Some(preview) = preview {
+    if dry_run {
         return ok(&preview);
     }
     let request = &call.incoming.request;
     info!(package = new.name, author = call.access.author(), request.method, request.path, "package changed");
     let snapshot = call.services.packages.snapshot();
     // An uninstall may have left nothing already.
-    Ok(reply(status, &detail(call, &snapshot, snapshot.installations.get(&new.name).map_or(&new, |it| it))))
+    let detail = detail(call, &snapshot, snapshot.installations.get(&new.name).map_or(&new, |it| it));
+    Ok(reply(status, &Detail { warnings: preview.warnings, ..detail }))
 }
 
 /// Validates the tasks as the masters would, and lists the permissions that they take.
@@ -206,7 +264,7 @@ fn detail(call: &Call, snapshot: &Snapshot, installation: &Installation) -> Deta
     let mut detail = survey.describe(&|agent| call.view.agent_text(agent));
     detail.framework.clone_from(&call.view.framework);
     if !call.access.changes(&installation.role) {
-        (detail.options, detail.context, detail.secrets) = (Value::Null, Value::Null, Value::Null);
+        (detail.options, detail.given, detail.context, detail.secrets) = Default::default();
         let sentences =
             detail.pods.iter_mut().map(|pod| &mut pod.waiting).chain([&mut detail.summary.waiting]);
         sentences.flatten().for_each(|text| text.truncate(text.find(OUTPUT).unwrap_or(text.len())));

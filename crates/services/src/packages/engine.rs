@@ -16,7 +16,7 @@ use tracing::{debug, info, warn};
 
 use super::offers::Draft;
 use super::store::Store;
-use super::{Change, Demand, Message, Snapshot, observe};
+use super::{Change, Demand, Message, Snapshot, observe, secrets};
 use crate::active::Outcome;
 use crate::demand::Shapes;
 use crate::{Error, agents, now_ms, store};
@@ -62,13 +62,12 @@ impl Engine {
         tasks: &[TaskView],
         outcomes: mpsc::UnboundedSender<Outcome>,
     ) -> anyhow::Result<(Self, watch::Receiver<Arc<Snapshot>>)> {
-        let (store, installations) = Store::load(&handle).await?;
         let (snapshots, receiver) = watch::channel(Arc::default());
         let mut engine = Self {
             handle,
             admin,
-            store,
-            state: Snapshot { installations, ..Snapshot::default() },
+            store: Store::default(),
+            state: Snapshot::default(),
             snapshots,
             outcomes,
             hooks: FuturesUnordered::new(),
@@ -82,6 +81,7 @@ impl Engine {
             is_waiting: false,
             nonce: 0,
         };
+        engine.reload().await?;
         tasks.iter().for_each(|view| engine.report(view, observe::task_state(&view.status)));
         // Without the agents, the first readers would be told that all of them are gone.
         engine.list().await?;
@@ -154,6 +154,13 @@ impl Engine {
         Ok(())
     }
 
+    async fn reload(&mut self) -> anyhow::Result<()> {
+        (self.store, self.state.installations) = Store::load(&self.handle).await?;
+        // Read afterwards, so that records from a backup are never taken for those of the generation before the restore.
+        self.state.actual.set_generation(self.handle.generation());
+        Ok(())
+    }
+
     fn publish(&self) {
         self.snapshots.send_replace(Arc::new(self.state.clone()));
     }
@@ -161,7 +168,7 @@ impl Engine {
     /// Returns when the next turn is due if nothing happens.
     async fn turn(&mut self) -> anyhow::Result<u64> {
         if std::mem::take(&mut self.must_reload) {
-            (self.store, self.state.installations) = Store::load(&self.handle).await?;
+            self.reload().await?;
         }
         // The second condition holds if the wall clock was set back.
         if (self.next_list_ms() <= now_ms() || self.listed_ms.is_some_and(|(at_ms, _)| at_ms > now_ms()))
@@ -178,6 +185,7 @@ impl Engine {
                 warn!(package = installation.name, %error, "cannot store the state of a package");
             }
         }
+        self.store.seal_plain(&self.handle, &self.state.installations, now).await?;
         for change in std::mem::take(&mut self.changes) {
             let (installation, reply) = change(&self.state, now);
             let result = match installation {
@@ -280,8 +288,9 @@ impl Engine {
                     .extend(offers.iter().map(|it| it.id));
                 continue;
             }
-            // Services and further steps may be waiting for the rest of the offers.
-            let refusal = match self.handle.accept_plans(vec![plan], true, Some(Duration::ZERO)).await {
+            let accepted =
+                secrets::accept(&self.handle, &self.state.installations, &offers[0].role, plan).await;
+            let refusal = match accepted {
                 Ok(accepted) => accepted
                     .refusals()
                     .min_by_key(|it| it.reason == "ATOMIC")

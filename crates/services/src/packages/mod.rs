@@ -7,6 +7,7 @@
 mod engine;
 mod observe;
 mod offers;
+mod secrets;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +56,7 @@ pub(crate) struct Demand {
 pub(crate) struct Packages {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     messages: mpsc::UnboundedSender<Message>,
+    admin: AdminClient,
 }
 
 impl Packages {
@@ -101,10 +103,10 @@ impl Link {
         tasks: &[TaskView],
         outcomes: mpsc::UnboundedSender<Outcome>,
     ) -> anyhow::Result<(Self, impl Future<Output = anyhow::Error> + use<>)> {
-        let (engine, snapshots) = engine::Engine::load(handle, admin, tasks, outcomes).await?;
+        let (engine, snapshots) = engine::Engine::load(handle, admin.clone(), tasks, outcomes).await?;
         let (messages, inbox) = mpsc::unbounded_channel();
         Ok((
-            Self { packages: Packages { snapshots, messages }, demand: Demand::default() },
+            Self { packages: Packages { snapshots, messages, admin }, demand: Demand::default() },
             engine.run(inbox),
         ))
     }

@@ -53,8 +53,12 @@ pub(super) fn volumes(listing: &Listing) -> BTreeMap<String, Volume> {
     let mut rows = Vec::from_iter(listing.volumes.iter().filter(|row| row.role.contains('/')));
     // A name can also belong to an old copy. The masters' record goes last, and so wins.
     rows.sort_by_key(|row| !matches!(row.state.as_str(), "UNCLAIMED" | "DESTROYING"));
-    let volume =
-        |row: &VolumeRow| Volume { agent: row.agent_id, bytes: row.size_bytes, state: volume_state(row) };
+    let volume = |row: &VolumeRow| Volume {
+        uid: row.uid,
+        agent: row.agent_id,
+        bytes: row.size_bytes,
+        state: volume_state(row),
+    };
     rows.into_iter().map(|row| (row.name.clone(), volume(row))).collect()
 }
 

@@ -49,14 +49,17 @@ impl Draft {
             }
             Operation::Launch(launch) => {
                 let mut spec = launch.spec.clone();
-                spec.resources = spec.resources.reserve(name.role(), &labels)?;
+                if !launch.task.is_pull() {
+                    spec.resources = spec.resources.reserve(name.role(), &labels)?;
+                }
                 spec.container
                     .persistent
                     .iter()
                     .try_for_each(|mount| self.offered.volume(&mount.volume).map(drop))?;
+                let prefix = if launch.task.is_pull() { "pull." } else { "" };
                 let task = TaskLaunch {
                     task_id: TaskId::new(&launch.task.to_string()).ok()?,
-                    name: format!("{}.{}", launch.task.pod, launch.task.package),
+                    name: format!("{prefix}{}.{}", launch.task.pod, launch.task.package),
                     env: BTreeMap::new(),
                     array: None,
                 };

@@ -43,7 +43,11 @@ impl Usage {
 
 /// Adds the writes that replace or delete a record of `old` bytes. Returns its new size.
 pub(crate) fn write(writes: &mut Vec<Write>, key: &str, old: usize, value: Option<&[u8]>) -> usize {
-    let packed = value.map(pack).unwrap_or_default();
+    write_packed(writes, key, old, &value.map(pack).unwrap_or_default())
+}
+
+/// The same for a value that is compressed already. An empty one deletes the record.
+pub(crate) fn write_packed(writes: &mut Vec<Write>, key: &str, old: usize, packed: &[u8]) -> usize {
     let mut parts = packed.chunks(PART_BYTES);
     for index in 0..packed.len().max(old).div_ceil(PART_BYTES) {
         let key = if index == 0 { key.to_owned() } else { format!("{key}#{index:05}") };
@@ -73,7 +77,7 @@ thread_local! {
     static DECODER: RefCell<ZlibDecoder<Cursor<Vec<u8>>>> = RefCell::new(ZlibDecoder::new(Cursor::default()));
 }
 
-fn pack(value: &[u8]) -> Vec<u8> {
+pub(crate) fn pack(value: &[u8]) -> Vec<u8> {
     ENCODER.with_borrow_mut(|encoder| {
         encoder
             .write_all(value)

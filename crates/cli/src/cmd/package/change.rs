@@ -1,12 +1,12 @@
-//! Changes of an installed package: upgrade, rollback, uninstall, and single pods.
+//! Changes of an installed package: upgrade, rollback and uninstall.
 
 use std::io::IsTerminal;
 
-use proffer_plans::records::{Detail, Pod, PodState, Preview, State};
+use proffer_plans::records::{Detail, Preview, State};
 use serde_json::{Value, json};
 
 use super::{detail, request, wait};
-use crate::args::package::{ChangeArgs, PodArgs, WaitArgs};
+use crate::args::package::{ChangeArgs, WaitArgs};
 use crate::cmd::Cluster;
 use crate::cmd::service::api;
 use crate::fail::{Code, Failure};
@@ -52,6 +52,7 @@ pub(super) async fn update(
     let request =
         |dry_run: bool| request(method, &format!("{route}dry_run={dry_run}")).with_json(body.to_string());
     let preview: Preview = api::call(cluster, request(true)).await?;
+    render::warn(&preview.warnings);
     if args.dry_run {
         out.said(&preview, &render::changes(&preview))?;
         return fits(&preview);
@@ -82,11 +83,21 @@ pub(super) async fn uninstall(
     wait: WaitArgs,
     out: &Out,
 ) -> Result<(), Failure> {
-    detail(cluster, name).await?;
+    let users = detail(cluster, name).await?.used_by;
+    if !users.is_empty() {
+        render::warn(&[format!("{name} is used by {}", users.join(", "))]);
+    }
     if !delete_data {
         confirm(&format!("Stop and uninstall {name}? Its volumes are kept."), yes)?;
     } else if !yes {
-        let what = format!("--delete-data destroys all volumes of {name}, which cannot be undone");
+        let preview: Preview =
+            api::call(cluster, request("DELETE", &format!("{name}?delete_data=true&dry_run=true"))).await?;
+        let volumes = if preview.destroys.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", clean(&preview.destroys.join(", ")))
+        };
+        let what = format!("--delete-data destroys all volumes of {name}{volumes}, which cannot be undone");
         if !std::io::stdin().is_terminal() {
             return Err(Failure::new(Code::Usage, what).next("nothing was changed: add --yes to confirm"));
         }
@@ -106,48 +117,4 @@ pub(super) async fn uninstall(
         );
     }
     out.said(&json!({"name": name, "left": left}), &text)
-}
-
-pub(super) async fn pods(
-    cluster: &Cluster,
-    name: &str,
-    kind: &str,
-    verb: &str,
-    args: &PodArgs,
-    out: &Out,
-) -> Result<(), Failure> {
-    if (args.delete_data && !["replace", "remove"].contains(&verb)) || (args.force && verb != "remove") {
-        return Err(Failure::new(
-            Code::Usage,
-            "--delete-data is for `replace` and `remove`, and --force for `remove`",
-        ));
-    }
-    let mut changed: Vec<Pod> = Vec::new();
-    // One at a time, so that a replicated system stays available.
-    for &index in &args.indexes.0 {
-        let pod = |detail: &Detail| {
-            detail.pods.iter().find(|pod| pod.kind == kind && pod.index == u32::from(index)).cloned()
-        };
-        let old_task = pod(&detail(cluster, name).await?).and_then(|pod| pod.task);
-        let route = format!(
-            "{name}/pods/{kind}/{index}/{verb}?delete_data={}&force={}",
-            args.delete_data, args.force
-        );
-        api::call::<Detail>(cluster, request("POST", &route)).await?;
-        let is_done = |detail: &Detail| match (verb, pod(detail)) {
-            ("remove", pod) => pod.is_none(),
-            ("add", pod) => pod.is_some(),
-            (_, None) => true,
-            ("stop", Some(pod)) => pod.state == PodState::Stopped,
-            // A stopped pod stays stopped.
-            ("restart" | "replace", Some(pod)) if pod.state == PodState::Stopped => true,
-            (_, Some(pod)) => pod.state == PodState::Ready && (verb == "start" || pod.task != old_task),
-        };
-        changed.extend(wait::until(cluster, name, args.wait, is_done).await?.as_ref().and_then(pod));
-    }
-    if verb == "remove" {
-        let names: Vec<String> = args.indexes.0.iter().map(|index| format!("{kind}-{index}")).collect();
-        return out.said(&json!({"removed": names}), &format!("removed {}", names.join(", ")));
-    }
-    out.list(&changed)
 }

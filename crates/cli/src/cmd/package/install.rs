@@ -23,35 +23,66 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     if package.file("plan.toml").is_none() {
         return install_app(cluster, &package, &given, &args, out).await;
     }
-    let options = package.options(&given).map_err(|error| {
-        invalid(error)
-            .next(format!("`proffer package describe {} --options` lists the options", clean(&args.package)))
-    })?;
+    let validated = |given: &Value| {
+        let next =
+            || format!("`proffer package describe {} --options` lists the options", clean(&args.package));
+        package.options(given).map_err(|error| invalid(error).next(next()))
+    };
+    let new_options = validated(&given);
     check_client_files(&package)?;
     let name = args.name.clone().unwrap_or_else(|| package.about().name.clone());
     let installation = package.installation()?;
+    let earlier = match args.reset_options {
+        true => None,
+        false => earlier_options(cluster, &name, &package).await.or_else(|failure| {
+            // A mistake in the options is reported also without a cluster.
+            new_options.clone().and(Err(failure))
+        })?,
+    };
+    if let Some(mut earlier) = earlier {
+        merge(&mut earlier, &given);
+        given = earlier;
+    }
+    let options = validated(&given)?;
     // Parsed now, so that a missing file is refused before anything starts.
-    let then = words(&installation.then, &options)?;
+    let then = words(&installation.then, new_options.as_ref().unwrap_or(&options))?;
     let then = (!then.is_empty()).then(|| installed::parse(&name, &package, &then)).transpose()?;
     let requires: Vec<&Requirement> =
         installation.requires.iter().filter(|it| it.applies(&options)).collect();
 
-    let mut missing = Vec::new();
+    let (mut providers, mut missing) = (Vec::new(), Vec::new());
     for required in &requires {
-        let existing = find(cluster, &required.package).await?;
-        if existing.is_none_or(|detail| detail.summary.state != State::Installed) {
-            let (package, mut given) = (repository::find(&required.package)?, json!({}));
-            words(&required.set, &options)?
-                .iter()
-                .try_for_each(|assignment| package.set(&mut given, assignment))?;
-            missing.push(Install { name: None, role: args.role.clone(), package, options: given });
+        let names = provider_names(&required.package).filter(|candidate| *candidate != name);
+        let names: Vec<String> = names.collect();
+        if let Some(existing) = installed_provider(cluster, required, &names).await? {
+            providers.push(existing);
+            continue;
         }
+        let (package, mut given) = (repository::find(&required.package)?, json!({}));
+        words(&required.set, &options)?
+            .iter()
+            .try_for_each(|assignment| package.set(&mut given, assignment))?;
+        let mut install =
+            Install { name: None, role: args.role.clone(), package, options: given, replace_options: false };
+        let free = free_name(cluster, required, &names, install.clone()).await?;
+        if free != required.package && !out.is_quiet() {
+            tell!("The name {} is in use, so that package gets the name {free}.", clean(&required.package));
+        }
+        install.name = Some(free.clone());
+        providers.push(free);
+        missing.push(install);
     }
-    let mut own =
-        Install { name: Some(name.clone()), role: args.role.clone(), package, options: given.clone() };
+    let mut own = Install {
+        name: Some(name.clone()),
+        role: args.role.clone(),
+        package,
+        options: given.clone(),
+        replace_options: true,
+    };
     let mut previews: Vec<Preview> = Vec::new();
     for install in missing.iter().chain([&own]) {
-        let preview = api::call(cluster, post(install, true)).await?;
+        let preview: Preview = api::call(cluster, post(install, true)).await?;
+        render::warn(&preview.warnings);
         if !out.is_quiet() {
             tell!("{}{}", render::terms(install.package.about()), render::preview(out, &preview));
         }
@@ -69,8 +100,8 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     for install in &missing {
         api::call::<Detail>(cluster, post(install, false)).await?;
     }
-    for required in requires {
-        let detail = wait::settled(cluster, &required.package, args.change.wait).await?;
+    for (required, provider) in requires.into_iter().zip(&providers) {
+        let detail = wait::settled(cluster, provider, args.change.wait).await?;
         own.package.set(&mut given, &required.assignment(&options, &addresses(&detail, required)?))?;
     }
     merge(&mut own.options, &given);
@@ -85,6 +116,69 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     }
     out.said(&render::Shown::of(&detail), &render::installed(out, &detail, own.package.about()))?;
     Ok(0)
+}
+
+/// The options that were given to an uninstalled installation whose volumes are kept.
+async fn earlier_options(cluster: &Cluster, name: &str, package: &Package) -> Result<Option<Value>, Failure> {
+    let kept = find(cluster, name).await?.filter(|earlier| {
+        earlier.summary.state == State::Uninstalled && earlier.summary.package == package.about().name
+    });
+    Ok(kept.map(|earlier| earlier.given).filter(Value::is_object))
+}
+
+/// The names that a required package's installation may have. A service may have taken the first.
+fn provider_names(package: &str) -> impl Iterator<Item = String> {
+    std::iter::once(package.to_owned()).chain((2..=5).map(move |number| format!("{package}-{number}")))
+}
+
+async fn installed_provider(
+    cluster: &Cluster,
+    required: &Requirement,
+    names: &[String],
+) -> Result<Option<String>, Failure> {
+    for name in names {
+        let Some(detail) = find(cluster, name).await? else { continue };
+        // A user's own variant of the package can stand in for it under its name.
+        let stands_in = *name == required.package
+            && detail.endpoints.iter().any(|endpoint| endpoint.name == required.endpoint);
+        if detail.summary.state == State::Installed
+            && (detail.summary.package == required.package || stands_in)
+        {
+            return Ok(Some(name.clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// The first of `names` that the cluster accepts for `install`.
+async fn free_name(
+    cluster: &Cluster,
+    required: &Requirement,
+    names: &[String],
+    mut install: Install,
+) -> Result<String, Failure> {
+    let mut why = String::new();
+    for name in names {
+        install.name = Some(name.clone());
+        match api::call::<Preview>(cluster, post(&install, true)).await {
+            Ok(_) => return Ok(name.clone()),
+            // The server's advice to use --name is for the package that the user named.
+            Err(failure) if failure.code == Code::Conflict => {
+                let cause = failure.what.trim_end_matches("; choose another one with --name");
+                cause.trim_end_matches(", or choose another name with --name").clone_into(&mut why);
+            }
+            Err(failure) => return Err(failure),
+        }
+        // Another name would start empty beside the data of this one.
+        if find(cluster, name).await?.is_some_and(|kept| kept.summary.package == required.package) {
+            break;
+        }
+    }
+    let (package, option) = (clean(&required.package), clean(&required.option));
+    Err(Failure::new(Code::Conflict, format!("cannot install the required package {package}: {why}")).next(format!(
+        "run `proffer package install {package} --name NAME`, and give the addresses from `proffer package endpoints NAME` \
+         as --set {option}=…"
+    )))
 }
 
 fn post(install: &Install, dry_run: bool) -> Request {
@@ -117,7 +211,7 @@ fn addresses(detail: &Detail, required: &Requirement) -> Result<Vec<String>, Fai
     let endpoints = detail.endpoints.iter().filter(|endpoint| endpoint.name == required.endpoint);
     let addresses: Vec<String> = endpoints.map(render::address).collect();
     if addresses.is_empty() {
-        let (name, endpoint) = (clean(&required.package), clean(&required.endpoint));
+        let (name, endpoint) = (clean(&detail.summary.name), clean(&required.endpoint));
         return Err(Failure::new(
             Code::Conflict,
             format!("{name} is installed, but no {endpoint} is started"),

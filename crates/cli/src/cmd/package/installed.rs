@@ -8,13 +8,13 @@ use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use proffer_catalog::client::{Argument, Command, Exec, Kind, Run, words};
 use proffer_catalog::template::{Escape, render};
 use proffer_catalog::{Package, merge};
-use proffer_plans::records::{Detail, PodState, State};
+use proffer_plans::records::{Detail, State};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use super::task::{self, AWAIT_FILE, Target};
 use super::upload::{Local, local, upload};
-use super::{change, find, invalid, request, wait};
+use super::{find, invalid, pods, request, wait};
 use crate::args::package::{PodArgs, word};
 use crate::args::{Cli, ExecArgs, Format};
 use crate::cmd::Cluster;
@@ -160,8 +160,8 @@ pub(super) async fn perform(
             out.list(&detail.pods.iter().filter(|pod| pod.kind == action.kind).cloned().collect::<Vec<_>>())?;
         } else {
             let args = PodArgs::from_arg_matches(matches).map_err(invalid)?;
-            change::pods(cluster, name, &word(&action.kind).map_err(invalid)?, &action.verb, &args, out)
-                .await?;
+            let kind = &word(&action.kind).map_err(invalid)?;
+            pods::Order { name, kind, verb: &action.verb, args: &args }.perform(cluster, out).await?;
         }
         return Ok(0);
     }
@@ -183,7 +183,7 @@ pub(super) async fn perform(
     merge(&mut call.context, &json!({"json": out.format() != Format::Table, "args": {}}));
     for pod in &detail.pods {
         let count = &mut call.context["ready_count"][&pod.kind];
-        *count = json!(count.as_u64().unwrap_or(0) + u64::from(pod.state == PodState::Ready));
+        *count = json!(count.as_u64().unwrap_or(0) + u64::from(wait::serves(pod)));
     }
     command.args.iter().for_each(|argument| call.add(argument, matches));
     match (&command.exec, &command.run) {
@@ -225,9 +225,10 @@ impl Call {
     }
 
     async fn in_pod(mut self, cluster: &Cluster, detail: &Detail, spec: &Exec) -> Result<u8, Failure> {
-        let ready = detail.pods.iter().filter(|pod| pod.kind == spec.pod && pod.state == PodState::Ready);
-        let chosen =
-            ready.min_by_key(|pod| (!pod.leads, pod.index)).and_then(|pod| Some((pod, pod.task.clone()?)));
+        let ready = detail.pods.iter().filter(|pod| pod.kind == spec.pod && wait::serves(pod));
+        let chosen = ready
+            .min_by_key(|pod| (!pod.leads, pod.waiting.is_some(), pod.index))
+            .and_then(|pod| Some((pod, pod.task.clone()?)));
         let (pod, task) = chosen.ok_or_else(|| wait::none_ready(detail, &spec.pod))?;
         let mut pods = self.context["pods"][&spec.pod].as_array().into_iter().flatten();
         self.context["pod"] = pods.find(|other| other["index"] == pod.index).cloned().unwrap_or_default();

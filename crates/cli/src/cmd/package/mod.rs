@@ -4,6 +4,7 @@ mod change;
 pub(crate) mod check;
 mod install;
 pub(crate) mod installed;
+mod pods;
 pub(crate) mod repository;
 mod task;
 mod upload;
@@ -79,7 +80,9 @@ pub(crate) async fn package(cluster: &Cluster, verb: PackageVerb, out: &Out) -> 
             change::uninstall(cluster, &name.installed, delete_data, yes, wait, out).await?;
         }
         PackageVerb::Pod { name, verb, kind, pods } => {
-            change::pods(cluster, &name.installed, &kind, &verb, &pods, out).await?;
+            pods::Order { name: &name.installed, kind: &kind, verb: &verb, args: &pods }
+                .perform(cluster, out)
+                .await?;
         }
     }
     Ok(0)

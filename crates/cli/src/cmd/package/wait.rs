@@ -14,6 +14,8 @@ use crate::render::text::clean;
 const POLL: Duration = Duration::from_millis(150);
 /// A pod can fail once or twice while it races its peers.
 const FAILURES_MAX: u32 = 3;
+/// A pod that waits for a person says so once it runs, and a volume that is being adopted or restored returns by itself.
+const UNDECIDED: Duration = Duration::from_secs(10);
 /// How long a sub-command waits for a pod. A JVM on a busy node can take a minute to restart.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -21,7 +23,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) async fn ready_pod(cluster: &Cluster, detail: Detail, kind: &str) -> Result<Detail, Failure> {
     let is_decided = |detail: &Detail| {
         let pods = || detail.pods.iter().filter(|pod| pod.kind == kind);
-        pods().any(|pod| pod.state == PodState::Ready) || pods().all(is_stopped)
+        pods().any(serves) || pods().all(is_stopped)
     };
     if is_decided(&detail) {
         return Ok(detail);
@@ -30,6 +32,11 @@ pub(super) async fn ready_pod(cluster: &Cluster, detail: Detail, kind: &str) -> 
         Err(failure) if failure.code != Code::Timeout => Err(failure),
         other => other.ok().flatten().ok_or_else(|| none_ready(&detail, kind)),
     }
+}
+
+/// Whether a sub-command can run in the pod. One without a leader counts while it catches up, which can take hours.
+pub(super) fn serves(pod: &Pod) -> bool {
+    pod.state == PodState::Ready || pod.serves
 }
 
 fn is_stopped(pod: &Pod) -> bool {
@@ -59,11 +66,22 @@ pub(super) async fn until(
     is_done: impl Fn(&Detail) -> bool,
 ) -> Result<Option<Detail>, Failure> {
     let (started, mut shown) = (Instant::now(), String::new());
-    let mut first: Option<Detail> = None;
+    let (mut first, mut undecided) = (None::<Detail>, None::<Instant>);
     loop {
         let waiting = match find(cluster, name).await {
             Ok(Some(detail)) if !is_done(&detail) => {
                 check_failures(name, first.get_or_insert_with(|| detail.clone()), &detail)?;
+                undecided = undecided.filter(|_| detail.summary.needs_decision);
+                if detail.summary.needs_decision
+                    && undecided.get_or_insert_with(Instant::now).elapsed() > UNDECIDED
+                {
+                    let advice = detail
+                        .pods
+                        .iter()
+                        .filter_map(|pod| Some(clean(&format!("{}: {}", pod.name, pod.waiting.as_ref()?))));
+                    let what = format!("{name} cannot choose a leader without risking a loss of data");
+                    return Err(Failure::new(Code::Conflict, what).next(Vec::from_iter(advice).join("\n  ")));
+                }
                 detail.summary.waiting
             }
             // The masters or the daemon are failing over, and the change continues afterwards.
@@ -87,6 +105,16 @@ pub(super) async fn until(
 /// Failures from before the wait, when `first` was read, do not count: the change may be their fix.
 fn check_failures(name: &str, first: &Detail, now: &Detail) -> Result<(), Failure> {
     let before = |name: &str| first.pods.iter().find(|pod| pod.name == name).map_or(0, |pod| pod.failures);
+    let pulls =
+        |name: &str| first.pods.iter().find(|pod| pod.name == name).map_or(0, |pod| pod.pull_failures);
+    let unpulled = now
+        .pods
+        .iter()
+        .find(|pod| pod.pull_failures >= FAILURES_MAX && pod.pull_failures != pulls(&pod.name));
+    if let Some(Pod { name: pod, waiting: Some(why), .. }) = unpulled {
+        let next = "the pod keeps running with its old image, and the pull is retried in the background";
+        return Err(Failure::new(Code::Failed, clean(&format!("{pod} of {name}: {why}"))).next(next));
+    }
     let mut failing = now.pods.iter().filter(|pod| pod.state == PodState::Failing);
     let Some(pod) = failing.find(|pod| pod.failures >= FAILURES_MAX && pod.failures != before(&pod.name))
     else {

@@ -1,0 +1,54 @@
+//! Reads the records of earlier releases.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::copies::{Data, Replication};
+use crate::format::HookKind;
+use crate::installation::Goal;
+use crate::records::State;
+use crate::{Installation, PodId};
+
+/// Version 0 does not say what the volumes contain, or which pods an uninstall has ended.
+pub(crate) const VERSION: u32 = 1;
+
+impl Serialize for Installation {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(self, to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Installation {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let stored = Self::deserialize(from)?;
+        Ok(if stored.version == 0 { stored.migrated() } else { stored })
+    }
+}
+
+impl Installation {
+    fn migrated(&self) -> Self {
+        let mut next = Self { version: VERSION, ..self.clone() };
+        for (id, pod) in next.pods.iter_mut().filter(|(_, pod)| pod.has_volume) {
+            let (is_gone, leader) = (pod.goal == Goal::Gone, self.leaders.get(&id.kind).map(|it| it.index));
+            pod.data = match self.replication(&id.kind) {
+                _ if !pod.started && !is_gone && leader != Some(id.index) => Data::New,
+                Replication::Leader if leader.or_else(|| self.leader_index(&id.kind)) != Some(id.index) => {
+                    Data::Stale
+                }
+                // The pod that led last was replaced, and nothing has led since.
+                Replication::Leader if !pod.proven && pod.replaces.is_some() => Data::Unknown,
+                _ => Data::Current,
+            };
+            if is_gone && self.state != State::Installed && !pod.emptied && self.was_member(id) {
+                pod.kept = Some(Goal::Run);
+            }
+        }
+        next
+    }
+
+    /// Guesses whether a pod was running until the uninstall. One with `before_remove` was, or it would have been emptied.
+    fn was_member(&self, id: &PodId) -> bool {
+        self.has_hook(&id.kind, HookKind::BeforeRemove)
+            || self.leaders.get(&id.kind).is_some_and(|leader| leader.index == id.index)
+            || self.release().shapes.get(&id.kind).is_some_and(|shape| id.index < shape.count)
+    }
+}

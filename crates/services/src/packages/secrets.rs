@@ -1,0 +1,137 @@
+//! Generated values outside the state store: encrypted in task specs, and in a label of each volume.
+//!
+//! Labels stay with a volume through backups, restores and adoption. This one is `SEED:SCOPE`, sealed for the installation's
+//! role if the cluster is secured.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use proffer_client::admin::Error;
+use proffer_client::sealed::{Sealed, from_text, role_of, to_text};
+use proffer_client::volumes::{Volume, VolumeFilter};
+use proffer_client::{Accepted, CallError, Conversion, Handle, Labels, Operation, Plan, Step};
+use proffer_plans::{Installation, Origin, Provenance};
+use proffer_types::limits::{SPEC_BYTES_MAX, TASK_FILES_BYTES_MAX};
+use proffer_types::text::{hex, unhex};
+use proffer_types::volume::check_labels;
+use proffer_types::{Role, TaskSpec};
+use tracing::warn;
+
+use super::Packages;
+
+/// The masters hide labels with this prefix from viewers.
+const LABEL: &str = "proffer.secret.seed";
+
+/// Performs the operations in an installation's role atomically, with its tasks encrypted and its new volumes labeled.
+pub(super) async fn accept(
+    handle: &Handle,
+    installations: &BTreeMap<String, Arc<Installation>>,
+    role: &Role,
+    mut plan: Plan,
+) -> Result<Accepted, CallError> {
+    let failed = |error| match error {
+        Error::Refused { refused, .. } => CallError::Refused(refused),
+        _ => CallError::Lost,
+    };
+    for step in &mut plan.steps {
+        match step {
+            Step::Convert(Conversion::Create { volume, .. }) => {
+                let Some(owner) = installations.values().find(|it| it.role == role.as_str()) else {
+                    continue;
+                };
+                let origin = owner.origin(&volume.name.to_string());
+                volume.labels.extend(label(handle, role, origin).await.map_err(failed)?);
+            }
+            Step::Run(Operation::Launch(launch)) => {
+                seal(handle, role, &mut launch.spec).await.map_err(failed)?
+            }
+            _ => {}
+        }
+    }
+    // Services and further steps may be waiting for the rest of the offers.
+    handle.accept_plans(vec![plan], true, Some(Duration::ZERO)).await
+}
+
+async fn seal(handle: &Handle, role: &Role, spec: &mut Arc<TaskSpec>) -> Result<(), Error> {
+    let Some(mut sealed) = handle.seal_spec(role, spec).await? else { return Ok(()) };
+    // They are no secret, and help whoever inspects the task.
+    let public = spec
+        .env
+        .iter()
+        .filter(|(name, _)| ["HOST", "POD_NAME", "POD_INDEX", "POD_DATA"].contains(&name.as_str()));
+    sealed.env.extend(public.map(|(name, value)| (name.clone(), value.clone())));
+    if sealed.limited_bytes() > SPEC_BYTES_MAX as u64
+        || sealed.container.file_bytes() > TASK_FILES_BYTES_MAX as u64
+    {
+        warn!(%role, "a task's variables and files are stored unencrypted, because they are too close to the size limit");
+    } else {
+        *spec = Arc::new(sealed);
+    }
+    Ok(())
+}
+
+async fn label(handle: &Handle, role: &Role, Origin { seed, scope }: Origin) -> Result<Labels, Error> {
+    let plain = format!("{}:{scope}", hex(&seed));
+    let value = match handle.seal(role, vec![plain.clone().into_bytes()]).await? {
+        Sealed::Values(values) => to_text(&values.concat()),
+        Sealed::Insecure => plain,
+        // A label cannot be encrypted later.
+        _ => return Ok(Labels::new()),
+    };
+    let labels = Labels::from([(LABEL.to_owned(), value)]);
+    Ok(if check_labels(&labels).is_ok() { labels } else { Labels::new() })
+}
+
+impl Packages {
+    /// The origins of the volumes in a role. Anyone can copy a label, so `may_read` must allow the role that it is sealed for.
+    pub(crate) async fn origins(
+        &self,
+        handle: &Handle,
+        role: &str,
+        may_read: impl Fn(&str) -> bool,
+    ) -> Result<BTreeMap<String, Provenance>, Error> {
+        let Ok(role) = Role::new(role) else { return Ok(BTreeMap::new()) };
+        let filter = VolumeFilter { role: Some(role.clone()), ..VolumeFilter::default() };
+        let mut rows = self.admin.volumes(&filter).await?;
+        rows.retain(|row| {
+            row.role == role.as_str() && !["DESTROYING", "LOST", "MISSING"].contains(&row.state.as_str())
+        });
+        // A name can also belong to an old copy. The masters' record goes last, and so wins.
+        rows.sort_by_key(|row| row.state != "UNCLAIMED");
+        let mut origins = BTreeMap::new();
+        for row in rows {
+            origins.insert(row.name.clone(), provenance(handle, &row, &may_read).await?);
+        }
+        Ok(origins)
+    }
+}
+
+async fn provenance(
+    handle: &Handle,
+    row: &Volume,
+    may_read: impl Fn(&str) -> bool,
+) -> Result<Provenance, Error> {
+    let unknown = |why: &str| Provenance::Unknown(why.to_owned());
+    let Some(label) = row.labels.get(LABEL) else {
+        let is_own = row.framework_id == handle.identity().framework.0;
+        return Ok(if is_own { Provenance::Unlabeled } else { unknown("no record of them exists") });
+    };
+    let plain = match from_text(label) {
+        None => label.clone().into_bytes(),
+        Some(sealed) if role_of(&sealed).is_some_and(|role| !may_read(role)) => {
+            return Ok(unknown("they belong to a role in which you may not launch tasks"));
+        }
+        Some(sealed) => match handle.unseal(&sealed).await {
+            Err(Error::Refused { .. }) => {
+                return Ok(unknown("this cluster does not have the key that encrypts them"));
+            }
+            other => other?,
+        },
+    };
+    let origin = String::from_utf8(plain).ok().and_then(|plain| {
+        let (seed, scope) = plain.split_once(':')?;
+        Some(Origin { seed: unhex(seed)?, scope: scope.to_owned() })
+    });
+    Ok(origin.map_or_else(|| unknown("the label that records them is damaged"), Provenance::Known))
+}
