@@ -28,6 +28,7 @@
   <property><name>yarn.nodemanager.log-dirs</name><value>/mnt/proffer/sandbox/logs</value></property>
   <property><name>yarn.nodemanager.resource.memory-mb</name><value>{{node.container_mem}}</value></property>
   <property><name>yarn.nodemanager.aux-services</name><value>mapreduce_shuffle</value></property>
+  <property><name>yarn.nodemanager.admin-env.JAVA_TOOL_OPTIONS</name><value>--patch-module=java.base=/tmp/confine</value></property>
   <!-- A JVM reserves far more address space than it uses. -->
   <property><name>yarn.nodemanager.vmem-check-enabled</name><value>false</value></property>
   {{/pod.ports.localizer}}
