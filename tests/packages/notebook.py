@@ -7,7 +7,6 @@ from cluster import Cluster, get
 # Runs in the pod, which has a WebSocket client: Tornado's.
 CLIENT = """
 import asyncio, json, sys
-sys.path.append("/opt/conda/site")
 from tornado.websocket import websocket_connect
 
 async def main():
