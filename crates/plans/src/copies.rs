@@ -156,7 +156,10 @@ impl Survey<'_> {
             (next.generation, next.recovery) = (self.actual.generation, Some(Recovery::AwaitingAgents));
             for (id, pod) in &mut next.pods {
                 pod.doomed.clear();
-                if self.volume(id).is_some() || pod.has_volume {
+                // It was waiting for a person then, and must not be trusted now for being the only one.
+                let is_undecided =
+                    pod.data == Data::Stale && pod.belongs() && self.installation.lacks_safe_copy(&id.kind);
+                if (self.volume(id).is_some() || pod.has_volume) && !is_undecided {
                     pod.data = Data::Unknown;
                 }
             }

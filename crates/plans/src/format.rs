@@ -64,6 +64,7 @@ pub(crate) struct PodType {
     lead: Option<Command>,
     caught_up: Option<Command>,
     pub synchronous: bool,
+    pub quorum: bool,
 }
 
 /// A value, or a template that gives one.
@@ -240,6 +241,9 @@ impl PodType {
         }
         if self.volume.is_none() && (!self.once.is_empty() || self.auto_replace || self.caught_up.is_some()) {
             return Err("`once`, `auto_replace` and `caught_up` need a `volume`".into());
+        }
+        if self.quorum && self.caught_up.is_none() {
+            return Err("`quorum` needs `caught_up`".into());
         }
         if self.synchronous && (self.lead.is_none() || self.caught_up.is_none()) {
             return Err("`synchronous` needs `lead` and `caught_up`".into());

@@ -148,18 +148,41 @@ impl Installation {
             }
             Replication::None => false,
         };
-        // Who replaces the only pod asks for an empty system.
-        if !is_lossy || others.is_empty() {
-            return Ok(false);
-        } else if accepts_loss {
-            return Ok(true);
+        let has_quorum = self.release().plan.pod.get(&id.kind).is_some_and(|it| it.quorum);
+        let has_dependents =
+            || self.pods.iter().any(|(it, pod)| it != id && pod.is_member() && pod.data.exists());
+        let rival =
+            self.peers(id).find(|(_, pod)| pod.data >= Data::Unknown || (pod.runs() && pod.data.exists()));
+        let (kind, name) = (&id.kind, &self.name);
+        let why = match others.len() {
+            0 if is_lossy && let Some((rival, _)) = rival => format!(
+                "it is not known whether {id} or {rival} has all writes. Add {rival} again, and promote one of them"
+            ),
+            // Who replaces the only pod that has data asks for an empty system.
+            0 if is_lossy && has_dependents() => {
+                format!(
+                    "{id} is the only {kind} pod, and the other pods' data may be useless without its own. Add {kind} pods"
+                )
+            }
+            1.. if is_lossy => {
+                let behind = Vec::from_iter(behind.iter().map(|(id, _)| id.to_string())).join(", ");
+                format!(
+                    "{id} may have writes that no other pod has, because {behind} has not caught up. Start that and wait \
+                     until `proffer package show {name}` lists its data as current"
+                )
+            }
+            1 if has_quorum && data != Data::New => {
+                format!(
+                    "without {id}, the {kind} pods of {name} would never have a majority again. Add a third one"
+                )
+            }
+            _ => return Ok(false),
+        };
+        if accepts_loss {
+            Ok(true)
+        } else {
+            Err(Error::Conflict(format!("{why}, or add --accept-data-loss")))
         }
-        let behind = Vec::from_iter(behind.iter().map(|(id, _)| id.to_string())).join(", ");
-        Err(Error::Conflict(format!(
-            "{id} may have writes that no other pod has, because {behind} has not caught up. Start that and wait until \
-             `proffer package show {}` lists its data as current, or add --accept-data-loss",
-            self.name
-        )))
     }
 
     fn promote(&mut self, id: &PodId, accepts_loss: bool) -> Result<(), String> {

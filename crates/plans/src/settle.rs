@@ -49,11 +49,9 @@ impl Survey<'_> {
             let has_ended = self.tasks(id).is_empty();
             match pod.goal {
                 Goal::Gone => {}
-                _ if installation.state != State::Installed => {
-                    if has_ended {
-                        pod.kept = Some(pod.goal).filter(|goal| *goal != Goal::Remove);
-                        pod.goal = Goal::Gone;
-                    }
+                _ if installation.state != State::Installed && !has_ended => {}
+                goal if installation.state != State::Installed => {
+                    (pod.goal, pod.kept) = (Goal::Gone, Some(goal).filter(|goal| *goal != Goal::Remove));
                 }
                 Goal::Empty if installation.is_needed(id) => {}
                 Goal::Empty if pod.place.is_none() && pod.replaces.is_none() && !pod.has_volume => {

@@ -119,6 +119,29 @@ fn after_a_restore_of_the_masters_only_a_leader_that_still_runs_is_trusted() {
 }
 
 #[test]
+fn neither_a_restore_nor_a_lower_count_makes_the_decision_for_the_user() {
+    let mut cluster = pair("");
+    cluster
+        .order("db-1", Verb::Promote)
+        .update(json!({"controllers": 1}))
+        .change(|it| it.uninstall(false, 0));
+    cluster.volumes.remove("services/log/db-1");
+    cluster.run().install(PAIR, json!({})).log.clear();
+    cluster.generation = 1;
+    assert!(cluster.run().detail().summary.needs_decision && cluster.took(&["lead"]).is_empty());
+
+    let mut cluster = Cluster::new(2);
+    cluster.put_volume("services/log/db-0", 1, 1 << 20);
+    cluster.put_volume("services/log/db-1", 2, 1 << 20);
+    cluster.install(PAIR, json!({"controllers": 2})).update(json!({"controllers": 1}));
+    for pod in ["db-0", "db-1"] {
+        let refusal =
+            cluster.ordered(pod, Verb::Remove { delete_data: true, force: false }, false).unwrap_err();
+        assert!(refusal.to_string().ends_with("--accept-data-loss"), "{refusal}");
+    }
+}
+
+#[test]
 fn an_update_of_peers_waits_until_the_last_pod_has_caught_up() {
     let mut cluster = Cluster::new(3);
     cluster.install(&PAIR.replace("lead = ", "before_stop = "), json!({"controllers": 3})).log.clear();
@@ -137,6 +160,18 @@ fn an_update_of_peers_waits_until_the_last_pod_has_caught_up() {
         cluster.set(&name, ended("terminated by signal 9"));
     }
     assert_eq!(data(cluster.run()), [PodData::Unknown; 3]);
+}
+
+#[test]
+fn a_pod_is_not_replaced_if_other_pods_cannot_do_without_it() {
+    let refusal =
+        |cluster: &Cluster, pod| cluster.ordered(pod, REPLACE, false).err().map(|it| it.to_string());
+    assert!(refusal(&three_brokers(), "controller-0").unwrap().contains("is the only controller pod"));
+    assert_eq!(refusal(Cluster::new(1).install(LOG, json!({})), "controller-0"), None);
+
+    let (mut cluster, plan) = (Cluster::new(3), PAIR.replace("lead = ", "quorum = true\nbefore_stop = "));
+    assert!(refusal(cluster.install(&plan, json!({"controllers": 2})), "db-0").unwrap().contains("majority"));
+    assert_eq!(refusal(cluster.update(json!({"controllers": 3})), "db-0"), None);
 }
 
 #[test]
