@@ -243,9 +243,26 @@ async fn data_and_passwords_outlast_ordinary_commands() {
     assert_eq!((&again["options"]["n"], &again["secrets"]), (&json!(2), &first["secrets"]));
 
     shell.ok("proffer package uninstall vault; proffer volume backup services/vault/main-0 main.tar").await;
-    shell.ok("proffer volume restore services/copy/main-0 main.tar").await;
+    shell.ok("gzip -k main.tar; proffer volume restore services/copy/main-0 main.tar.gz").await;
     assert_eq!(shell.json("package install ./vault --name copy").await["secrets"], first["secrets"]);
     assert!(shell.ok("proffer copy cat").await.lines().eq([password; 3]));
+
+    // The volume of an earlier installation returns to a pod that is waiting for its own.
+    shell.ok("proffer package uninstall vault --delete-data --yes").await;
+    assert_ne!(shell.json("package install ./vault").await["secrets"], first["secrets"]);
+    shell
+        .ok("proffer package pod vault stop main 0; proffer volume destroy services/vault/main-0 --yes")
+        .await;
+    shell.fails("package pod vault start main 0 --timeout 1s", 124, "no longer exists").await;
+    until("the restore", LIMIT, async || {
+        shell
+            .run("proffer volume restore services/vault/main-0 main.tar")
+            .await
+            .code
+            .filter(|code| *code == 0)
+    })
+    .await;
+    assert!(shell.ok("proffer vault cat").await.lines().eq([password; 3]));
 
     let masters = Vec::from_iter(services.cluster.masters.iter().map(|it| it.dir.display().to_string()));
     shell.ok("proffer admin snapshot save proffer.backup").await;

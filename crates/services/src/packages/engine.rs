@@ -36,6 +36,7 @@ pub(super) struct Engine {
     handle: Handle,
     admin: AdminClient,
     store: Store,
+    origins: secrets::Origins,
     state: Snapshot,
     snapshots: watch::Sender<Arc<Snapshot>>,
     outcomes: mpsc::UnboundedSender<Outcome>,
@@ -67,6 +68,7 @@ impl Engine {
             handle,
             admin,
             store: Store::default(),
+            origins: secrets::Origins::default(),
             state: Snapshot::default(),
             snapshots,
             outcomes,
@@ -148,6 +150,7 @@ impl Engine {
         let began = Instant::now();
         if !self.state.installations.is_empty() || !self.changes.is_empty() {
             let listing = agents::list(&self.admin).await?;
+            self.origins.observe(&self.handle, &self.state.installations, &listing.volumes).await?;
             self.state.actual.observe(observe::agents(&listing), observe::volumes(&listing), now_ms());
         }
         self.listed_ms = Some((now_ms(), began.elapsed().as_millis() as u64));
@@ -221,6 +224,7 @@ impl Engine {
     /// Stores an installation with the facts that follow from it. The inner error means that nothing has changed.
     async fn save(&mut self, installation: &Installation, now: u64) -> anyhow::Result<Result<(), Error>> {
         let (name, next) = (&installation.name, Survey::new(installation, &self.state.actual, now).settle());
+        let next = next.map(|next| self.origins.apply(next, installation));
         if next.as_ref() == self.state.installations.get(name).map(Arc::as_ref) {
             return Ok(Ok(()));
         }

@@ -1,6 +1,6 @@
 //! Turns what the masters report into the engine's picture of the cluster. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_client::Labels;
 use proffer_client::volumes::Volume as VolumeRow;
@@ -59,7 +59,19 @@ pub(super) fn volumes(listing: &Listing) -> BTreeMap<String, Volume> {
         bytes: row.size_bytes,
         state: volume_state(row),
     };
-    rows.into_iter().map(|row| (row.name.clone(), volume(row))).collect()
+    let unclaimed =
+        BTreeSet::from_iter(rows.iter().filter(|row| row.state == "UNCLAIMED").map(|row| &row.name));
+    let entry = |row: &&VolumeRow| {
+        let mut volume = volume(row);
+        if matches!(row.state.as_str(), "MISSING" | "LOST") && unclaimed.contains(&row.name) {
+            let (state, name) = (row.state.to_lowercase(), &row.name);
+            let why =
+                format!("is {state}, but an agent has one with its name; run `proffer volume adopt {name}`");
+            volume.state = VolumeState::Unusable(why);
+        }
+        (row.name.clone(), volume)
+    };
+    rows.iter().map(entry).collect()
 }
 
 fn volume_state(row: &VolumeRow) -> VolumeState {

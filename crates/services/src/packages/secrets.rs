@@ -107,6 +107,45 @@ impl Packages {
     }
 }
 
+/// The origins of the volumes that pods can mount, so that an adoption or a restore takes effect without a user's change.
+#[derive(Debug, Default)]
+pub(super) struct Origins {
+    by_uid: BTreeMap<u64, Provenance>,
+    by_role: BTreeMap<String, BTreeMap<String, Provenance>>,
+}
+
+impl Origins {
+    /// Takes a complete list of the volumes. With no caller to authorize, only labels of the volume's own role count.
+    pub(super) async fn observe(
+        &mut self,
+        handle: &Handle,
+        installations: &BTreeMap<String, Arc<Installation>>,
+        rows: &[Volume],
+    ) -> Result<(), Error> {
+        let mut next = Self::default();
+        next.by_role.extend(installations.values().map(|it| (it.role.clone(), BTreeMap::new())));
+        for row in rows.iter().filter(|row| ["CREATING", "READY"].contains(&row.state.as_str())) {
+            let Some(own) = next.by_role.get_mut(&row.role) else { continue };
+            let origin = match self.by_uid.get(&row.uid) {
+                Some(known) => known.clone(),
+                None => provenance(handle, row, |role| role == row.role).await?,
+            };
+            own.insert(row.name.clone(), origin.clone());
+            next.by_uid.insert(row.uid, origin);
+        }
+        *self = next;
+        Ok(())
+    }
+
+    /// Gives an installation the generated values of its volumes. Their warnings go to the authors of changes.
+    pub(super) fn apply(&self, mut settled: Installation, before: &Installation) -> Installation {
+        if let Some(volumes) = self.by_role.get(&settled.role) {
+            settled.inherit(volumes, Some(before));
+        }
+        settled
+    }
+}
+
 async fn provenance(
     handle: &Handle,
     row: &Volume,
