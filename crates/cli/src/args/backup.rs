@@ -31,7 +31,7 @@ pub(crate) struct RestoreArgs {
     pub(crate) volume: VolumeName,
     /// The tar file, which may be compressed, or - for standard input.
     pub(crate) file: PathBuf,
-    /// The size of a new volume [default: as recorded in an uncompressed backup].
+    /// The size of a new volume [default: as recorded in the backup].
     #[arg(long, value_parser = parse::size)]
     pub(crate) size: Option<u64>,
     /// The id or host name of a new volume's agent [default: the one with the most free disk space].
@@ -40,7 +40,7 @@ pub(crate) struct RestoreArgs {
     /// One of the agent's --volume-disks, or "" for the disk of its work directory [default: any].
     #[arg(long, value_name = "NAME")]
     pub(crate) disk: Option<String>,
-    /// Let several tasks use a new volume at once [default: as recorded in an uncompressed backup].
+    /// Let several tasks use a new volume at once [default: as recorded in the backup].
     #[arg(long)]
     pub(crate) shared: bool,
 }

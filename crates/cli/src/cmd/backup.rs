@@ -21,6 +21,10 @@ use crate::args::backup::{BackupArgs, RestoreArgs};
 use crate::fail::{Code, Failure};
 use crate::render::{Out, tell, text};
 
+/// More than the first block of any compression.
+const HEAD_BYTES: u64 = 1 << 20;
+/// Labels with this prefix describe the data, and not the volume's record.
+const DATA_LABELS: &str = "proffer.secret.";
 /// How long the masters may take to hear that a restored volume is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -114,10 +118,35 @@ struct About {
 }
 
 impl About {
+    /// Reads it from the start of a file, which may be compressed.
+    fn find(head: &[u8]) -> Option<Self> {
+        let tar: Box<dyn Read> = match head {
+            [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(head)),
+            [b'B', b'Z', b'h', ..] => Box::new(bzip2::read::MultiBzDecoder::new(head)),
+            [0xfd, b'7', b'z', b'X', b'Z', ..] => Box::new(lzma_rust2::XzReader::new(head, true)),
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+                Box::new(zstd::Decoder::new(head).ok()?)
+            }
+            _ => Box::new(head),
+        };
+        let mut start = Vec::new();
+        // The stream is cut off, and the agent reports real damage.
+        drop(tar.take(DATA_BYTES_MAX as u64).read_to_end(&mut start));
+        Self::of(&start)
+    }
+
     fn of(archive: &[u8]) -> Option<Self> {
         let line = archive.get(TAR_BLOCK..)?.split(|byte| *byte == b'\n').next()?;
         serde_json::from_str(std::str::from_utf8(line).ok()?.split_once(" comment=")?.1).ok()
     }
+}
+
+fn read_head(input: &mut Box<dyn Read + Send>) -> io::Result<Vec<u8>> {
+    let mut head = read_piece(input)?.to_vec();
+    if head.get(257..262) != Some(b"ustar") {
+        input.take(HEAD_BYTES).read_to_end(&mut head)?;
+    }
+    Ok(head)
 }
 
 /// A whole piece unless the file ends, so that the agent can recognize a compression by the first.
@@ -133,11 +162,14 @@ pub(super) async fn restore(cluster: &Cluster, args: RestoreArgs, out: &Out) -> 
         true => Box::new(io::stdin()),
         false => Box::new(File::open(path).map_err(failed("open", path))?),
     };
+    let (input, head) = off_thread(input, read_head).await.map_err(failed("read", path))?;
+    let about = About::find(&head);
+    let input: Box<dyn Read + Send> = Box::new(io::Cursor::new(head).chain(input));
     let (mut input, mut piece) = off_thread(input, read_piece).await.map_err(failed("read", path))?;
     if piece.is_empty() {
         return Err(Failure::new(Code::Usage, format!("{} is empty", path.display())).next("name a tar file"));
     }
-    let target = target(cluster, &args, About::of(&piece)).await?;
+    let target = target(cluster, &args, about).await?;
     let sent = async {
         let writer = cluster.admin.restore_volume(&target.row).await?;
         while !piece.is_empty() && writer.send(piece).await {
@@ -174,7 +206,10 @@ async fn target(cluster: &Cluster, args: &RestoreArgs, about: Option<About>) -> 
         None => None,
     };
     let replaced = match volume::read(cluster, name).await {
-        Ok(old) if matches!(old.state.as_str(), "MISSING" | "LOST") => {
+        Ok(mut old) if matches!(old.state.as_str(), "MISSING" | "LOST") => {
+            let own =
+                about.iter().flat_map(|it| it.labels.clone()).filter(|(key, _)| key.starts_with(DATA_LABELS));
+            old.row.labels.extend(own);
             Some(About { bytes: old.size_bytes, shared: old.shared, labels: old.row.labels })
         }
         Ok(old) if old.state == "DESTROYING" => None,
@@ -199,10 +234,7 @@ async fn target(cluster: &Cluster, args: &RestoreArgs, about: Option<About>) -> 
     };
     let like = replaced.or(about);
     let Some(size_bytes) = args.size.or_else(|| like.as_ref().map(|like| like.bytes)) else {
-        let what = format!(
-            "{} is compressed or was not written by proffer, so its size is unknown",
-            args.file.display()
-        );
+        let what = format!("{} was not written by proffer, so its size is unknown", args.file.display());
         return Err(Failure::new(Code::Usage, what).next("give the new volume's size with --size"));
     };
     let (shared, labels) = like.map(|like| (like.shared, like.labels)).unwrap_or_default();
