@@ -16,6 +16,8 @@ use crate::workspace;
 pub(crate) const PROGRAM: &str = "proffer-sim";
 /// In how many seeds a planted bug must be caught.
 pub(crate) const PLANT_SEEDS: u64 = 200;
+/// The directory in `tests/planted` with the bugs of the plan engine.
+const PLANS: &str = "plans/";
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 const SEED_LIMIT: Duration = Duration::from_secs(30);
 /// How long the simulator may take beside other programs.
@@ -68,12 +70,14 @@ fn plant_all_from(seed: u64, seeds: u64) -> Result<bool> {
 
 /// The names of the planted bugs.
 pub(crate) fn plants() -> Result<Vec<String>> {
-    let dir = workspace::root().join("tests/planted");
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(&dir).with_context(|| format!("read {}", dir.display()))? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|kind| kind == "patch") {
-            names.extend(path.file_stem().map(|name| name.to_string_lossy().into_owned()));
+    for prefix in ["", PLANS] {
+        let dir = workspace::root().join("tests/planted").join(prefix);
+        for entry in std::fs::read_dir(&dir).with_context(|| format!("read {}", dir.display()))? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|kind| kind == "patch") {
+                names.extend(path.file_stem().map(|name| format!("{prefix}{}", name.to_string_lossy())));
+            }
         }
     }
     names.sort();
@@ -90,6 +94,9 @@ fn plant_one(name: &str, first: u64, seeds: u64) -> Result<bool> {
     if !plants()?.iter().any(|plant| plant == name) {
         bail!("there is no planted bug `{name}`; there are: {}", plants()?.join(" "));
     }
+    if name.starts_with(PLANS) {
+        return plant_in_plans(name, first, seeds);
+    }
     let program = build_copy(Some(&patch(name))).with_context(|| format!("planted bug {name}"))?;
     let mut command = command(&program, first, seeds);
     command.arg("--fail-fast");
@@ -103,6 +110,32 @@ fn plant_one(name: &str, first: u64, seeds: u64) -> Result<bool> {
     };
     println!("{name}: caught by seed {seed} after {} seeds: {violation}", seed - first + 1);
     Ok(true)
+}
+
+/// The same for a bug in the plan engine, which its random histories have to find.
+fn plant_in_plans(name: &str, first: u64, seeds: u64) -> Result<bool> {
+    let copy = workspace::target().join("planted/tree");
+    mirror(&copy)?;
+    apply(&patch(name), &copy)?;
+    let mut command = workspace::cargo();
+    command.current_dir(&copy).args([
+        "test",
+        "--profile",
+        "sim",
+        "-p",
+        "proffer-plans",
+        "--lib",
+        "histories",
+    ]);
+    command.env("CARGO_TARGET_DIR", workspace::target().join("planted/target"));
+    command.env("PROFFER_PLAN_SEEDS", format!("{first}..{}", first + seeds));
+    let (ended, text) = process::text(command, BUILD_LIMIT, Read::Both)?;
+    match text.lines().find_map(|line| Some(line.split_once(": ")?.0).filter(|it| it.contains(", seed "))) {
+        Some(history) => println!("{name}: caught by the history {history}"),
+        None if ended.ok() => println!("{name}: MISSED by {seeds} seeds from {first} on"),
+        None => bail!("planted bug {name}: the tests themselves failed: {}\n{text}", ended.how()),
+    }
+    Ok(!ended.ok())
 }
 
 pub(crate) fn limit(seeds: u64) -> Duration {
