@@ -75,7 +75,7 @@ impl Handle {
         let Sealed::Values(values) = self.seal(role, values).await? else { return Ok(None) };
         let mut values = values.into_iter();
         variables.into_iter().zip(&mut values).for_each(|(variable, value)| *variable = to_text(&value));
-        files.iter_mut().zip(values).for_each(|(file, value)| file.content = value.into());
+        files.iter_mut().zip(values).for_each(|(file, value)| file.content = value);
         Ok(Some(spec))
     }
 }

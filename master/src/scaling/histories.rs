@@ -353,7 +353,7 @@ impl World {
             Effect::Create(name) => {
                 // A call that fails may have created the machine.
                 let (is_broken, generation) = (self.below(5) == 0, self.registry.generation());
-                self.cloud.entry(name.clone()).or_insert(Machine {
+                self.cloud.entry(name.clone()).or_insert_with(|| Machine {
                     is_broken,
                     generation,
                     ..Machine::default()

@@ -100,7 +100,7 @@ fn open_spec(keys: &DataKeys, role: &str, spec: &mut TaskSpec) {
     }
     for file in &mut spec.container.files {
         if let Some(content) = open(&file.content) {
-            file.content = content.into();
+            file.content = content;
         }
     }
 }
