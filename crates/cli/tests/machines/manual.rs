@@ -79,7 +79,8 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
     you.follow("Back up", 1);
     let token = you.on(YOU, "proffer auth join-token --agent | grep -o 'pfj_[a-z0-9_]*' | head -1");
     you.on("node-3", &format!("proffer join master-3.example:5050 {token}"));
-    you.on(YOU, "proffer volume create db/pg --size 1MiB --agent node-3");
+    // No volume is created in the first 30 s after the recovery.
+    you.until(YOU, "proffer volume create db/pg --size 1MiB --agent node-3 -o json", |_| true);
     let lost_token = you.on("master-4", READ_TOKEN);
     for master in ["master-3", "master-4", "master-5"] {
         you.on(master, LOSE);
