@@ -116,7 +116,8 @@ impl Installation {
     pub(crate) fn is_needed(&self, id: &PodId) -> bool {
         let least = match self.replication(&id.kind) {
             Replication::Leader => Data::Unknown,
-            Replication::Peers if !self.has_hook(&id.kind, HookKind::BeforeRemove) => Data::Stale,
+            // A peer takes part in writes before its hook has said so.
+            Replication::Peers if !self.has_hook(&id.kind, HookKind::BeforeRemove) => Data::Joining,
             _ => return false,
         };
         self.pods[id].data >= least && self.lacks_safe_copy(&id.kind)

@@ -100,7 +100,7 @@ impl Installation {
                 let is_lossy = !hands_over && goal != Goal::Remove && self.check_discard(id, accepts_loss)?;
                 let pod = next.remove(id, force);
                 if is_lossy {
-                    pod.data = Data::Joining;
+                    pod.data = Data::New;
                 }
                 pod.doomed.remove(&pod.incarnation);
                 pod.doomed.extend(delete_data.then_some(pod.incarnation));

@@ -33,6 +33,12 @@ fn replicas_lose_no_write() {
     explore(Kind::Replicas);
 }
 
+/// A pod that has not reported its catch-up takes the last writes before an uninstall.
+#[test]
+fn a_joining_replica_is_kept_until_another_has_caught_up() {
+    History::new(Kind::Replicas, 982).run();
+}
+
 #[test]
 fn shards_lose_no_write() {
     explore(Kind::Shards);
@@ -216,7 +222,7 @@ impl History {
             8..=9 => self.order(&pod, Verb::Stop),
             10..=12 => self.order(&pod, Verb::Start),
             13 => self.order(&pod, Verb::Restart),
-            14..=15 => self.order(&pod, Verb::Add { start: self.random % 4 > 0 }),
+            14..=15 => self.order(&pod, Verb::Add { start: !self.random.is_multiple_of(4) }),
             16 => self.order(&pod, Verb::Replace { delete_data }),
             17..=18 => self.order(&pod, Verb::Remove { delete_data, force: self.random.is_multiple_of(4) }),
             _ => self.order(&pod, Verb::Promote),
