@@ -107,7 +107,7 @@ async fn redis_is_installed_used_and_removed() {
     shell.ok("proffer service add app.json; proffer package install ./user").await;
     assert_eq!(shell.ok("proffer redis-2 cli PING").await, "PONG\n");
     // It stays the provider when the name becomes free.
-    shell.ok("proffer service remove redis --yes; proffer package uninstall user").await;
+    shell.ok("proffer service remove redis; proffer package uninstall user").await;
     let again = shell.json("package install ./user --dry-run").await;
     assert_eq!(again["packages"].as_array().map(Vec::len), Some(1), "{again}");
     shell.ok("proffer package uninstall redis-2 --delete-data --yes").await;
