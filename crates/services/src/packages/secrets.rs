@@ -55,7 +55,7 @@ pub(super) async fn accept(
 
 async fn seal(handle: &Handle, role: &Role, spec: &mut Arc<TaskSpec>) -> Result<(), Error> {
     let Some(mut sealed) = handle.seal_spec(role, spec).await? else { return Ok(()) };
-    // They are no secret, and help whoever inspects the task.
+    // These are not secret, and help when a task is inspected.
     let public = spec
         .env
         .iter()
