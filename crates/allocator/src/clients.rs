@@ -125,6 +125,7 @@ impl Allocator {
             last_grant_ms: None,
             last_grant: self.grants,
             account: None,
+            tenant: None,
             wants: None,
             rests_until_ms: 0,
         });
@@ -163,7 +164,7 @@ impl Allocator {
         let client = self.clients[at as usize].take().expect("its number is known");
         self.clients_vacant.push(at);
         self.sorter.remove_client(at);
-        for account in self.ledger.chain(client.account) {
+        for account in self.ledger.chain(client.account).chain(self.ledger.chain(client.tenant)) {
             self.members[account as usize].remove(at);
         }
         let framework = self.frameworks.get_mut(&client.framework).expect("its clients are known");

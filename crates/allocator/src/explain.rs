@@ -255,7 +255,18 @@ impl Allocator {
         }
         let usable = self.usable(number, spot, &offer, &room).into_owned();
         if is_useful(&usable) {
-            return Ok(usable);
+            let room = self.ledger.under_limits(client.tenant);
+            let within = self.ledger.cut_for_tenant(std::borrow::Cow::Borrowed(&usable), &room).into_owned();
+            let mut limits =
+                self.ledger.bounds(client.tenant).zip(self.ledger.of_tenant(&usable)).enumerate();
+            let tightest = limits.find_map(|(kind, (bounds, offered))| {
+                let (_, account) = bounds.limit.filter(|(left, _)| *left < offered)?;
+                Some(Verdict::AtLimit {
+                    role: self.ledger.role_of(account).clone(),
+                    kind: self.ledger.name_of(kind).to_owned(),
+                })
+            });
+            return tightest.filter(|_| !is_useful(&within)).map_or(Ok(within), Err);
         }
         let is_cause = |kind: &usize| {
             let mut only = unbounded.clone();

@@ -105,7 +105,10 @@ impl Allocator {
         if self.must_answer(client) {
             return None;
         }
-        let usable = self.usable(client, spot, &agent.free, &self.room_on(client, &[spot.at], now_ms));
+        let mut usable = self.usable(client, spot, &agent.free, &self.room_on(client, &[spot.at], now_ms));
+        if let tenant @ Some(_) = self.client(client).tenant {
+            usable = self.ledger.cut_for_tenant(usable, &self.ledger.under_limits(tenant));
+        }
         if let Some(wants) = wants {
             if wants.is_gang {
                 return self.turn_of_gang(client, wants, spot, &usable);

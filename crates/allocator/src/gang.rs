@@ -120,8 +120,9 @@ impl Allocator {
         let (role, account) = (&self.client(client).role, self.client(client).account);
         let mut room = match basis {
             Basis::Free => self.room_on(client, &agents, now_ms),
-            Basis::Total => self.ledger.bounds(account).map(|bounds| bounds.under_limit()).collect(),
+            Basis::Total => self.ledger.under_limits(account),
         };
+        let mut tenant_room = self.client(client).tenant.map(|tenant| self.ledger.under_limits(Some(tenant)));
         for (number, item) in wants.items.iter().enumerate() {
             let mut missing = u64::from(item.unmet());
             for (position, at) in agents.iter().enumerate() {
@@ -134,13 +135,19 @@ impl Allocator {
                 let all = if basis == Basis::Free { &spot.agent.free } else { &spot.agent.total };
                 let taken = placement.parts.get(&position).map(|(_, _, taken)| taken);
                 let left = taken.map(|taken| all.checked_sub(taken).expect("it was drawn from this"));
-                let usable = self.usable(client, spot, left.as_ref().unwrap_or(all), &room);
+                let mut usable = self.usable(client, spot, left.as_ref().unwrap_or(all), &room);
+                if let Some(room) = &tenant_room {
+                    usable = self.ledger.cut_for_tenant(usable, room);
+                }
                 let count = item.shape.fits(&usable).min(missing);
                 let Some(drawn) = (count > 0).then(|| item.shape.draw(&usable, count)).flatten() else {
                     continue;
                 };
                 let more = self.ledger.unreserved(&drawn);
                 room.iter_mut().zip(more).for_each(|(room, more)| *room -= more);
+                if let Some(room) = &mut tenant_room {
+                    room.iter_mut().zip(self.ledger.of_tenant(&drawn)).for_each(|(room, more)| *room -= more);
+                }
                 let part = placement
                     .parts
                     .entry(position)

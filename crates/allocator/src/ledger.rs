@@ -4,6 +4,8 @@
 //! is offered. Each role with a quota, and each role above it, has an account. A change updates the accounts on its way
 //! to the root, so its cost does not depend on the size of the cluster.
 //!
+//! A role `slave_public/ROLE` is also charged to its tenant `ROLE`, and there the resources of public agents count too.
+//!
 //! An account *claims* the larger of its guarantee and what fills it: its own consumption plus its sub-roles' claims.
 //! The rest of the guarantee is *spare*, and belongs to everything within the role. The same sums over only the
 //! guarantees that are not lent give the headroom that must stay free.
@@ -13,7 +15,7 @@ use std::collections::BTreeMap;
 
 use proffer_types::quota::Quota;
 use proffer_types::resources::ScalarKind;
-use proffer_types::{Quantities, Resources, Role};
+use proffer_types::{Attribution, Quantities, Resources, Role};
 use smallvec::SmallVec;
 
 use crate::Policy;
@@ -110,11 +112,18 @@ impl Kind {
         self.known.map_or_else(|| quantities.amount(&self.name), |kind| quantities.scalar(kind))
     }
 
-    fn sum(&self, resources: &Resources, reserved: bool) -> u64 {
-        let entries =
-            resources.entries().iter().filter(|entry| entry.attribution.role().is_some() == reserved);
+    fn sum(&self, resources: &Resources, counts: impl Fn(&Attribution) -> bool) -> u64 {
+        let entries = resources.entries().iter().filter(|entry| counts(&entry.attribution));
         entries.fold(0, |sum, entry| sum.saturating_add(self.of(&entry.quantities)))
     }
+}
+
+fn is_unreserved(attribution: &Attribution) -> bool {
+    attribution.role().is_none()
+}
+
+fn counts_for_tenant(attribution: &Attribution) -> bool {
+    attribution.role().is_none_or(Role::is_public)
 }
 
 fn clamp(amount: i128) -> u64 {
@@ -215,7 +224,22 @@ impl Ledger {
 
     /// The unreserved amounts of `resources`.
     pub(crate) fn unreserved(&self, resources: &Resources) -> PerKind {
-        self.kinds.iter().map(|kind| kind.sum(resources, false)).collect()
+        self.kinds.iter().map(|kind| kind.sum(resources, is_unreserved)).collect()
+    }
+
+    /// The amounts of `resources` that count for the tenant of the role that holds them.
+    pub(crate) fn of_tenant(&self, resources: &Resources) -> PerKind {
+        self.kinds.iter().map(|kind| kind.sum(resources, counts_for_tenant)).collect()
+    }
+
+    /// The account of a role's tenant, if it has one.
+    pub(crate) fn tenant_account_of(&self, role: &Role) -> Option<u32> {
+        self.account_of(&role.tenant()?)
+    }
+
+    /// How much of each kind the limits at and above `account` leave.
+    pub(crate) fn under_limits(&self, account: Option<u32>) -> PerKind {
+        self.bounds(account).map(|bounds| bounds.under_limit()).collect()
     }
 
     pub(crate) fn amounts(&self, quantities: &Quantities) -> PerKind {
@@ -308,27 +332,49 @@ impl Ledger {
 
     /// A kind in which `room` is too small for any task, unless `offer` has reservations of it.
     pub(crate) fn lacking(&self, room: &[u64], offer: &Resources) -> Option<usize> {
-        self.kinds
-            .iter()
-            .zip(room)
-            .position(|(kind, room)| *room < kind.least && kind.sum(offer, true) < kind.least)
+        self.lacking_where(room, offer, is_unreserved)
+    }
+
+    fn lacking_where(
+        &self,
+        room: &[u64],
+        offer: &Resources,
+        counts: impl Fn(&Attribution) -> bool,
+    ) -> Option<usize> {
+        let lacks = |(kind, room): (&Kind, &u64)| {
+            *room < kind.least && kind.sum(offer, |it| !counts(it)) < kind.least
+        };
+        self.kinds.iter().zip(room).position(lacks)
     }
 
     /// A kind of which `resources` has more unreserved than `room`.
     pub(crate) fn exceeding(&self, room: &[u64], resources: &Resources) -> Option<usize> {
-        self.kinds.iter().zip(room).position(|(kind, room)| kind.sum(resources, false) > *room)
+        self.kinds.iter().zip(room).position(|(kind, room)| kind.sum(resources, is_unreserved) > *room)
     }
 
     /// Cuts the unreserved part of `offer` down to `room`. A whole disk stays or goes.
     pub(crate) fn cut<'a>(&self, offer: Cow<'a, Resources>, room: &[u64]) -> Cow<'a, Resources> {
-        let is_useless = self.lacking(room, &offer).is_some();
-        if !is_useless && self.exceeding(room, &offer).is_none() {
+        self.cut_where(offer, room, is_unreserved)
+    }
+
+    /// Cuts what counts for a tenant down to the `room` under its limits.
+    pub(crate) fn cut_for_tenant<'a>(&self, offer: Cow<'a, Resources>, room: &[u64]) -> Cow<'a, Resources> {
+        self.cut_where(offer, room, counts_for_tenant)
+    }
+
+    fn cut_where<'a>(
+        &self,
+        offer: Cow<'a, Resources>,
+        room: &[u64],
+        counts: impl Fn(&Attribution) -> bool + Copy,
+    ) -> Cow<'a, Resources> {
+        let is_useless = self.lacking_where(room, &offer, counts).is_some();
+        if !is_useless && self.kinds.iter().zip(room).all(|(kind, room)| kind.sum(&offer, counts) <= *room) {
             return offer;
         }
-        let mut cut = offer.filter(|attribution| attribution.role().is_some());
+        let mut cut = offer.filter(|attribution| !counts(attribution));
         let mut room = PerKind::from_slice(room);
-        for entry in offer.entries().iter().filter(|entry| !is_useless && entry.attribution.role().is_none())
-        {
+        for entry in offer.entries().iter().filter(|entry| !is_useless && counts(&entry.attribution)) {
             let amounts = self.amounts(&entry.quantities);
             let over = |at: usize| (self.name_of(at), amounts[at].saturating_sub(room[at]));
             let over = Quantities::from_amounts((0..room.len()).map(over));

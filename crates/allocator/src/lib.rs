@@ -205,6 +205,8 @@ struct Client {
     last_grant: u64,
     /// The account of its role, or of the nearest role above it that has one.
     account: Option<u32>,
+    /// The same for its role's tenant.
+    tenant: Option<u32>,
     wants: Option<Box<Wants>>,
     /// No agents are held for its gang before this.
     rests_until_ms: u64,

@@ -25,7 +25,7 @@ impl Allocator {
         self.largest = self.ledger.unreserved(&Resources::new());
         for agent in self.agents.iter_mut().flatten() {
             agent.idle = idle(&self.ledger, agent);
-            raise(&mut self.largest, &self.ledger.unreserved(&agent.total));
+            raise(&mut self.largest, &self.ledger.of_tenant(&agent.total));
         }
         self.demand += 1;
         self.dirty.add_all(&self.open);
@@ -34,8 +34,9 @@ impl Allocator {
     /// Computes a ledger from the agents' records.
     pub(crate) fn ledger_for(&self, quotas: &BTreeMap<Role, Quota>) -> Ledger {
         let mut ledger = Ledger::new(quotas, &self.policy);
-        let accounts: Vec<Option<u32>> =
-            self.clients.iter().map(|client| ledger.account_of(&client.as_ref()?.role)).collect();
+        let of = |role: &Role| (ledger.account_of(role), ledger.tenant_account_of(role));
+        let accounts = self.clients.iter().map(|client| client.as_ref().map(|client| of(&client.role)));
+        let accounts: Vec<_> = accounts.map(Option::unwrap_or_default).collect();
         for agent in self.agents.iter().flatten() {
             let is_counted = agent.reach != Reach::Lost;
             ledger.replace_idle(&[], &idle(&ledger, agent));
@@ -43,9 +44,11 @@ impl Allocator {
                 ledger.charge(account, &amounts, 1);
             }
             for (client, held) in &agent.holdings {
-                let Some(account) = accounts[*client as usize] else { continue };
-                ledger.charge(account, &ledger.unreserved(&held.offered), 1);
-                ledger.charge(account, &ledger.unreserved(&held.used), is_counted.into());
+                let (account, tenant) = accounts[*client as usize];
+                for (resources, sign) in [(&held.offered, 1), (&held.used, is_counted.into())] {
+                    account.inspect(|account| ledger.charge(*account, &ledger.unreserved(resources), sign));
+                    tenant.inspect(|tenant| ledger.charge(*tenant, &ledger.of_tenant(resources), sign));
+                }
             }
         }
         ledger
@@ -54,8 +57,10 @@ impl Allocator {
     /// Gives a client its account.
     pub(crate) fn enroll(&mut self, client: u32) {
         let account = self.ledger.account_of(&self.client(client).role);
+        let tenant = self.ledger.tenant_account_of(&self.client(client).role);
         self.client_mut(client).account = account;
-        for at in self.ledger.chain(account) {
+        self.client_mut(client).tenant = tenant;
+        for at in self.ledger.chain(account).chain(self.ledger.chain(tenant)) {
             self.members[at as usize].insert(client);
         }
     }
@@ -63,6 +68,7 @@ impl Allocator {
     /// Counts a grant in the client's share and quota.
     pub(crate) fn charge_grant(&mut self, client: u32, resources: &Resources) {
         self.sorter.charge(client, resources, true);
+        self.book_tenant(client, resources, 1);
         let Some(account) = self.client(client).account else { return };
         let amounts = self.ledger.unreserved(resources);
         // While the last of a kind is kept as headroom, other roles get no unreserved resources at all. That ends here.
@@ -79,17 +85,25 @@ impl Allocator {
     pub(crate) fn charge(&mut self, client: u32, resources: &Resources, is_grant: bool) {
         self.sorter.charge(client, resources, is_grant);
         self.book(self.client(client).account, &self.ledger.unreserved(resources), 1);
+        self.book_tenant(client, resources, 1);
     }
 
     pub(crate) fn discharge(&mut self, client: u32, resources: &Resources) {
         self.sorter.discharge(client, resources);
         self.book(self.client(client).account, &self.ledger.unreserved(resources), -1);
+        self.book_tenant(client, resources, -1);
+    }
+
+    fn book_tenant(&mut self, client: u32, resources: &Resources, sign: i128) {
+        if let tenant @ Some(_) = self.client(client).tenant {
+            self.book(tenant, &self.ledger.of_tenant(resources), sign);
+        }
     }
 
     /// Replaces the part of the cluster that one agent is, with its reservations.
     pub(crate) fn replace_total(&mut self, at: u32, old: &Resources, new: &Resources) {
         self.sorter.replace_total(old, new);
-        raise(&mut self.largest, &self.ledger.unreserved(new));
+        raise(&mut self.largest, &self.ledger.of_tenant(new));
         for (total, sign) in [(old, -1), (new, 1)] {
             for (account, amounts) in reservations(&self.ledger, total) {
                 self.book(Some(account), &amounts, sign);
@@ -152,10 +166,13 @@ fn idle(ledger: &Ledger, agent: &Agent) -> PerKind {
 
 /// The reservations in an agent's total, each with the account that it counts in.
 fn reservations(ledger: &Ledger, total: &Resources) -> Vec<(u32, PerKind)> {
-    let entries = total.entries().iter();
-    entries
-        .filter_map(|e| Some((ledger.account_of(e.attribution.role()?)?, ledger.amounts(&e.quantities))))
-        .collect()
+    let mut found = Vec::new();
+    for entry in total.entries() {
+        let Some(role) = entry.attribution.role() else { continue };
+        let accounts = ledger.account_of(role).into_iter().chain(ledger.tenant_account_of(role));
+        found.extend(accounts.map(|account| (account, ledger.amounts(&entry.quantities))));
+    }
+    found
 }
 
 fn raise(largest: &mut [u64], amounts: &[u64]) {

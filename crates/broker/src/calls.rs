@@ -300,6 +300,10 @@ impl Broker {
             return Err(Refused::Rejected(Rejection::UpgradeUnfinished));
         }
         self.check_offers(call.framework, &parts)?;
+        for part in parts.iter().filter(|_| converts) {
+            let role = part.offers.first().and_then(|id| self.offers.get(id)).map(|live| &live.offer.role);
+            role.map_or(Ok(()), |role| rights::check_reservations(sight, role, &part.operations))?;
+        }
         let user = registry.framework(call.framework).map_or("", |framework| framework.info.user.as_str());
         let mut offers = Vec::with_capacity(parts.len());
         let mut command_parts = Vec::with_capacity(parts.len());

@@ -49,6 +49,10 @@ impl Broker {
         mut order: ClaimOrder,
     ) -> Result<(), Refused> {
         sight.check(Action::ChangeVolumes, Object::Role { role: order.role(), own: false, user: None })?;
+        if let ClaimOrder::Reserve { role, resources, .. } = &order {
+            sight.check_ports(Action::ChangeVolumes, role, resources)?;
+        }
+        let (mut growth, last) = (Vec::new(), self.tags);
         if registry.admin_answer(call.request).is_none() && registry.level() >= level::V0_3 {
             match &mut order {
                 ClaimOrder::Create { volume, agent: agent @ None, disk, .. } => {
@@ -69,8 +73,10 @@ impl Broker {
                     explain(registry, sight, &order, refusal).unwrap_or_else(|| refusal.text().to_owned());
                 return Err(Refused::Claim { refusal, message: format!("cannot {order}: {why}") });
             }
+            growth = self.check_limits(registry, sight, &order)?;
         }
         self.propose_admin(registry, sight.caller().clone(), reply, call, Command::Claim { call, order });
+        self.note_proposed(last, growth);
         Ok(())
     }
 
@@ -158,6 +164,8 @@ impl Broker {
             let free = registry.agent(agent).and_then(|record| record.free()).unwrap_or_default();
             let unused = offered.intersection(&free);
             let rest = offered.checked_sub(&unused).expect("it is a part of the offers");
+            // What preemption has freed is also used if it is reserved for a task that starts later.
+            self.preemptor.note_launch(&role, &proffer_registry::chargeable(&rest), self.now);
             self.tell(Event::Rescinded(grant(framework, &role, agent, &rest)));
             self.tell(Event::Declined { grant: grant(framework, &role, agent, &unused), filter_ms });
         }

@@ -176,8 +176,8 @@ pub struct Broker {
     preemptor: preemption::Preemptor,
     waiting: BTreeMap<Tag, Waiting>,
     open_calls: BTreeMap<(SessionId, u64), OpenCall>,
-    /// Roles that get a limit by a proposal. An entry is void once that is no longer waiting.
-    proposed_limits: Vec<(Tag, Role)>,
+    /// Roles that a proposal gives a limit, or adds to under their limit. An entry is void once that is no longer waiting.
+    proposed_limits: Vec<(Tag, Role, proffer_types::Quantities)>,
     tags: u64,
     retries: BTreeMap<LaunchId, Retry>,
     timers: BTreeSet<(u64, Timer)>,

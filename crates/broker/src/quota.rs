@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 
 use proffer_allocator::Event;
-use proffer_registry::{Registry, chargeable, total_guarantee};
+use proffer_registry::{Registry, accounts_of, chargeable, charged_to, total_guarantee};
 use proffer_types::call::{AcceptCallPart, ReplyId};
-use proffer_types::command::{AdminId, Command};
+use proffer_types::claim::ClaimOrder;
+use proffer_types::command::{AdminId, Command, Refusal};
 use proffer_types::event::Refused;
-use proffer_types::quota::Quota;
+use proffer_types::quota::{Quota, show_amount};
 use proffer_types::roles::{RoleOrder, WEIGHT_DEFAULT_MILLI};
-use proffer_types::{Action, Object, Offer, Quantities, Role, Sight};
+use proffer_types::{Action, ClusterTime, Object, Offer, Quantities, Role, Sight};
 
 use crate::{Broker, Tag};
 
@@ -37,18 +38,81 @@ impl Broker {
         let (limited, last): (Vec<Role>, _) =
             (limited.map(|change| change.role.clone()).collect(), self.tags);
         self.propose_admin(registry, sight.caller().clone(), reply, call, Command::SetRoles { call, order });
-        self.proposed_limits.retain(|(tag, _)| self.waiting.contains_key(tag));
-        if self.tags > last {
-            self.proposed_limits.extend(limited.into_iter().map(|role| (Tag(self.tags), role)));
-        }
+        self.note_proposed(last, limited.into_iter().map(|role| (role, Quantities::default())));
         Ok(())
     }
 
-    /// Delays an Accept that would be applied after a limit which its offers do not reflect yet.
+    /// Remembers what the proposal after `last`, if there is one, adds to roles with a limit.
+    pub(crate) fn note_proposed(&mut self, last: u64, growth: impl IntoIterator<Item = (Role, Quantities)>) {
+        self.proposed_limits.retain(|(tag, ..)| self.waiting.contains_key(tag));
+        if self.tags > last {
+            self.proposed_limits.extend(growth.into_iter().map(|(role, more)| (Tag(self.tags), role, more)));
+        }
+    }
+
+    fn pending_limits(&self) -> impl Iterator<Item = (&Role, &Quantities)> {
+        let pending = self.proposed_limits.iter().filter(|(tag, ..)| self.waiting.contains_key(tag));
+        pending.map(|(_, role, more)| (role, more))
+    }
+
+    /// Checks an order against the limits of its role, and returns what it adds to them. Only a caller with a grant above
+    /// a role may exceed that role's limit. Outstanding offers do not count: they are rescinded when the order is applied.
+    pub(crate) fn check_limits(
+        &self,
+        registry: &Registry,
+        sight: &Sight,
+        order: &ClaimOrder,
+    ) -> Result<Vec<(Role, Quantities)>, Refused> {
+        let growth = registry.growth_under_limits(order, ClusterTime(self.now));
+        let usage = std::cell::LazyCell::new(|| registry.role_usage());
+        for (role, more) in &growth {
+            let parent = role.parent();
+            let above =
+                parent.as_ref().map_or(Object::Cluster, |role| Object::Role { role, own: false, user: None });
+            let Some(settings) = registry.role(role).filter(|_| !sight.may(Action::ChangeVolumes, above))
+            else {
+                continue;
+            };
+            let refuse =
+                |refusal, why| Err(Refused::Claim { refusal, message: format!("cannot {order}: {why}") });
+            // What is on an unreachable agent does not count, so there would be no bound.
+            let agent = match order {
+                ClaimOrder::Reserve { agent, .. } => Some(*agent),
+                ClaimOrder::Grow { name, .. } | ClaimOrder::Adopt { name, .. } => {
+                    registry.volume(name).map(|it| it.agent)
+                }
+                _ => None,
+            };
+            if agent.and_then(|agent| registry.agent(agent)).is_some_and(|agent| !agent.is_reachable()) {
+                return refuse(Refusal::AgentUnavailable, "the agent is unreachable".to_owned());
+            }
+            let accepted =
+                self.in_flight().map(|live| charged_to(role, &live.offer.role, &live.offer.resources));
+            let ordered =
+                self.pending_limits().filter(|(other, _)| *other == role).map(|(_, more)| more.clone());
+            let stored = usage.get(role).map(|usage| usage.consumed.clone()).unwrap_or_default();
+            let consumed = accepted.chain(ordered).fold(stored, |sum, more| sum.saturating_add(&more));
+            let after = consumed.saturating_add(more);
+            let is_over = |(kind, most): &(&str, u64)| more.amount(kind) > 0 && after.amount(kind) > *most;
+            if let Some((kind, most)) = settings.quota.limit.iter().find(is_over) {
+                let [most, consumed] = [most, consumed.amount(kind)].map(|amount| show_amount(kind, amount));
+                let why = format!(
+                    "role {role} has a limit of {kind}:{most}, and consumes {kind}:{consumed}: free some, or ask an \
+                     operator to raise it with `proffer role set {role} --limit`"
+                );
+                return refuse(Refusal::NoRoom, why);
+            }
+        }
+        Ok(growth)
+    }
+
+    /// Delays an Accept that would be applied after a limit or a reservation which its offers do not reflect yet.
     pub(crate) fn await_limits(&self, parts: &[AcceptCallPart]) -> Result<(), Refused> {
-        let mut pending = self.proposed_limits.iter().filter(|(tag, _)| self.waiting.contains_key(tag));
         let offers = || parts.iter().flat_map(|part| &part.offers).filter_map(|id| self.offers.get(id));
-        match pending.any(|(_, role)| offers().any(|live| live.offer.role.is_within(role))) {
+        match self
+            .pending_limits()
+            .any(|(role, _)| offers().any(|live| accounts_of(&live.offer.role).any(|it| it == *role)))
+        {
             true => Err(Refused::Busy { retry_ms: RETRY_MS }),
             false => Ok(()),
         }
@@ -72,8 +136,8 @@ impl Broker {
         self.in_flight().for_each(|live| charge(&mut consumed, &live.offer));
         // Older offers stay.
         self.rescind(|offer| {
-            let amounts = chargeable(&offer.resources);
             let is_over = registry.limits_of(&offer.role).any(|(role, limit)| {
+                let amounts = charged_to(&role, &offer.role, &offer.resources);
                 let after =
                     consumed.get(&role).map_or_else(|| amounts.clone(), |sum| sum.saturating_add(&amounts));
                 limit.iter().any(|(kind, most)| amounts.amount(kind) > 0 && after.amount(kind) > most)
@@ -119,8 +183,8 @@ impl Broker {
 }
 
 fn charge(consumed: &mut BTreeMap<Role, Quantities>, offer: &Offer) {
-    let amounts = chargeable(&offer.resources);
-    for role in offer.role.lineage() {
+    for role in accounts_of(&offer.role) {
+        let amounts = charged_to(&role, &offer.role, &offer.resources);
         let sum = consumed.entry(role).or_default();
         *sum = sum.saturating_add(&amounts);
     }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use proffer_registry::Registry;
 use proffer_types::agent::RESERVATIONS_WITHHELD;
 use proffer_types::call::Call;
+use proffer_types::claim::Conversion;
 use proffer_types::command::{Operation, Refusal, Rejection};
 use proffer_types::event::Refused;
 use proffer_types::framework::SERVICES_NAME;
 use proffer_types::{
-    Action, AgentInfo, AttributeValue, Attribution, FrameworkId, Role, Sight, Status, TaskId, TaskLaunch,
-    TaskSpec, level,
+    Action, AgentInfo, AttributeValue, Attribution, FrameworkId, Object, Role, Sight, Status, TaskId,
+    TaskLaunch, TaskSpec, level,
 };
 
 /// Checks a call of a framework. Only its owner speaks for it, and only while it has rights in all of its roles.
@@ -64,6 +65,10 @@ pub(crate) fn check_teardown(
 ) -> Result<(), Refused> {
     let record = registry.framework(framework).filter(|record| sight.sees_framework(record));
     let record = record.ok_or(Refused::Rejected(Rejection::UnknownFramework))?;
+    // Its roles are only those in which it wants offers now, but it runs the services of all teams.
+    if record.by_name && record.info.name == SERVICES_NAME {
+        sight.check(Action::EndFramework, Object::Cluster)?;
+    }
     Ok(sight.check_framework(Action::EndFramework, record)?)
 }
 
@@ -112,6 +117,20 @@ pub(crate) fn hold_back_images<'a>(level: u32, statuses: impl Iterator<Item = &'
     if level < level::VOLUMES {
         statuses.for_each(|status| status.image = None);
     }
+}
+
+/// Checks that the caller may reserve the ports that an Accept reserves.
+pub(crate) fn check_reservations(
+    sight: &Sight,
+    role: &Role,
+    operations: &[Operation],
+) -> Result<(), Refused> {
+    for operation in operations {
+        if let Operation::Convert(Conversion::Reserve { resources, .. }) = operation {
+            sight.check_ports(Action::ChangeVolumes, role, resources)?;
+        }
+    }
+    Ok(())
 }
 
 /// Refuses the tasks that may not be launched in a role, or as their Unix user. They keep their places, and the others

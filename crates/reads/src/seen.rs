@@ -8,6 +8,7 @@ use proffer_registry::{Access, Registry, Store};
 use proffer_types::command::Rejection;
 use proffer_types::discovery::Endpoint;
 use proffer_types::event::Refused;
+use proffer_types::framework::SERVICES_NAME;
 use proffer_types::maintenance::GoneAgent;
 use proffer_types::volume::{PersistentVolume, VolumeName};
 use proffer_types::{
@@ -180,6 +181,16 @@ impl Seen {
 
     pub fn task_by_name(&self, framework: FrameworkId, name: &TaskId) -> Option<&Task> {
         self.registry.task_by_name(framework, name).filter(|task| self.sees(task))
+    }
+
+    /// A task that the caller knows from the API of services, which shows it to everyone with a grant on its role. It is
+    /// only for naming the missing grant: [`Self::check_task`] still decides.
+    pub fn task_of_service(&self, framework: FrameworkId, name: &TaskId) -> Option<&Task> {
+        self.registry.name_owner(SERVICES_NAME).filter(|owner| *owner == framework)?;
+        let finished = || self.registry.history_of_framework(framework).find(|task| task.task_id == *name);
+        let task = self.registry.task_by_name(framework, name).or_else(finished)?;
+        let role = task.role.tenant().unwrap_or_else(|| task.role.clone());
+        self.sight.sees(Action::ViewTasks, &role, || true).then_some(task)
     }
 
     /// What all tasks that have not ended hold, hidden ones too, to be summed up.

@@ -137,12 +137,16 @@ impl Registry {
             Accounts { by_path: self.quotas().into_iter().map(account).collect(), grace_max_ms };
         for agent in self.agents().filter(|agent| agent.is_reachable()) {
             for entry in agent.total().entries() {
-                if let Some(role) = entry.attribution.role() {
+                let role = entry.attribution.role();
+                for role in role.into_iter().chain(&role.and_then(Role::tenant)) {
                     accounts.change(role, &entry.quantities.only_scalars(), Quantities::saturating_add);
                 }
             }
             for task in self.launches_on_agent(agent.id).filter(|task| !is_leaving(task, grace_max_ms)) {
                 accounts.change(&task.role, &chargeable(&task.resources), Quantities::saturating_add);
+                if let Some(tenant) = task.role.tenant() {
+                    accounts.change(&tenant, &task.resources.tenant_amounts(), Quantities::saturating_add);
+                }
             }
         }
         accounts

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_types::event::Refused;
 use proffer_types::quota::{KINDS_MAX, Limit, Quota, QuotaError, check_quotas, show_amount};
 use proffer_types::roles::{ROLES_MAX, RoleOrder, RoleSettings, WEIGHT_MAX_MILLI};
-use proffer_types::{Agent, Attribution, Quantities, Resources, Role};
+use proffer_types::{Agent, Attribution, Quantities, Resources, Role, level, team};
 
 use crate::Registry;
 
@@ -15,6 +15,7 @@ pub struct RoleUsage {
     /// The resources of tasks and executors.
     pub used: Quantities,
     /// What counts towards quota: reservations, used or not, and the unreserved resources of tasks and executors.
+    /// It includes what the role holds as a tenant of the public agents.
     pub consumed: Quantities,
     /// Tasks that are not terminal.
     pub tasks: u64,
@@ -39,6 +40,24 @@ impl From<RoleConflict> for Refused {
 /// What of an offer or a task counts towards quota. Reservations count for their role whether they are used or not.
 pub fn chargeable(resources: &Resources) -> Quantities {
     scalars(resources, |given| given.role().is_none())
+}
+
+/// What of an offer or a task in `role` counts towards the quota of `account`.
+pub fn charged_to(account: &Role, role: &Role, resources: &Resources) -> Quantities {
+    match () {
+        () if role.is_within(account) => chargeable(resources),
+        () if counts_for(role, account) => resources.tenant_amounts(),
+        () => Quantities::default(),
+    }
+}
+
+/// The roles whose quotas count what `role` holds: itself and those above, then the same for its tenant.
+pub fn accounts_of(role: &Role) -> impl Iterator<Item = Role> + use<> {
+    role.lineage().chain(role.tenant().into_iter().flat_map(|tenant| tenant.lineage()))
+}
+
+pub(crate) fn counts_for(role: &Role, account: &Role) -> bool {
+    role.is_within(account) || role.tenant().is_some_and(|tenant| tenant.is_within(account))
 }
 
 /// The sum of the scalars that are not revocable, whatever they are reserved for.
@@ -82,9 +101,10 @@ impl Registry {
         set.map(|(role, own)| (role.clone(), own.quota.clone())).collect()
     }
 
-    /// The limits that apply to a role: its own, then those of the roles above it.
+    /// The limits that apply to a role: its own, then those of the roles above it, then its tenant's.
     pub fn limits_of(&self, role: &Role) -> impl Iterator<Item = (Role, &Limit)> + use<'_> {
-        let limits = role.lineage().filter_map(|role| self.role(&role).map(|own| (role, &own.quota.limit)));
+        let limits =
+            accounts_of(role).filter_map(|role| self.role(&role).map(|own| (role, &own.quota.limit)));
         limits.filter(|(_, limit)| !limit.is_empty())
     }
 
@@ -104,6 +124,12 @@ impl Registry {
         })
     }
 
+    /// Whether a table that teams share may grow to `total`; see [`team::has_room`]. Before cluster version 8, the limit
+    /// was for all teams together.
+    pub(crate) fn has_room(&self, limit: usize, total: usize, own: impl FnOnce() -> usize) -> bool {
+        total <= limit || (self.level() >= level::V0_4 && team::has_room(limit, total, own))
+    }
+
     /// The scalars that the reachable agents declare.
     pub fn capacity(&self) -> Quantities {
         declared(self.agents().filter(|agent| agent.is_reachable()))
@@ -117,7 +143,9 @@ impl Registry {
                 if let Some(role) = entry.attribution.role() {
                     let reserved =
                         RoleUsage { consumed: entry.quantities.only_scalars(), ..RoleUsage::default() };
-                    own.entry(role.clone()).or_default().add(&reserved);
+                    for role in role.tenant().into_iter().chain([role.clone()]) {
+                        own.entry(role).or_default().add(&reserved);
+                    }
                 }
             }
             for task in self.launches_on_agent(agent.id) {
@@ -126,6 +154,10 @@ impl Registry {
                     consumed: chargeable(&task.resources),
                     tasks: u64::from(!task.is_executor()),
                 });
+                if let Some(tenant) = task.role.tenant() {
+                    let consumed = task.resources.tenant_amounts();
+                    own.entry(tenant).or_default().add(&RoleUsage { consumed, ..RoleUsage::default() });
+                }
             }
         }
         let mut all: BTreeMap<Role, RoleUsage> = BTreeMap::new();

@@ -315,7 +315,7 @@ impl Registry {
     }
 
     pub(crate) fn index_finished(&mut self, number: u64, task: &Task) {
-        self.index.finished_of_framework.insert((task.framework, number));
+        self.index.finished.insert(number, task);
         let Counts { tasks, finished } = self.counts(task.framework);
         self.index.counts.insert(task.framework, Counts { tasks, finished: finished + 1 });
     }

@@ -94,7 +94,7 @@ pub(crate) struct Index {
     pub(crate) executors: Keys<(FrameworkId, AgentId, ExecutorId, LaunchId)>,
     /// Live tasks and executors.
     pub(crate) live_on_agent: Keys<(AgentId, LaunchId)>,
-    pub(crate) finished_of_framework: Keys<(FrameworkId, u64)>,
+    pub(crate) finished: crate::history::FinishedIndex,
     pub(crate) counts: Lookup<FrameworkId, Counts>,
     /// Completed frameworks, oldest first.
     pub(crate) completed: Keys<(ClusterTime, FrameworkId)>,
@@ -390,9 +390,8 @@ impl Registry {
 
     /// The history of a framework's tasks, oldest first.
     pub fn history_of_framework(&self, framework: FrameworkId) -> impl Iterator<Item = &Task> + '_ {
-        let keys = (framework, 0)..=(framework, u64::MAX);
-        let numbers = self.index.finished_of_framework.range(keys);
-        let tasks = numbers.filter_map(|(_, number)| self.finished.get(number));
+        let tasks =
+            self.index.finished.of_framework(framework).filter_map(|number| self.finished.get(&number));
         tasks.filter(|task| !task.is_executor())
     }
 

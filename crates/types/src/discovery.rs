@@ -238,6 +238,7 @@ pub enum Record {
 pub struct TaskRecord {
     /// Its framework's name, which is a DNS label.
     pub framework: String,
+    /// Its role, or the tenant of that role.
     pub role: Role,
     pub agent: AgentId,
     /// Its agent's advertised address.
@@ -255,7 +256,7 @@ impl TaskRecord {
     pub fn of(task: &Task, address: IpAddr, framework: &str) -> Option<Self> {
         (is_serving(task) && task.spec.discovery.is_published()).then(|| Self {
             framework: framework.to_owned(),
-            role: task.role.clone(),
+            role: task.role.tenant().unwrap_or_else(|| task.role.clone()),
             agent: task.agent,
             address,
             good: is_good(task),

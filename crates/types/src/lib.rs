@@ -36,6 +36,7 @@ pub mod roles;
 pub mod snapshot;
 pub mod store;
 pub mod task;
+pub mod team;
 pub mod text;
 pub mod time;
 pub mod volume;

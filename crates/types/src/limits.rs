@@ -47,7 +47,7 @@ pub const WINDOWS_MAX: usize = 16;
 pub const GONE_AGENTS_MAX: usize = 1_000;
 /// Longest kill grace anyone may ask for (one day).
 pub const KILL_GRACE_MAX_MS: u64 = 24 * 3_600_000;
-/// Finished tasks kept per framework.
+/// Finished tasks kept per framework and team.
 pub const FINISHED_TASKS_PER_FRAMEWORK: usize = 1_000;
 /// Finished tasks kept in all.
 pub const FINISHED_TASKS_MAX: usize = 100_000;
@@ -55,7 +55,7 @@ pub const FINISHED_TASKS_MAX: usize = 100_000;
 pub const COMPLETED_FRAMEWORKS_MAX: usize = 1_000;
 /// Most tasks of one framework that are not finished and acknowledged.
 pub const LIVE_TASKS_PER_FRAMEWORK: usize = 1_000_000;
-/// Most bytes of distinct task specs that one framework may have in use.
+/// Most bytes of distinct task specs that one framework may have in use for one team.
 pub const SPEC_BYTES_PER_FRAMEWORK: usize = 64 << 20;
 /// Longest key of a framework's state, in bytes.
 pub const STATE_KEY_BYTES_MAX: usize = 512;
@@ -161,17 +161,17 @@ pub const NODES_MAX: usize = 100_000;
 pub const SECRET_BYTES_MAX: usize = 64 << 10;
 /// What sealing adds to a secret at most, in bytes.
 pub const SEAL_BYTES_MAX: usize = 64;
-/// Most secrets.
+/// Most secrets of one team.
 pub const SECRETS_MAX: usize = 10_000;
-/// Most bytes of all secrets together, as they are sealed.
+/// Most bytes of a team's secrets together, as they are sealed.
 pub const SECRETS_BYTES_MAX: usize = 64 << 20;
 /// Longest name of a persistent volume without its role, or of an extra disk, in bytes.
 pub const VOLUME_NAME_BYTES_MAX: usize = 200;
 /// Smallest persistent volume, in bytes.
 pub const VOLUME_BYTES_MIN: u64 = 1 << 20;
-/// Most persistent volumes on one agent, and most dynamic reservations.
+/// Most persistent volumes of one team on one agent, and most dynamic reservations.
 pub const CLAIMS_MAX: usize = 256;
-/// Most bytes of roles, names and labels in an agent's reservations and volumes. They must fit into one offer.
+/// Most bytes of roles, names and labels in a team's reservations and volumes on one agent. They must fit into one offer.
 pub const CLAIMS_BYTES_MAX: usize = 256 << 10;
 /// Most volumes in an agent's report, including unclaimed ones.
 pub const REPORTED_VOLUMES_MAX: usize = 512;

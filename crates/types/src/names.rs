@@ -149,7 +149,7 @@ impl Role {
     }
 
     /// DC/OS has this name, and existing Marathon definitions use it.
-    const PUBLIC: &str = "slave_public";
+    pub(crate) const PUBLIC: &str = "slave_public";
 
     /// The path.
     pub fn as_str(&self) -> &str {

@@ -118,7 +118,8 @@ pub(crate) fn find_target(seen: &Seen, order: &DataOrder) -> Result<(LaunchId, A
     let live = seen.task_by_name(framework, name);
     // Several finished tasks may have had this name: take the last one.
     let finished = || seen.history_of_framework(framework).filter(|t| t.task_id == *name).last();
-    let task = live.or_else(finished).ok_or_else(|| Refused::NotFound { what: format!("task `{name}`") })?;
+    let task = live.or_else(finished).or_else(|| seen.task_of_service(framework, name));
+    let task = task.ok_or_else(|| Refused::NotFound { what: format!("task `{name}`") })?;
     seen.check_task(needed(action), task)?;
     if let Some(user) = order.exec_user() {
         seen.sight().check_exec_user(task, seen.framework(framework), user)?;

@@ -93,7 +93,7 @@ impl Preemptor {
         self.pauses.get(role).is_some_and(|pause| pause.until > now)
     }
 
-    pub(super) fn note_launch(&mut self, role: &Role, amounts: &Quantities, now: u64) {
+    pub(crate) fn note_launch(&mut self, role: &Role, amounts: &Quantities, now: u64) {
         if let Some(handover) = self.handovers.get_mut(role) {
             handover.launched = handover.launched.saturating_add(amounts);
             handover.active_at = now;

@@ -46,6 +46,8 @@ fn obstacle(
     let drawn =
         free.iter().filter_map(|free| free.draw_reserved_first(resources)).map(|it| chargeable(&it)).min();
     let need = drawn.clone().unwrap_or_else(|| chargeable(resources));
+    // A tenant's limit counts the reservations of public agents too.
+    let need = if role.tenant().is_some() && !role.is_edge() { resources.tenant_amounts() } else { need };
     if let Some((limited, kind)) = ledger.registry.exceeded_limit(role, &need, &ledger.usage) {
         let consumed = ledger.usage.get(&limited).map_or(0, |usage| usage.consumed.amount(&kind));
         let mut text = at_limit(view, &limited, &kind);

@@ -456,8 +456,14 @@ impl Step<'_> {
         let known = access.secrets.get(&key);
         let before = known.map_or(0, |known| known.sealed.len());
         let bytes = access.secret_bytes() - before + secret.sealed.len();
-        let is_full = known.is_none() && access.secrets.len() >= SECRETS_MAX;
-        if is_full || bytes > SECRETS_BYTES_MAX {
+        let own = || access.secrets.values().filter(|other| other.role.team() == secret.role.team());
+        let own_bytes =
+            || own().map(|other| other.sealed.len()).sum::<usize>() - before + secret.sealed.len();
+        let state = &*self.state;
+        let has_room = (known.is_some()
+            || state.has_room(SECRETS_MAX, access.secrets.len() + 1, || own().count() + 1))
+            && state.has_room(SECRETS_BYTES_MAX, bytes, own_bytes);
+        if !has_room {
             return Err(Rejection::TooManySecrets);
         }
         let version = known.map_or(access.meta.last_version, |known| known.version) + 1;

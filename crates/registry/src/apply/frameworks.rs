@@ -294,14 +294,13 @@ impl Step<'_> {
 
     fn trim_completed(&mut self) {
         while self.state.index.completed.len() > COMPLETED_FRAMEWORKS_MAX {
-            let Some(&(at, oldest)) = self.state.index.settled.first() else { break };
+            let Some((at, oldest)) = self.state.surplus_framework() else { break };
             self.forget(at, oldest);
         }
     }
 
     fn forget(&mut self, at: ClusterTime, id: FrameworkId) {
-        let keys = (id, 0)..=(id, u64::MAX);
-        let history: Vec<u64> = self.state.index.finished_of_framework.range(keys).map(|(_, n)| *n).collect();
+        let history: Vec<u64> = self.state.index.finished.of_framework(id).collect();
         history.into_iter().for_each(|number| self.drop_finished(number));
         if let Some(framework) = self.state.frameworks.remove(&id) {
             self.state.sessions.remove(&framework.session);

@@ -101,6 +101,8 @@ pub(super) struct Plan<'s, 'a> {
     specs: BTreeSet<SpecDigest>,
     tasks: u64,
     spec_bytes: u64,
+    /// Before the call. Computed only at the limit, because it reads all tasks of the framework.
+    spec_bytes_by_team: std::cell::OnceCell<BTreeMap<&'s str, u64>>,
     executors: BTreeMap<(AgentId, &'a ExecutorId), usize>,
     pub(super) made: Vec<Made<'a>>,
     pub(super) draft: Draft<'s>,
@@ -127,6 +129,7 @@ impl<'s, 'a> Plan<'s, 'a> {
             specs: BTreeSet::new(),
             tasks: state.counts(framework).tasks,
             spec_bytes: state.framework(framework).map_or(0, |f| f.spec_bytes),
+            spec_bytes_by_team: Default::default(),
             executors: BTreeMap::new(),
             made: Vec::new(),
             draft,
@@ -271,7 +274,10 @@ impl<'s, 'a> Plan<'s, 'a> {
         let of_executor = new.as_ref().map(|made| take(&made.spec)).transpose()?;
         let spec_bytes = self.spec_bytes + specs().map(|measured| self.new_bytes(measured)).sum::<u64>();
         let tasks = self.tasks + specs().count() as u64;
-        if tasks > LIVE_TASKS_PER_FRAMEWORK as u64 || spec_bytes > SPEC_BYTES_PER_FRAMEWORK as u64 {
+        let own = || self.spec_bytes_of(&part.role, spec_bytes) as usize;
+        if tasks > LIVE_TASKS_PER_FRAMEWORK as u64
+            || !self.state.has_room(SPEC_BYTES_PER_FRAMEWORK, spec_bytes as usize, own)
+        {
             return Err(Refusal::LimitReached);
         }
         self.specs.extend(specs().map(|measured| measured.digest));
@@ -344,6 +350,20 @@ impl<'s, 'a> Plan<'s, 'a> {
         }
         let made = Made { agent: part.agent, role: &part.role, id, spec, resources: Resources::new() };
         Ok((Runner::Made(self.made.len()), Some(made)))
+    }
+
+    /// A team's part of `total`, counting all that this call adds.
+    fn spec_bytes_of(&self, role: &Role, total: u64) -> u64 {
+        let others = self.spec_bytes_by_team.get_or_init(|| {
+            let (mut seen, mut teams) = (BTreeSet::new(), BTreeMap::new());
+            for task in self.state.tasks_of_framework(self.framework).filter(|task| seen.insert(task.digest))
+            {
+                let bytes = self.state.specs.get(&(self.framework, task.digest)).map_or(0, |used| used.bytes);
+                *teams.entry(task.role.team()).or_default() += bytes;
+            }
+            teams
+        });
+        total - others.iter().filter(|(team, _)| **team != role.team()).map(|(_, bytes)| bytes).sum::<u64>()
     }
 
     /// What the spec adds to those that the framework has in use.

@@ -1,10 +1,7 @@
 //! Tasks: statuses, kill orders, end, and history.
 
 use proffer_types::event::LaunchKind;
-use proffer_types::limits::{
-    FINISHED_TASKS_MAX, FINISHED_TASKS_PER_FRAMEWORK, KILL_GRACE_MAX_MS, MESSAGE_BYTES_MAX,
-    PENDING_STATUSES_MAX,
-};
+use proffer_types::limits::{KILL_GRACE_MAX_MS, MESSAGE_BYTES_MAX, PENDING_STATUSES_MAX};
 use proffer_types::task::KillOrder;
 use proffer_types::{AgentId, AgentStatus, FrameworkId, LaunchId, Reason, Source, Status, Task, TaskState};
 
@@ -168,20 +165,11 @@ impl Step<'_> {
         self.state.meta.last_finished += 1;
         let number = self.state.meta.last_finished;
         self.state.index_finished(number, &task);
+        let role = task.role.clone();
         self.state.finished.insert(number, task);
         self.tell(Change::TaskRetired { launch, framework });
-        self.trim_history(framework);
-    }
-
-    fn trim_history(&mut self, framework: FrameworkId) {
-        while self.state.counts(framework).finished > FINISHED_TASKS_PER_FRAMEWORK as u64 {
-            let keys = (framework, 0)..=(framework, u64::MAX);
-            let Some(&(_, oldest)) = self.state.index.finished_of_framework.range(keys).next() else { break };
-            self.drop_finished(oldest);
-        }
-        while self.state.finished.len() > FINISHED_TASKS_MAX {
-            let Some((&oldest, _)) = self.state.finished.first() else { break };
-            self.drop_finished(oldest);
+        while let Some(number) = self.state.surplus_task(framework, &role) {
+            self.drop_finished(number);
         }
     }
 
@@ -189,7 +177,7 @@ impl Step<'_> {
     pub(super) fn drop_finished(&mut self, number: u64) {
         let Some(task) = self.state.finished.remove(&number) else { return };
         let framework = task.framework;
-        self.state.index.finished_of_framework.remove(&(framework, number));
+        self.state.index.finished.remove(number, framework);
         let Counts { tasks, finished } = self.state.counts(framework);
         self.state.index.counts.insert(framework, Counts { tasks, finished: finished - 1 });
         let key = (framework, task.digest);

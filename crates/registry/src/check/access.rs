@@ -7,6 +7,7 @@ use proffer_types::limits::{
     ACCOUNTS_MAX, ENDED_JOIN_TOKENS_MAX, GRANTS_PER_ACCOUNT, JOIN_TOKENS_MAX, NODES_MAX, SECRETS_BYTES_MAX,
     SECRETS_MAX, TOKENS_PER_ACCOUNT,
 };
+use proffer_types::team::shared;
 
 use super::{Violation, ensure};
 use crate::{Access, Registry};
@@ -21,8 +22,8 @@ impl Registry {
         let few = access.nodes.len() <= NODES_MAX
             && access.join_tokens.len() <= JOIN_TOKENS_MAX + ENDED_JOIN_TOKENS_MAX
             && access.accounts.len() <= ACCOUNTS_MAX
-            && access.secrets.len() <= SECRETS_MAX
-            && access.secret_bytes() <= SECRETS_BYTES_MAX;
+            && access.secrets.len() <= shared(SECRETS_MAX)
+            && access.secret_bytes() <= shared(SECRETS_BYTES_MAX);
         ensure("nodes, tokens, accounts and secrets are few", few, || format!("{access:?}"))?;
         self.check_nodes()?;
         for (name, account) in access.accounts.iter() {

@@ -225,12 +225,8 @@ impl Registry {
                 format!("{id:?}")
             })?;
         }
-        for framework in self.frameworks() {
-            let finished = self.history_of_framework(framework.id).count();
-            ensure("a framework's history is a ring", finished <= FINISHED_TASKS_PER_FRAMEWORK, || {
-                format!("{:?}: {finished}", framework.id)
-            })?;
-        }
+        let most = self.index.finished.most_in_a_framework();
+        ensure("a framework's history is a ring", most <= FINISHED_TASKS_PER_FRAMEWORK, || most.to_string())?;
         let completed = self.index.completed.len();
         let room = completed <= COMPLETED_FRAMEWORKS_MAX || self.index.settled.len() == 0;
         ensure("completed frameworks are few", room, || completed.to_string())
@@ -266,7 +262,7 @@ impl Registry {
             ("of_framework", a.of_framework.iter().eq(b.of_framework.iter())),
             ("executors", a.executors.iter().eq(b.executors.iter())),
             ("live_on_agent", a.live_on_agent.iter().eq(b.live_on_agent.iter())),
-            ("finished_of_framework", a.finished_of_framework.iter().eq(b.finished_of_framework.iter())),
+            ("finished", a.finished.equals(&b.finished)),
             ("counts", a.counts.iter().filter(|c| some(&c.1)).eq(b.counts.iter().filter(|c| some(&c.1)))),
             ("completed", a.completed.iter().eq(b.completed.iter())),
             ("settled", a.settled.iter().eq(b.settled.iter())),

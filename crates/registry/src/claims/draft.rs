@@ -238,8 +238,12 @@ impl<'s> Draft<'s> {
         // Destroying must always be possible, even if the returned space is one more reservation.
         let destroys = edit.volume.as_ref().is_some_and(|volume| volume.state == VolumeState::Destroying);
         let limits = [CLAIMS_MAX, CLAIMS_MAX, CLAIMS_BYTES_MAX];
-        let fits = (size(&claims).into_iter().zip(size(before)).zip(limits))
-            .all(|((now, was), max)| now <= max.max(was));
+        let team = edit.to.entries().iter().find_map(|entry| entry.attribution.role()).map(Role::team);
+        let own = |at: usize| size(&claims, |role| Some(role.team()) == team)[at];
+        let sizes = size(&claims, |_| true).into_iter().zip(size(before, |_| true)).enumerate();
+        let fits = sizes
+            .into_iter()
+            .all(|(at, (now, was))| now <= was || self.state.has_room(limits[at], now, || own(at)));
         require(fits || destroys, Refusal::TooManyClaims).map(|()| claims)
     }
 
@@ -274,8 +278,9 @@ pub(super) fn unreserve(from: Resources) -> Result<Edit, Refusal> {
     Ok(Edit { from, to, volume: None })
 }
 
-/// The numbers of reservations and of claimed volumes, and the bytes of text that an offer of them repeats.
-fn size(claims: &Claims) -> [usize; 3] {
+/// The numbers of reservations and of claimed volumes, and the bytes of text that an offer of them repeats, in
+/// the roles that are `counted`.
+fn size(claims: &Claims, counted: impl Fn(&Role) -> bool) -> [usize; 3] {
     fn text(attribution: &Attribution) -> usize {
         let Some(parts) = attribution.parts() else { return 0 };
         let labels = parts.dynamic.iter().flatten().map(|(key, value)| key.len() + value.len() + 8);
@@ -290,9 +295,14 @@ fn size(claims: &Claims) -> [usize; 3] {
             + usize::from(!amounts.ports().is_empty())
             + custom
     };
-    let volumes = || claims.volumes.iter().filter(|volume| volume.state != VolumeState::Unclaimed);
-    let reserved =
-        claims.reservations.iter().map(|(given, reservation)| text(given) * kinds(&reservation.quantities));
+    let volumes = || {
+        claims
+            .volumes
+            .iter()
+            .filter(|volume| volume.state != VolumeState::Unclaimed && counted(volume.info.name.role()))
+    };
+    let reservations = || claims.reservations.iter().filter(|(given, _)| given.role().is_some_and(&counted));
+    let reserved = reservations().map(|(given, reservation)| text(given) * kinds(&reservation.quantities));
     let named = volumes().map(|volume| text(&volume.reservation) + volume.info.name.name().len());
-    [claims.reservations.len(), volumes().count(), reserved.chain(named).sum()]
+    [reservations().count(), volumes().count(), reserved.chain(named).sum()]
 }

@@ -4,10 +4,13 @@ use proffer_types::claim::ClaimOrder;
 use proffer_types::command::Refusal;
 use proffer_types::resources::ScalarKind;
 use proffer_types::volume::{Labels, NewVolume, PersistentVolume, VolumeState, check_labels};
-use proffer_types::{Agent, AgentId, Attribution, ClusterTime, Resources, Role, VolumeName, features};
+use proffer_types::{
+    Agent, AgentId, Attribution, ClusterTime, Quantities, Resources, Role, VolumeName, features,
+};
 
 use super::draft::{Draft, Edit, is_replaceable, require, reserve, unreserve};
-use crate::Registry;
+use crate::roles::counts_for;
+use crate::{Registry, amounts};
 
 impl Registry {
     /// Whether an operator's order would succeed at `now`.
@@ -16,6 +19,29 @@ impl Registry {
     /// Why not.
     pub fn check_order(&self, order: &ClaimOrder, now: ClusterTime) -> Result<(), Refusal> {
         Draft::new(self, None, now, 0).order(order)
+    }
+
+    /// What an order would add to the consumption of each role with a limit. Empty if it would be refused.
+    pub fn growth_under_limits(&self, order: &ClaimOrder, now: ClusterTime) -> Vec<(Role, Quantities)> {
+        let mut draft = Draft::new(self, None, now, 0);
+        if self.limits_of(order.role()).next().is_none() || draft.order(order).is_err() {
+            return Vec::new();
+        }
+        let reserved = |limited: &Role, after: bool| {
+            let agents =
+                draft.edits.claims.iter().filter_map(|(id, claims)| Some((self.agent(*id)?, claims)));
+            agents.fold(Quantities::default(), |sum, (agent, claims)| {
+                let claims = if after { claims } else { &*agent.claims };
+                let total = claims.total(&agent.info.resources);
+                let own = total.filter(|given| given.role().is_some_and(|role| counts_for(role, limited)));
+                sum.saturating_add(&amounts(&own))
+            })
+        };
+        let growth = |(role, _): (Role, _)| {
+            let more = reserved(&role, true).without(&reserved(&role, false));
+            (!more.is_empty()).then_some((role, more))
+        };
+        self.limits_of(order.role()).filter_map(growth).collect()
     }
 
     /// The agent with the most room for a volume, among those in service for which `is_candidate` is true.

@@ -18,6 +18,7 @@ mod snapshot;
 mod store;
 mod stories;
 mod tasks;
+mod teams;
 mod volumes;
 
 use std::sync::Arc;

@@ -401,14 +401,11 @@ impl Subtree {
         Role::new(role.strip_suffix('/').unwrap_or(role)).map(Self::Below)
     }
 
-    /// Whether a role is in it: `eng` has `eng` and `eng/web`, never `engineering`.
+    /// Whether a role is in it: `eng` has `eng` and `eng/web`, never `engineering`. `slave_public` lacks the edge proxy's role.
     pub fn covers(&self, role: &Role) -> bool {
         match self {
             Self::All => true,
-            Self::Below(top) => {
-                let rest = role.as_str().strip_prefix(top.as_str());
-                rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            }
+            Self::Below(top) => role.is_within(top) && !(top.is_public() && role.is_edge()),
         }
     }
 
@@ -512,6 +509,9 @@ mod tests {
         let covered = covered.map(|role| eng.covers(&Role::new(role).expect("a role")));
         assert_eq!(covered, [true, true, false, false, false]);
         assert!(Subtree::All.contains(&eng) && !eng.contains(&Subtree::All));
+        let [public, team, edge] = ["slave_public", "slave_public/eng", crate::team::EDGE_ROLE]
+            .map(|role| Subtree::parse(role).expect("a role"));
+        assert!(public.contains(&team) && !public.contains(&edge));
     }
 
     #[test]

@@ -285,6 +285,16 @@ impl Grant {
         }
     }
 
+    /// Whether this grant allows everything that `other` does.
+    pub fn includes(&self, other: &Self) -> bool {
+        let reaches = |action: &Action| self.policy.reach(*action) as u8 >= other.policy.reach(*action) as u8;
+        let is_for_tasks = other.policy.reach(Action::Launch) != Reach::No;
+        let users = other.users.iter().map(String::as_str).chain(other.users.is_empty().then_some("nobody"));
+        self.roles.contains(&other.roles)
+            && Action::ALL.iter().all(reaches)
+            && users.filter(|_| is_for_tasks).all(|user| self.may_be(user))
+    }
+
     /// Whether its tasks may run as a Unix user.
     fn may_be(&self, user: &str) -> bool {
         let all = self.policy == Policy::Admin && self.roles == Subtree::All;

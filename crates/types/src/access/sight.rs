@@ -2,7 +2,7 @@
 
 use super::{Action, Denied, Grant, Object, Policy, Rights, Subtree, authorise};
 use crate::container::UserNamespace;
-use crate::{Caller, Framework, Role, Task, TaskSpec};
+use crate::{Caller, Framework, Resources, Role, Task, TaskSpec};
 
 /// Who asks, and with which rights. Whoever sees everything is asked nothing more.
 #[derive(Clone, Debug)]
@@ -152,6 +152,21 @@ impl Sight {
         let may_use = |role| self.may(Action::UseSecret, Object::Role { role, own: true, user: None });
         self.may(Action::Launch, Object::Role { role, own: true, user: user_of(spec, default) })
             && secrets.into_iter().all(may_use)
+            && [Some(spec), spec.executor.as_ref().map(|executor| &*executor.spec)]
+                .into_iter()
+                .flatten()
+                .all(|spec| self.check_ports(Action::Launch, role, &spec.resources).is_ok())
+    }
+
+    /// Checks that `role` may hold the ports in `resources`. A tenant of the public agents must not take the edge proxy's.
+    ///
+    /// # Errors
+    /// The caller has no grant on all of `slave_public`.
+    pub fn check_ports(&self, action: Action, role: &Role, resources: &Resources) -> Result<(), Denied> {
+        match resources.has_privileged_port() && role.tenant().is_some() {
+            true => self.check(action, Object::Role { role: &Role::public(), own: true, user: None }),
+            false => Ok(()),
+        }
     }
 }
 
