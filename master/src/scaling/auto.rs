@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_broker::Demands;
-use proffer_registry::Registry;
+use proffer_registry::{Registry, RoleUsage, amounts};
 use proffer_types::access::machine_name;
 use proffer_types::demand::Shape;
 use proffer_types::{Agent, AgentId, Role};
@@ -36,16 +36,24 @@ impl Load {
         let serving = || registry.agents().filter(|agent| agent.takes_tasks());
         let own = || serving().filter(|agent| fleet.number(machine_name(&agent.info.hostname)).is_some());
         let model = own().last();
-        let shapes = demands
-            .values()
-            .flatten()
-            .flat_map(|(role, demand)| demand.shapes.iter().map(move |it| (role, it)));
+        let shapes = demands.values().flatten().flat_map(|(role, demand)| {
+            let shapes = demand.shapes.iter().filter(|shape| shape.count > 0 && shape.agent.is_none());
+            shapes.map(move |shape| (role, shape))
+        });
+        // Teams take turns, so that the shapes of one cannot hide those of another.
+        let (mut turns, mut shapes) = (BTreeMap::<&str, usize>::new(), Vec::from_iter(shapes));
+        shapes.sort_by_cached_key(|(role, _)| {
+            *turns.entry(role.team()).and_modify(|turn| *turn += 1).or_default()
+        });
+        let mut usage = None;
         let (mut missing, mut is_wanted) = (0_u64, false);
-        for (role, shape) in
-            shapes.filter(|(_, shape)| shape.count > 0 && shape.agent.is_none()).take(SHAPES_MAX)
-        {
+        for (role, shape) in shapes.into_iter().take(SHAPES_MAX) {
+            let count = within_limits(registry, &mut usage, role, shape);
+            if count == 0 {
+                continue;
+            }
             let room = serving().map(|agent| free_room(shape, role, agent)).fold(0, u64::saturating_add);
-            let unmet = u64::from(shape.count).saturating_sub(room);
+            let unmet = count.saturating_sub(room);
             let each = model.map_or(u64::MAX, |model| new_room(shape, role, model));
             is_wanted |= each > 0;
             missing = missing.saturating_add(if each > 0 { unmet.div_ceil(each) } else { 0 });
@@ -63,6 +71,30 @@ impl Load {
             idle: own().filter(is_idle).map(|agent| (agent.id, agent.last_seq)).collect(),
         }
     }
+}
+
+/// How many instances the limits of `role` allow. Adds them to `usage`, which is computed at the first limit.
+fn within_limits(
+    registry: &Registry,
+    usage: &mut Option<BTreeMap<Role, RoleUsage>>,
+    role: &Role,
+    shape: &Shape,
+) -> u64 {
+    let (one, mut count) = (amounts(&shape.resources), u64::from(shape.count));
+    for (limited, limit) in registry.limits_of(role) {
+        let consumed =
+            &usage.get_or_insert_with(|| registry.role_usage()).entry(limited).or_default().consumed;
+        let fit = |(kind, most): (&str, u64)| {
+            most.saturating_sub(consumed.amount(kind)).checked_div(one.amount(kind))
+        };
+        count = limit.iter().filter_map(fit).fold(count, u64::min);
+    }
+    for (limited, _) in registry.limits_of(role) {
+        if let Some(own) = usage.as_mut().and_then(|usage| usage.get_mut(&limited)) {
+            own.consumed = own.consumed.saturating_add(&one.times(count));
+        }
+    }
+    count
 }
 
 /// How many instances fit on an agent now.
