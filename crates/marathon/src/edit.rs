@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::invalid::{printable, quote};
+use crate::teams::{TEAM_LIMITS, team_counts, team_of};
 use crate::tree::inside;
 use crate::{
     App, Decimal, Document, Group, GroupSettings, GroupUpdate, Invalid, InvalidKind, PathId, Problem,
@@ -336,11 +337,20 @@ impl Edit {
                 }
             }
         }
-        let mut free = limits::SERVICE_PORTS.filter(|number| !taken.contains(number));
+        // Numbers above the range are for a cluster on which several teams have used it up together.
+        let mut free = (*limits::SERVICE_PORTS.start()..=u16::MAX).filter(|number| !taken.contains(number));
+        let mut held: BTreeMap<String, usize> = BTreeMap::new();
+        owners.values().for_each(|(_, role)| *held.entry(team_of(role).to_owned()).or_default() += 1);
         for app in apps {
+            let own = held.entry(team_of(&app.role).to_owned()).or_default();
             let mut unassigned =
                 service_ports(app).filter(|(number, _)| **number == 0).map(|(number, _)| number);
-            let assigned = unassigned.try_for_each(|number| free.next().map(|free| *number = free));
+            let assigned = unassigned.try_for_each(|number| {
+                *own += 1;
+                let is_allowed =
+                    |free: &u16| limits::SERVICE_PORTS.contains(free) || *own <= limits::SERVICE_PORTS.len();
+                free.next().filter(is_allowed).map(|free| *number = free)
+            });
             drop(unassigned);
             if assigned.is_none() {
                 let (first, last) = limits::SERVICE_PORTS.into_inner();
@@ -409,30 +419,14 @@ impl Edit {
             let message = format!("{id} cannot be both a service and a group; choose another id");
             self.problems.push(Problem::new("/id", message));
         }
-        let instances =
-            |tree: &Tree| tree.services.values().map(|service| u64::from(service.spec.instances())).sum();
-        for (what, path, old, new, limit) in [
-            (
-                "services",
-                "/id",
-                self.old.services.len() as u64,
-                self.new.services.len() as u64,
-                limits::SERVICES as u64,
-            ),
-            (
-                "groups",
-                "/id",
-                self.old.groups.len() as u64 - 1,
-                self.new.groups.len() as u64 - 1,
-                limits::SERVICES as u64,
-            ),
-            ("instances", "/instances", instances(&self.old), instances(&self.new), limits::TOTAL_INSTANCES),
-        ] {
-            if new > limit.max(old) && self.problems.is_empty() {
-                self.problems.push(Problem::new(
-                    path,
-                    format!("the cluster would have {new} {what}; the limit is {limit}"),
-                ));
+        let (old, new) = (team_counts(&self.old, &self.options), team_counts(&self.new, &self.options));
+        for (team, counts) in new {
+            let before = old.get(team).copied().unwrap_or_default();
+            for (((what, path, limit), old), new) in TEAM_LIMITS.into_iter().zip(before).zip(counts) {
+                if new > limit.max(old) && self.problems.is_empty() {
+                    let message = format!("the role {team} would have {new} {what}; the limit is {limit}");
+                    self.problems.push(Problem::new(path, message));
+                }
             }
         }
         if let Some(cycle) = self.new.cycle() {

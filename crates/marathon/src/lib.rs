@@ -19,6 +19,7 @@ mod resident;
 mod selector;
 mod spec;
 pub mod status;
+mod teams;
 mod tree;
 mod validate;
 mod version;
@@ -38,6 +39,7 @@ pub use read::read_json;
 pub use resident::{Claim, DiskType, Persistent};
 pub use selector::Selector;
 pub use spec::{DeployPolicy, Port, Resources, Spec};
+pub use teams::team_of;
 pub use tree::{Group, Service, Tree};
 pub use version::Version;
 

@@ -4,9 +4,9 @@
 pub const INSTANCES: u32 = 10_000;
 /// Instances of one service with persistent volumes.
 pub const RESIDENT_INSTANCES: u32 = 1_000;
-/// Instances of all services together.
+/// Instances of all services of one team together. A team is a top-level role.
 pub const TOTAL_INSTANCES: u64 = 100_000;
-/// Apps and pods. The same limit applies to groups.
+/// Apps and pods of one team. The same limit applies to groups.
 pub const SERVICES: usize = 10_000;
 /// Segments of an id.
 pub const DEPTH: usize = 16;
@@ -38,5 +38,7 @@ pub const CONSTRAINTS: usize = 32;
 pub const DEPENDENCIES: usize = 256;
 /// Length of a constraint's value.
 pub const PATTERN_BYTES: usize = 4096;
+/// Service ports of one team, which leaves numbers for the others.
+pub const TEAM_SERVICE_PORTS: u64 = 30_000;
 /// The range from which service ports are assigned.
 pub const SERVICE_PORTS: std::ops::RangeInclusive<u16> = 10_000..=20_000;

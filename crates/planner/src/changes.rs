@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use proffer_marathon::{GroupSettings, Invalid, PathId, Service, Spec, Tree};
+use proffer_marathon::{GroupSettings, Invalid, PathId, Service, Spec, Tree, team_of};
 
 use crate::assess::{assess, blockers};
 use crate::deployment::changed_groups;
 use crate::ids::{scramble, uuid_text, with_version};
 use crate::{Action, Actual, Change, Deployment, Desired, InstanceId, Step};
 
-/// How many deployments can run at once. Removals and rollbacks are always possible.
+/// How many deployments of one team can run at once. Removals and rollbacks are always possible.
 pub const DEPLOYMENTS_MAX: usize = 100;
 
 /// Who asks for a change, and how.
@@ -58,7 +58,7 @@ impl fmt::Display for Refusal {
             ),
             Self::TooMany => write!(
                 f,
-                "{DEPLOYMENTS_MAX} deployments are running, which is the limit. Wait for one to end, or cancel one"
+                "{DEPLOYMENTS_MAX} deployments of this team are running, which is the limit. Wait for one to end, or cancel one"
             ),
             Self::UnknownDeployment(id) => write!(f, "Deployment '{id}' does not exist"),
             Self::NotPromotable(reason) => write!(f, "The deployment cannot be promoted: {reason}"),
@@ -329,7 +329,12 @@ impl Desired {
             deployment.reverts.is_some() || deployment.changes.values().all(|it| it.action == Action::Stop);
         let deployment = next.begin(deployment);
         cancelled.values().for_each(|old| next.continue_rest(old, &changed, request.now));
-        if !exempt && next.deployments.len() > DEPLOYMENTS_MAX.max(self.deployments.len()) {
+        let running = |desired: &Desired, team| {
+            desired.deployments().filter(|it| it.changes.values().any(|it| team_of(&it.role) == team)).count()
+        };
+        let teams = BTreeSet::from_iter(deployment.changes.values().map(|it| team_of(&it.role)));
+        let is_over = |team| running(&next, team) > DEPLOYMENTS_MAX.max(running(self, team));
+        if !exempt && next.deployments.len() > DEPLOYMENTS_MAX && teams.into_iter().any(is_over) {
             return Err(Refusal::TooMany);
         }
         Ok((next, deployment))

@@ -49,3 +49,8 @@ pub use volumes::{Chore, Owner, Storage, Volume, VolumeState};
 
 /// The role for which the resources of public agents are reserved.
 const PUBLIC_ROLE: &str = "slave_public";
+
+/// The role in which a service runs on public agents. The masters count it towards the limit of the service's own.
+pub fn public_role(spec: &proffer_marathon::Spec) -> String {
+    format!("{PUBLIC_ROLE}/{}", spec.role())
+}

@@ -141,7 +141,7 @@ impl<'a> Placer<'a> {
         let mut unranked = 0..count;
         let mut ranked = BinaryHeap::new();
         let mut used = BTreeSet::new();
-        let mut missing = want.count;
+        let (mut missing, public_role) = (want.count, crate::public_role(spec));
         let mut vacancies = want.vacancies.clone();
         while missing > 0 && self.launches.len() < LAUNCHES_MAX {
             let turn = unranked.next();
@@ -158,7 +158,7 @@ impl<'a> Placer<'a> {
                 ranked.push(Reverse((actual_rank, turn)));
                 continue;
             }
-            let public = slot.offer.role == PUBLIC_ROLE && slot.offer.resources.contains_key(PUBLIC_ROLE);
+            let public = slot.offer.role == public_role && slot.offer.resources.contains_key(PUBLIC_ROLE);
             let own = slot.offer.role == spec.role();
             if !own && !public {
                 // The same resources are offered in the service's own role.

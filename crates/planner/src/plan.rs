@@ -32,10 +32,16 @@ impl Want {
     }
 
     /// The roles whose offers it can use.
-    pub(crate) fn roles(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn roles(&self) -> impl Iterator<Item = String> {
         let spec = &self.service.spec;
-        let own = (spec.accepts("*") || spec.accepts(spec.role())).then(|| spec.role());
-        own.into_iter().chain(spec.accepts(PUBLIC_ROLE).then_some(PUBLIC_ROLE))
+        let own = self.own_role().map(str::to_owned);
+        own.into_iter().chain(spec.accepts(PUBLIC_ROLE).then(|| crate::public_role(spec)))
+    }
+
+    /// The service's role, unless it runs only on public agents.
+    pub(crate) fn own_role(&self) -> Option<&str> {
+        let spec = &self.service.spec;
+        (spec.accepts("*") || spec.accepts(spec.role())).then(|| spec.role())
     }
 }
 
@@ -133,10 +139,8 @@ impl<'a> Planner<'a> {
             let grown =
                 known.is_none_or(|known| want.count > known.count || want.placed.len() < known.placed);
             for role in want.roles() {
-                self.plan.roles.insert(role.to_owned());
-                if grown {
-                    self.plan.revive.insert(role.to_owned());
-                }
+                self.plan.revive.extend(grown.then(|| role.clone()));
+                self.plan.roles.insert(role);
             }
             self.plan.wants.push(want);
         }

@@ -41,6 +41,8 @@ pub struct Agent {
     pub features: BTreeSet<String>,
     /// What is neither reserved nor used.
     pub free: Quantities,
+    /// What tasks hold that is not reserved. Preemption may free it.
+    pub lent: Quantities,
     /// The reservations of pods, without volumes, by `ROLE/CLAIM`.
     pub reserved: BTreeMap<String, Quantities>,
 }
@@ -86,8 +88,8 @@ pub struct TaskName {
 impl TaskName {
     /// `None` for tasks that are not pods of packages.
     pub fn parse(text: &str) -> Option<Self> {
-        let parts: Vec<&str> = text.strip_prefix("package.")?.split('.').collect();
-        let [package, pod, epoch, fingerprint, nonce] = parts[..] else { return None };
+        let parts: Vec<&str> = text.strip_prefix("package.")?.rsplitn(5, '.').collect();
+        let [nonce, fingerprint, epoch, pod, package] = parts[..] else { return None };
         let number = |text| u64::from_str_radix(text, 16).ok();
         Some(Self {
             package: package.to_owned(),
@@ -236,6 +238,16 @@ impl Actual {
         self.away_since_ms = away.map(|(id, _)| (*id, *self.away_since_ms.get(id).unwrap_or(&now))).collect();
         (self.agents, self.volumes) = (Arc::new(agents), Arc::new(volumes));
         self.since_ms.get_or_insert(now);
+    }
+
+    /// The cluster as it would be if all tasks on unreserved resources had been preempted.
+    #[must_use]
+    pub fn reclaimed(&self) -> Self {
+        let mut all = self.clone();
+        for agent in Arc::make_mut(&mut all.agents).values_mut() {
+            agent.free = agent.free.saturating_add(&std::mem::take(&mut agent.lent));
+        }
+        all
     }
 
     /// Takes the masters' generation, which a restore from a backup increments.

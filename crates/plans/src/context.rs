@@ -20,8 +20,12 @@ impl Installation {
     pub(crate) fn context(&self, release: &Release, ready: Option<&dyn Fn(&PodId) -> bool>) -> Value {
         let mut context = release.options.clone();
         context["resource"] = release.package.resource().clone();
-        context["package"] =
-            json!({"name": self.name, "role": self.role, "version": release.package.about().version});
+        context["package"] = json!({
+            "name": self.short_name(),
+            "domain": format!("{}.marathon.mesos", self.name),
+            "role": self.role,
+            "version": release.package.about().version,
+        });
         context["generated"] = self.generate("", &release.plan.generate, false);
         for kind in release.plan.pod.keys() {
             let mut pods = Vec::new();

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use proffer_types::Role;
-use proffer_types::discovery::is_label;
+use proffer_types::discovery::{is_label, label};
 use serde::{Deserialize, Serialize};
 
 use crate::copies::{Data, Recovery};
@@ -139,7 +139,7 @@ impl Pod {
 pub struct Installation {
     #[serde(default)]
     pub(crate) version: u32,
-    /// Unique in the cluster.
+    /// Unique in the cluster: a label, or a [qualified name](Self::qualified_name).
     pub name: String,
     /// Has all its tasks, reservations and volumes, and nothing else.
     pub role: String,
@@ -185,11 +185,12 @@ impl Installation {
         seed: [u8; 32],
         (actual, now): (&Actual, u64),
     ) -> Result<Self, Error> {
-        if !is_label(name) {
+        let short = name.split('.').next().unwrap_or(name);
+        if !is_label(short) || (name != short && name != Self::qualified_name(short, parent)) {
             let rule = "1 to 63 of a-z, 0-9, `-` and `_`, with a letter or digit at both ends";
             return Err(Error::Invalid(format!("the name {name:?} must be {rule}; choose one with --name")));
         }
-        let role = format!("{parent}/{name}");
+        let role = format!("{parent}/{short}");
         Role::new(&role).map_err(|error| Error::Invalid(format!("invalid role {parent:?}: {error}")))?;
         if let Some(earlier) = earlier {
             let package = &earlier.release().package.about().name;
@@ -237,6 +238,22 @@ impl Installation {
         new.discover(actual, true);
         new.reinstall(&earlier.map(|earlier| earlier.release().shapes.clone()).unwrap_or_default());
         Ok(new)
+    }
+
+    /// `kafka.web.eng` for `kafka` under the role `eng/web`. Its pods' DNS names then end like those of the role's services.
+    pub fn qualified_name(name: &str, parent: &str) -> String {
+        parent.rsplit('/').fold(name.to_owned(), |name, part| format!("{name}.{}", label(part)))
+    }
+
+    /// Its name without the role.
+    pub fn short_name(&self) -> &str {
+        self.name.split('.').next().unwrap_or(&self.name)
+    }
+
+    /// Whether `label` is or could become the first label of one of its DNS names: `broker` or `broker-0`.
+    pub fn may_have_pod(&self, label: &str) -> bool {
+        let kind = PodId::try_from(label.to_owned()).map_or_else(|_| label.to_owned(), |id| id.kind);
+        self.release().plan.pod.contains_key(&kind)
     }
 
     /// The release that all pods are to run.

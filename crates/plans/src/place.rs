@@ -131,6 +131,8 @@ pub(crate) struct Placer<'a, 'b> {
     features: OnceCell<BTreeSet<(String, &'static str)>>,
     /// The pods for which there was no room.
     pub(crate) lacking: Vec<Shape>,
+    /// What all pods have yet to reserve, whether it fits or not.
+    pub(crate) needed: Quantities,
 }
 
 impl<'a, 'b> Placer<'a, 'b> {
@@ -139,7 +141,8 @@ impl<'a, 'b> Placer<'a, 'b> {
         for (id, pod) in survey.installation.present() {
             pod.place.iter().for_each(|place| neighbors.entry(place.agent).or_default().push(&id.kind));
         }
-        Self { survey, taken: BTreeMap::new(), neighbors, features: OnceCell::new(), lacking: Vec::new() }
+        let (taken, features, lacking, needed) = Default::default();
+        Self { survey, taken, neighbors, features, lacking, needed }
     }
 
     /// What each pod still has to reserve, or why it cannot. The largest go first, because small ones fit the gaps.
@@ -163,6 +166,7 @@ impl<'a, 'b> Placer<'a, 'b> {
         if needed.is_empty() && count == 0 {
             return Ok(None);
         }
+        self.needed = self.needed.saturating_add(&needed.only_scalars());
         let agent = match &pod.place {
             None => {
                 let agent = self.choose(id).inspect_err(|_| self.note_lack(id))?;

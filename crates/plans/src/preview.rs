@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_catalog::Package;
-use proffer_types::TaskSpec;
 use proffer_types::text::size;
+use proffer_types::{Quantities, TaskSpec};
 use serde_json::Value;
 
 use crate::format::HookKind;
@@ -156,6 +156,15 @@ impl Installation {
             }
         }
         Ok(())
+    }
+
+    /// What its pods have yet to reserve, including the space of volumes.
+    pub fn unreserved(&self, actual: &Actual, now: u64) -> Quantities {
+        let Some(settled) = Survey::new(self, actual, now).settle() else { return Quantities::default() };
+        let survey = Survey::new(&settled, actual, now);
+        let mut placer = Placer::new(&survey);
+        placer.place_all();
+        placer.needed
     }
 
     fn missing(&self, actual: &Actual, now: u64) -> BTreeMap<PodId, String> {

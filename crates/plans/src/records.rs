@@ -265,6 +265,8 @@ pub struct Preview {
     pub disk_bytes: u64,
     /// Whether the cluster has room for the change now.
     pub fits: bool,
+    /// Whether it fits only after tasks that borrow its role's guarantee have been preempted.
+    pub preempts: bool,
     /// What each pod without room lacks.
     pub missing: Vec<String>,
     /// What an update changes.

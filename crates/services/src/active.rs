@@ -105,6 +105,8 @@ struct Active {
     /// Whether to commit even if nothing has changed.
     must_commit: bool,
     retry_commit_ms: u64,
+    /// Whether the next commit leaves out users' changes, because one of them made the last fail.
+    must_isolate: bool,
     changes: mpsc::Receiver<Change>,
     next_change: Option<Change>,
     /// Whether the tasks are known as the current leader has them.
@@ -191,13 +193,15 @@ impl Active {
             tokio::join!(Store::load(&handle, options), admin.tasks(&filter), agents::list(&admin));
         let (store, desired) = loaded?;
         let claims = edge::calls::load(&handle).await?;
-        let (packages, engine) = Link::start(handle.clone(), admin.clone(), &views, outcomes.clone()).await?;
+        let (packages, engine) =
+            Link::start(handle.clone(), admin.clone(), &views, store.budget(), outcomes.clone()).await?;
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).map_err(|error| anyhow!("cannot generate a random number: {error}"))?;
         let (cell, now) = (identity.cluster.tag(), now_ms());
         let (mut tasks, mut agents) = (Tasks::new(u128::from_be_bytes(seed), cell), Agents::default());
         agents.replace(&mut tasks.actual, &listing?);
         tasks.restore(&desired, &views, &task_rows?, now);
+        edge.exposure().into_iter().for_each(|warning| warn!("{warning}"));
         let edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
 
         let framework = identity.framework.text(cell);
@@ -247,6 +251,7 @@ impl Active {
             replies: Vec::new(),
             must_commit: false,
             retry_commit_ms: 0,
+            must_isolate: false,
             changes,
             next_change: None,
             synced: true,
@@ -387,12 +392,14 @@ impl Active {
         let Some(mut store) = self.store.take_if(|_| is_due) else { return };
         let mut view = self.view(planned.unwrap_or_else(|| self.desired.clone()));
         let (began, mut changed) = (Instant::now(), has_own);
-        while let Some(change) = self.next_change.take() {
+        let is_isolated = std::mem::take(&mut self.must_isolate);
+        while let Some(change) = self.next_change.take_if(|_| !is_isolated) {
             let (desired, reply) = change(&view, now);
             changed |= desired.is_some();
             view.desired = desired.unwrap_or(view.desired);
             self.replies.push(reply);
-            if began.elapsed() < COMMIT_BATCH_TIME {
+            // A change that exceeds its team's share must not fail together with others.
+            if began.elapsed() < COMMIT_BATCH_TIME && !store.is_crowded() {
                 self.next_change = self.changes.try_recv().ok();
             }
         }
@@ -402,12 +409,12 @@ impl Active {
         }
         self.unsaved.clear();
         self.must_commit = false;
-        let (old, desired) = (self.stored.clone(), view.desired);
+        let (old, desired, is_by_user) = (self.stored.clone(), view.desired, !self.replies.is_empty());
         let (handle, metrics, outcomes) =
             (self.handle.clone(), Arc::clone(&self.metrics), self.outcomes.clone());
         self.workers.spawn(async move {
             let began = Instant::now();
-            let result = store.commit(&handle, &old, &desired).await;
+            let result = store.commit(&handle, &old, &desired, is_by_user).await;
             metrics.commits.observe(&[], began.elapsed());
             drop(outcomes.send(Outcome::Committed { store, desired, result }));
         });
@@ -429,6 +436,10 @@ impl Active {
             Err(refusal @ store::Error::Refused(_)) => {
                 warn!(%refusal, "cannot store a change");
                 (self.must_commit, self.retry_commit_ms) = (true, now_ms() + STORE_RETRY_MS);
+                Err(Error::Storage(refusal.to_string()))
+            }
+            Err(refusal @ store::Error::OverShare { .. }) => {
+                (self.must_commit, self.must_isolate) = (true, true);
                 Err(Error::Storage(refusal.to_string()))
             }
             Err(error) => return Err(error.into()),

@@ -42,7 +42,7 @@ pub struct Flags {
     /// Whether the edge proxy listens on all addresses of a public agent, or only on its advertised one [default: all]
     #[arg(long, env = "PROFFER_EDGE_BIND", value_name = "all|advertised")]
     edge_bind: Option<String>,
-    /// A secret with the edge proxy's certificate chain and key, as PEM [default: a self-signed certificate]
+    /// A secret with the edge proxy's certificate chain and key, as PEM, such as proffer/edge [default: a self-signed certificate]
     #[arg(long, env = "PROFFER_EDGE_CERTIFICATE", value_name = "ROLE/NAME")]
     edge_certificate: Option<String>,
     /// What to log: error, warn, info, debug, trace, or target=level pairs [default: info]
@@ -99,7 +99,7 @@ impl Config {
         let secret = |text: &str| {
             let parts = text.rsplit_once('/').filter(|(_, name)| check_name(name).is_ok());
             let secret = parts.and_then(|(role, name)| Some((Role::new(role).ok()?, name.to_owned())));
-            secret.ok_or_else(|| "must name a secret as ROLE/NAME, such as slave_public/edge".to_owned())
+            secret.ok_or_else(|| "must name a secret as ROLE/NAME, such as proffer/edge".to_owned())
         };
         let config = Self {
             masters: reader

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_client::{Demand, Shape};
 use proffer_planner::{Actual, Plan, Unmet};
+use proffer_types::demand::SHAPES_MAX;
 use proffer_types::{AgentId, Quantities, Ranges};
 
 /// What waits for room in each role. `None`, or no entry, if the role needs whole offers.
@@ -19,8 +20,10 @@ pub(crate) fn of(plan: &Plan, actual: &Actual, packages: &Shapes) -> BTreeMap<St
         let shapes = all.entry(role.clone()).or_insert_with(|| Some(Vec::new()));
         *shapes = shapes.take().zip(more.clone()).map(|(own, more)| [own, more].concat());
     }
-    let demands =
-        all.into_iter().filter_map(|(role, shapes)| Some((role, Demand { shapes: shapes?, gang: false })));
+    // The rest is stated once the first shapes have been served.
+    let first =
+        |shapes: Vec<Shape>| Demand { shapes: shapes.into_iter().take(SHAPES_MAX).collect(), gang: false };
+    let demands = all.into_iter().filter_map(|(role, shapes)| Some((role, first(shapes?))));
     // A demand beyond the limits would be refused, and whole offers work as well.
     demands.filter(|(_, demand)| demand.validate().is_ok()).collect()
 }
@@ -32,6 +35,7 @@ fn shape(unmet: Unmet) -> Option<Shape> {
     Some(Shape {
         ports: unmet.dynamic_ports.try_into().ok()?,
         one_per_agent: unmet.one_per_agent,
+        agent: unmet.agent.map(AgentId),
         avoid: unmet.avoid.into_iter().map(AgentId).collect(),
         ..Shape::new(Quantities::scalars(cpus, memory, disk, 0).with_ports(ports).into(), unmet.count)
     })

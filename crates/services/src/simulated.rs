@@ -42,7 +42,7 @@ async fn define(masters: &[String], defined: &Cell<bool>) -> Result<(), Box<dyn 
         }
         let request = Request { now: now_ms(), author: "test".into(), ..Request::default() };
         let desired = stored.submit(edit.finish().expect("a valid tree"), &request).expect("no deployment").0;
-        store.commit(&handle, &stored, &desired).await?;
+        store.commit(&handle, &stored, &desired, true).await?;
     }
     defined.set(true);
     Ok(())

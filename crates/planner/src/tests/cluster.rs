@@ -268,7 +268,7 @@ impl Cluster {
         let mut offers = Vec::new();
         for agent in self.actual.agents().filter(|it| !it.unreachable && !it.draining) {
             let public = agent.total.contains_key("slave_public");
-            if let Some(role) = plan.roles.iter().find(|role| (*role == "slave_public") == public) {
+            if let Some(role) = plan.roles.iter().find(|role| role.starts_with("slave_public/") == public) {
                 offers.push(Offer {
                     id: String::new(),
                     agent: agent.id,

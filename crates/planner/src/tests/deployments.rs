@@ -136,6 +136,9 @@ fn deployments_are_limited_but_removal_is_always_possible() {
             result => assert_eq!((index, result.err()), (DEPLOYMENTS_MAX, Some(Refusal::TooMany))),
         }
     }
+    let mut edit = desired.edit(cluster.now);
+    edit.put(app("/ads/web", "a", 1, json!({"role": "ads"})));
+    desired.submit(edit.finish().unwrap(), &cluster.request(false)).expect("another team has its own limit");
     cluster.desired = desired;
     let mut edit = cluster.desired.edit(cluster.now);
     edit.remove(&path("/web"));

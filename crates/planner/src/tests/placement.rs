@@ -95,7 +95,7 @@ fn offers_in_other_roles_are_not_used() {
     let mut cluster = Cluster::new(0, 0);
     cluster.put([app("/a", "a", 1, json!({"acceptedResourceRoles": ["*", "slave_public"]}))]);
     cluster.actual.set_agent(agent(0, 4, "*"));
-    for (role, launches) in [("slave_public", 0), ("eng", 0), ("services", 1)] {
+    for (role, launches) in [("slave_public/services", 0), ("eng", 0), ("services", 1)] {
         let offers = [Offer { role: role.into(), resources: agent(0, 4, "*").free, ..Offer::default() }];
         assert_eq!(
             place(&cluster.plan.wants, &offers, &mut cluster.actual, cluster.now).len(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use proffer_marathon::{Group, Invalid, Options, PathId, Service, Tree};
 use proffer_planner::Deployment;
+use proffer_types::access::Subtree;
 use proffer_types::{Action, Caller, Object, Rights, Role, authorise};
 use serde_json::Value;
 
@@ -55,6 +56,21 @@ impl Access {
 
     pub(super) fn changes(&self, role: &str) -> bool {
         in_role(role, |object| self.rights.allow(Action::Launch, object))
+    }
+
+    pub(super) fn changes_all(&self) -> bool {
+        self.rights.allow(Action::Launch, Object::Cluster)
+    }
+
+    /// The role that the caller works in, if its grants leave only one.
+    pub(super) fn only_role(&self) -> Option<&str> {
+        let Rights::Granted(grants) = &self.rights else { return None };
+        let roles = grants.iter().filter_map(|grant| match &grant.roles {
+            Subtree::Below(role) if role.tenant().is_none() && !role.is_public() => Some(role),
+            _ => None,
+        });
+        let roles = Vec::from_iter(roles.filter(|role| self.changes(role.as_str())));
+        roles.iter().find(|top| roles.iter().all(|role| role.is_within(top))).map(|role| role.as_str())
     }
 
     pub(super) fn require(&self, role: &str) -> Result<(), Fault> {

@@ -202,8 +202,11 @@ impl Call {
         let packages = self.services.packages.clone();
         let change = self.services.change(move |view, now| {
             let (desired, deployment, named, warnings) = submit(view, now)?;
-            let mut created = deployment.changes.keys().filter(|id| view.desired.tree().get(id).is_none());
-            created.try_for_each(|id| super::packages::check_name(&packages.snapshot(), id))?;
+            for (id, change) in
+                deployment.changes.iter().filter(|(id, _)| view.desired.tree().get(id).is_none())
+            {
+                super::installations::check_service(&packages.snapshot(), id, &change.role)?;
+            }
             let named = named.into_iter().chain(deployment.changes.keys().cloned()).collect();
             let (old, new) = (view.desired.tree().clone(), desired.tree().clone());
             let kept_volumes = volumes::kept(view, &desired, deployment.changes.keys());

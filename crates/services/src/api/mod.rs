@@ -10,6 +10,7 @@ mod events;
 mod fault;
 mod groups;
 mod info;
+mod installations;
 mod names;
 mod packages;
 mod pods;

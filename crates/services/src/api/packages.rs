@@ -5,25 +5,28 @@ use std::collections::BTreeMap;
 use proffer_marathon::status::{self, Cause, Explanation, ServiceDetail};
 use proffer_marathon::{PathId, Version};
 use proffer_plans::records::{Detail, Install, PodState, Preview, Summary, Update};
-use proffer_plans::{Error, Installation, PodId, Provenance, Release, Survey, Verb};
+use proffer_plans::{Actual, Error, Installation, PodId, Provenance, Release, Survey, Verb};
 use proffer_types::Role;
 use proffer_wire::from_proto::check_spec;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tracing::info;
 
-use super::access::Access;
 use super::call::Call;
 use super::fault::{Fault, Reply, ok, reply};
+use super::installations::{self, Quotas, find};
 use crate::packages::{OUTPUT, Snapshot};
 use crate::task_spec::Needs;
 
-/// Every installation is surveyed at each event of any of them.
-const INSTALLATIONS_MAX: usize = 256;
 const OPTIONS_BYTES_MAX: usize = 64 << 10;
 
-/// What is known about the generated values in each volume of a role.
-type Origins = BTreeMap<String, Provenance>;
+/// What the masters know about an installation's role.
+#[derive(Default)]
+struct Facts {
+    /// The generated values in each volume.
+    origins: BTreeMap<String, Provenance>,
+    quotas: Quotas,
+}
 
 /// What a change has to pass before it is stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -133,44 +136,26 @@ fn release(package: proffer_catalog::Package, given: Value) -> Result<Release, E
     Release::new(package, given)
 }
 
-fn find<'a>(access: &Access, snapshot: &'a Snapshot, name: &str) -> Result<&'a Installation, Fault> {
-    let found = snapshot.installations.get(name).filter(|installation| access.sees(&installation.role));
-    let missing = || format!("no package is installed as {name:?}; `proffer package list` shows the names");
-    Ok(found.ok_or_else(|| Fault::new(404, missing()))?)
-}
-
 async fn install(call: &Call) -> Reply {
     let Install { name, role, package, options, replace_options } = body(call)?;
     let name = name.unwrap_or_else(|| package.about().name.clone());
-    let parent = role.unwrap_or_else(|| call.view.desired.options().default_role.clone());
-    call.access.require(&format!("{parent}/{name}"))?;
-    let taken = format!("the name {name} is in use; choose another one with --name");
-    // They would have the same DNS names.
-    let tree = call.view.desired.tree();
-    if name.parse().is_ok_and(|id: PathId| tree.get(&id).is_some() || tree.services_in(&id).next().is_some())
-    {
-        return Err(Fault::new(409, taken));
-    }
+    let (access, view) = (call.access.clone(), call.view.clone());
+    let default_role = view.desired.options().default_role.clone();
+    let own = || access.only_role().filter(|_| !access.changes(&default_role)).map(str::to_owned);
+    let parent = role.or_else(own).unwrap_or_else(|| default_role.clone());
+    let role = format!("{parent}/{}", name.split('.').next().unwrap_or_default());
+    access.require(&role)?;
     let mut seed = [0; 32];
     getrandom::fill(&mut seed)
         .map_err(|error| Fault::new(500, format!("cannot generate a random number: {error}")))?;
-    let access = call.access.clone();
-    let origins = origins(call, &format!("{parent}/{name}")).await?;
-    commit(call, 201, Checks::GrantsAndRoom, origins, move |snapshot, now| {
+    let facts = facts(call, &role).await?;
+    commit(call, 201, Checks::GrantsAndRoom, facts, move |snapshot, now| {
+        let name =
+            installations::choose(&access, (snapshot, view.desired.tree()), &default_role, (&name, &parent))?;
         let earlier = snapshot.installations.get(&name).map(|earlier| &**earlier);
-        if earlier.is_some_and(|earlier| !access.sees(&earlier.role)) {
-            return Err(Fault::new(409, taken));
-        } else if earlier.is_none() && snapshot.installations.len() >= INSTALLATIONS_MAX {
-            return Err(Fault::new(
-                409,
-                format!("a cluster has at most {INSTALLATIONS_MAX} packages; uninstall one"),
-            ));
-        }
         // Options such as `auth` protect the data, and must not fall back to their defaults.
         let kept = earlier.filter(|earlier| {
-            earlier.is_uninstalled()
-                && earlier.role == format!("{parent}/{name}")
-                && earlier.release().package.about().name == package.about().name
+            earlier.is_uninstalled() && earlier.release().package.about().name == package.about().name
         });
         let release = release(package, merged(kept.filter(|_| !replace_options), &options))?;
         Ok(Installation::new((&name, &parent), release, earlier, seed, (&snapshot.actual, now))?)
@@ -187,11 +172,11 @@ async fn edit(
     let (access, name) = (call.access.clone(), name.to_owned());
     let snapshot = call.services.packages.snapshot();
     // A pod that starts may have a restored volume.
-    let origins = match checks {
-        Checks::GrantsAndRoom => origins(call, &find(&access, &snapshot, &name)?.role).await?,
-        _ => Origins::new(),
+    let facts = match checks {
+        Checks::GrantsAndRoom => facts(call, &find(&access, &snapshot, &name)?.role).await?,
+        _ => Facts::default(),
     };
-    commit(call, 200, checks, origins, move |snapshot, now| {
+    commit(call, 200, checks, facts, move |snapshot, now| {
         let old = find(&access, snapshot, &name)?;
         access.require(&old.role)?;
         Ok(edit(old, now)?)
@@ -199,17 +184,47 @@ async fn edit(
     .await
 }
 
-async fn origins(call: &Call, role: &str) -> Result<Origins, Fault> {
-    let origins =
-        call.services.packages.origins(&call.services.handle, role, |role| call.access.changes(role));
-    origins.await.map_err(|error| Fault::new(503, error))
+async fn facts(call: &Call, role: &str) -> Result<Facts, Fault> {
+    let packages = &call.services.packages;
+    let origins = packages.origins(&call.services.handle, role, |role| call.access.changes(role));
+    let origins = origins.await.map_err(|error| Fault::new(503, error))?;
+    let roles = packages.roles().await.map_err(|error| Fault::new(503, error))?;
+    Ok(Facts { origins, quotas: Quotas::new(role, roles) })
+}
+
+/// The preview of a change that needs room, with the limits and guarantees of its role.
+fn room(
+    quotas: &Quotas,
+    new: &Installation,
+    before: Option<&Installation>,
+    actual: &Actual,
+    now: u64,
+) -> Preview {
+    let (preview, more) = (new.preview(before, actual, now), new.unreserved(actual, now));
+    // Pods that waited before must not block the change that helps them.
+    let grows = before.is_none_or(|before| !before.unreserved(actual, now).contains(&more));
+    if let Some(why) = quotas.exceeded(&more).filter(|_| grows) {
+        return Preview { fits: false, missing: vec![why], ..preview };
+    }
+    if !preview.fits && quotas.guarantee(&more) && new.preview(before, &actual.reclaimed(), now).fits {
+        let warning =
+            format!("{} starts once tasks that borrow its role's guarantee have been preempted", new.name);
+        return Preview {
+            fits: true,
+            preempts: true,
+            missing: Vec::new(),
+            warnings: vec![warning],
+            ..preview
+        };
+    }
+    preview
 }
 
 async fn commit(
     call: &Call,
     status: u16,
     checks: Checks,
-    origins: Origins,
+    Facts { origins, quotas }: Facts,
     make: impl FnOnce(&Snapshot, u64) -> Result<Installation, Fault> + Send + 'static,
 ) -> Reply {
     let (access, dry_run) = (call.access.clone(), call.flag("dry_run", false)?);
@@ -226,8 +241,15 @@ async fn commit(
         if let Some(before) = before.filter(|_| needs_room) {
             new.check_sizes(before, &snapshot.actual)?;
         }
-        let preview = (dry_run || needs_room).then(|| new.preview(before, &snapshot.actual, now));
-        let preview = Preview { warnings, ..preview.unwrap_or_default() };
+        if before.is_none() && new.short_name() != new.name && access.changes_all() {
+            warnings.push(format!("its full name is {}, because {} is in use", new.name, new.short_name()));
+        }
+        let mut preview = match (needs_room, dry_run) {
+            (true, _) => room(&quotas, &new, before, &snapshot.actual, now),
+            (_, true) => new.preview(before, &snapshot.actual, now),
+            _ => Preview::default(),
+        };
+        preview.warnings.extend(warnings);
         if needs_room && !dry_run && !preview.fits {
             let advice = "Add agents, free resources, or choose smaller options with --set";
             let message = format!("{} does not fit. {}. {advice}", new.name, preview.missing.join(". "));
@@ -263,6 +285,7 @@ fn detail(call: &Call, snapshot: &Snapshot, installation: &Installation) -> Deta
     let survey = Survey::new(installation, &snapshot.actual, crate::now_ms());
     let mut detail = survey.describe(&|agent| call.view.agent_text(agent));
     detail.framework.clone_from(&call.view.framework);
+    detail.summary.name = installations::shown_name(&call.access, snapshot, installation);
     if !call.access.changes(&installation.role) {
         (detail.options, detail.given, detail.context, detail.secrets) = Default::default();
         let sentences =
@@ -279,22 +302,6 @@ fn summaries(call: &Call, all: bool) -> Vec<Summary> {
         .values()
         .filter(|it| call.access.sees(&it.role) && (all || !it.is_uninstalled()));
     shown.map(|installation| detail(call, &snapshot, installation).summary).collect()
-}
-
-/// Refuses a new service that would have the id or the DNS names of a package.
-pub(super) fn check_name(snapshot: &Snapshot, id: &PathId) -> Result<(), Fault> {
-    match id
-        .segments()
-        .next()
-        .and_then(|top| snapshot.installations.get(top))
-        .filter(|it| !it.is_uninstalled())
-    {
-        Some(package) => Err(Fault::new(
-            409,
-            format!("'/{}' is an installed package; choose another id than '{id}'", package.name),
-        )),
-        None => Ok(()),
-    }
 }
 
 /// The rows of packages in the list of services.

@@ -11,6 +11,7 @@ use proffer_planner::Agent;
 use proffer_types::container::{
     Burst, ExecutorSpec, SANDBOX_DIR, SECRETS_DIR, SERVICES_PROGRAM, SecretFile, Volume, VolumeSource,
 };
+use proffer_types::team::{CLUSTER_ROLE, EDGE_RESERVATION};
 use proffer_types::{
     ExecutorId, Quantities, Ranges, Resources, Role, TaskId, TaskLaunch, TaskSpec, features,
 };
@@ -23,7 +24,7 @@ const NAME: &str = "proffer-edge";
 const PROGRAM: &str = "proffer-services";
 const CERTIFICATE_FILE: &str = "edge.pem";
 /// What the executor and its task hold: CPUs in thousandths, and bytes of memory. HAProxy may use more if the node has it to spare.
-const EXECUTOR_HOLDS: (u64, u64) = (100, 128 << 20);
+const EXECUTOR_HOLDS: (u64, u64) = (EDGE_RESERVATION.0 - TASK_HOLDS.0, EDGE_RESERVATION.1 - TASK_HOLDS.1);
 const TASK_HOLDS: (u64, u64) = (10, 8 << 20);
 /// How long open connections have to end when a router is killed.
 const GRACE_MS: u64 = 12_000;
@@ -39,6 +40,18 @@ pub(crate) struct EdgeConfig {
     pub(crate) bind_advertised: bool,
     /// The role and name of a secret with the certificate and key for HTTPS.
     pub(crate) certificate: Option<(Role, String)>,
+}
+
+impl EdgeConfig {
+    /// A warning if a team's grant could cover the certificate's secret.
+    pub(crate) fn exposure(&self) -> Option<String> {
+        let (role, name) =
+            self.certificate.as_ref().filter(|(role, _)| role.components().next() != Some(CLUSTER_ROLE))?;
+        Some(format!(
+            "accounts that may launch tasks in {role} can read the edge proxy's key, the secret {role}/{name}: store a \
+             new key as {CLUSTER_ROLE}/edge, and name that in edge-certificate"
+        ))
+    }
 }
 
 impl From<&Config> for EdgeConfig {
@@ -88,7 +101,7 @@ pub(super) fn needs(config: &EdgeConfig) -> String {
 
 /// The launch of `agent`'s router on `offer`; `None` if it does not fit.
 pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64) -> Option<Launch> {
-    if offer.agent.0 != agent.id || !offer.role.is_public() {
+    if offer.agent.0 != agent.id || !offer.role.is_edge() {
         return None;
     }
     let (has, agent_ports) = (agent.features.as_ref()?, agent.total.get(PUBLIC_ROLE)?.ports.clone());
@@ -97,9 +110,14 @@ pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64
     let ports = [config.http_port, config.https_port].into_iter().filter(is_there);
     let ports = Ranges::new("ports", ports.map(|port| (u64::from(port), u64::from(port)))).ok()?;
     let holds = |(cpus, memory)| Quantities::scalars(cpus, memory, 0, 0);
-    let own = offer.resources.draw(&Resources::unreserved(holds(EXECUTOR_HOLDS).with_ports(ports)))?;
-    let resources =
-        offer.resources.checked_sub(&own).ok()?.draw(&Resources::unreserved(holds(TASK_HOLDS)))?;
+    let own = offer
+        .resources
+        .draw_reserved_first(&Resources::unreserved(holds(EXECUTOR_HOLDS).with_ports(ports)))?;
+    let resources = offer
+        .resources
+        .checked_sub(&own)
+        .ok()?
+        .draw_reserved_first(&Resources::unreserved(holds(TASK_HOLDS)))?;
 
     let mut executor = TaskSpec { resources: own, kill_grace_ms: GRACE_MS, ..TaskSpec::default() };
     let mut certificate = None;

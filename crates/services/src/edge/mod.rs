@@ -15,6 +15,7 @@ use proffer_client::{Offer, TaskView};
 use proffer_edge::{Claims, Generation, Report, Routes, Table};
 use proffer_marathon::Spec;
 use proffer_planner::{Actual, Desired, Instance, InstanceId, Plan, Route, Task};
+use proffer_types::team::EDGE_ROLE;
 use proffer_types::{SessionId, TaskId, TaskState};
 
 use calls::Call;
@@ -311,7 +312,7 @@ impl Edge {
                 wake.push(attempts.not_before_ms);
                 continue;
             }
-            plan.roles.insert(PUBLIC_ROLE.to_owned());
+            plan.roles.insert(EDGE_ROLE.to_owned());
             self.revive |= attempts.wanted_ms.is_none();
             attempts.wanted_ms.get_or_insert(now);
             let launch =
@@ -321,8 +322,8 @@ impl Edge {
             self.add_router(agent.id, launch.tasks[0].task_id.clone(), TaskState::Staging);
             self.calls.push(Call::Launch { offer: Box::new(offers.remove(at)), launch });
         }
-        if std::mem::take(&mut self.revive) && plan.roles.contains(PUBLIC_ROLE) {
-            plan.revive.insert(PUBLIC_ROLE.to_owned());
+        if std::mem::take(&mut self.revive) && plan.roles.contains(EDGE_ROLE) {
+            plan.revive.insert(EDGE_ROLE.to_owned());
         }
         wake
     }

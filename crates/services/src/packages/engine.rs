@@ -19,6 +19,7 @@ use super::store::Store;
 use super::{Change, Demand, Message, Snapshot, observe, secrets};
 use crate::active::Outcome;
 use crate::demand::Shapes;
+use crate::store::budget::Budget;
 use crate::{Error, agents, now_ms, store};
 
 /// How often the cluster is listed while a package waits for something, and otherwise. No event tells of room that others
@@ -61,13 +62,14 @@ impl Engine {
         handle: Handle,
         admin: AdminClient,
         tasks: &[TaskView],
+        budget: Budget,
         outcomes: mpsc::UnboundedSender<Outcome>,
     ) -> anyhow::Result<(Self, watch::Receiver<Arc<Snapshot>>)> {
         let (snapshots, receiver) = watch::channel(Arc::default());
         let mut engine = Self {
             handle,
             admin,
-            store: Store::default(),
+            store: Store::new(budget),
             origins: secrets::Origins::default(),
             state: Snapshot::default(),
             snapshots,
@@ -158,7 +160,7 @@ impl Engine {
     }
 
     async fn reload(&mut self) -> anyhow::Result<()> {
-        (self.store, self.state.installations) = Store::load(&self.handle).await?;
+        self.state.installations = self.store.load(&self.handle).await?;
         // Read afterwards, so that records from a backup are never taken for those of the generation before the restore.
         self.state.actual.set_generation(self.handle.generation());
         Ok(())
@@ -184,7 +186,7 @@ impl Engine {
         }
         let now = now_ms();
         for installation in Vec::from_iter(self.state.installations.values().cloned()) {
-            if let Err(error) = self.save(&installation, now).await? {
+            if let Err(error) = self.save(&installation, now, false).await? {
                 warn!(package = installation.name, %error, "cannot store the state of a package");
             }
         }
@@ -192,7 +194,7 @@ impl Engine {
         for change in std::mem::take(&mut self.changes) {
             let (installation, reply) = change(&self.state, now);
             let result = match installation {
-                Some(installation) => self.save(&installation, now).await?,
+                Some(installation) => self.save(&installation, now, true).await?,
                 None => Ok(()),
             };
             self.publish();
@@ -222,15 +224,25 @@ impl Engine {
     }
 
     /// Stores an installation with the facts that follow from it. The inner error means that nothing has changed.
-    async fn save(&mut self, installation: &Installation, now: u64) -> anyhow::Result<Result<(), Error>> {
+    async fn save(
+        &mut self,
+        installation: &Installation,
+        now: u64,
+        is_by_user: bool,
+    ) -> anyhow::Result<Result<(), Error>> {
         let (name, next) = (&installation.name, Survey::new(installation, &self.state.actual, now).settle());
         let next = next.map(|next| self.origins.apply(next, installation));
         if next.as_ref() == self.state.installations.get(name).map(Arc::as_ref) {
             return Ok(Ok(()));
         }
-        match self.store.put(&self.handle, name, next.as_ref()).await {
+        // Only a new release takes much room, and an uninstall must always be possible.
+        let old = self.state.installations.get(name);
+        let is_limited = is_by_user && old.is_none_or(|old| old.release() != installation.release());
+        match self.store.put(&self.handle, installation, next.as_ref(), is_limited).await {
             Ok(()) => {}
-            Err(refusal @ store::Error::Refused(_)) => return Ok(Err(Error::Storage(refusal.to_string()))),
+            Err(refusal @ (store::Error::Refused(_) | store::Error::OverShare { .. })) => {
+                return Ok(Err(Error::Storage(refusal.to_string())));
+            }
             Err(error) => return Err(error.into()),
         }
         if let Some(next) = next {

@@ -13,12 +13,14 @@ mod store;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use proffer_client::roles::RoleRow;
 use proffer_client::{AdminClient, Handle, Offer, TaskView};
 use proffer_plans::{Actual, Installation, TaskName};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::Error;
 use crate::active::Outcome;
+use crate::store::budget::Budget;
 pub(crate) use engine::OUTPUT;
 
 /// All installations and the cluster at one moment.
@@ -82,6 +84,11 @@ impl Packages {
         receiver.await.map_err(|_| Error::NotActive)?
     }
 
+    /// The roles that have settings or hold anything.
+    pub(crate) async fn roles(&self) -> Result<Vec<RoleRow>, proffer_client::admin::Error> {
+        self.admin.roles().await
+    }
+
     fn send(&self, message: Message) {
         // If the engine has stopped, the term is about to end.
         drop(self.messages.send(message));
@@ -101,9 +108,11 @@ impl Link {
         handle: Handle,
         admin: AdminClient,
         tasks: &[TaskView],
+        budget: Budget,
         outcomes: mpsc::UnboundedSender<Outcome>,
     ) -> anyhow::Result<(Self, impl Future<Output = anyhow::Error> + use<>)> {
-        let (engine, snapshots) = engine::Engine::load(handle, admin.clone(), tasks, outcomes).await?;
+        let (engine, snapshots) =
+            engine::Engine::load(handle, admin.clone(), tasks, budget, outcomes).await?;
         let (messages, inbox) = mpsc::unbounded_channel();
         Ok((
             Self { packages: Packages { snapshots, messages, admin }, demand: Demand::default() },

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_client::Labels;
-use proffer_client::volumes::Volume as VolumeRow;
+use proffer_client::rows::AgentRow;
+use proffer_client::volumes::{Reservation, Volume as VolumeRow};
 use proffer_plans::{Agent, AgentState, Volume, VolumeState};
 use proffer_types::text::hex;
-use proffer_types::{Reason, Status, TaskState};
+use proffer_types::{Quantities, Reason, Resources, Status, TaskState};
 use proffer_wire::from_proto::reserved_amounts;
 
 use crate::agents::Listing;
@@ -20,7 +21,12 @@ pub(super) fn labels(claim: &str) -> Labels {
 }
 
 pub(super) fn agents(listing: &Listing) -> BTreeMap<u64, Agent> {
-    let mut agents = BTreeMap::new();
+    let (mut agents, mut dynamic) = (BTreeMap::new(), BTreeMap::<u64, Vec<_>>::new());
+    listing
+        .reservations
+        .iter()
+        .filter(|it| it.dynamic)
+        .for_each(|it| dynamic.entry(it.agent_id).or_default().push(it));
     for (row, _, free) in listing.resources() {
         let state = match () {
             () if !row.connected || row.state == "UNREACHABLE" => AgentState::Away,
@@ -34,6 +40,7 @@ pub(super) fn agents(listing: &Listing) -> BTreeMap<u64, Agent> {
             state,
             features: row.features.clone(),
             free: free.unreserved_part().cloned().unwrap_or_default(),
+            lent: lent(row, dynamic.get(&row.id.0).map_or(&[], Vec::as_slice)),
             reserved: BTreeMap::new(),
         };
         agents.insert(row.id.0, agent);
@@ -47,6 +54,13 @@ pub(super) fn agents(listing: &Listing) -> BTreeMap<u64, Agent> {
         }
     }
     agents
+}
+
+/// A row has what tasks use of dynamic reservations among its unreserved amounts.
+fn lent(agent: &AgentRow, reservations: &[&Reservation]) -> Quantities {
+    let used = reservations.iter().filter_map(|row| reserved_amounts(row.used.clone()).ok());
+    let unreserved = |all: &Resources| all.unreserved_part().cloned().unwrap_or_default();
+    used.fold(unreserved(&agent.used), |rest, used| rest.without(&unreserved(&used.flattened())))
 }
 
 pub(super) fn volumes(listing: &Listing) -> BTreeMap<String, Volume> {

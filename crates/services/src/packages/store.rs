@@ -8,7 +8,10 @@ use proffer_client::sealed::{Sealed, role_of};
 use proffer_client::{Expect, Handle, StateWrite, admin};
 use proffer_plans::Installation;
 use proffer_types::Role;
+use proffer_types::team::team_of;
 
+use crate::store::budget::{Accounts, Budget};
+use crate::store::record::Usage;
 use crate::store::{Error, decode, encode, record, unreadable};
 
 const PREFIX: &str = "package:";
@@ -22,6 +25,7 @@ pub(super) struct Store {
     /// The records that are not encrypted.
     plain: BTreeSet<String>,
     asked_ms: u64,
+    budget: Budget,
 }
 
 impl From<admin::Error> for Error {
@@ -34,8 +38,16 @@ impl From<admin::Error> for Error {
 }
 
 impl Store {
-    pub(super) async fn load(handle: &Handle) -> Result<(Self, BTreeMap<String, Arc<Installation>>), Error> {
-        let (mut store, mut installations) = (Self::default(), BTreeMap::new());
+    pub(super) fn new(budget: Budget) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
+    pub(super) async fn load(
+        &mut self,
+        handle: &Handle,
+    ) -> Result<BTreeMap<String, Arc<Installation>>, Error> {
+        let (mut store, mut installations) = (Self::new(self.budget.clone()), BTreeMap::new());
+        let mut used = Accounts::default();
         for (key, stored) in record::join(handle.get_state(PREFIX).await?) {
             let (size, is_plain) = (stored.len(), role_of(&stored).is_none());
             let packed = match is_plain {
@@ -44,19 +56,23 @@ impl Store {
             };
             let value = record::unpack(&packed).map_err(|error| unreadable(&key, error))?;
             let installation: Installation = decode(&key, &value)?;
+            used.replace(team_of(&installation.role), Usage::default(), Usage::of(&key, size));
             store.sizes.insert(installation.name.clone(), size);
             store.plain.extend(is_plain.then(|| installation.name.clone()));
             installations.insert(installation.name.clone(), Arc::new(installation));
         }
-        Ok((store, installations))
+        store.budget.packages.set(used);
+        *self = store;
+        Ok(installations)
     }
 
-    /// Replaces or deletes a record atomically. The session fences other writers.
+    /// Replaces or deletes a record atomically, within its team's share if `is_limited`. The session fences other writers.
     pub(super) async fn put(
         &mut self,
         handle: &Handle,
-        name: &str,
+        Installation { name, role, .. }: &Installation,
         new: Option<&Installation>,
+        is_limited: bool,
     ) -> Result<(), Error> {
         let (mut stored, mut is_plain) = (Vec::new(), false);
         if let Some(new) = new {
@@ -67,9 +83,16 @@ impl Store {
             };
         }
         let (mut writes, old) = (Vec::new(), self.sizes.get(name).copied().unwrap_or(0));
-        record::write_packed(&mut writes, &format!("{PREFIX}{name}"), old, &stored);
+        let (key, before) = (format!("{PREFIX}{name}"), self.budget.packages.get());
+        let mut used = before.clone();
+        used.replace(team_of(role), Usage::of(&key, old), Usage::of(&key, stored.len()));
+        if is_limited {
+            used.check(&before, &self.budget.services.get(), team_of(role))?;
+        }
+        record::write_packed(&mut writes, &key, old, &stored);
         let writes = writes.into_iter().map(|(key, value)| StateWrite { key, value, expect: Expect::Any });
         handle.put_state(writes.collect()).await?;
+        self.budget.packages.set(used);
         _ = if new.is_none() {
             self.sizes.remove(name)
         } else {
@@ -92,7 +115,7 @@ impl Store {
         self.asked_ms = now;
         for installation in self.plain.clone().iter().filter_map(|name| installations.get(name)) {
             let Ok(Sealed::Values(_)) = seal(handle, installation, Vec::new()).await else { break };
-            match self.put(handle, &installation.name, Some(installation)).await {
+            match self.put(handle, installation, Some(installation), false).await {
                 Err(error @ Error::Refused(_)) => {
                     tracing::warn!(package = installation.name, %error, "cannot encrypt the state of a package");
                 }

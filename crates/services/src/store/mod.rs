@@ -11,20 +11,23 @@
 //!
 //! Except for `format`, each value is a [`record`].
 
+pub(crate) mod budget;
 pub(crate) mod record;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proffer_client::{CallError, Expect, Handle, StateEntry, StateWrite};
 use proffer_marathon::{Options, PathId, Service, Tree};
 use proffer_planner::Desired;
-use proffer_types::limits::{STATE_BYTES_MAX, STATE_KEYS_MAX, STATE_PUT_BYTES_MAX, STATE_WRITES_MAX};
+use proffer_types::limits::{STATE_PUT_BYTES_MAX, STATE_WRITES_MAX};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tracing::{error, warn};
 
+use budget::{Accounts, Budget, CAPACITY, team_of_key};
 use record::{Usage, Write};
 
 const FORMAT_KEY: &str = "format";
@@ -33,8 +36,6 @@ const STATE: &str = "state/";
 const JOURNAL: &str = "journal";
 /// How many versions of a service are stored, with the current one.
 pub const VERSIONS_MAX: usize = 50;
-/// Above this, a service that changes gives up its oldest versions, so that history never fills the store.
-const HISTORY_BUDGET: Usage = Usage { keys: STATE_KEYS_MAX / 2, bytes: STATE_BYTES_MAX / 2 };
 
 /// Why the state could not be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +43,13 @@ pub(crate) enum Error {
     /// Nothing has changed.
     #[error("the state store refused the change: {0}")]
     Refused(String),
+    /// Nothing has changed, and the same write without the user's change would succeed.
+    #[error(
+        "{team} would have {} MiB of definitions, which is more than its share of the state store; remove some of its \
+         services or packages",
+        bytes >> 20
+    )]
+    OverShare { team: String, bytes: usize },
     /// What is stored is unknown, and must be loaded again.
     #[error("{0}")]
     Lost(String),
@@ -98,7 +106,8 @@ pub(crate) struct Store {
     /// The size of each record under `state/`.
     sizes: BTreeMap<String, usize>,
     histories: BTreeMap<PathId, History>,
-    used: Usage,
+    used: Accounts,
+    budget: Budget,
 }
 
 /// The writes of a change, and their effect on a [`Store`].
@@ -107,14 +116,18 @@ struct Delta {
     writes: Vec<Write>,
     sizes: Vec<(String, usize)>,
     histories: Vec<(PathId, History)>,
-    used: Usage,
+    used: Accounts,
+    /// What the packages have.
+    others: Accounts,
+    /// The teams whose services or groups it adds or changes.
+    authors: BTreeSet<String>,
 }
 
 impl Delta {
     /// Replaces or deletes a record that has `old` bytes. Returns the new size.
     fn write(&mut self, key: &str, old: usize, value: Option<&[u8]>) -> usize {
         let new = record::write(&mut self.writes, key, old, value);
-        self.used = self.used.plus(Usage::of(key, new)).minus(Usage::of(key, old));
+        self.used.replace(team_of_key(key), Usage::of(key, old), Usage::of(key, new));
         new
     }
 }
@@ -122,8 +135,8 @@ impl Delta {
 impl Store {
     /// Reads the desired state, after it has completed any interrupted change.
     pub(crate) async fn load(backend: &impl Backend, options: Options) -> Result<(Self, Desired), Error> {
-        let (sizes, histories, used) = Default::default();
-        let mut store = Self { revision: Expect::Absent, sizes, histories, used };
+        let (sizes, histories, used, budget) = Default::default();
+        let mut store = Self { revision: Expect::Absent, sizes, histories, used, budget };
         match backend.get(FORMAT_KEY).await?.into_iter().find(|entry| entry.key == FORMAT_KEY) {
             None => store.put(backend, Vec::new()).await?,
             Some(entry) if entry.value == FORMAT.as_bytes() => {
@@ -145,7 +158,7 @@ impl Store {
             if name.starts_with("service:") {
                 let StoredService { service, history } = decode(&key, &value)?;
                 for (time, bytes) in &history {
-                    store.used = store.used.plus(Usage::of(&history_key(service.id(), *time), *bytes));
+                    store.count(&history_key(service.id(), *time), *bytes);
                 }
                 store.histories.insert(service.id().clone(), history);
                 services.push(Arc::new(service));
@@ -157,32 +170,53 @@ impl Store {
             } else {
                 others.push((name.to_owned(), value));
             }
-            store.used = store.used.plus(Usage::of(&key, stored.len()));
+            store.count(&key, stored.len());
             store.sizes.insert(key, stored.len());
         }
+        store.budget.services.set(store.used.clone());
         let desired = Desired::load(Tree::from_parts(services, groups), options, others);
         Ok((store, desired.map_err(|why| unreadable(STATE, why))?))
     }
 
-    /// The size of everything that is stored.
-    pub(crate) fn bytes(&self) -> usize {
-        self.used.bytes
+    fn count(&mut self, key: &str, bytes: usize) {
+        self.used.replace(team_of_key(key), Usage::default(), Usage::of(key, bytes));
     }
 
-    /// Replaces the stored state `old` by `new`, atomically.
+    /// The size of everything that is stored for services.
+    pub(crate) fn bytes(&self) -> usize {
+        self.used.total.bytes
+    }
+
+    /// Where the packages report what they store.
+    pub(crate) fn budget(&self) -> Budget {
+        self.budget.clone()
+    }
+
+    /// Whether some team may be near its share.
+    pub(crate) fn is_crowded(&self) -> bool {
+        let used = self.used.total.plus(self.budget.packages.get().total);
+        used.plus(used).exceeds(CAPACITY)
+    }
+
+    /// Replaces the stored state `old` by `new`, atomically. The planner's own changes may exceed a team's share.
     pub(crate) async fn commit(
         &mut self,
         backend: &impl Backend,
         old: &Desired,
         new: &Desired,
+        is_by_user: bool,
     ) -> Result<(), Error> {
-        let Delta { writes, sizes, histories, used } = self.delta(old, new);
-        if call_length(&writes) == writes.len() {
-            self.put(backend, writes).await?;
-        } else {
-            self.journal(backend, writes, used).await?;
+        let Delta { writes, sizes, histories, used, others, authors } = self.delta(old, new);
+        authors.iter().filter(|_| is_by_user).try_for_each(|team| used.check(&self.used, &others, team))?;
+        let result = match call_length(&writes) == writes.len() {
+            true => self.put(backend, writes).await,
+            false => self.journal(backend, writes, used.clone(), others.total).await,
+        };
+        if result.is_ok() {
+            self.used = used;
         }
-        self.used = used;
+        self.budget.services.set(self.used.clone());
+        result?;
         for (key, bytes) in sizes {
             _ = if bytes == 0 { self.sizes.remove(&key) } else { self.sizes.insert(key, bytes) };
         }
@@ -197,8 +231,19 @@ impl Store {
     }
 
     fn delta(&self, old: &Desired, new: &Desired) -> Delta {
-        let mut delta = Delta { used: self.used, ..Delta::default() };
+        let mut delta =
+            Delta { used: self.used.clone(), others: self.budget.packages.get(), ..Delta::default() };
         let mut records = new.writes_since(old);
+        // A removal changes the versions of groups, and must always be possible.
+        let is_authored = |name: &str| {
+            let group = name.strip_prefix("group:").and_then(|id| PathId::from_safe(id).ok());
+            let is_new = |id: PathId| {
+                let dependencies =
+                    |desired: &Desired| desired.tree().group(&id).map(|it| it.dependencies.clone());
+                dependencies(old) != dependencies(new)
+            };
+            name.starts_with("service:") || group.is_some_and(is_new)
+        };
         if !new.same_tree(old) {
             let (old, new) = (old.tree(), new.tree());
             for id in new.changed_since(old) {
@@ -216,6 +261,9 @@ impl Store {
         }
         for (name, value) in records {
             let key = format!("{STATE}{name}");
+            if value.is_some() && is_authored(&name) {
+                delta.authors.insert(team_of_key(&key).to_owned());
+            }
             let bytes = delta.write(&key, self.sizes.get(&key).copied().unwrap_or(0), value.as_deref());
             delta.sizes.push((key, bytes));
         }
@@ -236,7 +284,9 @@ impl Store {
             is_latest && new.is_some_and(|new| new.version != old.version)
         });
         let kept = if new.is_some() { VERSIONS_MAX - 1 - usize::from(replaced.is_some()) } else { 0 };
-        while !history.is_empty() && (history.len() > kept || delta.used.exceeds(HISTORY_BUDGET)) {
+        // A team that holds much gives up the oldest versions, so that history never fills the store.
+        let team = team_of_key(&history_key(id, 0)).to_owned();
+        while !history.is_empty() && (history.len() > kept || delta.used.is_large(&delta.others, &team)) {
             let (time, bytes) = history.remove(0);
             delta.write(&history_key(id, time), bytes, None);
         }
@@ -252,7 +302,8 @@ impl Store {
         &mut self,
         backend: &impl Backend,
         mut writes: Vec<Write>,
-        after: Usage,
+        mut after: Accounts,
+        others: Usage,
     ) -> Result<(), Error> {
         // Deletions first, so that the store never holds more than before or after the change.
         writes.sort_by_key(|(_, value)| value.is_some());
@@ -260,10 +311,11 @@ impl Store {
         let journal =
             Usage::of(JOURNAL, record::write(&mut parts, JOURNAL, 0, Some(&record::serialize(&writes))));
         // Once the journal is committed, the store must not refuse any of its writes.
-        if after.plus(journal).exceeds(Usage { keys: STATE_KEYS_MAX - 1, bytes: STATE_BYTES_MAX - (1 << 20) })
-        {
+        after.replace("", Usage::default(), journal);
+        if after.total.plus(others).exceeds(CAPACITY) {
             return Err(Error::Refused("it is full; remove services, or change fewer at once".into()));
         }
+        self.budget.services.set(after);
         let removals: Vec<Write> = parts.iter().map(|(key, _)| (key.clone(), None)).collect();
         // The record exists once its first part does.
         parts.reverse();
@@ -286,9 +338,36 @@ impl Store {
         if let Some((_, stored)) = record::join(parts).pop() {
             let bytes = record::unpack(&stored).map_err(|error| unreadable(JOURNAL, error))?;
             let writes = record::deserialize(&bytes).ok_or_else(|| unreadable(JOURNAL, "it is truncated"))?;
-            self.put_all(backend, writes).await?;
+            match self.put_all(backend, writes.clone()).await {
+                Err(Error::Refused(_)) => return self.replay_when_full(backend, writes, removals).await,
+                other => other?,
+            }
         }
         self.put_all(backend, removals).await
+    }
+
+    /// Makes room for a journal that does not fit beside its own record, which earlier versions could commit. First the
+    /// record goes, then the earlier versions of services.
+    async fn replay_when_full(
+        &mut self,
+        backend: &impl Backend,
+        writes: Vec<Write>,
+        removals: Vec<Write>,
+    ) -> Result<(), Error> {
+        self.put_all(backend, removals).await?;
+        let mut result = self.put_all(backend, writes.clone()).await;
+        if matches!(result, Err(Error::Refused(_))) {
+            warn!("the state store is full: deleting the earlier versions of services");
+            let history = backend.get("history/").await?.into_iter().map(|entry| (entry.key, None));
+            self.put_all(backend, history.collect()).await?;
+            let current = writes.into_iter().filter(|(key, _)| key.starts_with(STATE));
+            result = self.put_all(backend, current.collect()).await;
+        }
+        if let Err(refusal @ Error::Refused(_)) = &result {
+            error!(%refusal, "the last change of services is stored only in part; review `proffer service list`");
+            return Ok(());
+        }
+        result
     }
 
     async fn put_all(&mut self, backend: &impl Backend, mut writes: Vec<Write>) -> Result<(), Error> {

@@ -16,14 +16,14 @@ pub(crate) type Write = (String, Option<Vec<u8>>);
 
 /// What counts towards the limits of the state store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Usage {
+pub(crate) struct Usage {
     pub(super) keys: usize,
     pub(super) bytes: usize,
 }
 
 impl Usage {
     /// Of a record with `bytes` after compression; 0 if it does not exist.
-    pub(super) fn of(key: &str, bytes: usize) -> Self {
+    pub(crate) fn of(key: &str, bytes: usize) -> Self {
         let keys = bytes.div_ceil(PART_BYTES);
         Self { keys, bytes: bytes + keys * (key.len() + SUFFIX_BYTES) }
     }

@@ -109,7 +109,7 @@ async fn fifty_versions_are_kept_and_go_with_their_service() {
         let text = noise(version, if version == 55 { 200_000 } else { 8 });
         let app = json!({"id": "/a/b", "cmd": "x", "labels": {"text": text}});
         let next = changed(&desired, version, |edit| put(edit, &app));
-        store.commit(&memory, &desired, &next).await.unwrap();
+        store.commit(&memory, &desired, &next, true).await.unwrap();
         desired = next;
         if version % 11 == 0 {
             let (again, loaded) = memory.load().await;
@@ -128,7 +128,7 @@ async fn fifty_versions_are_kept_and_go_with_their_service() {
     assert!(history(&memory, &id("/a")).await.unwrap().is_empty());
 
     let next = changed(&desired, 61, |edit| assert!(edit.remove_group(&id("/a"))));
-    store.commit(&memory, &desired, &next).await.unwrap();
+    store.commit(&memory, &desired, &next, true).await.unwrap();
     assert_eq!(
         (memory.keys("history/"), memory.keys("state/service:"), memory.keys("state/group:a")),
         (0, 0, 0)
@@ -141,7 +141,7 @@ async fn a_large_change_is_atomic_wherever_it_is_interrupted() {
     let start = Memory::default();
     let (mut store, empty) = start.load().await;
     let old = changed(&empty, 1, |edit| put(edit, &json!({"id": "/old", "cmd": "x"})));
-    store.commit(&start, &empty, &old).await.unwrap();
+    store.commit(&start, &empty, &old, true).await.unwrap();
     let new = changed(&old, 2, |edit| {
         edit.remove(&id("/old"));
         for n in 0..60 {
@@ -153,7 +153,7 @@ async fn a_large_change_is_atomic_wherever_it_is_interrupted() {
         let memory = start.clone();
         let mut store = memory.load().await.0;
         memory.lost_from.set(Some(memory.puts.get() + calls));
-        let result = store.commit(&memory, &old, &new).await;
+        let result = store.commit(&memory, &old, &new, true).await;
         memory.lost_from.set(None);
         let loaded = memory.load().await.1;
         let is_new = loaded.tree().get(&id("/old")).is_none();
@@ -170,9 +170,9 @@ async fn a_large_change_is_atomic_wherever_it_is_interrupted() {
 
     // A refusal leaves nothing, and the store stays usable.
     start.full_at.set(Some(start.puts.get() + 2));
-    assert!(matches!(store.commit(&start, &old, &new).await, Err(Error::Refused(_))));
+    assert!(matches!(store.commit(&start, &old, &new, true).await, Err(Error::Refused(_))));
     assert_eq!((start.keys(JOURNAL), start.keys("state/service:")), (0, 1));
-    store.commit(&start, &old, &old).await.unwrap();
+    store.commit(&start, &old, &old, true).await.unwrap();
 }
 
 #[tokio::test]
@@ -180,8 +180,8 @@ async fn a_restored_backup_and_a_newer_format_are_noticed() {
     let memory = Memory::default();
     let (mut store, desired) = memory.load().await;
     let backup = memory.clone();
-    store.commit(&memory, &desired, &desired).await.unwrap();
-    assert!(matches!(store.commit(&backup, &desired, &desired).await, Err(Error::Lost(_))));
+    store.commit(&memory, &desired, &desired, true).await.unwrap();
+    assert!(matches!(store.commit(&backup, &desired, &desired, true).await, Err(Error::Lost(_))));
 
     memory.entries.borrow_mut().insert(FORMAT_KEY.into(), (b"2".to_vec(), 9));
     let error = Store::load(&memory, Options::default()).await.unwrap_err().to_string();
@@ -214,4 +214,48 @@ async fn format_1_is_still_read() {
     );
     let earlier = history(&memory, &web).await.unwrap();
     assert_eq!(earlier[0].spec.as_app().unwrap().cmd.as_deref(), Some("one"));
+}
+
+#[tokio::test]
+async fn a_team_that_has_filled_its_share_leaves_room_for_another() {
+    let memory = Memory::default();
+    let (mut store, mut desired) = memory.load().await;
+    let mut packages = Accounts::default();
+    packages.replace("red", Usage::default(), Usage { keys: 1, bytes: CAPACITY.bytes / 16 * 15 - 30_000 });
+    store.budget().packages.set(packages);
+    let mut add = async |name: &str, now| {
+        let app = json!({"id": name, "cmd": "x", "labels": {"text": noise(now, 30_000)}});
+        let next = changed(&desired, now, |edit| put(edit, &app));
+        store.commit(&memory, &desired, &next, true).await.map(|()| desired = next)
+    };
+    add("/red/a", 1).await.unwrap();
+    assert!(matches!(add("/red/b", 2).await, Err(Error::OverShare { team, .. }) if team == "red"));
+    add("/blue/a", 3).await.unwrap();
+    add("/blue/a", 4).await.unwrap();
+    assert_eq!(memory.keys("history/blue_a/"), 1, "it keeps its versions");
+    let removed = changed(&desired, 5, |edit| _ = edit.remove(&id("/red/a")));
+    store.commit(&memory, &desired, &removed, true).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_journal_needs_room_beside_the_packages_and_never_blocks_the_start() {
+    let memory = Memory::default();
+    let (mut store, empty) = memory.load().await;
+    let large = changed(&empty, 1, |edit| {
+        for n in 0..60 {
+            put(edit, &json!({"id": format!("/g/s{n}"), "cmd": "x", "labels": {"text": noise(n, 60_000)}}));
+        }
+    });
+    let mut packages = Accounts::default();
+    packages.replace("red", Usage::default(), Usage { keys: 1, bytes: CAPACITY.bytes - (3 << 20) });
+    store.budget().packages.set(packages);
+    assert!(matches!(store.commit(&memory, &empty, &large, false).await, Err(Error::Refused(_))));
+
+    // An earlier version committed such a journal.
+    let mut parts = Vec::new();
+    record::write(&mut parts, JOURNAL, 0, Some(&record::serialize(&store.delta(&empty, &large).writes)));
+    store.put_all(&memory, parts).await.unwrap();
+    memory.full_at.set(Some(memory.puts.get() + 1));
+    assert_same(&memory.load().await.1, &large);
+    assert_eq!(memory.keys(JOURNAL), 0);
 }

@@ -101,8 +101,13 @@ pub(crate) fn build(
 
 fn roles(spec: &Spec) -> Result<Vec<Role>, Invalid> {
     let own = Role::new(spec.role()).map_err(|error| Invalid::rule("/role", error.to_string()))?;
-    let public = Some(Role::public()).filter(|public| *public != own && spec.accepts(public.as_str()));
-    Ok([own].into_iter().chain(public).collect())
+    if !spec.accepts(Role::public().as_str()) {
+        return Ok(vec![own]);
+    }
+    let public = own.on_public().map_err(|error| Invalid::rule("/role", error.to_string()))?;
+    // The edge proxy needs the ports below 1024, so they take a grant on the public agents as a whole.
+    let is_privileged = spec.ports().iter().any(|port| (1..1_024).contains(&port.host_port));
+    Ok([own, public].into_iter().chain(is_privileged.then(Role::public)).collect())
 }
 
 /// The tasks of an instance with arbitrary host ports.

@@ -150,7 +150,7 @@ fn a_service_takes_the_permissions_of_proffer_run() {
         let rights = Rights::Granted(grants.iter().map(|grant| Grant::parse(grant).unwrap()).collect());
         needs.authorise(&caller, &rights).is_ok()
     };
-    let all = ["framework:shop", "framework:slave_public", "framework:ads"];
+    let all = ["framework:shop", "framework:slave_public/shop", "framework:ads"];
     assert!(allows(&needs, &all));
     for missing in all {
         let fewer: Vec<&str> = all.into_iter().filter(|grant| *grant != missing).collect();
