@@ -420,10 +420,30 @@ impl AdminClient {
         self.ask("read a task's output", async |mut c| c.read_logs(request.clone()).await).await
     }
 
+    /// Finds the leader and learns the cluster's time, with a read that any grant allows. Returns the leader, if the
+    /// response names it.
+    pub(crate) async fn greet(&self) -> Result<Option<String>, Error> {
+        match self.status().await {
+            Ok((_, summary)) => Ok(Some(summary.leader)),
+            Err(denial) if denial.refused().is_some_and(|it| it.kind == crate::RefusedKind::Denied) => {
+                let what = "read the cluster's time";
+                // The role `*` has no reservations.
+                let read = |mut c: AdminServiceClient<Channel>| async move {
+                    let request =
+                        pb::ListReservationsRequest { read: fresh(), role: "*".into(), ..Default::default() };
+                    c.list_reservations(request).await
+                };
+                let answer = self.ask(what, read).await;
+                self.seen_in(what, answer.map_err(|_| denial)?.view).map(|()| None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// A request id, with the cluster's time: without that a repetition could not be told from a replay of old.
     pub(crate) async fn new_call(&self) -> Result<AdminId, Error> {
         if self.known(|known| known.time).is_none() {
-            self.status().await?;
+            self.greet().await?;
         }
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| Error::Random(error.to_string()))?;

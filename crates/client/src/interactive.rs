@@ -555,10 +555,10 @@ impl AdminClient {
         }
     }
 
-    /// Finds the leader by a request for the cluster's status.
+    /// Finds the leader by a read.
     pub(crate) async fn leading(&self, what: &'static str) -> Result<AdminServiceClient<Channel>, Error> {
-        let (_, summary) = self.status().await?;
-        let leader = self.leader().unwrap_or(summary.leader);
+        let named = self.greet().await?;
+        let leader = self.leader().or(named).unwrap_or_default();
         self.client(&leader).map_err(|failure| match failure {
             Failure::Refused(refused) => Error::Refused { what, refused },
             Failure::Transport(why) => unavailable(what, why),

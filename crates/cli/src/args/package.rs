@@ -141,7 +141,7 @@ pub(crate) struct InstallArgs {
     /// The name of this installation and of its sub-command [default: the package's].
     #[arg(long, value_parser = word)]
     pub(crate) name: Option<String>,
-    /// The installation uses the role ROLE/NAME [default: services].
+    /// The installation uses the role ROLE/NAME [default: services, or the only role that your grants cover].
     #[arg(long)]
     pub(crate) role: Option<String>,
     /// Over kept volumes, start from the default options instead of the earlier ones.

@@ -104,7 +104,14 @@ pub(crate) async fn agent(cluster: &Cluster, given: &str) -> Result<AgentId, Fai
         Ok(id) => return Ok(id),
         Err(failure) => failure,
     };
-    if failure.code != Code::NotFound {
+    // The policy `framework` manages volumes, but does not list agents.
+    if let (Code::Denied, Ok((cell, id))) = (failure.code, AgentId::parse(given)) {
+        cluster.admin.reservations(&VolumeFilter { agent: Some(id), ..VolumeFilter::default() }).await?;
+        return if cell == cluster.cell() { Ok(id) } else { Err(failure) };
+    } else if failure.code == Code::Denied {
+        return Err(failure
+            .next("or name the agent by its full id, as offers and `proffer volume list -o json` show it"));
+    } else if failure.code != Code::NotFound {
         return Err(failure);
     }
     let agents = cluster.admin.agents().await?;

@@ -78,11 +78,9 @@ fn workload(spec: &Spec, agents: &[AgentRow], warnings: &mut Vec<String>) -> Res
     let fixed = Ranges::new("ports", fixed).map_err(|error| invalid(error.to_string()))?;
     let is_public = spec.accepts(Role::public().as_str()) && !spec.accepts("*");
     Ok(Workload {
-        role: if is_public {
-            Role::public()
-        } else {
-            Role::new(spec.role()).map_err(|why| invalid(why.to_string()))?
-        },
+        role: Role::new(spec.role())
+            .and_then(|role| if is_public { role.on_public() } else { Ok(role) })
+            .map_err(|why| invalid(why.to_string()))?,
         resources: Quantities::scalars(need.milli_cpus, need.mem_bytes, need.disk_bytes, 0)
             .with_ports(fixed)
             .into(),

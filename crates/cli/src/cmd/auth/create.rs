@@ -8,7 +8,7 @@ use serde_json::json;
 use super::tokens;
 use crate::args::access::TokenArgs;
 use crate::fail::{Code, Failure};
-use crate::render::{Out, text};
+use crate::render::{Out, tell, text};
 
 pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> Result<(), Failure> {
     let access = access::get(admin).await?;
@@ -23,12 +23,14 @@ pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> R
     let mut users = args.as_user.clone();
     users.sort();
     users.dedup();
+    let asked =
+        Vec::from_iter(args.grant.iter().map(|grant| Grant { users: users.clone(), ..grant.clone() }));
+    let notice = before.map(|before| compare(before, &asked)).transpose()?.flatten();
     let (mut granted, mut token) = (Vec::new(), None);
     let steps = async {
-        for grant in &args.grant {
-            let grant = Grant { users: users.clone(), ..grant.clone() };
-            tokens::grant(admin, account, &grant).await?;
-            granted.extend(tokens::change_grant(account, &grant).grant);
+        for grant in &asked {
+            tokens::grant(admin, account, grant).await?;
+            granted.extend(tokens::change_grant(account, grant).grant);
         }
         let made = tokens::account_token(admin, pin, account, args.ttl, &args.from).await?;
         token = Some(made.id.clone());
@@ -38,7 +40,12 @@ pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> R
             &made.text,
         )
     };
-    let Err(failure) = steps.await else { return Ok(()) };
+    let Err(failure) = steps.await else {
+        // Also with --quiet: it is about who can do what.
+        notice.into_iter().for_each(|notice| tell!("proffer: {notice}"));
+        asked.iter().for_each(|grant| super::warn_if_shared(account, grant));
+        return Ok(());
+    };
     for order in undo(account, before, &granted, token) {
         if access::change(admin, order).await.is_err_and(|error| !error.is_not_found()) {
             let what = format!("{}. The outcome is unknown: {account} may keep the new grants", failure.what);
@@ -46,6 +53,36 @@ pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> R
         }
     }
     Err(failure)
+}
+
+/// All tokens of an account have the same grants. Refuses a token that would have more than was `asked` for, and
+/// otherwise returns what its author should know.
+fn compare(account: &Account, asked: &[Grant]) -> Result<Option<String>, Failure> {
+    let name = text::clean(&account.name);
+    let held = Vec::from_iter(account.grants.iter().map(|grant| (grant, tokens::parse_grant(grant))));
+    let list = |grants: Vec<&access::Grant>| {
+        Vec::from_iter(grants.into_iter().map(super::status::grant_text)).join(", ")
+    };
+    if asked.is_empty() {
+        return Ok(Some(format!(
+            "the token has the grants of the existing account {name}: {}",
+            list(account.grants.iter().collect())
+        )));
+    }
+    let is_asked =
+        |held: &Option<Grant>| held.as_ref().is_some_and(|held| asked.iter().any(|it| it.includes(held)));
+    let more = Vec::from_iter(held.iter().filter(|(_, parsed)| !is_asked(parsed)).map(|(grant, _)| *grant));
+    if !more.is_empty() {
+        let what = format!("account {name} already exists, and its token would also have {}", list(more));
+        let next = format!(
+            "choose another name; or, for a token with all grants of {name}, add grants with `proffer auth grant {name} \
+             GRANT` and omit --grant"
+        );
+        return Err(Failure::new(Code::Conflict, what).next(next));
+    }
+    let is_held = |asked: &Grant| held.iter().flat_map(|(_, parsed)| parsed).any(|held| held.includes(asked));
+    let widens = !account.tokens.is_empty() && !asked.iter().all(is_held);
+    Ok(widens.then(|| format!("account {name} already exists: its other tokens have the new grants too")))
 }
 
 /// The orders that bring an account back to how it was `before`.

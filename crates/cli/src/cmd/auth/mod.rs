@@ -32,6 +32,7 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
         AuthVerb::Grant(args) => {
             let (account, grant) = given(args);
             tokens::grant(&cluster.admin, &account, &grant).await?;
+            warn_if_shared(&account, &grant);
             let sentence = format!("{account} has {grant}{}", as_users(&grant.users));
             out.said(
                 &json!({ "account": account, "grant": grant.to_string(), "users": grant.users }),
@@ -198,6 +199,18 @@ fn explanation(args: &CheckArgs, answer: &CheckAccessResponse) -> String {
 
 fn as_users(users: &[String]) -> String {
     if users.is_empty() { String::new() } else { format!(" as user {}", text::clean(&users.join(", "))) }
+}
+
+/// Warns of a grant on all of `slave_public`, which covers every team's public tasks.
+fn warn_if_shared(account: &str, grant: &proffer_types::access::Grant) {
+    if matches!(&grant.roles, proffer_types::access::Subtree::Below(role) if role.is_public()) {
+        crate::render::tell!(
+            "proffer: warning: {} has {grant}, which covers the public tasks of all teams and any secret of that role; a \
+             team needs only {}:slave_public/ROLE",
+            crate::render::text::clean(account),
+            grant.policy.name()
+        );
+    }
 }
 
 #[cfg(test)]

@@ -18,6 +18,10 @@ pub(super) async fn status(cluster: &Cluster, out: &Out) -> Result<(), Failure> 
     let access = access::get(&cluster.admin).await?;
     let cell = cluster.cell();
     out.said(&record(&access, cell), &for_people(&access, cell, text::now_ms(), out))?;
+    for account in access.accounts.iter().filter(|_| !out.is_quiet()) {
+        let grants = account.grants.iter().filter_map(super::tokens::parse_grant);
+        grants.for_each(|grant| super::warn_if_shared(&account.name, &grant));
+    }
     let local = root::keyring(Path::new(Places::CONFIG_DIR));
     if !out.is_quiet() && local.is_ok_and(|(keyring, dir)| !keys::was_shown(&keyring, &dir)) {
         tell!(
@@ -140,7 +144,7 @@ fn for_people(access: &GetAccessResponse, cell: CellTag, now_ms: u64, out: &Out)
     parts.join("\n")
 }
 
-fn grant_text(grant: &Grant) -> String {
+pub(super) fn grant_text(grant: &Grant) -> String {
     format!("{}:{}", grant.policy, grant.roles)
 }
 

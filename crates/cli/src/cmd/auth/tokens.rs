@@ -89,6 +89,12 @@ pub(crate) async fn grant(admin: &AdminClient, account: &str, grant: &Grant) -> 
     Ok(())
 }
 
+/// `None` for a policy that this version does not know.
+pub(super) fn parse_grant(grant: &access::Grant) -> Option<Grant> {
+    let parsed = Grant::parse(&format!("{}:{}", grant.policy, grant.roles)).ok()?;
+    Some(Grant { users: grant.users.clone(), ..parsed })
+}
+
 pub(super) fn change_grant(account: &str, grant: &Grant) -> ChangeGrant {
     let grant = access::Grant {
         policy: grant.policy.name().into(),

@@ -34,10 +34,12 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     let installation = package.installation()?;
     let earlier = match args.reset_options {
         true => None,
-        false => earlier_options(cluster, &name, &package).await.or_else(|failure| {
-            // A mistake in the options is reported also without a cluster.
-            new_options.clone().and(Err(failure))
-        })?,
+        false => {
+            earlier_options(cluster, args.role.as_deref(), &name, &package).await.or_else(|failure| {
+                // A mistake in the options is reported also without a cluster.
+                new_options.clone().and(Err(failure))
+            })?
+        }
     };
     if let Some(mut earlier) = earlier {
         merge(&mut earlier, &given);
@@ -54,7 +56,7 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     for required in &requires {
         let names = provider_names(&required.package).filter(|candidate| *candidate != name);
         let names: Vec<String> = names.collect();
-        if let Some(existing) = installed_provider(cluster, required, &names).await? {
+        if let Some(existing) = installed_provider(cluster, args.role.as_deref(), required, &names).await? {
             providers.push(existing);
             continue;
         }
@@ -89,7 +91,7 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
         previews.push(preview);
     }
     previews.iter().try_for_each(fits)?;
-    if !missing.is_empty() {
+    if !missing.is_empty() && !previews.iter().any(|preview| preview.preempts) {
         fit_together(cluster, &previews).await?;
     }
     if args.change.dry_run {
@@ -98,14 +100,16 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     confirm("Install?", args.change.yes)?;
 
     for install in &missing {
-        api::call::<Detail>(cluster, post(install, false)).await?;
+        let installed: Detail = api::call(cluster, post(install, false)).await?;
+        let own = providers.iter_mut().filter(|name| install.name.as_ref() == Some(name));
+        own.for_each(|name| name.clone_from(&installed.summary.name));
     }
     for (required, provider) in requires.into_iter().zip(&providers) {
         let detail = wait::settled(cluster, provider, args.change.wait).await?;
         own.package.set(&mut given, &required.assignment(&options, &addresses(&detail, required)?))?;
     }
     merge(&mut own.options, &given);
-    api::call::<Detail>(cluster, post(&own, false)).await?;
+    let name = api::call::<Detail>(cluster, post(&own, false)).await?.summary.name;
     let detail = wait::settled(cluster, &name, args.change.wait).await?;
     if let Some(then) = then {
         let code = Box::pin(installed::perform(cluster, &detail, &then, out)).await?;
@@ -119,11 +123,26 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
 }
 
 /// The options that were given to an uninstalled installation whose volumes are kept.
-async fn earlier_options(cluster: &Cluster, name: &str, package: &Package) -> Result<Option<Value>, Failure> {
-    let kept = find(cluster, name).await?.filter(|earlier| {
+async fn earlier_options(
+    cluster: &Cluster,
+    role: Option<&str>,
+    name: &str,
+    package: &Package,
+) -> Result<Option<Value>, Failure> {
+    let kept = find_in(cluster, role, name).await?.filter(|earlier| {
         earlier.summary.state == State::Uninstalled && earlier.summary.package == package.about().name
     });
     Ok(kept.map(|earlier| earlier.given).filter(Value::is_object))
+}
+
+/// The installation with this name, under `role` if that is given.
+async fn find_in(cluster: &Cluster, role: Option<&str>, name: &str) -> Result<Option<Detail>, Failure> {
+    let Some(parent) = role else { return find(cluster, name).await };
+    let role = format!("{parent}/{}", name.split('.').next().unwrap_or(name));
+    match super::list(cluster, true).await?.into_iter().find(|summary| summary.role == role) {
+        Some(summary) => find(cluster, &summary.name).await,
+        None => Ok(None),
+    }
 }
 
 /// The names that a required package's installation may have. A service may have taken the first.
@@ -133,18 +152,23 @@ fn provider_names(package: &str) -> impl Iterator<Item = String> {
 
 async fn installed_provider(
     cluster: &Cluster,
+    role: Option<&str>,
     required: &Requirement,
     names: &[String],
 ) -> Result<Option<String>, Failure> {
     for name in names {
-        let Some(detail) = find(cluster, name).await? else { continue };
+        let mut found = find_in(cluster, role, name).await?;
+        if found.is_none() && role.is_some() {
+            found = find(cluster, name).await?;
+        }
+        let Some(detail) = found else { continue };
         // A user's own variant of the package can stand in for it under its name.
         let stands_in = *name == required.package
             && detail.endpoints.iter().any(|endpoint| endpoint.name == required.endpoint);
         if detail.summary.state == State::Installed
             && (detail.summary.package == required.package || stands_in)
         {
-            return Ok(Some(name.clone()));
+            return Ok(Some(detail.summary.name));
         }
     }
     Ok(None)
@@ -235,7 +259,12 @@ async fn install_app(
             app[field] = json!(value);
         }
     }
-    let id = format!("/{}", app["id"].as_str().unwrap_or_default().trim_matches('/'));
+    let mut id = format!("/{}", app["id"].as_str().unwrap_or_default().trim_matches('/'));
+    // A service can have a role other than the default only in the group of that name.
+    if let Some(role) = args.role.as_ref().filter(|role| *role != "services" && !id[1..].contains('/')) {
+        id = format!("/{role}{id}");
+        app["id"] = json!(id);
+    }
     if api::services(cluster).await?.iter().any(|service| service.id == id) {
         return Err(Failure::new(Code::Conflict, format!("the service {} exists already", clean(&id)))
             .next("use --name for another instance"));
