@@ -265,7 +265,8 @@ async fn a_public_agent_runs_only_what_asks_for_it() {
     let mut agents = listed["agents"].as_array().expect("a list").iter();
     let public = agents.find(|agent| agent["hostname"] == "public-1").expect("the public agent");
     assert_eq!(public["address"], "127.0.0.1");
-    assert_eq!(public["reserved"]["slave_public"], public["total"]);
+    assert_eq!(public["reserved"]["slave_public"]["ports"], public["total"]["ports"]);
+    assert!(public["reserved"]["slave_public/proffer"].is_object(), "{public}");
     let ports = public["total"]["ports"].as_array().expect("a list");
     assert!(ports.contains(&serde_json::json!([port + 80, port + 80])), "{public}");
 

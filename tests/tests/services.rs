@@ -9,6 +9,7 @@ mod marathon;
 mod packages;
 mod postgres;
 mod resident;
+mod teams;
 
 use std::fs;
 use std::time::Duration;

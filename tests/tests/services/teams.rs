@@ -1,0 +1,298 @@
+//! One team cannot harm another. The teams are those of `docs/secure.md`, set up by its commands.
+//!
+//! `PROFFER_TEAM_SEEDS=a..b` runs other histories.
+
+use std::fs;
+use std::path::Path;
+
+use proffer_simulate::Rng;
+use proffer_tests::cluster::{Ran, is_root, program, ran, until};
+use serde_json::{Value, json};
+use tokio::process::Command;
+
+use crate::dev::{Dev, free_ports};
+use crate::python::repository;
+use crate::{LIMIT, beside_others, good};
+
+/// Of each agent. Without the limit of `eng`, nothing would be left for `ads`.
+const RESOURCES: &str = "--agent-flag=--resources=cpus:2;mem:2GiB;disk:2GiB;ports:[31000-31500]";
+/// The manual's limit: thousandths of a CPU, and MiB of disk.
+const TEAM_LIMIT: (u64, u64) = (1_500, 1_024);
+const STEPS: usize = 45;
+const PLAN: &str = r#"
+[pod.main]
+count = "{{n}}"
+cpus = "{{cpus}}"
+mem = 32
+ports = ["http"]
+volume = { path = "data", size = 200 }
+argv = ["sleep", "3600"]
+"#;
+
+struct Teams {
+    dev: Dev,
+    dir: tempfile::TempDir,
+    admin: String,
+}
+
+impl Teams {
+    async fn start() -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+        fs::set_permissions(dir.path(), open).expect("it is ours");
+        let port = free_ports().to_string();
+        let flags = ["--secure", "--port", &port, "--agents", "1", "--public-agents", "1", RESOURCES];
+        let mut dev = Dev::start(dir.path(), &flags).await;
+        let line = dev.lines.next_line().await.expect("text").expect("the administrator's token");
+        let admin =
+            line[line.find("pft_").expect(&line)..].split_whitespace().next().expect("a token").to_owned();
+        let teams = Self { dev, dir, admin };
+
+        let page = fs::read_to_string(repository("docs/secure.md")).expect("the page");
+        let block =
+            page.split("### Teams").nth(1).and_then(|rest| rest.split("```").nth(1)).expect("the commands");
+        good(teams.sh("admin", block.trim_start_matches("sh")).await);
+        let options = json!({"properties": {
+            "n": {"type": "integer", "default": 1, "description": "Pods"},
+            "cpus": {"type": "number", "default": 0.1, "description": "CPUs of a pod"},
+        }});
+        let about = json!({"name": "toy", "version": "1", "description": "Sleeps."});
+        let commands = "[[command]]\nname = \"hello\"\nhelp = \"Greets\"\nexec = { pod = \"main\", argv = [\"echo\", \"hello\"] }\n";
+        let toy = teams.dir.path().join("toy");
+        fs::create_dir(&toy).expect("a directory");
+        for (name, text) in [
+            ("package.json", &*about.to_string()),
+            ("config.json", &options.to_string()),
+            ("plan.toml", PLAN),
+            ("commands.toml", commands),
+        ] {
+            fs::write(toy.join(name), text).expect("a file");
+        }
+        teams
+    }
+
+    /// Runs a shell script with the token of `account`.
+    async fn sh(&self, account: &str, script: &str) -> Ran {
+        let token = fs::read_to_string(self.dir.path().join(format!("{account}.token")));
+        let token = if account == "admin" { self.admin.clone() } else { token.expect(account) };
+        let programs = program("proffer");
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", script]).current_dir(self.dir.path()).kill_on_drop(true).env_clear();
+        shell.env("PATH", format!("{}:/usr/bin:/bin", programs.parent().unwrap_or(Path::new("/")).display()));
+        shell
+            .env("HOME", self.dir.path())
+            .env("PROFFER_MASTER", &self.dev.masters)
+            .env("PROFFER_TOKEN", token.trim());
+        ran(shell, LIMIT).await
+    }
+
+    async fn ok(&self, account: &str, script: &str) -> String {
+        good(self.sh(account, script).await)
+    }
+
+    /// The message of a command that must exit with `code`.
+    async fn refused(&self, account: &str, script: &str, code: i32) -> String {
+        let ran = self.sh(account, script).await;
+        assert_eq!(ran.code, Some(code), "{script}: {ran:?}");
+        ran.stderr
+    }
+
+    async fn list(&self, command: &str, key: &str) -> Vec<Value> {
+        let listed = crate::json(self.sh("admin", &format!("proffer -o json {command}")).await);
+        listed[key].as_array().cloned().unwrap_or_else(|| panic!("no {key} in {listed}"))
+    }
+
+    /// What `eng` holds, added up from the lists and not from its role's own sums. `None` if it changed meanwhile.
+    async fn held(&self) -> Option<(u64, u64)> {
+        let is_own = |row: &&Value| {
+            let role = row["role"].as_str().expect("a role").trim_start_matches("slave_public/");
+            role.split('/').next() == Some("eng")
+        };
+        let cpus = |rows: &[Value], key: &str| -> u64 {
+            let each =
+                rows.iter().filter(is_own).map(|row| row[key]["cpus"].as_f64().unwrap_or(0.0) * 1_000.0);
+            each.sum::<f64>().round() as u64
+        };
+        let reservations = self.list("reservation list", "reservations").await;
+        let (tasks, volumes) = (self.list("ps", "tasks").await, self.list("volume list", "volumes").await);
+        if reservations != self.list("reservation list", "reservations").await {
+            return None;
+        }
+        let kept = volumes.iter().filter(is_own).filter(|row| row["state"] != "DESTROYING");
+        let disk: u64 = kept.map(|row| row["size_bytes"].as_u64().expect("a size")).sum();
+        Some((
+            cpus(&tasks, "resources") + cpus(&reservations, "resources") - cpus(&reservations, "used"),
+            disk >> 20,
+        ))
+    }
+
+    /// The ports that a task finds for a DNS name's tasks must be those of tasks of `ads`.
+    async fn assert_resolves_to_ads(&self, name: &str) {
+        let query = format!("proffer -q run --role ads --cpus 0.01 --mem 32MiB -- getent hosts {name}");
+        until(name, LIMIT, async || (self.sh("ads", &query).await.code == Some(0)).then_some(())).await;
+        let tasks = self.list("ps", "tasks").await;
+        let has_name =
+            |task: &&Value| task["endpoints"].as_array().into_iter().flatten().any(|it| it["dns"] == name);
+        let roles =
+            Vec::from_iter(tasks.iter().filter(has_name).map(|task| task["role"].as_str().expect("a role")));
+        assert!(
+            !roles.is_empty() && roles.iter().all(|role| role.split('/').next() == Some("ads")),
+            "{name}: {roles:?}"
+        );
+    }
+}
+
+/// A command that the grants of `eng` allow, or that aims at the names of `ads`. Many are refused.
+fn command(rng: &mut Rng) -> String {
+    let (n, cpus, size) =
+        (rng.below(3), rng.one_of(&["0.1", "0.4", "0.7", "1.9"]), rng.one_of(&[100, 500, 900]));
+    let (count, agent) = (rng.below(5), rng.one_of(&["agent-1", "public-1"]));
+    let (package, role) =
+        (rng.one_of(&["toy", "ads", "web"]), rng.one_of(&["eng", "eng/x", "slave_public/eng"]));
+    let accepted = rng.one_of(&[r#"["*"]"#, r#"["slave_public"]"#, r#"["*", "slave_public"]"#]);
+    match rng.below(17) {
+        0 | 1 => format!(
+            r#"echo '{{"id": "/eng/s{n}", "cmd": "sleep 3600", "cpus": {cpus}, "mem": 32, "instances": {count},
+               "acceptedResourceRoles": {accepted}}}' | proffer service add - --force"#
+        ),
+        2 => format!(
+            "proffer service run eng/db{n} --cpus {cpus} --mem 32MiB --persistent data={size}MiB -- sleep 3600"
+        ),
+        3 => format!("proffer service scale eng/{}{n} {count} --force", rng.one_of(&["s", "db"])),
+        4 => format!("proffer service remove eng/{}{n}", rng.one_of(&["s", "db"])),
+        5 => format!("proffer service run eng/crash{n} --cpus 0.1 --mem 32MiB -- false"),
+        6 | 7 => {
+            format!("proffer package install ./toy --name {package} --set cpus={cpus} --timeout 1s --yes")
+        }
+        8 => format!("proffer package upgrade {package} --from ./toy --set n={count} --timeout 1s --yes"),
+        9 => format!("proffer package uninstall {package} --delete-data --timeout 1s --yes"),
+        10 => format!("proffer volume create {role}/v{n} --size {size}MiB"),
+        11 => format!("proffer volume grow {role}/v{n} --size {}MiB", size + 500),
+        12 => format!("proffer volume destroy {role}/v{n} --yes"),
+        // At once, so that each is checked before the others are committed.
+        13 => format!(
+            "for n in 1 2 3; do proffer reservation add {role} cpus:{cpus} --agent {agent} & done; wait"
+        ),
+        14 => format!("proffer reservation remove {role} --agent {agent}"),
+        15 => format!("timeout 1 proffer run -d --role {role} --cpus {cpus} --mem 32MiB -- sleep 5"),
+        _ => format!(
+            "proffer service run {} --cpus 0.1 -- sleep 3600",
+            rng.one_of(&["ads/x", "web-ads", "eng/web.ads"])
+        ),
+    }
+}
+
+#[tokio::test]
+async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
+    let _machine = beside_others().await;
+    if !is_root("random_commands_of_one_team_leave_the_other_its_share_and_names") {
+        return;
+    }
+    let seeds = std::env::var("PROFFER_TEAM_SEEDS").unwrap_or_else(|_| "1..3".into());
+    let (first, last) = seeds.split_once("..").expect("FIRST..END");
+    for seed in first.parse().expect("a seed")..last.parse().expect("a seed") {
+        let (teams, mut rng) = (Teams::start().await, Rng(seed));
+        let (mut history, mut most) = (format!("seed {seed}"), 0);
+        for _ in 0..STEPS {
+            let command = command(&mut rng);
+            let ran = teams.sh("eng", &command).await;
+            history += &format!("\n{:?} {command}", ran.code);
+            // The lists are read one after the other, so an excess counts only if it lasts.
+            let is_over = |(cpus, disk): (u64, u64)| cpus > TEAM_LIMIT.0 || disk > TEAM_LIMIT.1;
+            if let Some(held) = teams.held().await {
+                assert!(
+                    !is_over(held) || !teams.held().await.is_some_and(is_over),
+                    "eng holds {held:?}: {history}"
+                );
+                most = most.max(held.0);
+            }
+        }
+        assert!(most > TEAM_LIMIT.0 / 2, "eng never came near its limit: {history}");
+        println!("{history}");
+        teams
+            .ok("ads", "proffer service run ads/api --cpus 0.05 --mem 32MiB --port http --wait -- sleep 3600")
+            .await;
+        teams.ok("ads", "proffer service scale ads/api 4 --wait; proffer package install ./toy --yes").await;
+        teams.assert_resolves_to_ads("api-ads.marathon.mesos").await;
+        teams.assert_resolves_to_ads("main-0.toy.ads.marathon.mesos").await;
+        teams.dev.interrupt().await;
+    }
+}
+
+#[tokio::test]
+async fn one_grant_does_a_teams_work_and_reaches_nothing_else() {
+    let _machine = beside_others().await;
+    if !is_root("one_grant_does_a_teams_work_and_reaches_nothing_else") {
+        return;
+    }
+    let teams = Teams::start().await;
+    for team in ["eng", "ads"] {
+        assert!(
+            teams
+                .ok(team, "proffer package install ./toy --yes; proffer toy hello")
+                .await
+                .ends_with("hello\n")
+        );
+    }
+    assert_eq!(teams.ok("admin", "proffer -q package list").await, "toy.ads\ntoy.eng\n");
+    let message = teams.refused("admin", "proffer package uninstall toy --yes", 3).await;
+    assert!(message.contains("toy.ads"), "{message}");
+    teams.ok("eng", "proffer package install ./toy --name ads --yes").await;
+    teams.ok("ads", "proffer service run ads/main --cpus 0.1 --mem 32MiB --wait -- sleep 3600").await;
+    let message =
+        teams.refused("eng", "proffer package install ./toy --name big --set cpus=1.4 --yes", 2).await;
+    assert!(message.contains("limit of cpus:1.5"), "{message}");
+
+    let public = r#"{"id": "/eng/front", "cmd": "echo outside; exec sleep 3600", "cpus": 0.1, "mem": 32,
+                     "acceptedResourceRoles": ["slave_public"]}"#;
+    teams.ok("eng", &format!("echo '{public}' | proffer service add - --wait")).await;
+    until("the output", LIMIT, async || {
+        (teams.ok("eng", "proffer service logs eng/front").await == "outside\n").then_some(())
+    })
+    .await;
+    teams.ok("admin", "echo key | proffer secret put proffer/edge").await;
+    for forbidden in [
+        "run --role slave_public/eng --secret proffer/edge -- true",
+        "run --role slave_public/proffer -- true",
+        "run --role slave_public/eng --publish 80:80 -- true",
+        "reservation add slave_public/eng 'ports:[443]' --agent public-1",
+        "framework teardown marathon --yes",
+    ] {
+        let ran = teams.sh("eng", &format!("proffer {forbidden}")).await;
+        assert!(ran.code != Some(0) && ran.stderr.contains("permission"), "{forbidden}: {ran:?}");
+    }
+
+    let message = teams.refused("admin", "proffer auth token create ads --grant viewer:ads", 6).await;
+    assert!(message.contains("operator:ads"), "{message}");
+    teams.ok("admin", "proffer auth token create ci --grant framework:ads > ci.token").await;
+    teams
+        .ok("ci", "proffer volume create ads/scratch --size 8MiB; proffer volume destroy ads/scratch --yes")
+        .await;
+    let message = teams.refused("ci", "proffer service logs ads/web", 4).await;
+    assert!(message.contains("logs:ads"), "{message}");
+    teams.refused("ci", "proffer service logs eng/front", 3).await;
+    teams.dev.interrupt().await;
+}
+
+#[tokio::test]
+async fn residents_and_packages_preempt_only_what_they_need() {
+    let _machine = beside_others().await;
+    if !is_root("residents_and_packages_preempt_only_what_they_need") {
+        return;
+    }
+    let teams = Teams::start().await;
+    teams.ok("admin", "proffer role set eng --guarantee cpus:1.2").await;
+    teams
+        .ok("admin", "proffer service run batch/b --instances 19 --cpus 0.1 --mem 32MiB --wait -- sleep 3600")
+        .await;
+    teams
+        .ok(
+            "eng",
+            "proffer service run eng/db --cpus 0.1 --mem 32MiB --persistent data=8MiB --wait -- sleep 3600",
+        )
+        .await;
+    teams.ok("eng", "proffer package install ./toy --set cpus=0.2 --yes --timeout 50s").await;
+    let tasks = teams.list("ps -a", "tasks").await;
+    assert_eq!(tasks.iter().filter(|task| task["reason"] == "preempted").count(), 3);
+    teams.dev.interrupt().await;
+}
