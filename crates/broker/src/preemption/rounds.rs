@@ -234,7 +234,15 @@ impl Broker {
         }
         preemptor.states = states;
         let mut places = plan.places;
-        places.retain(|(role, _), _| preemptor.handovers.contains_key(role));
+        // A role keeps what was freed for it while it considers the offer, or changes from a demand to whole offers.
+        let is_kept = |(role, agent): &(Role, AgentId)| {
+            let is_offered = |id: &_| self.offers[id].offer.role == *role;
+            self.is_settling(role) || self.offers_of_agent(*agent).iter().any(is_offered)
+        };
+        for (key, amounts) in self.preemptor.earmarks.iter().filter(|(key, _)| is_kept(key)) {
+            places.entry(key.clone()).or_insert_with(|| amounts.clone());
+        }
+        places.retain(|(role, _), _| self.preemptor.handovers.contains_key(role));
         self.set_earmarks(registry, places, due + HOLD_MS);
         self.rescind_all(plan.rescinds.into_iter().map(|(offer, _)| offer).collect());
         due

@@ -76,6 +76,12 @@ impl Broker {
         }
     }
 
+    /// Whether a framework has just begun to want whole offers in a role, and so is not among the [wants](Self::wants) yet.
+    pub(super) fn is_settling(&self, role: &Role) -> bool {
+        let mut appetites = self.preemptor.appetites.values().filter_map(|roles| roles.get(role));
+        appetites.any(|it| it.since.is_some_and(|since| since + SETTLE_MS > self.now))
+    }
+
     /// What the frameworks in roles with a guarantee want. Roles whose preemption is paused are left out.
     pub fn wants(&self) -> Vec<Want> {
         let preemptor = &self.preemptor;

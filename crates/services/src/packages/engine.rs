@@ -1,6 +1,6 @@
 //! The loop that stores the facts of packages and performs their actions, one call after the other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -126,7 +126,16 @@ impl Engine {
                 (self.must_reload, self.listed_ms) = (true, None);
                 self.offers.clear();
             }
-            Message::Offers(offers) => self.offers.extend(offers),
+            Message::Offers(offers) => {
+                // An offer for a pod that lacked room means that there is room now, which preemption keeps only briefly.
+                if offers
+                    .iter()
+                    .any(|offer| self.stated.get(offer.role.as_str()).is_some_and(Option::is_some))
+                {
+                    self.listed_ms = None;
+                }
+                self.offers.extend(offers);
+            }
             Message::Change(change) => {
                 self.changes.push(change);
                 self.listed_ms = None;
@@ -363,14 +372,9 @@ impl Engine {
         // A step needs particular ports and reservations, so its role gets whole offers.
         shapes.extend(steps.iter().map(|step| (role(step).to_owned(), None)));
         if steps != self.requested || shapes != self.stated {
-            let roles = |all: bool| -> BTreeSet<String> {
-                steps
-                    .iter()
-                    .filter(|step| all || !self.requested.contains(step))
-                    .map(|it| role(it).to_owned())
-                    .collect()
-            };
-            let demand = Demand { wanted: roles(true), revive: roles(false), shapes: shapes.clone() };
+            let new = steps.iter().filter(|step| !self.requested.contains(step));
+            let demand =
+                Demand { revive: new.map(|it| role(it).to_owned()).collect(), shapes: shapes.clone() };
             drop(self.outcomes.send(Outcome::Packages(demand)));
             (self.requested, self.stated) = (steps, shapes);
         }

@@ -46,10 +46,9 @@ enum Message {
 /// The roles in which packages want offers.
 #[derive(Debug, Default)]
 pub(crate) struct Demand {
-    wanted: BTreeSet<String>,
     /// Declined offers may have become useful in these.
     revive: BTreeSet<String>,
-    /// Also has roles in which pods only wait for room.
+    /// Has each of them.
     shapes: crate::demand::Shapes,
 }
 
@@ -132,8 +131,8 @@ impl Link {
         gone.iter().for_each(|view| self.packages.send(Message::Gone(Box::new(view.clone()))));
     }
 
-    pub(crate) fn on_demand(&mut self, Demand { wanted, revive, shapes }: Demand) {
-        (self.demand.wanted, self.demand.shapes) = (wanted, shapes);
+    pub(crate) fn on_demand(&mut self, Demand { revive, shapes }: Demand) {
+        self.demand.shapes = shapes;
         self.demand.revive.extend(revive);
     }
 
@@ -146,7 +145,7 @@ impl Link {
         plan.roles.extend(self.demand.shapes.keys().cloned());
         plan.revive.append(&mut self.demand.revive);
         let offers =
-            Vec::from_iter(held.extract_if(.., |offer| self.demand.wanted.contains(offer.role.as_str())));
+            Vec::from_iter(held.extract_if(.., |offer| self.demand.shapes.contains_key(offer.role.as_str())));
         if !offers.is_empty() {
             self.packages.send(Message::Offers(offers));
         }
