@@ -63,7 +63,16 @@ impl Broker {
         sight: &Sight,
         order: &ClaimOrder,
     ) -> Result<Vec<(Role, Quantities)>, Refused> {
-        let growth = registry.growth_under_limits(order, ClusterTime(self.now));
+        let now = ClusterTime(self.now);
+        let is_bound = !sight.may(Action::ChangeVolumes, Object::Cluster);
+        if let Some(kind) = is_bound.then(|| registry.order_takes_from_guarantees(order, now)).flatten() {
+            let message = format!(
+                "cannot {order}: the rest of the cluster's {kind} is guaranteed to other roles, and reservations are \
+                 never preempted: reserve less, or ask an operator"
+            );
+            return Err(Refused::Claim { refusal: Refusal::NoRoom, message });
+        }
+        let growth = registry.growth_under_limits(order, now);
         let usage = std::cell::LazyCell::new(|| registry.role_usage());
         for (role, more) in &growth {
             let parent = role.parent();

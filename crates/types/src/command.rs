@@ -240,7 +240,7 @@ impl Refusal {
             Self::InUse => "a task is using the volume or reservation: stop it first",
             Self::VolumeUnavailable => "the volume is not ready: `proffer volume show` says why",
             Self::OtherRole => "the volume or reservation belongs to another role",
-            Self::NoRoom => "not enough resources are free",
+            Self::NoRoom => "not enough resources are free, beyond what other roles are guaranteed",
             Self::Recovering => {
                 "the masters were restored, and not all agents have reported their volumes yet: try again later; `proffer volume create` names a missing agent"
             }

@@ -229,3 +229,70 @@ fn a_prediction_names_why_tasks_do_not_fit() {
         assert_eq!(outcomes(&predicted), [(fit, 0, cause)]);
     }
 }
+
+#[test]
+fn a_limit_counts_what_its_role_holds_on_public_agents() {
+    let (mut h, _) = cluster(1);
+    assert_eq!(h.set_roles(&[limit("red", "cpus:3")], false), "");
+    let mut private = h.framework(&["red"]);
+    let offer = h.offers(&private).remove(0);
+    h.call(Call::Suppress { call: private.call_id(), roles: Vec::new() });
+    h.launch(&mut private, &offer, "t", "cpus:1;mem:1GiB");
+    h.agent("cpus(slave_public):4;mem(slave_public):4GiB");
+    h.agent("cpus(slave_public):4;mem(slave_public):4GiB");
+    h.framework(&["slave_public/red"]);
+    h.pass(500);
+    assert_eq!(h.offered_cpus("slave_public/red"), 2);
+    assert_eq!(h.set_roles(&[limit("red", "cpus:1")], false), "");
+    assert_eq!(h.offered_cpus("slave_public/red"), 0);
+}
+
+#[test]
+fn only_a_grant_above_a_role_reserves_beyond_its_limit() {
+    let (mut h, agents) = cluster(2);
+    assert_eq!(h.set_roles(&[limit("eng/web", "cpus:1")], false), "");
+    let (team, parent) =
+        (account(&mut h, "web", &["operator:eng/web"]), account(&mut h, "eng", &["operator:eng"]));
+    let mut request = 1 << 110;
+    let mut reserve = |h: &mut Harness, sight, agent: &TestAgent| {
+        request += 1;
+        let call = AdminId { request: proffer_types::RequestId(request), ..AdminId::default() };
+        let resources = Resources::parse("cpus:1").expect("resources");
+        let order = proffer_types::claim::ClaimOrder::Reserve {
+            agent: agent.id,
+            role: role("eng/web/x"),
+            resources,
+            labels: [].into(),
+        };
+        let reply = h.call_as(sight, Call::Claim { call, order });
+        h.refusal_text(reply)
+    };
+    assert_eq!(reserve(&mut h, &team, &agents[0]), "");
+    assert!(reserve(&mut h, &team, &agents[1]).contains("role eng/web has a limit of cpus:1"));
+    assert_eq!(reserve(&mut h, &parent, &agents[1]), "");
+}
+
+#[test]
+fn reservations_leave_what_other_teams_are_guaranteed() {
+    use proffer_types::claim::{ClaimOrder, Conversion};
+
+    let (mut h, agents) = cluster(1);
+    assert_eq!(h.set_roles(&[guarantee("blue", "cpus:3")], false), "");
+    let team = account(&mut h, "red", &["operator:red"]);
+    let cpus = |text| Resources::parse(text).expect(text);
+    let order = ClaimOrder::Reserve {
+        agent: agents[0].id,
+        role: role("red"),
+        resources: cpus("cpus:2"),
+        labels: [].into(),
+    };
+    let reply = h.call_as(&team, Call::Claim { call: AdminId::default(), order });
+    assert!(h.refusal_text(reply).contains("guaranteed to other roles"));
+
+    let mut framework = h.framework(&["red"]);
+    let offer = h.offers(&framework).remove(0);
+    let reserve = Conversion::Reserve { resources: cpus("cpus:1"), labels: [].into() };
+    let twice = vec![proffer_types::command::Operation::Convert(reserve); 2];
+    h.call(framework.operate(&[offer.id], twice, 0));
+    assert_eq!(h.registry.role_usage()[&role("red")].consumed, parse_guarantee("cpus:1").expect("amounts"));
+}

@@ -9,7 +9,7 @@ use proffer_types::limits::{LIVE_TASKS_PER_FRAMEWORK, SPEC_BYTES_MAX, SPEC_BYTES
 use proffer_types::resources::Entry;
 use proffer_types::{
     Agent, AgentId, ExecutorId, FrameworkId, LaunchId, Resources, Role, SpecDigest, Task, TaskId, TaskLaunch,
-    TaskSpec, TaskState, VolumeName, features,
+    TaskSpec, TaskState, VolumeName, features, level,
 };
 
 use crate::Registry;
@@ -151,6 +151,11 @@ impl<'s, 'a> Plan<'s, 'a> {
         let room = self.agents.get_mut(&part.agent).filter(|(free, _)| free.contains(&edit.from));
         let (free, used) = room.ok_or(Refusal::AgentUnavailable)?;
         let claims = self.draft.preview(agent, &edit)?;
+        let is_checked = self.state.level() >= level::V0_4
+            && edit.from.entries().iter().any(|it| it.attribution.role().is_none());
+        if is_checked && self.draft.taken_from_guarantees(&part.role, Some((agent.id, &claims))).is_some() {
+            return Err(Refusal::NoRoom);
+        }
         // Not simply `to` for `from`: an agent that declares less than is reserved has only a part of each.
         *free =
             claims.total(&agent.info.resources).checked_sub(used).map_err(|_| Refusal::AgentUnavailable)?;

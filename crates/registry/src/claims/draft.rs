@@ -40,6 +40,7 @@ pub(crate) struct Draft<'s> {
     wall_ms: u64,
     /// Computed once, because it reads all agents.
     recovering: std::cell::OnceCell<bool>,
+    pub(super) pool: std::cell::OnceCell<super::guarantees::Pool>,
     created: BTreeSet<VolumeName>,
     pub(crate) edits: Edits,
 }
@@ -59,8 +60,8 @@ impl<'s> Draft<'s> {
         now: ClusterTime,
         wall_ms: u64,
     ) -> Self {
-        let (recovering, created, edits) = Default::default();
-        Self { state, creator, now, wall_ms, recovering, created, edits }
+        let (recovering, pool, created, edits) = Default::default();
+        Self { state, creator, now, wall_ms, recovering, pool, created, edits }
     }
 
     pub(crate) fn claims<'a>(&'a self, agent: &'a Agent) -> &'a Claims {

@@ -1,6 +1,7 @@
 //! Dynamic reservations and persistent volumes: queries, and the decisions that `apply` commits.
 
 mod draft;
+mod guarantees;
 mod orders;
 mod report;
 
