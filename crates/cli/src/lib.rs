@@ -55,9 +55,9 @@ async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
         credentials::set(Some(root.credentials));
     }
     let cluster = cmd::Cluster::new(masters, out);
-    let needs = cmd::auth::advice::needs(&cli.verb);
+    let (needs, user) = (cmd::auth::advice::needs(&cli.verb), cmd::auth::advice::user(&cli.verb));
     match Box::pin(execute(cli, cluster.clone(), out)).await {
-        Err(failure) => Err(cmd::auth::advice::refine(&cluster, needs, failure).await),
+        Err(failure) => Err(cmd::auth::advice::refine(&cluster, needs, user, failure).await),
         done => done,
     }
 }

@@ -31,7 +31,10 @@ pub(crate) async fn poll(
         let (view, began) = (Arc::clone(&view.borrow()), tokio::time::Instant::now());
         let (mut answers, mut obstacles) = (BTreeMap::new(), BTreeMap::new());
         for service in view.actual.waiting_services().filter_map(|id| view.desired.tree().get(id)) {
-            let (Ok(role), need) = (Role::new(service.spec.role()), service.spec.resources()) else {
+            let spec = &service.spec;
+            let is_public = !spec.accepts("*") && !spec.accepts(spec.role());
+            let role = if is_public { proffer_planner::public_role(spec) } else { spec.role().to_owned() };
+            let (Ok(role), need) = (Role::new(&role), spec.resources()) else {
                 continue;
             };
             let key = (role, Quantities::scalars(need.milli_cpus, need.mem_bytes, need.disk_bytes, 0));

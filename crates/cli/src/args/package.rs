@@ -130,7 +130,7 @@ pub(crate) enum RepoVerb {
 #[derive(Debug, Args)]
 pub(crate) struct Installed {
     /// The name of the installation.
-    #[arg(value_name = "NAME", value_parser = word)]
+    #[arg(value_name = "NAME", value_parser = installation)]
     pub(crate) installed: String,
 }
 
@@ -139,7 +139,7 @@ pub(crate) struct InstallArgs {
     /// A name from `package search`, or a package's directory as in ./web.
     pub(crate) package: String,
     /// The name of this installation and of its sub-command [default: the package's].
-    #[arg(long, value_parser = word)]
+    #[arg(long, value_parser = installation)]
     pub(crate) name: Option<String>,
     /// The installation uses the role ROLE/NAME [default: services, or the only role that your grants cover].
     #[arg(long)]
@@ -226,6 +226,11 @@ fn indexes(text: &str) -> Result<Indexes, String> {
     let ranges: Option<Vec<_>> = text.split(',').map(range).collect();
     let ranges = ranges.ok_or("expected pod numbers, as in 0, 0,2 or 0..2")?;
     Ok(Indexes(ranges.into_iter().flatten().collect()))
+}
+
+/// The name of an installation, which may be qualified by its role, as in `kafka.eng`.
+pub(crate) fn installation(text: &str) -> Result<String, String> {
+    text.split('.').map(word).collect::<Result<Vec<_>, _>>().map(|labels| labels.join("."))
 }
 
 /// A name that is safe in a path and a URL.

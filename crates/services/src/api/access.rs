@@ -6,7 +6,7 @@ use std::sync::Arc;
 use proffer_marathon::{Group, Invalid, Options, PathId, Service, Tree};
 use proffer_planner::Deployment;
 use proffer_types::access::Subtree;
-use proffer_types::{Action, Caller, Object, Rights, Role, authorise};
+use proffer_types::{Action, Caller, Denied, Object, Rights, Role, authorise};
 use serde_json::Value;
 
 use super::call::Kind;
@@ -98,7 +98,23 @@ impl Access {
         if group.segments().next().is_some_and(|top| self.changes(top)) {
             return Ok(());
         }
-        self.require(group_role(tree, options, group))
+        let role = group_role(tree, options, group);
+        let denied =
+            in_role(role, |object| authorise(&self.caller, &self.rights, Action::Launch, object)).err();
+        let Some(denied) = denied else { return Ok(()) };
+        Err(match self.only_role().filter(|own| group.is_root() && !own.contains('/')) {
+            Some(own) => {
+                let Denied { caller, action, object, .. } = denied;
+                let lack = format!("{caller} lacks the permission {} {object}", action.name());
+                Fault::new(
+                    403,
+                    format!(
+                        "{lack}, which has the services outside of groups: use an id in /{own}, such as /{own}/web"
+                    ),
+                )
+            }
+            None => denied.into(),
+        })
     }
 
     pub(super) fn find<'a>(

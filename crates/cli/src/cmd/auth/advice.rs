@@ -49,6 +49,12 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
         Verb::Secret(SecretVerb::Put { secret } | SecretVerb::Delete { secret }) => {
             vec![(Action::ChangeSecret, Subtree::Below(secret.role.clone()))]
         }
+        Verb::Run(args) => {
+            let secrets =
+                args.secret.iter().map(|it| &it.role).chain(args.secret_env.iter().map(|it| &it.role));
+            let secrets = secrets.map(|role| (Action::UseSecret, Subtree::Below(role.clone())));
+            secrets.chain([(Action::Launch, Subtree::Below(args.role.clone()))]).collect()
+        }
         Verb::Volume(VolumeVerb::Create { name, .. }) => in_role(name.role()),
         Verb::Volume(VolumeVerb::Adopt(copy) | VolumeVerb::Destroy { copy, .. }) => {
             in_role(copy.volume.role())
@@ -60,30 +66,49 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
     }
 }
 
+/// The node's Unix user that a command launches tasks as, if it names one.
+pub(crate) fn user(verb: &Verb) -> Option<String> {
+    let Verb::Run(args) = verb else { return None };
+    args.user.clone().filter(|_| args.image.is_none())
+}
+
 /// Replaces a denial that advises a grant by one about the first of `needs` that the caller lacks.
-pub(crate) async fn refine(cluster: &Cluster, needs: Vec<(Action, Subtree)>, failure: Failure) -> Failure {
+pub(crate) async fn refine(
+    cluster: &Cluster,
+    needs: Vec<(Action, Subtree)>,
+    user: Option<String>,
+    failure: Failure,
+) -> Failure {
     // Anything after the advice, such as an unknown outcome, must not be lost.
     let advises =
         failure.what.contains("`proffer auth grant ") && !failure.what.contains("outcome is unknown");
-    if failure.code != Code::Denied || !advises {
+    // The refusal of one task in an Accept names no grant at all.
+    let is_refused = failure.code == Code::NotStarted && failure.what.contains("refused: DENIED");
+    if !(is_refused || (failure.code == Code::Denied && advises)) {
         return failure;
     }
     for (action, roles) in needs {
         let request = CheckAccessRequest {
             action: action.name().into(),
             role: roles.to_string(),
+            user: user.clone().filter(|_| action == Action::Launch).unwrap_or_default(),
             ..Default::default()
         };
         let Ok(answer) = access::check(&cluster.admin, request).await else { break };
         let Some(grant) = answer.grant.filter(|_| !answer.allowed) else { continue };
         let caller = clean(&answer.caller);
         let account = caller.strip_prefix("account ").unwrap_or(&caller);
+        let users = String::from_iter(grant.users.iter().map(|user| format!(" --as-user {}", clean(user))));
+        let failure = match grant.roles == "*" {
+            true => failure.next("or name a role that the account has a grant on, with --role"),
+            false => failure,
+        };
         let place = match roles {
             Subtree::All => "for the whole cluster".to_owned(),
             Subtree::Below(role) => format!("in role {role}"),
         };
         let what = format!(
-            "{caller} lacks the permission {} {place}: an administrator can allow it with `proffer auth grant {account} {}:{}`",
+            "{caller} lacks the permission {} {place}: an administrator can allow it with `proffer auth grant {account} {}:{}{users}`",
             action.name(),
             grant.policy,
             grant.roles

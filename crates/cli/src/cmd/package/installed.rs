@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use super::task::{self, AWAIT_FILE, Target};
 use super::upload::{Local, local, upload};
 use super::{find, invalid, pods, request, wait};
-use crate::args::package::{PodArgs, word};
+use crate::args::package::{PodArgs, installation, word};
 use crate::args::{Cli, ExecArgs, Format};
 use crate::cmd::Cluster;
 use crate::cmd::interactive::exec::exec;
@@ -101,7 +101,7 @@ pub(super) fn parse(name: &str, package: &Package, words: &[String]) -> Result<P
 
 /// The package of the installation `name`, if there is one.
 pub(crate) async fn lookup(cluster: &Cluster, name: &str) -> Result<Option<(Detail, Package)>, Failure> {
-    let Ok(name) = word(name) else { return Ok(None) };
+    let Ok(name) = installation(name) else { return Ok(None) };
     let detail = find(cluster, &name).await?.filter(|detail| detail.summary.state == State::Installed);
     detail.map(|detail| Ok((detail.clone(), Package::from_files(detail.files)?))).transpose()
 }
@@ -110,7 +110,7 @@ pub(crate) async fn lookup(cluster: &Cluster, name: &str) -> Result<Option<(Deta
 async fn may_be_installed(cluster: &Cluster, name: &str) -> bool {
     let connections = cluster.masters.iter().map(|master| Box::pin(TcpStream::connect(master)));
     let connected = tokio::time::timeout(CONNECT, futures_util::future::select_ok(connections)).await;
-    if word(name).is_err() || !matches!(connected, Ok(Ok(_))) {
+    if installation(name).is_err() || !matches!(connected, Ok(Ok(_))) {
         return false;
     }
     match cluster.admin.call_framework("marathon", request("GET", name)).await {
