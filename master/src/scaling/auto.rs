@@ -156,6 +156,35 @@ mod tests {
     }
 
     #[test]
+    fn demand_counts_only_as_far_as_a_limit_allows() {
+        use proffer_types::command::{AdminId, Command, Entry};
+        use proffer_types::roles::{RoleChange, RoleOrder};
+        use proffer_types::{Caller, ClusterId, ClusterTime, MasterId, RequestId, Resources, level, quota};
+
+        let role = |name| Role::new(name).unwrap();
+        let limit = RoleChange {
+            role: role("red"),
+            limit: quota::Limit::parse("cpus:3").ok(),
+            ..RoleChange::default()
+        };
+        let call = |n| AdminId { request: RequestId(n), time: ClusterTime(0) };
+        let mut registry = Registry::default();
+        for command in [
+            Command::Form { cluster: ClusterId([7; 16]), masters: vec![(MasterId(1), "a:1".into())] },
+            Command::Upgrade { call: call(1), level: level::KNOWN },
+            Command::SetRoles { call: call(2), order: RoleOrder { changes: vec![limit], force: false } },
+        ] {
+            let entry =
+                Entry { term: 1, time: ClusterTime(0), wall_ms: 0, caller: Caller::master(), command };
+            registry.apply(registry.applied() + 1, 1, &entry);
+        }
+        let (shape, mut usage) = (Shape::new(Resources::parse("cpus:1;mem:1GiB").unwrap(), 2), None);
+        let counts = ["red/a", "red/b", "red", "blue"]
+            .map(|name| within_limits(&registry, &mut usage, &role(name), &shape));
+        assert_eq!(counts, [2, 1, 0, 2]);
+    }
+
+    #[test]
     fn lasting_demand_grows_the_cluster_up_to_the_maximum() {
         let mut history = History::default();
         let load = |size, missing| Load { size, missing, is_wanted: missing > 0, idle: Vec::new() };

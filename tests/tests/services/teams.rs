@@ -107,11 +107,12 @@ impl Teams {
         let is_own = |row: &&Value| {
             let role = row["role"].as_str().expect("a role").trim_start_matches("slave_public/");
             role.split('/').next() == Some("eng")
+                || row["task_id"].as_str().is_some_and(|id| id.starts_with("eng_"))
         };
-        let cpus = |rows: &[Value], key: &str| -> u64 {
+        let cpus = |rows: &[Value], path: &str| -> u64 {
             let each =
-                rows.iter().filter(is_own).map(|row| row[key]["cpus"].as_f64().unwrap_or(0.0) * 1_000.0);
-            each.sum::<f64>().round() as u64
+                rows.iter().filter(is_own).map(|row| row.pointer(path).and_then(Value::as_f64).expect(path));
+            (each.sum::<f64>() * 1_000.0).round() as u64
         };
         let reservations = self.list("reservation list", "reservations").await;
         let (tasks, volumes) = (self.list("ps", "tasks").await, self.list("volume list", "volumes").await);
@@ -121,7 +122,7 @@ impl Teams {
         let kept = volumes.iter().filter(is_own).filter(|row| row["state"] != "DESTROYING");
         let disk: u64 = kept.map(|row| row["size_bytes"].as_u64().expect("a size")).sum();
         Some((
-            cpus(&tasks, "resources") + cpus(&reservations, "resources") - cpus(&reservations, "used"),
+            cpus(&tasks, "/cpus") + cpus(&reservations, "/reserved/cpus") - cpus(&reservations, "/used/cpus"),
             disk >> 20,
         ))
     }
@@ -210,7 +211,7 @@ async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
         assert!(most > TEAM_LIMIT.0 / 2, "eng never came near its limit: {history}");
         println!("{history}");
         teams
-            .ok("ads", "proffer service run ads/api --cpus 0.05 --mem 32MiB --port http --wait -- sleep 3600")
+            .ok("ads", "proffer service run ads/api --cpus 0.05 --mem 32MiB --ports 1 --wait -- sleep 3600")
             .await;
         teams.ok("ads", "proffer service scale ads/api 4 --wait; proffer package install ./toy --yes").await;
         teams.assert_resolves_to_ads("api-ads.marathon.mesos").await;
@@ -237,6 +238,8 @@ async fn one_grant_does_a_teams_work_and_reaches_nothing_else() {
     assert_eq!(teams.ok("admin", "proffer -q package list").await, "toy.ads\ntoy.eng\n");
     let message = teams.refused("admin", "proffer package uninstall toy --yes", 3).await;
     assert!(message.contains("toy.ads"), "{message}");
+    assert_eq!(teams.ok("admin", "proffer toy.eng hello").await, "hello\n");
+    teams.ok("admin", "proffer package uninstall toy.ads --delete-data --yes").await;
     teams.ok("eng", "proffer package install ./toy --name ads --yes").await;
     teams.ok("ads", "proffer service run ads/main --cpus 0.1 --mem 32MiB --wait -- sleep 3600").await;
     let message =
@@ -250,16 +253,21 @@ async fn one_grant_does_a_teams_work_and_reaches_nothing_else() {
         (teams.ok("eng", "proffer service logs eng/front").await == "outside\n").then_some(())
     })
     .await;
+    teams.ok("eng", "proffer service scale eng/front 20").await;
+    let explain = async || teams.ok("eng", "proffer service explain eng/front").await;
+    until("the limit", LIMIT, async || explain().await.contains("limit of cpus:1.5").then_some(())).await;
+    teams.ok("eng", "proffer service scale eng/front 1 --force --wait").await;
     teams.ok("admin", "echo key | proffer secret put proffer/edge").await;
     for forbidden in [
         "run --role slave_public/eng --secret proffer/edge -- true",
         "run --role slave_public/proffer -- true",
-        "run --role slave_public/eng --publish 80:80 -- true",
+        "run --role eng --user root -- true",
+        "service run outside -- true",
         "reservation add slave_public/eng 'ports:[443]' --agent public-1",
-        "framework teardown marathon --yes",
+        "framework teardown $(proffer -o json service show eng/front | grep -om1 'fw_[0-9a-f_]*')",
     ] {
         let ran = teams.sh("eng", &format!("proffer {forbidden}")).await;
-        assert!(ran.code != Some(0) && ran.stderr.contains("permission"), "{forbidden}: {ran:?}");
+        assert!(ran.code != Some(0) && ran.stderr.contains("lacks the permission"), "{forbidden}: {ran:?}");
     }
 
     let message = teams.refused("admin", "proffer auth token create ads --grant viewer:ads", 6).await;
