@@ -14,7 +14,7 @@ pub(super) const CAPACITY: Usage = Usage { keys: STATE_KEYS_MAX - 1_000, bytes: 
 const TIMES_FREE: usize = 15;
 
 /// What each team has stored. Records of no team are under the empty name.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Accounts {
     teams: BTreeMap<String, Usage>,
     pub(super) total: Usage,

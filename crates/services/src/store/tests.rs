@@ -114,7 +114,7 @@ async fn fifty_versions_are_kept_and_go_with_their_service() {
         if version % 11 == 0 {
             let (again, loaded) = memory.load().await;
             assert_same(&loaded, &desired);
-            assert_eq!((again.used, &again.sizes), (store.used, &store.sizes));
+            assert_eq!((&again.used, &again.sizes), (&store.used, &store.sizes));
             (store, desired) = (again, loaded);
         }
     }
