@@ -1,6 +1,8 @@
 //! All servers here are the test's own, on the loopback.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hickory_server::proto::op::{Message, Query, ResponseCode};
@@ -252,6 +254,75 @@ async fn other_names_are_forwarded_to_a_server_that_works() {
     let (front, state) = start(Zone::default()).await;
     state.write().upstreams = vec![server];
     assert_eq!(query(front, "agent-1.", RecordType::A, true).await.answers[0].data, RData::from(ip(1)));
+}
+
+/// A DNS server that counts its queries. `respond` gives the delay in milliseconds and the code for a name. With
+/// `NoError` the response has `address`.
+async fn scripted(
+    address: IpAddr,
+    respond: fn(&str) -> (u64, ResponseCode),
+) -> (SocketAddr, Arc<AtomicUsize>) {
+    let (socket, _, at) = sockets().await;
+    let (socket, queries) = (Arc::new(socket), Arc::new(AtomicUsize::new(0)));
+    let counted = Arc::clone(&queries);
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
+            counted.fetch_add(1, Ordering::Relaxed);
+            let mut response = Message::from_vec(&buffer[..length]).unwrap().into_response();
+            let (name, socket) = (response.queries[0].name.clone(), Arc::clone(&socket));
+            let (delay_ms, code) = respond(&name.to_ascii());
+            response.metadata.response_code = code;
+            response
+                .answers
+                .extend((code == ResponseCode::NoError).then(|| Rr::from_rdata(name, 5, address.into())));
+            tokio::spawn(async move {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                socket.send_to(&response.to_vec().unwrap(), client).await.unwrap();
+            });
+        }
+    });
+    (at, queries)
+}
+
+#[tokio::test]
+async fn the_first_server_stays_first_after_a_failed_or_slow_lookup() {
+    let (inside, _) = scripted(ip(1), |name| match name {
+        "broken." => (0, ResponseCode::ServFail),
+        "slow." | "slow.corp." => (1_000, ResponseCode::NoError),
+        _ => (0, ResponseCode::NoError),
+    })
+    .await;
+    let (outside, _) = scripted(ip(2), |name| {
+        (0, if name.ends_with("corp.") { ResponseCode::NXDomain } else { ResponseCode::NoError })
+    })
+    .await;
+    let (server, state) = start(Zone::default()).await;
+    state.write().upstreams = vec![inside, outside];
+    let found = async |name| query(server, name, RecordType::A, false).await.answers.pop().map(|it| it.data);
+    assert_eq!(found("broken.").await, Some(ip(2).into()));
+    assert_eq!(found("db.corp.").await, Some(ip(1).into()));
+    assert!(found("slow.").await.is_some());
+    assert_eq!(found("slow.corp.").await, Some(ip(1).into()));
+}
+
+#[tokio::test]
+async fn identical_queries_in_flight_are_sent_once() {
+    let (upstream, queries) = scripted(ip(1), |_| (0, ResponseCode::NoError)).await;
+    let (forwarder, mut clients) = (forward::Forwarder::default(), tokio::task::JoinSet::new());
+    // The runtime has one thread, so all of them start before the first query is sent.
+    for id in 0..300 {
+        let (forwarder, mut request) = (forwarder.clone(), Message::query());
+        request.metadata.id = id;
+        request.add_query(Query::query(Name::from_ascii("db.corp.").unwrap(), RecordType::A));
+        clients.spawn(async move {
+            let response =
+                forwarder.ask(&request.to_vec().unwrap(), &request.queries[0], false, vec![upstream]).await;
+            assert_eq!(response.map(|it| (it.metadata.id, it.answers.len())), Some((id, 1)));
+        });
+    }
+    clients.join_all().await;
+    assert_eq!(queries.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]
