@@ -51,7 +51,7 @@ impl Texts {
 impl Image {
     /// Finds a user as [`User::find`] does, with the lists that a container of this image would see. Blocks.
     ///
-    /// Ids above 65535 that come from the image become 65534, as the owners of its files do.
+    /// Supplementary groups above 65535 become 65534, as the owners of its files do.
     ///
     /// # Errors
     /// If there is no such user or group.
@@ -59,13 +59,7 @@ impl Image {
         let list = |path: &str| self.text(Path::new(path));
         let found = User::find(text, &list(USERS)?, &list(GROUPS)?);
         let mut user = found.map_err(|why| Error::document(&self.digest.to_string(), why.to_string()))?;
-        let is_from_task =
-            |id: u32| text != self.config.user && text.split(':').any(|part| part.parse() == Ok(id));
-        for id in [&mut user.uid, &mut user.gid].into_iter().chain(&mut user.groups) {
-            if !is_from_task(*id) {
-                *id = container_id(*id);
-            }
-        }
+        user.groups.iter_mut().for_each(|id| *id = container_id(*id));
         user.groups.dedup();
         Ok(user)
     }

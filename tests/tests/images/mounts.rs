@@ -18,7 +18,7 @@ use tokio::net::UdpSocket;
 
 use super::super::secured::{on_master, tokens};
 use super::super::{LIMIT, beside_others, good, json, ran_on};
-use super::registry::Registry;
+use super::registry::{Parts, Registry, layer};
 use super::{busybox, page};
 
 const VALUE: &str = "proffer-canary-0815";
@@ -276,4 +276,35 @@ async fn a_group_shares_a_network_and_volumes_and_each_check_has_a_result() {
     cluster.all_free(LIMIT).await;
     ran_on();
     assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn ids_above_65535_are_refused_with_the_cause() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("ids_above_65535_are_refused_with_the_cause") else { return };
+    let process = serde_json::json!({"User": "1000660000"});
+    let registry = Registry::serving(&[Parts::new("high", vec![layer(busybox)], process)]).await;
+    let mut cluster = Cluster::prepare(&Options { containerizer: "linux", ..Options::default() });
+    let allowed = cluster.dir().join("volumes");
+    for (name, mode) in [("", 0o700), ("private", 0o700), ("public", 0o755)] {
+        let dir = allowed.join(name);
+        fs::create_dir_all(&dir).expect("a directory of ours");
+        fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).expect("ours");
+        std::os::unix::fs::chown(&dir, (!name.is_empty()).then_some(1_234_567), None).expect("ours");
+    }
+    cluster.agents[0].flag("--volume-dirs", &allowed.display().to_string());
+    let (cluster, image) = (cluster.started().await, registry.image("lib/high:1"));
+    let refused = cluster.run(LIMIT, &["run", "--image", &image, "--", "id"]).await;
+    assert!(refused.stderr.contains("would run as 1000660000:"), "{refused:?}");
+    for (volume, works) in [("private:ro", false), ("public", false), ("public:ro", true)] {
+        let volume = format!("/data={}/{volume}", allowed.display());
+        let args = ["run", "--image", &image, "--user", "root", "--volume", &volume, "--", "ls", "/data"];
+        let ran = cluster.run(LIMIT, &args).await;
+        assert_eq!(
+            (ran.code == Some(0), ran.stderr.contains("belongs to 1234567:0")),
+            (works, !works),
+            "{ran:?}"
+        );
+    }
+    ran_on();
 }

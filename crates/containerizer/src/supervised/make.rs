@@ -139,24 +139,25 @@ impl Machine {
             self.confinement.ids(spec, parts.group.as_deref().unwrap_or_default(), &self.options.users)?;
         let account = match &spec.image {
             // An image has users of its own.
-            Some(image) if ids.is_some() => Account { uid: image.uid, gid: image.gid },
+            Some(image) if ids.is_some() => Account::private(image.uid, image.gid),
             _ => {
                 let mut found = self.accounts.find(&spec.user, ids.is_some(), &self.options.task_users);
                 // Mesos clients send the user of their scheduler's host. In a user namespace a name grants nothing.
                 let is_mesos = || spec.env.iter().any(|(name, _)| name == "MESOS_SANDBOX");
-                if matches!(found, Err(Refused::Unknown(_)))
+                if matches!(found, Err(Refused::Unknown(_) | Refused::TooHigh(..)))
                     && spec.container.users == UserNamespace::Private
                     && is_mesos()
                 {
                     found = self.accounts.find("", ids.is_some(), &self.options.task_users);
                 }
-                found.map_err(|why| Unfit {
-                    reason: Reason::UserRefused,
-                    message: why.to_string(),
-                    no_room: false,
-                })?
+                found
             }
         };
+        let account = account.map_err(|why| Unfit {
+            reason: Reason::UserRefused,
+            message: why.to_string(),
+            no_room: false,
+        })?;
         parts.descriptors = self.confinement.make(spec, ids)?;
         if let Some(image) = &mut parts.spec.image {
             // Its files belong to the user that it runs as. With the node's ids, that is not the image's user.

@@ -34,6 +34,18 @@ pub(crate) enum Refused {
         "user {0:?}: a group can be given only in a user namespace, and this task has the node's user ids"
     )]
     WithGroup(String),
+    #[error(
+        "the task would run as {0}:{1}, but a user namespace has only the ids 0 to 65535; choose a lower user and \
+         group. An image's files with higher owners belong to 65534:65534"
+    )]
+    TooHigh(u32, u32),
+}
+
+impl Account {
+    /// An account in a user namespace.
+    pub(crate) fn private(uid: u32, gid: u32) -> Result<Self, Refused> {
+        if uid.max(gid) < Users::RANGE { Ok(Self { uid, gid }) } else { Err(Refused::TooHigh(uid, gid)) }
+    }
 }
 
 /// Stands for every user but root among those that are allowed.
@@ -108,15 +120,12 @@ fn private_account(name: &str) -> Result<Account, Refused> {
         return Ok(Account { gid, ..private_account(user)? });
     }
     if let Ok(uid) = name.parse::<u32>() {
-        let inside = uid < Users::RANGE;
-        return if inside { Ok(Account { uid, gid: uid }) } else { Err(Refused::Unknown(name.to_owned())) };
+        return Account::private(uid, uid);
     }
     let shown = if name.is_empty() { NOBODY } else { name };
     match User::from_name(shown) {
-        Ok(Some(user)) if user.uid.as_raw() < Users::RANGE && user.gid.as_raw() < Users::RANGE => {
-            Ok(Account { uid: user.uid.as_raw(), gid: user.gid.as_raw() })
-        }
-        Ok(_) => Err(Refused::Unknown(shown.to_owned())),
+        Ok(Some(user)) => Account::private(user.uid.as_raw(), user.gid.as_raw()),
+        Ok(None) => Err(Refused::Unknown(shown.to_owned())),
         Err(error) => Err(Refused::Lookup(shown.to_owned(), error.to_string())),
     }
 }
@@ -187,7 +196,7 @@ mod tests {
             assert_eq!(accounts.find("1234:root", true, &none), Ok(Account { uid: 1234, gid: 0 }));
             assert_eq!(accounts.find("nobody:0", false, &any), Err(Refused::WithGroup("nobody:0".into())));
             assert_eq!(accounts.find("1234", false, &any), Err(Refused::Unknown("1234".into())));
-            assert_eq!(accounts.find("65536", true, &none), Err(Refused::Unknown("65536".into())));
+            assert_eq!(accounts.find("65536", true, &none), Err(Refused::TooHigh(65_536, 65_536)));
         }
     }
 }

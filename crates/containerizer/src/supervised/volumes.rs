@@ -58,7 +58,10 @@ pub(super) fn mounts(
                 })?)
             }
             VolumeFiles::Host(path) => {
-                RootSource::Path(dirs.open(path, volume.writable).map_err(|why| Error::Refused {
+                let opened = dirs
+                    .open(path, volume.writable)
+                    .and_then(|dir| check_owner(&dir, volume.writable, own).map(|()| dir));
+                RootSource::Path(opened.map_err(|why| Error::Refused {
                     field: "container.volumes".into(),
                     why: format!("{}: {why}", path.display()),
                 })?)
@@ -93,6 +96,26 @@ pub(super) fn mounts(
     // A volume below another one is mounted after it.
     mounts.sort_by(|a, b| a.target.cmp(&b.target));
     Ok(mounts)
+}
+
+/// Refuses a volume that the task could not use, because its user namespace lacks the owner or the group. The kernel
+/// then denies all writes, and root has no privileges over it.
+fn check_owner(volume: &OwnedFd, writable: bool, own: &Own<'_>) -> Result<(), String> {
+    let Some(ids) = own.ids else { return Ok(()) };
+    let stat = fstat(volume).map_err(|errno| errno.to_string())?;
+    let (uid, gid, account) = (stat.st_uid, stat.st_gid, own.sandbox.account);
+    let class = [(uid == account.uid, 6), (gid == account.gid, 3)].into_iter().find(|(is_in, _)| *is_in);
+    let is_readable = (stat.st_mode >> class.map_or(0, |(_, shift)| shift)) & 0o4 != 0;
+    // Root of an image may switch to the owner.
+    let is_readable = is_readable || (own.has_image && account.uid == 0 && uid < ids.count);
+    if uid.max(gid) < ids.count || (is_readable && !writable) {
+        return Ok(());
+    }
+    Err(format!(
+        "it belongs to {uid}:{gid}, but a user namespace has only the ids 0 to {}; give it a lower owner and group{}",
+        ids.count - 1,
+        if is_readable { ", or mount it read-only" } else { "" }
+    ))
 }
 
 /// Opens a persistent volume, and gives its top directory to the task's user. Mounts are idmapped, so owners on disk are those

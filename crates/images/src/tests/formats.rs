@@ -138,8 +138,8 @@ async fn attestations_and_other_platforms_are_skipped_in_indexes_and_layouts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ids_that_no_container_has_become_nobody() {
-    if !is_root("ids_that_no_container_has_become_nobody") {
+async fn owners_that_no_container_has_become_nobody() {
+    if !is_root("owners_that_no_container_has_become_nobody") {
         return;
     }
     let server = Server::start().await;
@@ -163,7 +163,7 @@ async fn ids_that_no_container_has_become_nobody() {
     let ids = |text| image.user(text).map(|user| (user.uid, user.gid)).unwrap();
     assert_eq!(
         [ids("197609:65536"), ids("app"), ids("70000:5")],
-        [(65_534, 65_534), (65_534, 7), (70_000, 5)]
+        [(197_609, 65_536), (197_609, 7), (70_000, 5)]
     );
 }
 
