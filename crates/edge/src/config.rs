@@ -27,8 +27,6 @@ const HTTP_FRONTEND: &str = "  mode http
   timeout http-keep-alive 8s
   option idle-close-on-response
   option forwardfor
-  http-request set-header X-Forwarded-Proto %[ssl_fc,iif(https,http)]
-  http-request set-header X-Forwarded-Port %[dst_port]
   http-request set-var(txn.host) req.hdr(host),field(1,:),lower
 ";
 
@@ -58,10 +56,11 @@ pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: bool) -> Str
     routes.sort_by_key(|route| route.name.as_str());
     let Settings { http_port, https_port, .. } = *frame.settings;
     let mut out = DEFAULTS.to_owned();
+    let http = HTTP_FRONTEND.to_owned() + &forwarded_headers(frame.settings);
     let tls = format!(" ssl crt '{}' alpn http/1.1", frame.certificate.display());
     for (name, port, options) in [("http", http_port, ""), ("https", https_port, tls.as_str())] {
         if let Some(fd) = frame.sockets.get(&port) {
-            out += &format!("frontend {name}\n  bind fd@{fd}{options}\n{HTTP_FRONTEND}");
+            out += &format!("frontend {name}\n  bind fd@{fd}{options}\n{http}");
             virtual_hosts(&mut out, &routes);
         }
     }
@@ -70,13 +69,37 @@ pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: bool) -> Str
     for route in routes {
         let own = route.ports.iter().filter(|port| ![http_port, https_port].contains(port));
         for (port, fd) in own.filter_map(|port| Some((port, frame.sockets.get(port)?))) {
-            let mode = if route.mode() == Mode::Http { HTTP_FRONTEND } else { "  mode tcp\n" };
+            let mode = if route.mode() == Mode::Http { http.as_str() } else { "  mode tcp\n" };
             out += &format!("frontend port_{port}\n  bind fd@{fd}\n{mode}  default_backend {}\n", route.name);
         }
         backend(&mut out, route, https_port);
         for (id, address) in route.servers.iter().filter(|_| servers) {
             out += &format!("  server {id} {}\n", server(*address));
         }
+    }
+    out
+}
+
+/// Removes the headers that the client is not trusted to set, and adds those that are then missing.
+fn forwarded_headers(settings: &Settings) -> String {
+    let mut out = String::new();
+    match &settings.trusted_proxies {
+        None => {
+            out += "  http-request del-header X-Forwarded-Proto\n  http-request del-header X-Forwarded-Port\n"
+        }
+        Some(networks) => {
+            for (address, bits) in networks {
+                out += &format!("  acl trusted src {address}/{bits}\n");
+            }
+            let unless = if networks.is_empty() { "" } else { " unless trusted" };
+            for header in ["x-forwarded- -m beg", "forwarded", "x-real-ip"] {
+                out += &format!("  http-request del-header {header}{unless}\n");
+            }
+        }
+    }
+    for (name, value) in [("X-Forwarded-Proto", "ssl_fc,iif(https,http)"), ("X-Forwarded-Port", "dst_port")] {
+        out +=
+            &format!("  http-request set-header {name} %[{value}] unless {{ req.hdr({name}) -m found }}\n");
     }
     out
 }
@@ -115,17 +138,17 @@ fn backend(out: &mut String, route: &Route, https_port: u16) {
     *out += &format!("backend {}\n  mode {mode}\n  balance {balance}\n", route.name);
     if route.behaviour.sticky {
         // The services of one host name need different cookies.
-        let hash =
-            route.name.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
+        let stem = route.stem();
+        let hash = stem.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
         *out += &format!(
-            "  cookie PROFFER_{hash:08x} insert indirect nocache httponly dynamic\n  dynamic-cookie-key {}\n",
-            route.name
+            "  cookie PROFFER_{hash:08x} insert indirect nocache httponly dynamic\n  dynamic-cookie-key {stem}\n"
         );
     }
     if route.behaviour.redirect_to_https && route.mode() == Mode::Http {
         let port = if https_port == 443 { String::new() } else { format!(":{https_port}") };
         *out += &format!(
-            "  http-request redirect location https://%[var(txn.host)]{port}%[pathq] code 301 if {{ fe_name -m str http }}\n"
+            "  http-request redirect location https://%[var(txn.host)]{port}%[pathq] code 301 \
+             if {{ fe_name -m str http }} !{{ req.hdr(X-Forwarded-Proto) -i -m str https }}\n"
         );
     }
 }

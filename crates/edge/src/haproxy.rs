@@ -38,6 +38,8 @@ pub(crate) struct Process {
     socket: PathBuf,
     /// The servers that it has, by backend and id.
     backends: BTreeMap<String, BTreeMap<String, (SocketAddr, Phase)>>,
+    /// The routes that it was started with, by name and without servers.
+    routes: BTreeMap<String, Route>,
 }
 
 fn cannot_run(error: io::Error) -> String {
@@ -82,7 +84,10 @@ impl Process {
             route.servers.iter().map(|(id, at)| (id.clone(), (*at, Phase::Serving))).collect()
         };
         let backends = routes.iter().map(|route| (route.name.clone(), servers(route))).collect();
-        let mut process = Self { child: command("-db").spawn().map_err(cannot_run)?, socket, backends };
+        let bare = |route: &Route| (route.name.clone(), Route { servers: BTreeMap::new(), ..route.clone() });
+        let routes = routes.iter().map(bare).collect();
+        let mut process =
+            Self { child: command("-db").spawn().map_err(cannot_run)?, socket, backends, routes };
         let deadline = Instant::now() + TIMEOUT;
         while process.ask("show info").await.is_err() {
             if !process.is_running() || Instant::now() > deadline {
@@ -133,7 +138,11 @@ impl Process {
         for route in routes {
             let Some(mut servers) = self.backends.get(&route.name).cloned() else { continue };
             let mut commands = Vec::new();
-            for (id, address) in &route.servers {
+            // If its replacement has failed to start, it may lead a host name here that new servers do not expose.
+            let is_same =
+                |own: &Route| own.matches.is_subset(&route.matches) && own.ports.is_subset(&route.ports);
+            let takes_new = self.routes.get(&route.name).is_some_and(is_same);
+            for (id, address) in route.servers.iter().filter(|_| takes_new) {
                 let path = format!("{}/{id}", route.name);
                 match servers.insert(id.clone(), (*address, Phase::Serving)) {
                     Some((before, _)) if before != *address => {

@@ -29,6 +29,10 @@ pub struct Settings {
     pub agent_ports: Vec<(u16, u16)>,
     /// A PEM file with a key and its certificate chain. Without one, the certificate is self-signed.
     pub certificate: Option<PathBuf>,
+    /// The networks, with their prefix lengths, whose `X-Forwarded-*` headers are kept. Those of other clients are
+    /// removed. Without a list, only the protocol and the port are replaced.
+    #[serde(default)]
+    pub trusted_proxies: Option<Vec<(IpAddr, u8)>>,
 }
 
 /// Everything that a router serves.

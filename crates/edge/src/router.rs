@@ -180,7 +180,9 @@ impl Router {
 
     /// Starts a new process if there is none, or if more than servers has changed. The old one serves until then.
     async fn replace_if_needed(&mut self, table: &Table) {
-        let shape = self.render(table, Path::new(""), false);
+        // A process takes no servers for a route that has lost a host name or port, even one that has no listener.
+        let entries = BTreeMap::from_iter(table.routes.iter().map(|it| (&it.name, (&it.matches, &it.ports))));
+        let shape = format!("{}{entries:?}", self.render(table, Path::new(""), false));
         if self.current.is_some() && shape == self.shape {
             self.failure = None;
             return;

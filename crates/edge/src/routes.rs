@@ -1,14 +1,17 @@
 //! The routes of all services, and who keeps a virtual host or a port that several ask for.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use proffer_marathon::{PathId, Service, Warning};
+use proffer_marathon::{PathId, Service, Version, Warning};
+use proffer_types::canonical::digest;
+use proffer_types::text::hex;
 use serde::{Deserialize, Serialize};
 
 use crate::labels::{self, Behaviour, Exposed, Mode, warning};
 
-/// One backend of HAProxy: a port of a service, or of the services of a deployment group.
+/// One backend of HAProxy: host names, paths and ports that lead to the same ports of the same configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     pub(crate) name: String,
@@ -26,6 +29,11 @@ impl Route {
     pub fn mode(&self) -> Mode {
         self.behaviour.mode
     }
+
+    /// What its sticky cookies derive from: its name without the number that tells the routes of one port apart.
+    pub(crate) fn stem(&self) -> &str {
+        self.name.match_indices(':').nth(1).map_or(&self.name, |(at, _)| &self.name[..at])
+    }
 }
 
 /// The holder of each virtual host, path and port. They are stored, so that a holder keeps them when it is redeployed.
@@ -35,19 +43,31 @@ pub type Claims = BTreeMap<String, String>;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Routes {
     pub routes: Vec<Route>,
-    /// For each routed service: the index of a port, and that of its route.
+    /// For each service whose current definition is routed: the index of a port, and that of a route to it.
     pub services: BTreeMap<PathId, Vec<(usize, usize)>>,
+    /// The same for each configuration, current or earlier. An instance gets only the routes of its own.
+    pub configurations: BTreeMap<(PathId, Version), Vec<(usize, usize)>>,
     /// Wrong labels, and conflicts with other services.
     pub warnings: BTreeMap<PathId, Vec<Warning>>,
     pub claims: Claims,
 }
 
-/// One port of one service.
+/// One port of one configuration.
 struct Applicant<'a> {
     service: &'a Service,
     exposed: Exposed,
     /// Equal for the services that share a backend. A deployment group does not reach beyond its role.
     owner: String,
+    /// The name of its backend. That of a deployment group does not depend on which services it has.
+    name: String,
+}
+
+/// Where requests arrive.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Entry {
+    /// A host name and a path prefix.
+    Path(String, String),
+    Port(u16),
 }
 
 /// Something that only one holder can have.
@@ -58,34 +78,66 @@ struct Claim {
     what: String,
 }
 
-impl Applicant<'_> {
-    fn matches(&self) -> Vec<(String, String)> {
+impl<'a> Applicant<'a> {
+    fn new(service: &'a Service, exposed: Exposed) -> Self {
+        let (id, index) = (service.id(), exposed.index);
+        let (owner, name) = match service.spec.labels().get("HAPROXY_DEPLOYMENT_GROUP") {
+            Some(group) => {
+                let group = format!("{} {group:.200}", service.spec.role());
+                (format!("{group} {index}"), format!("g_{:.32}:{index}", hex(&digest(&group.as_str()))))
+            }
+            None => (format!("{id} {index}"), format!("s_{}:{index}", id.safe())),
+        };
+        Self { service, exposed, owner, name }
+    }
+
+    fn configuration(&self) -> (&'a PathId, Version) {
+        (self.service.id(), self.service.last_config_change_at)
+    }
+
+    fn entries(&self) -> Vec<Entry> {
         let all = [String::new()];
         let paths = if self.exposed.paths.is_empty() { &all[..] } else { &self.exposed.paths };
         let paths = || paths.iter().map(|path| if path == "/" { String::new() } else { path.clone() });
-        self.exposed.hosts.iter().flat_map(|host| paths().map(move |path| (host.clone(), path))).collect()
+        let of_host = |host: &String| Vec::from_iter(paths().map(|path| Entry::Path(host.clone(), path)));
+        self.exposed.hosts.iter().flat_map(of_host).chain(self.exposed.port.map(Entry::Port)).collect()
     }
 
     /// A host name belongs to one role, or another role could divert some of its paths.
-    fn claims(&self) -> Vec<Claim> {
+    fn claims(&self, entry: &Entry) -> Vec<Claim> {
         let claim = |key, holder: &str, label, what| Claim { key, holder: holder.into(), label, what };
-        let role = self.service.spec.role();
-        let hosts =
-            self.exposed.hosts.iter().map(|host| claim(format!("host:{host}"), role, "VHOST", host.clone()));
-        let paths = self.matches().into_iter().map(|(host, path)| {
-            claim(format!("path:{host}{path}"), &self.owner, "VHOST", format!("{host}{path}"))
-        });
-        let port = self
-            .exposed
-            .port
-            .map(|port| claim(format!("port:{port}"), &self.owner, "PORT", format!("port {port}")));
-        hosts.chain(paths).chain(port).collect()
+        match entry {
+            Entry::Path(host, path) => vec![
+                claim(format!("host:{host}"), self.service.spec.role(), "VHOST", host.clone()),
+                claim(format!("path:{host}{path}"), &self.owner, "VHOST", format!("{host}{path}")),
+            ],
+            Entry::Port(port) => {
+                vec![claim(format!("port:{port}"), &self.owner, "PORT", format!("port {port}"))]
+            }
+        }
     }
 }
 
+impl Claim {
+    /// Whether `holder` is its service, deployment group or role. The index of a port can change between versions.
+    fn is_kin(&self, holder: &str) -> bool {
+        let without_index = |text: &str| text.rsplit_once(' ').map_or(text, |(name, _)| name).to_owned();
+        without_index(holder) == without_index(&self.holder)
+    }
+}
+
+/// The indexes of the applicants that each entry leads to, at most one of each configuration.
+type Entries = BTreeMap<Entry, BTreeSet<usize>>;
+
 impl Routes {
     /// Reads the labels of `services`. In a conflict the holder in `before` wins, and otherwise the older configuration.
-    pub fn resolve<'a>(services: impl IntoIterator<Item = &'a Service>, before: &Claims) -> Self {
+    ///
+    /// `earlier` are the other configurations that instances still run. They keep what no other service has claimed.
+    pub fn resolve<'a>(
+        services: impl IntoIterator<Item = &'a Service>,
+        earlier: &[&'a Service],
+        before: &Claims,
+    ) -> Self {
         let mut all = Self::default();
         let mut applicants = Vec::new();
         for service in services {
@@ -93,57 +145,139 @@ impl Routes {
             if !warnings.is_empty() {
                 all.warnings.insert(service.id().clone(), warnings);
             }
-            applicants.extend(exposed.into_iter().map(|exposed| {
-                let owner = match service.spec.labels().get("HAPROXY_DEPLOYMENT_GROUP") {
-                    Some(group) => format!("{} {group:.200} {}", service.spec.role(), exposed.index),
-                    None => format!("{} {}", service.id(), exposed.index),
-                };
-                Applicant { service, exposed, owner }
-            }));
+            applicants.extend(exposed.into_iter().map(|exposed| Applicant::new(service, exposed)));
         }
         applicants.sort_by_key(|applicant| applicant.service.last_config_change_at);
-        let claims: Vec<Vec<Claim>> = applicants.iter().map(Applicant::claims).collect();
-        for claim in claims.iter().flatten().filter(|claim| before.get(&claim.key) == Some(&claim.holder)) {
-            all.claims.insert(claim.key.clone(), claim.holder.clone());
+        let mut entries = all.grant(&applicants, before);
+        let current = applicants.len();
+        for service in earlier {
+            let exposed = labels::read(&service.spec).0;
+            applicants.extend(exposed.into_iter().map(|exposed| Applicant::new(service, exposed)));
         }
-        let mut owners = BTreeMap::new();
-        for (applicant, claims) in applicants.iter().zip(claims) {
-            let (id, index) = (applicant.service.id(), applicant.exposed.index);
-            let mode = applicant.exposed.behaviour.mode;
-            let taken =
-                claims.iter().find(|claim| all.claims.get(&claim.key).is_some_and(|by| *by != claim.holder));
-            let conflict = match taken {
-                // The other service is not named: its role may be hidden from the reader.
-                Some(claim) => Some((claim.label, format!("another service already uses {}", claim.what))),
-                None if owners
-                    .get(&applicant.owner)
-                    .is_some_and(|at: &usize| all.routes[*at].mode() != mode) =>
-                {
-                    Some((
-                        "MODE",
-                        "differs from that of the other services in its deployment group".to_owned(),
-                    ))
-                }
-                None => None,
-            };
-            if let Some((label, why)) = conflict {
-                let warning = warning(
-                    &format!("HAPROXY_{index}_{label}"),
-                    format!("{why}; port {index} is not routed"),
-                );
-                all.warnings.entry(id.clone()).or_default().push(warning);
-                continue;
-            }
-            all.claims.extend(claims.into_iter().map(|claim| (claim.key, claim.holder)));
-            let at = *owners.entry(applicant.owner.clone()).or_insert(all.routes.len());
-            if at == all.routes.len() {
-                let (name, behaviour) = (format!("s_{}:{index}", id.safe()), applicant.exposed.behaviour);
-                all.routes.push(Route { name, behaviour, ..Route::default() });
-            }
-            all.routes[at].matches.extend(applicant.matches());
-            all.routes[at].ports.extend(applicant.exposed.port);
-            all.services.entry(id.clone()).or_default().push((index, at));
+        if applicants.len() > current {
+            admit_earlier(&mut entries, &applicants, current, all.claims.clone());
+            cover_prefixes(&mut entries, &applicants, current);
         }
+        all.group(entries, &applicants, current);
         all
+    }
+
+    /// Decides the claims of current definitions.
+    fn grant(&mut self, applicants: &[Applicant<'_>], before: &Claims) -> Entries {
+        let claims_of = |it: &Applicant<'_>| it.entries().iter().flat_map(|entry| it.claims(entry)).collect();
+        let claims: Vec<Vec<Claim>> = applicants.iter().map(claims_of).collect();
+        for claim in claims.iter().flatten() {
+            match before.get(&claim.key) {
+                Some(holder) if *holder == claim.holder => {}
+                Some(holder) if claim.is_kin(holder) && !self.claims.contains_key(&claim.key) => {}
+                _ => continue,
+            }
+            self.claims.insert(claim.key.clone(), claim.holder.clone());
+        }
+        let (mut modes, mut entries) = (BTreeMap::new(), Entries::new());
+        let mut owners: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+        for (at, (applicant, claims)) in applicants.iter().zip(claims).enumerate() {
+            let (index, mode) = (applicant.exposed.index, applicant.exposed.behaviour.mode);
+            let taken =
+                claims.iter().find(|claim| self.claims.get(&claim.key).is_some_and(|by| *by != claim.holder));
+            let (label, why) = match taken {
+                // The other service is not named: its role may be hidden from the reader.
+                Some(claim) => (claim.label, format!("another service already uses {}", claim.what)),
+                None if *modes.entry(&applicant.owner).or_insert(mode) != mode => {
+                    ("MODE", "differs from that of the other services in its deployment group".to_owned())
+                }
+                None => {
+                    self.claims.extend(claims.into_iter().map(|claim| (claim.key, claim.holder)));
+                    owners.entry(&applicant.owner).or_default().push(at);
+                    continue;
+                }
+            };
+            let warning =
+                warning(&format!("HAPROXY_{index}_{label}"), format!("{why}; port {index} is not routed"));
+            self.warnings.entry(applicant.service.id().clone()).or_default().push(warning);
+        }
+        // The services of a deployment group share their host names and ports.
+        for members in owners.values() {
+            for entry in members.iter().flat_map(|at| applicants[*at].entries()) {
+                entries.entry(entry).or_insert_with(|| members.iter().copied().collect());
+            }
+        }
+        entries
+    }
+
+    /// Makes one route of the entries that lead to the same applicants. An upgrade that keeps the labels therefore
+    /// keeps the routes, and needs no new HAProxy process.
+    fn group(&mut self, entries: Entries, applicants: &[Applicant<'_>], current: usize) {
+        let mut groups: BTreeMap<_, Route> = BTreeMap::new();
+        for (entry, members) in entries {
+            let Some(&first) = members.first() else { continue };
+            let route = groups.entry((first, Reverse(members.len()), members)).or_default();
+            _ = match entry {
+                Entry::Path(host, path) => route.matches.insert((host, path)),
+                Entry::Port(port) => route.ports.insert(port),
+            };
+        }
+        let mut names: BTreeMap<&str, usize> = BTreeMap::new();
+        for ((first, _, members), route) in groups {
+            let stem = applicants[first].name.as_str();
+            let name = match *names.entry(stem).and_modify(|count| *count += 1).or_default() {
+                0 => stem.to_owned(),
+                count => format!("{stem}:{count}"),
+            };
+            // TCP mode also works for the members that speak HTTP.
+            let behaviours = members.iter().map(|at| applicants[*at].exposed.behaviour);
+            let behaviour = behaviours.min_by_key(|it| it.mode == Mode::Http).unwrap_or_default();
+            for at in members {
+                let (id, config) = applicants[at].configuration();
+                let port = (applicants[at].exposed.index, self.routes.len());
+                self.configurations.entry((id.clone(), config)).or_default().push(port);
+                if at < current {
+                    self.services.entry(id.clone()).or_default().push(port);
+                }
+            }
+            self.routes.push(Route { name, behaviour, ..route });
+        }
+    }
+}
+
+/// Adds the applicants from `first` on to the entries that are free, or that their own service or group has.
+fn admit_earlier(entries: &mut Entries, applicants: &[Applicant<'_>], first: usize, mut claims: Claims) {
+    for (at, applicant) in applicants.iter().enumerate().skip(first) {
+        for entry in applicant.entries() {
+            let members = || entries.get(&entry).into_iter().flatten().map(|at| &applicants[*at]);
+            let wanted = applicant.claims(&entry);
+            let is_free = wanted.iter().all(|claim| claims.get(&claim.key).is_none_or(|by| claim.is_kin(by)));
+            let is_own = members().any(|member| member.service.id() == applicant.service.id());
+            if (is_free || is_own) && members().all(|it| it.configuration() != applicant.configuration()) {
+                wanted.into_iter().for_each(|claim| _ = claims.entry(claim.key).or_insert(claim.holder));
+                entries.entry(entry).or_default().insert(at);
+            }
+        }
+    }
+}
+
+/// A longer prefix of one configuration would take requests from a shorter one of another, even while it has no
+/// instance to serve them. So the longer one leads to both.
+fn cover_prefixes(entries: &mut Entries, applicants: &[Applicant<'_>], first_earlier: usize) {
+    let changing: BTreeSet<&PathId> = applicants[first_earlier..].iter().map(|it| it.service.id()).collect();
+    let mut covered = Vec::new();
+    for (entry, members) in &*entries {
+        let Entry::Path(host, path) = entry else { continue };
+        let mut present: BTreeSet<_> = members.iter().map(|at| applicants[*at].configuration()).collect();
+        let ids: BTreeSet<&PathId> =
+            present.iter().map(|(id, _)| *id).filter(|id| changing.contains(id)).collect();
+        for length in (0..path.len()).rev().take_while(|_| !ids.is_empty()) {
+            for &at in
+                entries.get(&Entry::Path(host.clone(), path[..length].to_owned())).into_iter().flatten()
+            {
+                if ids.contains(applicants[at].service.id()) && present.insert(applicants[at].configuration())
+                {
+                    covered.push((entry.clone(), at));
+                }
+            }
+        }
+    }
+    for (entry, at) in covered {
+        entries.entry(entry).or_default().insert(at);
     }
 }

@@ -51,7 +51,7 @@ fn a_label_that_would_add_configuration_disables_only_its_route() {
         ("0_AUTH", "user:password"),
     ] {
         let bad = app("/bad", "a", 0, 10_001, &[(label, value)]);
-        let routes = Routes::resolve([&bad, &good], &Claims::new());
+        let routes = Routes::resolve([&bad, &good], &[], &Claims::new());
         assert_eq!(routed(&routes), ["/good"], "{label}={value}");
         let [warning] = &label_warnings(&bad.spec)[..] else { panic!("one warning for {label}={value}") };
         assert_eq!(warning.path, format!("/labels/HAPROXY_{label}"));
@@ -74,7 +74,7 @@ fn labels_without_effect_are_named() {
             label_warnings(&service.spec).into_iter().map(|warning| warning.path).collect();
         assert_eq!(paths, [format!("/labels/HAPROXY_{named}")]);
         assert_eq!(
-            Routes::resolve([&service], &Claims::new()).routes.len(),
+            Routes::resolve([&service], &[], &Claims::new()).routes.len(),
             usize::from(is_routed),
             "{label}"
         );
@@ -84,7 +84,7 @@ fn labels_without_effect_are_named() {
 #[test]
 fn the_holder_keeps_its_host_and_port_when_it_is_redeployed() {
     let host = ("0_VHOST", "a.com");
-    let first = Routes::resolve([&app("/web", "eng", 1, 10_000, &[host])], &Claims::new());
+    let first = Routes::resolve([&app("/web", "eng", 1, 10_000, &[host])], &[], &Claims::new());
     let redeployed = app("/web", "eng", 9, 10_000, &[host]);
     for rival in [
         app("/rival", "eng", 2, 10_001, &[host]),
@@ -92,13 +92,17 @@ fn the_holder_keeps_its_host_and_port_when_it_is_redeployed() {
         app("/rival", "ads", 2, 10_001, &[host, ("0_PATH", "/login")]),
         app("/rival", "ads", 2, 10_001, &[("0_PORT", "10000")]),
     ] {
-        let routes = Routes::resolve([&rival, &redeployed], &first.claims);
+        let routes = Routes::resolve([&rival, &redeployed], &[], &first.claims);
         assert_eq!(routed(&routes), ["/web"]);
         assert!(routes.warnings[rival.id()][0].message.contains("another service already uses"));
-        assert_eq!(routed(&Routes::resolve([&rival], &routes.claims)), ["/rival"], "the holder was removed");
+        assert_eq!(
+            routed(&Routes::resolve([&rival], &[], &routes.claims)),
+            ["/rival"],
+            "the holder was removed"
+        );
     }
     let api = app("/api", "eng", 2, 10_001, &[host, ("0_PATH", "/api")]);
-    assert_eq!(routed(&Routes::resolve([&api, &redeployed], &first.claims)), ["/api", "/web"]);
+    assert_eq!(routed(&Routes::resolve([&api, &redeployed], &[], &first.claims)), ["/api", "/web"]);
 }
 
 #[test]
@@ -106,8 +110,68 @@ fn a_deployment_group_shares_a_backend_within_its_role() {
     let labels = [("DEPLOYMENT_GROUP", "shop"), ("0_VHOST", "a.com"), ("0_PORT", "10005")];
     let all = [("/blue", "eng", 1), ("/green", "eng", 2), ("/thief", "ads", 3)];
     let all = all.map(|(id, role, version)| app(id, role, version, 0, &labels));
-    let routes = Routes::resolve(&all, &Claims::new());
+    let routes = Routes::resolve(&all, &[], &Claims::new());
     assert_eq!((routed(&routes), routes.routes.len()), (vec!["/blue", "/green"], 1));
+}
+
+/// `/web` with two ports, of which only the one with this index is exposed.
+fn two_ports(version: u64, index: usize, hosts: &str, path: &str) -> Service {
+    let labels = [("GROUP", "external"), ("VHOST", hosts), ("PATH", path)];
+    let labels = labels.map(|(name, value)| (format!("HAPROXY_{index}_{name}"), value));
+    let labels = serde_json::Value::from_iter(labels);
+    let json = json!({"id": "/web", "cmd": "x", "portDefinitions": [{}, {}], "labels": labels});
+    let mut app = parse_app(&json, &PathId::root()).unwrap().0;
+    app.role = "eng".into();
+    Service::new(app.into(), Version(version))
+}
+
+/// The configurations and port indexes that a host name and path lead to.
+fn targets(routes: &Routes, host: &str, path: &str) -> Vec<(u64, usize)> {
+    let matches = |at: usize| routes.routes[at].matches.contains(&(host.into(), path.into()));
+    let all =
+        routes.configurations.iter().flat_map(|((_, config), ports)| ports.iter().map(|it| (config.0, *it)));
+    all.filter(|(_, (_, at))| matches(*at)).map(|(config, (index, _))| (config, index)).collect()
+}
+
+#[test]
+fn each_configuration_is_reached_only_as_its_own_labels_say() {
+    let (old, new) = (two_ports(1, 1, "a.com,old.com,taken.com", "/"), two_ports(9, 0, "a.com,new.com", "/"));
+    let before = Routes::resolve([&old], &[], &Claims::new());
+    let waiting = app("/waiting", "eng", 2, 10_001, &[("0_VHOST", "a.com")]);
+    let heir = app("/heir", "ads", 3, 10_002, &[("0_VHOST", "taken.com")]);
+    let routes = Routes::resolve([&new, &waiting, &heir], &[&old], &before.claims);
+    assert_eq!(targets(&routes, "a.com", ""), [(1, 1), (9, 0)]);
+    assert_eq!(targets(&routes, "old.com", ""), [(1, 1)]);
+    assert_eq!(targets(&routes, "new.com", ""), [(9, 0)]);
+    assert_eq!(targets(&routes, "taken.com", ""), [(3, 0)]);
+
+    // While only one of them has instances, it still gets all the requests that it exposes.
+    let narrow = two_ports(9, 0, "a.com", "/api");
+    for (current, earlier) in [(&narrow, &old), (&old, &narrow)] {
+        let routes = Routes::resolve([current], &[earlier], &Claims::new());
+        assert_eq!(
+            [targets(&routes, "a.com", ""), targets(&routes, "a.com", "/api")],
+            [vec![(1, 1)], vec![(1, 1), (9, 0)]]
+        );
+    }
+
+    let same = two_ports(9, 1, "a.com,old.com,taken.com", "/");
+    assert_eq!(
+        Routes::resolve([&same], &[&old], &before.claims).routes,
+        before.routes,
+        "HAProxy is not replaced"
+    );
+}
+
+#[test]
+fn cookies_do_not_depend_on_the_members_of_a_deployment_group() {
+    let labels = [("DEPLOYMENT_GROUP", "shop"), ("0_VHOST", "a.com"), ("0_STICKY", "true")];
+    let [blue, green] =
+        [("/blue", 1), ("/green", 2)].map(|(id, version)| app(id, "eng", version, 0, &labels));
+    let stem = |services: &[&Service]| {
+        Routes::resolve(services.iter().copied(), &[], &Claims::new()).routes[0].stem().to_owned()
+    };
+    assert_eq!(stem(&[&blue, &green]), stem(&[&green]));
 }
 
 #[test]
@@ -121,7 +185,7 @@ fn a_table_survives_lost_messages_and_an_older_one_is_ignored() {
     assert_eq!(assembly.push(&Table { generation: (6, 99), routes: Vec::new() }.messages()[0]), None);
 }
 
-/// A server that responds with its name. For `/slow` it adds a permit to `arrived` and waits for one of `release`.
+/// A server that responds with its name, or for `/echo` with the request. For `/slow` it adds a permit to `arrived` and waits for one of `release`.
 async fn backend(name: &'static str, arrived: Arc<Semaphore>, release: Arc<Semaphore>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -130,12 +194,14 @@ async fn backend(name: &'static str, arrived: Arc<Semaphore>, release: Arc<Semap
             let (arrived, release) = (arrived.clone(), release.clone());
             tokio::spawn(async move {
                 let mut request = [0; 2_048];
-                let Ok(1..) = stream.read(&mut request).await else { return };
+                let Ok(length @ 1..) = stream.read(&mut request).await else { return };
                 if request.starts_with(b"GET /slow") {
                     arrived.add_permits(1);
                     release.acquire().await.unwrap().forget();
                 }
-                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{name}", name.len());
+                let is_echo = request.starts_with(b"GET /echo");
+                let body = if is_echo { str::from_utf8(&request[..length]).unwrap() } else { name };
+                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
                 drop(stream.write_all(response.as_bytes()).await);
             });
         }
@@ -150,6 +216,12 @@ async fn get(address: SocketAddr, host: &str, path: &str) -> String {
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
     response
+}
+
+/// An address of this process's own, so that fixed ports are free.
+fn at(port: u16) -> SocketAddr {
+    let [_, high, middle, low] = std::process::id().to_be_bytes();
+    SocketAddr::from(([127, 128 | high, middle, low.clamp(1, 254)], port))
 }
 
 /// Steps until no server is joining or draining.
@@ -170,15 +242,18 @@ async fn haproxy_routes_drains_and_is_restarted() {
     if std::process::Command::new("haproxy").arg("-v").output().is_err() {
         return println!("SKIPPED: haproxy_routes_drains_and_is_restarted: needs haproxy");
     }
-    // An address of this process's own, so that fixed ports are free.
-    let [_, high, middle, low] = std::process::id().to_be_bytes();
-    let at = |port: u16| SocketAddr::from(([127, 128 | high, middle, low.clamp(1, 254)], port));
     let dir = tempfile::tempdir().unwrap();
     let certificate = dir.path().join("secret.pem");
     std::fs::write(&certificate, "not a certificate").unwrap();
     let (agent_ports, certificate) = (vec![(19_000, 19_999)], Some(certificate));
-    let settings =
-        Settings { bind: at(0).ip(), http_port: 19_080, https_port: 19_443, agent_ports, certificate };
+    let settings = Settings {
+        bind: at(0).ip(),
+        http_port: 19_080,
+        https_port: 19_443,
+        agent_ports,
+        certificate,
+        trusted_proxies: None,
+    };
     let mut router = Router::new(settings, dir.path().to_owned());
     let _squatter = TcpListener::bind(at(19_003)).await.unwrap();
 
@@ -195,7 +270,8 @@ async fn haproxy_routes_drains_and_is_restarted() {
             &[("0_VHOST", "b.com"), ("0_REDIRECT_TO_HTTPS", "true"), ("0_BALANCE", "random")],
         ),
     ];
-    let mut table = Table { generation: (1, 1), routes: Routes::resolve(&services, &Claims::new()).routes };
+    let mut table =
+        Table { generation: (1, 1), routes: Routes::resolve(&services, &[], &Claims::new()).routes };
     let (arrived, release) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
     let serve = |name| backend(name, arrived.clone(), release.clone());
     for (route, name) in table.routes.iter_mut().zip(["web", "api", "raw"]) {
@@ -246,4 +322,49 @@ async fn haproxy_routes_drains_and_is_restarted() {
     settle(&mut router, &table).await;
     assert!(waiting.await.unwrap().ends_with("web3"));
     router.stop(Duration::from_secs(10)).await;
+}
+
+#[tokio::test]
+async fn forwarded_headers_are_kept_only_from_trusted_proxies() {
+    if std::process::Command::new("haproxy").arg("-v").output().is_err() {
+        return println!("SKIPPED: forwarded_headers_are_kept_only_from_trusted_proxies: needs haproxy");
+    }
+    let services = [
+        app("/web", "a", 1, 0, &[("0_VHOST", "a.com")]),
+        app("/tls", "a", 2, 0, &[("0_VHOST", "b.com"), ("0_REDIRECT_TO_HTTPS", "true")]),
+    ];
+    let mut table =
+        Table { generation: (1, 1), routes: Routes::resolve(&services, &[], &Claims::new()).routes };
+    let server = backend("web", Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0))).await;
+    table.routes.iter_mut().for_each(|route| _ = route.servers.insert("web1".into(), server));
+    let network = |first: u8| Some(vec![([first, 0, 0, 0].into(), 8)]);
+    let cases = [
+        (None, true, false),
+        (network(127), true, true),
+        (network(10), false, false),
+        (Some(Vec::new()), false, false),
+    ];
+    for (http_port, (trusted_proxies, keeps_address, keeps_protocol)) in (18_080..).zip(cases) {
+        let (dir, agent_ports) = (tempfile::tempdir().unwrap(), vec![(http_port, http_port)]);
+        let settings = Settings {
+            bind: at(0).ip(),
+            http_port,
+            https_port: 443,
+            agent_ports,
+            certificate: None,
+            trusted_proxies,
+        };
+        let mut router = Router::new(settings, dir.path().to_owned());
+        settle(&mut router, &table).await;
+        let headers = "\r\nX-Forwarded-For: 192.0.2.1\r\nX-Forwarded-Proto: https";
+        let seen = get(at(http_port), &format!("a.com{headers}"), "/echo").await;
+        assert!(seen.contains("x-forwarded-for: 127.") && seen.contains("x-forwarded-proto: http"), "{seen}");
+        assert_eq!(
+            (seen.contains("192.0.2.1"), seen.contains("proto: https")),
+            (keeps_address, keeps_protocol)
+        );
+        let response = get(at(http_port), &format!("b.com{headers}"), "/").await;
+        assert_eq!(response.starts_with("HTTP/1.1 301"), !keeps_protocol, "{response}");
+        router.stop(Duration::from_secs(10)).await;
+    }
 }

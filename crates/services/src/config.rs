@@ -1,10 +1,11 @@
 //! Settings: flags over `PROFFER_…` variables over the configuration file over defaults.
 
 use std::ffi::OsString;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
+use ipnet::IpNet;
 use proffer_settings::{Problems, Reader, parse_bool, parse_number};
 use proffer_telemetry::Format;
 use proffer_types::Role;
@@ -45,6 +46,10 @@ pub struct Flags {
     /// A secret with the edge proxy's certificate chain and key, as PEM, such as proffer/edge [default: a self-signed certificate]
     #[arg(long, env = "PROFFER_EDGE_CERTIFICATE", value_name = "ROLE/NAME")]
     edge_certificate: Option<String>,
+    /// Load balancers in front of the edge proxy, as addresses or networks, or `none`. Their X-Forwarded-* headers are
+    /// kept, and those of other clients removed [default: X-Forwarded-Proto and -Port are replaced, the others kept]
+    #[arg(long, env = "PROFFER_EDGE_TRUSTED_PROXIES", value_name = "CIDR,…")]
+    edge_trusted_proxies: Option<String>,
     /// What to log: error, warn, info, debug, trace, or target=level pairs [default: info]
     #[arg(long, env = "PROFFER_LOG", value_name = "FILTER")]
     log: Option<String>,
@@ -68,6 +73,8 @@ pub struct Config {
     pub edge_bind_advertised: bool,
     /// The role and name of a secret.
     pub edge_certificate: Option<(Role, String)>,
+    /// Networks with their prefix lengths.
+    pub edge_trusted_proxies: Option<Vec<(IpAddr, u8)>>,
     pub log: String,
     pub log_format: Format,
 }
@@ -111,6 +118,7 @@ impl Config {
             edge_https_port: reader.get("edge-https-port", port).unwrap_or(443),
             edge_bind_advertised: reader.get("edge-bind", is_advertised).unwrap_or(false),
             edge_certificate: reader.get("edge-certificate", secret),
+            edge_trusted_proxies: reader.get("edge-trusted-proxies", parse_networks),
             log: reader.get("log", filter).unwrap_or_else(|| proffer_telemetry::DEFAULT_FILTER.into()),
             log_format: match reader.get("log-json", parse_bool) {
                 Some(true) => Format::Json,
@@ -124,6 +132,14 @@ impl Config {
     }
 }
 
+fn parse_networks(text: &str) -> Result<Vec<(IpAddr, u8)>, String> {
+    let network = |word: &str| match word.parse().or_else(|_| word.parse::<IpAddr>().map(IpNet::from)) {
+        Ok(network) => Ok((network.network(), network.prefix_len())),
+        Err(_) => Err(format!("`{word}` is neither an IP address nor a network such as 10.0.0.0/24")),
+    };
+    text.split(',').map(str::trim).filter(|word| !["", "none"].contains(word)).map(network).collect()
+}
+
 impl Flags {
     /// Every key with the value of its flag or variable.
     fn list(&self) -> proffer_settings::Flags<'_> {
@@ -135,6 +151,7 @@ impl Flags {
             ("edge-https-port", &self.edge_https_port),
             ("edge-bind", &self.edge_bind),
             ("edge-certificate", &self.edge_certificate),
+            ("edge-trusted-proxies", &self.edge_trusted_proxies),
             ("log", &self.log),
             ("log-json", &self.log_json),
         ]
@@ -158,6 +175,18 @@ mod tests {
         let config = resolve(&flags, file).unwrap();
         assert_eq!((config.masters, config.log), (vec!["a:5050".into(), "b:1".into()], "debug".into()));
         assert_eq!(config.metrics_listen, Some(([127, 0, 0, 1], METRICS_PORT).into()));
+    }
+
+    #[test]
+    fn trusted_proxies_are_addresses_or_networks() {
+        let read = |value: &str| {
+            let config = resolve(&Flags::default(), &format!("edge-trusted-proxies = {value}"));
+            config.map(|config| config.edge_trusted_proxies.unwrap())
+        };
+        let expected = vec![([10, 1, 0, 0].into(), 16), (std::net::Ipv6Addr::LOCALHOST.into(), 128)];
+        assert_eq!(read(r#"["10.1.2.3/16", "::1"]"#), Ok(expected));
+        assert_eq!(read(r#""none""#), Ok(Vec::new()));
+        assert!(read(r#""lb.example""#).unwrap_err().to_string().contains("`lb.example` is neither"));
     }
 
     #[test]

@@ -81,7 +81,14 @@ async fn client(address: String, keep_alive: bool, stop: Arc<AtomicBool>) -> Vec
 }
 
 /// Three masters, a public agent and three others, each in a network namespace; TLS is required.
-async fn secured_cluster() -> Option<(Services, AdminClient)> {
+pub(super) async fn secured_cluster() -> Option<(Services, AdminClient)> {
+    if !is_root("the edge proxy") {
+        return None;
+    }
+    if !Path::new("/usr/sbin/haproxy").exists() {
+        println!("SKIPPED: the edge proxy: needs haproxy");
+        return None;
+    }
     let options = Options { masters: 3, agents: 4, heartbeat_ms: 2_000, ..Options::default() };
     let prepared = Cluster::prepare_in_namespaces(&options);
     let mut cluster = prepared.map_err(|why| println!("SKIPPED: the edge proxy: {why}")).ok()?;
@@ -141,12 +148,6 @@ async fn no_request_fails_during_ten_deployments() {
 
 async fn journey(deployments: usize) {
     let _machine = beside_others().await;
-    if !is_root("the edge proxy") {
-        return;
-    }
-    if !Path::new("/usr/sbin/haproxy").exists() {
-        return println!("SKIPPED: the edge proxy: needs haproxy");
-    }
     let Some((mut services, admin)) = secured_cluster().await else { return };
     let ip = services.cluster.agents[0].address.split(':').next().expect("an address").to_owned();
     let (http, service_port) = (format!("{ip}:80"), format!("{ip}:10080"));

@@ -27,6 +27,10 @@ pub(crate) enum Call {
         launch: Launch,
     },
     Kill(TaskId),
+    /// Stop the executor of an agent that has no router.
+    ShutDown {
+        agent: u64,
+    },
     /// Send a table to the router of an agent.
     Send {
         agent: u64,
@@ -70,6 +74,10 @@ pub(crate) async fn perform(
             }
             // It is refused only if the task has ended already.
             Call::Kill(task) => drop(handle.kill(&task, None).await),
+            // It is refused if there is no such executor.
+            Call::ShutDown { agent } => {
+                drop(handle.shutdown_executor(AgentId(agent), &launch::executor_id()).await);
+            }
             Call::Send { agent, messages } => {
                 drop(sends.spawn(send(handle.clone(), AgentId(agent), messages)))
             }

@@ -40,6 +40,8 @@ pub(crate) struct EdgeConfig {
     pub(crate) bind_advertised: bool,
     /// The role and name of a secret with the certificate and key for HTTPS.
     pub(crate) certificate: Option<(Role, String)>,
+    /// See [`Settings::trusted_proxies`].
+    pub(crate) trusted_proxies: Option<Vec<(IpAddr, u8)>>,
 }
 
 impl EdgeConfig {
@@ -61,6 +63,7 @@ impl From<&Config> for EdgeConfig {
             https_port: config.edge_https_port,
             bind_advertised: config.edge_bind_advertised,
             certificate: config.edge_certificate.clone(),
+            trusted_proxies: config.edge_trusted_proxies.clone(),
         }
     }
 }
@@ -142,11 +145,13 @@ pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     let EdgeConfig { http_port, https_port, .. } = *config;
+    let trusted_proxies = config.trusted_proxies.clone();
+    let settings = Settings { bind, http_port, https_port, agent_ports, certificate, trusted_proxies };
     let spec = TaskSpec {
         resources,
         kill_grace_ms: GRACE_MS,
         executor: Some(ExecutorSpec { id: executor_id(), spec: Arc::new(executor) }),
-        data: serde_json::to_vec(&Settings { bind, http_port, https_port, agent_ports, certificate }).ok()?,
+        data: serde_json::to_vec(&settings).ok()?,
         ..TaskSpec::default()
     };
     let task_id = TaskId::new(&format!("{NAME}.{:x}.{now:x}", agent.id)).ok()?;

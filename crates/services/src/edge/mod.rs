@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use proffer_client::{Offer, TaskView};
 use proffer_edge::{Claims, Generation, Report, Routes, Table};
-use proffer_marathon::Spec;
-use proffer_planner::{Actual, Desired, Instance, InstanceId, Plan, Route, Task};
+use proffer_marathon::{PathId, Service, Spec, Version};
+use proffer_planner::{Actual, Desired, Instance, InstanceId, Plan, Route, State, Stop, Task};
 use proffer_types::team::EDGE_ROLE;
 use proffer_types::{SessionId, TaskId, TaskState};
 
@@ -43,7 +43,8 @@ struct Router {
     report: Option<Report>,
     /// The last table that it was sent, and when.
     sent: (Generation, u64),
-    is_killed: bool,
+    /// When its kill was last ordered.
+    killed_ms: Option<u64>,
 }
 
 impl Router {
@@ -68,14 +69,16 @@ struct Attempts {
     /// Since when it lacks a router.
     wanted_ms: Option<u64>,
     not_before_ms: u64,
+    /// When its executor was last told to shut down.
+    shut_down_ms: u64,
     failure: Option<String>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Edge {
     config: EdgeConfig,
-    /// The state whose labels `routes` reflects; `None` before the first plan.
-    resolved: Option<Desired>,
+    /// The state and the earlier configurations whose labels `routes` reflects; `None` before the first plan.
+    resolved: Option<(Desired, Vec<(PathId, Version)>)>,
     routes: Arc<Routes>,
     table: Table,
     routers: BTreeMap<u64, Router>,
@@ -113,7 +116,10 @@ impl Edge {
         if state.is_terminal() {
             let cause =
                 if view.status.message.is_empty() { view.status.reason_word() } else { &view.status.message };
-            return self.on_ended(agent, &view.task, cause, now);
+            self.on_ended(agent, &view.task, cause, now);
+            // An executor whose task has ended before it arrived would keep the ports.
+            self.calls.extend((!self.routers.contains_key(&agent)).then_some(Call::ShutDown { agent }));
+            return;
         }
         match self.routers.get_mut(&agent).filter(|router| router.task == view.task) {
             Some(router) => router.state = state,
@@ -123,7 +129,7 @@ impl Edge {
 
     fn add_router(&mut self, agent: u64, task: TaskId, state: TaskState) {
         self.routers
-            .insert(agent, Router { task, state, report: None, sent: Default::default(), is_killed: false });
+            .insert(agent, Router { task, state, report: None, sent: Default::default(), killed_ms: None });
     }
 
     /// A router has ended, or its launch was refused.
@@ -131,7 +137,9 @@ impl Edge {
         if self.routers.get(&agent).is_none_or(|router| router.task != *task) {
             return;
         }
-        let Some(router) = self.routers.remove(&agent).filter(|router| !router.is_killed) else { return };
+        let Some(router) = self.routers.remove(&agent).filter(|router| router.killed_ms.is_none()) else {
+            return;
+        };
         let attempts = self.attempts.entry(agent).or_default();
         if router.report.is_none() && attempts.failure.is_some() {
             attempts.not_before_ms = now + BACKOFF_MS;
@@ -166,27 +174,31 @@ impl Edge {
     pub(crate) fn before_plan(&mut self, desired: &Desired, actual: &mut Actual, now: u64) {
         let is_first = self.resolved.is_none();
         let mut changes = Vec::new();
-        if self.resolved.as_ref().is_none_or(|resolved| !resolved.same_tree(desired)) {
-            let routes =
-                Routes::resolve(desired.tree().services().values().map(Arc::as_ref), &self.routes.claims);
-            for id in self.routes.services.keys().filter(|id| !routes.services.contains_key(*id)) {
-                let joining = actual.instances(id).filter(|instance| instance.route == Route::Joining);
+        let earlier = earlier_in_use(desired, actual);
+        let keys = Vec::from_iter(earlier.iter().map(|it| (it.id().clone(), it.last_config_change_at)));
+        if self.resolved.as_ref().is_none_or(|(tree, known)| !tree.same_tree(desired) || *known != keys) {
+            let services = desired.tree().services().values().map(Arc::as_ref);
+            let routes = Routes::resolve(services, &earlier, &self.routes.claims);
+            let known = self.routes.configurations.keys();
+            for (id, config) in known.filter(|key| !routes.configurations.contains_key(*key)) {
+                let joining =
+                    actual.instances(id).filter(|it| it.id.config() == *config && it.route == Route::Joining);
                 changes.extend(joining.map(|instance| (instance.id.clone(), Route::In)));
             }
             if routes.claims != self.routes.claims {
                 self.calls.push(Call::Store(routes.claims.clone()));
             }
-            (self.routes, self.resolved) = (Arc::new(routes), Some(desired.clone()));
+            (self.routes, self.resolved) = (Arc::new(routes), Some((desired.clone(), keys)));
         }
-        for service in self.routes.services.keys().filter_map(|id| desired.tree().get(id)) {
+        for (id, config) in self.routes.configurations.keys() {
+            let is_current = desired.tree().get(id).is_some_and(|it| it.last_config_change_at == *config);
             for instance in
-                actual.instances(service.id()).filter(|instance| instance.route == Route::NotRouted)
+                actual.instances(id).filter(|it| it.id.config() == *config && it.route == Route::NotRouted)
             {
                 // An instance that was good before this daemon or these labels must stay good, or it could be stopped first.
                 // One that the previous daemon has only just started may not listen yet.
                 let has_settled = |task: &Task| task.started_ms.unwrap_or(task.since_ms) + DRAIN_MS <= now;
-                let is_old = (is_first && instance.tasks.iter().all(has_settled))
-                    || instance.id.config() != service.last_config_change_at;
+                let is_old = (is_first && instance.tasks.iter().all(has_settled)) || !is_current;
                 let is_in = is_old && serving_spec(desired, instance).is_some();
                 changes.push((instance.id.clone(), if is_in { Route::In } else { Route::Joining }));
             }
@@ -238,12 +250,17 @@ impl Edge {
         let mut wake = self.launch_routers(actual, plan, offers, now);
         let mut messages = None;
         for (agent, router) in &mut self.routers {
-            if self.table.routes.is_empty() && self.waits.is_empty() && !router.is_killed {
-                router.is_killed = true;
+            // A kill can be lost, and the router gets no more tables after it.
+            let must_kill = match router.killed_ms {
+                None => self.table.routes.is_empty() && self.waits.is_empty(),
+                Some(at) => router.state == TaskState::Running && now >= at + CONFIRM_MS,
+            };
+            if must_kill {
+                router.killed_ms = Some(now);
                 self.calls.push(Call::Kill(router.task.clone()));
             }
             if router.state != TaskState::Running
-                || router.is_killed
+                || router.killed_ms.is_some()
                 || router.confirmed() >= self.table.generation
             {
                 continue;
@@ -264,8 +281,8 @@ impl Edge {
     fn update_table(&mut self, desired: &Desired, actual: &Actual, plan: &Plan, now: u64) {
         let mut routes = self.routes.routes.clone();
         let mut joining = BTreeSet::new();
-        for (id, ports) in &self.routes.services {
-            for instance in actual.instances(id) {
+        for ((id, config), ports) in &self.routes.configurations {
+            for instance in actual.instances(id).filter(|instance| instance.id.config() == *config) {
                 let Some(spec) = serving_spec(desired, instance) else { continue };
                 joining.extend((instance.route == Route::Joining).then_some(&instance.id));
                 for (index, route) in ports {
@@ -314,10 +331,20 @@ impl Edge {
             }
             plan.roles.insert(EDGE_ROLE.to_owned());
             self.revive |= attempts.wanted_ms.is_none();
-            attempts.wanted_ms.get_or_insert(now);
+            let wanted_ms = *attempts.wanted_ms.get_or_insert(now);
             let launch =
                 |(at, offer): (usize, &Offer)| Some((at, launch::router(&self.config, agent, offer, now)?));
-            let Some((at, launch)) = offers.iter().enumerate().find_map(launch) else { continue };
+            let Some((at, launch)) = offers.iter().enumerate().find_map(launch) else {
+                // An executor without a task may hold the ports, if a previous daemon has missed that task's end.
+                let due_ms = (wanted_ms + CONFIRM_MS).max(attempts.shut_down_ms + BACKOFF_MS);
+                if now >= due_ms {
+                    attempts.shut_down_ms = now;
+                    self.calls.push(Call::ShutDown { agent: agent.id });
+                } else {
+                    wake.push(due_ms);
+                }
+                continue;
+            };
             (attempts.wanted_ms, attempts.not_before_ms) = (None, now + RELAUNCH_MS);
             self.add_router(agent.id, launch.tasks[0].task_id.clone(), TaskState::Staging);
             self.calls.push(Call::Launch { offer: Box::new(offers.remove(at)), launch });
@@ -329,10 +356,23 @@ impl Edge {
     }
 }
 
+/// The configurations other than the current ones that instances run which may get or still have requests.
+fn earlier_in_use<'a>(desired: &'a Desired, actual: &Actual) -> Vec<&'a Service> {
+    let is_in_use = |service: &&Service| {
+        let mut instances = actual.instances(service.id());
+        service.spec.labels().keys().any(|label| label.starts_with("HAPROXY_"))
+            && instances.any(|instance| {
+                instance.id.config() == service.last_config_change_at
+                    && instance.stop != Some(Stop::Killed)
+                    && instance.state() != State::Unreachable
+            })
+    };
+    desired.earlier_configurations().filter(is_in_use).collect()
+}
+
 /// The definition of an instance, if the instance should get requests.
 fn serving_spec<'a>(desired: &'a Desired, instance: &Instance) -> Option<&'a Spec> {
-    let id = &instance.id.service;
-    let service = desired.configuration(id, instance.id.config()).or_else(|| desired.last_known(id))?;
+    let service = desired.configuration(&instance.id.service, instance.id.config())?;
     instance.serves(&service.spec).then_some(&service.spec)
 }
 

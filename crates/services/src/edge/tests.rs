@@ -15,6 +15,19 @@ struct Bench {
     actual: Actual,
     instance: InstanceId,
     now: u64,
+    /// Those of the last turn.
+    calls: Vec<Call>,
+}
+
+fn router(state: TaskState) -> TaskView {
+    TaskView {
+        launch: LaunchId(1),
+        task: TaskId::new("proffer-edge.7.1").unwrap(),
+        agent: AgentId(AGENT),
+        role: None,
+        resources: None,
+        status: proffer_types::Status::new(state, Reason::None, Source::Agent),
+    }
 }
 
 impl Bench {
@@ -37,17 +50,15 @@ impl Bench {
             total,
             ..Agent::default()
         });
-        let router = TaskView {
-            launch: LaunchId(1),
-            task: TaskId::new("proffer-edge.7.1").unwrap(),
-            agent: AgentId(AGENT),
-            role: None,
-            resources: None,
-            status: proffer_types::Status::new(TaskState::Running, Reason::None, Source::Agent),
+        let config = EdgeConfig {
+            http_port: 80,
+            https_port: 443,
+            bind_advertised: false,
+            certificate: None,
+            trusted_proxies: None,
         };
-        let config = EdgeConfig { http_port: 80, https_port: 443, bind_advertised: false, certificate: None };
-        let edge = Edge::new(config, SessionId(5), Claims::new(), &[router], now);
-        let mut bench = Self { edge, desired, actual, instance, now };
+        let edge = Edge::new(config, SessionId(5), Claims::new(), &[router(TaskState::Running)], now);
+        let mut bench = Self { edge, desired, actual, instance, now, calls: Vec::new() };
         bench.set_state(state);
         bench
     }
@@ -64,7 +75,8 @@ impl Bench {
         let mut plan = proffer_planner::plan(&self.desired, &self.actual, self.now);
         self.actual.apply(&plan, self.now);
         self.edge.after_plan(&self.desired, &self.actual, &mut plan, &mut Vec::new(), self.now);
-        let sent = std::mem::take(&mut self.edge.calls).iter().any(|call| matches!(call, Call::Send { .. }));
+        self.calls = std::mem::take(&mut self.edge.calls);
+        let sent = self.calls.iter().any(|call| matches!(call, Call::Send { .. }));
         let instance = self.actual.instance(&self.instance).unwrap();
         assert!(plan.kill.is_empty() || instance.route == Route::Out, "killed while {:?}", instance.route);
         (instance.route, sent)
@@ -159,4 +171,37 @@ fn problems_of_a_router_are_shown_for_the_service() {
 
     bench.actual.remove_agent(AGENT);
     assert!(bench.edge.status(&bench.actual, bench.now).problems(id)[0].contains("proffer join --public"));
+}
+
+#[test]
+fn an_executor_without_a_router_is_shut_down() {
+    let mut bench = Bench::new(State::Running);
+    bench.edge.on_task(&router(TaskState::Killed), bench.now);
+    // At the end of its task, and again while its ports are not offered.
+    for (after_ms, expected) in [(0, true), (1, false), (CONFIRM_MS, true), (1, false), (BACKOFF_MS, true)] {
+        bench.turn(after_ms);
+        assert_eq!(bench.calls.iter().any(|call| matches!(call, Call::ShutDown { agent: AGENT })), expected);
+    }
+}
+
+#[test]
+fn an_instance_that_was_ready_once_is_still_ready_for_the_next_daemon() {
+    use proffer_types::checks::{CheckKind, CheckResult};
+    let bench = Bench::new(State::Running);
+    for first_success_ms in [None, Some(1)] {
+        let mut view = router(TaskState::Running);
+        let task = &bench.actual.instance(&bench.instance).unwrap().tasks[0];
+        (view.task, view.status.ready) = (TaskId::new(&task.id.to_string()).unwrap(), Some(false));
+        view.status.set_checks(&[CheckResult {
+            kind: CheckKind::Readiness,
+            first_success_ms,
+            ..CheckResult::default()
+        }]);
+        let mut tasks = crate::tasks::Tasks::new(1, proffer_types::CellTag::default());
+        tasks.restore(&bench.desired, &[view], &[], bench.now);
+        assert_eq!(
+            tasks.actual.instance(&bench.instance).unwrap().tasks[0].was_ready,
+            first_success_ms.is_some()
+        );
+    }
 }
