@@ -29,10 +29,14 @@ pub(super) struct Dev {
 
 impl Dev {
     pub(super) async fn start(temp: &Path, more: &[&str]) -> Self {
+        Self::start_with(temp, more, Stdio::null()).await
+    }
+
+    pub(super) async fn start_with(temp: &Path, more: &[&str], stderr: Stdio) -> Self {
         let mut command = Command::new(program("proffer"));
         command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("TMPDIR", temp);
         command.args(["dev", "--containerizer", best()]).args(more);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(stderr);
         let mut child = command.spawn().expect("proffer dev starts");
         let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
         let ready = timeout(LIMIT, lines.next_line()).await.expect("it is ready in time").expect("text");

@@ -13,8 +13,9 @@ use proffer_tests::cluster::{
 use proffer_types::BootId;
 use proffer_wal::FsDisk;
 
+use super::dev::Dev;
 use super::recovery::state_of;
-use super::{LIMIT, beside_others, good};
+use super::{LIMIT, alone, beside_others, good};
 
 /// Starts a daemon that must refuse to, and returns what it says.
 async fn refuses(daemon: &mut Daemon, code: i32) -> String {
@@ -270,6 +271,21 @@ async fn a_master_of_the_version_before_is_upgraded() {
     let later = cluster.run(LIMIT, &["master", "add", "2"]).await;
     assert!(later.stderr.contains("master 2 has not requested to join"), "{later:?}");
     assert_eq!(cluster.end(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn dev_says_why_an_older_directory_has_no_services() {
+    let _machine = alone().await;
+    let temp = tempfile::tempdir().expect("a directory");
+    copy_release(FIXED_MASTERS, "master", &temp.path().join("master-1/data"), 16 << 20);
+    let free = std::net::TcpListener::bind("127.0.0.1:0").and_then(|probe| probe.local_addr());
+    let (dir, port) = (temp.path().display().to_string(), free.expect("a port").port().to_string());
+    let log = temp.path().join("stderr");
+    let stderr = fs::File::create(&log).expect("a file of ours");
+    let args = ["--dir", &dir, "--port", &port];
+    Dev::start_with(temp.path(), &args, stderr.into()).await.interrupt().await;
+    let said = fs::read_to_string(&log).expect("it was written");
+    assert!(said.contains("run `proffer admin finish-upgrade`"), "{said}");
 }
 
 #[tokio::test]

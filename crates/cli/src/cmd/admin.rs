@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use proffer_client::access::{self, Order, RevokeNode};
+use proffer_client::rows::MasterRow;
 use proffer_types::access::UNKNOWN_KEYS;
+use proffer_types::level;
 
 use super::Cluster;
 use super::audit::audit;
@@ -16,12 +18,14 @@ use super::master::show;
 use crate::args::{AdminVerb, Format, LocalMaster, SnapshotVerb};
 use crate::fail::{Code, Failure};
 use crate::node::service::beside;
+use crate::render::text::clean;
 use crate::render::{Out, tell};
 
 pub(crate) async fn admin(cluster: &Cluster, verb: AdminVerb, out: &Out) -> Result<(), Failure> {
     match verb {
         AdminVerb::FinishUpgrade => {
             let masters = cluster.admin.finish_upgrade().await?;
+            check_versions(&masters)?;
             if !out.is_quiet() {
                 tell!("the upgrade is finished: masters of the previous release are now rejected");
             }
@@ -51,6 +55,21 @@ pub(crate) async fn admin(cluster: &Cluster, verb: AdminVerb, out: &Out) -> Resu
         AdminVerb::Audit(verb) => audit(verb, out),
         AdminVerb::Recover(master) => Err(run_master(&["recover".into()], &master)),
     }
+}
+
+/// An older leader knows of no newer cluster version, and reports success.
+fn check_versions(masters: &[MasterRow]) -> Result<(), Failure> {
+    let older = masters.iter().filter(|master| (1..level::KNOWN).contains(&master.log_level));
+    let older: Vec<&str> = older.map(|master| master.addr.as_str()).collect();
+    if older.is_empty() {
+        return Ok(());
+    }
+    let what = format!(
+        "the upgrade is not finished: these masters run an older version than this command: {}",
+        clean(&older.join(", "))
+    );
+    Err(Failure::new(Code::Conflict, what)
+        .next("upgrade and restart them, then run `proffer admin finish-upgrade` again"))
 }
 
 /// Writes a backup under another name first, so that a file of that name is always whole.
@@ -131,4 +150,19 @@ fn master_command(verb: &[std::ffi::OsString], key_files: &[PathBuf]) -> Command
 fn not_run(command: &Command, error: &std::io::Error) -> Failure {
     Failure::new(Code::Failed, format!("cannot run {}: {error}", command.get_program().display()))
         .next("run this command on a machine where proffer-master is installed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upgrade_is_not_finished_while_the_leader_is_older() {
+        let master =
+            |addr: &str, log_level| MasterRow { addr: addr.into(), log_level, ..MasterRow::default() };
+        let failure =
+            check_versions(&[master("a:1", level::KNOWN - 1), master("b:1", level::KNOWN)]).unwrap_err();
+        assert!(failure.what.ends_with("than this command: a:1"), "{failure}");
+        assert_eq!(check_versions(&[master("a:1", level::KNOWN), master("down:1", 0)]), Ok(()));
+    }
 }

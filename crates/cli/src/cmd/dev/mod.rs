@@ -12,6 +12,8 @@ mod simulate;
 mod tidy;
 
 use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::Duration;
 
 use proffer_client::api::Request;
@@ -29,8 +31,10 @@ use machines::Machines;
 
 /// How long the cluster may take to begin.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long `ready` waits for `proffer-services`. It never serves on a cluster whose upgrade is not finished.
+/// How long `ready` waits for `proffer-services`.
 const SERVICES_TIMEOUT: Duration = Duration::from_secs(20);
+/// It logs the masters' advice to run this if the cluster version is too low, which no call reports.
+const FINISH_UPGRADE: &str = "finish-upgrade";
 /// The name of its framework.
 const SERVICES: &str = "marathon";
 /// Between two looks at a cluster that begins.
@@ -135,13 +139,21 @@ impl Dev {
         if !self.layout.has_services() {
             return Ok(());
         }
+        let log = self.layout.dir().join("master-1/services.log");
+        let logged = std::fs::metadata(&log).map_or(0, |earlier| earlier.len());
         // After the masters are ready, so that it does not start with a backoff.
         self.start_all(self.layout.services_daemons())?;
         self.layout.write(&self.children)?;
         self.step(async |layout| {
-            if timeout(SERVICES_TIMEOUT, wait_for_services(layout)).await.is_err() {
-                let log = layout.dir().join("master-1/services.log");
-                tell!("proffer dev: proffer-services is not active yet: see {}", log.display());
+            tokio::select! {
+                () = wait_for_services(layout) => {}
+                () = wait_for_text(&log, logged, FINISH_UPGRADE) => tell!(
+                    "proffer dev: services are unavailable, because an older version created this directory. To enable \
+                     them, run `proffer admin {FINISH_UPGRADE}`; that version then cannot open the directory"
+                ),
+                () = sleep(SERVICES_TIMEOUT) => {
+                    tell!("proffer dev: proffer-services is not active yet: see {}", log.display());
+                }
             }
             Ok(())
         })
@@ -287,6 +299,18 @@ async fn wait_for_services(layout: &Layout) {
     let admin = AdminClient::new(&layout.masters()).with_deadline(LOOK_TIMEOUT);
     let ping = || admin.call_framework(SERVICES, Request::new("GET", "/ping"));
     while !ping().await.is_ok_and(|response| response.status == 200) {
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Until the first lines that are written to `log` after `offset` contain `text`.
+async fn wait_for_text(log: &Path, offset: u64, text: &str) {
+    let mut bytes = vec![0; 64 << 10];
+    loop {
+        let length = std::fs::File::open(log).and_then(|file| file.read_at(&mut bytes, offset)).unwrap_or(0);
+        if String::from_utf8_lossy(&bytes[..length]).contains(text) {
+            return;
+        }
         sleep(LOOK_EVERY).await;
     }
 }
