@@ -386,6 +386,7 @@ async fn real_tasks_outlive_the_daemon(isolation: &str) {
         offset: 0,
         limit: 6,
         follow: true,
+        max_age_ms: 0,
         ask: None,
     };
     let chunks = master.data([1; 16], request).await;

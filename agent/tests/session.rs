@@ -383,6 +383,7 @@ async fn output_is_brought_by_ticket() {
         offset: 7,
         limit: 0,
         follow: true,
+        max_age_ms: 0,
         ask: None,
     };
     master.send(5, vec![open(1)]).await;

@@ -6,12 +6,14 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::rc::Rc;
+use std::time::UNIX_EPOCH;
 
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
 use crate::pump::BUFFER_BYTES;
 use crate::pump_protocol::{Rotation, Which};
+use crate::times::Times;
 
 /// However small the pieces are that losses cut a stream into, no more files than this.
 const FILES_MAX: usize = 64;
@@ -40,6 +42,7 @@ pub(crate) struct Files {
     /// The offset of the next byte.
     offset: u64,
     splice: bool,
+    times: Times,
 }
 
 /// Whether the files that are there are known.
@@ -68,7 +71,17 @@ impl Files {
     /// next byte.
     pub(crate) fn new(which: Which, rotation: Rotation, dir: Rc<OwnedFd>, offset: u64, new: bool) -> Self {
         let found = if new { Found::New } else { Found::Unknown };
-        Files { which, rotation, dir, file: None, pieces: VecDeque::new(), found, offset, splice: true }
+        Files {
+            which,
+            rotation,
+            dir,
+            file: None,
+            pieces: VecDeque::new(),
+            found,
+            offset,
+            splice: true,
+            times: Times::default(),
+        }
     }
 
     /// Finds out what is there: before that nothing may be written, or it would be over something else.
@@ -148,7 +161,9 @@ impl Files {
         if !self.splice {
             kept = copy(pipe, file, newest.length, room);
         }
-        if let Kept::Bytes(bytes) = kept {
+        if let Kept::Bytes(bytes @ 1..) = kept {
+            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+            self.times.note(&self.dir, self.which, self.offset, now_ms);
             newest.length += bytes;
             self.offset += bytes;
         }

@@ -30,6 +30,7 @@ mod records;
 mod request;
 pub mod scratch;
 mod supervisor;
+mod times;
 mod tls;
 mod users;
 

@@ -1,6 +1,6 @@
 //! A task's output.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use proffer_containerizer::{Chunk, LogError, LogReader, Stream};
@@ -24,6 +24,8 @@ pub(crate) trait Logs: Clone + Send + Sync + 'static {
     fn read(&self, stream: Stream, offset: u64, max: usize) -> Result<Chunk, LogError>;
     /// The offset after the last byte so far.
     fn end(&self, stream: Stream) -> Result<u64, LogError>;
+    /// An offset before which everything is older than `time`.
+    fn offset_at(&self, stream: Stream, time: SystemTime) -> Result<u64, LogError>;
 }
 
 impl Logs for LogReader {
@@ -33,6 +35,10 @@ impl Logs for LogReader {
 
     fn end(&self, stream: Stream) -> Result<u64, LogError> {
         Self::end(self, stream)
+    }
+
+    fn offset_at(&self, stream: Stream, time: SystemTime) -> Result<u64, LogError> {
+        Self::offset_at(self, stream, time)
     }
 }
 
@@ -56,7 +62,7 @@ pub(super) async fn copy_as<L: Logs>(
     outbound: &Outbound,
     told: impl Fn(LogChunk) -> Option<pb::DataChunk>,
 ) -> Result<(), Gone> {
-    let LogRange { stream, offset, limit, follow } = range;
+    let LogRange { stream, offset, limit, follow, max_age_ms } = range;
     let mut left = if limit == 0 { u64::MAX } else { limit };
     let until = if follow {
         u64::MAX
@@ -68,6 +74,12 @@ pub(super) async fn copy_as<L: Logs>(
         Ok(at) => at,
         Err(error) => return send(told(failure(0, &error)), outbound).await,
     };
+    if let Some(time) =
+        SystemTime::now().checked_sub(Duration::from_millis(max_age_ms)).filter(|_| max_age_ms > 0)
+    {
+        // If the log cannot be read, the reading reports why.
+        at = at.max(blocking(logs, move |logs| logs.offset_at(side(stream), time)).await.unwrap_or(0));
+    }
     let mut pause = POLL_MIN;
     loop {
         // What comes after this wakes us, even if it comes before we sleep.

@@ -34,6 +34,10 @@ impl Logs for Written {
     fn end(&self, _: Stream) -> Result<u64, LogError> {
         Ok(self.0.lock().unwrap().0.len() as u64)
     }
+
+    fn offset_at(&self, _: Stream, _: std::time::SystemTime) -> Result<u64, LogError> {
+        Ok(0)
+    }
 }
 
 fn wake() -> Wake {
@@ -41,7 +45,7 @@ fn wake() -> Wake {
 }
 
 fn range(offset: i64, limit: u64, follow: bool) -> LogRange {
-    LogRange { stream: LogStream::Stdout, offset, limit, follow }
+    LogRange { stream: LogStream::Stdout, offset, limit, follow, max_age_ms: 0 }
 }
 
 async fn all(logs: &Written, range: LogRange) -> Vec<pb::DataChunk> {

@@ -42,6 +42,8 @@ pub struct LogReader {
     /// When reading began to fail.
     failing_since: Option<Instant>,
     pause: Duration,
+    /// The age of the oldest output that is wanted, and when it had that age.
+    max_age: Option<(Duration, Instant)>,
 }
 
 /// A stream that was open for so long had reached its agent: what a master asks for one is good for less.
@@ -50,7 +52,13 @@ const STANDS: Duration = Duration::from_secs(20);
 impl LogReader {
     /// Creates a reader. Connects with the first [`Self::next`].
     pub fn new(client: AdminClient, request: LogRequest) -> Self {
-        Self { client, request, stream: None, failing_since: None, pause: PAUSE_MIN }
+        Self { client, request, stream: None, failing_since: None, pause: PAUSE_MIN, max_age: None }
+    }
+
+    /// Skips output that is older than `age` now. Agents record times coarsely, so some older output may be returned.
+    #[must_use]
+    pub fn max_age(self, age: Duration) -> Self {
+        Self { max_age: Some((age, Instant::now())), ..self }
     }
 
     /// Waits for the next piece of output. `None` at its end; with `follow` that is when the task has ended.
@@ -109,7 +117,9 @@ impl LogReader {
 
     fn question(&self) -> pb::ReadLogsRequest {
         let LogRequest { framework, task, stream, offset, follow, .. } = &self.request;
-        let range = LogRange { stream: *stream, offset: *offset, limit: 0, follow: *follow };
+        let age = self.max_age.map(|(age, at)| age.saturating_add(at.elapsed()).as_millis().max(1));
+        let max_age_ms = age.map_or(0, |ms| ms.try_into().unwrap_or(u64::MAX));
+        let range = LogRange { stream: *stream, offset: *offset, limit: 0, follow: *follow, max_age_ms };
         to_proto::read_logs(*framework, task, range)
     }
 

@@ -6,6 +6,8 @@
 //!
 //! Each stream is a chain of files `<stream>.<offset>`, the number being the offset of the file's first byte in all
 //! that the stream ever carried: an offset stays valid over rotation, and what was rotated away shows as a gap.
+//!
+//! `<stream>-times` has records of a time and an offset, which the executor's `times` module describes.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,6 +15,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Arc, RwLock};
+use std::time::{Duration, SystemTime};
 
 use nix::dir::Dir;
 use nix::fcntl::OFlag;
@@ -21,6 +24,9 @@ use proffer_types::LaunchId;
 use rustix::fs::{OFlags, ResolveFlags};
 
 use crate::LogError;
+
+/// More than the executor writes to a file of times.
+const TIMES_BYTES_MAX: usize = 64 << 10;
 
 /// One of the two streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -112,6 +118,14 @@ impl LogReader {
         }
     }
 
+    /// An offset before which everything was written earlier than `time`.
+    pub fn offset_at(&self, stream: Stream, time: SystemTime) -> Result<u64, LogError> {
+        match &self.source {
+            Source::Files { dir, .. } => Files { launch: self.launch, dir }.offset_at(stream, time),
+            Source::Memory { .. } => Ok(0),
+        }
+    }
+
     /// The offset after the last byte written so far: where following from "now" begins.
     pub fn end(&self, stream: Stream) -> Result<u64, LogError> {
         match &self.source {
@@ -172,6 +186,26 @@ impl Files<'_> {
         Ok(last + length.map_or(0, |meta| meta.len()))
     }
 
+    fn offset_at(&self, stream: Stream, time: SystemTime) -> Result<u64, LogError> {
+        let (dir, starts) = self.list(stream)?;
+        let mut offset = 0;
+        // The last write has no record yet, and older executors write none.
+        for start in starts {
+            let meta = self.open(&dir, stream, start)?.and_then(|file| file.metadata().ok());
+            if let Some(meta) = meta.filter(|meta| meta.modified().is_ok_and(|at| at < time)) {
+                offset = start + meta.len();
+            }
+        }
+        let mut records = Vec::new();
+        if let Some(file) = self.open_named(&dir, &format!("{}-times", stream.name()))? {
+            self.fill(&file, 0, TIMES_BYTES_MAX, &mut records)?;
+        }
+        let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let records = records.as_chunks::<16>().0.iter().map(|record| u128::from_be_bytes(*record));
+        let earlier = records.filter(|record| Duration::from_millis((record >> 64) as u64) < since_1970);
+        Ok(earlier.map(|record| record as u64).fold(offset, u64::max))
+    }
+
     fn list(&self, stream: Stream) -> Result<(Dir, Vec<u64>), LogError> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let mut dir = match Dir::open(self.dir, flags, Mode::empty()) {
@@ -192,11 +226,14 @@ impl Files<'_> {
     }
 
     fn open(&self, dir: &Dir, stream: Stream, start: u64) -> Result<Option<File>, LogError> {
+        self.open_named(dir, &format!("{}.{start}", stream.name()))
+    }
+
+    fn open_named(&self, dir: &Dir, name: &str) -> Result<Option<File>, LogError> {
         use std::os::fd::AsFd;
-        let name = format!("{}.{start}", stream.name());
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        match rustix::fs::openat2(dir.as_fd(), name.as_str(), flags, rustix::fs::Mode::empty(), resolve) {
+        match rustix::fs::openat2(dir.as_fd(), name, flags, rustix::fs::Mode::empty(), resolve) {
             Ok(fd) => {
                 let file = File::from(fd);
                 let meta = file.metadata().map_err(|e| self.fault("stat a log", e))?;

@@ -237,6 +237,8 @@ pub struct LogRange {
     pub limit: u64,
     /// Whether to wait for more output until the task has ended.
     pub follow: bool,
+    /// Skips output that was written more than so many milliseconds ago; 0 for none.
+    pub max_age_ms: u64,
 }
 
 /// The reason given when a task's output is not kept any more.

@@ -167,7 +167,15 @@ impl<'a> File<'a> {
         limit: u64,
     ) -> Result<tonic::Streaming<pb::ReadLogsResponse>, Status> {
         let (framework_id, task_id, stream) = (self.framework_id, self.task_id.clone(), stream.to_owned());
-        let request = pb::ReadLogsRequest { framework_id, task_id, stream, offset, limit, follow: false };
+        let request = pb::ReadLogsRequest {
+            framework_id,
+            task_id,
+            stream,
+            offset,
+            limit,
+            follow: false,
+            max_age_ms: 0,
+        };
         Ok(self.asked.admin().read_logs(self.asked.request(request)).await?.into_inner())
     }
 

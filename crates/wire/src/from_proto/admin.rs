@@ -226,6 +226,7 @@ pub fn read_logs(request: pb::ReadLogsRequest) -> Result<(FrameworkId, TaskId, L
             offset: request.offset,
             limit: request.limit,
             follow: request.follow,
+            max_age_ms: request.max_age_ms,
         };
         Some((FrameworkId(framework?), task?, range))
     })

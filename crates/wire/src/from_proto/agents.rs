@@ -347,7 +347,13 @@ pub fn data_request(request: pb::DataRequest) -> Result<(LaunchId, LogRange), Ma
         let launch = LaunchId(id(request.launch_id, Path::Root.field("launch_id"), problems)?);
         Some((
             launch,
-            LogRange { stream, offset: request.offset, limit: request.limit, follow: request.follow },
+            LogRange {
+                stream,
+                offset: request.offset,
+                limit: request.limit,
+                follow: request.follow,
+                max_age_ms: request.max_age_ms,
+            },
         ))
     })
 }

@@ -46,6 +46,7 @@ pub fn read_logs(framework: FrameworkId, task: &TaskId, range: LogRange) -> pb::
         offset: range.offset,
         limit: range.limit,
         follow: range.follow,
+        max_age_ms: range.max_age_ms,
     }
 }
 

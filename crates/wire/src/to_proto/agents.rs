@@ -235,6 +235,7 @@ pub fn data_request(launch: LaunchId, range: LogRange) -> pb::DataRequest {
         offset: range.offset,
         limit: range.limit,
         follow: range.follow,
+        max_age_ms: range.max_age_ms,
         ask: None,
     }
 }
