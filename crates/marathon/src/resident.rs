@@ -109,8 +109,7 @@ impl Spec {
 
     /// The paths of the fields that `new` changes although instances are bound to them.
     ///
-    /// An upgrade stops an instance before it starts the next one on the same agent, where only the old amounts are
-    /// certain to be free.
+    /// CPUs and memory may change: the planner stops an instance only if its agent has room for more.
     pub fn changed_bindings(old: &Spec, new: &Spec) -> Vec<&'static str> {
         if !old.is_resident() && !new.is_resident() {
             return Vec::new();
@@ -126,8 +125,6 @@ impl Spec {
         let ports = if new.is_bridge() { "/container/portMappings" } else { "/portDefinitions" };
         let (before, after) = (old.resources(), new.resources());
         let fields = [
-            (before.milli_cpus != after.milli_cpus, path("/cpus", "/containers")),
-            (before.mem_bytes != after.mem_bytes, path("/mem", "/containers")),
             (before.disk_bytes != after.disk_bytes, path("/disk", "/containers")),
             (fixed(old) != fixed(new), path(ports, "/containers")),
             (old.role() != new.role(), "/role"),

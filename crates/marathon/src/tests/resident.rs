@@ -113,10 +113,13 @@ fn an_update_cannot_change_what_is_reserved() {
         edit.finish()
     };
     let tree = put(&Tree::default(), resident(json!({}))).unwrap();
-    put(&tree, resident(json!({"cmd": "other", "instances": 3, "portDefinitions": [{}, {}]}))).unwrap();
+    put(
+        &tree,
+        resident(json!({"cmd": "other", "cpus": 2, "mem": 64, "instances": 3, "portDefinitions": [{}, {}]})),
+    )
+    .unwrap();
     for (extra, path) in [
-        (resident(json!({"cpus": 2})), "/cpus"),
-        (resident(json!({"mem": 2})), "/mem"),
+        (resident(json!({"disk": 2})), "/disk"),
         (resident(json!({"ports": [80], "requirePorts": true})), "/portDefinitions"),
         (resident(json!({"instances": 1001})), "/instances"),
         (volumes(json!([{"containerPath": "data", "persistent": {"size": 65}}])), "/container/volumes"),

@@ -138,6 +138,7 @@ impl<'a> Rules<'a> {
                 "a key is empty or has a control character",
             );
             if key.starts_with("PROFFER_")
+                && !key.starts_with(crate::FILE_LABEL)
                 && let Some(meant) =
                     nearest(&printable(key), &DeployPolicy::LABELS).filter(|meant| meant != key)
             {
