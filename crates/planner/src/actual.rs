@@ -43,6 +43,11 @@ pub struct Agent {
 }
 
 impl Agent {
+    /// Why it cannot start tasks, such as a full disk. It then advertises only the resources that its tasks hold.
+    pub fn problem(&self) -> Option<&str> {
+        self.attributes.get("cannot_start_tasks").map(String::as_str)
+    }
+
     /// Whether the agent's value passes a constraint. A task's `host` is an address, and tools copy it into constraints.
     pub(crate) fn passes(&self, constraint: &proffer_marathon::Constraint) -> bool {
         let by_value = constraint.allows(self.value(constraint.field()));

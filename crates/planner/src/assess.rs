@@ -329,7 +329,8 @@ impl<'a> Assessment<'a> {
 
     fn want(&mut self, service: &Arc<Service>, count: u32) {
         let (placed, others, vacancies) = Default::default();
-        let mut want = Want { service: service.clone(), count, placed, others, vacancies };
+        let avoided = self.desired.avoided(service, self.now);
+        let mut want = Want { service: service.clone(), count, placed, others, avoided, vacancies };
         for member in self.members.iter().filter(|member| !member.lost && !member.draining) {
             let same = member.instance.id.config() == service.last_config_change_at;
             if same { &mut want.placed } else { &mut want.others }.push(member.instance.agent);
@@ -338,7 +339,7 @@ impl<'a> Assessment<'a> {
     }
 
     pub(crate) fn request(&mut self, want: Want) {
-        match self.desired.delay(&want.service) {
+        match self.desired.delay(&want.service, self.now) {
             Some(delay) if !self.is_due(delay.until_ms) => self.delayed.push((want, delay)),
             _ => self.wants.push(want),
         }

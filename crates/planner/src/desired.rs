@@ -7,10 +7,16 @@ use proffer_marathon::{Edit, Options, PathId, Service, Tree, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::resident::Residency;
-use crate::{Change, Deployment, Ended, Failure, InstanceId};
+use crate::{AgentId, Change, Deployment, Ended, Failure, InstanceId};
 
 /// How many ended deployments are remembered.
 const ENDED_MAX: usize = 200;
+/// For how many agents the failures of a service are counted.
+const SUSPECTS_MAX: usize = 64;
+/// From this many failures on, an agent is avoided. A single one must not undo the spread of the instances.
+const SUSPECT_FAILURES: u32 = 2;
+/// Failures on an agent are forgotten this long after the last. It exceeds the default grace period and backoff.
+const SUSPECT_MS: u64 = 3_600_000;
 
 /// A map that is copied when it is changed.
 pub(crate) type Shared<K, V> = Arc<BTreeMap<K, Arc<V>>>;
@@ -54,6 +60,18 @@ pub(crate) struct Failures {
     pub last: Failure,
     /// By configuration.
     pub delays: BTreeMap<Version, Delay>,
+    /// The most recent last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspects: Vec<Suspect>,
+}
+
+/// The recent failures of one configuration on one agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Suspect {
+    config: Version,
+    agent: AgentId,
+    failures: u32,
+    at_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +148,16 @@ impl Desired {
         self.tree.get(id).filter(matches).or_else(|| self.earlier_of(id).rfind(matches))
     }
 
+    /// The newest definition of each configuration that is still in use, and is not its service's current one.
+    pub fn earlier_configurations(&self) -> impl Iterator<Item = &Service> {
+        let is_newest = |service: &&Arc<Service>| {
+            let (id, config) = (service.id(), service.last_config_change_at);
+            self.tree.get(id).is_none_or(|current| current.last_config_change_at != config)
+                && self.configuration(id, config).is_some_and(|newest| Arc::ptr_eq(newest, service))
+        };
+        self.earlier.values().filter(is_newest).map(Arc::as_ref)
+    }
+
     /// The definition in the tree, or the last one of a service that is being removed.
     pub fn last_known(&self, id: &PathId) -> Option<&Arc<Service>> {
         self.tree.get(id).or_else(|| self.earlier_of(id).next_back())
@@ -162,7 +190,15 @@ impl Desired {
             delay.failures = if quiet { 1 } else { delay.failures.saturating_add(1) };
             delay.until_ms = failure.at_ms.saturating_add(backoff.delay_ms(delay.failures));
         }
-        Arc::make_mut(&mut self.failures).insert(id, Arc::new(Failures { last: failure, delays }));
+        let (agent, at_ms) = (failure.agent, failure.at_ms);
+        let recent =
+            known.into_iter().flat_map(|known| &known.suspects).filter(|it| at_ms < it.at_ms + SUSPECT_MS);
+        let (same, mut suspects): (Vec<Suspect>, Vec<Suspect>) =
+            recent.partition(|it| (it.config, it.agent) == (config, agent));
+        let failures = same.first().map_or(1, |it| it.failures.saturating_add(1));
+        suspects.push(Suspect { config, agent, failures, at_ms });
+        suspects.drain(..suspects.len().saturating_sub(SUSPECTS_MAX));
+        Arc::make_mut(&mut self.failures).insert(id, Arc::new(Failures { last: failure, delays, suspects }));
     }
 
     /// Ends the backoff of a service.
@@ -189,12 +225,29 @@ impl Desired {
         if self.delay_until(id).is_some()
             && let Some(failures) = Arc::make_mut(&mut self.failures).get_mut(id)
         {
-            Arc::make_mut(failures).delays.clear();
+            let failures = Arc::make_mut(failures);
+            failures.delays.clear();
+            failures.suspects.clear();
         }
     }
 
-    pub(crate) fn delay(&self, service: &Service) -> Option<Delay> {
-        self.failures.get(service.id())?.delays.get(&service.last_config_change_at).copied()
+    /// A delay that ends later than the longest one could is over: the clock has been set back since it began.
+    pub(crate) fn delay(&self, service: &Service, now: u64) -> Option<Delay> {
+        let delay = self.failures.get(service.id())?.delays.get(&service.last_config_change_at)?;
+        let longest_ms = service.spec.backoff().max_launch_delay.to_milli();
+        (delay.until_ms <= now.saturating_add(longest_ms)).then_some(*delay)
+    }
+
+    /// The agents on which a configuration has failed repeatedly, and how often. Resident instances cannot move.
+    pub(crate) fn avoided(&self, service: &Service, now: u64) -> BTreeMap<AgentId, u32> {
+        let suspects = self.failures.get(service.id()).into_iter().flat_map(|failures| &failures.suspects);
+        let counts = |it: &&Suspect| {
+            it.config == service.last_config_change_at
+                && it.failures >= SUSPECT_FAILURES
+                && now < it.at_ms + SUSPECT_MS
+                && !service.spec.is_resident()
+        };
+        suspects.filter(counts).map(|it| (it.agent, it.failures)).collect()
     }
 
     /// Oldest first.

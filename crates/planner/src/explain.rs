@@ -8,7 +8,7 @@ use crate::changes::some_of;
 use crate::instance::Fitness;
 use crate::resident::Vacancy;
 use crate::shortfall::{ever_fits, survey};
-use crate::{Action, Actual, Desired, Route, Want};
+use crate::{Action, Actual, AgentId, Desired, Route, Want};
 
 /// Explains why a service is waiting. The cause is `None` if it is at its target or does not exist.
 pub fn explain(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Explanation {
@@ -47,8 +47,12 @@ pub(crate) fn explain_assessed(
         .or_else(|| it.unfit())
         .or_else(|| service.wants.first().map(|want| it.placement(want)))
         .or_else(|| it.transition());
-    let explanation =
+    let mut explanation =
         found.unwrap_or_else(|| because(Cause::None, "It is at its target.".into(), None, None));
+    if let Some(note) = it.avoided() {
+        let stop = if explanation.message.ends_with('.') { "" } else { "." };
+        explanation.message += &format!("{stop} {note}");
+    }
     let good = service.count(|member| member.current && member.is_good() && !member.draining);
     Explanation {
         service: service.id.to_string(),
@@ -140,16 +144,27 @@ impl<'a> Explainer<'a> {
         let (_, delay) = self.service.delayed.first()?;
         let last = self.desired.last_failure(self.service.id)?;
         let message = format!(
-            "The next launch is at {}, after {}. The last one{}{}: {}",
-            Version(delay.until_ms),
-            counted(delay.failures, "failure"),
+            "Failed{}{}: {}. The next launch is at {} UTC, after {}.",
             if last.host.is_empty() { "" } else { " on " },
             last.host,
-            if last.message.is_empty() { last.state.name() } else { &last.message }
+            if last.message.is_empty() { last.state.name() } else { last.message.trim_end_matches('.') },
+            Version(delay.until_ms).to_string().get(11..19).unwrap_or_default(),
+            counted(delay.failures, "failure"),
         );
         let help =
             format!("a fix for that failure; `proffer service logs {}` shows the output", self.service.id);
         Some(because(Cause::Backoff, message, Some(last.at_ms), Some(help)))
+    }
+
+    /// Names the agents on which the service keeps failing, unless it fails on all.
+    fn avoided(&self) -> Option<String> {
+        let avoided = self.desired.avoided(self.service.target?, self.now);
+        let named = |(id, failures): (&AgentId, &u32)| {
+            Some(format!("{} ({failures} times)", self.actual.agent(*id)?.host))
+        };
+        let hosts: Vec<String> = avoided.iter().filter_map(named).collect();
+        (!hosts.is_empty() && hosts.len() < self.actual.agents.len())
+            .then(|| format!("Instances have failed on {}, so other agents are preferred.", some_of(&hosts)))
     }
 
     /// The instances that match, as a subject such as `2 instances are`, and the one that has waited longest.

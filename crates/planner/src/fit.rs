@@ -20,6 +20,8 @@ pub(crate) enum Short<'a> {
     Feature(&'a str),
     Unreachable,
     Maintenance,
+    /// The agent cannot start tasks.
+    Unable,
     /// An index into [`Scalars`].
     Scalar(usize),
     Port(u16),
@@ -138,7 +140,9 @@ impl<'a> Fit<'a> {
         let usable = Usable(self.spec, pools);
         let foreign =
             usable.parts().next().is_none() && Usable(self.spec, &agent.total).parts().next().is_none();
-        if foreign {
+        // What such an agent advertises says nothing about its roles or its size.
+        let is_unable = agent.problem().is_some();
+        if foreign && !is_unable {
             shorts.push(Short::Role);
         }
         let failing = self.spec.constraints().iter().filter(|it| !agent.passes(it));
@@ -156,8 +160,10 @@ impl<'a> Fit<'a> {
             shorts.push(Short::Unreachable);
         } else if agent.draining || agent.closed {
             shorts.push(Short::Maintenance);
+        } else if is_unable {
+            shorts.push(Short::Unable);
         }
-        if !foreign {
+        if !foreign && !is_unable {
             let free = usable.scalars();
             shorts.extend((0..free.len()).filter(|&kind| free[kind] < self.wanted[kind]).map(Short::Scalar));
             shorts.extend(

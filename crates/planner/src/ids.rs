@@ -1,9 +1,10 @@
 //! Instance and task ids. They encode the service and its configuration, so a launch needs no stored record.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use proffer_marathon::{PathId, Version};
+use proffer_marathon::{ORDINAL_MAX, PathId, Version, instance_number};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// An instance, written as `shop_web.instance-UUID`.
@@ -47,6 +48,12 @@ pub struct TaskId {
     pub container: Option<String>,
     /// Which launch of the instance this is, from 1.
     pub attempt: u32,
+}
+
+/// The numbers by which people can call further instances of a service, lowest first.
+pub(crate) fn unused_ordinals(actual: &crate::Actual, id: &PathId) -> impl Iterator<Item = u16> + use<> {
+    let taken: BTreeSet<u16> = actual.instances(id).filter_map(|it| instance_number(it.id.uuid)).collect();
+    (1..=ORDINAL_MAX).filter(move |ordinal| !taken.contains(ordinal))
 }
 
 /// Sets the version and variant bits of a UUID.

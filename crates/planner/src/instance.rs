@@ -74,6 +74,8 @@ pub struct Report {
     pub healthy: Option<bool>,
     /// The result of its readiness check.
     pub ready: Option<bool>,
+    /// Whether its readiness check has passed at some earlier time.
+    pub was_ready: bool,
     /// The current time for an update; the status's time for a snapshot.
     pub at_ms: u64,
     /// Its host ports, in the order of the definition. `None` keeps what is known.
@@ -95,6 +97,7 @@ impl Report {
             message: String::new(),
             healthy: None,
             ready: None,
+            was_ready: false,
             at_ms,
             ports: None,
             staged_ms: None,
@@ -162,7 +165,7 @@ impl Task {
             self.healthy_ms = Some(report.at_ms);
         }
         (self.state, self.healthy, self.ready) = (report.state, report.healthy, report.ready);
-        self.was_ready |= report.ready == Some(true);
+        self.was_ready |= report.was_ready || report.ready == Some(true);
         if before != (self.state, self.healthy, self.was_ready) {
             self.changed_ms = report.at_ms;
         }

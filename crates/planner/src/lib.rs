@@ -19,6 +19,7 @@ mod plan;
 mod queue;
 mod reserve;
 mod resident;
+mod resize;
 mod resources;
 mod rolling;
 mod shortfall;

@@ -18,6 +18,8 @@ use crate::{
 
 /// How many instances one call places. Preparing more launches could take the caller so long that its offers expire.
 const LAUNCHES_MAX: usize = 1_000;
+/// How long a service declines an agent on which it has failed, while a better one has room that is not offered yet.
+const AVOID_MS: u64 = 10_000;
 
 /// Free resources of one agent, offered in one role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,7 +67,8 @@ pub struct TaskLaunch {
 /// Places as many of `wants` as fit, and adds them to `actual` as staging. Offers of unknown agents are not used.
 /// After 1,000 instances it stops, and the next plan revives offers for the rest.
 ///
-/// Agents without an instance of another configuration come first, then those with the fewest instances of the service.
+/// Agents on which the configuration has failed repeatedly come last. Of the others, those without an instance of another
+/// configuration come first, then those with the fewest instances of the service.
 pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) -> Vec<Launch> {
     let agents = actual.agents.clone();
     let slot = |(index, offer): (usize, &Offer)| {
@@ -135,6 +138,10 @@ impl<'a> Placer<'a> {
         let mut loads: BTreeMap<AgentId, u32> = BTreeMap::new();
         want.placed.iter().for_each(|agent| *loads.entry(*agent).or_default() += 1);
         let mut waiting = actual.waiting.remove(&want.key());
+        let is_patient = waiting.as_ref().is_some_and(|waiting| now < waiting.since_ms + AVOID_MS);
+        let failures = |agent: &Agent| want.avoided.get(&agent.id).copied().unwrap_or(0);
+        let offered = self.slots.iter().map(|slot| slot.agent.id);
+        let offered: BTreeSet<AgentId> = offered.take_while(|_| !want.avoided.is_empty()).collect();
         let mut stats = waiting.as_mut().map(|waiting| &mut Arc::make_mut(waiting).offers);
         // Offers are ranked only as far as needed: one on an agent without instances is as good as any.
         let (first, count) = (self.next, self.slots.len());
@@ -143,20 +150,29 @@ impl<'a> Placer<'a> {
         let mut used = BTreeSet::new();
         let (mut missing, public_role) = (want.count, crate::public_role(spec));
         let mut vacancies = want.vacancies.clone();
+        let mut ordinals = crate::ids::unused_ordinals(actual, spec.id());
         while missing > 0 && self.launches.len() < LAUNCHES_MAX {
             let turn = unranked.next();
             let Some((rank, turn)) =
-                turn.map(|turn| ((false, 0), turn)).or_else(|| Some(ranked.pop()?).map(|Reverse(it)| it))
+                turn.map(|turn| ((0, false, 0), turn)).or_else(|| Some(ranked.pop()?).map(|Reverse(it)| it))
             else {
                 break;
             };
             let at = (first + turn) % count;
             let slot = &mut self.slots[at];
             let load = loads.get(&slot.agent.id).copied().unwrap_or(0);
-            let actual_rank = (others.contains(&slot.agent.id), load);
+            let actual_rank = (failures(slot.agent), others.contains(&slot.agent.id), load);
             if actual_rank != rank {
                 ranked.push(Reverse((actual_rank, turn)));
                 continue;
+            }
+            let is_better = |agent: &Arc<Agent>| {
+                failures(agent) < rank.0
+                    && !offered.contains(&agent.id)
+                    && fit.lacks(agent, &agent.free).is_empty()
+            };
+            if rank.0 > 0 && is_patient && agents.values().any(is_better) {
+                break;
             }
             let public = slot.offer.role == public_role && slot.offer.resources.contains_key(PUBLIC_ROLE);
             let own = slot.offer.role == spec.role();
@@ -189,12 +205,12 @@ impl<'a> Placer<'a> {
             // An instance that has volumes is among those placed already.
             let is_new =
                 resident.as_ref().is_none_or(|room| room.binding.create.len() == spec.claims().count());
-            self.launches.push(launch(&want.service, slot, resident, actual, now));
+            self.launches.push(launch(&want.service, slot, resident, ordinals.next(), actual, now));
             if is_new {
                 fit.add(slot.agent);
                 loads.insert(slot.agent.id, load + 1);
             }
-            ranked.push(Reverse(((rank.0, load + u32::from(is_new)), turn)));
+            ranked.push(Reverse(((rank.0, rank.1, load + u32::from(is_new)), turn)));
             self.next = at + 1;
             missing -= 1;
         }
@@ -214,6 +230,7 @@ fn launch(
     service: &Arc<Service>,
     slot: &mut Slot,
     room: Option<Room>,
+    ordinal: Option<u16>,
     actual: &mut Actual,
     now: u64,
 ) -> Launch {
@@ -225,6 +242,8 @@ fn launch(
         instance = instance.numbered(room.binding.owner.number);
         (binding, slot.free, slot.storage, former) =
             (Some(room.binding), room.free, room.storage, room.ports);
+    } else if let Some(ordinal) = ordinal {
+        instance.uuid = proffer_marathon::with_ordinal(instance.uuid, ordinal);
     }
     let containers: Vec<(Option<String>, Resources)> = match spec {
         Spec::App(_) => vec![(None, spec.resources())],

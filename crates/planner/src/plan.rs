@@ -22,6 +22,8 @@ pub struct Want {
     pub(crate) placed: Vec<AgentId>,
     /// The agent of each instance with another configuration.
     pub(crate) others: Vec<AgentId>,
+    /// The agents on which this configuration has failed repeatedly, and how often.
+    pub(crate) avoided: BTreeMap<AgentId, u32>,
     /// Which instances they are, if the service is resident.
     pub(crate) vacancies: Vec<Vacancy>,
 }
@@ -205,7 +207,10 @@ impl<'a> Planner<'a> {
         let mark = match known {
             _ if matches!(service.mode, Mode::Paused | Mode::Blocked) => None,
             // The time starts again if a service that had all its instances loses one.
-            Some(mark) if good == mark.good || (good < mark.good && mark.good < needed) => Some(mark),
+            Some(mark) if good == mark.good || (good < mark.good && mark.good < needed) => {
+                // It is in the future if the clock has been set back.
+                Some(Mark { at_ms: mark.at_ms.min(self.now), ..mark })
+            }
             _ => Some(Mark { good, at_ms: self.now }),
         };
         if mark != known {

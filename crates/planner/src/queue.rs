@@ -60,7 +60,7 @@ impl Rejection {
         let reason = |short: &Short| match short {
             Short::Role => Self::UnfulfilledRole,
             Short::Value(_) | Short::Spread(_) | Short::Feature(_) => Self::UnfulfilledConstraint,
-            Short::Unreachable | Short::Maintenance => Self::AgentMaintenance,
+            Short::Unreachable | Short::Maintenance | Short::Unable => Self::AgentMaintenance,
             Short::Scalar(0) => Self::InsufficientCpus,
             Short::Scalar(1) => Self::InsufficientMemory,
             Short::Scalar(_) | Short::Volume(_) => Self::InsufficientDisk,

@@ -128,6 +128,7 @@ impl<'a> Assessment<'a> {
                 count,
                 placed,
                 others: Vec::new(),
+                avoided: Default::default(),
                 vacancies,
             });
         }
@@ -148,7 +149,9 @@ impl<'a> Assessment<'a> {
         let (_, stop) = step(self.size(), Bounds::resident(self.size(), spec.upgrade_strategy()), counts);
         let stop_good = stop.saturating_sub(counts.old - counts.old_good);
         let chosen = victims::choose(spec, self.actual, old, stop, stop_good);
-        self.victims.extend(chosen.iter().map(|member| member.instance.id.uuid));
+        let (victims, obstacles) = self.with_room(spec, &chosen);
+        self.victims.extend(victims);
+        self.residents.obstacles.extend(obstacles);
     }
 
     fn obstacle(&self, spec: &Spec, owner: &Owner) -> Option<Obstacle> {
@@ -215,7 +218,7 @@ impl<'a> Assessment<'a> {
 }
 
 /// The agent of an instance's first volume.
-fn home(actual: &Actual, spec: &Spec, owner: &Owner) -> Option<AgentId> {
+pub(crate) fn home(actual: &Actual, spec: &Spec, owner: &Owner) -> Option<AgentId> {
     spec.claims().find_map(|claim| actual.volume(owner, claim)).map(|volume| volume.agent)
 }
 

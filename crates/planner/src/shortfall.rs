@@ -89,7 +89,24 @@ impl<'a> Misses<'a> {
             };
             miss.shorts.iter().map(cost).sum::<u128>()
         });
-        Self { fit, misses }
+        let mut all = Self { fit, misses };
+        if let Some((_, at)) = all.awaited() {
+            all.misses[..=at].rotate_right(1);
+        }
+        all
+    }
+
+    /// If only a `GROUP_BY` keeps the instance off an agent with room: that constraint, and the index of the closest
+    /// agent in a group that is below its share.
+    fn awaited(&self) -> Option<(&'a Constraint, usize)> {
+        let constraint = self.misses.iter().find_map(|miss| match miss.shorts[..] {
+            [Short::Spread(it)] if it.operator() == Operator::GroupBy => Some(it),
+            _ => None,
+        })?;
+        let excludes = |short: &Short| {
+            matches!(short, Short::Role | Short::Value(_) | Short::Spread(_) | Short::Feature(_))
+        };
+        Some((constraint, self.misses.iter().position(|miss| !miss.shorts.iter().any(excludes))?))
     }
 
     /// The closest agents, and how many others there are.
@@ -103,9 +120,13 @@ impl<'a> Misses<'a> {
 
     /// The closest agent and what it lacks.
     pub(crate) fn closest(&self) -> String {
-        match self.misses.first() {
-            Some(miss) => format!("The closest is {} ({})", miss.agent.host, self.describe(miss).join("; ")),
-            None => "The cluster has no agents".into(),
+        let Some(miss) = self.misses.first() else { return "The cluster has no agents".into() };
+        let agent = format!("{} ({})", miss.agent.host, self.describe(miss).join("; "));
+        match self.awaited() {
+            Some((constraint, _)) => format!(
+                "The constraint {constraint} waits for {agent}, because the agents with room have their share"
+            ),
+            None => format!("The closest is {agent}"),
         }
     }
 
@@ -129,6 +150,7 @@ impl<'a> Misses<'a> {
             Short::Unreachable => "the agent is unreachable".into(),
             Short::Maintenance if agent.draining => "the agent is being drained".into(),
             Short::Maintenance => "the agent takes no new tasks".into(),
+            Short::Unable => format!("the agent cannot start tasks: {}", agent.problem().unwrap_or_default()),
             Short::Scalar(kind) => format!(
                 "{}: {} wanted, {} free, {} in all",
                 SCALARS[kind],
@@ -173,6 +195,7 @@ impl<'a> Misses<'a> {
             Short::Feature(name) => format!("an agent with the feature {name}"),
             Short::Unreachable => format!("the return of {host}"),
             Short::Maintenance => format!("the reactivation of {host}"),
+            Short::Unable => format!("a fix for what keeps {host} from starting tasks"),
             Short::Scalar(kind) if is_busy(fit, agent, short) => {
                 format!(
                     "{} {} free on {host}",
@@ -229,12 +252,13 @@ impl<'a> Misses<'a> {
     }
 }
 
-/// Whether the agent has what is short, and other tasks use it.
+/// Whether the agent has what is short, and it is only unavailable for now.
 fn is_busy(fit: &Fit, agent: &Agent, short: &Short) -> bool {
     let total = Usable(fit.spec, &agent.total);
     match *short {
         Short::Scalar(kind) => total.scalars()[kind] >= fit.wanted[kind],
         Short::Port(port) => total.has_port(port),
+        Short::Unable => true,
         Short::DynamicPorts => total.dynamic_ports(&fit.fixed_ports) >= fit.dynamic_ports,
         _ => false,
     }
@@ -261,9 +285,14 @@ pub(crate) fn ever_fits(spec: &Spec, features: &[String], actual: &Actual) -> Re
     let (mut rooms, mut misses) = (Vec::new(), Vec::new());
     for agent in actual.agents() {
         let mut shorts = fit.lacks(agent, &agent.total);
-        shorts.retain(|short| !matches!(short, Short::Unreachable | Short::Maintenance));
+        shorts.retain(|short| !matches!(short, Short::Unreachable | Short::Maintenance | Short::Unable));
         if !shorts.is_empty() {
             misses.push(Miss { agent, shorts });
+            continue;
+        }
+        if agent.problem().is_some() {
+            // Its size is unknown.
+            rooms.push((&**agent, size));
             continue;
         }
         let total = Usable(spec, &agent.total);

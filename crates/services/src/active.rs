@@ -39,6 +39,8 @@ const EVENTS_KEPT: usize = 65_536;
 const STORE_RETRY_MS: u64 = 5_000;
 /// Timers use the wall clock, so the loop also wakes this often, in case that clock is stepped.
 const SLEEP_MAX_MS: u64 = 10_000;
+/// If the wall clock goes back by more than this, the term starts again, and so do all its timers.
+const CLOCK_STEP_MS: u64 = 2_000;
 /// Time for the reply to an abdication to reach its client.
 const ABDICATION_DELAY: Duration = Duration::from_millis(200);
 
@@ -135,7 +137,7 @@ pub(crate) async fn run(
         Box::pin(agents::poll(admin, Arc::clone(&active.agents.refresh), active.outcomes.clone()));
     let mut pause = active.turn();
     loop {
-        let mut changed = true;
+        let (mut changed, before_ms) = (true, now_ms());
         tokio::select! {
             event = stream.next() => active.on_event(event?, &stream),
             Some(outcome) = outcomes.recv() => changed = active.on_outcome(outcome)?,
@@ -156,6 +158,7 @@ pub(crate) async fn run(
                 return Ok(());
             }
         }
+        anyhow::ensure!(now_ms() + CLOCK_STEP_MS >= before_ms, "the clock was set back");
         for _ in 0..BATCH_MAX {
             // Tokio's budget would end the batch after 128 events.
             let Some(event) = unconstrained(stream.next()).now_or_never() else { break };

@@ -89,6 +89,9 @@ impl Agents {
     pub(crate) fn on_offer(&mut self, actual: &mut Actual, offer: &Offer, address: Option<std::net::IpAddr>) {
         let id = offer.agent.0;
         let agent = match actual.agent(id) {
+            Some(known) if known.problem().is_some() => {
+                Agent { attributes: attributes(&offer.attributes), ..Agent::clone(known) }
+            }
             Some(known) if !(known.unreachable || known.draining || known.closed) => return,
             Some(known) => {
                 Agent { unreachable: false, draining: false, closed: false, ..Agent::clone(known) }

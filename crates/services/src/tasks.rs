@@ -6,7 +6,7 @@ use proffer_client::TaskView;
 use proffer_client::rows::TaskRow;
 use proffer_marathon::{PathId, Version};
 use proffer_planner::{Actual, Desired, Failure, Instance, Report, State, TaskId, ports_in_order};
-use proffer_types::checks::CheckKind;
+use proffer_types::checks::{CheckKind, CheckResult};
 use proffer_types::{AgentId, CellTag, LaunchId, Reason, Status, TaskState};
 
 use crate::event::{About, Event};
@@ -217,11 +217,13 @@ fn report(view: &TaskView, at_ms: u64) -> Option<Report> {
         TaskState::Dropped => State::Dropped,
         TaskState::GoneByOperator => State::Gone,
     };
+    let has_been_ready = |it: &CheckResult| it.kind == CheckKind::Readiness && it.first_success_ms.is_some();
     Some(Report {
         reason: status.reason_word().to_owned(),
         message: cause(status),
         healthy: status.healthy,
         ready: status.ready,
+        was_ready: status.ready == Some(false) && status.checks().iter().any(has_been_ready),
         ..Report::new(view.task.as_str().parse().ok()?, view.agent.0, state, at_ms)
     })
 }

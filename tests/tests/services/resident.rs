@@ -68,8 +68,10 @@ async fn volumes_outlive_their_service_until_they_are_wiped() {
     good(add("b", "0.5").await);
     prints(&services, &["ab", "ab"]).await;
     assert_eq!(places().await, first);
-    let refused = add("c", "1").await;
-    assert!(refused.code == Some(2) && refused.stderr.contains("/cpus: cannot change"), "{refused:?}");
+    good(add("b", "1").await);
+    prints(&services, &["abb", "abb"]).await;
+    assert_eq!(places().await, first);
+    holds(&services, (2, 2)).await;
 
     let scaled = run(&services, "service scale db 1 --wait").await;
     assert!(scaled.contains("services/db.1.data") && !scaled.contains("db.0.data"), "{scaled}");
@@ -83,7 +85,7 @@ async fn volumes_outlive_their_service_until_they_are_wiped() {
     );
     holds(&services, (2, 0)).await;
     good(add("c", "1").await);
-    prints(&services, &["abc", "abc"]).await;
+    prints(&services, &["abbc", "abbc"]).await;
 
     assert_eq!(
         services.cluster.run(LIMIT, &["service", "wipe", "db", "0"]).await.code,
@@ -91,7 +93,7 @@ async fn volumes_outlive_their_service_until_they_are_wiped() {
         "it asks first"
     );
     run(&services, "service wipe db 0 --yes").await;
-    prints(&services, &["abc", "c"]).await;
+    prints(&services, &["abbc", "c"]).await;
     run(&services, "service scale db 0 --wait").await;
     services.api.ok("DELETE", "/v2/apps/db/tasks?wipe=true", Value::Null).await;
     holds(&services, (0, 0)).await;

@@ -1,8 +1,8 @@
 //! A model of the masters, the agents, the edge proxy and the daemon's loop. It checks every action against its own
 //! records, which the planner does not see.
 //!
-//! A task whose command starts with `crash` fails at once, and one with `sick` never passes its health check. The
-//! label `ROUTED` puts a service behind the edge proxy.
+//! A task whose command starts with `crash` fails at once, one with `picky` does so on agent 0, and one with `sick` never
+//! passes its health check. The label `ROUTED` puts a service behind the edge proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Record {
         self.status.state == State::Running
             && !self.kill_ordered
             && (self.status.healthy == Some(true) || !spec.has_health_checks())
-            && (self.status.ready == Some(true) || !spec.has_readiness_checks())
+            && (self.status.was_ready || !spec.has_readiness_checks())
     }
 }
 
@@ -172,6 +172,7 @@ impl Cluster {
 
     /// Forgets everything but the store and the masters' snapshot.
     pub(super) fn fail_over(&mut self) {
+        let before = self.traffic();
         self.desired =
             Desired::load(self.desired.tree().clone(), Options::default(), self.store.clone()).unwrap();
         self.actual = Actual::new(self.below(usize::MAX) as u128);
@@ -181,6 +182,23 @@ impl Cluster {
                 self.actual.set_route(&record.status.task.instance, Route::In);
             }
         }
+        assert_eq!(self.traffic(), before, "property 3");
+    }
+
+    /// For each running instance of an app: whether it has been ready, and whether the edge proxy's table has it.
+    fn traffic(&self) -> BTreeMap<InstanceId, (bool, bool)> {
+        let mut all = BTreeMap::new();
+        for id in self.actual.services() {
+            for member in assess(&self.desired, &self.actual, id, self.now).members {
+                let instance = member.instance;
+                let Some(service) = self.desired.configuration(id, instance.id.config()) else { continue };
+                if service.spec.as_app().is_some() && instance.state() == State::Running {
+                    let is_routed = !member.doomed && instance.serves(&service.spec);
+                    all.insert(instance.id.clone(), (instance.tasks[0].was_ready, is_routed));
+                }
+            }
+        }
+        all
     }
 
     fn free(&self, agent: &Agent) -> Pools {
@@ -424,6 +442,7 @@ impl Cluster {
         let status = &mut self.tasks.get_mut(task).unwrap().status;
         change(status);
         status.at_ms = self.now;
+        status.was_ready |= status.ready == Some(true);
         status.started_ms =
             status.started_ms.or_else(|| (status.state == State::Running).then_some(self.now));
         let status = status.clone();
@@ -467,7 +486,7 @@ impl Cluster {
                 State::Killing => Some(|it| it.state = State::Killed),
                 _ if record.kill_ordered => Some(|it| it.state = State::Killing),
                 State::Staging => Some(|it| it.state = State::Running),
-                _ if record.cmd().starts_with("crash") => {
+                _ if record.cmd().starts_with("crash") || (record.cmd() == "picky" && status.agent == 0) => {
                     Some(|it| (it.state, it.message) = (State::Failed, "exit code 1".into()))
                 }
                 _ if record.cmd().starts_with("sick") => None,

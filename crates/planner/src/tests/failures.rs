@@ -17,7 +17,7 @@ fn backoff_grows_survives_a_failover_and_ends() {
     let mut cluster = Cluster::new(1, 4);
     cluster.deploy(app("/a", "crash", 1, json!({})));
     assert_eq!((delay_left(&cluster), cluster.status("/a")), (Some(1000), Status::Delayed));
-    assert!(cluster.why("/a").message.ends_with("after 1 failure. The last one on n0: exit code 1"));
+    assert!(cluster.why("/a").message.starts_with("Failed on n0: exit code 1. The next launch is at "));
     assert!(cluster.plan.roles.is_empty());
     for failures in 2..=42 {
         cluster.fail_over();
@@ -155,4 +155,40 @@ fn a_kill_that_failed_is_repeated() {
     assert!(plan(&cluster.desired, &cluster.actual, cluster.now).kill.is_empty());
     cluster.actual.retry_kill(&tasks[0].instance);
     assert_eq!(plan(&cluster.desired, &cluster.actual, cluster.now).kill, tasks);
+}
+
+#[test]
+fn retries_avoid_the_agent_on_which_they_fail() {
+    let mut cluster = Cluster::new(3, 4);
+    cluster.deploy(app("/a", "picky", 3, json!({})));
+    cluster.wait(1000);
+    assert_eq!(cluster.launched.len(), 4, "one failure is no reason to move");
+    assert!(cluster.why("/a").message.contains("failed on n0 (2 times)"), "{}", cluster.why("/a").message);
+    cluster.fail_over();
+    cluster.cycle();
+
+    // The offer of that agent arrives alone, and is used only if no other follows.
+    let (mut actual, now) = (cluster.actual.clone(), cluster.now + 2000);
+    let wanted = plan(&cluster.desired, &actual, now);
+    actual.apply(&wanted, now);
+    let offer =
+        [Offer { role: "services".into(), resources: cluster.agents[0].total.clone(), ..Offer::default() }];
+    assert_eq!([0, 10_000].map(|ms| place(&wanted.wants, &offer, &mut actual, now + ms).len()), [0, 1]);
+
+    cluster.wait(2000);
+    assert_eq!((cluster.launched.len(), cluster.spread()[0], cluster.is_idle()), (5, 0, true));
+    cluster.wait(3_600_000);
+    assert_eq!(cluster.why("/a").message, "It is at its target.");
+}
+
+#[test]
+fn timers_do_not_wait_for_a_clock_that_was_set_back() {
+    let mut cluster = Cluster::new(1, 4);
+    cluster.deploy(app("/a", "crash", 1, json!({"labels": {"PROFFER_PROGRESS_DEADLINE": "20s"}})));
+    cluster.now -= 3_600_000;
+    cluster.fail_over();
+    cluster.cycle();
+    assert_eq!(cluster.launched.len(), 2);
+    cluster.wait(21_000);
+    assert_eq!(cluster.why("/a").cause, Cause::Held);
 }

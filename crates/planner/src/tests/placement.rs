@@ -246,3 +246,24 @@ fn demand_is_stated_only_for_what_lacks_room() {
     cluster.desired = desired.submit(edit.finish().unwrap(), &Request::default()).unwrap().0;
     assert_eq!(stated(&cluster), []);
 }
+
+#[test]
+fn an_agent_that_cannot_start_tasks_is_explained_by_its_problem() {
+    let attributes = [("cannot_start_tasks".to_owned(), "the disk is full".to_owned())].into();
+    let mut cluster = Cluster::with(vec![Agent { attributes, total: Pools::new(), ..agent(0, 4, "*") }], 1);
+    cluster.deploy(app("/a", "v1", 2, json!({})));
+    let why = cluster.why("/a");
+    assert!(
+        why.ever && why.message.ends_with("n0 (the agent cannot start tasks: the disk is full)."),
+        "{why:?}"
+    );
+}
+
+#[test]
+fn group_by_names_the_agent_that_it_waits_for() {
+    let mut cluster = Cluster::new(3, 4);
+    cluster.deploy(app("/filler", "v1", 4, json!({"constraints": [["hostname", "IS", "n2"]]})));
+    cluster.deploy(app("/a", "v1", 3, json!({"constraints": [["hostname", "GROUP_BY"]]})));
+    let message = cluster.why("/a").message;
+    assert!(message.contains("GROUP_BY waits for n2 (cpus: 1 wanted, 0 free"), "{message}");
+}

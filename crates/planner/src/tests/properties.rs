@@ -2,7 +2,7 @@
 //!
 //! 1. A plan is empty once its actions are done, and equal inputs give equal results.
 //! 2. No good instance stops below the floor, none starts above the ceiling, and every deployment can end.
-//! 3. A failover changes neither the end state nor the number of launches.
+//! 3. A failover changes neither the end state, the number of launches, readiness nor the instances that get requests.
 //! 4. A service that a change does not name gets no action.
 //! 5. A service that is not at its target has a cause.
 //! 6. No surplus instance is left running.
@@ -94,7 +94,7 @@ fn disturb(cluster: &mut Cluster) {
     let running = cluster.tasks.iter().filter(|(_, record)| record.status.state == State::Running);
     let running: Vec<TaskId> = running.map(|(id, _)| id.clone()).collect();
     let (task, agent, on) = (cluster.pick(&running), cluster.below(4), cluster.below(3) == 0);
-    match (cluster.below(6), task) {
+    match (cluster.below(7), task) {
         (0, Some(task)) => cluster.report(&task, |status| status.state = State::Failed),
         (1, Some(task)) if cluster.tasks[&task].service.spec.has_health_checks() => {
             cluster.report(&task, |status| status.healthy = Some(false));
@@ -105,6 +105,9 @@ fn disturb(cluster: &mut Cluster) {
         }
         (3, _) => cluster.set_unreachable(agent, on),
         (4, _) => cluster.agents[agent].draining = on,
+        (5, Some(task)) if cluster.tasks[&task].status.was_ready => {
+            cluster.report(&task, |status| status.ready = Some(false));
+        }
         _ => cluster.fail_over(),
     }
     cluster.cycle();
@@ -185,9 +188,11 @@ fn a_failover_at_any_event_changes_nothing() {
     ];
     for (cmd, size, mut more, end) in cases {
         more["dependencies"] = json!(["/db"]);
+        more["readinessChecks"] = json!([{"portName": "default"}]);
         let mut start = Cluster::new(3, 20);
         start.put([app("/db", "db1", 1, json!({})), app("/web", "v1", 4, more.clone())]);
         start.wait(10_000);
+        start.report(&start.tasks_of("/web")[0], |status| status.ready = Some(false));
         let change = [app("/db", "db2", 1, json!({})), app("/web", cmd, size, more.clone())];
         let run = |fail_over_at| {
             let mut cluster = Cluster { fail_over_at, ..start.clone() };

@@ -61,6 +61,67 @@ fn an_upgrade_stops_one_and_starts_it_again_in_place() {
 }
 
 #[test]
+fn a_resize_keeps_agents_ports_and_volumes() {
+    let start = running(3);
+    let run = |fail_over_at| {
+        let mut cluster = Cluster { fail_over_at, ..start.clone() };
+        for (cmd, cpus, mem) in [("big", 3, 256), ("small", 2, 64)] {
+            cluster.deploy(db(cmd, 3, json!({"cpus": cpus, "mem": mem})));
+            let state = (cluster.census(), cluster.seats(), cluster.claims.created);
+            assert_eq!(state, (format!("{cmd}=3"), start.seats(), 3), "{fail_over_at:?}");
+            let mut reserved = cluster.claims.reserved.values().map(|pools| &pools["*"]);
+            assert!(reserved.all(|it| (it.milli_cpus, it.mem_bytes) == (cpus * 1_000, mem << 20)));
+        }
+        cluster.events
+    };
+    (start.events + 1..=run(None)).for_each(|event| _ = run(Some(event)));
+}
+
+#[test]
+fn an_instance_keeps_running_until_its_agent_has_room_to_grow() {
+    let mut cluster = cluster(1, 4, 1);
+    cluster.deploy(db("v1", 2, strategy(0.0, 0.0)));
+    cluster.deploy(app("/other", "other", 1, json!({})));
+    let mut larger = strategy(0.0, 0.0);
+    larger["cpus"] = json!(2);
+    // The one free CPU is enough for either instance, but not for both.
+    cluster.deploy(db("v2", 2, larger));
+    assert_eq!(cluster.census(), "other=1 v1=1 v2=1");
+    let why = cluster.why("/db");
+    assert!(why.cause == Cause::Volume && why.message.contains("keeps its old size: n0"), "{why:?}");
+    cluster.deploy(app("/other", "other", 0, json!({})));
+    assert_eq!((cluster.census(), cluster.claims.created), ("v2=2".into(), 2));
+}
+
+#[test]
+fn a_rollback_restarts_an_instance_that_failed_before_it_could_grow() {
+    let mut cluster = running(1);
+    let seats = cluster.seats();
+    cluster.deploy(db("v2", 1, json!({"cpus": 5})));
+    fail(&mut cluster, 0);
+    cluster.wait(1 << 30);
+    assert_eq!((cluster.census(), cluster.claims.reserved.len()), (String::new(), 1));
+    cluster.deploy(db("v1", 1, json!({})));
+    assert_eq!((cluster.census(), cluster.seats(), cluster.claims.created), ("v1=1".into(), seats, 1));
+}
+
+#[test]
+fn instances_without_volumes_take_the_lowest_free_number() {
+    let mut cluster = cluster(2, 4, 1);
+    let numbers = |cluster: &Cluster| {
+        Vec::from_iter(
+            cluster.tasks.keys().filter_map(|task| proffer_marathon::instance_number(task.instance.uuid)),
+        )
+    };
+    cluster.deploy(app("/web", "v1", 3, json!({})));
+    assert_eq!(numbers(&cluster), [1, 2, 3]);
+    let second = cluster.tasks.keys().nth(1).unwrap().clone();
+    cluster.report(&second, |status| status.state = State::Failed);
+    cluster.wait(5_000);
+    assert!(numbers(&cluster) == [1, 2, 3] && !cluster.tasks.contains_key(&second));
+}
+
+#[test]
 fn nobody_takes_the_place_of_a_failed_instance() {
     let mut cluster = cluster(1, 2, 1);
     cluster.deploy(db("v1", 1, json!({})));
@@ -223,6 +284,7 @@ pub(super) fn history(seed: u64) {
                 let mut more = strategy(cluster.pick(&[0.0, 0.5, 1.0]).unwrap(), 0.0);
                 more["labels"] =
                     if on { json!({"PROFFER_AUTO_REVERT": "true", "ROUTED": "true"}) } else { json!({}) };
+                (more["cpus"], more["mem"]) = (json!(1 + agent), json!(64 << size.min(2)));
                 cluster.put([db(cmd, size, more)]);
             }
             (3, ..) => drop(cluster.try_edit(true, |edit| _ = edit.scale(&path("/db"), size))),
