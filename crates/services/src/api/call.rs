@@ -76,6 +76,11 @@ impl Call {
         self.path.split('/').filter(|segment| !segment.is_empty()).collect()
     }
 
+    /// Whether a change is only computed, and not committed.
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.segments().starts_with(&["proffer", "v1", "dry-run"])
+    }
+
     pub(super) fn no_route(&self) -> Fault {
         Fault::new(404, format!("URI not found: {}", quoted(&self.path)))
     }

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::access::Access;
 use super::call::{Call, Kind};
 use super::fault::{Fault, reply};
-use super::{events, names, volumes};
+use super::{dry_run, events, names, volumes};
 use crate::View;
 
 /// Proxies and clients limit the size of headers.
@@ -36,6 +36,17 @@ impl<'a> Draft<'a> {
         self.access.require(service.spec.role())?;
         self.named.push(id.clone());
         Ok(service)
+    }
+
+    /// The service with this id, or the visible services in the group with this id. The caller may change all of them.
+    pub(super) fn members(&mut self, id: &PathId) -> Result<Vec<PathId>, Fault> {
+        let inside = self.tree.services_in(id).filter(|it| !id.is_root() && self.access.sees(it.spec.role()));
+        let mut ids = Vec::from_iter(inside.map(|service| service.id().clone()));
+        if ids.is_empty() {
+            ids.push(id.clone());
+        }
+        ids.iter().try_for_each(|id| self.existing(Kind::Any, id).map(drop))?;
+        Ok(ids)
     }
 
     /// Checks that the caller may write this id, before any other error could reveal what it holds.
@@ -71,14 +82,19 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// A committed change.
+/// A committed change, or the result of a dry run.
 pub(super) struct Outcome {
     pub deployment: Arc<Deployment>,
     pub old: Tree,
     pub new: Tree,
-    named: BTreeSet<PathId>,
-    kept_volumes: Vec<String>,
-    warnings: Vec<String>,
+    /// The services that the request names or changes.
+    pub named: BTreeSet<PathId>,
+    pub kept_volumes: Vec<String>,
+    pub warnings: Vec<String>,
+    /// The running deployments that it ends.
+    pub replaces: Vec<String>,
+    /// Whether a dry run had to assume `force`.
+    pub needs_force: bool,
 }
 
 impl Outcome {
@@ -170,7 +186,7 @@ impl Call {
         edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault> + Send + 'static,
     ) -> Result<Outcome, Fault> {
         let access = self.access.clone();
-        self.commit(move |view, now| {
+        self.commit(force, move |view, now, force| {
             let Target { tree, named, warnings } = target(view, now, &access, edit)?;
             let request = Request { now, author: access.author(), force, named };
             let (desired, deployment) = view.desired.submit(tree, &request)?;
@@ -186,7 +202,7 @@ impl Call {
         derive: impl FnOnce(&Desired, &Request) -> Result<(Desired, Arc<Deployment>), Fault> + Send + 'static,
     ) -> Result<Outcome, Fault> {
         let access = self.access.clone();
-        self.commit(move |view, now| {
+        self.commit(force, move |view, now, force| {
             let request = Request { now, author: access.author(), force, named: Vec::new() };
             let (desired, deployment) = derive(&view.desired, &request)?;
             access.check_change(view.desired.tree(), desired.tree(), desired.options())?;
@@ -197,11 +213,16 @@ impl Call {
 
     async fn commit(
         &self,
-        submit: impl FnOnce(&View, u64) -> Result<Submitted, Fault> + Send + 'static,
+        force: bool,
+        submit: impl FnOnce(&View, u64, bool) -> Result<Submitted, Fault> + Send + 'static,
     ) -> Result<Outcome, Fault> {
+        let repeated = proffer_marathon::repeated_keys(&self.incoming.request.body);
         let packages = self.services.packages.clone();
-        let change = self.services.change(move |view, now| {
-            let (desired, deployment, named, warnings) = submit(view, now)?;
+        let (is_dry_run, expected) = (self.is_dry_run(), self.parameter("expect").map(str::to_owned));
+        let compute = move |view: &View, now: u64| {
+            // A dry run reports a lock together with the changes, instead of failing.
+            let (desired, deployment, named, mut warnings) = submit(view, now, force || is_dry_run)?;
+            warnings.extend(repeated.iter().map(ToString::to_string));
             for (id, change) in
                 deployment.changes.iter().filter(|(id, _)| view.desired.tree().get(id).is_none())
             {
@@ -210,9 +231,18 @@ impl Call {
             let named = named.into_iter().chain(deployment.changes.keys().cloned()).collect();
             let (old, new) = (view.desired.tree().clone(), desired.tree().clone());
             let kept_volumes = volumes::kept(view, &desired, deployment.changes.keys());
-            Ok::<_, Fault>((desired, Outcome { deployment, old, new, named, kept_volumes, warnings }))
-        });
-        let outcome = change.await??;
+            let ended = view.desired.deployments().filter(|it| desired.deployment(&it.id).is_none());
+            let replaces = Vec::from_iter(ended.map(|it| it.id.clone()));
+            let needs_force = !force && !replaces.is_empty();
+            let outcome =
+                Outcome { deployment, old, new, named, kept_volumes, warnings, replaces, needs_force };
+            expected.map_or(Ok(()), |expected| dry_run::check(&expected, &outcome))?;
+            Ok::<_, Fault>((desired, outcome))
+        };
+        if is_dry_run {
+            return Ok(compute(&self.view, self.now)?.1);
+        }
+        let outcome = self.services.change(compute).await??;
         events::announce(self, &outcome);
         Ok(outcome)
     }

@@ -15,6 +15,9 @@ use super::fault::{Fault, Reply, ok, wrap};
 use super::tasks;
 use crate::View;
 
+/// How many ended deployments `?ended=true` adds to the list.
+const ENDED_LISTED: usize = 20;
+
 fn running(call: &Call) -> impl Iterator<Item = &Arc<Deployment>> {
     call.view.desired.deployments().filter(|deployment| call.access.sees_deployment(deployment))
 }
@@ -39,7 +42,11 @@ pub(super) async fn route_progress(call: &Call, path: &[&str]) -> Reply {
         |view: &View, deployment: &Deployment| progress(&view.desired, &view.actual, deployment, call.now);
     match (call.method(), path) {
         ("GET", []) => {
-            ok(&wrap("deployments", json!(Vec::from_iter(running(call).map(|it| record(&call.view, it))))))
+            let ended = call.view.desired.ended().rev().map(|ended| &ended.deployment);
+            let ended = ended.filter(|it| !it.changes.is_empty() && call.access.sees_deployment(it));
+            let all =
+                running(call).chain(ended.take(if call.flag("ended", false)? { ENDED_LISTED } else { 0 }));
+            ok(&wrap("deployments", json!(Vec::from_iter(all.map(|it| record(&call.view, it))))))
         }
         ("GET", [id]) => ok(&record(&call.view, find(call, id)?)),
         ("DELETE", [id]) => {
@@ -71,7 +78,7 @@ pub(super) async fn route_progress(call: &Call, path: &[&str]) -> Reply {
 }
 
 /// A running or recently ended deployment by its id or a unique prefix of it, or the one that changes a service.
-fn find<'a>(call: &'a Call, name: &str) -> Result<&'a Arc<Deployment>, Fault> {
+pub(super) fn find<'a>(call: &'a Call, name: &str) -> Result<&'a Arc<Deployment>, Fault> {
     let desired = &call.view.desired;
     let ended = desired.ended().map(|ended| &ended.deployment).filter(|it| call.access.sees_deployment(it));
     let of_service =

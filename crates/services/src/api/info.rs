@@ -51,6 +51,11 @@ pub(super) fn leader(call: &Call) -> Reply {
     }
 }
 
+pub(super) fn ping(call: &Call) -> Response {
+    let wants_json = call.accepts("application/json") && !call.accepts("text/");
+    if wants_json { Response::json(200, r#""pong""#) } else { Response::text(200, "pong") }
+}
+
 pub(super) fn plugins() -> Response {
     reply(200, &json!({"plugins": []}))
 }

@@ -6,6 +6,7 @@ mod apps;
 mod call;
 mod change;
 mod deployments;
+mod dry_run;
 mod events;
 mod fault;
 mod groups;
@@ -20,7 +21,7 @@ mod services;
 mod tasks;
 mod volumes;
 
-use proffer_client::api::{ApiServer, Incoming, Responder, Response};
+use proffer_client::api::{ApiServer, Incoming, Responder};
 use tokio::runtime::Handle;
 use tokio::task::{JoinSet, spawn_blocking};
 
@@ -60,11 +61,12 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "services", rest @ ..] => services::route(call, rest).await,
         ["proffer", "v1", "packages", rest @ ..] => packages::route(call, rest).await,
         ["proffer", "v1", "deployments", rest @ ..] => deployments::route_progress(call, rest).await,
+        ["proffer", "v1", "dry-run", rest @ ..] => Box::pin(dry_run::route(call, rest)).await,
         ["v2", "events"] => Err(Fault::method("GET")),
         ["v2", "info"] => call.only("GET").map(|()| info::info(call)),
         ["v2", "leader"] => info::leader(call),
         ["v2", "plugins"] => call.only("GET").map(|()| info::plugins()),
-        ["ping"] => call.only("GET").map(|()| Response::text(200, "pong")),
+        ["ping"] => call.only("GET").map(|()| info::ping(call)),
         ["metrics"] | ["proffer", "v1", "metrics"] => info::metrics(call),
         _ => Err(call.no_route()),
     }

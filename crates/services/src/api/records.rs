@@ -1,8 +1,8 @@
 //! Builds the records of `/proffer/v1`.
 
-use proffer_marathon::status::{Endpoint, Explanation, Failure, ServiceDetail, Task};
+use proffer_marathon::status::{Cause, Endpoint, Explanation, Failure, ServiceDetail, Task};
 use proffer_marathon::{PathId, Service};
-use proffer_planner::{Instance, explain, progress, summary};
+use proffer_planner::{Deployment, Instance, explain, progress, summary};
 use proffer_types::discovery::names_of_path;
 
 use super::call::Call;
@@ -11,7 +11,40 @@ use super::tasks::host;
 use crate::View;
 
 pub(super) fn explanation(call: &Call, id: &PathId) -> Explanation {
-    explain(&call.view.desired, &call.view.actual, id, call.now)
+    let own = explain(&call.view.desired, &call.view.actual, id, call.now);
+    let deployment = call.view.desired.deployment_of(id).filter(|_| own.cause == Cause::None);
+    deployment
+        .and_then(|it| lock(call, it))
+        .map_or(own, |lock| Explanation { service: id.to_string(), ..lock })
+}
+
+/// Why a deployment still locks those of its services that are at their targets. `None` if it is about to end.
+pub(super) fn lock(call: &Call, deployment: &Deployment) -> Option<Explanation> {
+    const NAMED_MAX: usize = 3;
+    let cause = |id| explain(&call.view.desired, &call.view.actual, id, call.now).cause;
+    let mut late = Vec::from_iter(deployment.changes.iter().map(|(id, change)| (cause(id), id, change)));
+    late.retain(|(cause, ..)| *cause != Cause::None);
+    if late.is_empty() {
+        return None;
+    }
+    // Those that only wait for others come last.
+    late.sort_by_key(|(cause, ..)| *cause == Cause::Dependency);
+    late.retain(|(.., change)| call.access.sees(&change.role));
+    let names = Vec::from_iter(late.iter().take(NAMED_MAX).map(|(_, id, _)| id.as_str())).join(", ");
+    let names = match late.len() {
+        0 => "other services".to_owned(),
+        1..=NAMED_MAX => names,
+        all => format!("{names} and {} more", all - NAMED_MAX),
+    };
+    Some(Explanation {
+        cause: Cause::Dependency,
+        message: format!("Its deployment waits for {names}. It is at its target, and locked until then."),
+        would_help: late
+            .first()
+            .map(|(_, id, _)| format!("whatever `proffer service explain {id}` suggests")),
+        ever: true,
+        ..Explanation::default()
+    })
 }
 
 pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {

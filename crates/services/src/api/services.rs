@@ -1,8 +1,9 @@
 //! `/proffer/v1/services`: what the CLI and the dashboard use.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use proffer_marathon::preview::difference;
 use proffer_marathon::status::VersionInfo;
 use proffer_marathon::{PathId, Service, limits, parse_document};
 use proffer_planner::summary;
@@ -21,30 +22,34 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     if let Some(reply) = shown(call, &id).err().and_then(|_| packages::as_service(call, &id, &verb)) {
         return reply;
     }
-    let outcome = match (call.method(), id.is_root(), verb.as_slice()) {
-        ("GET", true, []) => return list(call),
-        ("GET", _, []) => return ok(&records::detail(call, shown(call, &id)?)),
-        ("GET", _, ["explain"]) => return ok(&records::explanation(call, shown(call, &id)?.id())),
+    match (call.method(), id.is_root(), verb.as_slice()) {
+        ("GET", true, []) => list(call),
+        ("GET", _, []) => ok(&records::detail(call, shown(call, &id)?)),
+        ("GET", _, ["explain"]) => ok(&records::explanation(call, shown(call, &id)?.id())),
         ("GET", _, ["endpoints"]) => {
-            return ok(&json!({"endpoints": records::endpoints(&call.view, shown(call, &id)?)}));
+            ok(&json!({"endpoints": records::endpoints(&call.view, shown(call, &id)?)}))
         }
-        ("GET", _, ["versions"]) => return versions(call, &id).await,
-        ("POST", _, ["wipe"]) => return volumes::route(call, &id).await,
-        ("POST", true, []) => add(call).await?,
-        ("POST", _, ["scale"]) => scale(call, id).await?,
-        ("POST", _, ["restart"]) => call.restart(Kind::Any, id).await?,
-        ("POST", _, ["rollback"]) => roll_back(call, &id).await?,
-        ("DELETE", false, []) if groups::find(call, &id).is_err() => call.remove(Kind::Any, id).await?,
-        ("DELETE", false, []) if call.flag("recursive", false)? => groups::remove(call, id).await?,
+        ("GET", _, ["versions"]) => versions(call, &id).await,
+        ("GET", _, ["diff", from, to]) => diff(call, &id, from, to).await,
+        ("POST", _, ["wipe"]) => volumes::route(call, &id).await,
+        (method, _, verb) => ok(&change(call, method, id, verb).await?.record()),
+    }
+}
+
+/// The writes that start a deployment. Each of them has a dry run.
+pub(super) async fn change(call: &Call, method: &str, id: PathId, verb: &[&str]) -> Result<Outcome, Fault> {
+    match (method, id.is_root(), verb) {
+        ("POST", true, []) => add(call).await,
+        ("POST", _, ["scale"]) => scale(call, id).await,
+        ("POST", _, ["restart"]) => restart(call, id).await,
+        ("POST", _, ["rollback"]) => roll_back(call, &id).await,
+        ("DELETE", false, []) if groups::find(call, &id).is_err() => call.remove(Kind::Any, id).await,
+        ("DELETE", false, []) if call.flag("recursive", false)? => groups::remove(call, id).await,
         ("DELETE", false, []) => {
-            return Err(Fault::new(
-                409,
-                format!("'{id}' is a group: remove it recursively to stop all its services"),
-            ));
+            Err(Fault::new(409, format!("'{id}' is a group: remove it recursively to stop all its services")))
         }
-        _ => return Err(call.no_route()),
-    };
-    ok(&outcome.record())
+        _ => Err(call.no_route()),
+    }
 }
 
 /// A visible service, also while it is being removed.
@@ -60,7 +65,15 @@ fn list(call: &Call) -> Reply {
     let changing = desired.deployments().flat_map(|deployment| deployment.changes.keys());
     let ids: BTreeSet<&PathId> = desired.tree().services().keys().chain(changing).collect();
     let rows = ids.into_iter().filter(|id| shown(call, id).is_ok());
-    let rows = rows.filter_map(|id| summary(desired, actual, id, call.now));
+    let mut locks = BTreeMap::new();
+    let rows = rows.filter_map(|id| {
+        let mut row = summary(desired, actual, id, call.now)?;
+        if let Some(deployment) = desired.deployment_of(id).filter(|_| row.waiting.is_none()) {
+            let lock = locks.entry(&deployment.id).or_insert_with(|| records::lock(call, deployment));
+            row.waiting = lock.as_ref().map(|lock| lock.message.clone());
+        }
+        Some(row)
+    });
     ok(&json!({"services": Vec::from_iter(rows.chain(packages::rows(call)))}))
 }
 
@@ -84,8 +97,19 @@ async fn scale(call: &Call, id: PathId) -> Result<Outcome, Fault> {
         Fault::rule("/instances", format!("expected a whole number from 0 to {}", limits::INSTANCES))
     })?;
     call.deploy(call.flag("force", false)?, move |draft| {
-        draft.existing(Kind::Any, &id)?;
-        draft.edit.scale(&id, instances);
+        for member in draft.members(&id)? {
+            draft.edit.scale(&member, instances);
+        }
+        Ok(())
+    })
+    .await
+}
+
+async fn restart(call: &Call, id: PathId) -> Result<Outcome, Fault> {
+    call.deploy(call.flag("force", false)?, move |draft| {
+        for member in draft.members(&id)? {
+            draft.edit.restart(&member);
+        }
         Ok(())
     })
     .await
@@ -112,6 +136,17 @@ async fn roll_back(call: &Call, id: &PathId) -> Result<Outcome, Fault> {
     })?);
     earlier.spec.set_instances(current.spec.instances());
     call.restore(running.is_some() || call.flag("force", false)?, Arc::new(earlier)).await
+}
+
+async fn diff(call: &Call, id: &PathId, from: &str, to: &str) -> Reply {
+    let definition = async |version| {
+        let mut value = call.access.definition(&*call.version(Kind::Any, id, parse_version(version)?).await?);
+        if let Some(object) = value.as_object_mut() {
+            object.retain(|key, _| !matches!(key.as_str(), "version" | "versionInfo"));
+        }
+        Ok::<_, Fault>(value)
+    };
+    ok(&json!({"fields": difference(&definition(from).await?, &definition(to).await?)}))
 }
 
 async fn versions(call: &Call, id: &PathId) -> Reply {

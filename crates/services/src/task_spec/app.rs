@@ -106,9 +106,18 @@ fn cpuset(text: &str) -> Option<Ranges> {
 }
 
 fn checks(context: &Context<'_>, task: &mut TaskSpec, app: &App) -> Result<(), Invalid> {
+    // Marathon checks from outside, at the host port. Here checks run in the container's network.
+    let inside = |number: u16| {
+        let is_inside = context.ports.iter().any(|bound| bound.port.container_port == number);
+        let mapped = context.ports.iter().find(|bound| !is_inside && bound.port.host_port == number);
+        mapped.map_or(number, |bound| bound.inside)
+    };
     let port = |number: Option<u16>, index: Option<u16>, path: &str| {
         let indexed = || context.ports.get(usize::from(index.unwrap_or(0))).map(|bound| bound.inside);
-        number.or_else(indexed).ok_or_else(|| Invalid::rule(format!("{path}/portIndex"), "no such port"))
+        number
+            .map(inside)
+            .or_else(indexed)
+            .ok_or_else(|| Invalid::rule(format!("{path}/portIndex"), "no such port"))
     };
     for (index, health) in app.health_checks.iter().enumerate() {
         let port = || port(health.port, health.port_index, &format!("/healthChecks({index})"));

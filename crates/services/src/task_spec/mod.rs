@@ -12,7 +12,7 @@ use proffer_marathon::{
     Port, PullConfig, ResourceLimits, Scheme, Secrets, Service, Spec, Version,
 };
 use proffer_types::container::{
-    Burst, Check, Container, ContainerPort, Download, Network, Probe, ProbePort, PullSecret, Rlimit,
+    Burst, Check, Container, ContainerPort, Download, File, Network, Probe, ProbePort, PullSecret, Rlimit,
     RlimitValue, SecretFile, SecretVariable, Volume, VolumeSource,
 };
 use proffer_types::discovery::{self, NamedPort, Vip};
@@ -212,7 +212,11 @@ impl Context<'_> {
         }
         let short = |(key, value): &(&String, &String)| key.len().max(value.len()) < LABEL_BYTES_MAX;
         let mut keys = Vec::new();
-        for (key, value) in labels.iter().filter(short).filter(|(_, value)| !value.contains('\0')) {
+        let is_variable = |(key, value): &(&String, &String)| {
+            !value.contains('\0') && !key.starts_with(marathon::FILE_LABEL)
+        };
+        add_files(&mut task.container, labels);
+        for (key, value) in labels.iter().filter(short).filter(is_variable) {
             keys.push(variable_name(key));
             task.env.insert(format!("MARATHON_APP_LABEL_{}", variable_name(key)), value.clone());
         }
@@ -284,6 +288,15 @@ impl Context<'_> {
             container.pull_secret = Some(PullSecret { role, name });
         }
         Ok(())
+    }
+}
+
+/// Adds the files among `labels`, in place of earlier ones with the same path.
+fn add_files(container: &mut Container, labels: &Labels) {
+    for (path, text) in marathon::files(labels) {
+        let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
+        container.files.retain(|file| file.path != path);
+        container.files.push(File { path: path.to_owned(), content: text.into(), mode, owner: None });
     }
 }
 
@@ -408,8 +421,13 @@ fn expose_sandbox(task: &mut TaskSpec, starts_there: bool) {
     let mounts = container.volumes.iter().map(|volume| &volume.path);
     let shared = container.group_volumes.iter().map(|volume| &volume.path);
     let kept = container.persistent.iter().map(|mount| &mount.path);
-    let paths: Vec<&String> =
-        mounts.chain(shared).chain(kept).chain(container.secrets.iter().map(|s| &s.file)).collect();
+    let files = container.files.iter().map(|file| &file.path);
+    let paths: Vec<&String> = mounts
+        .chain(shared)
+        .chain(kept)
+        .chain(files)
+        .chain(container.secrets.iter().map(|s| &s.file))
+        .collect();
     let has_files = !container.downloads.is_empty() || paths.iter().any(|path| !path.starts_with('/'));
     let is_taken = paths.iter().any(|path| path.starts_with(MESOS_SANDBOX));
     let is_named = task.argv.iter().chain(task.env.values()).any(|text| text.contains(MESOS_SANDBOX));

@@ -55,6 +55,7 @@ fn task(context: &Context<'_>, pod: &Pod, index: usize, member: &PodContainer) -
         });
     }
     mounts(context, &mut task, pod, member)?;
+    super::add_files(&mut task.container, &member.labels);
 
     set(&mut task, "MARATHON_CONTAINER_ID", &member.name);
     set_resources(&mut task, "MARATHON_CONTAINER", [cpus, mem, disk]);

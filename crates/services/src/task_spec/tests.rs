@@ -96,6 +96,19 @@ fn a_docker_app_is_pid_1_and_is_checked_on_its_container_ports() {
 }
 
 #[test]
+fn a_check_of_a_fixed_host_port_follows_its_mapping() {
+    let mappings = json!([{"containerPort": 80, "hostPort": 31_080}, {"containerPort": 81, "hostPort": 80}]);
+    for (port, inside) in [(31_080, 80), (80, 80), (9_000, 9_000)] {
+        let app = json!({
+            "cmd": "x", "networks": [{"mode": "container/bridge"}],
+            "container": {"type": "MESOS", "portMappings": mappings},
+            "healthChecks": [{"protocol": "TCP", "port": port}],
+        });
+        assert_eq!(tasks(app, &[31_080, 80]).remove(0).health.unwrap().check.probe, tcp(inside));
+    }
+}
+
+#[test]
 fn only_archives_are_unpacked_and_an_image_finds_them() {
     let fetch = json!([
         {"uri": "https://h/a.tar.gz?token=1"}, {"uri": "https://h/b.gz"}, {"uri": "https://h/c.zip", "extract": false},
