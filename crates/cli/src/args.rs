@@ -273,6 +273,15 @@ pub(crate) struct TopArgs {
                   tar c . | proffer exec -i web -- tar x"
 )]
 pub(crate) struct ExecArgs {
+    /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
+    #[arg(value_parser = parse::task)]
+    pub(crate) task: TaskName,
+    #[command(flatten)]
+    pub(crate) program: ProgramArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ProgramArgs {
     /// Forward standard input to the command.
     #[arg(short, long)]
     pub(crate) interactive: bool,
@@ -288,9 +297,6 @@ pub(crate) struct ExecArgs {
     /// Run as this user, if you may launch tasks as that user: a name or a number [default: the task's].
     #[arg(short, long, value_name = "USER[:GROUP]", value_parser = parse::id)]
     pub(crate) user: Option<String>,
-    /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
-    #[arg(value_parser = parse::task)]
-    pub(crate) task: TaskName,
     /// The command and its arguments.
     #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<String>,

@@ -1,8 +1,9 @@
 //! `proffer service` and `proffer deployment`, from the first file to the removal.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
-use proffer_tests::cluster::{Cluster, Options, until};
+use proffer_tests::cluster::{Cluster, Options, is_root, until};
 use serde_json::{Value, json};
 
 use super::super::{LIMIT, beside_others};
@@ -102,4 +103,53 @@ async fn a_service_is_deployed_changed_and_removed() {
     }
     assert_eq!(cli.json("service list").await, json!({"services": []}));
     services.cluster.all_free(LIMIT).await;
+}
+
+#[tokio::test]
+async fn instances_have_their_files_and_can_be_entered_and_read() {
+    let _machine = beside_others().await;
+    if !is_root("instances_have_their_files_and_can_be_entered_and_read") {
+        return;
+    }
+    let services = Services::start(Options { containerizer: "linux", ..Options::default() }, 1).await;
+    let cli = Cli(&services.cluster);
+    let add = async |motd: &str| {
+        let script =
+            "#!/bin/sh\ncat conf/motd; until [ -e go ]; do sleep 0.1; done; echo later; exec sleep 3600";
+        let labels = json!({"PROFFER_FILE:conf/motd": format!("{motd}\n"), "PROFFER_FILE:run": script});
+        let app = json!({"id": "shop/api", "cmd": "exec ./run", "cpus": 0.1, "mem": 32, "labels": labels});
+        cli.exits(0, &format!("service add {} --wait", cli.file(&app.to_string()))).await;
+    };
+    let logs =
+        async |flags: &str| cli.exits(0, &format!("service logs shop/api --stream=stdout{flags}")).await.0;
+    let prints = async |text: &str| until(text, LIMIT, async || (logs("").await == text).then_some(())).await;
+    add("first").await;
+    prints("first\n").await;
+    cli.exits(3, "service logs shop/api --previous").await;
+    assert_eq!(cli.exits(0, "service exec shop/api -- cat conf/motd").await.0, "first\n");
+    cli.exits(1, "service exec shop/api --instance 1 -- false").await;
+    assert!(cli.exits(3, "service exec shop/api --instance 7 -- true").await.1.contains("shop/api #1"));
+
+    // The first line is older than every period that begins after this pause.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let began = Instant::now();
+    cli.exits(0, "service exec shop/api -- touch go").await;
+    let recent = until("the recent line", LIMIT, async || {
+        Some(logs(&format!(" --since {}ms", began.elapsed().as_millis() + 1_500)).await)
+            .filter(|text| !text.is_empty())
+    });
+    assert_eq!(recent.await, "later\n");
+
+    add("second").await;
+    prints("second\n").await;
+    assert_eq!(logs(" --previous").await, "first\nlater\n");
+    let all = logs(" --since 1h").await;
+    assert_eq!(
+        Vec::from_iter(all.lines().filter_map(|line| line.split(' ').nth(1))),
+        ["first", "later", "second"]
+    );
+    let outside = json!({"id": "bad", "cmd": "true", "labels": {"PROFFER_FILE:../x": ""}});
+    cli.exits(2, &format!("service add {}", cli.file(&outside.to_string()))).await;
+    cli.exits(0, "service scale shop/api 0 --wait").await;
+    assert!(cli.exits(6, "service exec shop/api -- true").await.1.contains("no instance"));
 }

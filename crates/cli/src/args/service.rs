@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use proffer_marathon::{PathId, Version};
 
-use super::{RunArgs, Stream};
+use super::{ProgramArgs, RunArgs, Stream};
 use crate::parse;
 
 #[derive(Debug, Subcommand)]
@@ -16,6 +16,7 @@ pub(crate) enum ServiceVerb {
     /// The file holds an app, a pod, a group, a list of them, or the output of Marathon's /v2/groups. It is applied
     /// entirely or not at all. Services that it does not name are not changed.
     #[command(after_help = "Examples:\n  proffer service add web.json --wait\n  \
+                            proffer service add web.json --dry-run\n  \
                             curl -s http://marathon:8080/v2/groups | proffer service add -")]
     Add(AddArgs),
     /// Create or update a service from a command line.
@@ -29,7 +30,7 @@ pub(crate) enum ServiceVerb {
     List,
     /// Show a service and its tasks.
     Show(ShowArgs),
-    /// Change the number of instances.
+    /// Change the number of instances of a service, or of each service in a group.
     Scale {
         #[command(flatten)]
         id: ServiceId,
@@ -39,7 +40,7 @@ pub(crate) enum ServiceVerb {
         #[command(flatten)]
         change: ChangeArgs,
     },
-    /// Replace all instances in a rolling deployment.
+    /// Replace all instances of a service, or of all services in a group, in a rolling deployment.
     Restart {
         #[command(flatten)]
         id: ServiceId,
@@ -75,6 +76,10 @@ pub(crate) enum ServiceVerb {
     Versions(ServiceId),
     /// Print the output of a service's tasks, or of its last failed task if none runs.
     Logs(ServiceLogsArgs),
+    /// Run a command in an instance of a service.
+    #[command(after_help = "Examples:\n  proffer service exec -it shop/api -- sh\n  \
+                            proffer service exec db --instance 1 -- df -h data")]
+    Exec(ServiceExecArgs),
     /// List the addresses at which a service is reached.
     Endpoints(ServiceId),
     /// Explain why a service is waiting, and what would help.
@@ -185,6 +190,9 @@ pub(crate) struct AddArgs {
     /// The file, or - for standard input.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
+    /// Print what would change, field by field, and change nothing.
+    #[arg(long, conflicts_with = "wait")]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) change: ChangeArgs,
 }
@@ -225,13 +233,33 @@ pub(crate) struct ServiceLogsArgs {
     /// Start with the last N lines of each stream of each task.
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) tail: Option<usize>,
+    /// Print the output of the instance that ended last, instead of those that run.
+    #[arg(short, long, conflicts_with = "follow")]
+    pub(crate) previous: bool,
+    /// Print only the output of this last period, as in 10m or 1h, also of tasks that have ended in it.
+    #[arg(long, value_name = "TIME", value_parser = parse::duration, conflicts_with = "tail")]
+    pub(crate) since: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ServiceExecArgs {
+    #[command(flatten)]
+    pub(crate) id: ServiceId,
+    /// The instance's number, or the label that `service logs` gives it [default: a running one, healthy if possible].
+    #[arg(long, value_name = "INSTANCE")]
+    pub(crate) instance: Option<String>,
+    /// A container of a pod, or a pod of a package.
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) container: Option<String>,
+    #[command(flatten)]
+    pub(crate) program: ProgramArgs,
 }
 
 /// The hidden flags of `run` are parsed so that the refusal can say what to use instead.
 #[derive(Debug, Args)]
 #[command(
     mut_args(|arg| {
-        let refused = ["name", "file", "interactive", "array", "detach", "retries", "revocable"].contains(&arg.get_id().as_str());
+        let refused = ["name", "interactive", "array", "detach", "retries", "revocable"].contains(&arg.get_id().as_str());
         if refused { arg.hide(true) } else { arg }
     }),
     mut_arg("role", |arg| arg.hide_default_value(true).help("The role: services, or the name of the service's top-level group")),

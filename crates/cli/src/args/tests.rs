@@ -28,8 +28,8 @@ fn run_takes_a_command_with_its_own_flags() {
 fn exec_leaves_the_command_its_flags() {
     let cli = parse("proffer task exec -it web -- sh -c --x").unwrap();
     let Verb::Task(TaskVerb::Exec(exec)) = cli.verb else { panic!() };
-    assert_eq!((exec.interactive, exec.tty, exec.task.task.as_str()), (true, true, "web"));
-    assert_eq!(exec.command, ["sh", "-c", "--x"]);
+    assert_eq!((exec.program.interactive, exec.program.tty, exec.task.task.as_str()), (true, true, "web"));
+    assert_eq!(exec.program.command, ["sh", "-c", "--x"]);
     assert!(parse("proffer task exec web").is_err());
 }
 
@@ -42,7 +42,7 @@ fn what_hands_type_out_of_habit_works() {
     let Verb::Logs(logs) = verb("proffer logs --tail 5 -f web") else { panic!() };
     assert_eq!((logs.tail, logs.follow, logs.task.task.as_str()), (Some(5), true, "web"));
     let Verb::Exec(exec) = verb("proffer exec -it -e A=b -w data web sh -c x") else { panic!() };
-    assert_eq!((exec.workdir.as_deref(), exec.command.len()), (Some("data"), 3));
+    assert_eq!((exec.program.workdir.as_deref(), exec.program.command.len()), (Some("data"), 3));
     let Verb::Kill(kill) = verb("proffer kill web db") else { panic!() };
     assert_eq!(kill.task.len(), 2);
     assert!(matches!(verb("proffer ps -a"), Verb::Ps(PsArgs { all: true, .. })));

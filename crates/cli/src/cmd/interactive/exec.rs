@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::terminal::{self, Heard, Raw, Signals};
 use super::{keyboard, once_running};
-use crate::args::ExecArgs;
+use crate::args::{ExecArgs, ProgramArgs};
 use crate::cmd::Cluster;
 use crate::fail::{Code, Failure};
 use crate::ids::{self, Use};
@@ -27,6 +27,16 @@ const RUNNING_PATIENCE: Duration = Duration::from_millis(500);
 
 pub(crate) async fn exec(cluster: &Cluster, args: ExecArgs) -> Result<u8, Failure> {
     let (framework, task) = ids::task(cluster, &args.task, Use::Change).await?;
+    run(cluster, framework, task, args.program).await
+}
+
+/// Runs a program in a task, and returns its exit code.
+pub(crate) async fn run(
+    cluster: &Cluster,
+    framework: FrameworkId,
+    task: TaskId,
+    args: ProgramArgs,
+) -> Result<u8, Failure> {
     let name = text::clean(&format!("{}/{task}", framework.text(cluster.cell())));
     let keyboard = args.interactive && terminal::has_keyboard();
     if args.tty && args.interactive {

@@ -16,7 +16,7 @@ use super::task::{self, AWAIT_FILE, Target};
 use super::upload::{Local, local, upload};
 use super::{find, invalid, pods, request, wait};
 use crate::args::package::{PodArgs, installation, word};
-use crate::args::{Cli, ExecArgs, Format};
+use crate::args::{Cli, ExecArgs, Format, ProgramArgs};
 use crate::cmd::Cluster;
 use crate::cmd::interactive::exec::exec;
 use crate::fail::{Code, Failure};
@@ -243,13 +243,15 @@ impl Call {
             exec(
                 cluster,
                 ExecArgs {
-                    interactive: spec.input,
-                    tty: false,
-                    env,
-                    workdir: None,
-                    user: None,
                     task,
-                    command,
+                    program: ProgramArgs {
+                        interactive: spec.input,
+                        tty: false,
+                        env,
+                        workdir: None,
+                        user: None,
+                        command,
+                    },
                 },
             )
             .await

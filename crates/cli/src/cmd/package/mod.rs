@@ -143,6 +143,9 @@ fn given(package: &Package, args: &OptionArgs) -> Result<Value, Failure> {
         file.and_then(|mut file| file.read_to_end(&mut bytes))
             .map_err(|error| unreadable(error.to_string()))?;
         let options = proffer_marathon::read_json(&bytes).map_err(|error| unreadable(error.to_string()))?;
+        for warning in proffer_marathon::repeated_keys(&bytes) {
+            crate::render::tell!("warning: {}: {warning}", path.display());
+        }
         merge(
             &mut given,
             Some(&options)

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use proffer_client::rows::TaskFilter;
 use proffer_client::{LogReader, LogRequest, LogStream};
+use proffer_marathon::InstanceName;
 use proffer_marathon::status::ServiceDetail;
-use proffer_types::{FrameworkId, TaskId};
+use proffer_plans::TaskName;
+use proffer_types::{FrameworkId, TaskId, TaskState};
 
 use super::api;
 use crate::args::Stream;
@@ -17,7 +20,7 @@ use crate::cmd::logs::{PATIENCE, PATIENCE_FOLLOWING, tail};
 use crate::cmd::run::output::{Cut, Printer, Sink};
 use crate::fail::{Code, Failure};
 use crate::render::tell;
-use crate::render::text::clean;
+use crate::render::text::{clean, now_ms};
 
 /// Most tasks that are read at once.
 const TASKS_MAX: usize = 50;
@@ -46,6 +49,69 @@ fn tasks(detail: &ServiceDetail) -> Vec<String> {
     ids
 }
 
+pub(super) fn framework(detail: &ServiceDetail) -> Result<FrameworkId, Failure> {
+    let parsed = FrameworkId::parse(&detail.framework);
+    Ok(parsed.map_err(|_| Failure::new(Code::Failed, "proffer-services named no valid framework"))?.1)
+}
+
+pub(super) fn task_id(task: &str) -> Result<TaskId, Failure> {
+    TaskId::new(task).map_err(|error| Failure::new(Code::Failed, format!("invalid task id: {error}")))
+}
+
+/// The service's tasks that have run and ended, each with the time of its end, the earliest first.
+async fn ended(cluster: &Cluster, detail: &ServiceDetail) -> Result<Vec<(u64, String)>, Failure> {
+    let states = [TaskState::Finished, TaskState::Failed, TaskState::Killed].into();
+    let filter = TaskFilter { framework: Some(framework(detail)?), states, ..TaskFilter::default() };
+    let mut ended = Vec::new();
+    for row in cluster.admin.tasks(&filter).await? {
+        let is_own = match InstanceName::of(row.task_id.as_str()) {
+            Some(name) => name.service.as_str() == detail.service.id,
+            // A team may know its package by a shorter name than the tasks have.
+            None => detail.service.kind == "package" && row.role.as_str() == detail.service.role,
+        };
+        if is_own && row.started_ms.is_some() {
+            ended.extend(row.finished_ms.map(|at_ms| (at_ms, row.task_id.to_string())));
+        }
+    }
+    ended.sort();
+    Ok(ended)
+}
+
+/// The tasks to read first.
+async fn first_tasks(
+    cluster: &Cluster,
+    args: &ServiceLogsArgs,
+    detail: &ServiceDetail,
+) -> Result<Vec<String>, Failure> {
+    let mut live = tasks(detail);
+    if args.previous {
+        let mut ids = Vec::from_iter(ended(cluster, detail).await?.into_iter().map(|(_, id)| id));
+        // The masters keep only the most recent tasks of all services together.
+        let last =
+            ids.last().or_else(|| Some(&detail.last_failure.as_ref()?.task)).cloned().ok_or_else(|| {
+                Failure::new(Code::NotFound, format!("no instance of {} has ended recently", args.id.service))
+                    .next("leave out --previous to see those that run")
+            })?;
+        let instance = |id: &str| InstanceName::of(id).map(|name| name.uuid);
+        ids.retain(|id| *id != last && instance(id).is_some() && instance(id) == instance(&last));
+        ids.push(last);
+        return Ok(ids);
+    }
+    let Some(since) = args.since else { return Ok(live) };
+    let is_recent = |at_ms: u64| Duration::from_millis(now_ms().saturating_sub(at_ms)) <= since;
+    live.retain(|id| detail.tasks.iter().any(|task| task.id == *id));
+    let ended = ended(cluster, detail).await?.into_iter();
+    let mut ids =
+        Vec::from_iter(ended.filter(|(at_ms, id)| is_recent(*at_ms) && !live.contains(id)).map(|(_, id)| id));
+    let surplus = (ids.len() + live.len()).saturating_sub(TASKS_MAX).min(ids.len());
+    if surplus > 0 && !cluster.quiet {
+        tell!("proffer: leaving out the {surplus} tasks that ended first; choose a shorter --since");
+    }
+    ids.drain(..surplus);
+    ids.extend(live);
+    Ok(ids)
+}
+
 async fn read_all(
     cluster: &Cluster,
     args: &ServiceLogsArgs,
@@ -53,12 +119,12 @@ async fn read_all(
     printer: &Printer,
 ) -> Result<(), Failure> {
     let id = &args.id.service;
-    let framework = FrameworkId::parse(&detail.framework)
-        .map_err(|_| Failure::new(Code::Failed, "proffer-services named no valid framework"))?
-        .1;
-    let mut new = tasks(&detail);
+    let framework = framework(&detail)?;
+    let mut new = first_tasks(cluster, args, &detail).await?;
     if !cluster.quiet {
-        if new.is_empty() {
+        if new.is_empty() && args.since.is_some() {
+            tell!("proffer: no task of {id} has run in that period");
+        } else if new.is_empty() {
             tell!("proffer: no task of {id} has started; see `proffer service explain {id}`");
         } else if new.len() > TASKS_MAX {
             tell!("proffer: showing {TASKS_MAX} of {} tasks; `proffer logs TASK` shows any other", new.len());
@@ -124,8 +190,7 @@ async fn read_task(
     printer: &Printer,
 ) -> Result<(), Failure> {
     let label = if labelled { format!("[{}] ", clean(&short(&task))) } else { String::new() };
-    let task = TaskId::new(&task)
-        .map_err(|error| Failure::new(Code::Failed, format!("invalid task id: {error}")))?;
+    let task = task_id(&task)?;
     let read = async |stream: LogStream, other: Stream| -> Result<(), Failure> {
         if args.stream == Some(other) {
             return Ok(());
@@ -143,7 +208,8 @@ async fn read_task(
             }
             request.offset = end;
         }
-        sink.copy(LogReader::new(cluster.admin.clone(), request)).await
+        let reader = LogReader::new(cluster.admin.clone(), request);
+        sink.copy(args.since.into_iter().fold(reader, LogReader::max_age)).await
     };
     let (stdout, stderr) = Box::pin(async {
         tokio::join!(read(LogStream::Stdout, Stream::Stderr), read(LogStream::Stderr, Stream::Stdout))
@@ -152,8 +218,11 @@ async fn read_task(
     stdout.and(stderr)
 }
 
-/// `9d2e4b11` for `web.instance-…9d2e4b11._app.1`; in a pod, followed by the container's name.
-fn short(task: &str) -> String {
+/// `9d2e4b11` for `web.instance-…9d2e4b11._app.1`; in a pod, followed by the container's name. For a package, its pod.
+pub(super) fn short(task: &str) -> String {
+    if let Some(name) = TaskName::parse(task) {
+        return name.pod.to_string();
+    }
     let mut parts = task.rsplit('.').skip(1);
     let (Some(container), Some(instance)) = (parts.next(), parts.next()) else { return task.into() };
     let end = instance.get(instance.len().saturating_sub(8)..).unwrap_or(instance);

@@ -1,6 +1,7 @@
 //! `proffer service` and `proffer deployment`
 
 pub(crate) mod api;
+mod exec;
 mod logs;
 mod run;
 mod wait;
@@ -9,6 +10,7 @@ use std::io::Read;
 use std::path::Path;
 
 use proffer_client::api::Request;
+use proffer_marathon::preview::Preview;
 use proffer_marathon::status::{
     Changed, Deployment, Endpoint, Explanation, ServiceDetail, VersionInfo, Volume,
 };
@@ -22,13 +24,16 @@ use crate::args::Format;
 use crate::args::service::{ChangeArgs, DeploymentId, DeploymentVerb, ServiceVerb, WaitArgs};
 use crate::fail::{Code, Failure};
 use crate::render::text::clean;
-use crate::render::{Out, service as render, tell};
+use crate::render::{Out, preview, service as render, tell};
 
 /// Most services that the result of a change lists by name.
 const LISTED_MAX: usize = 20;
 
 pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> Result<u8, Failure> {
     match verb {
+        ServiceVerb::Add(args) if args.dry_run => {
+            dry_run(cluster, read_file(&args.file)?, args.change, out).await?
+        }
         ServiceVerb::Add(args) => return add(cluster, read_file(&args.file)?, args.change, out).await,
         ServiceVerb::Run(args) => {
             return add(cluster, run::definition(&args)?.to_string().into_bytes(), args.change, out).await;
@@ -106,6 +111,7 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             out.said(&explanation, &render::explanation(&explanation))?;
         }
         ServiceVerb::Logs(args) => logs::logs(cluster, args).await?,
+        ServiceVerb::Exec(args) => return Box::pin(exec::exec(cluster, args)).await,
     }
     Ok(0)
 }
@@ -199,6 +205,26 @@ pub(super) async fn add(
 ) -> Result<u8, Failure> {
     let request = request("POST", &format!("services?force={}", change.force)).with_json(definition);
     report(cluster, api::call(cluster, request).await?, "applied", change.wait, out).await
+}
+
+async fn dry_run(
+    cluster: &Cluster,
+    definition: Vec<u8>,
+    change: ChangeArgs,
+    out: &Out,
+) -> Result<(), Failure> {
+    let request = request("POST", &format!("dry-run/POST/services?force={}", change.force));
+    let result: Preview = api::call(cluster, request.with_json(definition)).await.map_err(|failure| {
+        if failure.code == Code::NotFound {
+            failure.next("upgrade proffer-services, which has no dry runs")
+        } else {
+            failure
+        }
+    })?;
+    for warning in &result.warnings {
+        tell!("proffer: warning: {}", clean(warning));
+    }
+    out.said(&result, &preview::text(&result))
 }
 
 /// Prints the result of a change, and waits for its deployment if asked to.

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::args::RunArgs;
 use crate::args::service::ServiceRunArgs;
 use crate::fail::{Code, Failure};
+use crate::render::text::clean;
 
 fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
@@ -25,7 +26,6 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
         (run.retries > 0, "--retries", "a service is always restarted"),
         (run.revocable, "--revocable", "services run only on regular resources"),
         (run.interactive, "--interactive", "use `proffer exec -it TASK` once it runs"),
-        (!run.file.is_empty(), "--file", "store the file with `proffer secret put` and use --secret"),
         (run.network == Some(Network::None), "--network none", "use host or bridge"),
         (
             run.download.iter().any(|file| file.sha256.is_some()),
@@ -147,6 +147,13 @@ pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
         "fetch": Value::from_iter(fetch),
         "tty": run.tty.then_some(true),
     });
+    for file in &request.container.files {
+        let text = str::from_utf8(&file.content).map_err(|_| {
+            Failure::new(Code::Usage, format!("the file for {} is not UTF-8 text", clean(&file.path)))
+                .next("use --download or --secret for binary files")
+        })?;
+        app["labels"][format!("{}{}", proffer_marathon::FILE_LABEL, file.path)] = text.into();
+    }
     if !run.constraint.is_empty() {
         app["constraints"] = run.constraint.iter().map(constraint).collect();
     }
