@@ -79,6 +79,8 @@ pub struct SignIn {
     pub to: String,
     /// Why the last attempt failed; empty for the first.
     pub problem: String,
+    /// The form that was submitted without a session.
+    pub typed: crate::Typed,
 }
 
 /// `/ui`: the cluster at a glance.
@@ -222,6 +224,8 @@ pub struct Tasks {
     pub found_agents: Matches,
     /// Frameworks that match the search.
     pub found_frameworks: Matches,
+    /// Services that match the search.
+    pub found_services: Matches,
 }
 
 /// Search results of one kind.
@@ -245,6 +249,8 @@ pub struct TaskFilter {
 /// `/ui/tasks/FRAMEWORK/TASK`.
 #[derive(Clone, Debug)]
 pub struct TaskPage {
+    /// Whether the reader may run commands in it.
+    pub may_enter: bool,
     pub task: Task,
     pub framework: String,
     /// What became of it, the oldest first, as far as it is kept.

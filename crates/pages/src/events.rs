@@ -23,6 +23,7 @@ struct View<'a> {
 /// `/ui/events`.
 pub fn events(frame: &Frame, data: &Events) -> Page {
     let kinds = [
+        ("all", "Any, with normal starts", true),
         ("tasks", "Tasks", true),
         ("agents", "Agents", frame.sees_agents),
         ("frameworks", "Frameworks", true),

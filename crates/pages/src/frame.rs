@@ -8,14 +8,17 @@ use crate::format::{clock, count};
 pub(crate) enum Place {
     Overview,
     Services,
+    Deployments,
     Catalog,
     Agents,
     Tasks,
     Frameworks,
     Volumes,
+    Secrets,
     Roles,
     Events,
     Masters,
+    Cli,
     Nowhere,
 }
 
@@ -41,7 +44,7 @@ pub(crate) struct Entry {
     pub(crate) warning: String,
 }
 
-const ENTRIES: [(Place, &str, &str, &str, &str); 10] = [
+const ENTRIES: [(Place, &str, &str, &str, &str); 13] = [
     (Place::Overview, "/ui", "Overview", "", r#"<path d="M2 12.5h12M3.5 9.5 6 6l3 2.5 4-5.5"/>"#),
     (
         Place::Services,
@@ -49,6 +52,13 @@ const ENTRIES: [(Place, &str, &str, &str, &str); 10] = [
         "Services",
         "",
         r#"<path d="m8 2 6 3-6 3-6-3zM2.5 8.2 8 11l5.5-2.8M2.5 11.2 8 14l5.5-2.8"/>"#,
+    ),
+    (
+        Place::Deployments,
+        "/ui/deployments",
+        "Deployments",
+        "",
+        r#"<path d="M8 11V2.5M4.5 6 8 2.5 11.5 6M2.5 10.5v3h11v-3"/>"#,
     ),
     (
         Place::Catalog,
@@ -85,6 +95,13 @@ const ENTRIES: [(Place, &str, &str, &str, &str); 10] = [
         "",
         r#"<ellipse cx="8" cy="4" rx="5" ry="2"/><path d="M3 4v8c0 1.1 2.2 2 5 2s5-.9 5-2V4M3 8c0 1.1 2.2 2 5 2s5-.9 5-2"/>"#,
     ),
+    (
+        Place::Secrets,
+        "/ui/secrets",
+        "Secrets",
+        "",
+        r#"<rect x="3" y="7" width="10" height="6.5" rx="1"/><path d="M5.2 7V5a2.8 2.8 0 0 1 5.6 0v2"/>"#,
+    ),
     (Place::Roles, "/ui/roles", "Roles", "", r#"<path d="M3 2.5v9.5h4M3 6h4M9.5 6h4M9.5 12h4"/>"#),
     (Place::Events, "/ui/events", "Events", "", r#"<path d="M8 4v4.2l2.6 1.6M14 8A6 6 0 1 1 8 2"/>"#),
     (
@@ -94,6 +111,7 @@ const ENTRIES: [(Place, &str, &str, &str, &str); 10] = [
         "n-masters",
         r#"<path d="M2.5 5.2 5 8l3-5 3 5 2.5-2.8-1 6.3h-9z"/><path d="M4 14h8"/>"#,
     ),
+    (Place::Cli, "/ui/cli", "Install the CLI", "", r#"<path d="m3 4.5 3.5 3.5L3 11.5M8.5 12H13"/>"#),
 ];
 
 impl<'a> Top<'a> {

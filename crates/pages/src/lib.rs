@@ -7,6 +7,7 @@
 mod agent;
 mod agents;
 mod catalog;
+mod cli;
 mod columns;
 pub mod data;
 mod escape;
@@ -21,19 +22,24 @@ mod lines;
 mod look;
 mod masters;
 mod meter;
+mod names;
+mod new_volume;
 mod output;
 mod overview;
 mod page;
 mod problem;
 mod roles;
 mod rows;
+mod secrets;
 mod services;
 mod session;
 mod steps;
 mod storage;
 mod task;
 mod tasks;
+mod terminal;
 mod tiles;
+mod unsent;
 mod url;
 mod volumes;
 mod why;
@@ -42,24 +48,35 @@ mod words;
 pub use agent::agent;
 pub use agents::agents;
 pub use catalog::{Catalog, InstallForm, catalog, install_form};
+pub use cli::cli;
 pub use events::events;
 pub use framework::framework;
 pub use frameworks::frameworks;
 pub use lines::event_item;
 pub use look::statement;
 pub use masters::masters;
+pub use names::task_name;
+pub use new_volume::{NewVolume, new_volume};
 pub use output::OutputHtml;
 pub use overview::overview;
 pub use page::{Page, differs};
 pub use problem::{no_leader, problem};
-pub use roles::roles;
+pub use roles::{roles, roles_refused};
+pub use secrets::{Secret, Secrets, secrets};
 pub use services::{
-    EDITOR, ServiceEditor, ServicePage, Services, package, service, service_editor, service_notice,
-    service_url, services,
+    ActionForm, Comparison, EDITOR, GroupSums, ServiceEditor, ServicePage, Services, Verb, ancestors,
+    comparison, deployments, package, service, service_action, service_editor, service_notice, service_url,
+    services,
 };
+pub use services::{
+    Labelled, MergedLogs, PackageAction, PackageChange, PodVerb, merged_logs, package_change,
+};
+pub use services::{UsageHistory, UsagePoint};
 pub use session::{come_in, sign_in};
 pub use task::task;
 pub use tasks::tasks;
+pub use terminal::{TERMINAL_POLICY, terminal};
+pub use unsent::{Typed, unsent};
 pub use url::volume as volume_url;
 pub use volumes::{volume, volumes};
 
@@ -67,6 +84,10 @@ pub use volumes::{volume, volumes};
 pub const ASSETS: &[(&str, &str, &[u8])] = &[
     ("style.css", "text/css; charset=utf-8", include_bytes!("../assets/style.css")),
     ("live.js", "text/javascript; charset=utf-8", include_bytes!("../assets/live.js")),
+    ("terminal.js", "text/javascript; charset=utf-8", include_bytes!("../assets/terminal.js")),
+    ("xterm.js", "text/javascript; charset=utf-8", include_bytes!("../assets/xterm/xterm.js")),
+    ("addon-fit.js", "text/javascript; charset=utf-8", include_bytes!("../assets/xterm/addon-fit.js")),
+    ("xterm.css", "text/css; charset=utf-8", include_bytes!("../assets/xterm/xterm.css")),
     ("mark.svg", "image/svg+xml", include_bytes!("../assets/mark.svg")),
 ];
 

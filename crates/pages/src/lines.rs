@@ -54,7 +54,7 @@ fn words(event: &Event, sees_agents: bool) -> Vec<Word> {
                 "GONE_BY_OPERATOR" => "is gone",
                 _ => return linked(&event.text, event, sees_agents),
             };
-            let link = Word::link(event.task_id.clone(), url::task(framework, &event.task_id));
+            let link = Word::link(crate::names::or_id(&event.task_id), url::task(framework, &event.task_id));
             let mut words = vec![link, Word::text(format!(" {verb}"))];
             words.extend(linked(&rest, event, sees_agents));
             words
@@ -93,7 +93,8 @@ pub(crate) fn linked(text: &str, event: &Event, sees_agents: bool) -> Vec<Word> 
     if let Some(framework) = &event.framework_id {
         add(framework, &event.framework_name, url::framework(framework));
         if !event.task_id.is_empty() {
-            let link = Word::link(event.task_id.clone(), url::task(framework, &event.task_id));
+            let link = Word::link(crate::names::or_id(&event.task_id), url::task(framework, &event.task_id));
+            known.extend(crate::task_name(&event.task_id).map(|_| (event.task_id.clone(), link.clone())));
             known.push((format!("{framework}/{}", event.task_id), link));
         }
     }

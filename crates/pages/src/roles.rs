@@ -36,6 +36,10 @@ struct Form {
     guarantee: String,
     limit: String,
     lend: bool,
+    force: bool,
+    /// Whether the form has shown the settings of its role.
+    is_known: bool,
+    error: String,
 }
 
 struct Row {
@@ -59,6 +63,33 @@ struct Row {
 
 /// `/ui/roles`.
 pub fn roles(frame: &Frame, data: &Roles) -> Page {
+    let form = |role: &proffer_view::Role| Form {
+        role: role.name.clone(),
+        weight: if role.name.is_empty() { String::new() } else { role.weight.to_string() },
+        guarantee: role.exact.guarantee.to_string(),
+        limit: role.exact.limit.to_string(),
+        lend: role.lend,
+        force: false,
+        is_known: !role.name.is_empty(),
+        error: String::new(),
+    };
+    render(frame, data, data.edited.as_ref().map(form))
+}
+
+/// The same page after its form was refused.
+pub fn roles_refused(frame: &Frame, data: &Roles, typed: &crate::Typed, error: String) -> Page {
+    let [role, weight, guarantee, limit] =
+        ["role", "weight", "guarantee", "limit"].map(|name| typed.get(name).to_owned());
+    let [keep_free, force, is_known] =
+        ["keep_free", "force", "reset"].map(|name| !typed.get(name).is_empty());
+    render(
+        frame,
+        data,
+        Some(Form { role, weight, guarantee, limit, lend: !keep_free, force, is_known, error }),
+    )
+}
+
+fn render(frame: &Frame, data: &Roles, form: Option<Form>) -> Page {
     let largest = |RoleRow { role, .. }: &RoleRow| {
         let (used, guarantee) = (role.exact.used.amount("cpus"), role.exact.guarantee.amount("cpus"));
         used.max(guarantee).max(role.exact.limit.get("cpus").unwrap_or(0))
@@ -86,13 +117,6 @@ pub fn roles(frame: &Frame, data: &Roles) -> Page {
     let has_volumes = data.roles.iter().any(|role| role.volumes.0 > 0);
     let headers = headers.filter(|(title, ..)| has_volumes || *title != "Volumes");
     let headers = headers.filter(|(title, ..)| frame.may_act || *title != "Settings");
-    let form = |role: &proffer_view::Role| Form {
-        role: role.name.clone(),
-        weight: if role.name.is_empty() { String::new() } else { role.weight.to_string() },
-        guarantee: role.exact.guarantee.to_string(),
-        limit: role.exact.limit.to_string(),
-        lend: role.lend,
-    };
     Page::of(&View {
         columns: columns(&frame.sort, "name", headers),
         top: Top::new(frame, Place::Roles, "Roles"),
@@ -103,7 +127,7 @@ pub fn roles(frame: &Frame, data: &Roles) -> Page {
         },
         rows,
         has_volumes,
-        form: data.edited.as_ref().map(form),
+        form,
     })
 }
 

@@ -107,9 +107,11 @@ impl TaskRow {
     }
 }
 
-/// What a task is called on pages. It always includes the ID, because names are not unique: an array's tasks share one.
+/// What a task is called on pages. Outside of services it includes the ID, because an array's tasks share their name.
 pub(crate) fn label(task: &Task) -> String {
-    if task.task_id.contains(&task.name) {
+    if let Some(name) = crate::task_name(&task.task_id) {
+        name
+    } else if task.task_id.contains(&task.name) {
         task.task_id.clone()
     } else {
         format!("{} ({})", task.name, task.task_id)

@@ -85,10 +85,9 @@ pub(crate) fn agent(volume: &Volume, frame: &Frame) -> Word {
 }
 
 pub(crate) fn users(volume: &Volume) -> impl Iterator<Item = Word> {
-    volume
-        .users
-        .iter()
-        .map(|user| Word::link(user.task_id.clone(), url::task(&user.framework_id, &user.task_id)))
+    volume.users.iter().map(|user| {
+        Word::link(crate::names::or_id(&user.task_id), url::task(&user.framework_id, &user.task_id))
+    })
 }
 
 pub(crate) fn volume_owner(volume: &Volume) -> Vec<Word> {

@@ -31,6 +31,8 @@ struct View<'a> {
     trouble: Option<(String, String, String)>,
     /// Where to end it; empty once it has ended.
     kill: String,
+    /// Its terminal; empty if the reader cannot open one.
+    terminal: String,
     gauges: Vec<Gauge>,
     streams: [(String, String, bool); 2],
     download: String,
@@ -84,6 +86,11 @@ pub fn task(frame: &Frame, data: &TaskPage) -> Page {
         sub: story(task, frame),
         trouble: trouble(task),
         kill: if ended || !frame.may_act { String::new() } else { format!("{here}/kill") },
+        terminal: if data.may_enter && task.state == "RUNNING" {
+            format!("{here}/terminal")
+        } else {
+            String::new()
+        },
         gauges: gauges(data.usage.as_ref()),
         streams: [stream("stdout"), stream("stderr")],
         download: link(&data.output.download),

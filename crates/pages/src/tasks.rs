@@ -82,6 +82,7 @@ pub fn tasks(frame: &Frame, data: &Tasks) -> Page {
         frameworks: choices(data.frameworks.iter().cloned(), &filter.framework),
         roles: choices(roles, &filter.role),
         found: [
+            found("Services", &data.found_services, crate::service_url),
             found("Agents", &data.found_agents, url::agent),
             found("Frameworks", &data.found_frameworks, url::framework),
         ]

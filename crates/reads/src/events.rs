@@ -350,6 +350,24 @@ impl Event {
         }
     }
 
+    /// Whether it is a step of a task's normal start, up to its first passing checks.
+    pub fn is_normal_start(&self) -> bool {
+        match self.change() {
+            Some(Change::TaskLaunched { .. }) => true,
+            Some(Change::StatusChanged { from, status, .. }) => {
+                use proffer_types::TaskState::{Running, Staging, Starting};
+                let is_up = |state| matches!(state, Staging | Starting | Running);
+                let is_failing =
+                    status.healthy == Some(false) || (*from == Running && status.ready == Some(false));
+                is_up(*from)
+                    && is_up(status.state)
+                    && !is_failing
+                    && matches!(status.reason_word(), "" | "check_changed")
+            }
+            _ => false,
+        }
+    }
+
     /// Whether somebody may be told.
     fn is_seen(&self, sight: &Sight) -> bool {
         self.whose.is_seen(sight)

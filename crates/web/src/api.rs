@@ -138,6 +138,7 @@ pub(super) async fn output(asked: Asked) -> Result<Download, Fault> {
         offset: asked.query.integer("offset").unwrap_or(0),
         limit: asked.query.count("limit")?.unwrap_or(0),
         follow: asked.query.yes("follow"),
+        max_age_ms: 0,
     };
     let answer = asked.web.admin().read_logs(asked.request(request)).await?.into_inner();
     stream("text/plain; charset=utf-8", None, answer.map(|piece| piece.map(|piece| piece.data))).await

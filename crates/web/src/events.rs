@@ -147,3 +147,8 @@ pub(super) fn accepts(headers: &HeaderMap, kind: &str) -> bool {
     let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     accepted.split(',').any(|one| one.split(';').next().is_some_and(|one| one.trim() == kind))
 }
+
+/// Whether the dashboard lists an event for this choice of `kind`. Normal starts would crowd out what needs attention.
+pub(super) fn is_listed(event: &proffer_reads::events::Event, kind: &str) -> bool {
+    kind == "all" || ((kind.is_empty() || event.topic() == kind) && !event.is_normal_start())
+}

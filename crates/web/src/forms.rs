@@ -11,7 +11,7 @@ use super::problem::Problem;
 use super::query::invalid;
 use super::routes::Call;
 use super::session::{field, lead_to};
-use super::{Fault, ids, orders, packages, pages, scaling, service_pages, volumes};
+use super::{Fault, ids, orders, packages, pages, scaling, service_actions, volumes};
 
 /// Performs a form's action, and redirects to a page. Each form is one level below its page.
 pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fault> {
@@ -43,16 +43,27 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
                 .check(&field(body, "token"), &format!("{path}?{}", String::from_utf8_lossy(body)))?;
             return Ok(lead_to(&volumes::act(web, connection, rest, body, request).await?));
         }
+        ["tasks", framework, task, "terminal", step] => {
+            return super::terminal::act(&call, &registry, (framework, task), step).await;
+        }
+        ["packages", name, rest @ ..] => {
+            return Box::pin(super::package_change::submit(&call, name, rest)).await;
+        }
+        ["secrets", action] => return super::secrets::act(&call, action).await,
+        ["new-volume", "create"] => return super::new_volume::create(&call, &registry).await,
         ["roles", "set"] => {
             // The same form can be sent again with other values.
             let key = format!("{path}?{}", String::from_utf8_lossy(body));
-            super::roles::set(web, connection, body, web.tokens.check(&field(body, "token"), &key)?).await?;
-            return Ok(lead_to("/ui/roles"));
+            let request = web.tokens.check(&field(body, "token"), &key)?;
+            return Box::pin(super::roles::act(web, connection, body, request)).await;
         }
         ["frameworks", _, "teardown"] => (Rpc::TeardownFramework, &[]),
         ["services", _, _, ..] => {
             let action = path.strip_prefix("/ui/services").unwrap_or(path);
-            return Ok(lead_to(&service_pages::act(web, connection, action, body).await?));
+            return Box::pin(service_actions::act(web, connection, action, body)).await;
+        }
+        ["deployments", action] => {
+            return Box::pin(service_actions::act(web, connection, &format!("/{action}"), body)).await;
         }
         _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
     };
@@ -90,4 +101,23 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
     web.order(connection, order, &given, Some(request)).await?;
     let page = path.rsplit_once('/').map_or(path, |(page, _)| page);
     Ok(lead_to(if rpc == Rpc::RemoveAgent { "/ui/agents" } else { page }))
+}
+
+/// The id of a form's request, for forms that can be sent again with other values.
+pub(super) fn request_id(Call { web, parts, body, .. }: &Call) -> Result<[u8; 16], Problem> {
+    web.tokens
+        .check(&field(body, "token"), &format!("{}?{}", parts.uri.path(), String::from_utf8_lossy(body)))
+}
+
+/// A field as it was typed, with its spaces.
+pub(super) fn typed(form: &[u8], name: &str) -> Option<String> {
+    form_urlencoded::parse(form).find(|(known, _)| known == name).map(|(_, text)| text.into_owned())
+}
+
+/// A form that is shown again, with the status of what went wrong.
+pub(super) fn again(status: u16, page: proffer_pages::Page) -> Response {
+    pages::page_response(
+        http::StatusCode::from_u16(status).unwrap_or(http::StatusCode::BAD_GATEWAY),
+        page.html,
+    )
 }

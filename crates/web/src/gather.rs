@@ -327,6 +327,7 @@ pub(super) fn tasks(
     let matches = |task: &Task| {
         has(task.task_id.as_str())
             || has(&task.name)
+            || proffer_pages::task_name(task.task_id.as_str()).is_some_and(|name| has(&name))
             || has(task.status.reason_word())
             || q.split_once('/').is_some_and(|(of, id)| {
                 task.task_id.as_str().eq_ignore_ascii_case(id) && task.framework.text(tag) == of
@@ -372,6 +373,7 @@ pub(super) fn tasks(
         page,
         found_agents,
         found_frameworks,
+        found_services: Matches::default(),
     }
 }
 
@@ -390,7 +392,7 @@ fn search<'a>(view: &'a View, q: &str) -> (BTreeMap<AgentId, &'a str>, BTreeMap<
     )
 }
 
-fn first_matches<'a>(all: impl Iterator<Item = (String, &'a str)>) -> Matches {
+pub(super) fn first_matches<'a>(all: impl Iterator<Item = (String, &'a str)>) -> Matches {
     let mut all: Vec<(String, &str)> = all.collect();
     all.sort_by(|(_, a), (_, b)| sort::natural(a, b));
     let total = all.len() as u64;

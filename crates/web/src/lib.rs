@@ -14,8 +14,11 @@ mod history;
 mod ids;
 mod live;
 mod master;
+mod merged_logs;
+mod new_volume;
 mod openapi;
 mod orders;
+mod package_change;
 mod packages;
 mod pages;
 mod problem;
@@ -26,11 +29,18 @@ mod roles;
 mod routes;
 mod run;
 mod scaling;
+mod secrets;
 mod service;
+mod service_actions;
+mod service_editor;
 mod service_pages;
+mod service_views;
 mod session;
 mod sort;
+mod terminal;
 mod token;
+mod unsent;
+mod usage;
 mod volumes;
 
 use std::sync::Arc;
@@ -42,6 +52,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use proffer_pages::Typed;
 use proffer_types::event::Refused;
 use proffer_types::{Action, AgentId, CellTag, Object, Sight};
 use proffer_view::{NodeUsage, TaskUsage, Usage};
@@ -92,6 +103,8 @@ pub struct Web {
     tokens: Tokens,
     history: History,
     open: live::Open,
+    usage: usage::Recorder,
+    terminals: terminal::Sessions,
 }
 
 /// Why a request is not answered as asked.
@@ -126,7 +139,7 @@ impl From<Refused> for Fault {
 impl Web {
     /// `grpc` has the admin service. `hosts` are the addresses and names under which browsers may reach this master.
     pub fn new(master: Arc<dyn Master>, grpc: Routes, hosts: &[String], masters: &[(u64, String)]) -> Self {
-        Self {
+        let web = Self {
             history: History::start(master.clone()),
             master,
             grpc,
@@ -134,7 +147,11 @@ impl Web {
             masters: masters.into(),
             tokens: Tokens::new(),
             open: live::Open::default(),
-        }
+            usage: usage::Recorder::default(),
+            terminals: terminal::Sessions::default(),
+        };
+        tokio::spawn(usage::record(web.clone()));
+        web
     }
 
     /// Refuses a request that a browser sent for another website, with an HTTP status and a text.
@@ -160,19 +177,25 @@ impl Web {
         identified: Result<Connection, Status>,
     ) -> Response {
         let (parts, body) = request.into_parts();
-        let answer = self.answer(&parts, body, connection, &identified).await;
+        let mut typed = Typed::default();
+        let answer = self.answer(&parts, body, connection, &identified, &mut typed).await;
         let is_page = parts.uri.path().starts_with("/ui") || parts.uri.path() == "/";
         let mut response = match answer {
             Ok(response) => response,
             Err(problem) if parts.uri.path() == live::STREAM && problem.reason == NO_LEADER => {
                 live::leaderless()
             }
+            Err(problem) if is_page && problem.status == 401 => {
+                session::instead(&parts, &problem.reason, typed)
+            }
+            Err(problem) if unsent::can_retry(&problem, &typed) => {
+                unsent::refused(&self, &problem, &typed, &session::wanted(&parts))
+            }
             Err(problem) if is_page && problem.reason == NO_LEADER => self.no_leader(),
             // In a browser that gets nothing else from here.
             Err(problem) if is_page && problem.reason == TLS_REQUIRED => {
                 plain(StatusCode::BAD_REQUEST, &format!("{}\n", problem.detail))
             }
-            Err(problem) if is_page && problem.status == 401 => session::instead(&parts, &problem.reason),
             Err(problem) if is_page => {
                 let frame = self.frame(identified.as_ref().ok()).await;
                 pages::problem_page(&problem, frame.as_ref())
@@ -194,12 +217,14 @@ impl Web {
         response
     }
 
+    /// `typed` receives the fields of a dashboard form, so that an error does not lose them.
     async fn answer(
         &self,
         parts: &Parts,
         body: Incoming,
         connection: &Connection,
         identified: &Result<Connection, Status>,
+        typed: &mut Typed,
     ) -> Result<Response, Problem> {
         match parts.uri.path() {
             "/healthz" => return Ok(plain(StatusCode::OK, "alive\n")),
@@ -226,13 +251,24 @@ impl Web {
             Err(stranger) => Err(stranger.clone()),
         };
         // The leader may know a token that this master has not heard of.
+        let is_form = parts.method == Method::POST && parts.uri.path().starts_with("/ui/") && !signs_in;
         let caller = match caller.map_err(Fault::from) {
-            Err(Fault::Problem(problem)) => return Err(problem),
+            Err(Fault::Problem(problem)) => {
+                if is_form
+                    && problem.status == 401
+                    && let Ok(Ok(body)) =
+                        timeout(BODY_TIMEOUT, Limited::new(body, unsent::BYTES_MAX).collect()).await
+                {
+                    *typed = unsent::typed(parts.uri.path(), &body.to_bytes());
+                }
+                return Err(problem);
+            }
             caller => caller,
         };
         let most = match parts.uri.path() {
-            "/api/v1/tasks" => TASK_BYTES_MAX,
-            service_pages::SAVE => service_pages::FORM_BYTES_MAX,
+            "/api/v1/tasks" | "/ui/secrets/put" => TASK_BYTES_MAX,
+            service_editor::SAVE => service_editor::FORM_BYTES_MAX,
+            session::SIGN_IN if signs_in => unsent::BYTES_MAX + BODY_BYTES_MAX,
             _ => BODY_BYTES_MAX,
         };
         let body = timeout(BODY_TIMEOUT, Limited::new(body, most).collect()).await;
@@ -242,6 +278,9 @@ impl Web {
             Problem::new(413, "TOO_LARGE", detail)
         })?;
         let body = body.to_bytes();
+        if is_form {
+            *typed = unsent::typed(parts.uri.path(), &body);
+        }
         let routed = match caller {
             Ok(caller) if signs_in => session::sign_in(self, caller, parts, &body).await,
             Ok(caller) => {
@@ -284,6 +323,13 @@ impl Web {
         let view = self.master.view(reader.sight()).await.ok()?;
         let frame = gather::frame(&view, self.tokens.mint(), String::new());
         Some(proffer_pages::data::Frame { user: session::user(reader), ..frame })
+    }
+
+    /// What is around a form that is shown again after its submission.
+    async fn form_frame(&self, reader: &Connection) -> Result<proffer_pages::data::Frame, Fault> {
+        let frame =
+            gather::frame(&self.master.view(reader.sight()).await?, self.tokens.mint(), String::new());
+        Ok(proffer_pages::data::Frame { user: session::user(reader), ..frame })
     }
 
     fn no_leader(&self) -> Response {

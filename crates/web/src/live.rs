@@ -136,7 +136,7 @@ impl Reader {
     }
 
     fn is_of_services(&self) -> bool {
-        self.address.starts_with("/ui/services")
+        self.address.starts_with("/ui/services") || self.address.starts_with("/ui/deployments")
     }
 
     /// How long a rendered page serves all who have it open.
@@ -203,6 +203,17 @@ impl Reader {
 
     /// Sends a task's output as it comes; waits for ever on other pages.
     async fn output(&self) -> Option<()> {
+        if let Some(query) = self.address.strip_prefix("/ui/service-logs?") {
+            let from = self.from.as_deref().unwrap_or_default();
+            return Box::pin(super::merged_logs::follow(
+                &self.web,
+                &self.connection,
+                query,
+                from,
+                &self.sender,
+            ))
+            .await;
+        }
         if let Some(mut pieces) = self.follow().await {
             let (mut rest, mut html) = (Vec::new(), OutputHtml::default());
             while let Some(Ok(piece)) = pieces.next().await {
@@ -236,6 +247,7 @@ impl Reader {
             offset: self.from.as_ref()?.parse().ok()?,
             limit: 0,
             follow: true,
+            max_age_ms: 0,
         };
         Some(self.web.admin().read_logs(api::request(request, &self.connection)).await.ok()?.into_inner())
     }
@@ -276,7 +288,7 @@ impl News {
             return text;
         };
         let (cell, sees_agents) = (cell(&batch), self.sight.may(Action::ViewAgents, Object::Any));
-        for one in batch.events.iter().filter(|event| topic.is_empty() || event.topic() == topic) {
+        for one in batch.events.iter().filter(|event| super::events::is_listed(event, topic)) {
             text.push_str(&format!("id: {}\n", one.at));
             text.push_str(&event("add", "events", &event_item(&record(one, cell), now_ms(), sees_agents)));
         }
@@ -320,7 +332,7 @@ fn whole_characters(bytes: &mut Vec<u8>) -> String {
 }
 
 /// A server-sent event as `live.js` reads it: an id, then HTML.
-fn event(kind: &str, id: &str, html: &str) -> String {
+pub(super) fn event(kind: &str, id: &str, html: &str) -> String {
     let mut text = format!("event: {kind}\ndata: {id}\n");
     // Every kind of line break ends a line of the stream.
     for line in html.replace("\r\n", "\n").split(['\n', '\r']) {

@@ -34,6 +34,8 @@ pub trait Master: Send + Sync {
     fn feed(&self) -> &Feed;
     /// This master's metrics in the Prometheus text format. `None` during shutdown.
     async fn metrics(&self, sight: Sight) -> Option<Bytes>;
+    /// This master as a caller, for the work that it does in the background.
+    fn itself(self: Arc<Self>) -> Connection;
     /// The leader's address, or an empty string.
     fn leader(&self) -> String;
     /// What this master needs to connect to another one over TLS, once it has keys.

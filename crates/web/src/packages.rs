@@ -18,8 +18,8 @@ use super::pages::page_response;
 use super::problem::Problem;
 use super::query::invalid;
 use super::service_pages::{get, may_act, send, sentences};
-use super::session::{self, field, lead_to};
-use super::{Connection, Fault, Web, gather};
+use super::session::{field, lead_to};
+use super::{Connection, Fault, Web};
 
 static BUILT_IN: LazyLock<Vec<Package>> = LazyLock::new(proffer_catalog::built_in);
 
@@ -44,8 +44,13 @@ fn find(name: &str) -> Result<&'static Package, Problem> {
     found.ok_or_else(|| Problem::new(404, "UNKNOWN_PACKAGE", "the built-in catalog has no such package"))
 }
 
+/// The built-in version of an installation's package, if its files differ.
+pub(super) fn upgrade(detail: &Detail) -> Option<&'static Package> {
+    find(&detail.summary.package).ok().filter(|package| json!(package) != json!(detail.files))
+}
+
 /// An option's default, as its field shows it. Browsers drop line breaks from a field.
-fn default_text(setting: &Setting) -> String {
+pub(super) fn default_text(setting: &Setting) -> String {
     match &setting.default {
         Value::Null if setting.kind == "boolean" => "false".into(),
         Value::Null => String::new(),
@@ -141,7 +146,7 @@ async fn complete(
 }
 
 /// Errors about options start with their keys, which must not be capitalized.
-fn error_text(problem: &Problem) -> String {
+pub(super) fn error_text(problem: &Problem) -> String {
     if problem.advice.is_none() { problem.detail.clone() } else { sentences(problem) }
 }
 
@@ -191,23 +196,31 @@ pub(super) async fn install(
     if let Some(problem) = refusal {
         (form.error, status) = (error_text(&problem), problem.status);
     }
-    let frame = gather::frame(&web.master.view(connection.sight()).await?, web.tokens.mint(), String::new());
-    let frame = Frame { user: session::user(connection), may_act: may_act(connection, None), ..frame };
+    let frame = Frame { may_act: may_act(connection, None), ..web.form_frame(connection).await? };
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
     Ok(page_response(status, html::install_form(&frame, &form).html))
 }
 
-/// The path of an installation in the API. Its name is a DNS label.
-fn api_path(id: &str) -> Result<String, Problem> {
+/// The path of an installation in the API. Its name is a DNS name, such as `kafka` or `kafka.eng`.
+pub(super) fn api_path(id: &str) -> Result<String, Problem> {
     let name = id.trim_start_matches('/');
-    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    if !name.split('.').all(is_label) {
         return Err(Problem::new(404, "UNKNOWN_PACKAGE", "no package is installed under this name"));
     }
     Ok(format!("/packages/{name}"))
 }
 
 /// `/ui/services/NAME`, if that is a package.
-pub(super) async fn one(web: &Web, connection: &Connection, frame: Frame, id: &str) -> Result<Page, Fault> {
+pub(super) async fn one(
+    web: &Web,
+    connection: &Connection,
+    frame: Frame,
+    registry: &proffer_reads::seen::Seen,
+    id: &str,
+) -> Result<Page, Fault> {
     let detail: Detail = get(web, connection, &api_path(id)?).await?;
     let about = detail.files.get("package.json").and_then(|text| serde_json::from_str::<About>(text).ok());
     // Viewers get no context, and so no notes.
@@ -215,7 +228,9 @@ pub(super) async fn one(web: &Web, connection: &Connection, frame: Frame, id: &s
     let notes =
         notes.and_then(|notes| render(&notes, &detail.context, Escape::None).ok()).unwrap_or_default();
     let frame = Frame { may_act: may_act(connection, Some(&detail.summary.role)), ..frame };
-    Ok(html::package(&frame, &detail, &notes))
+    let usage = web.usage.history(registry, &detail.framework, &detail.summary.role);
+    let upgrade = upgrade(&detail).map(|package| package.about().version.as_str());
+    Ok(html::package(&frame, &detail, &notes, &usage, upgrade))
 }
 
 /// The request for the form that uninstalls a package.

@@ -29,7 +29,8 @@ use super::problem::Problem;
 use super::query::{Query, integer, invalid, text};
 use super::routes::Call;
 use super::{
-    Fault, Web, api, background, events, gather, ids, packages, service_pages, session, sort, volumes,
+    Fault, Web, api, background, events, gather, ids, packages, service_actions, service_editor,
+    service_pages, service_views, session, sort, volumes,
 };
 use proffer_reads::View;
 use proffer_reads::events::Cursor;
@@ -51,7 +52,7 @@ const AGENT_PATIENCE: Duration = Duration::from_millis(1_500);
 const MEASURED_OVER: Duration = Duration::from_millis(100);
 
 /// Every parameter that a page may have, besides `page`.
-const PARAMS: [&str; 14] = [
+const PARAMS: [&str; 17] = [
     "q",
     "framework",
     "role",
@@ -64,6 +65,9 @@ const PARAMS: [&str; 14] = [
     "log",
     "path",
     "service",
+    "deployment",
+    "from",
+    "to",
     "task",
     "sort",
 ];
@@ -78,7 +82,13 @@ pub(super) async fn serve(Extension(call): Extension<Call>) -> Result<Response, 
     }
     let address = parts.uri.path_and_query().map_or("/ui", http::uri::PathAndQuery::as_str);
     let page = render(web, connection, address, false).await?;
-    Ok(page_response(StatusCode::OK, page.html))
+    let mut response = page_response(StatusCode::OK, page.html);
+    if matches!(segments(path).as_slice(), [first, _, _, last, ..] if first == "tasks" && last == "terminal")
+    {
+        let policy = http::HeaderValue::from_static(html::TERMINAL_POLICY);
+        response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy);
+    }
+    Ok(response)
 }
 
 pub(super) fn page_response(status: StatusCode, html: String) -> Response {
@@ -173,7 +183,7 @@ pub(super) async fn render(
     let parts = segments(path.trim_end_matches('/'));
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     match parts.as_slice() {
-        [] => overview(web, connection, frame, view).await,
+        [] => Box::pin(overview(web, connection, frame, view)).await,
         ["agents"] => {
             let query = AgentQuery {
                 table: given("view") == "table",
@@ -201,8 +211,12 @@ pub(super) async fn render(
                 agent: given("agent"),
                 state: given("state"),
             };
+            // The matches are not a live part.
+            let found_services =
+                service_views::search(web, connection, if live { "" } else { &filter.q }).await;
             background::run(move || {
-                html::tasks(&frame, &gather::tasks(&view, filter, &frame.sort, page, link))
+                let tasks = gather::tasks(&view, filter, &frame.sort, page, link);
+                html::tasks(&frame, &html::data::Tasks { found_services, ..tasks })
             })
             .await
         }
@@ -210,7 +224,10 @@ pub(super) async fn render(
             let asked = TaskQuery { log: given("log"), path: given("path"), live };
             self::task(web, connection, &frame, &view, (framework, task), asked).await
         }
-        ["services"] => service_pages::list(web, connection, frame, given("q"), page, link).await,
+        ["services"] => {
+            Box::pin(service_pages::list(web, connection, frame, String::new(), given("q"), page, link)).await
+        }
+        ["deployments"] => Box::pin(service_views::deployments(web, connection, frame)).await,
         ["services", id @ ..] => {
             let asked = service_pages::ServiceQuery {
                 id: id.join("/"),
@@ -218,9 +235,52 @@ pub(super) async fn render(
                 log: given("log"),
                 live,
             };
-            Box::pin(service_pages::one(web, connection, frame, &view.registry, asked)).await
+            let group = format!("/{}", asked.id);
+            let found =
+                match Box::pin(service_pages::one(web, connection, frame.clone(), &view.registry, asked))
+                    .await
+                {
+                    Err(Fault::Problem(problem)) if problem.status == 404 => {
+                        let list = service_pages::list(web, connection, frame, group, given("q"), page, link);
+                        Box::pin(list).await.map_err(|_| problem.into())
+                    }
+                    found => found,
+                };
+            match found {
+                Err(Fault::Problem(problem)) if live => {
+                    Ok(html::service_notice(&service_pages::sentences(&problem)))
+                }
+                found => found,
+            }
         }
-        // Nothing on these is live.
+        ["service-logs"] => {
+            Box::pin(super::merged_logs::page(
+                web,
+                connection,
+                frame,
+                &view.registry,
+                (given("service"), given("log")),
+                live,
+            ))
+            .await
+        }
+        // Nothing on these is live. A further segment is the reload of a submitted form.
+        ["tasks", framework, task, "terminal"] => {
+            Ok(super::terminal::page(&fixed(frame), &view, framework, task)?)
+        }
+        ["packages", name, rest @ ..] => {
+            Box::pin(super::package_change::page(web, connection, fixed(frame), name, rest)).await
+        }
+        ["secrets"] | ["secrets", "put" | "delete"] => {
+            super::secrets::page(web, connection, fixed(frame)).await
+        }
+        ["new-volume"] | ["new-volume", "create"] => {
+            Ok(super::new_volume::page(fixed(frame), connection, &Default::default()))
+        }
+        ["cli"] => {
+            let masters = Vec::from_iter(view.masters.iter().map(|master| master.address.as_str()));
+            Ok(html::cli(&fixed(frame), &masters.join(",")))
+        }
         ["catalog"] => {
             Ok(packages::catalog(web, connection, &Frame { stream: String::new(), ..frame }, given("q"))
                 .await)
@@ -232,8 +292,21 @@ pub(super) async fn render(
         }
         ["service-editor"] => {
             // Nothing on it is live.
-            service_pages::editor(web, connection, Frame { stream: String::new(), ..frame }, given("service"))
+            let (frame, as_form) = (Frame { stream: String::new(), ..frame }, given("view") == "form");
+            Box::pin(service_editor::page(web, connection, frame, given("service"), as_form)).await
+        }
+        ["service-action"] => {
+            Box::pin(service_actions::page(web, connection, Frame { stream: String::new(), ..frame }, query))
                 .await
+        }
+        ["service-versions"] => {
+            Box::pin(service_views::versions(
+                web,
+                connection,
+                Frame { stream: String::new(), ..frame },
+                query,
+            ))
+            .await
         }
         ["frameworks"] => {
             let mut why = std::collections::BTreeMap::new();
@@ -253,6 +326,7 @@ pub(super) async fn render(
         ["volumes"] => {
             let group = volumes::group(&given("group"))?;
             let filter = VolumeFilter { q: given("q"), role: given("role"), agent: given("agent"), group };
+            let frame = Frame { may_act: super::new_volume::may_create(connection), ..frame };
             background::run(move || {
                 html::volumes(&frame, &volumes::gather(&view, filter, &frame.sort, page, link))
             })
@@ -274,9 +348,9 @@ pub(super) async fn render(
                 .map(|before| Cursor::parse(before).ok_or_else(|| invalid("before", "must be a log index")));
             let at = at.transpose()?;
             let (found, more, cluster) =
-                web.master.feed().latest(view.registry.sight(), at, EVENTS_LONG, |event| {
-                    kind.is_empty() || event.topic() == kind
-                });
+                web.master
+                    .feed()
+                    .latest(view.registry.sight(), at, EVENTS_LONG, |event| events::is_listed(event, &kind));
             let cell = cluster.unwrap_or_default().tag();
             let events: Vec<view::Event> = found.iter().map(|event| events::record(event, cell)).collect();
             let older = events.last().filter(|_| more).map(|event| {
@@ -294,11 +368,19 @@ pub(super) async fn render(
     }
 }
 
+/// The frame of a page without live updates.
+fn fixed(frame: Frame) -> Frame {
+    Frame { stream: String::new(), ..frame }
+}
+
 /// Frameworks of which the list says why they get what they get.
 const EXPLAINED_MAX: usize = 200;
 
 async fn overview(web: &Web, connection: &Connection, frame: Frame, view: View) -> Result<Page, Fault> {
-    let (latest, _, cluster) = web.master.feed().latest(view.registry.sight(), None, EVENTS_SHORT, |_| true);
+    let (latest, _, cluster) = web
+        .master
+        .feed()
+        .latest(view.registry.sight(), None, EVENTS_SHORT, |event| events::is_listed(event, ""));
     let cell = cluster.unwrap_or_default().tag();
     let events = latest.iter().map(|event| events::record(event, cell)).collect();
     let idle = view.registry.frameworks().filter(|framework| {
@@ -325,11 +407,17 @@ async fn overview(web: &Web, connection: &Connection, frame: Frame, view: View) 
         let record = view.registry.framework(id).map(|f| rows::framework_row(&view, f));
         starving.extend(record.map(|row| (view::Framework::new(row, gather::cell(&view)), why)));
     }
+    let services = service_views::notices(web, connection, frame.now_ms).await;
     let history = web.history.clone();
     background::run(move || {
         let summary = rows::summary(&view);
         let samples = history.until_now(&summary);
-        html::overview(&frame, &gather::overview(&view, summary, samples, events, starving))
+        let mut data = gather::overview(&view, summary, samples, events, starving);
+        // After unreachable masters and agents, which are often their cause.
+        let at =
+            data.attention.iter().take_while(|notice| notice.kind == html::data::NoticeKind::Lost).count();
+        data.attention.splice(at..at, services);
+        html::overview(&frame, &data)
     })
     .await
 }
@@ -468,6 +556,7 @@ async fn task(
         path: asked.path,
         usage: used,
         mounts: volumes::mounts(view, task),
+        may_enter: view.registry.check_task(Action::EnterTask, task).is_ok(),
         why: why?,
     };
     Ok(html::task(frame, &data))
@@ -545,6 +634,7 @@ impl Web {
             offset: -OUTPUT_BYTES,
             limit: 0,
             follow: false,
+            max_age_ms: 0,
         };
         let read = async {
             let mut pieces = self.admin().read_logs(api::request(request, connection)).await?.into_inner();

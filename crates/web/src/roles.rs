@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use proffer_pages::data::{RoleRow, Roles, Sort};
+use axum::response::Response;
+use proffer_pages::data::{Frame, RoleRow, Roles, Sort};
 use proffer_reads::{View, roles};
 use proffer_view::Role;
 use proffer_wire::admin::v1 as pb;
@@ -11,8 +12,9 @@ use proffer_wire::operations::{Given, Rpc, Value};
 use super::api::Asked;
 use super::gather::cell;
 use super::reply::{self, List, One};
-use super::session::field;
-use super::{Connection, Fault, Web, orders, sort};
+use super::service_pages::sentences;
+use super::session::{field, lead_to};
+use super::{Connection, Fault, Web, orders, sort, unsent};
 
 pub(super) async fn list(asked: Asked) -> Result<List<Role>, Fault> {
     let request = pb::ListRolesRequest { read: None, page: asked.page()? };
@@ -50,13 +52,27 @@ pub(super) fn gather(view: &View, order: &Sort, edited: Option<String>) -> Roles
     Roles { roles: sort::roles(&found.into_values().collect::<Vec<_>>(), order), edited }
 }
 
-/// Performs the form of `/ui/roles`.
-pub(super) async fn set(
+/// Performs the form of `/ui/roles`, or shows it again with the error.
+pub(super) async fn act(
     web: &Web,
     connection: &Connection,
     form: &[u8],
     request: [u8; 16],
-) -> Result<(), Fault> {
+) -> Result<Response, Fault> {
+    let problem = match set(web, connection, form, request).await {
+        Err(Fault::Problem(problem)) if problem.status != 403 => problem,
+        other => return other.map(|()| lead_to("/ui/roles")),
+    };
+    let _place = connection.admit(Rpc::ListFrameworks)?;
+    let roles = gather(&web.master.view(connection.sight()).await?, &Sort::default(), None);
+    unsent::page(web, connection, problem.status, |frame| {
+        let frame = Frame { sort: Sort::new("", "/ui/roles".into()), ..frame.clone() };
+        proffer_pages::roles_refused(&frame, &roles, &unsent::typed("", form), sentences(&problem))
+    })
+    .await
+}
+
+async fn set(web: &Web, connection: &Connection, form: &[u8], request: [u8; 16]) -> Result<(), Fault> {
     let _place = connection.admit(Rpc::SetRoles)?;
     let mut given = Given::default();
     for name in ["role", "weight", "guarantee", "limit"] {

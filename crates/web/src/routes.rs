@@ -21,7 +21,7 @@ use super::openapi::{self, Document, Reply, Route};
 use super::problem::Problem;
 use super::query::{Query, boolean, integer, text};
 use super::{
-    Connection, Fault, Web, events, forms, live, orders, pages, scaling, service_pages, session, volumes,
+    Connection, Fault, Web, events, forms, live, orders, pages, scaling, service_editor, session, volumes,
 };
 
 const DOCUMENT: &str = "/api/v1/openapi.json";
@@ -237,8 +237,8 @@ fn router() -> Router {
         .route(live::STREAM, any(live::serve))
         // A GET is a reload of the result, or a return from signing in.
         .route(
-            service_pages::SAVE,
-            post(service_pages::save).fallback(|| async { session::lead_to(proffer_pages::EDITOR) }),
+            service_editor::SAVE,
+            post(service_editor::save).fallback(|| async { session::lead_to(proffer_pages::EDITOR) }),
         )
         .route("/ui", page().post(forms::act))
         .route("/ui/", page().post(forms::act))

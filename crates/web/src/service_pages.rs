@@ -1,54 +1,46 @@
 //! The dashboard's pages of services. Their data and their actions go through the API of `proffer-services`, as the reader.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::Extension;
-use axum::response::Response;
 use bytes::Bytes;
-use http::{Method, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use http::Method;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proffer_client::api::Request;
-use proffer_marathon::status::{Changed, Service, ServiceDetail, Status, VersionInfo};
+use proffer_marathon::status::{Service, ServiceDetail, Status, VersionInfo};
 use proffer_pages::data::{Frame, Output};
-use proffer_pages::{self as html, Page, ServiceEditor, ServicePage, Services, service_url};
+use proffer_pages::{self as html, GroupSums, Page, ServicePage, Services, service_url};
 use proffer_types::{Action, Object, Role};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 
 use super::Connection;
-use super::pages::{TaskAddress, choose, page_response};
+use super::pages::{TaskAddress, choose};
 use super::problem::Problem;
 use super::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, MARATHON};
-use super::query::invalid;
-use super::routes::Call;
-use super::session::{field, lead_to};
-use super::{Fault, Web, background, gather, ids, packages, service, session, sort};
+use super::{Fault, Web, background, gather, ids, packages, service, service_actions, sort};
 use proffer_reads::seen::Seen;
 
-/// Where the editor's form is sent.
-pub(super) const SAVE: &str = "/ui/service-editor/save";
-/// The largest form of the editor. Encoding makes JSON up to three times as long.
-pub(super) const FORM_BYTES_MAX: usize = 3 << 20;
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// How long a page waits for its data.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Deserialize)]
-struct ServiceList {
-    services: Vec<Service>,
+pub(super) struct ServiceList {
+    pub(super) services: Vec<Service>,
 }
 
 #[derive(Deserialize)]
-struct VersionList {
-    versions: Vec<VersionInfo>,
+pub(super) struct VersionList {
+    pub(super) versions: Vec<VersionInfo>,
 }
 
 /// The response of `proffer-services`.
 pub(super) struct Reply {
-    status: u16,
+    pub(super) status: u16,
     body: Bytes,
 }
 
@@ -71,7 +63,7 @@ impl Reply {
     }
 
     /// The message of an error in Marathon's format, and the path and text of each detail.
-    fn error(&self) -> (String, Vec<(String, String)>) {
+    pub(super) fn error(&self) -> (String, Vec<(String, String)>) {
         let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let mut fields: Vec<_> =
@@ -82,12 +74,6 @@ impl Reply {
         }
         let unexplained = || format!("proffer-services responded with status {}", self.status);
         (body["message"].as_str().map_or_else(unexplained, str::to_owned), fields)
-    }
-
-    /// Whether the change conflicts with a running deployment.
-    fn is_locked(&self) -> bool {
-        let has_deployments = |body: Value| body.get("deployments").is_some();
-        self.status == 409 && serde_json::from_slice(&self.body).is_ok_and(has_deployments)
     }
 }
 
@@ -138,7 +124,7 @@ pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
 }
 
 /// The path of a service in the API.
-fn api_path(id: &str) -> Result<String, Problem> {
+pub(super) fn api_path(id: &str) -> Result<String, Problem> {
     // `::` would start the name of an action.
     if id.contains(':') || id.trim_matches('/').is_empty() {
         return Err(unknown_service());
@@ -150,7 +136,7 @@ fn unknown_service() -> Problem {
     Problem::new(404, "UNKNOWN_SERVICE", "there is no such service")
 }
 
-async fn detail(web: &Web, connection: &Connection, id: &str) -> Result<ServiceDetail, Fault> {
+pub(super) async fn detail(web: &Web, connection: &Connection, id: &str) -> Result<ServiceDetail, Fault> {
     let detail: ServiceDetail = get(web, connection, &api_path(id)?).await?;
     // `ID/explain` is a route too.
     if detail.service.id.is_empty() { Err(unknown_service().into()) } else { Ok(detail) }
@@ -170,7 +156,7 @@ pub(super) fn sentences(problem: &Problem) -> String {
 }
 
 /// Gives an error page a heading that is shorter than the master's explanation.
-fn titled(fault: Fault) -> Fault {
+pub(super) fn titled(fault: Fault) -> Fault {
     match fault {
         Fault::Problem(problem) if problem.status == 503 => {
             let text = sentences(&problem);
@@ -180,23 +166,32 @@ fn titled(fault: Fault) -> Fault {
     }
 }
 
-/// `/ui/services`.
+/// `/ui/services`, or the page of `group` unless that is empty.
 pub(super) async fn list(
     web: &Web,
     connection: &Connection,
     frame: Frame,
+    group: String,
     q: String,
     page: usize,
     link: impl Fn(usize) -> String + Send + 'static,
 ) -> Result<Page, Fault> {
-    let (all, problem) = match get::<ServiceList>(web, connection, "/services").await {
+    let (mut all, problem) = match get::<ServiceList>(web, connection, "/services").await {
         Ok(list) => (list.services, String::new()),
         Err(Fault::Problem(problem)) => (Vec::new(), sentences(&problem)),
         Err(other) => return Err(other),
     };
+    all.retain(|service| service.id.strip_prefix(&group).is_some_and(|rest| rest.starts_with('/')));
+    if all.is_empty() && problem.is_empty() && !group.is_empty() {
+        return Err(unknown_service().into());
+    }
+    let mut actions = Vec::new();
+    if !group.is_empty() && all.iter().all(|service| may_act(connection, Some(&service.role))) {
+        actions = service_actions::dialogs(web, connection, &group, &Vec::from_iter(&all)).await?;
+    }
     let has_packages = all.iter().any(|service| service.kind == "package");
     let packages = if has_packages { packages::installed(web, connection).await } else { Vec::new() };
-    let frame = Frame { may_act: may_act(connection, None), ..frame };
+    let frame = Frame { may_act: group.is_empty() && may_act(connection, None), ..frame };
     background::run(move || {
         let counted = |status| (status, all.iter().filter(|service| service.status == status).count() as u64);
         let wanted = q.trim().to_lowercase();
@@ -211,14 +206,51 @@ pub(super) async fn list(
         };
         let mut found: Vec<&Service> = all.iter().filter(matches).collect();
         sort::services(&mut found, &frame.sort);
+        let is_tree = matches!(frame.sort.text().as_str(), "" | "name");
+        let groups = if is_tree { sums(&found) } else { BTreeMap::new() };
         let (range, page) = gather::pages(page, gather::PAGE_ROWS, found.len(), link);
         let services = found[range].iter().map(|service| (*service).clone()).collect();
         html::services(
             &frame,
-            &Services { services, packages, page, statuses: Status::ALL.map(counted).into(), q, problem },
+            &Services {
+                services,
+                packages,
+                page,
+                statuses: Status::ALL.map(counted).into(),
+                q,
+                problem,
+                group,
+                groups,
+                actions,
+            },
         )
     })
     .await
+}
+
+/// The sums of the groups that these services are in.
+fn sums(services: &[&Service]) -> BTreeMap<String, GroupSums> {
+    let mut groups = BTreeMap::<String, GroupSums>::new();
+    for service in services {
+        for id in html::ancestors(&service.id) {
+            let GroupSums { services, total } = groups.entry(id.to_owned()).or_default();
+            let add = |sum: u64, each: u64| sum.saturating_add(each.saturating_mul(service.instances.into()));
+            *services += 1;
+            *total = Service {
+                id: id.to_owned(),
+                instances: total.instances + service.instances,
+                // The surplus of one service during its deployment must not hide what another lacks.
+                healthy: total.healthy + service.healthy.min(service.instances),
+                unhealthy: total.unhealthy + service.unhealthy,
+                has_health_checks: total.has_health_checks || service.has_health_checks,
+                cpus_milli: add(total.cpus_milli, service.cpus_milli),
+                mem_bytes: add(total.mem_bytes, service.mem_bytes),
+                version: total.version.as_str().max(&service.version).to_owned(),
+                ..Service::default()
+            };
+        }
+    }
+    groups
 }
 
 /// What was asked of a service's page.
@@ -244,10 +276,9 @@ pub(super) async fn one(
     let versions = versions.map(|list| list.versions).unwrap_or_default();
     let detail = match detail {
         Ok(detail) if detail.service.kind == "package" => {
-            return packages::one(web, connection, frame, &asked.id).await;
+            return packages::one(web, connection, frame, registry, &asked.id).await;
         }
         Ok(detail) => detail,
-        Err(Fault::Problem(problem)) if asked.live => return Ok(html::service_notice(&sentences(&problem))),
         Err(fault) => return Err(titled(fault)),
     };
     let output_of = if asked.task.is_empty() { default_task(&detail).to_owned() } else { asked.task };
@@ -269,13 +300,22 @@ pub(super) async fn one(
             }
         };
     }
+    let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+    // Updates are about the task that this page shows, also once another one is the default.
+    let address = format!("{}?task={}", service_url(&detail.service.id), encoded(&output_of));
+    frame.stream = format!("/ui/stream?page={}", encoded(&address));
     if let Some(bytes) = output.bytes {
-        let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
         let task = encoded(&format!("{}/{}", encoded(&detail.framework), encoded(&output_of)));
         frame.stream += &format!("&from={bytes}&log={}&task={task}", output.stream);
     }
     frame.may_act = may_act(connection, Some(&detail.service.role));
-    background::run(move || html::service(&frame, &ServicePage { detail, versions, output_of, output })).await
+    let usage = web.usage.history(registry, &detail.framework, &detail.service.id);
+    let members = Vec::from_iter(frame.may_act.then_some(&detail.service));
+    let actions = service_actions::dialogs(web, connection, &detail.service.id, &members).await?;
+    background::run(move || {
+        html::service(&frame, &ServicePage { detail, versions, output_of, output, actions, usage })
+    })
+    .await
 }
 
 /// The task whose output is shown unless another was chosen: the newest that has started. It is the last that failed if
@@ -286,114 +326,4 @@ fn default_task(detail: &ServiceDetail) -> &str {
     let failed = detail.last_failure.as_ref().map(|failure| &failure.task);
     let chosen = if detail.service.status == Status::Delayed { failed.or(newest) } else { newest.or(failed) };
     chosen.map_or("", String::as_str)
-}
-
-/// `/ui/service-editor`, with the definition of `service` unless that is empty.
-pub(super) async fn editor(
-    web: &Web,
-    connection: &Connection,
-    frame: Frame,
-    service: String,
-) -> Result<Page, Fault> {
-    let (mut text, mut role) = (String::new(), None);
-    if !service.is_empty() {
-        let mut detail = detail(web, connection, &service).await?;
-        if let Some(definition) = detail.definition.as_object_mut() {
-            definition.retain(|key, _| !matches!(key.as_str(), "version" | "versionInfo"));
-        }
-        (text, role) = (format!("{:#}\n", detail.definition), Some(detail.service.role));
-    }
-    let frame = Frame { may_act: may_act(connection, role.as_deref()), ..frame };
-    Ok(html::service_editor(&frame, &ServiceEditor { service, text, ..ServiceEditor::default() }))
-}
-
-/// Deploys the editor's text. Unless that succeeds without a warning, the editor is shown again with the same text.
-pub(super) async fn save(Extension(call): Extension<Call>) -> Result<Response, Fault> {
-    let Call { web, connection, body: form, .. } = &call;
-    // Before the token is checked: only the leader knows it.
-    let view = web.master.view(connection.sight()).await?;
-    // Not trimmed, so that the line numbers of errors are right.
-    let text =
-        form_urlencoded::parse(form).find(|(name, _)| name == "json").map(|(_, text)| text.into_owned());
-    let mut data = ServiceEditor {
-        service: field(form, "service"),
-        text: text.unwrap_or_default(),
-        ..Default::default()
-    };
-    let request = Request::new("POST", &forced("/services", form)).with_json(data.text.clone());
-    let reply = match web.tokens.check(&field(form, "token"), SAVE) {
-        Ok(_) => send(web, connection, request).await,
-        Err(problem) => Err(problem.advice("check the text and submit it again").into()),
-    };
-    let status = match reply {
-        Ok(reply) if reply.status < 300 => {
-            let changed: Changed = reply.parse()?;
-            match changed.services.as_slice() {
-                _ if !changed.warnings.is_empty() => data.changed = Some(changed),
-                [only] => return Ok(lead_to(&service_url(only))),
-                _ => return Ok(lead_to("/ui/services")),
-            }
-            200
-        }
-        Ok(reply) => {
-            (data.error, data.fields) = reply.error();
-            data.is_locked = reply.is_locked();
-            reply.status
-        }
-        Err(Fault::Problem(problem)) => {
-            (data.error, data.fields) =
-                ("The definition was not deployed, or its result is unknown".into(), Vec::new());
-            data.fields.push((String::new(), sentences(&problem)));
-            problem.status
-        }
-        Err(other) => return Err(other),
-    };
-    let frame = gather::frame(&view, web.tokens.mint(), String::new());
-    let frame = Frame { user: session::user(connection), may_act: true, ..frame };
-    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
-    Ok(page_response(status, html::service_editor(&frame, &data).html))
-}
-
-fn forced(path: &str, form: &[u8]) -> String {
-    if field(form, "force").is_empty() { path.to_owned() } else { format!("{path}?force=true") }
-}
-
-/// Performs the action of a form on a service's page. `path` is `ID/ACTION`. Returns the page to show next.
-pub(super) async fn act(
-    web: &Web,
-    connection: &Connection,
-    path: &str,
-    form: &Bytes,
-) -> Result<String, Fault> {
-    let (id, action) = path.rsplit_once('/').unwrap_or_default();
-    let id = percent_decode_str(id).decode_utf8_lossy();
-    let service = api_path(&id)?;
-    let post = |action: &str| Request::new("POST", &forced(&format!("{service}::{action}"), form));
-    let deployment = || match field(form, "deployment").as_str() {
-        "" => Err(Problem::new(409, "NO_DEPLOYMENT", "the deployment has already ended")),
-        id => Ok(format!(
-            "/deployments/{}",
-            utf8_percent_encode(id, NON_ALPHANUMERIC).to_string().replace("%2D", "-")
-        )),
-    };
-    let request = match action {
-        "scale" => {
-            let instances = field(form, "instances").parse::<u32>();
-            let instances =
-                instances.map_err(|_| invalid("instances", "must be a whole number, 0 or more"))?;
-            post(action).with_json(json!({ "instances": instances }).to_string())
-        }
-        "uninstall" => packages::uninstall(&id, form)?,
-        "restart" => post(action),
-        "rollback" => post(action).with_json(json!({ "version": field(form, "version") }).to_string()),
-        "remove" => Request::new("DELETE", &forced(&service, form)),
-        "promote" | "pause" | "resume" => Request::new("POST", &format!("{}/{action}", deployment()?)),
-        "cancel" => Request::new("DELETE", &deployment()?),
-        _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
-    };
-    send(web, connection, request).await.map_err(titled)?.parse::<Value>()?;
-    // Cancelling the deployment that created a service removes it.
-    let is_gone = matches!(action, "remove" | "uninstall")
-        || (action == "cancel" && detail(web, connection, &id).await.is_err());
-    Ok(if is_gone { "/ui/services".into() } else { service_url(&id) })
 }

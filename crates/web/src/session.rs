@@ -7,14 +7,14 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use proffer_pages as html;
 use proffer_pages::data::SignIn;
+use proffer_pages::{self as html, Typed};
 use proffer_types::CallerKind;
 
 use super::forward::FORWARDED;
 use super::pages::page_response;
 use super::routes::Call;
-use super::{Connection, SignedIn, service};
+use super::{Connection, SignedIn, service, unsent};
 use super::{Fault, Web};
 
 pub(super) const SIGN_IN: &str = "/ui/sign-in";
@@ -56,7 +56,7 @@ pub(super) fn user(connection: &Connection) -> String {
 }
 
 /// The sign-in page instead of the one that was asked for. `reason` says what was wrong with what the browser has shown.
-pub(super) fn instead(parts: &Parts, reason: &str) -> Response {
+pub(super) fn instead(parts: &Parts, reason: &str, typed: Typed) -> Response {
     let to = wanted(parts);
     // Browsers keep the cookie back when a link of another website led here. They send it with what this page asks for.
     let from_elsewhere = parts.headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
@@ -67,20 +67,20 @@ pub(super) fn instead(parts: &Parts, reason: &str) -> Response {
         "TOKEN_REQUIRED" => "",
         _ => "Your session has expired, was revoked, or was started from another IP address.",
     };
-    page(StatusCode::UNAUTHORIZED, parts, to, problem.to_owned())
+    page(StatusCode::UNAUTHORIZED, parts, to, problem.to_owned(), typed)
 }
 
-fn page(status: StatusCode, parts: &Parts, to: String, problem: String) -> Response {
+fn page(status: StatusCode, parts: &Parts, to: String, problem: String, typed: Typed) -> Response {
     let host = super::guard::host(parts).filter(|_| !parts.headers.contains_key(FORWARDED));
     let host = host.unwrap_or_default().to_owned();
-    page_response(status, html::sign_in(&SignIn { host, to, problem }))
+    page_response(status, html::sign_in(&SignIn { host, to, problem, typed }))
 }
 
 /// Answers whoever asks for the sign-in page itself.
 pub(super) async fn ask(Extension(Call { connection, parts, .. }): Extension<Call>) -> Response {
     let to = wanted(&parts);
     if !user(&connection).is_empty() && parts.uri.query().is_none() {
-        return page(StatusCode::OK, &parts, to, String::new());
+        return page(StatusCode::OK, &parts, to, String::new(), Typed::default());
     }
     lead_to(&to)
 }
@@ -99,10 +99,24 @@ pub(super) async fn sign_in(
         // Nobody is asked there, and browsers would not take the cookie.
         return Ok(lead_to(&to));
     }
+    let mut typed = unsent::typed(&landing(&field(body, "action")), body);
+    let kept = |(name, value): (String, String)| Some((name.strip_prefix("typed.")?.to_owned(), value));
+    typed.fields = typed.fields.into_iter().filter_map(kept).collect();
+    // The form is not performed yet: the account may be another one, and much time may have passed.
+    let next = || match typed.fields.as_slice() {
+        [] => lead_to(&to),
+        _ => {
+            let text = "Your form has not been submitted yet.";
+            page_response(
+                StatusCode::OK,
+                html::unsent("You are signed in", text, &typed, &web.tokens.mint(), &to),
+            )
+        }
+    };
     Ok(match web.master.sign_in(&field(body, "token"), connection.from()).await? {
-        SignedIn::Session(token) => with_cookie(lead_to(&to), &format!("{COOKIE}={token}; {COOKIE_RULES}")),
-        SignedIn::Unneeded => lead_to(&to),
-        SignedIn::Rejected(why) => page(StatusCode::UNAUTHORIZED, parts, to, html::statement(&why)),
+        SignedIn::Session(token) => with_cookie(next(), &format!("{COOKIE}={token}; {COOKIE_RULES}")),
+        SignedIn::Unneeded => next(),
+        SignedIn::Rejected(why) => page(StatusCode::UNAUTHORIZED, parts, to, html::statement(&why), typed),
     })
 }
 
@@ -117,7 +131,7 @@ pub(super) async fn sign_out(
 }
 
 /// The page that a request is about.
-fn wanted(parts: &Parts) -> String {
+pub(super) fn wanted(parts: &Parts) -> String {
     let path = parts.uri.path();
     if path == SIGN_IN {
         return landing(&field(parts.uri.query().unwrap_or_default().as_bytes(), "to"));

@@ -85,8 +85,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// A call of somebody, on no connection at all.
-    #[cfg(test)]
+    /// A caller within this process.
     fn of(sight: Sight) -> Self {
         let hang_up = Arc::default();
         let (from, budget) = (IpAddr::from([127, 0, 0, 1]), Budget::new());

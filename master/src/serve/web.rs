@@ -8,10 +8,10 @@ use bytes::Bytes;
 use proffer_broker::Standing;
 use proffer_identity::token::{Kind, Pin, Token};
 use proffer_identity::{Credentials, Trust};
-use proffer_types::access::{AccessOrder, AccountToken, Network, Protection};
+use proffer_types::access::{AccessOrder, AccountToken, Grant, Network, Protection};
 use proffer_types::event::Refused;
 use proffer_types::maintenance::Moment;
-use proffer_types::{Action, FrameworkId, Object, Sight};
+use proffer_types::{Action, Caller, FrameworkId, Object, Rights, Sight};
 use proffer_web::proxy::{Answer, Base};
 use proffer_web::{Budget, Client, Master, SignedIn};
 use proffer_wire::proxy::v1::HttpRequest;
@@ -72,6 +72,12 @@ impl Master for Backend {
 
     async fn metrics(&self, sight: Sight) -> Option<Bytes> {
         self.metrics.text(&self.handle, sight).await
+    }
+
+    fn itself(self: Arc<Self>) -> proffer_web::Connection {
+        // A master's own rights do not include asking agents.
+        let rights = Rights::Granted(Grant::parse("viewer:/").into_iter().collect());
+        self.client(Connection::of(Sight::new(Caller::master(), rights)))
     }
 
     fn leader(&self) -> String {

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use askama::Template;
 use askama::filters::Safe;
 use proffer_marathon::status::{
-    Cause, Deployment, DeploymentState, Endpoint, Explanation, Service, ServiceDetail, Task, VersionInfo,
-    Volume,
+    Cause, Deployment, Endpoint, Explanation, Service, ServiceDetail, Task, VersionInfo, Volume,
 };
 
+use super::action::Form;
+use super::deployments::{Next, some_of, started, steering};
+use super::usage::Graphs;
 use super::{EDITOR, ServicePage, instances, links, service_url};
 use crate::data::Frame;
 use crate::format::{NONE, bytes, count, cpus, date, things};
@@ -32,6 +34,8 @@ struct View<'a> {
     service: &'a Service,
     here: String,
     edit: String,
+    groups: Vec<Word>,
+    actions: Vec<Form<'a>>,
     state: State,
     sub: String,
     warnings: &'a [String],
@@ -52,6 +56,8 @@ struct View<'a> {
     facts: Vec<Fact>,
     command: String,
     log: Option<Log>,
+    graphs: Graphs,
+    all_logs: String,
 }
 
 /// A running deployment.
@@ -62,8 +68,7 @@ struct Rollout {
     meter: Meter,
     done: String,
     note: String,
-    /// The last segment of the form's path, and the label, of the button that changes its state.
-    next: (&'static str, &'static str),
+    next: Next,
 }
 
 struct Waiting<'a> {
@@ -97,6 +102,7 @@ struct VolumeRow {
 }
 
 struct VersionRow {
+    href: String,
     version: String,
     date: String,
     changes: String,
@@ -104,6 +110,9 @@ struct VersionRow {
 }
 
 struct Log {
+    has_ended: bool,
+    /// Whether an instance has started that can be shown instead.
+    has_successor: bool,
     task: Word,
     streams: [(&'static str, String, bool); 2],
     download: String,
@@ -140,7 +149,9 @@ pub fn service(frame: &Frame, data: &ServicePage) -> Page {
         top: Top::new(frame, Place::Services, service.id.clone()),
         service,
         edit: url::query(EDITOR, &[("service", &service.id)]),
-        state: look::service(service.status),
+        actions: data.actions.iter().map(Form::new).collect(),
+        groups: links::groups(&service.id),
+        state: super::state(service),
         sub: summary(service),
         warnings: &detail.warnings,
         failure: failure(detail, &here, now),
@@ -155,10 +166,12 @@ pub fn service(frame: &Frame, data: &ServicePage) -> Page {
         more_tasks: detail.tasks.len().saturating_sub(TASKS_MAX),
         open: open(&detail.endpoints),
         dns: names.filter(|name| links::is_cluster_name(name)).take(ENDPOINTS_MAX).collect(),
-        versions: data.versions.iter().map(version_row).collect(),
+        versions: data.versions.iter().map(|version| version_row(&service.id, version)).collect(),
         facts: facts(frame, detail),
         command: format!("proffer service show {}", shell(&service.id)),
         log: (!data.output_of.is_empty()).then(|| log(data, &here)),
+        graphs: Graphs::new(&data.usage, now),
+        all_logs: super::logs::url(&service.id, ""),
         here,
     });
     if data.output_of.is_empty() {
@@ -211,26 +224,16 @@ fn rollout(deployment: &Deployment, service: &str, now: u64) -> Rollout {
     if deployment.steps > 1 {
         note += &format!(". Step {} of {}", deployment.step, deployment.steps);
     }
-    if deployment.services.len() > 1 {
-        note += &format!(
-            ". This deployment also changes {}",
-            things(deployment.services.len() as u64 - 1, "other service")
-        );
+    let others =
+        Vec::from_iter(deployment.services.iter().map(|it| it.id.clone()).filter(|id| id != service));
+    if !others.is_empty() {
+        note += &format!(". This deployment also changes {}", some_of(&others));
     }
-    let (title, next) = match deployment.state {
-        DeploymentState::Paused => ("Deployment paused", ("resume", "Resume")),
-        DeploymentState::AwaitingPromotion => ("Deployment awaits promotion", ("promote", "Promote")),
-        _ => ("Deployment in progress", ("pause", "Pause")),
-    };
-    let by = if deployment.author.is_empty() { String::new() } else { format!(" by {}", deployment.author) };
+    let (title, next) = steering(deployment.state);
     Rollout {
         id: deployment.id.clone(),
         title,
-        started: vec![
-            Word::text("started "),
-            Word::age_of(deployment.started_ms, now),
-            Word::text(format!(" ago{by}")),
-        ],
+        started: started(deployment, now),
         meter: Meter::new(
             format!("{done} new instances ready"),
             target,
@@ -291,8 +294,8 @@ fn task_row(
     let earlier = (!task.current).then_some("earlier version");
     TaskRow {
         state,
-        name: Word::link(short_name(&task.id), url::task(&detail.framework, &task.id)),
-        notes: task.container.as_deref().into_iter().chain(earlier).map(str::to_owned).collect(),
+        name: Word::link(crate::names::or_id(&task.id), url::task(&detail.framework, &task.id)),
+        notes: earlier.into_iter().map(str::to_owned).collect(),
         agent: Word::agent(&task.host, &task.agent, frame),
         addresses: if task.ports.is_empty() {
             vec![Word::text(NONE)]
@@ -302,12 +305,6 @@ fn task_row(
         age: task.started_ms.map_or_else(|| Word::text(NONE), |at| Word::age_of(at, frame.now_ms)),
         logs: url::query(here, &[("task", &task.id)]) + "#output",
     }
-}
-
-/// What tells a task from the others of its service: the end of the UUID in `shop_web.instance-UUID._app.1`. The start is a time.
-fn short_name(task: &str) -> &str {
-    let uuid = task.rsplit_once(".instance-").and_then(|(_, rest)| rest.split('.').next());
-    uuid.and_then(|uuid| uuid.rsplit('-').next()).filter(|end| !end.is_empty()).unwrap_or(task)
 }
 
 /// The edge proxy's endpoints, then one instance for each port, a healthy one if there is any.
@@ -346,11 +343,14 @@ fn volume_row(frame: &Frame, volume: &Volume) -> VolumeRow {
     }
 }
 
-fn version_row(version: &VersionInfo) -> VersionRow {
+fn version_row(service: &str, version: &VersionInfo) -> VersionRow {
     let instances = things(version.instances.into(), "instance");
     let changed: Vec<&str> =
         version.changed.iter().map(String::as_str).filter(|key| *key != "instances").collect();
+    // An earlier version is compared with the current one, and the current one with its predecessor.
+    let from = if version.current { "" } else { &version.version };
     VersionRow {
+        href: url::query("/ui/service-versions", &[("service", service), ("from", from)]),
         version: version.version.clone(),
         date: date(&version.version),
         changes: if changed.is_empty() {
@@ -387,8 +387,11 @@ fn log(data: &ServicePage, here: &str) -> Log {
     let (task, output) = (&data.output_of, &data.output);
     let stream =
         |name| (name, url::query(here, &[("task", task), ("log", name)]) + "#output", output.stream == name);
+    let has_ended = !data.detail.tasks.iter().any(|known| known.id == *task);
     Log {
-        task: Word::link(short_name(task), url::task(&data.detail.framework, task)),
+        has_ended,
+        has_successor: data.detail.tasks.iter().any(|known| known.started_ms.is_some()),
+        task: Word::link(crate::names::or_id(task), url::task(&data.detail.framework, task)),
         streams: ["stdout", "stderr"].map(stream),
         download: url::local(&output.download),
         problem: statement(&output.problem),
@@ -398,6 +401,6 @@ fn log(data: &ServicePage, here: &str) -> Log {
                 format!("The first {} are not shown. Download the output to read them.", bytes(skipped))
             }
         },
-        html: crate::task::log(output, !data.detail.tasks.iter().any(|known| known.id == *task)),
+        html: crate::task::log(output, has_ended),
     }
 }

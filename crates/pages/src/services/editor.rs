@@ -3,6 +3,7 @@
 use askama::Template;
 use askama::filters::Safe;
 
+use super::changes::Changes;
 use super::{EDITOR, ServiceEditor, service_url};
 use crate::data::Frame;
 use crate::escape::verbatim;
@@ -21,6 +22,18 @@ const EXAMPLE: &str = r#"{
 }
 "#;
 
+/// The form for a new service: each field's name, label and help.
+const FIELDS: [(&str, &str, &str); 8] = [
+    ("id", "ID", "For example /shop/web, which is in the group /shop."),
+    ("image", "Image", "For example nginx:1.27. Without one, the command runs with the agent’s files."),
+    ("instances", "Instances", "How many run at once."),
+    ("cpus", "CPUs", "For each instance."),
+    ("mem", "Memory (MiB)", "For each instance."),
+    ("port", "Container port", "If empty, the service uses the agent’s network and must listen on $PORT0."),
+    ("health", "Health check path", "For example /health. Instances that fail this HTTP check are replaced."),
+    ("host", "Public host name", "Exposes the port through the edge proxy under this name."),
+];
+
 #[derive(Template)]
 #[template(path = "service-editor.html")]
 struct View<'a> {
@@ -33,6 +46,7 @@ struct View<'a> {
     /// The services that were saved.
     saved: Vec<Word>,
     text: Safe<String>,
+    changes: Option<Changes>,
 }
 
 /// `/ui/service-editor`, and the result of submitting it.
@@ -52,6 +66,7 @@ pub fn service_editor(frame: &Frame, data: &ServiceEditor) -> Page {
         back: service_url(&data.service),
         error: statement(&data.error),
         saved: saved.map(|id| Word::link(id.clone(), service_url(id))).collect(),
+        changes: data.preview.as_ref().map(Changes::new),
         text: verbatim(if is_untouched { EXAMPLE } else { &data.text }),
     })
 }

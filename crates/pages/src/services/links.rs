@@ -13,6 +13,18 @@ pub fn service_url(id: &str) -> String {
     segments.fold("/ui/services".to_owned(), |path, segment| path + "/" + &url::segment(segment))
 }
 
+/// The ids of the groups around a service or a group, the outermost first.
+pub fn ancestors(id: &str) -> impl Iterator<Item = &str> {
+    id.match_indices('/').filter(|(at, _)| *at > 0).map(|(at, _)| &id[..at])
+}
+
+/// Links to those groups, by their names.
+pub(super) fn groups(id: &str) -> Vec<Word> {
+    // Anything else is not an id.
+    let groups = ancestors(id).filter(|_| id.starts_with('/'));
+    groups.map(|group| Word::link(group.rsplit('/').next().unwrap_or_default(), service_url(group))).collect()
+}
+
 /// `host:port`, linked if a browser could open it. Hosts come from agents and labels, so only a plain name or address is linked.
 pub(super) fn address(protocol: &str, host: &str, port: u16) -> Word {
     let is_v6 = host.parse::<Ipv6Addr>().is_ok();

@@ -1,18 +1,24 @@
 //! The list of services.
 
+use std::collections::BTreeSet;
+
 use askama::Template;
 use proffer_marathon::status::{Service, Status};
 
-use super::{EDITOR, Services, instances, service_url};
+use super::action::Form;
+use super::{EDITOR, Services, ancestors, instances, links, service_url};
 use crate::columns::{Column, columns};
 use crate::data::Frame;
 use crate::format::{bytes, count, cpus, things};
 use crate::frame::{Place, Top};
-use crate::look::{self, Palette, Role, State, statement};
+use crate::look::{Palette, Role, State, statement};
 use crate::meter::Meter;
 use crate::page::Page;
 use crate::tasks::Pager;
 use crate::words::Word;
+
+/// Steps that the style sheet indents.
+const DEPTH_MAX: usize = 3;
 
 #[derive(Template)]
 #[template(path = "services.html")]
@@ -21,7 +27,11 @@ struct View<'a> {
     title: String,
     sub: String,
     /// Where to create a service; empty if the reader cannot.
-    create: &'static str,
+    create: String,
+    /// The page's own address, and the groups above it.
+    here: String,
+    crumbs: Option<Vec<Word>>,
+    actions: Vec<Form<'a>>,
     q: &'a str,
     problem: String,
     has_any: bool,
@@ -31,6 +41,8 @@ struct View<'a> {
 }
 
 struct Row {
+    is_group: bool,
+    depth: usize,
     state: State,
     name: Word,
     under: String,
@@ -48,6 +60,7 @@ struct Row {
 pub fn services(frame: &Frame, data: &Services) -> Page {
     let all: u64 = data.statuses.iter().map(|(_, number)| number).sum();
     let palette = Palette::new(frame);
+    let inside = |group: &&str| group.len() > data.group.len() && data.groups.contains_key(*group);
     let row = |service: &Service| {
         let (meter, instances) = instances(service);
         let times = |each: u64| each.saturating_mul(service.instances.into());
@@ -55,8 +68,10 @@ pub fn services(frame: &Frame, data: &Services) -> Page {
             data.packages.iter().find(|package| service.id.strip_prefix('/') == Some(package.name.as_str()));
         let source = package.map(|package| format!("package {} {}", package.package, package.version));
         Row {
+            is_group: false,
+            depth: ancestors(&service.id).filter(inside).count().min(DEPTH_MAX),
             ui: package.map(super::package::ui).unwrap_or_default().to_owned(),
-            state: look::service(service.status),
+            state: super::state(service),
             name: Word::link(service.id.clone(), service_url(&service.id)),
             under: service
                 .waiting
@@ -73,14 +88,42 @@ pub fn services(frame: &Frame, data: &Services) -> Page {
             changed: Word::age(&service.version, frame.now_ms),
         }
     };
+    let (mut rows, mut seen) = (Vec::new(), BTreeSet::new());
+    for service in &data.services {
+        for id in ancestors(&service.id).filter(inside).filter(|id| seen.insert(*id)) {
+            let (sums, total) = (&data.groups[id], &data.groups[id].total);
+            let (cpus, memory) = (cpus(total.cpus_milli), bytes(total.mem_bytes));
+            rows.push(Row {
+                is_group: true,
+                under: things(sums.services, "service"),
+                cpus,
+                memory,
+                ..row(total)
+            });
+        }
+        rows.push(row(service));
+    }
     let status =
         |(status, number): &(Status, u64)| format!("{} {}", count(*number), status.name().to_lowercase());
     let statuses: Vec<String> = data.statuses.iter().filter(|(_, number)| *number > 0).map(status).collect();
     Page::of(&View {
-        top: Top::new(frame, Place::Services, "Services"),
-        title: if all == 0 { "Services".into() } else { things(all, "service") },
+        top: Top::new(frame, Place::Services, if data.group.is_empty() { "Services" } else { &data.group }),
+        here: service_url(&data.group),
+        crumbs: (!data.group.is_empty()).then(|| links::groups(&data.group)),
+        actions: data.actions.iter().map(Form::new).collect(),
+        title: if !data.group.is_empty() {
+            data.group.clone()
+        } else if all == 0 {
+            "Services".into()
+        } else {
+            things(all, "service")
+        },
         sub: statement(&statuses.join(", ")),
-        create: if frame.may_act && data.problem.is_empty() { EDITOR } else { "" },
+        create: if frame.may_act && data.problem.is_empty() {
+            format!("{EDITOR}?view=form")
+        } else {
+            String::new()
+        },
         q: &data.q,
         problem: data.problem.clone(),
         has_any: all > 0,
@@ -97,7 +140,7 @@ pub fn services(frame: &Frame, data: &Services) -> Page {
                 ("Changed", "num p3 w-n", "-created"),
             ],
         ),
-        rows: data.services.iter().map(row).collect(),
+        rows,
         pager: Pager::new(&data.page, data.services.len()),
     })
 }

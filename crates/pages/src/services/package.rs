@@ -1,9 +1,10 @@
 //! An installed package.
 
 use askama::Template;
-use proffer_plans::records::{Detail, Endpoint, Pod, PodData, State as Stage, Summary};
+use proffer_plans::records::{Detail, Endpoint, Pod, PodData, PodState, State as Stage, Summary};
 
-use super::{links, service_url};
+use super::usage::Graphs;
+use super::{PackageAction, PodVerb, UsageHistory, links, logs, service_url};
 use crate::data::Frame;
 use crate::format::{NONE, bytes, count, cpus, things};
 use crate::frame::{Place, Top};
@@ -31,6 +32,11 @@ struct View<'a> {
     volumes: Vec<&'a str>,
     facts: Vec<Fact>,
     command: String,
+    graphs: Graphs,
+    logs: String,
+    /// The label and the address of each change; empty if the reader can make none.
+    actions: Vec<(String, String)>,
+    add: String,
 }
 
 struct PodRow<'a> {
@@ -42,6 +48,7 @@ struct PodRow<'a> {
     /// The output of its last failed task.
     failed: Option<Word>,
     waiting: &'a str,
+    manage: String,
 }
 
 /// The link to a package's own web interface; empty if it has none that a browser may open.
@@ -49,13 +56,26 @@ pub(super) fn ui(summary: &Summary) -> &str {
     summary.ui.as_deref().filter(|url| links::is_web(url)).unwrap_or_default()
 }
 
-/// `/ui/services/NAME` of a package. `notes` tell what to do after the installation.
-pub fn package(frame: &Frame, detail: &Detail, notes: &str) -> Page {
+/// `/ui/services/NAME` of a package. `notes` tell what to do after the installation. `upgrade` is the version in the
+/// catalog, if that differs.
+pub fn package(
+    frame: &Frame,
+    detail: &Detail,
+    notes: &str,
+    usage: &UsageHistory,
+    upgrade: Option<&str>,
+) -> Page {
     let summary = &detail.summary;
     let (healthy, wanted) = (u64::from(summary.healthy), u64::from(summary.instances));
     let ready = format!("{} of {} ready", count(healthy), count(wanted));
     let is_installed = summary.state == Stage::Installed;
-    let pod = |pod| pod_row(frame, &detail.framework, pod);
+    let pod = |pod| pod_row(frame, detail, pod);
+    let actions = [
+        Some(("Options…".to_owned(), PackageAction::Options)),
+        upgrade.map(|version| (format!("Upgrade to {version}…"), PackageAction::Upgrade)),
+        (summary.revision > 1).then(|| ("Roll back…".to_owned(), PackageAction::Rollback)),
+    ];
+    let actions = actions.into_iter().flatten().filter(|_| frame.may_act && is_installed);
     let kept = detail.left.iter().filter(|left| left.kind == "volume").map(|left| left.name.as_str());
     let mut volumes: Vec<&str> =
         detail.pods.iter().filter_map(|pod| pod.volume.as_deref()).chain(kept).collect();
@@ -89,11 +109,17 @@ pub fn package(frame: &Frame, detail: &Detail, notes: &str) -> Page {
             Fact::text("Revision", summary.revision.to_string()),
             Fact::new("Changed", Word::past(&crate::format::exact(summary.changed_ms), frame.now_ms)),
         ]),
+        graphs: Graphs::new(usage, frame.now_ms),
+        logs: logs::url(&format!("/{}", summary.name), ""),
+        actions: actions.map(|(label, action)| (label, action.url(&summary.name))).collect(),
+        add: format!("/ui/packages/{}/add", url::segment(&summary.name)),
         command: format!("proffer {} --help", shell(&summary.name)),
     })
 }
 
-fn pod_row<'a>(frame: &Frame, framework: &str, pod: &'a Pod) -> PodRow<'a> {
+fn pod_row<'a>(frame: &Frame, detail: &Detail, pod: &'a Pod) -> PodRow<'a> {
+    let framework = &detail.framework;
+    let verb = if pod.state == PodState::Stopped { PodVerb::Start } else { PodVerb::Restart };
     let notes = [
         (pod.leads, "leader"),
         (!pod.current, "update pending"),
@@ -120,6 +146,8 @@ fn pod_row<'a>(frame: &Frame, framework: &str, pod: &'a Pod) -> PodRow<'a> {
             .filter(|_| pod.failures > 0)
             .map(|task| Word::link(failures, url::task(framework, task))),
         waiting: pod.waiting.as_deref().unwrap_or_default(),
+        manage: PackageAction::Pod { kind: pod.kind.clone(), index: pod.index, verb }
+            .url(&detail.summary.name),
     }
 }
 

@@ -171,8 +171,10 @@ impl Default for Data {
                 },
                 found_agents: Matches { first: vec![("agt_7f3a_c".into(), "r2-node05".into())], total: 3 },
                 found_frameworks: Matches::default(),
+                found_services: Matches::default(),
             },
             task: TaskPage {
+                may_enter: true,
                 task: tasks[20].clone(),
                 framework: "services".into(),
                 timeline: cluster::timeline(),
@@ -255,6 +257,7 @@ impl Default for Data {
                 host: "m1.cluster.internal:5050".into(),
                 to: "/ui/tasks?state=RUNNING".into(),
                 problem: "The token is mistyped: its checksum does not match; copy it again".into(),
+                typed: Default::default(),
             },
             no_leader: NoLeader {
                 masters: vec![
@@ -347,5 +350,6 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
     all.extend(crate::services::all(frame, &data.service));
     all.extend(volumes::all(frame, &data.volumes));
     all.extend(crate::packages::all(frame, &data.package));
+    all.extend(crate::tools::all(data));
     all
 }

@@ -25,7 +25,8 @@ fn filled(text: &str) -> Data {
     data.frame = Frame { token: own(), user: own(), stream: own(), roles: vec![own()], ..data.frame };
     data.frame.sort = Sort::new(text, own());
     data.tasks.found_agents.first = vec![(own(), own())];
-    data.sign_in = SignIn { host: own(), to: own(), problem: own() };
+    let typed = proffer_pages::Typed { action: own(), fields: vec![(own(), own())] };
+    data.sign_in = SignIn { host: own(), to: own(), problem: own(), typed };
     for notice in &mut data.overview.attention {
         (notice.title, notice.text, notice.href) = (own(), own(), own());
     }

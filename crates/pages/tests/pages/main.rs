@@ -8,6 +8,7 @@ mod markup;
 mod packages;
 mod services;
 mod structure;
+mod tools;
 mod volumes;
 
 use std::path::Path;

@@ -107,7 +107,10 @@ pub(crate) fn all(frame: &Frame, (form, detail): &(InstallForm, Detail)) -> Vec<
             "install-cli",
             pages::install_form(frame, &InstallForm { needs_cli: true, preview: None, ..form.clone() }),
         ),
-        ("package", pages::package(frame, detail, &form.error)),
+        (
+            "package",
+            pages::package(frame, detail, &form.error, &crate::tools::usage(), Some(&form.about.version)),
+        ),
     ]
 }
 
@@ -165,7 +168,10 @@ fn a_package_links_its_pods_volumes_and_only_a_web_ui() {
             statuses: vec![(Status::Idle, 1)],
             ..Services::default()
         };
-        [pages::package(&frame, detail, "").html, pages::services(&frame, &list).html]
+        [
+            pages::package(&frame, detail, "", &Default::default(), None).html,
+            pages::services(&frame, &list).html,
+        ]
     };
     let [page, list] = both(&detail);
     for part in [

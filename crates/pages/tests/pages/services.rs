@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use proffer_marathon::preview::{Effect, Field, Preview};
 use proffer_marathon::status::*;
 use proffer_pages::data::{Frame, Output, Pages};
-use proffer_pages::{self as pages, Page, ServiceEditor, ServicePage, Services};
+use proffer_pages::{
+    self as pages, ActionForm, Comparison, Page, ServiceEditor, ServicePage, Services, Typed, Verb,
+};
 
 use crate::cluster::NOW;
 use crate::data::Data;
@@ -116,10 +119,29 @@ pub(crate) fn service(text: Option<&str>) -> ServicePage {
     };
     detail.definition["cmd"] = or("/srv/shop --port $PORT0").into();
     detail.definition["constraints"] = vec![vec![or("hostname"), or("UNIQUE")]].into();
+    let fields = vec![Field { path: or("env.RELEASE"), old: or("2").into(), new: or("1").into() }];
+    let preview = Preview {
+        services: vec![Effect { id: or("/shop/web"), fields, ..Effect::default() }],
+        replaces: vec![or("d-1")],
+        kept_volumes: vec![or("prod/web/shop_web.3.data")],
+        ..Preview::default()
+    };
+    let action = |verb| ActionForm {
+        verb,
+        service: or("/shop/web"),
+        deployment: or("d-1"),
+        instances: or("6"),
+        expect: or("0123"),
+        needs_force: true,
+        preview: Some(preview.clone()),
+        ..ActionForm::default()
+    };
     ServicePage {
         detail,
+        actions: Verb::ALL.map(action).into(),
         versions: vec![version(VERSION, true), version("2026-12-16T09:00:00.000Z", false)],
         output_of: or(TASK),
+        usage: crate::tools::usage(),
         output: Output {
             stream: "stdout".into(),
             text: or("listening\n"),
@@ -139,21 +161,41 @@ pub(crate) fn all(frame: &Frame, page: &ServicePage) -> Vec<(&'static str, Page)
         statuses: Status::ALL.map(|status| (status, 1)).into(),
         packages: Vec::new(),
         q: service.role.clone(),
-        problem: String::new(),
+        ..Services::default()
     };
-    let bare = ServiceDetail { service: service.clone(), ..ServiceDetail::default() };
+    let detail = ServiceDetail { service: service.clone(), ..ServiceDetail::default() };
+    let bare = ServicePage { detail, actions: page.actions.clone(), ..ServicePage::default() };
     let editor =
         ServiceEditor { service: service.id.clone(), text: text.clone(), ..ServiceEditor::default() };
     let fields = vec![(service.id.clone(), text.clone())];
     let refused = ServiceEditor { error: text.clone(), fields, is_locked: true, ..editor.clone() };
     let changed =
         Changed { services: vec![service.id.clone()], warnings: vec![text.clone()], ..Changed::default() };
+    let preview = page.actions[0].preview.clone();
+    let typed = Typed {
+        action: text.clone(),
+        fields: vec![("id".into(), text.clone()), ("cmd".into(), text.clone())],
+    };
+    let form = ServiceEditor { form: Some(typed), preview: preview.clone(), ..ServiceEditor::default() };
+    let fields = preview.expect("a dry run").services.remove(0).fields;
+    let comparison = Comparison {
+        service: service.id.clone(),
+        versions: page.versions.clone(),
+        fields,
+        ..Comparison::default()
+    };
+    let running = page.detail.progress.clone().expect("a deployment");
+    let ended = Deployment { state: DeploymentState::Failed, reason: Some(text.clone()), ..running.clone() };
     vec![
+        ("service-form", pages::service_editor(frame, &form)),
+        ("service-action", pages::service_action(frame, &page.actions[0], text)),
+        ("service-versions", pages::comparison(frame, &comparison)),
+        ("deployments", pages::deployments(frame, &[running, ended], "")),
         ("services", pages::services(frame, &list)),
         ("services-none", pages::services(frame, &Services::default())),
         ("services-down", pages::services(frame, &Services { problem: text.clone(), ..Services::default() })),
         ("service", pages::service(frame, page)),
-        ("service-bare", pages::service(frame, &ServicePage { detail: bare, ..ServicePage::default() })),
+        ("service-bare", pages::service(frame, &bare)),
         ("service-new", pages::service_editor(frame, &ServiceEditor::default())),
         ("service-refused", pages::service_editor(frame, &refused)),
         ("service-saved", pages::service_editor(frame, &ServiceEditor { changed: Some(changed), ..editor })),
@@ -208,7 +250,7 @@ fn actions_follow_permissions_and_the_state_of_the_deployment() {
     );
     assert!(html(true, &page).contains(r#"name="force" required"#));
     page.detail.progress = None;
-    assert!(!html(true, &page).contains("formaction") && !html(true, &page).contains(r#"name="force""#));
+    assert!(!html(true, &page).contains("formaction"));
 }
 
 #[test]
@@ -222,12 +264,12 @@ fn the_editor_keeps_its_text_exactly() {
 #[test]
 fn volumes_are_listed_and_named_before_a_removal() {
     let data = Data::default();
-    let page = pages::service(&data.frame, &data.service);
+    let page = pages::service(&Frame { may_act: true, ..data.frame }, &data.service);
     let part = |id: &str| page.parts().find(|(known, _)| *known == id).unwrap().1;
     for text in
         ["Detached", "instance 3, data", "href=\"/ui/volumes/prod/web/shop_web.3.data?agent=agt_7f3a_c\""]
     {
         assert!(part("volumes").contains(text), "{text}");
     }
-    assert!(part("remove-volumes").contains("<li>prod/web/shop_web.3.data ("));
+    assert!(part("remove-what").contains("prod/web/shop_web.3.data keeps its data"));
 }

@@ -1,0 +1,20 @@
+//! What pages call the tasks of services and packages, whose ids are not meant for people.
+
+use proffer_marathon::InstanceName;
+use proffer_plans::TaskName;
+
+/// `shop/api #2` or `kafka broker-0`; `None` for other tasks.
+pub fn task_name(id: &str) -> Option<String> {
+    let of_package = || TaskName::parse(id).map(|name| format!("{} {}", name.package, name.pod));
+    InstanceName::of(id).map(|name| name.to_string()).or_else(of_package)
+}
+
+/// The name, or else the id.
+pub(crate) fn or_id(id: &str) -> String {
+    task_name(id).unwrap_or_else(|| id.to_owned())
+}
+
+/// The name without its service.
+pub(crate) fn short(id: &str) -> String {
+    task_name(id).and_then(|name| Some(name.split_once(' ')?.1.to_owned())).unwrap_or_else(|| id.to_owned())
+}

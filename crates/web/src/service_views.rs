@@ -1,0 +1,123 @@
+//! Services on other pages than their own: deployments, versions, the overview and the search.
+
+use std::time::Duration;
+
+use proffer_marathon::Version;
+use proffer_marathon::preview::Field;
+use proffer_marathon::status::{Deployment, Service, Status};
+use proffer_pages::data::{Frame, Matches, Notice, NoticeKind};
+use proffer_pages::{self as html, Comparison, Page, service_url};
+use serde::Deserialize;
+use tokio::time::timeout;
+
+use super::query::invalid;
+use super::service_pages::{ServiceList, VersionList, api_path, detail, get, may_act, sentences};
+use super::session::field;
+use super::{Connection, Fault, Web, background, gather};
+
+/// How long a page that is not about services waits for them.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Services that the overview names.
+const NOTICES_MAX: usize = 6;
+/// A deployment that takes longer needs attention.
+const SLOW_MS: u64 = 120_000;
+
+#[derive(Deserialize)]
+struct DeploymentList {
+    deployments: Vec<Deployment>,
+}
+
+#[derive(Deserialize)]
+struct FieldList {
+    fields: Vec<Field>,
+}
+
+/// `/ui/deployments`.
+pub(super) async fn deployments(web: &Web, connection: &Connection, frame: Frame) -> Result<Page, Fault> {
+    let (all, problem) = match get::<DeploymentList>(web, connection, "/deployments?ended=true").await {
+        Ok(list) => (list.deployments, String::new()),
+        Err(Fault::Problem(problem)) => (Vec::new(), sentences(&problem)),
+        Err(other) => return Err(other),
+    };
+    let frame = Frame { may_act: may_act(connection, None), ..frame };
+    background::run(move || html::deployments(&frame, &all, &problem)).await
+}
+
+/// `/ui/service-versions`. By default it compares the current version with the one before.
+pub(super) async fn versions(
+    web: &Web,
+    connection: &Connection,
+    frame: Frame,
+    query: &str,
+) -> Result<Page, Fault> {
+    let service = detail(web, connection, &field(query.as_bytes(), "service")).await?.service;
+    let path = api_path(&service.id)?;
+    let versions = get::<VersionList>(web, connection, &format!("{path}::versions")).await?.versions;
+    let chosen = |name: &'static str, default: &str| match field(query.as_bytes(), name).as_str() {
+        "" => Ok(default.to_owned()),
+        given => given.parse::<Version>().map(|it| it.to_string()).map_err(|why| invalid(name, &why)),
+    };
+    let to = chosen("to", &service.version)?;
+    let from = chosen("from", versions.iter().map(|it| &it.version).find(|it| **it < to).unwrap_or(&to))?;
+    let fields = get::<FieldList>(web, connection, &format!("{path}::diff/{from}/{to}")).await?.fields;
+    let frame = Frame { may_act: may_act(connection, Some(&service.role)), ..frame };
+    Ok(html::comparison(&frame, &Comparison { service: service.id, versions, from, to, fields }))
+}
+
+/// The services, or why they cannot be read. A cluster without `proffer-services` has none.
+async fn all(web: &Web, connection: &Connection) -> Result<Vec<Service>, String> {
+    match timeout(PATIENCE, Box::pin(get::<ServiceList>(web, connection, "/services"))).await {
+        Ok(Ok(list)) => Ok(list.services),
+        Ok(Err(Fault::Problem(problem))) if problem.reason == "NO_SUCH_SERVICE" => Ok(Vec::new()),
+        Ok(Err(Fault::Problem(problem))) => Err(sentences(&problem)),
+        _ => Err("proffer-services did not respond in time.".into()),
+    }
+}
+
+/// The services whose id contains `q`.
+pub(super) async fn search(web: &Web, connection: &Connection, q: &str) -> Matches {
+    let wanted = q.trim().to_lowercase();
+    let all = if wanted.is_empty() { Vec::new() } else { all(web, connection).await.unwrap_or_default() };
+    gather::first_matches(
+        all.iter().filter(|it| it.id.contains(&wanted)).map(|it| (it.id.clone(), it.id.as_str())),
+    )
+}
+
+/// What the overview reports about services, failures first.
+pub(super) async fn notices(web: &Web, connection: &Connection, now_ms: u64) -> Vec<Notice> {
+    let of_list = |kind, title, text| Notice { kind, title, text, href: "/ui/services".into() };
+    let mut notices = match all(web, connection).await {
+        Ok(all) => Vec::from_iter(all.iter().filter_map(|service| notice(service, now_ms))),
+        Err(why) => return vec![of_list(NoticeKind::Lost, "The state of services is unknown".into(), why)],
+    };
+    notices.sort_by_key(|notice| notice.kind != NoticeKind::Failed);
+    if notices.len() > NOTICES_MAX {
+        let title = format!("{} more services need attention", notices.len() - NOTICES_MAX + 1);
+        notices.truncate(NOTICES_MAX - 1);
+        notices.push(of_list(NoticeKind::Waits, title, "The list of services shows each cause.".into()));
+    }
+    notices
+}
+
+fn notice(service: &Service, now_ms: u64) -> Option<Notice> {
+    let is_short = service.healthy < service.instances;
+    let is_slow = service.version.parse::<Version>().is_ok_and(|version| version.0 + SLOW_MS < now_ms);
+    let (kind, state) = match service.status {
+        Status::Delayed => (NoticeKind::Failed, "is failing"),
+        _ if service.unhealthy > 0 => (NoticeKind::Failed, "is unhealthy"),
+        Status::Waiting => (NoticeKind::Waits, "is waiting"),
+        Status::Running | Status::Idle if is_short => (NoticeKind::Waits, "lacks healthy instances"),
+        Status::Deploying if is_slow && service.waiting.is_some() => {
+            (NoticeKind::Waits, "is still deploying")
+        }
+        _ => return None,
+    };
+    let counted = if service.has_health_checks { "healthy" } else { "running" };
+    let why = service.waiting.as_deref().unwrap_or_default();
+    Some(Notice {
+        kind,
+        title: format!("{} {state}", service.id),
+        text: format!("{} of {} {counted}. {why}", service.healthy, service.instances),
+        href: service_url(&service.id),
+    })
+}
