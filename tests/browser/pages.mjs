@@ -3,6 +3,7 @@
 //   node pages.mjs sign-in BASE     signs in with the token in TOKEN, and out again
 //   node pages.mjs live BASE AGENT  follows one task, a change of leaders and a loss of quorum on pages that stay open
 //   node pages.mjs services BASE    creates, scales, restarts, edits, rolls back and removes a service
+//   node pages.mjs steps BASE       submits one form for each line of standard input
 // Problems are printed as lines beginning with `problem: `. SHOTS names a directory for pictures.
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
@@ -217,6 +218,8 @@ async function services() {
 
   await shows('#services', 'No services yet');
   await submit('text=New service');
+  await sound('service-form');
+  await submit('text="Continue in JSON"');
   const text = await deploy({ instances: 'many' });
   await shows('[role=alert]', '/instances');
   if (await page.inputValue('#json') !== text) problem('the editor lost its text');
@@ -239,12 +242,36 @@ async function services() {
   await submit('a:text-is("/shop/web")');
   await shows('#why table', '500');
   await sound('service-waiting');
-  await act('rollback', () => page.check('#rollback [name=force]'));
+  await act('rollback', () => sound('service-rollback'));
   await settled('2 of 2 instances');
+  for (const path of ['/ui/deployments', '/ui/services/shop', '/ui/service-versions?service=/shop/web']) {
+    await page.goto(base + path);
+    await sound(path);
+  }
+  await shows('.diff', '500');
+  await submit('.crumbs a:text-is("/shop/web")');
   await act('remove');
   await list.waitForSelector('text=No services yet');
   await browser.close();
 }
 
-await { walk, live, services, 'sign-in': signIn }[mode]();
+// Each step opens `page`, clicks `open`, fills fields, waits until an element `shows` a text, and clicks `submit`.
+async function steps() {
+  const page = await open({ viewport: { width: 1280, height: 900 } }, '/ui');
+  for await (const line of createInterface({ input: process.stdin })) {
+    const step = JSON.parse(line);
+    await page.goto(base + step.page);
+    if (step.open) await page.click(step.open);
+    await page.waitForLoadState();
+    for (const [selector, text] of Object.entries(step.fill ?? {})) await page.fill(selector, text);
+    if (step.shows) await page.locator(step.shows[0], { hasText: step.shows[1] }).waitFor();
+    // The status tells the result: a live page may load itself again at any time.
+    const [response] = await Promise.all([page.waitForNavigation(), page.click(step.submit)]);
+    if (!response.ok()) problem(`${line}: status ${response.status()}`);
+    console.log('done');
+  }
+  await browser.close();
+}
+
+await { walk, live, services, steps, 'sign-in': signIn }[mode]();
 process.exit(problems ? 1 : 0);

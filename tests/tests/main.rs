@@ -8,6 +8,7 @@
 mod access;
 mod array;
 mod browser;
+mod browser_actions;
 mod chaos;
 mod checks;
 mod containers;

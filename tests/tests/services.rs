@@ -1,9 +1,12 @@
 //! Clusters with `proffer-services`, and a client for its REST API.
 
+mod actions;
 mod catalog;
 mod cli;
 mod edge;
+mod exposure;
 mod images;
+mod input;
 mod lifecycle;
 mod marathon;
 mod packages;

@@ -285,3 +285,29 @@ async fn a_wrong_certificate_for_browsers_is_named_at_the_start() {
     assert!(both.contains(&format!("{file} has no certificate")), "{both}");
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
+
+#[tokio::test]
+async fn a_form_survives_signing_in() {
+    let _machine = beside_others().await;
+    let mut secured = Secured::start().await;
+    let (_, follower) = secured.with_follower().await;
+    let token = secured.token("ops", &["admin:/"], 0).await.text();
+    let mut visitor = Visitor::new(&secured.keyring.trust(), 2);
+    let asked = visitor.post(&follower, "/ui/roles/set", "token=old&role=ml&weight=2.5").await;
+    let kept = "name=\"typed.weight\">\n2.5</textarea>";
+    assert!(asked.asks_for_a_token() && asked.text.contains(kept), "{asked:?}");
+    let action = hidden(&asked.text, "/ui/sign-in", "action");
+    let to = format!("/ui/roles&action={action}&typed.role=ml&typed.weight=2.5");
+    assert!(visitor.sign_in(&follower, &to, "pft_wrong").await.text.contains(kept));
+    let entered = visitor.sign_in(&follower, &to, &token).await;
+    assert!(!entered.text.contains(&token), "{entered:?}");
+    assert!(
+        !visitor.get(&follower, "/api/v1/roles").await.text.contains("2.5"),
+        "signing in performs nothing"
+    );
+    let form =
+        ["token", "role", "weight"].map(|name| format!("{name}={}", hidden(&entered.text, action, name)));
+    assert_eq!(visitor.post(&follower, action, &form.join("&")).await.status, 303);
+    assert!(visitor.get(&follower, "/api/v1/roles").await.text.contains("2.5"));
+    assert_eq!(secured.cluster.end(), Vec::<String>::new());
+}

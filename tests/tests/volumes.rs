@@ -7,7 +7,7 @@ mod mounts;
 mod older;
 mod operators;
 mod roles;
-mod web;
+pub(super) mod web;
 
 use std::fs;
 use std::path::PathBuf;

@@ -78,7 +78,10 @@ impl Teams {
         let programs = program("proffer");
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(self.dir.path()).kill_on_drop(true).env_clear();
-        shell.env("PATH", format!("{}:/usr/bin:/bin", programs.parent().unwrap_or(Path::new("/")).display()));
+        shell.env(
+            "PATH",
+            format!("{}:/usr/bin:/bin", programs.parent().unwrap_or_else(|| Path::new("/")).display()),
+        );
         shell
             .env("HOME", self.dir.path())
             .env("PROFFER_MASTER", &self.dev.masters)
@@ -303,4 +306,24 @@ async fn residents_and_packages_preempt_only_what_they_need() {
     let tasks = teams.list("ps -a", "tasks").await;
     assert_eq!(tasks.iter().filter(|task| task["reason"] == "preempted").count(), 3);
     teams.dev.interrupt().await;
+}
+
+#[tokio::test]
+async fn a_team_operates_its_own_things_in_a_browser() {
+    let _machine = crate::with_a_still_network().await;
+    if !is_root("a_team_operates_its_own_things_in_a_browser") {
+        return;
+    }
+    let (script, browser) = match crate::browser::script().await {
+        Ok(found) => found,
+        Err(why) => return println!("SKIPPED: {why}"),
+    };
+    let script = script.with_file_name("team.mjs");
+    fs::copy(repository("tests/browser/team.mjs"), &script).expect("a copy");
+    let teams = Teams::start().await;
+    fs::write(teams.dir.path().join("admin.token"), &teams.admin).expect("a file");
+    let mut walk = Command::new("node");
+    walk.arg(script).arg(program("proffer")).current_dir(teams.dir.path());
+    walk.env("CHROMIUM", browser).env("PROFFER_MASTER", &teams.dev.masters).env("HOME", teams.dir.path());
+    crate::python::done(&mut walk, 5 * LIMIT).await.unwrap_or_else(|problems| panic!("{problems}"));
 }

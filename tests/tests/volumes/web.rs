@@ -31,21 +31,21 @@ async fn get(master: &str, path: &str) -> Value {
     found
 }
 
-async fn page(master: &str, path: &str) -> String {
+pub(crate) async fn page(master: &str, path: &str) -> String {
     let (status, html) = send(master, &format!("GET {path}"), FORM, "").await;
     assert_eq!(status, 200, "{path}: {html}");
     html.replace('\u{a0}', " ")
 }
 
 /// The form of a page whose action ends with `action`.
-fn form<'a>(page: &'a str, action: &str) -> &'a str {
+pub(crate) fn form<'a>(page: &'a str, action: &str) -> &'a str {
     let is_it =
         |form: &&str| form.split_once('>').is_some_and(|(tag, _)| tag.ends_with(&format!("/{action}\"")));
     page.split("<form ").find(is_it).and_then(|form| form.split("</form>").next()).expect(action)
 }
 
 /// Submits a form with its hidden fields and those in `typed`.
-async fn submit(master: &str, page: &str, action: &str, typed: &str) -> (u16, String) {
+pub(crate) async fn submit(master: &str, page: &str, action: &str, typed: &str) -> (u16, String) {
     let form = form(page, action);
     let target = form.split("action=\"").nth(1).and_then(|rest| rest.split('"').next()).expect("its action");
     let hidden = form.split("type=\"hidden\" name=\"").skip(1).map(|rest| {
