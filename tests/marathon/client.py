@@ -34,7 +34,7 @@ def task_ids(app: str) -> set[str]:
     return {task.id for task in client.list_tasks(app)}
 
 
-assert client.ping() == b"pong"
+assert client.ping() == b'"pong"'
 assert client.get_info().leader == client.get_leader()["leader"]
 
 check = {"protocol": "COMMAND", "command": {"value": "true"}, "intervalSeconds": 2, "timeoutSeconds": 1, "delaySeconds": 0}
