@@ -554,7 +554,7 @@ async fn a_secret_is_a_file_that_only_the_task_reads() {
     let mut command = cluster.proffer(&cluster.addresses(), &typed);
     command.env("PROFFER_TOKEN", &shop);
     let denied = ran(command, LIMIT).await;
-    assert!(denied.code == Some(125) && denied.stderr.contains("with these secrets"), "{denied:?}");
+    assert!(denied.code == Some(125) && denied.stderr.contains("secret.use in role eng"), "{denied:?}");
 
     let as_shop = |args: &[&str]| {
         let mut command = cluster.proffer(&cluster.addresses(), args);
@@ -562,7 +562,7 @@ async fn a_secret_is_a_file_that_only_the_task_reads() {
         ran(command, LIMIT)
     };
     let denied = as_shop(&["run", "--role", "shop", "--secret-env", "A=eng/db", "--", "true"]).await;
-    assert!(denied.code == Some(125) && denied.stderr.contains("with these secrets"), "{denied:?}");
+    assert!(denied.code == Some(125) && denied.stderr.contains("secret.use in role eng"), "{denied:?}");
     // It may enter its task, but only as a user that it could launch a task as.
     good(run(&["auth", "grant", "shop", "viewer:shop"]).await);
     good(as_shop(&["run", "-d", "--role", "shop", "--name", "idle", "--", "sleep", "1000"]).await);
