@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 use proffer_containerizer::{Ipv4Net, RoleDir, Users, parse_subnet};
 use proffer_images::Mirror;
-use proffer_settings::{Problems, Reader, parse_bool, parse_dir};
-use proffer_telemetry::Format;
+use proffer_support::settings::{Problems, Reader, parse_bool, parse_dir};
+use proffer_support::telemetry::Format;
 use proffer_types::event::{AgentReport, Hello};
 use proffer_types::limits::{EXECUTOR_REGISTRATION_MS, KILL_GRACE_MAX_MS};
 use proffer_types::resources::parse_bytes;
@@ -344,7 +344,7 @@ impl Config {
             no_enrol: reader.get("no-enrol", parse_bool).unwrap_or(false),
             insecure: reader.get("insecure", parse_bool).unwrap_or(false),
             log: reader
-                .get("log", |text| match proffer_telemetry::check(text) {
+                .get("log", |text| match proffer_support::telemetry::check(text) {
                     Ok(()) => Ok(text.to_owned()),
                     Err(error) => Err(error.to_string()),
                 })
@@ -472,7 +472,7 @@ impl Default for Config {
             oversubscribe: None,
             no_enrol: false,
             insecure: false,
-            log: proffer_telemetry::DEFAULT_FILTER.into(),
+            log: proffer_support::telemetry::DEFAULT_FILTER.into(),
             log_format: Format::Text,
         }
     }
@@ -480,7 +480,7 @@ impl Default for Config {
 
 impl Flags {
     /// Every key with what flag or variable said.
-    fn list(&self) -> proffer_settings::Flags<'_> {
+    fn list(&self) -> proffer_support::settings::Flags<'_> {
         [
             ("masters", &self.masters),
             ("listen", &self.listen),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proffer_containerizer::{self as containers, Containerizer, GcPolicy};
-use proffer_telemetry::service;
+use proffer_support::telemetry::service;
 use proffer_types::RequestId;
 use proffer_types::event::AgentOrder;
 use serde::Serialize;
@@ -295,7 +295,7 @@ impl Driver {
             News::Made { launch, need, made } => {
                 if self.effects.makers.take_in(launch, need, made) {
                     let _span = self.effects.history.enter(&self.core, launch);
-                    tracing::debug!(target: proffer_telemetry::launch::TARGET, "provisioned {need:?}");
+                    tracing::debug!(target: proffer_support::telemetry::launch::TARGET, "provisioned {need:?}");
                     self.core.on_made(launch, need);
                 }
             }

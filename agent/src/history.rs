@@ -1,8 +1,8 @@
-//! Logs each step of a launch in its [span](proffer_telemetry::launch).
+//! Logs each step of a launch in its [span](proffer_support::telemetry::launch).
 
 use std::collections::BTreeMap;
 
-use proffer_telemetry::launch::{TARGET, is_logged, span};
+use proffer_support::telemetry::launch::{TARGET, is_logged, span};
 use proffer_types::LaunchId;
 use proffer_types::event::LaunchOrder;
 use tracing::span::EnteredSpan;

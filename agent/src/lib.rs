@@ -10,6 +10,7 @@ pub mod core;
 mod data;
 pub mod detect;
 pub mod discovery;
+pub mod dns;
 pub mod driver;
 mod effects;
 mod executors;

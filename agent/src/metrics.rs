@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use nix::time::ClockId;
-use proffer_telemetry::metrics::{Catalogue, Counters};
+use proffer_support::telemetry::metrics::{Catalogue, Counters};
 use proffer_types::{LaunchId, Reason, TaskState};
 use proffer_wire::admin::v1::NodeUsage;
 use proffer_wire::agent::v1::AgentFigures;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proffer_settings::{Reader, parse_bool};
+use proffer_support::settings::{Reader, parse_bool};
 use proffer_types::text;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};

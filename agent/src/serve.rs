@@ -167,7 +167,9 @@ async fn readyz(State(handle): State<Handle>) -> Answer {
 
 async fn metrics(State(handle): State<Handle>) -> Answer {
     match handle.metrics().await {
-        Some(text) => (StatusCode::OK, [(CONTENT_TYPE, proffer_telemetry::metrics::CONTENT_TYPE)], text),
+        Some(text) => {
+            (StatusCode::OK, [(CONTENT_TYPE, proffer_support::telemetry::metrics::CONTENT_TYPE)], text)
+        }
         None => answer(StatusCode::SERVICE_UNAVAILABLE, &Value::Null),
     }
 }

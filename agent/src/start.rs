@@ -10,7 +10,7 @@ use proffer_containerizer::{
     Cause, DiskRule, End, Error, Event, InstanceId, Isolation, KillSent, Options, SeccompProfiles, Users,
     make_room, remove_all,
 };
-use proffer_telemetry::{Level, service};
+use proffer_support::telemetry::{Level, service};
 use proffer_types::{AgentInfo, BootId, LaunchId, Role, features};
 use proffer_wal::FsDisk;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -48,7 +48,7 @@ const COVERS: &[&str] = &["/etc/proffer", "/var/lib/proffer"];
 /// # Errors
 /// Whatever keeps it from starting or going on, for people.
 pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
-    let level = proffer_telemetry::init(config.log_format, &config.log)?;
+    let level = proffer_support::telemetry::init(config.log_format, &config.log)?;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), ?config, "proffer-agent starts");
     check_role_dirs(&config)?;
     allow_descriptors();

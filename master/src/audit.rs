@@ -10,14 +10,14 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use proffer_records::AuditLine;
+use proffer_records::text::time;
 use proffer_registry::{Change, Registry};
 use proffer_types::access::{AccessOrder, Action};
 use proffer_types::call::Call;
 use proffer_types::claim::ClaimOrder;
 use proffer_types::command::{Command, Entry};
 use proffer_types::{AgentId, Caller, CallerKind, CellTag};
-use proffer_view::AuditLine;
-use proffer_view::text::time;
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -274,7 +274,7 @@ mod tests {
     use std::fs::{self, OpenOptions};
     use std::io::Write;
 
-    use proffer_view::verify_audit;
+    use proffer_records::verify_audit;
 
     use super::*;
 

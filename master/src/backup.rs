@@ -11,9 +11,9 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use proffer_identity::seal::{ClusterKey, Context, key_number};
+use proffer_records::text::now_ms;
 use proffer_registry::Registry;
 use proffer_types::{ClusterId, level};
-use proffer_view::text::now_ms;
 use proffer_wire::log::{decode_segment, encode_segment};
 use sha2::{Digest, Sha256};
 

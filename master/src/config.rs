@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 use proffer_broker::preemption;
 use proffer_identity::keyring;
-use proffer_settings::{Problems, Reader, parse_bool, parse_dir, parse_number};
-use proffer_telemetry::Format;
+use proffer_support::settings::{Problems, Reader, parse_bool, parse_dir, parse_number};
+use proffer_support::telemetry::Format;
 use proffer_types::limits;
 use proffer_types::text::{bare, parse_address, parse_listen};
 
@@ -249,11 +249,11 @@ impl Config {
             scaling: crate::scaling::Config::read(&mut reader),
             log: reader
                 .get("log", |text| {
-                    proffer_telemetry::check(text)
+                    proffer_support::telemetry::check(text)
                         .map(|()| text.to_owned())
                         .map_err(|error| error.to_string())
                 })
-                .unwrap_or_else(|| proffer_telemetry::DEFAULT_FILTER.into()),
+                .unwrap_or_else(|| proffer_support::telemetry::DEFAULT_FILTER.into()),
             log_format: match reader.get("log-json", parse_bool) {
                 Some(true) => Format::Json,
                 Some(false) | None => Format::Text,
@@ -334,7 +334,7 @@ impl Config {
 
 impl Flags {
     /// Every key with what flag or variable said.
-    fn list(&self) -> proffer_settings::Flags<'_> {
+    fn list(&self) -> proffer_support::settings::Flags<'_> {
         [
             ("id", &self.id),
             ("listen", &self.listen),

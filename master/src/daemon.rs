@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use proffer_telemetry::service;
+use proffer_support::telemetry::service;
 use proffer_types::{MasterId, Sight, level, limits};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -31,7 +31,7 @@ const DISK_CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// A port that is taken; a data directory that is another's, damaged, in use or of a newer version; anything that
 /// makes going on impossible later.
 pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
-    let level = proffer_telemetry::init(config.log_format, &config.log)?;
+    let level = proffer_support::telemetry::init(config.log_format, &config.log)?;
     if !config.listen.ip().is_loopback() && !config.secure {
         warn!(
             listen = %config.listen,
@@ -201,7 +201,7 @@ async fn report_life(handle: Handle) {
 }
 
 /// Takes up what may change while the master runs: how much is logged, and the certificate for browsers.
-fn reload(flags: &Flags, level: &proffer_telemetry::Level, security: &Security) {
+fn reload(flags: &Flags, level: &proffer_support::telemetry::Level, security: &Security) {
     service::reloading();
     match Config::load(flags) {
         Ok(config) => {

@@ -1,7 +1,7 @@
-//! Logs each committed step of a launch in its [span](proffer_telemetry::launch), on the leader.
+//! Logs each committed step of a launch in its [span](proffer_support::telemetry::launch), on the leader.
 
 use proffer_registry::{Change, Registry};
-use proffer_telemetry::launch::{TARGET, is_logged, span};
+use proffer_support::telemetry::launch::{TARGET, is_logged, span};
 use tracing::debug;
 
 use crate::replica::Watch;

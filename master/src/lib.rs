@@ -22,4 +22,4 @@ pub mod security;
 pub mod serve;
 mod stopwatch;
 
-use proffer_reads::{events, explain, rows, seen};
+use proffer_queries::{events, explain, rows, seen};

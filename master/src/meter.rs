@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use proffer_broker::{EndedOffer, OfferEnd};
 use proffer_registry::PreemptionStep;
-use proffer_telemetry::metrics::{Catalogue, Counters, Durations};
+use proffer_support::telemetry::metrics::{Catalogue, Counters, Durations};
 use proffer_types::{AgentId, Reason, Role, Status, TaskState};
 use proffer_wire::agent::v1::AgentFigures;
 

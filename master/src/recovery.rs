@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use proffer_identity::seal::ClusterKey;
 use proffer_raft::found::{self, Content, DirLock, Image};
+use proffer_records::text::{age, now_ms};
 use proffer_registry::Registry;
 use proffer_types::{Master, MasterId, TaskState};
-use proffer_view::text::{age, now_ms};
 use proffer_wire::log::{decode_entry, decode_segment, encode_segment};
 
 use crate::audit;

@@ -7,12 +7,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use proffer_broker::{Broker, Effect, EndedOffer, Lost, Settings, Tag};
 use proffer_raft::{Entry as LogEntry, Outcome, Role as RaftRole, RoleChange};
+use proffer_records::AuditLine;
 use proffer_registry::{AccessChange, Change, Registry};
 use proffer_types::call::{Call, ConnectionId, MasterChange, ReplyId};
 use proffer_types::command::{AdminId, Command, Entry};
 use proffer_types::event::{Refused, StreamEnd};
 use proffer_types::{Caller, ClusterId, ClusterTime, Epoch, Master, MasterId, RequestId, Sight, level};
-use proffer_view::AuditLine;
 
 use crate::audit;
 use crate::events::{self, Event};

@@ -7,7 +7,7 @@ from pathlib import Path
 from cluster import PROFFER, Cluster, until
 
 HERE = Path(__file__).resolve().parent
-SOURCE = str(HERE.parents[1] / "crates/catalog/packages/postgresql")
+SOURCE = str(HERE.parents[1] / "crates/workloads/packages/packages/postgresql")
 PREVIOUS = str(HERE / "postgresql-ffd024bd")
 
 

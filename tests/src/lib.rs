@@ -3,5 +3,6 @@
 
 pub mod chaos;
 pub mod cluster;
+pub mod escapes;
 pub mod load;
 pub mod sim;

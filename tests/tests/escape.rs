@@ -109,7 +109,7 @@ async fn no_task_gets_out_of_its_container() {
     let canary = place.path().join("file");
     fs::write(&canary, "song").expect("canary");
     fs::set_permissions(place.path(), fs::Permissions::from_mode(0o755)).expect("chmod");
-    let _shared = proffer_probes::HostMemory::make().expect("a segment of the host's");
+    let _shared = proffer_tests::escapes::HostMemory::make().expect("a segment of the host's");
     let profiles = tempfile::Builder::new().prefix("proffer-profiles-").tempdir().expect("profiles");
     fs::write(profiles.path().join("open.json"), OPEN).expect("a profile");
 
@@ -143,8 +143,9 @@ async fn no_task_gets_out_of_its_container() {
         assert_eq!((ended.state, ended.exit_code), (TaskState::Finished, Some(0)), "{task}: {ended:?}");
         let output = good(cluster.run(LIMIT, &["task", "logs", "--stream", "stdout", task]).await);
         let lines: Vec<&str> = output.lines().collect();
-        let others: Vec<&&str> = lines.iter().filter(|line| !proffer_probes::is_refused(line)).collect();
-        let whole = others.is_empty() && lines.len() == proffer_probes::ATTEMPTS.len();
+        let others: Vec<&&str> =
+            lines.iter().filter(|line| !proffer_tests::escapes::is_refused(line)).collect();
+        let whole = others.is_empty() && lines.len() == proffer_tests::escapes::ATTEMPTS.len();
         assert!(whole, "{task}: {others:#?} of {lines:#?}");
         assert_eq!(fs::read_to_string(&canary).expect("the canary"), "song", "{task}");
     }

@@ -113,7 +113,7 @@ pub enum Effect {
     /// Stop making things for a launch, and let go of what was made.
     Unmake(LaunchId),
     /// Change and scan the persistent volumes, then call [`Core::on_volumes`]. One job is out at a time.
-    Volumes(proffer_volumes::Job),
+    Volumes(proffer_disks::volumes::Job),
     /// Start a container under this supervisor.
     Launch { order: Box<LaunchOrder>, instance: InstanceId },
     /// Start the containers of a group under this supervisor: all of them, or none.

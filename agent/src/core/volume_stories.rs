@@ -1,8 +1,8 @@
 //! Launches with persistent volumes.
 
+use proffer_disks::volumes::{Access, Held, Inventory, Job, Step, Transfer};
 use proffer_types::event::Group;
 use proffer_types::volume::{Mount, VolumeGoal, VolumeInfo, VolumeName, VolumeRecord};
-use proffer_volumes::{Access, Held, Inventory, Job, Step, Transfer};
 
 use super::*;
 

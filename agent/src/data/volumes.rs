@@ -4,9 +4,9 @@ use std::io::{self, BufWriter, Read, Write};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use proffer_disks::volumes::Transfer;
 use proffer_images::{RestoreError, Totals};
 use proffer_types::volume::{VolumeInfo, VolumeName};
-use proffer_volumes::Transfer;
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::agent::v1::DataRequest;
 use proffer_wire::agent::v1::data_chunk::Answer;

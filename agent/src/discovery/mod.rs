@@ -21,9 +21,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::dns::{Addresses, DNS_PORT};
 use proffer_client::leader::Leader;
 use proffer_containerizer::{Isolation, Options};
-use proffer_dns::{Addresses, DNS_PORT};
 use proffer_types::container::Network;
 use proffer_wal::{FsDisk, write_atomic};
 use proffer_wire::agent::v1 as pb;

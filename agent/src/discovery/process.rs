@@ -14,9 +14,9 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 use std::{env, io};
 
+use crate::dns::{Addresses, DNS_PORT, PROXY_PORT, Shared, VIP_PREFIX};
 use anyhow::{Context, Result, bail};
 use proffer_containerizer::{Ipv4Net, LocalRedirects, Protocol, Redirect, has_supervisors};
-use proffer_dns::{Addresses, DNS_PORT, PROXY_PORT, Shared, VIP_PREFIX};
 use proffer_wire::from_proto;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
@@ -193,7 +193,7 @@ async fn serve(mut arguments: impl Iterator<Item = OsString>) -> Result<()> {
     let mut follower =
         Follower { files, upstreams, table, state: state.clone(), address, vips: None, warned: false };
     follower.refresh().await;
-    let mut dns = tokio::spawn(proffer_dns::serve_dns(udp, tcp, Addresses::around(address), state));
+    let mut dns = tokio::spawn(crate::dns::serve_dns(udp, tcp, Addresses::around(address), state));
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + TICK, TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -247,7 +247,7 @@ impl Follower {
             }
         }
         let upstreams = match &self.upstreams[..] {
-            [] => proffer_dns::name_servers(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default()),
+            [] => crate::dns::name_servers(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default()),
             given => given.to_vec(),
         };
         let masters = fs::read(self.files.masters()).ok().and_then(|text| serde_json::from_slice(&text).ok());
@@ -278,7 +278,7 @@ impl Follower {
         let listener = listener.with_context(|| format!("listen on {address}:{PROXY_PORT}"))?;
         let redirects = vip_redirects(Addresses::around(address), address);
         let vips = LocalRedirects::install(&format!("vips-{:08x}", address.to_bits()), &redirects)?;
-        tokio::spawn(proffer_dns::serve_vips(listener, self.state.clone()));
+        tokio::spawn(crate::dns::serve_vips(listener, self.state.clone()));
         Ok(vips)
     }
 }

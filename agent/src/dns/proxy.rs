@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use crate::{Addresses, Shared, sample};
+use crate::dns::{Addresses, Shared, sample};
 
 /// The most connections. Further ones are reset.
 const CONNECTIONS_MAX: usize = 16_384;

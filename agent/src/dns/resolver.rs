@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 
-use crate::DNS_PORT;
+use crate::dns::DNS_PORT;
 
 /// The argument of a `nameserver` line.
 fn name_server(line: &str) -> Option<&str> {

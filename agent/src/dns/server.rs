@@ -14,9 +14,9 @@ use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseI
 use hickory_server::zone_handler::MessageResponseBuilder;
 use tokio::net::{TcpListener, UdpSocket};
 
-use crate::forward::Forwarder;
-use crate::zone::Answer;
-use crate::{Addresses, Shared, sample};
+use crate::dns::forward::Forwarder;
+use crate::dns::zone::Answer;
+use crate::dns::{Addresses, Shared, sample};
 
 /// How long clients may cache a response, also a negative one (seconds).
 const TTL: u32 = 5;

@@ -12,8 +12,8 @@ use proffer_types::{AgentId, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
-use crate::zone::Answer;
-use crate::*;
+use crate::dns::zone::Answer;
+use crate::dns::*;
 
 fn ip(n: u64) -> IpAddr {
     Ipv4Addr::from_bits(0x0a00_0000 + u32::try_from(n).unwrap()).into()

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use proffer_types::discovery::{NamedPort, Record, TaskRecord, is_label};
 
-use crate::addresses::{Addresses, VIP_SLOTS, hash};
+use crate::dns::addresses::{Addresses, VIP_SLOTS, hash};
 
 /// Slots that are kept for VIPs without tasks, as long as no more than this many are taken.
 const SLOTS_KEPT: usize = VIP_SLOTS as usize / 2;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Once;
 
-use proffer_dns::{Addresses, with_name_server};
+use crate::dns::{Addresses, with_name_server};
 use proffer_types::container::{Container, File, Network};
 
 use super::hosts;

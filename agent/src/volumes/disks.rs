@@ -3,11 +3,11 @@
 use std::path::Component;
 
 use anyhow::{Context, Result, ensure};
-use proffer_settings::parse_dir;
+use proffer_disks::volumes::{ExtraDisk, Store};
+use proffer_support::settings::parse_dir;
 use proffer_types::Resources;
 use proffer_types::resources::{bytes, parse_bytes};
 use proffer_types::volume::check_component;
-use proffer_volumes::{ExtraDisk, Store};
 
 use crate::detect;
 

@@ -6,14 +6,14 @@ use std::sync::{Arc, Weak, mpsc as jobs};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use proffer_disks::volumes::{Access, Inventory, Job, Step, Transfer};
 use proffer_types::volume::{VolumeInfo, VolumeName};
-use proffer_volumes::{Access, Inventory, Job, Step, Transfer};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::make::News;
 
 pub(crate) use disks::{offered, parse_disks};
-pub use proffer_volumes::{ExtraDisk, Store};
+pub use proffer_disks::volumes::{ExtraDisk, Store};
 
 /// How often the disks are scanned, and failed steps retried.
 pub(crate) const SCAN_PERIOD: Duration = Duration::from_secs(10);

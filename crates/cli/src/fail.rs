@@ -87,7 +87,7 @@ impl From<AdminError> for Failure {
                     .next("upgrade them, then run `proffer admin finish-upgrade`")
             }
             AdminError::Refused { refused, .. } => {
-                Self::new(code_of(refused), what).next(proffer_view::advice(&refused.reason))
+                Self::new(code_of(refused), what).next(proffer_records::advice(&refused.reason))
             }
             AdminError::Malformed { .. } => {
                 Self::new(Code::Failed, what).next("compare the versions of `proffer` and of the masters")

@@ -91,7 +91,7 @@ pub(crate) async fn agent(cluster: &Cluster, given: &str, how: Use) -> Result<Ag
             Ok(_) => return Err(other_cell("agent", given, cluster.cell())),
             Err(error) if error.refused().is_some_and(|refused| refused.reason == "AGENT_GONE") => {
                 let what = format!("agent {} is gone: an operator has removed it", text::clean(given));
-                return Err(Failure::new(Code::NotFound, what).next(proffer_view::advice("AGENT_GONE")));
+                return Err(Failure::new(Code::NotFound, what).next(proffer_records::advice("AGENT_GONE")));
             }
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error.into()),

@@ -5,11 +5,11 @@ mod env_file;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proffer_types::text::{parse_addresses, parse_duration_ms};
-pub(crate) use proffer_view::run::parse::{
+pub(crate) use proffer_records::run::parse::{
     Mounted, Published, cpus, download, mounted, network, publish, role, secret_file, secret_variable,
     signal, size,
 };
+use proffer_types::text::{parse_addresses, parse_duration_ms};
 
 use crate::ids::TaskName;
 pub(crate) use env_file::{EnvFile, env_file};
@@ -25,9 +25,9 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 /// A wall time in milliseconds since 1970: RFC 3339, or a duration from now.
 pub(crate) fn moment(text: &str) -> Result<u64, String> {
     if let Ok(ahead_ms) = parse_duration_ms(text) {
-        return Ok(proffer_view::text::now_ms().saturating_add(ahead_ms));
+        return Ok(proffer_records::text::now_ms().saturating_add(ahead_ms));
     }
-    proffer_view::text::parse_time(text).ok_or_else(|| {
+    proffer_records::text::parse_time(text).ok_or_else(|| {
         format!("`{text}` is neither a time such as 2026-12-24T02:00:00Z nor one from now, as in 8h")
     })
 }

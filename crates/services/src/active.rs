@@ -8,8 +8,8 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use proffer_client::rows::TaskFilter;
 use proffer_client::{AdminClient, Event as ClusterEvent, EventStream, Handle};
+use proffer_deployments::{Desired, Failure, InstanceId, Notice, TaskId};
 use proffer_marathon::Options;
-use proffer_planner::{Desired, Failure, InstanceId, Notice, TaskId};
 use proffer_types::FrameworkInfo;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::task::{JoinSet, coop::unconstrained};
@@ -57,7 +57,7 @@ pub(crate) struct Session {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Agents(Listing),
-    Obstacles(std::collections::BTreeMap<proffer_marathon::PathId, proffer_planner::Obstacle>),
+    Obstacles(std::collections::BTreeMap<proffer_marathon::PathId, proffer_deployments::Obstacle>),
     /// An Accept has changed reservations or volumes, or has tried to.
     Converted,
     /// The offer was no longer valid.
@@ -348,7 +348,7 @@ impl Active {
         }
         let began = Instant::now();
         self.edge.before_plan(&self.desired, &mut self.tasks.actual, now);
-        let mut plan = proffer_planner::plan(&self.desired, &self.tasks.actual, now);
+        let mut plan = proffer_deployments::plan(&self.desired, &self.tasks.actual, now);
         self.tasks.actual.apply(&plan, now);
         if !plan.revive.is_empty() {
             // Whether a service states its demand depends on what is free.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proffer_client::rows::AgentRow;
 use proffer_client::volumes::{Reservation, Volume, VolumeFilter};
 use proffer_client::{AdminClient, Offer};
-use proffer_planner::{Actual, Agent, VolumeState};
+use proffer_deployments::{Actual, Agent, VolumeState};
 use proffer_types::resources::milli;
 use proffer_types::{AttributeValue, Quantities, Resources, Role};
 use proffer_wire::from_proto::reserved_amounts;
@@ -141,9 +141,16 @@ pub(crate) async fn poll(
     }
 }
 
-fn volume(row: &Volume) -> proffer_planner::Volume {
+fn volume(row: &Volume) -> proffer_deployments::Volume {
     let (name, host, state) = (row.name.clone(), row.hostname.clone(), VolumeState::named(&row.state));
-    proffer_planner::Volume { name, uid: row.uid, agent: row.agent_id, host, bytes: row.size_bytes, state }
+    proffer_deployments::Volume {
+        name,
+        uid: row.uid,
+        agent: row.agent_id,
+        host,
+        bytes: row.size_bytes,
+        state,
+    }
 }
 
 /// Reserves `amounts` of `resources` as the masters did. Nothing happens if the lists were read at different times

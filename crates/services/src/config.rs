@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 use ipnet::IpNet;
-use proffer_settings::{Problems, Reader, parse_bool, parse_number};
-use proffer_telemetry::Format;
+use proffer_support::settings::{Problems, Reader, parse_bool, parse_number};
+use proffer_support::telemetry::Format;
 use proffer_types::Role;
 use proffer_types::names::check_name;
 use proffer_types::text::{parse_addresses, parse_listen};
@@ -96,7 +96,9 @@ impl Config {
             _ => Err("must be the absolute path of a file that contains the token".to_owned()),
         };
         let filter = |text: &str| {
-            proffer_telemetry::check(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+            proffer_support::telemetry::check(text)
+                .map(|()| text.to_owned())
+                .map_err(|error| error.to_string())
         };
         let port = |text: &str| parse_number(text, 1, u16::MAX.into()).map(|port| port as u16);
         let is_advertised = |text: &str| match text {
@@ -119,7 +121,9 @@ impl Config {
             edge_bind_advertised: reader.get("edge-bind", is_advertised).unwrap_or(false),
             edge_certificate: reader.get("edge-certificate", secret),
             edge_trusted_proxies: reader.get("edge-trusted-proxies", parse_networks),
-            log: reader.get("log", filter).unwrap_or_else(|| proffer_telemetry::DEFAULT_FILTER.into()),
+            log: reader
+                .get("log", filter)
+                .unwrap_or_else(|| proffer_support::telemetry::DEFAULT_FILTER.into()),
             log_format: match reader.get("log-json", parse_bool) {
                 Some(true) => Format::Json,
                 Some(false) | None => Format::Text,
@@ -142,7 +146,7 @@ fn parse_networks(text: &str) -> Result<Vec<(IpAddr, u8)>, String> {
 
 impl Flags {
     /// Every key with the value of its flag or variable.
-    fn list(&self) -> proffer_settings::Flags<'_> {
+    fn list(&self) -> proffer_support::settings::Flags<'_> {
         [
             ("masters", &self.masters),
             ("token-file", &self.token_file),

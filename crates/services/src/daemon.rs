@@ -10,7 +10,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use proffer_client::credentials::{self, Credentials};
 use proffer_client::{AdminClient, Ended, Handle, Options, Scheduler};
-use proffer_telemetry::{Level, metrics, service};
+use proffer_support::telemetry::{Level, metrics, service};
 use proffer_types::{FrameworkInfo, Role, limits};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -35,7 +35,7 @@ const THREADS: usize = 4;
 /// # Errors
 /// The log, the signals or the port for metrics cannot be set up.
 pub fn run(flags: &Flags, config: &Config) -> anyhow::Result<()> {
-    let level = proffer_telemetry::init(config.log_format, &config.log)?;
+    let level = proffer_support::telemetry::init(config.log_format, &config.log)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(THREADS).enable_all().build()?;
     // The event loop runs on this thread, and so never delays a worker.
     let result = runtime.block_on(Box::pin(serve(flags, config, &level)));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_client::{Demand, Shape};
-use proffer_planner::{Actual, Plan, Unmet};
+use proffer_deployments::{Actual, Plan, Unmet};
 use proffer_types::demand::SHAPES_MAX;
 use proffer_types::{AgentId, Quantities, Ranges};
 
@@ -13,7 +13,7 @@ pub(crate) type Shapes = BTreeMap<String, Option<Vec<Shape>>>;
 /// The demand of each role that has one. Call it before packages add their roles to `plan`.
 pub(crate) fn of(plan: &Plan, actual: &Actual, packages: &Shapes) -> BTreeMap<String, Demand> {
     let mut all: Shapes = plan.roles.iter().map(|role| (role.clone(), None)).collect();
-    for (role, unmet) in proffer_planner::unmet(plan, actual) {
+    for (role, unmet) in proffer_deployments::unmet(plan, actual) {
         all.insert(role, unmet.into_iter().map(shape).collect());
     }
     for (role, more) in packages {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use proffer_deployments::{InstanceId, Notice, State, TaskId};
 use proffer_marathon::Service;
-use proffer_planner::{InstanceId, Notice, State, TaskId};
 use proffer_types::Reason;
 
 /// A change that the current [`View`](crate::View) already includes.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use proffer_client::Handle;
+use proffer_deployments::{Actual, Desired, InstanceId, TaskId};
 use proffer_marathon::{PathId, Service, Version};
-use proffer_planner::{Actual, Desired, InstanceId, TaskId};
 use proffer_types::checks::CheckResult;
 use proffer_types::{AgentId, CellTag};
 use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};

@@ -1,4 +1,4 @@
-//! `proffer-services`: the framework that keeps services running. `proffer-planner` makes its decisions; this crate
+//! `proffer-services`: the framework that keeps services running. `proffer-deployments` makes its decisions; this crate
 //! stores the desired state, feeds the planner with the cluster's events, and performs the plans.
 
 mod active;
@@ -14,6 +14,7 @@ mod metrics;
 mod offers;
 mod packages;
 mod quota;
+pub mod router;
 #[cfg(test)]
 mod simulated;
 mod stock;

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use proffer_deployments::State;
 use proffer_marathon::status::Status;
-use proffer_planner::State;
-use proffer_telemetry::metrics::{Catalogue, Counters, Durations, Gauges};
+use proffer_support::telemetry::metrics::{Catalogue, Counters, Durations, Gauges};
 use tokio::sync::watch;
 
 use crate::handle::View;
@@ -98,7 +98,7 @@ fn gauges(view: Option<&View>, now: u64) -> Catalogue {
     let mut statuses = Vec::new();
     let (mut wanted, mut running, mut healthy) = (0, 0, 0);
     for (id, service) in desired.tree().services() {
-        statuses.push(proffer_planner::status(desired, actual, id, now));
+        statuses.push(proffer_deployments::status(desired, actual, id, now));
         wanted += service.spec.instances();
         for instance in actual.instances(id).filter(|instance| instance.state() == State::Running) {
             let spec = &desired.configuration(id, instance.id.config()).unwrap_or(service).spec;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use proffer_client::{Accepted, CallError, Demand, Handle, Launch, Member, Offer, Operation, Step};
+use proffer_deployments::{self as planner, Desired, InstanceId, Plan};
 use proffer_marathon::{PathId, Spec, Version};
-use proffer_planner::{self as planner, Desired, InstanceId, Plan};
 use proffer_types::text::hex;
 use proffer_types::{FrameworkInfo, OfferId, Resources, Role, TaskId, TaskLaunch};
 use tokio::sync::mpsc;
@@ -424,8 +424,8 @@ impl Roles {
 #[cfg(test)]
 mod tests {
     use proffer_client::{Refused, RefusedKind, RefusedTask};
+    use proffer_deployments::Request;
     use proffer_marathon::parse_app;
-    use proffer_planner::Request;
     use proffer_types::{AgentId, CellTag, LaunchId};
     use serde_json::json;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_client::AdminClient;
+use proffer_deployments::Obstacle;
 use proffer_marathon::status::Cause;
-use proffer_planner::Obstacle;
 use proffer_types::{Quantities, Role};
 use tokio::sync::{mpsc, watch};
 
@@ -33,7 +33,8 @@ pub(crate) async fn poll(
         for service in view.actual.waiting_services().filter_map(|id| view.desired.tree().get(id)) {
             let spec = &service.spec;
             let is_public = !spec.accepts("*") && !spec.accepts(spec.role());
-            let role = if is_public { proffer_planner::public_role(spec) } else { spec.role().to_owned() };
+            let role =
+                if is_public { proffer_deployments::public_role(spec) } else { spec.role().to_owned() };
             let (Ok(role), need) = (Role::new(&role), spec.resources()) else {
                 continue;
             };

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use clap::Parser;
 use proffer_client::{Options, Scheduler};
+use proffer_deployments::Request;
 use proffer_marathon::{PathId, parse_app};
-use proffer_planner::Request;
 use proffer_testkit::{Scenario, State};
 use proffer_types::{FrameworkInfo, Role, Task};
 use serde_json::json;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use proffer_client::{Conversion, Labels, NewVolume};
+use proffer_deployments::{Amounts, Binding, Chore, Owner, Pools, Storage};
 use proffer_marathon::PathId;
-use proffer_planner::{Amounts, Binding, Chore, Owner, Pools, Storage};
 use proffer_types::resources::ScalarKind;
 use proffer_types::{Attribution, Quantities, Ranges, Resources, Role};
 
@@ -122,7 +122,7 @@ impl Stock {
         Some(held).filter(|held| !held.is_empty())
     }
 
-    fn create(&mut self, volume: &proffer_planner::NewVolume) -> Result<Conversion, String> {
+    fn create(&mut self, volume: &proffer_deployments::NewVolume) -> Result<Conversion, String> {
         let (bytes, disk) = (volume.bytes, volume.disk.as_deref().unwrap_or_default());
         let from = self.free.filter(|attribution| pool(attribution) == volume.pool).disk_for(
             &self.role,
@@ -166,7 +166,7 @@ mod tests {
         let wanted = pools(&Resources::parse("cpus:0.5;cpus(db):1;mem:64MiB;ports:[31003-31003]").unwrap());
         let (name, disk) = ("db/db_pg.2.data".into(), Some("ssd".into()));
         let volume =
-            proffer_planner::NewVolume { name, bytes: 1 << 20, shared: false, disk, pool: "*".into() };
+            proffer_deployments::NewVolume { name, bytes: 1 << 20, shared: false, disk, pool: "*".into() };
         let launch = |free: &Resources, create, wanted: &Pools| {
             let binding = Binding { owner: owner.clone(), create };
             Stock { role: role.clone(), free: free.clone() }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_client::TaskView;
 use proffer_client::rows::TaskRow;
+use proffer_deployments::{Actual, Desired, Failure, Instance, Report, State, TaskId, ports_in_order};
 use proffer_marathon::{PathId, Version};
-use proffer_planner::{Actual, Desired, Failure, Instance, Report, State, TaskId, ports_in_order};
 use proffer_types::checks::{CheckKind, CheckResult};
 use proffer_types::{AgentId, CellTag, LaunchId, Reason, Status, TaskState};
 
@@ -186,7 +186,7 @@ impl Tasks {
         self.checks.insert(task.clone(), results.into());
     }
 
-    fn about(&self, desired: &Desired, instance: &proffer_planner::InstanceId, agent: u64) -> About {
+    fn about(&self, desired: &Desired, instance: &proffer_deployments::InstanceId, agent: u64) -> About {
         let id = &instance.service;
         About {
             instance: instance.clone(),

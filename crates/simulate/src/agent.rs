@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_agent::core::{Config, Core, Effect};
+use proffer_lifecycle::InstanceId;
 use proffer_master::driver::{AgentStream, Handle};
-use proffer_node::InstanceId;
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::command::AdminId;
 use proffer_types::event::{AgentOrder, AgentReport, Refused};

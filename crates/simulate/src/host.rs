@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_agent::core::{Core, Effect, Need};
-use proffer_node::{End, Event, KillCause, KillSent};
+use proffer_disks::volumes::{Held, Inventory, Job, Step};
+use proffer_lifecycle::{End, Event, KillCause, KillSent};
 use proffer_types::checks::{CheckKind, CheckResult};
 use proffer_types::event::LaunchOrder;
 use proffer_types::volume::{VolumeInfo, VolumeName};
 use proffer_types::{LaunchId, TaskSpec};
-use proffer_volumes::{Held, Inventory, Job, Step};
 
 use crate::cluster::Shared;
 use crate::program::Program;

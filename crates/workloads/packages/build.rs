@@ -1,5 +1,7 @@
 //! Embeds `packages/` as the built-in repository.
 
+#![allow(clippy::disallowed_methods, reason = "only the library is free of I/O")]
+
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};

@@ -123,7 +123,7 @@ fn plant_in_plans(name: &str, first: u64, seeds: u64) -> Result<bool> {
         "--profile",
         "sim",
         "-p",
-        "proffer-plans",
+        "proffer-packages",
         "--lib",
         "histories",
     ]);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use proffer_view::{AuditLine, audit_hash};
+use proffer_records::{AuditLine, audit_hash};
 use tracing::{error, info};
 
 use super::{FILE, Message};
@@ -206,7 +206,7 @@ fn append_to(dir: &Path) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use proffer_view::verify_audit;
+    use proffer_records::verify_audit;
 
     use super::*;
 

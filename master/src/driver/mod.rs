@@ -16,7 +16,7 @@ pub(crate) use figures::Figures;
 pub use leader::Leader;
 pub(crate) use masters::Wish;
 pub use outbox::{AgentStream, FrameworkItem, FrameworkStream};
-pub use proffer_reads::{MasterView, Verdicts, View};
+pub use proffer_queries::{MasterView, Verdicts, View};
 pub use run::{Driver, MasterSettings};
 pub use simulated::{Proposals, Simulated};
 

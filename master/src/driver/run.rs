@@ -73,7 +73,7 @@ struct Glance {
     demands: Arc<proffer_broker::Demands>,
     offers: Arc<Vec<LiveOffer>>,
     connected: Arc<BTreeSet<AgentId>>,
-    volume_reports: proffer_reads::VolumeReports,
+    volume_reports: proffer_queries::VolumeReports,
     revocable: Arc<BTreeMap<AgentId, proffer_types::Resources>>,
 }
 

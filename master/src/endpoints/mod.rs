@@ -3,7 +3,7 @@
 mod publish;
 mod table;
 
-use proffer_reads::endpoints::has_ports;
+use proffer_queries::endpoints::has_ports;
 use proffer_types::discovery::DOMAIN;
 use proffer_types::{FrameworkId, Task};
 use proffer_wire::admin::v1 as pb;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proffer_telemetry::metrics::Catalogue;
+use proffer_support::telemetry::metrics::Catalogue;
 
 use crate::driver::View;
 
@@ -21,7 +21,7 @@ pub(super) fn add(list: &mut Catalogue, view: Option<&View>) {
         gauge("proffer_role_consumed", "What counts towards the quota of a role that has settings");
     let Some(view) = view.filter(|view| view.registry.roles().next().is_some()) else { return };
     let set: BTreeSet<&str> = view.registry.roles().map(|(role, _)| role.as_str()).collect();
-    for row in proffer_reads::roles::list(view).into_iter().filter(|row| set.contains(row.name.as_str())) {
+    for row in proffer_queries::roles::list(view).into_iter().filter(|row| set.contains(row.name.as_str())) {
         let name = row.name.as_str();
         weight.set(&[name], row.weight);
         share.set(&[name], row.share);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_telemetry::metrics::Catalogue;
+use proffer_support::telemetry::metrics::Catalogue;
 use proffer_types::resources::ScalarKind;
 use proffer_types::{AgentId, AgentService, TaskState};
 

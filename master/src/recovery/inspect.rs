@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use proffer_raft::found::{self, DirLock};
+use proffer_records::text::{clean, time};
 use proffer_registry::Registry;
 use proffer_types::TaskState;
-use proffer_view::text::{clean, time};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{self, Unlocked};

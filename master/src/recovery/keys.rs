@@ -9,10 +9,10 @@ use anyhow::{Context as _, bail};
 use proffer_identity::authority::Key;
 use proffer_identity::keyring::{self, Keyring, open_authority};
 use proffer_identity::seal::{ClusterKey, Context};
+use proffer_records::text::clean;
 use proffer_registry::Registry;
 use proffer_types::access::{KeyId, NodeRole, Protection, Secret};
 use proffer_types::{ClusterId, MasterId};
-use proffer_view::text::clean;
 
 use crate::config::Config;
 

@@ -1,9 +1,9 @@
 //! What opens the cluster after a backup was restored: whatever was revoked since then does so again.
 
+use proffer_records::text::{clean, time};
 use proffer_registry::Registry;
 use proffer_types::access::{Account, AccountToken, Node, NodeRole};
 use proffer_types::maintenance::Moment;
-use proffer_view::text::{clean, time};
 
 /// The valid credentials, for the operator to review. Empty if the cluster is not secured.
 pub(super) fn list(registry: &Registry, wall_ms: u64) -> String {

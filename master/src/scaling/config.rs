@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proffer_settings::{Reader, parse_number};
+use proffer_support::settings::{Reader, parse_number};
 
 use super::provider::Provider;
 

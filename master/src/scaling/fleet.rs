@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_reads::View;
+use proffer_queries::View;
 use proffer_registry::Registry;
 use proffer_types::access::{NodeRole, machine_name};
 use proffer_types::limits::GONE_AGENTS_MAX;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use proffer_reads::View;
+use proffer_queries::View;
 use proffer_registry::{Change, Registry};
 use proffer_types::access::{AccessOrder, MachineRecord};
 use proffer_types::claim::ClaimOrder;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proffer_identity::token::{Kind, Pin, Token};
+use proffer_records::text::now_ms;
 use proffer_registry::Registry;
 use proffer_types::access::{AccessOrder, JoinToken, MachineRecord, NodeKind, TokenId};
 use proffer_types::call::Call;
 use proffer_types::command::AdminId;
 use proffer_types::maintenance::{Moment, ServiceOrder};
 use proffer_types::{Action, AgentId, ClusterTime, Epoch, RequestId, Sight, level};
-use proffer_view::text::now_ms;
 use proffer_wire::scaling::v1 as pb;
 use proffer_wire::status;
 use tokio::task::JoinSet;
@@ -348,5 +348,5 @@ fn verdict(fleet: &Fleet, machines: &BTreeSet<String>, plan: &Plan, goal: &Goal)
         return Ok(());
     };
     let state = pb::Scaling { machines: progress(machines, plan), ..pb::Scaling::default() };
-    Err([vec![what], proffer_view::Scaling::from(state).kept()].concat().join(". Scaling "))
+    Err([vec![what], proffer_records::Scaling::from(state).kept()].concat().join(". Scaling "))
 }

@@ -1,6 +1,6 @@
 //! What operators ask. Everything is read from one view of the leader's state, which never changes under the reader.
 
-use proffer_reads::{roles, storage};
+use proffer_queries::{roles, storage};
 use proffer_types::command::Rejection;
 use proffer_types::event::DataAction;
 use proffer_types::{

@@ -1,8 +1,8 @@
 //! Predictions, and explanations of quota.
 
+use proffer_records::Explanation;
 use proffer_types::what_if::Scenario;
 use proffer_types::{Action, Object, Resources, Role, Sight};
-use proffer_view::Explanation;
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::status;
 use tokio::sync::Semaphore;
@@ -31,7 +31,7 @@ pub(super) async fn what_if(
         // The thread keeps running if the caller gives up.
         let _turn = turn;
         let registry = view.registry.whole().expect("the caller may view everything");
-        let response = proffer_reads::what_if::respond(registry, wanting, &scenario)?;
+        let response = proffer_queries::what_if::respond(registry, wanting, &scenario)?;
         Ok(pb::WhatIfResponse { view: Some(stamp(&view)), ..response })
     };
     read(predict).await?.map_err(refused)

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use http::Request;
 use hyper::body::Incoming;
+use proffer_records::text::clean;
 use proffer_types::access::{AccessOrder, KeyId, UnknownAgent};
 use proffer_types::event::{AgentReport, Hello};
 use proffer_types::{Rights, Sight, features};
-use proffer_view::text::clean;
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::{from_proto, status};
 use tokio::time::timeout;

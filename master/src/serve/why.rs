@@ -1,9 +1,9 @@
 //! Gathers what an explanation is made of.
 
 use proffer_broker::Verdict;
+use proffer_records::{Explanation, text};
 use proffer_types::command::Rejection;
 use proffer_types::{AgentId, FrameworkId, Sight, TaskId};
-use proffer_view::{Explanation, text};
 use proffer_wire::status;
 use tonic::Status;
 

@@ -4,7 +4,7 @@
 
 #![no_main]
 
-use proffer_catalog::template::{Escape, render};
+use proffer_packages::template::{Escape, render};
 use proffer_fuzz::bounded;
 use serde_json::{Value, json};
 

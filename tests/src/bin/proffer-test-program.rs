@@ -24,7 +24,7 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     // Before there is a runtime, whose descriptors would be taken for inherited ones.
     if let ["escape", canary] = args[..] {
-        proffer_probes::escape(canary.as_ref(), &proffer_probes::ATTEMPTS);
+        proffer_tests::escapes::escape(canary.as_ref(), &proffer_tests::escapes::ATTEMPTS);
         return ExitCode::SUCCESS;
     }
     serve(&args)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proffer_agent::core::{Config, Core, Effect, Identity, Need, Record};
-use proffer_node::{Event, Input, InstanceId, Size};
+use proffer_lifecycle::{Event, Input, InstanceId, Size};
 use proffer_simulate::Rng;
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{AgentOrder, AgentReport};

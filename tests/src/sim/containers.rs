@@ -1,7 +1,7 @@
 //! Joins the agents to their hosts, and plays the programs that run there.
 
 use proffer_agent::core::Record;
-use proffer_node::{CheckKind, CheckResult, Input, InstanceId};
+use proffer_lifecycle::{CheckKind, CheckResult, Input, InstanceId};
 use proffer_types::LaunchId;
 use proffer_types::event::{LaunchKind, LaunchOrder};
 

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_node::{Event, Input, Known, Size};
+use proffer_lifecycle::{Event, Input, Known, Size};
 use proffer_simulate::Rng;
 use proffer_types::{FrameworkId, LaunchId};
 

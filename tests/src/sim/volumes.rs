@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_disks::volumes::{Held, Inventory, Job, Step};
 use proffer_raft::Entry as LogEntry;
 use proffer_registry::Registry;
 use proffer_types::claim::{ClaimOrder, Conversion};
@@ -12,7 +13,6 @@ use proffer_types::command::{Command, Operation};
 use proffer_types::event::LaunchOrder;
 use proffer_types::volume::{VolumeInfo, VolumeName, VolumeState};
 use proffer_types::{AgentInfo, LaunchId, Quantities, Resources, features};
-use proffer_volumes::{Held, Inventory, Job, Step};
 
 use super::claims::is_shared;
 use super::world::{Happening, World};

@@ -1,7 +1,7 @@
 //! Images that were made to reach the node: refused with the reason, or harmless.
 //!
-//! What each step does with them alone is tested where it is done: layers in `crates/images/src/tests/layers.rs`, roots
-//! and working directories in `crates/launcher/tests/container/image.rs`.
+//! What each step does with them alone is tested where it is done: layers in `crates/runtime/images/src/tests/layers.rs`, roots
+//! and working directories in `crates/runtime/launcher/tests/container/image.rs`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -31,7 +31,7 @@ pub(crate) struct RunArgs {
     pub(crate) role: Role,
     /// Run only on agents that meet this: zone=a, rack!=r1, hostname:LIKE:web-.*, rack:UNLIKE:r[12], gpu:EXISTS or
     /// gpu:ABSENT. The field is `hostname` or an attribute. May be repeated.
-    #[arg(long, value_name = "FIELD=VALUE", value_parser = proffer_view::run::parse::constraint)]
+    #[arg(long, value_name = "FIELD=VALUE", value_parser = proffer_records::run::parse::constraint)]
     pub(crate) constraint: Vec<proffer_types::constraint::Constraint>,
     /// The Unix user. With an image also a number, UID:GID or NAME:GROUP [default: the image's, or nobody].
     #[arg(short, long, value_name = "USER[:GROUP]", value_parser = parse::id)]

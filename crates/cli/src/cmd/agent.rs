@@ -7,8 +7,8 @@ use proffer_client::admin::{DrainOptions, Error};
 use proffer_client::explain::ExplainSubject;
 use proffer_client::rows::{AgentRow, TaskFilter};
 use proffer_client::volumes::VolumeFilter;
+use proffer_records::Loss;
 use proffer_types::{AgentId, TaskState};
-use proffer_view::Loss;
 
 use super::Cluster;
 use crate::args::{AgentVerb, DrainArgs};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use proffer_view::verify_audit;
+use proffer_records::verify_audit;
 
 use crate::args::AuditVerb;
 use crate::args::access::Places;

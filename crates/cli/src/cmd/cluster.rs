@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proffer_client::scaling::{self, ScaleClusterRequest};
-use proffer_view::Scaling;
+use proffer_records::Scaling;
 
 use super::Cluster;
 use crate::args::Format;

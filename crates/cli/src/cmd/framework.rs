@@ -3,7 +3,7 @@
 use proffer_client::access::{self, GiveFramework, Order};
 use proffer_client::explain::ExplainSubject;
 use proffer_client::volumes::VolumeFilter;
-use proffer_view::Loss;
+use proffer_records::Loss;
 
 use super::Cluster;
 use crate::args::FrameworkVerb;

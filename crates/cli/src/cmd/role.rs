@@ -1,8 +1,8 @@
 //! `proffer role`
 
 use proffer_client::admin::Error;
+use proffer_records::Role;
 use proffer_types::roles::{RoleChange, RoleSettings};
-use proffer_view::Role;
 
 use super::Cluster;
 use crate::args::role::RoleVerb;

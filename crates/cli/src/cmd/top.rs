@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use proffer_client::interactive::{NodeUsage, TaskUsage};
 use proffer_client::rows::AgentRow;
+use proffer_records as view;
 use proffer_types::AgentId;
-use proffer_view as view;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -8,9 +8,9 @@ use proffer_client::orders::{
     AdoptVolumeRequest, CreateVolumeRequest, DestroyVolumeRequest, GrowVolumeRequest,
 };
 use proffer_client::volumes::VolumeFilter;
+use proffer_records::{Loss, Reservation, Volume, affected};
 use proffer_types::volume::VolumeName;
 use proffer_types::{AgentId, Resources};
-use proffer_view::{Loss, Reservation, Volume, affected};
 use tokio::time::Instant;
 
 use super::{Cluster, confirm};
@@ -138,7 +138,7 @@ pub(super) async fn choose(cluster: &Cluster, copy: &OneCopy) -> Result<Volume, 
         [] => {
             let place = copy.agent.as_ref().map(|agent| format!(" on agent {}", text::clean(agent)));
             let what = format!("there is no volume {name}{}", place.unwrap_or_default());
-            Err(Failure::new(Code::NotFound, what).next(proffer_view::advice("UNKNOWN_VOLUME")))
+            Err(Failure::new(Code::NotFound, what).next(proffer_records::advice("UNKNOWN_VOLUME")))
         }
         [first, rest @ ..] if rest.iter().all(|other| other.agent_id == first.agent_id) => Ok(first.clone()),
         _ => {

@@ -6,9 +6,9 @@ use std::path::Path;
 use proffer_client::roles::{Scenario, Workload};
 use proffer_client::rows::AgentRow;
 use proffer_marathon::{Operator, Options, Spec, Tree, Version, parse_document, read_json};
+use proffer_records::Prediction;
 use proffer_types::what_if::value_of;
 use proffer_types::{Quantities, Ranges, Role};
-use proffer_view::Prediction;
 
 use super::{Cluster, role, service, volume};
 use crate::args::role::WhatIfArgs;

@@ -81,9 +81,10 @@ fn date(answer: &Response<Vec<u8>>) -> Option<SystemTime> {
     Some(DateTimeParser::new().parse_timestamp(answer.headers().get(header::DATE)?.as_bytes()).ok()?.into())
 }
 
-async fn get(stream: impl proffer_http::Stream, path: &str) -> io::Result<Response<Vec<u8>>> {
+async fn get(stream: impl proffer_support::http::Stream, path: &str) -> io::Result<Response<Vec<u8>>> {
     let request = Request::get(path).header(header::HOST, "localhost").body(Default::default());
-    let (head, body) = proffer_http::send(stream, request.map_err(io::Error::other)?).await?.into_parts();
+    let (head, body) =
+        proffer_support::http::send(stream, request.map_err(io::Error::other)?).await?.into_parts();
     let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?;
     Ok(Response::from_parts(head, body.to_bytes().into()))
 }

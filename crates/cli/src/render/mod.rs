@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::args::Format;
 use crate::fail::{Code, Failure};
 
-pub(crate) use proffer_view::{
+pub(crate) use proffer_records::{
     Agent, Event, Executor, Explanation, Framework, Image, Master, Offer, Status, Task, text,
 };
 pub(crate) use table::{Cell, table};

@@ -1,9 +1,9 @@
 //! Packages and their installations for people.
 
-use proffer_catalog::template::{Escape, render};
-use proffer_catalog::{About, Package, Setting};
 use proffer_marathon::Decimal;
-use proffer_plans::records::{Detail, Endpoint, Pod, Preview, State, Summary};
+use proffer_packages::plan::records::{Detail, Endpoint, Pod, Preview, State, Summary};
+use proffer_packages::template::{Escape, render};
+use proffer_packages::{About, Package, Setting};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -186,7 +186,7 @@ pub(crate) fn describe(out: &Out, package: &Package) -> Result<(), Failure> {
     let mut record = json!(about);
     let commands: Vec<Value> =
         commands.iter().map(|command| json!({"name": command.name, "help": command.help})).collect();
-    proffer_catalog::merge(
+    proffer_packages::merge(
         &mut record,
         &json!({"requires": requires, "commands": commands, "options": package.settings()}),
     );

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use proffer_view::{Explanation, Status};
+use proffer_records::{Explanation, Status};
 
 use super::{table, text};
 

@@ -1,8 +1,8 @@
 //! The tables of roles and of predictions.
 
+use proffer_records::{Changed, Placement, Prediction, Role};
 use proffer_types::Quantities;
 use proffer_types::quota::show_amount;
-use proffer_view::{Changed, Placement, Prediction, Role};
 
 use super::{Cell, Out, Record, text};
 

@@ -1,8 +1,8 @@
 //! The tables of lists and objects.
 
 use comfy_table::Color;
+use proffer_records::{Agent, Executor, Framework, Image, Master, Offer, Task};
 use proffer_types::TaskState;
-use proffer_view::{Agent, Executor, Framework, Image, Master, Offer, Task};
 use serde_json::Value;
 
 use super::{Cell, Record, text};
@@ -210,8 +210,9 @@ impl Record for Agent {
             let removed = || ("then", "removed once it is disconnected".to_owned());
             lines.extend(drain.remove.then(removed));
         }
-        let window =
-            |window: &proffer_view::Window| ("window", format!("{} to {}", window.begins_at, window.ends_at));
+        let window = |window: &proffer_records::Window| {
+            ("window", format!("{} to {}", window.begins_at, window.ends_at))
+        };
         lines.extend(self.windows.iter().map(window));
         lines
             .extend([("live tasks", self.live_tasks.to_string()), ("total", text::amounts(&self.row.total))]);

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use comfy_table::Color;
+use proffer_records::{Reservation, Volume};
 use proffer_types::Resources;
-use proffer_view::{Reservation, Volume};
 
 use super::{Cell, Record, text};
 

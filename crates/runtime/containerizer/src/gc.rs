@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use proffer_quota::remove_tree;
+use proffer_disks::quota::remove_tree;
 use proffer_types::LaunchId;
 
 use crate::GcPolicy;

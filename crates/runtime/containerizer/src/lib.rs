@@ -34,11 +34,11 @@ use proffer_types::{FrameworkId, LaunchId};
 pub use error::{Error, LogError};
 pub use gc::{lack_of_room, make_room};
 pub use logs::{Chunk, LogReader, Stream};
+pub use proffer_lifecycle::{
+    Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Need, Oom, Provision,
+};
 pub use proffer_network::{
     Blocker, Ipv4Net, LocalRedirects, Protocol, Redirect, Watch, parse_subnet, watch_firewall,
-};
-pub use proffer_node::{
-    Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Need, Oom, Provision,
 };
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{

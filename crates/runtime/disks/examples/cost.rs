@@ -1,4 +1,4 @@
-//! What a limit costs: `cargo run --release -p proffer-quota --example cost -- DIRECTORY [COUNT]`, as root.
+//! What a limit costs: `cargo run --release -p proffer-disks --example cost -- DIRECTORY [COUNT]`, as root.
 //!
 //! In the directory it makes COUNT pairs of directories one after another, limits and releases each, and removes them. The
 //! first line has the same without limits.
@@ -10,7 +10,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use proffer_quota::Quotas;
+use proffer_disks::quota::Quotas;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use proffer_deployments::Deployment;
 use proffer_marathon::{Group, Invalid, Options, PathId, Service, Tree};
-use proffer_planner::Deployment;
 use proffer_types::access::Subtree;
 use proffer_types::{Action, Caller, Denied, Object, Rights, Role, authorise};
 use serde_json::Value;

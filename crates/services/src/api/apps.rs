@@ -1,7 +1,7 @@
 //! `/v2/apps`.
 
+use proffer_deployments::{Instance, State};
 use proffer_marathon::{Invalid, InvalidKind, PathId, Selector, Service, merge, parse_app, rollback_version};
-use proffer_planner::{Instance, State};
 use serde_json::{Value, json};
 
 use super::call::{Call, Kind, parse_version, path_id};

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proffer_client::api::Response;
+use proffer_deployments::{Deployment, Desired, Request, can_ever_fit};
 use proffer_marathon::status::Changed;
 use proffer_marathon::{Edit, Options, PathId, Service, Spec, Tree, Warning};
-use proffer_planner::{Deployment, Desired, Request, can_ever_fit};
 use serde_json::json;
 
 use super::access::Access;
@@ -166,7 +166,7 @@ pub(super) fn target(
     }
     for service in tree.changed_since(old).iter().filter_map(|id| tree.get(id)) {
         let labels =
-            proffer_edge::label_warnings(&service.spec).into_iter().map(|warning| warning.to_string());
+            crate::router::label_warnings(&service.spec).into_iter().map(|warning| warning.to_string());
         warnings.extend(unfit(view, &service.spec));
         warnings.extend(labels.map(|text| format!("{}: {text}", service.id())));
     }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use proffer_client::api::Response;
+use proffer_deployments::{Deployment, State, Step, StepAction, progress};
 use proffer_marathon::PathId;
 use proffer_marathon::status::Changed;
-use proffer_planner::{Deployment, State, Step, StepAction, progress};
 use proffer_types::checks::CheckKind;
 use serde_json::{Value, json};
 

@@ -62,10 +62,10 @@ fn preview(outcome: Outcome) -> Preview {
     let Outcome { deployment, old, new, .. } = &outcome;
     let service = |id: &PathId| {
         let action = deployment.changes.get(id).map_or(Action::Unchanged, |change| match change.action {
-            proffer_planner::Action::Start => Action::Create,
-            proffer_planner::Action::Scale => Action::Update,
-            proffer_planner::Action::Restart => Action::Restart,
-            proffer_planner::Action::Stop => Action::Remove,
+            proffer_deployments::Action::Start => Action::Create,
+            proffer_deployments::Action::Scale => Action::Update,
+            proffer_deployments::Action::Restart => Action::Restart,
+            proffer_deployments::Action::Stop => Action::Remove,
         });
         let instances = old.get(id).map_or(0, |service| service.spec.instances());
         Effect { instances, ..effect(id, action, &definition(old, id), &definition(new, id)) }

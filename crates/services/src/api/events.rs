@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use proffer_client::api::{Responder, Response};
+use proffer_deployments::{Deployment, Notice, State};
 use proffer_marathon::{PathId, Service};
-use proffer_planner::{Deployment, Notice, State};
 use proffer_types::Reason;
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at};

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use proffer_client::api::Response;
+use proffer_deployments::Refusal;
 use proffer_marathon::Invalid;
-use proffer_planner::Refusal;
 use proffer_types::Denied;
 use serde::Serialize;
 use serde_json::{Value, json};

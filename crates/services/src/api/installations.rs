@@ -5,7 +5,7 @@
 
 use proffer_client::roles::RoleRow;
 use proffer_marathon::{PathId, Tree};
-use proffer_plans::Installation;
+use proffer_packages::plan::Installation;
 use proffer_types::discovery::names_of_path;
 use proffer_types::quota::show_amount;
 use proffer_types::team::team_of;

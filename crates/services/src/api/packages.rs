@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use proffer_marathon::status::{self, Cause, Explanation, ServiceDetail};
 use proffer_marathon::{PathId, Version};
-use proffer_plans::records::{Detail, Install, PodState, Preview, Summary, Update};
-use proffer_plans::{Actual, Error, Installation, PodId, Provenance, Release, Survey, Verb};
+use proffer_packages::plan::records::{Detail, Install, PodState, Preview, Summary, Update};
+use proffer_packages::plan::{Actual, Error, Installation, PodId, Provenance, Release, Survey, Verb};
 use proffer_types::Role;
 use proffer_wire::from_proto::check_spec;
 use serde::de::DeserializeOwned;
@@ -115,7 +115,7 @@ fn body<T: DeserializeOwned>(call: &Call) -> Result<T, Fault> {
 fn merged(earlier: Option<&Installation>, options: &Value) -> Value {
     let mut given = earlier.map_or_else(|| json!({}), |earlier| earlier.release().given.clone());
     if !options.is_null() {
-        proffer_catalog::merge(&mut given, options);
+        proffer_packages::merge(&mut given, options);
     }
     given
 }
@@ -129,7 +129,7 @@ fn kept_options(earlier: &Installation, new: &Installation) -> Option<String> {
         .then(|| format!("{} keeps its earlier options for {}; {advice}", new.name, kept.join(", ")))
 }
 
-fn release(package: proffer_catalog::Package, given: Value) -> Result<Release, Error> {
+fn release(package: proffer_packages::Package, given: Value) -> Result<Release, Error> {
     if given.to_string().len() > OPTIONS_BYTES_MAX {
         return Err(Error::Invalid(format!("the options have more than {OPTIONS_BYTES_MAX} bytes")));
     }
@@ -352,7 +352,7 @@ pub(super) fn as_service(call: &Call, id: &PathId, verb: &[&str]) -> Option<Repl
         message,
         ..Explanation::default()
     };
-    let endpoint = |it: proffer_plans::records::Endpoint| status::Endpoint {
+    let endpoint = |it: proffer_packages::plan::records::Endpoint| status::Endpoint {
         task: pods.iter().find(|pod| pod.name == it.pod).and_then(|pod| pod.task.clone()),
         name: it.name,
         address: it.address,
@@ -362,7 +362,7 @@ pub(super) fn as_service(call: &Call, id: &PathId, verb: &[&str]) -> Option<Repl
         protocol: "tcp".into(),
     };
     let endpoints = Vec::from_iter(endpoints.into_iter().map(endpoint));
-    let task = |pod: proffer_plans::records::Pod| {
+    let task = |pod: proffer_packages::plan::records::Pod| {
         Some(status::Task {
             id: pod.task?,
             container: Some(pod.name),

@@ -1,8 +1,8 @@
 //! `/v2/pods`.
 
 use proffer_client::api::Response;
+use proffer_deployments::{Instance, State, Task};
 use proffer_marathon::{PathId, Pod, Service, parse_pod};
-use proffer_planner::{Instance, State, Task};
 use serde_json::{Value, json};
 
 use super::call::{Call, Kind, parse_version, split_verb};

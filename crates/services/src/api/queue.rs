@@ -1,7 +1,7 @@
 //! `/v2/queue`: instances that wait for an offer.
 
 use proffer_client::api::Response;
-use proffer_planner::{Offer, Queued, Rejection, queue};
+use proffer_deployments::{Offer, Queued, Rejection, queue};
 use serde_json::{Value, json};
 
 use super::call::{Call, Kind, path_id};

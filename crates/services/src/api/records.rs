@@ -1,8 +1,8 @@
 //! Builds the records of `/proffer/v1`.
 
+use proffer_deployments::{Deployment, Instance, explain, progress, summary};
 use proffer_marathon::status::{Cause, Endpoint, Explanation, Failure, ServiceDetail, Task};
 use proffer_marathon::{PathId, Service};
-use proffer_planner::{Deployment, Instance, explain, progress, summary};
 use proffer_types::discovery::names_of_path;
 
 use super::call::Call;
@@ -73,7 +73,7 @@ pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {
 }
 
 fn tasks(view: &View, service: &Service, instance: &Instance) -> Vec<Task> {
-    let one = |task: &proffer_planner::Task| Task {
+    let one = |task: &proffer_deployments::Task| Task {
         id: task.id.to_string(),
         container: task.id.container.clone(),
         state: task.state.name().to_owned(),

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use proffer_deployments::summary;
 use proffer_marathon::preview::difference;
 use proffer_marathon::status::VersionInfo;
 use proffer_marathon::{PathId, Service, limits, parse_document};
-use proffer_planner::summary;
 use serde_json::{Value, json};
 
 use super::call::{Call, Kind, parse_version, split_verb};

@@ -3,8 +3,8 @@
 use std::fmt::Write;
 
 use proffer_client::api::Response;
+use proffer_deployments::{Instance, InstanceId, State, Task, TaskId};
 use proffer_marathon::{Invalid, InvalidKind, PathId, Service, Version};
-use proffer_planner::{Instance, InstanceId, State, Task, TaskId};
 use proffer_types::checks::{CheckKind, CheckResult};
 use serde_json::{Value, json};
 

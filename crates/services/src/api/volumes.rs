@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use proffer_deployments::{Desired, Instance, Owner, volumes};
 use proffer_marathon::{PathId, Service, status};
-use proffer_planner::{Desired, Instance, Owner, volumes};
 use serde_json::{Value, json};
 
 use super::call::{Call, Kind};
@@ -12,7 +12,7 @@ use crate::View;
 
 pub(super) fn records(view: &View, service: &Service) -> Vec<status::Volume> {
     let spec = &service.spec;
-    let record = |(owner, volume, state): (&Owner, &proffer_planner::Volume, &str)| status::Volume {
+    let record = |(owner, volume, state): (&Owner, &proffer_deployments::Volume, &str)| status::Volume {
         name: volume.name.clone(),
         instance: owner.number,
         path: spec.claims().find(|it| owner.volume(*it) == volume.name).map_or("", |it| it.path).to_owned(),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::router::Claims;
 use proffer_client::{CallError, Expect, Handle, Launch, Offer, StateWrite};
-use proffer_edge::Claims;
 use proffer_types::{AgentId, TaskId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

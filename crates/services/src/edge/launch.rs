@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use crate::router::Settings;
 use proffer_client::{Launch, Offer};
-use proffer_edge::Settings;
-use proffer_planner::Agent;
+use proffer_deployments::Agent;
 use proffer_types::container::{
     Burst, ExecutorSpec, SANDBOX_DIR, SECRETS_DIR, SERVICES_PROGRAM, SecretFile, Volume, VolumeSource,
 };
@@ -71,11 +71,14 @@ impl From<&Config> for EdgeConfig {
 /// `proffer-services edge`, which an agent starts as the executor of a router.
 pub fn run_router() -> ExitCode {
     let run = || -> anyhow::Result<()> {
-        proffer_telemetry::init(proffer_telemetry::Format::Text, proffer_telemetry::DEFAULT_FILTER)?;
+        proffer_support::telemetry::init(
+            proffer_support::telemetry::Format::Text,
+            proffer_support::telemetry::DEFAULT_FILTER,
+        )?;
         Ok(tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?
-            .block_on(proffer_edge::run())?)
+            .block_on(crate::router::run())?)
     };
     match run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -92,7 +95,7 @@ pub(super) fn executor_id() -> ExecutorId {
 
 /// A service may have the same name, so the ids of instances are ruled out.
 pub(super) fn is_router(task: &TaskId) -> bool {
-    task.as_str().starts_with(NAME) && task.as_str().parse::<proffer_planner::TaskId>().is_err()
+    task.as_str().starts_with(NAME) && task.as_str().parse::<proffer_deployments::TaskId>().is_err()
 }
 
 /// What a router needs, for people.

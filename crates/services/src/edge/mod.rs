@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use crate::router::{Claims, Generation, Report, Routes, Table};
 use proffer_client::{Offer, TaskView};
-use proffer_edge::{Claims, Generation, Report, Routes, Table};
+use proffer_deployments::{Actual, Desired, Instance, InstanceId, Plan, Route, State, Stop, Task};
 use proffer_marathon::{PathId, Service, Spec, Version};
-use proffer_planner::{Actual, Desired, Instance, InstanceId, Plan, Route, State, Stop, Task};
 use proffer_types::team::EDGE_ROLE;
 use proffer_types::{SessionId, TaskId, TaskState};
 

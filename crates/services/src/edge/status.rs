@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proffer_edge::{Mode, Route, Routes};
+use crate::router::{Mode, Route, Routes};
+use proffer_deployments::Actual;
 use proffer_marathon::PathId;
 use proffer_marathon::status::Endpoint;
-use proffer_planner::Actual;
 use proffer_types::{TaskState, features};
 
 use super::{CONFIRM_MS, Edge, PUBLIC_ROLE, launch};

@@ -1,7 +1,7 @@
 //! The order of joining and leaving, with the real planner and a router that is played.
 
+use proffer_deployments::{Agent, Amounts, Report as Status, Request, State};
 use proffer_marathon::{Options, PathId, parse_app};
-use proffer_planner::{Agent, Amounts, Report as Status, Request, State};
 use proffer_types::{AgentId, LaunchId, Reason, Source};
 use serde_json::json;
 
@@ -64,7 +64,8 @@ impl Bench {
     }
 
     fn set_state(&mut self, state: State) {
-        let task = proffer_planner::TaskId { instance: self.instance.clone(), container: None, attempt: 1 };
+        let task =
+            proffer_deployments::TaskId { instance: self.instance.clone(), container: None, attempt: 1 };
         self.actual.update(Status { ports: Some(vec![31_000]), ..Status::new(task, AGENT, state, self.now) });
     }
 
@@ -72,7 +73,7 @@ impl Bench {
     fn turn(&mut self, after_ms: u64) -> (Route, bool) {
         self.now += after_ms;
         self.edge.before_plan(&self.desired, &mut self.actual, self.now);
-        let mut plan = proffer_planner::plan(&self.desired, &self.actual, self.now);
+        let mut plan = proffer_deployments::plan(&self.desired, &self.actual, self.now);
         self.actual.apply(&plan, self.now);
         self.edge.after_plan(&self.desired, &self.actual, &mut plan, &mut Vec::new(), self.now);
         self.calls = std::mem::take(&mut self.edge.calls);

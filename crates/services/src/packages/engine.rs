@@ -8,7 +8,9 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proffer_client::orders::DestroyVolumeRequest;
 use proffer_client::{AdminClient, CallError, Handle, Offer, TaskView, VolumeName};
-use proffer_plans::{Actions, Hook, HookId, Installation, Operation, Step, Survey, TaskName, TaskState};
+use proffer_packages::plan::{
+    Actions, Hook, HookId, Installation, Operation, Step, Survey, TaskName, TaskState,
+};
 use proffer_types::{AgentId, TaskId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};

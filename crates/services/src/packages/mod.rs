@@ -1,4 +1,4 @@
-//! Runs installed packages beside the services. `proffer-plans` makes the decisions.
+//! Runs installed packages beside the services. `proffer-packages` makes the decisions.
 //!
 //! Unlike the loop of the services, the [`engine`] waits for each of its calls and then reads the masters' state again.
 //! It therefore never has to guess whether a reservation or volume exists. Each package has a role of its own, so the two
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use proffer_client::roles::RoleRow;
 use proffer_client::{AdminClient, Handle, Offer, TaskView};
-use proffer_plans::{Actual, Installation, TaskName};
+use proffer_packages::plan::{Actual, Installation, TaskName};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::Error;
@@ -141,7 +141,7 @@ impl Link {
     }
 
     /// Adds the packages' roles to a plan, and takes the offers in those roles.
-    pub(crate) fn after_plan(&mut self, plan: &mut proffer_planner::Plan, held: &mut Vec<Offer>) {
+    pub(crate) fn after_plan(&mut self, plan: &mut proffer_deployments::Plan, held: &mut Vec<Offer>) {
         plan.roles.extend(self.demand.shapes.keys().cloned());
         plan.revive.append(&mut self.demand.revive);
         let offers =

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_client::Labels;
 use proffer_client::rows::AgentRow;
 use proffer_client::volumes::{Reservation, Volume as VolumeRow};
-use proffer_plans::{Agent, AgentState, Volume, VolumeState};
+use proffer_packages::plan::{Agent, AgentState, Volume, VolumeState};
 use proffer_types::text::hex;
 use proffer_types::{Quantities, Reason, Resources, Status, TaskState};
 use proffer_wire::from_proto::reserved_amounts;
@@ -100,8 +100,8 @@ fn volume_state(row: &VolumeRow) -> VolumeState {
     })
 }
 
-pub(super) fn task_state(status: &Status) -> proffer_plans::TaskState {
-    use proffer_plans::TaskState as Pod;
+pub(super) fn task_state(status: &Status) -> proffer_packages::plan::TaskState {
+    use proffer_packages::plan::TaskState as Pod;
     match status.state {
         TaskState::Staging | TaskState::Starting => Pod::Starting,
         TaskState::Running => {

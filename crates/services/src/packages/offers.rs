@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_client::{Conversion, Labels, Launch, NewVolume, Offer, Plan, VolumeName};
-use proffer_plans::{Operation, Step};
+use proffer_packages::plan::{Operation, Step};
 use proffer_types::{Attribution, Quantities, Resources, TaskId, TaskLaunch};
 
 use super::observe::labels;

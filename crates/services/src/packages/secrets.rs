@@ -11,7 +11,7 @@ use proffer_client::admin::Error;
 use proffer_client::sealed::{Sealed, from_text, role_of, to_text};
 use proffer_client::volumes::{Volume, VolumeFilter};
 use proffer_client::{Accepted, CallError, Conversion, Handle, Labels, Operation, Plan, Step};
-use proffer_plans::{Installation, Origin, Provenance};
+use proffer_packages::plan::{Installation, Origin, Provenance};
 use proffer_types::limits::{SPEC_BYTES_MAX, TASK_FILES_BYTES_MAX};
 use proffer_types::text::{hex, unhex};
 use proffer_types::volume::check_labels;

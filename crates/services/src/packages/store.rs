@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use proffer_client::sealed::{Sealed, role_of};
 use proffer_client::{Expect, Handle, StateWrite, admin};
-use proffer_plans::Installation;
+use proffer_packages::plan::Installation;
 use proffer_types::Role;
 use proffer_types::team::team_of;
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::os::fd::RawFd;
 use std::path::Path;
 
-use crate::labels::{Balance, Mode};
-use crate::{Route, Settings};
+use crate::router::labels::{Balance, Mode};
+use crate::router::{Route, Settings};
 
 /// A failed connection is retried on another server, so this check only spares later requests the wait.
 const SERVER_OPTIONS: &str = "check inter 2s fastinter 250ms downinter 250ms rise 1 fall 3";

@@ -8,9 +8,9 @@ use proffer_types::{LaunchId, TaskState};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::message::Assembly;
-use crate::router::Router;
-use crate::{Report, Settings, Table};
+use crate::router::message::Assembly;
+use crate::router::router::Router;
+use crate::router::{Report, Settings, Table};
 
 /// An unchanged report is repeated this often, in case it was lost or the daemon is new.
 const REPEAT: Duration = Duration::from_secs(2);

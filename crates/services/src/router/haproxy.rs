@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Route, config};
+use crate::router::{Route, config};
 
 const PROGRAM: &str = "haproxy";
 /// How long HAProxy may take to start, and to respond to a command.

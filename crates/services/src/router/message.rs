@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use proffer_types::limits::EXECUTOR_MESSAGE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::Route;
+use crate::router::Route;
 
 /// The generation, the offset and the length of the whole table, as four numbers of 8 bytes.
 const HEADER_BYTES: usize = 32;

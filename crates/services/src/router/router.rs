@@ -17,9 +17,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use crate::config::{self, Frame};
-use crate::haproxy::Process;
-use crate::{Report, Route, Settings, Table};
+use crate::router::config::{self, Frame};
+use crate::router::haproxy::Process;
+use crate::router::{Report, Route, Settings, Table};
 
 /// Pause between two steps while servers join or drain, and otherwise.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);

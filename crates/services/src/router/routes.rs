@@ -9,7 +9,7 @@ use proffer_types::canonical::digest;
 use proffer_types::text::hex;
 use serde::{Deserialize, Serialize};
 
-use crate::labels::{self, Behaviour, Exposed, Mode, warning};
+use crate::router::labels::{self, Behaviour, Exposed, Mode, warning};
 
 /// One backend of HAProxy: host names, paths and ports that lead to the same ports of the same configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

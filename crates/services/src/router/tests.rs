@@ -13,9 +13,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use crate::message::Assembly;
-use crate::router::Router;
-use crate::*;
+use crate::router::message::Assembly;
+use crate::router::router::Router;
+use crate::router::*;
 
 /// An app with one port, whose labels are given without `HAPROXY_`.
 fn app(id: &str, role: &str, version: u64, port: u16, labels: &[(&str, &str)]) -> Service {

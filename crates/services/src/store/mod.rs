@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proffer_client::{CallError, Expect, Handle, StateEntry, StateWrite};
+use proffer_deployments::Desired;
 use proffer_marathon::{Options, PathId, Service, Tree};
-use proffer_planner::Desired;
 use proffer_types::limits::{STATE_PUT_BYTES_MAX, STATE_WRITES_MAX};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
 use std::cell::{Cell, RefCell};
 
 use proffer_client::{Ended, Refused, RefusedKind};
+use proffer_deployments::Request;
 use proffer_marathon::{Edit, parse_app};
-use proffer_planner::Request;
 use proffer_types::limits::STATE_VALUE_BYTES_MAX;
 use serde_json::{Value, json};
 

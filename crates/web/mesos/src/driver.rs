@@ -1,6 +1,6 @@
 //! What the adapter needs from its master, besides [`proffer_web::Master`].
 
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{FrameworkEvent, Refused, Reply, StreamEnd};
 use proffer_types::{Action, FrameworkId, SessionId, Sight};

@@ -18,7 +18,7 @@ use http::request::Parts;
 use http::{HeaderValue, Request, header};
 use hyper::body::Incoming;
 use proffer_mesos_wire::{VERSION, v1};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::Action;
 use proffer_web::{Connection, Master, Web};
 use tonic::Status;

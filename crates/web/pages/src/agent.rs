@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use proffer_records::{Agent, Loss, Task, Window, affected};
 use proffer_types::limits::AGENT_EXPIRY_MS;
 use proffer_types::resources::ScalarKind;
-use proffer_view::{Agent, Loss, Task, Window, affected};
 
 use crate::agents::attributes;
 use crate::data::{AgentPage, Amount, Frame};
@@ -92,7 +92,7 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
     };
     let colours = Palette::new(frame);
     let table = TaskTable::new(&data.tasks, &data.names, frame, false).of(agent.live_tasks);
-    let offer = |offer: &proffer_view::Offer| {
+    let offer = |offer: &proffer_records::Offer| {
         let who = named(&data.names, &offer.framework_id, url::framework(&offer.framework_id));
         OfferRow::new(offer, who, &colours, now)
     };

@@ -1,7 +1,7 @@
 //! All agents: as the machines they are, or as a table.
 
 use askama::Template;
-use proffer_view::{Agent, AgentCounts};
+use proffer_records::{Agent, AgentCounts};
 
 use crate::columns::{Column, columns};
 use crate::data::{Agents, Amount, Frame};

@@ -1,8 +1,8 @@
 //! The catalog, and the form that installs a package.
 
 use askama::Template;
-use proffer_catalog::{About, Setting};
-use proffer_plans::records::{PodNeeds, Preview, Summary};
+use proffer_packages::plan::records::{PodNeeds, Preview, Summary};
+use proffer_packages::{About, Setting};
 
 use crate::data::Frame;
 use crate::format::{bytes, count, cpus, things, with_unit};

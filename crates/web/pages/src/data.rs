@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use proffer_types::Resources;
-use proffer_types::resources::ScalarKind;
-use proffer_view::{
+use proffer_records::{
     Agent, AgentCounts, Event, Explanation, Framework, Master, Offer, Reservation, Status, Task, Volume,
 };
+use proffer_types::Resources;
+use proffer_types::resources::ScalarKind;
 
 /// What every page has around its own content.
 #[derive(Clone, Debug)]
@@ -169,7 +169,7 @@ pub struct Agents {
     pub roles: BTreeMap<String, BTreeMap<String, Amount>>,
     pub page: Pages,
     /// The current or last scaling operation.
-    pub scaling: proffer_view::Scaling,
+    pub scaling: proffer_records::Scaling,
 }
 
 /// Which part of a long list is shown.
@@ -350,13 +350,13 @@ pub struct Roles {
     /// Each parent before its children.
     pub roles: Vec<RoleRow>,
     /// The role whose form is shown. Without a name, the form asks for one.
-    pub edited: Option<proffer_view::Role>,
+    pub edited: Option<proffer_records::Role>,
 }
 
 /// A role in the list.
 #[derive(Clone, Debug)]
 pub struct RoleRow {
-    pub role: proffer_view::Role,
+    pub role: proffer_records::Role,
     /// Id and name.
     pub frameworks: Vec<(String, String)>,
     /// The number of volumes in it and its sub-roles, and their total size.

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use askama::filters::{Escaper, Html, Safe};
-use proffer_view::text::clean;
+use proffer_records::text::clean;
 
 /// What every `{{ … }}` of every template goes through, attributes too: besides what HTML needs, control characters and
 /// invisible ones are written out. [`crate::page`] relies on it: no text has the mark of a live part in it.

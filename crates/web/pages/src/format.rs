@@ -1,10 +1,10 @@
 //! Numbers and times, as all pages write them.
 
 use jiff::Timestamp;
+use proffer_records::Amounts;
+use proffer_records::text::time;
 use proffer_types::Resources;
 use proffer_types::resources::{Ranges, ScalarKind};
-use proffer_view::Amounts;
-use proffer_view::text::time;
 
 /// Does not apply.
 pub(crate) const NONE: &str = "–";

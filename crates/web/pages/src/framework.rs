@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
+use proffer_records::{Framework, Offer};
 use proffer_types::Resources;
-use proffer_view::{Framework, Offer};
 
 use crate::data::{Frame, FrameworkPage};
 use crate::format::{amounts, count, share, span, things};
@@ -95,7 +95,7 @@ pub fn framework(frame: &Frame, data: &FrameworkPage) -> Page {
         volumes: VolumeRow::first(&data.volumes, frame),
         volumes_total: data.volumes.len(),
         all_volumes: url::query("/ui/volumes", &[("q", &framework.framework_id)]),
-        when_torn_down: proffer_view::affected(&data.volumes, proffer_view::Loss::Teardown),
+        when_torn_down: proffer_records::affected(&data.volumes, proffer_records::Loss::Teardown),
     })
 }
 

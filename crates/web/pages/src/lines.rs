@@ -1,7 +1,7 @@
 //! Events as lines of a list: what they are about is linked.
 
 use askama::Template;
-use proffer_view::Event;
+use proffer_records::Event;
 
 use crate::format::{clock, moment};
 use crate::look;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use proffer_marathon::status::Status;
-use proffer_plans::records::PodState;
-use proffer_view::{Agent, Framework, Volume};
+use proffer_packages::plan::records::PodState;
+use proffer_records::{Agent, Framework, Volume};
 
 use crate::data::Frame;
 

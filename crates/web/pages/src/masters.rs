@@ -1,7 +1,7 @@
 //! The masters and their log.
 
 use askama::Template;
-use proffer_view::Master;
+use proffer_records::Master;
 
 use crate::data::{Frame, Masters};
 use crate::format::{count, things};

@@ -1,7 +1,7 @@
 //! What pages call the tasks of services and packages, whose ids are not meant for people.
 
 use proffer_marathon::InstanceName;
-use proffer_plans::TaskName;
+use proffer_packages::plan::TaskName;
 
 /// `shop/api #2` or `kafka broker-0`; `None` for other tasks.
 pub fn task_name(id: &str) -> Option<String> {

@@ -1,8 +1,8 @@
 //! The cluster at a glance.
 
 use askama::Template;
+use proffer_records::{Framework, Master};
 use proffer_types::Resources;
-use proffer_view::{Framework, Master};
 
 use crate::data::{Amount, Frame, Notice, NoticeKind, Overview, Sample};
 use crate::format::{bytes, count, cpus, percent, things, with_unit};

@@ -63,7 +63,7 @@ struct Row {
 
 /// `/ui/roles`.
 pub fn roles(frame: &Frame, data: &Roles) -> Page {
-    let form = |role: &proffer_view::Role| Form {
+    let form = |role: &proffer_records::Role| Form {
         role: role.name.clone(),
         weight: if role.name.is_empty() { String::new() } else { role.weight.to_string() },
         guarantee: role.exact.guarantee.to_string(),
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn only_roles_below_their_parent_are_indented() {
         let role = |name: &str| RoleRow {
-            role: proffer_view::Role::unused(name),
+            role: proffer_records::Role::unused(name),
             frameworks: Vec::new(),
             volumes: (0, 0),
         };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_view::{Offer, Task, outcome};
+use proffer_records::{Offer, Task, outcome};
 
 use crate::columns::{Column, columns};
 use crate::data::Frame;

@@ -1,6 +1,6 @@
 //! How a task got where it is.
 
-use proffer_view::Event;
+use proffer_records::Event;
 
 use crate::format::{clock, moment, took};
 use crate::lines::{after_name, change, linked};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_view::{Reservation, Volume};
+use proffer_records::{Reservation, Volume};
 
 use crate::data::Frame;
 use crate::format::{NONE, amounts, bytes, count};

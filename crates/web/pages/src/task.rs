@@ -2,7 +2,7 @@
 
 use askama::Template;
 use askama::filters::Safe;
-use proffer_view::{Explanation, Task, meaning, outcome};
+use proffer_records::{Explanation, Task, meaning, outcome};
 
 use crate::data::{File, Frame, Mount, Output, TaskPage};
 use crate::format::{NONE, bytes, cpus, exact, moment, took};

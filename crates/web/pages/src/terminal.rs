@@ -1,7 +1,7 @@
 //! A terminal in a task. `assets/terminal.js` connects it.
 
 use askama::Template;
-use proffer_view::Task;
+use proffer_records::Task;
 
 use crate::data::Frame;
 use crate::frame::{Place, Top};

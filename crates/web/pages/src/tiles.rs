@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_view::Agent;
+use proffer_records::Agent;
 
 use crate::agents::attribute;
 use crate::data::{Agents, Amount};

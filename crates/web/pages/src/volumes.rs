@@ -1,7 +1,7 @@
 //! The list of volumes and reservations, and the page of one volume.
 
 use askama::Template;
-use proffer_view::Volume;
+use proffer_records::Volume;
 
 use crate::columns::{Column, columns};
 use crate::data::{Frame, Group, VolumeFilter, Volumes};

@@ -1,6 +1,6 @@
 //! Answers to "why?".
 
-use proffer_view::{Cause, Explanation};
+use proffer_records::{Cause, Explanation};
 
 use crate::format::{NONE, clock, count, moment};
 use crate::look::capital;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proffer_pages::format::readable;
+use proffer_records::outcome;
 use proffer_registry::{Change, MastersChange, Registry};
 use proffer_types::access::{Protection, Subtree};
 use proffer_types::command::Entry;
@@ -14,7 +15,6 @@ use proffer_types::{
     Action, AgentId, AgentService, Caller, CellTag, ExecutorId, FrameworkId, LaunchId, Object, Role, Sight,
     TaskId,
 };
-use proffer_view::outcome;
 use proffer_wire::admin::v1 as pb;
 use tokio::sync::watch;
 

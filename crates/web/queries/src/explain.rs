@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_broker::{Standing, Verdict};
 use proffer_pages::format::{clock, readable};
+use proffer_records::{Cause, Explanation, meaning, text};
 use proffer_types::agent::{RESERVATIONS_WITHHELD, TASKS_HOLD_MORE, firewall};
 use proffer_types::maintenance::{AfterDrain, Drain};
 use proffer_types::resources::{ScalarKind, milli};
@@ -16,7 +17,6 @@ use proffer_types::{
     Agent, AgentService, AgentState, AttributeValue, Framework, FrameworkId, FrameworkState, Resources, Role,
     Task, TaskState,
 };
-use proffer_view::{Cause, Explanation, meaning, text};
 
 use crate::rows;
 use crate::{Verdicts, View};

@@ -1,7 +1,7 @@
 //! What the reason of a task's state means.
 
 /// The manual's page about reasons, so that the same words are shown everywhere.
-const MANUAL: &str = include_str!("../../../docs/troubleshooting.md");
+const MANUAL: &str = include_str!("../../../../docs/troubleshooting.md");
 
 /// What happened to a task whose status has this reason, and what to do about it.
 pub fn meaning(reason: &str) -> Option<(&'static str, &'static str)> {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use http::header;
 use http::request::Parts;
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
+use proffer_records as view;
 use proffer_types::{CellTag, TaskState};
-use proffer_view as view;
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::from_proto;

@@ -7,8 +7,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
+use proffer_records::Event;
 use proffer_types::{CellTag, Sight};
-use proffer_view::Event;
 use proffer_wire::from_proto;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -21,7 +21,7 @@ use super::problem::Problem;
 use super::query::{Query, invalid};
 use super::reply::{Events, json_response};
 use super::routes::Call;
-use proffer_reads::events::{Batch, Cursor, Feed, HIDDEN_MAX, Lost};
+use proffer_queries::events::{Batch, Cursor, Feed, HIDDEN_MAX, Lost};
 
 /// The most events in one answer.
 const EVENTS_MAX: u64 = 1_000;
@@ -138,7 +138,7 @@ pub(super) fn cell(batch: &Batch) -> CellTag {
     batch.cluster.unwrap_or_default().tag()
 }
 
-pub(super) fn record(event: &proffer_reads::events::Event, cell: CellTag) -> Event {
+pub(super) fn record(event: &proffer_queries::events::Event, cell: CellTag) -> Event {
     Event::new(from_proto::event_row(event.told()), cell)
 }
 
@@ -149,6 +149,6 @@ pub(super) fn accepts(headers: &HeaderMap, kind: &str) -> bool {
 }
 
 /// Whether the dashboard lists an event for this choice of `kind`. Normal starts would crowd out what needs attention.
-pub(super) fn is_listed(event: &proffer_reads::events::Event, kind: &str) -> bool {
+pub(super) fn is_listed(event: &proffer_queries::events::Event, kind: &str) -> bool {
     kind == "all" || ((kind.is_empty() || event.topic() == kind) && !event.is_normal_start())
 }

@@ -13,8 +13,8 @@ use http::request::Parts;
 use http::{HeaderName, Request, header};
 use http_body_util::BodyExt;
 use proffer_client::credentials::RELAYED_FROM;
-use proffer_http::Stream;
 use proffer_identity::client::Client;
+use proffer_support::http::Stream;
 use proffer_types::event::Refused;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -92,7 +92,7 @@ pub(super) async fn to_leader(
     let forwarded = forwarded.header(header::HOST, leader).header(FORWARDED, caller.from().to_string());
     let Ok(forwarded) = forwarded.body(body) else { return Forwarded::NotSent };
     let answer = tokio::select! {
-        answer = timeout(patience, proffer_http::send(stream, forwarded)) => answer,
+        answer = timeout(patience, proffer_support::http::send(stream, forwarded)) => answer,
         () = has_changed(&*web.master, leader) => return Forwarded::Unanswered,
     };
     let Ok(Ok(response)) = answer else { return Forwarded::Unanswered };

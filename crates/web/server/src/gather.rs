@@ -7,17 +7,17 @@ use proffer_pages::data::{
     Sample, Sort, TaskFilter, Tasks,
 };
 use proffer_pages::format::{clock, things};
+use proffer_records as view;
+use proffer_records::{AgentCounts, Event, Explanation, Status};
 use proffer_types::resources::ScalarKind;
 use proffer_types::{
     Action, AgentId, AgentService, CellTag, Framework, FrameworkId, Object, Resources, Task, TaskState,
 };
-use proffer_view as view;
-use proffer_view::{AgentCounts, Event, Explanation, Status};
 use proffer_wire::rows::StatusSummary;
 
 use super::sort;
-use proffer_reads::View;
-use proffer_reads::rows;
+use proffer_queries::View;
+use proffer_queries::rows;
 
 /// Rows on a page of a list.
 pub(super) const PAGE_ROWS: usize = 200;

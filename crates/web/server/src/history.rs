@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use proffer_pages::data::{Amount, Sample};
+use proffer_records::text::now_ms;
 use proffer_types::Sight;
-use proffer_view::text::now_ms;
 use proffer_wire::rows::StatusSummary;
 
 use super::Master;
-use proffer_reads::View;
-use proffer_reads::rows;
+use proffer_queries::View;
+use proffer_queries::rows;
 
 /// The time between two samples.
 const PERIOD: Duration = Duration::from_secs(60);

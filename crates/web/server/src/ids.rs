@@ -3,7 +3,7 @@
 use proffer_types::{AgentId, FrameworkId};
 
 use super::problem::Problem;
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 
 /// The framework with this id or name.
 pub(super) fn framework(registry: &Seen, given: &str) -> Result<FrameworkId, Problem> {
@@ -33,9 +33,9 @@ pub(super) fn agent(registry: &Seen, given: &str) -> Result<AgentId, Problem> {
     if let Ok((_, id)) = AgentId::parse(given)
         && let Some(gone) = registry.gone_agent(id)
     {
-        let since = proffer_view::text::time(gone.since.wall_ms);
+        let since = proffer_records::text::time(gone.since.wall_ms);
         let what = format!("agent `{given}` is gone: an operator removed it at {since}");
-        return Err(Problem::new(404, "AGENT_GONE", what).advice(proffer_view::advice("AGENT_GONE")));
+        return Err(Problem::new(404, "AGENT_GONE", what).advice(proffer_records::advice("AGENT_GONE")));
     }
     let named = registry.agents().filter(|agent| agent.info.hostname == given).map(|agent| agent.id);
     one("agent", "UNKNOWN_AGENT", given, &named.take(2).collect::<Vec<_>>())

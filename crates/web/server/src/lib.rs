@@ -53,15 +53,15 @@ use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use proffer_pages::Typed;
+use proffer_records::{NodeUsage, TaskUsage, Usage};
 use proffer_types::event::Refused;
 use proffer_types::{Action, AgentId, CellTag, Object, Sight};
-use proffer_view::{NodeUsage, TaskUsage, Usage};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::status::{self, Problem as Cause};
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
 use tonic::service::Routes;
 
@@ -396,7 +396,7 @@ async fn metrics(Extension(Call { web, connection, .. }): Extension<Call>) -> Re
     connection.may(Action::ViewCluster, Object::Any)?;
     let text = web.master.metrics(connection.sight()).await;
     let text = text.ok_or_else(|| Problem::new(503, "STOPPING", "this master is shutting down"))?;
-    Ok(([(header::CONTENT_TYPE, proffer_telemetry::metrics::CONTENT_TYPE)], text).into_response())
+    Ok(([(header::CONTENT_TYPE, proffer_support::telemetry::metrics::CONTENT_TYPE)], text).into_response())
 }
 
 async fn start() -> impl IntoResponse {

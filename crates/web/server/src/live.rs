@@ -8,8 +8,8 @@ use axum::Extension;
 use axum::response::Response;
 use bytes::Bytes;
 use proffer_pages::{OutputHtml, Page, differs, event_item};
+use proffer_records::text::{now_ms, size, time};
 use proffer_types::{Action, Caller, Object, Sight};
-use proffer_view::text::{now_ms, size, time};
 use proffer_wire::admin::v1 as pb;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -21,7 +21,7 @@ use super::problem::Problem;
 use super::query::{Query, invalid, text};
 use super::routes::Call;
 use super::{Fault, Web, api, background, ids, pages};
-use proffer_reads::events::{Cursor, Feed, are_all_seen};
+use proffer_queries::events::{Cursor, Feed, are_all_seen};
 
 /// The shortest time between two looks at a page.
 const PERIOD: Duration = Duration::from_millis(400);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proffer_marathon::status::ServiceDetail;
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, Labelled, MergedLogs, Page};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::text::hex;
 use proffer_wire::admin::v1 as pb;
 use sha2::{Digest, Sha256};

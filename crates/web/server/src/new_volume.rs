@@ -3,7 +3,7 @@
 use axum::response::Response;
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, NewVolume, Page};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::text::parse_bytes;
 use proffer_types::{Action, Object};
 use proffer_wire::operations::{Given, Rpc, Value};

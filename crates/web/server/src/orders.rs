@@ -1,8 +1,8 @@
 //! Operators' changes, from REST and from the dashboard's forms. The operation table defines all of them.
 
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
+use proffer_records::text::parse_time;
 use proffer_types::Sight;
-use proffer_view::text::parse_time;
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::operations::{self, Field, Given, Kind, Operation, Rpc, Value};
 use serde_json::Value as Json;

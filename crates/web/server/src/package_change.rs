@@ -1,11 +1,11 @@
 //! Changes of an installed package. A form performs only the change whose dry run it has shown.
 
 use axum::response::Response;
-use proffer_catalog::{Package, Setting, merge};
 use proffer_client::api::Request;
+use proffer_packages::plan::records::{Detail, Preview};
+use proffer_packages::{Package, Setting, merge};
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, PackageAction, PackageChange, Page, PodVerb, service_url};
-use proffer_plans::records::{Detail, Preview};
 use proffer_types::text::hex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -115,7 +115,7 @@ fn fill(
         Package::from_files(detail.files.clone()).map_err(|error| invalid("package", &error.message))?;
     let mut free = Vec::new();
     if matches!(path, ["add"] | ["pods", _, _, "add"]) {
-        let kinds = proffer_plans::check(&package, &detail.given)
+        let kinds = proffer_packages::plan::check(&package, &detail.given)
             .map_err(|error| invalid("package", &error.to_string()))?
             .pods;
         let unused = |kind: &String| {

@@ -5,12 +5,12 @@ use std::sync::LazyLock;
 
 use axum::response::Response;
 use http::StatusCode;
-use proffer_catalog::template::{Escape, render};
-use proffer_catalog::{About, Package, Setting};
 use proffer_client::api::Request;
+use proffer_packages::plan::records::{Detail, Install, Summary};
+use proffer_packages::template::{Escape, render};
+use proffer_packages::{About, Package, Setting};
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, Catalog, InstallForm, Page, service_url};
-use proffer_plans::records::{Detail, Install, Summary};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ use super::service_pages::{get, may_act, send, sentences};
 use super::session::{field, lead_to};
 use super::{Connection, Fault, Web};
 
-static BUILT_IN: LazyLock<Vec<Package>> = LazyLock::new(proffer_catalog::built_in);
+static BUILT_IN: LazyLock<Vec<Package>> = LazyLock::new(proffer_packages::built_in);
 
 #[derive(Deserialize)]
 struct List {
@@ -218,7 +218,7 @@ pub(super) async fn one(
     web: &Web,
     connection: &Connection,
     frame: Frame,
-    registry: &proffer_reads::seen::Seen,
+    registry: &proffer_queries::seen::Seen,
     id: &str,
 ) -> Result<Page, Fault> {
     let detail: Detail = get(web, connection, &api_path(id)?).await?;

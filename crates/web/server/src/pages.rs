@@ -14,9 +14,9 @@ use proffer_pages::data::{
     AgentPage, Events, FILES_MAX, File, Frame, FrameworkPage, Output, Problem as Shown, TaskFilter, TaskPage,
     Usage, VolumeFilter,
 };
+use proffer_records as view;
+use proffer_records::Explanation;
 use proffer_types::{Action, AgentId, FrameworkId, FrameworkState, LaunchId, Object, TaskId, TaskState};
-use proffer_view as view;
-use proffer_view::Explanation;
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::status;
@@ -32,11 +32,11 @@ use super::{
     Fault, Web, api, background, events, gather, ids, packages, service_actions, service_editor,
     service_pages, service_views, session, sort, volumes,
 };
-use proffer_reads::View;
-use proffer_reads::events::Cursor;
-use proffer_reads::explain;
-use proffer_reads::rows;
-use proffer_reads::storage::Filter;
+use proffer_queries::View;
+use proffer_queries::events::Cursor;
+use proffer_queries::explain;
+use proffer_queries::rows;
+use proffer_queries::storage::Filter;
 use proffer_wire::operations::Rpc;
 
 /// Events on the overview, and on a page of them.

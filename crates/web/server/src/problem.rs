@@ -80,7 +80,7 @@ impl From<Status> for Problem {
             _ => (String::new(), None),
         };
         let mut problem =
-            Self::new(number, reason.as_str(), status.message()).advice(proffer_view::advice(&reason));
+            Self::new(number, reason.as_str(), status.message()).advice(proffer_records::advice(&reason));
         problem.retry_after_ms = retry;
         problem
     }

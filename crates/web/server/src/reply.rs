@@ -93,7 +93,7 @@ pub(super) struct Events(pub(super) Response);
 
 impl Reply for Events {
     fn schema(document: &mut Document, key: &str) -> RefOr<Schema> {
-        List::<proffer_view::Event>::schema(document, key)
+        List::<proffer_records::Event>::schema(document, key)
     }
 
     fn response(self, _: &'static str) -> Response {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use proffer_pages::data::{Frame, RoleRow, Roles, Sort};
-use proffer_reads::{View, roles};
-use proffer_view::Role;
+use proffer_queries::{View, roles};
+use proffer_records::Role;
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::operations::{Given, Rpc, Value};
 

@@ -11,7 +11,7 @@ use axum::{Extension, Router};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, header};
-use proffer_view::NewTask;
+use proffer_records::NewTask;
 use proffer_wire::operations::{Field, ORDERS, Rpc};
 use tower::ServiceExt;
 use utoipa::openapi::HttpMethod;

@@ -8,12 +8,12 @@ use proffer_client::credentials::Credentials;
 use proffer_client::{
     CallError, Event, EventStream, Handle, Launch, Offer, Operation, Options, Part, RefusedKind, Scheduler,
 };
+use proffer_records::run::plan::{IMAGE_TRIES, Plan, Step, has_tag, share};
+use proffer_records::run::{Invalid, Placement, Request, persistent};
+use proffer_records::{Launched, LaunchedTask, NewTask, Task, Volume};
 use proffer_types::{
     Action, FrameworkId, FrameworkInfo, Object, Quantities, Ranges, Status, TaskId, TaskSpec,
 };
-use proffer_view::run::plan::{IMAGE_TRIES, Plan, Step, has_tag, share};
-use proffer_view::run::{Invalid, Placement, Request, persistent};
-use proffer_view::{Launched, LaunchedTask, NewTask, Task, Volume};
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::from_proto;
 use tokio::sync::Semaphore;
@@ -25,8 +25,8 @@ use super::problem::Problem;
 use super::query::invalid;
 use super::session::shown_token;
 use super::{Fault, Web, gather};
-use proffer_reads::seen::Seen;
-use proffer_reads::{rows, storage};
+use proffer_queries::seen::Seen;
+use proffer_queries::{rows, storage};
 
 /// How long the request waits for offers.
 const PATIENCE: Duration = Duration::from_secs(10);

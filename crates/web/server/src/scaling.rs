@@ -1,8 +1,8 @@
 //! Scaling, from REST and from the agents page.
 
+use proffer_records::Scaling;
 use proffer_types::text::parse_duration_ms;
 use proffer_types::{Action, Object};
-use proffer_view::Scaling;
 use proffer_wire::operations::{Field, Rpc};
 use proffer_wire::scaling::v1 as pb;
 use proffer_wire::scaling::v1::scaling_service_client::ScalingServiceClient;

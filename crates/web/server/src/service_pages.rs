@@ -22,7 +22,7 @@ use super::pages::{TaskAddress, choose};
 use super::problem::Problem;
 use super::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, MARATHON};
 use super::{Fault, Web, background, gather, ids, packages, service, service_actions, sort};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// How long a page waits for its data.

@@ -9,8 +9,8 @@ use proffer_types::{Agent, Framework, Task};
 
 use super::problem::Problem;
 use super::query::invalid;
-use proffer_reads::View;
-use proffer_reads::rows;
+use proffer_queries::View;
+use proffer_queries::rows;
 
 /// The columns of all tables. A table that lacks the column keeps its default order.
 const KEYS: [&str; 13] = [
@@ -50,7 +50,7 @@ fn by<'a, T: Copy>(rows: &mut [T], sort: &Sort, key: impl Fn(T) -> Option<Key<'a
     rows.iter_mut().zip(keyed).for_each(|(place, (_, row))| *place = row);
 }
 
-pub(super) fn volumes(volumes: &mut [&proffer_view::Volume], sort: &Sort) {
+pub(super) fn volumes(volumes: &mut [&proffer_records::Volume], sort: &Sort) {
     volumes.sort_by(|a, b| natural(&a.name, &b.name));
     by(volumes, sort, |volume| {
         Some(match sort.key.as_str() {
@@ -97,7 +97,7 @@ pub(super) fn natural(a: &str, b: &str) -> Ordering {
 
 /// Tasks, each with whether it is retired. By default the newest come first.
 pub(super) fn tasks<'a>(view: &'a View, tasks: &mut [(&'a Task, bool)], sort: &Sort) {
-    let now_ms = proffer_view::text::now_ms();
+    let now_ms = proffer_records::text::now_ms();
     tasks.sort_unstable_by_key(|(task, _)| std::cmp::Reverse(task.launch_id));
     by(tasks, sort, |(task, _)| {
         Some(match sort.key.as_str() {
@@ -210,7 +210,7 @@ mod tests {
     fn sorted_roles_stay_below_their_parents() {
         let role = |(name, live_tasks): (&str, u64)| RoleRow {
             volumes: (0, 0),
-            role: proffer_view::Role { live_tasks, ..proffer_view::Role::unused(name) },
+            role: proffer_records::Role { live_tasks, ..proffer_records::Role::unused(name) },
             frameworks: Vec::new(),
         };
         let all = [("a", 9), ("a-b", 5), ("a/x", 1), ("a/y", 8), ("c", 20)].map(role);

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use http::StatusCode;
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, Page};
-use proffer_reads::seen::Seen;
-use proffer_reads::{View, rows};
+use proffer_queries::seen::Seen;
+use proffer_queries::{View, rows};
 use proffer_types::{Caller, TaskId};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::exec_request::Message as Input;
@@ -61,7 +61,7 @@ pub(super) fn page(frame: &Frame, view: &View, framework: &str, task: &str) -> R
         rows::find_task(view, ids::framework(&view.registry, framework)?, &name).map_err(status::rejected)?;
     Ok(html::terminal(
         frame,
-        &proffer_view::Task::new(rows::task_row(view, task, retired), gather::cell(view)),
+        &proffer_records::Task::new(rows::task_row(view, task, retired), gather::cell(view)),
     ))
 }
 

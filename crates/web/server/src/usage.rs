@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use proffer_marathon::InstanceName;
 use proffer_pages::{UsageHistory, UsagePoint};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
+use proffer_records::text::now_ms;
 use proffer_types::{AgentId, FrameworkId, Sight, TaskState};
-use proffer_view::text::now_ms;
 use proffer_wire::admin::v1 as pb;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use proffer_pages as html;
 use proffer_pages::data::{Frame, Group, Mount, Notice, NoticeKind, Sort, VolumeFilter, Volumes};
 use proffer_pages::format::things;
-use proffer_reads::View;
-use proffer_reads::storage::{self, Filter};
+use proffer_queries::View;
+use proffer_queries::storage::{self, Filter};
+use proffer_records::{Reservation, Volume};
 use proffer_types::text::parse_bytes;
 use proffer_types::volume::{PersistentVolume, VolumeState};
 use proffer_types::{Action, Object, Role, Sight, Task};
-use proffer_view::{Reservation, Volume};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::operations::{Given, Rpc, Value};
 

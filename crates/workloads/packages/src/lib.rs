@@ -1,10 +1,11 @@
-//! Packages as data: their files, options and templates. Performs no I/O.
+//! Packages as data: their files, options and templates, and the policy that runs their pods ([`plan`]). Performs no I/O.
 //!
 //! The format is that of DC/OS Universe v4, with optional additions. See `docs/packages.md`.
 
 pub mod client;
 mod options;
 mod package;
+pub mod plan;
 mod schema;
 pub mod template;
 

@@ -91,7 +91,7 @@ impl Node {
 
 pub(super) fn run(args: &launch::Args) -> Result<bool> {
     let programs = Programs::find(&args.which)?;
-    let source = workspace::root().join("crates/network/examples/floor.c");
+    let source = workspace::root().join("crates/runtime/network/examples/floor.c");
     let network = compile(&source, "floor-network", &["-O2", "-Wall"])?;
     let mut node = Node::start(&programs, args.slots, PORT)?;
     let mut crowd = Node::start(&programs, AT_ONCE[1], PORT + args.slots)?;

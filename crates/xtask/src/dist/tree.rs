@@ -68,7 +68,8 @@ impl Tree {
             fs::copy(workspace::root().join(from), &place).with_context(|| from.display().to_string())?;
         }
         let licence = tree.place(Path::new("share/doc/proffer/copyright"))?;
-        let texts = ["LICENSE", "crates/pages/assets/xterm/LICENSE"].map(|file| workspace::root().join(file));
+        let texts =
+            ["LICENSE", "crates/web/pages/assets/xterm/LICENSE"].map(|file| workspace::root().join(file));
         let [own, xterm] = texts.map(|file| fs::read_to_string(file).context("read a licence"));
         fs::write(licence, format!("{}\nThe dashboard includes xterm.js:\n\n{}", own?, xterm?))?;
         tree.document(programs, manual)?;

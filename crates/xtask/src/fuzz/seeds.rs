@@ -35,16 +35,19 @@ fn collect(target: Target) -> Result<(BTreeSet<Vec<u8>>, BTreeSet<String>)> {
     match target {
         Target::Tar => {
             inputs.extend(archives()?);
-            words.extend(literals(&text(&["crates/images/src/unpack/archive.rs"])?));
+            words.extend(literals(&text(&["crates/runtime/images/src/unpack/archive.rs"])?));
         }
         Target::Log => {
             inputs.extend(files(&["tests/data"])?.into_iter().filter(|bytes| bytes.starts_with(b"PROFWAL")));
             words.insert("PROFWAL\0\x01\0\0\0".to_owned());
         }
         Target::Recordio => {
-            for object in
-                objects(&text(&["crates/mesos", "crates/mesos-wire", "tests/tests/mesos", "docs/mesos.md"])?)
-            {
+            for object in objects(&text(&[
+                "crates/web/mesos",
+                "crates/web/mesos-wire",
+                "tests/tests/mesos",
+                "docs/mesos.md",
+            ])?) {
                 // Tests leave out the envelope of a call, and the fields of a task that are always the same.
                 let task = with(json!({"name": "a", "task_id": {"value": "a"}}), &object);
                 let accept = json!({"operations": [{"type": "LAUNCH", "launch": {"task_infos": [task]}}]});
@@ -53,13 +56,13 @@ fn collect(target: Target) -> Result<(BTreeSet<Vec<u8>>, BTreeSet<String>)> {
                 let call = json!({"type": "ACCEPT", "accept": accept}).to_string();
                 inputs.extend([plain, framed, call].map(String::into_bytes));
             }
-            let schema = text(&["crates/mesos-wire/proto"])?;
+            let schema = text(&["crates/web/mesos-wire/proto"])?;
             let names = schema.split(" = ").filter_map(|before| before.split_whitespace().last());
             words.extend(names.map(str::to_owned));
         }
         Target::Template => {
-            let source = text(&["crates/catalog/src/template.rs"])?;
-            let packages = text(&["crates/catalog/packages"])?;
+            let source = text(&["crates/workloads/packages/src/template.rs"])?;
+            let packages = text(&["crates/workloads/packages/packages"])?;
             let templates = literals(&source).chain(packages.split("\n\n").map(str::to_owned));
             inputs.extend(templates.filter(|text| text.contains("{{")).map(String::into_bytes));
             words.extend(literals(&source));
@@ -74,7 +77,7 @@ fn collect(target: Target) -> Result<(BTreeSet<Vec<u8>>, BTreeSet<String>)> {
         }
         Target::Services => {
             let source = text(&[
-                "crates/marathon/src",
+                "crates/workloads/marathon/src",
                 "examples/services",
                 "docs/services.md",
                 "tests/tests/services",

@@ -9,9 +9,9 @@ use crate::install::{self, Needed};
 
 const ALL: &[&str] = &[];
 const CLUSTERS: &[&str] = &["tests"];
-const DISKS: &[&str] = &["quota", "tests", "volumes"];
+const DISKS: &[&str] = &["disks", "tests"];
 const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
-const PYTHON: &[&str] = &["containerizer", "executor", "launcher", "quota", "tests"];
+const PYTHON: &[&str] = &["containerizer", "executor", "launcher", "disks", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
 const TOOLS: [(Needed, &[&str]); 25] = [
@@ -29,7 +29,7 @@ const TOOLS: [(Needed, &[&str]); 25] = [
     (("mkfs.xfs", "xfsprogs", "to create disks with quotas"), DISKS),
     (("repquota", "quota", "to inspect quotas"), DISKS),
     (("python3", "python3 python3-venv python3-pip", "for tasks and the example framework"), PYTHON),
-    (("haproxy", "haproxy", "as the edge proxy"), &["edge", "tests"]),
+    (("haproxy", "haproxy", "as the edge proxy"), &["services", "tests"]),
     (("jq", "jq", "to run the API tutorial"), CLUSTERS),
     (("npm", "npm", "to fetch a stock gRPC client"), CLUSTERS),
     (("chromium", "chromium", "to open the dashboard"), CLUSTERS),

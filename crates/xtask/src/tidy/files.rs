@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn paths_are_told_from_other_words() {
-        let text = "See `crates/wal/src/log.rs`, [how](docs/tasks.md), `a/b`, `proffer run`, [x](https://x.y/z), `agent/src/core/{a,b}.rs`.";
-        assert_eq!(paths(text), ["crates/wal/src/log.rs", "docs/tasks.md"]);
+        let text = "See `crates/control-plane/wal/src/log.rs`, [how](docs/tasks.md), `a/b`, `proffer run`, [x](https://x.y/z), `agent/src/core/{a,b}.rs`.";
+        assert_eq!(paths(text), ["crates/control-plane/wal/src/log.rs", "docs/tasks.md"]);
     }
 }

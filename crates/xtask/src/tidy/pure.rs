@@ -7,10 +7,16 @@ use anyhow::Result;
 use crate::workspace;
 
 /// Crates with a `clippy.toml` that bans the same by name.
-const CRATES: [&str; 6] =
-    ["crates/types", "crates/registry", "crates/allocator", "crates/broker", "crates/node", "crates/planner"];
+const CRATES: [&str; 6] = [
+    "crates/types",
+    "crates/control-plane/registry",
+    "crates/control-plane/allocator",
+    "crates/control-plane/broker",
+    "crates/runtime/lifecycle",
+    "crates/workloads/deployments",
+];
 /// Parts of crates that do other things as well.
-const MODULES: [&str; 3] = ["agent/src/core", "crates/client/src/core", "crates/raft/src/core"];
+const MODULES: [&str; 3] = ["agent/src/core", "crates/client/src/core", "crates/control-plane/raft/src/core"];
 const BANNED: [&str; 11] = [
     "tokio",
     "tonic",

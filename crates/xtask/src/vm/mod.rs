@@ -24,9 +24,8 @@ use crate::workspace::{self, Built};
 
 /// The packages whose tests run in the machine, in order, and with which arguments: names of tests, if not all. Those
 /// that hold many processes at once need the one emulated processor to themselves.
-const TESTS: [(&str, &[&str]); 7] = [
-    ("proffer-quota", &[]),
-    ("proffer-volumes", &["disks::"]),
+const TESTS: [(&str, &[&str]); 6] = [
+    ("proffer-disks", &[]),
     ("proffer-images", &["tests::layers::", "tests::refusals::files_run_out"]),
     ("proffer-network", &["--test-threads=1"]),
     ("proffer-launcher", &[]),
@@ -37,7 +36,7 @@ const TESTS: [(&str, &[&str]); 7] = [
 /// `cgroup::` has memory, cpu, pids, devices, io, cpuset, hugetlb and the end of a whole group. And that disks have limits by
 /// projects, which the host's kernel may lack.
 const SHORT: [(&str, &str, &[&str]); 4] = [
-    ("proffer-quota", "limits", &["every::ext4::an_overlay", "every::ext4::keys", "every::xfs::an_overlay"]),
+    ("proffer-disks", "limits", &["every::ext4::an_overlay", "every::ext4::keys", "every::xfs::an_overlay"]),
     (
         "proffer-launcher",
         "container",
@@ -278,7 +277,12 @@ mod tests {
     fn every_test_that_is_named_is_there() {
         let mut sources = String::new();
         for file in workspace::tracked().expect("a clone") {
-            let ours = ["crates/quota", "crates/launcher", "crates/containerizer", "tests/tests"];
+            let ours = [
+                "crates/runtime/disks",
+                "crates/runtime/launcher",
+                "crates/runtime/containerizer",
+                "tests/tests",
+            ];
             if ours.iter().any(|dir| file.starts_with(dir)) {
                 sources.push_str(&std::fs::read_to_string(workspace::root().join(file)).unwrap_or_default());
             }

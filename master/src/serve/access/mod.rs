@@ -105,7 +105,7 @@ fn ended(rejection: Rejection, until: Moment) -> Status {
     if rejection != Rejection::JoinTokenExpired {
         return status::rejected(rejection);
     }
-    let when = proffer_view::text::time(until.wall_ms);
+    let when = proffer_records::text::time(until.wall_ms);
     let text = format!("the join token expired at {when}: create a new one with `proffer auth join-token`");
     status::status(Code::Unauthenticated, "TOKEN_ENDED", text, &[])
 }

@@ -10,17 +10,17 @@ mod input;
 mod jail;
 
 #[allow(dead_code, reason = "the target uses only part of this module")]
-#[path = "../../../../crates/images/src/backup.rs"]
+#[path = "../../../../crates/runtime/images/src/backup.rs"]
 mod backup;
 #[allow(dead_code, reason = "the target uses only part of this module")]
-#[path = "../../../../crates/images/src/digest.rs"]
+#[path = "../../../../crates/runtime/images/src/digest.rs"]
 mod digest;
-#[path = "../../../../crates/images/src/fault.rs"]
+#[path = "../../../../crates/runtime/images/src/fault.rs"]
 mod fault;
-#[path = "../../../../crates/images/src/rooted.rs"]
+#[path = "../../../../crates/runtime/images/src/rooted.rs"]
 mod rooted;
 #[allow(dead_code, unused_imports, reason = "the target uses only part of this module")]
-#[path = "../../../../crates/images/src/unpack/mod.rs"]
+#[path = "../../../../crates/runtime/images/src/unpack/mod.rs"]
 mod unpack;
 /// Used only for archives of whole images, which are not unpacked here.
 mod document {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_node::{Event, Input, Need, Unfit};
+use proffer_lifecycle::{Event, Input, Need, Unfit};
 use proffer_types::{LaunchId, Reason};
 
 use super::{Machine, Step};

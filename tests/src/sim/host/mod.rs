@@ -5,7 +5,7 @@ mod supervisors;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_node::{
+use proffer_lifecycle::{
     Config, Counters, Effect, Event, Facts, Found, Input, InstanceId, Known, Need, Needs, Node, Recorded,
     Request,
 };
@@ -278,7 +278,7 @@ impl Facts for Machine {
     }
 }
 
-impl proffer_node::Host for Machine {
+impl proffer_lifecycle::Host for Machine {
     fn perform(&mut self, effect: Effect) -> Option<Input> {
         if self.dies_after == Some(0) {
             if let Effect::Make { launch, need } = effect

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use proffer_node::{
+use proffer_lifecycle::{
     CheckResult, End, Failure, FoundSupervisor, Input, InstanceId, KillCause, KillSent, Listed, Order,
     Outcome, Recorded,
 };

@@ -17,7 +17,7 @@ use crate::cmd::Cluster;
 use crate::fail::{Code, Failure};
 use crate::ids::{self, TaskName, Use};
 use crate::render::{Out, tell, text};
-use proffer_view::shown;
+use proffer_records::shown;
 
 /// Files that were left out are listed one by one up to this many.
 const SKIPPED_LISTED: usize = 10;

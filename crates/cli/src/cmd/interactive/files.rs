@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use comfy_table::Color;
-use proffer_view::File;
+use proffer_records::File;
 
 use crate::cmd::Cluster;
 use crate::fail::Failure;
@@ -76,7 +76,7 @@ pub(crate) async fn files(
 #[cfg(test)]
 mod tests {
     use proffer_client::interactive::FileEntry;
-    use proffer_view::shown;
+    use proffer_records::shown;
 
     use super::*;
 

@@ -17,7 +17,7 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags};
 
 use crate::fail::{Code, Failure};
 use crate::render::text;
-use proffer_view::shown;
+use proffer_records::shown;
 
 fn failed(operation: &str, path: &Path, error: impl std::fmt::Display) -> Failure {
     let path = text::clean(&shown(path.as_os_str().as_bytes()));

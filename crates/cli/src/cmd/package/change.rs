@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use proffer_plans::records::{Detail, Preview, State};
+use proffer_packages::plan::records::{Detail, Preview, State};
 use serde_json::{Value, json};
 
 use super::{detail, request, wait};

@@ -1,7 +1,7 @@
 //! `proffer package check`: whether the images of a package have what its `layout.toml` lists.
 
-use proffer_catalog::client::Layout;
-use proffer_catalog::template::{Escape, render};
+use proffer_packages::client::Layout;
+use proffer_packages::template::{Escape, render};
 use serde::Serialize;
 
 use super::task::{self, AWAIT_FILE, Target};

@@ -1,9 +1,9 @@
 //! `proffer package install`
 
-use proffer_catalog::client::{Requirement, words};
-use proffer_catalog::{Package, merge};
 use proffer_client::api::Request;
-use proffer_plans::records::{Detail, Install, Preview, State};
+use proffer_packages::client::{Requirement, words};
+use proffer_packages::plan::records::{Detail, Install, Preview, State};
+use proffer_packages::{Package, merge};
 use proffer_types::resources::milli;
 use serde_json::{Value, json};
 

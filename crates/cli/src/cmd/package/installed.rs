@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
-use proffer_catalog::client::{Argument, Command, Exec, Kind, Run, words};
-use proffer_catalog::template::{Escape, render};
-use proffer_catalog::{Package, merge};
-use proffer_plans::records::{Detail, State};
+use proffer_packages::client::{Argument, Command, Exec, Kind, Run, words};
+use proffer_packages::plan::records::{Detail, State};
+use proffer_packages::template::{Escape, render};
+use proffer_packages::{Package, merge};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
@@ -132,7 +132,7 @@ async fn may_be_installed(cluster: &Cluster, name: &str) -> bool {
 
 /// Runs a command line whose first word is not one of proffer's. `unknown` is the error if it is no installation's either.
 pub(crate) async fn run(cluster: &Cluster, name: &str, unknown: &clap::Error) -> Result<u8, Failure> {
-    let is_package = proffer_catalog::built_in().iter().any(|package| package.about().name == name);
+    let is_package = proffer_packages::built_in().iter().any(|package| package.about().name == name);
     if !is_package && !may_be_installed(cluster, name).await {
         unknown.exit();
     }

@@ -12,10 +12,10 @@ mod wait;
 
 use std::io::Read;
 
-use proffer_catalog::{Package, merge};
 use proffer_client::api::Request;
 use proffer_marathon::PathId;
-use proffer_plans::records::{Detail, Summary};
+use proffer_packages::plan::records::{Detail, Summary};
+use proffer_packages::{Package, merge};
 use serde_json::{Value, json};
 
 use super::Cluster;
@@ -48,7 +48,7 @@ pub(crate) async fn package(cluster: &Cluster, verb: PackageVerb, out: &Out) -> 
             let given = given(&package, &options)?;
             check_client_files(&package)?;
             if package.file("plan.toml").is_some() {
-                let preview = proffer_plans::check(&package, &given).map_err(invalid)?;
+                let preview = proffer_packages::plan::check(&package, &given).map_err(invalid)?;
                 out.said(&preview, &render::preview(out, &preview))?;
             } else {
                 out.document(&rendered_app(&package, &given)?)?;
@@ -169,8 +169,8 @@ fn invalid(error: impl std::fmt::Display) -> Failure {
     Failure::new(Code::Usage, render::lines(&error.to_string()).replace('\n', "\n  "))
 }
 
-impl From<proffer_catalog::Error> for Failure {
-    fn from(error: proffer_catalog::Error) -> Self {
+impl From<proffer_packages::Error> for Failure {
+    fn from(error: proffer_packages::Error) -> Self {
         invalid(error)
     }
 }
@@ -181,10 +181,10 @@ mod tests {
 
     #[test]
     fn every_built_in_package_is_valid_and_says_what_was_tested() {
-        let all = proffer_catalog::built_in();
+        let all = proffer_packages::built_in();
         for package in &all {
             let about = package.about();
-            if let Err(error) = proffer_plans::check(package, &json!({})) {
+            if let Err(error) = proffer_packages::plan::check(package, &json!({})) {
                 panic!("{}: {error}", about.name);
             }
             assert!(about.tested.is_some() && !about.licenses.is_empty(), "{}", about.name);

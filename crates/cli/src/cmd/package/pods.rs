@@ -1,7 +1,7 @@
 //! `proffer package pod`
 
 use proffer_client::api::Request;
-use proffer_plans::records::{Detail, Pod, PodState, Preview};
+use proffer_packages::plan::records::{Detail, Pod, PodState, Preview};
 use serde_json::json;
 
 use super::{change, detail, request, wait};

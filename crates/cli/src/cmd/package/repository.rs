@@ -8,7 +8,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use proffer_catalog::{BYTES_MAX, Package};
+use proffer_packages::{BYTES_MAX, Package};
 use serde::Serialize;
 
 use crate::args::package::RepoVerb;
@@ -107,7 +107,7 @@ fn read(dir: &Path) -> Result<Package, Failure> {
 
 /// All packages, the built-in ones first. Unreadable ones are reported and left out.
 pub(crate) fn catalog() -> Vec<Entry> {
-    let built_in = proffer_catalog::built_in().into_iter();
+    let built_in = proffer_packages::built_in().into_iter();
     let mut entries: Vec<Entry> =
         built_in.map(|package| Entry { repository: BUILT_IN.into(), package }).collect();
     for (repository, dir) in home().map(|home| children(&home)).unwrap_or_default() {
@@ -193,7 +193,7 @@ pub(super) fn repo(verb: RepoVerb, out: &Out) -> Result<(), Failure> {
             remove(children(&home).get(&name).ok_or_else(missing)?)?;
         }
     }
-    let packages = proffer_catalog::built_in().len();
+    let packages = proffer_packages::built_in().len();
     let mut all = vec![Repository { name: BUILT_IN.into(), source: String::new(), packages }];
     for (name, path) in children(&home) {
         let linked = fs::read_link(&path).map(|dir| dir.display().to_string());

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use proffer_plans::records::{Detail, Pod, PodState};
+use proffer_packages::plan::records::{Detail, Pod, PodState};
 
 use super::find;
 use crate::args::package::WaitArgs;

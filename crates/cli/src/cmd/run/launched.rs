@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use proffer_client::Identity;
 use proffer_client::rows::TaskFilter;
+use proffer_records::LaunchedTask;
 use proffer_types::TaskId;
-use proffer_view::LaunchedTask;
 
 use super::Cluster;
 use crate::args::Format;

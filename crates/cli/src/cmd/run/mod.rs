@@ -16,10 +16,10 @@ use proffer_client::{
     Accepted, AdminClient, CallError, Ended, Event, EventStream, Handle, Launch, LogReader, LogRequest,
     LogStream, Offer, Operation, Options, Part, RefusedKind, Scheduler, Unavailability,
 };
+use proffer_records::Volume;
+use proffer_records::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
+use proffer_records::run::{Placement, persistent};
 use proffer_types::{AgentId, FrameworkInfo, Status, TaskId, TaskSpec};
-use proffer_view::Volume;
-use proffer_view::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
-use proffer_view::run::{Placement, persistent};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+use proffer_records::run::{Invalid, Request};
 use proffer_types::container::{Container, File};
-use proffer_view::run::{Invalid, Request};
 
 use crate::args::RunArgs;
 use crate::fail::{Code, Failure};

@@ -1,11 +1,11 @@
 //! Why nothing was launched yet, in words.
 
 use proffer_client::rows::AgentRow;
+use proffer_records::Volume;
+use proffer_records::run::plan;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
 use proffer_types::{AgentService, Resources, Role};
-use proffer_view::Volume;
-use proffer_view::run::plan;
 
 /// Why `want` and so many ports wait for an offer: what is missing, how much of it, and the nearest that there is.
 pub(super) fn explain(want: &Resources, ports: u16, role: &Role, agents: &[AgentRow]) -> String {

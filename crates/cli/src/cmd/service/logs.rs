@@ -9,7 +9,7 @@ use proffer_client::rows::TaskFilter;
 use proffer_client::{LogReader, LogRequest, LogStream};
 use proffer_marathon::InstanceName;
 use proffer_marathon::status::ServiceDetail;
-use proffer_plans::TaskName;
+use proffer_packages::plan::TaskName;
 use proffer_types::{FrameworkId, TaskId, TaskState};
 
 use super::api;

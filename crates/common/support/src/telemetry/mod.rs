@@ -1,7 +1,7 @@
 //! Logging of proffer's programs: one line per event on stderr, as text or as JSON. And their [`metrics`], and what
 //! they tell the [`service`] manager.
 //!
-//! This crate sets the format and the level. Nothing is logged to standard output.
+//! This module sets the format and the level. Nothing is logged to standard output.
 
 pub mod launch;
 pub mod metrics;
@@ -165,7 +165,7 @@ mod tests {
     fn the_level_changes_while_it_runs() {
         let level = init(Format::Text, "warn").unwrap();
         assert!(!tracing::enabled!(tracing::Level::INFO));
-        level.set("warn,proffer_telemetry=debug").unwrap();
+        level.set("warn,proffer_support=debug").unwrap();
         assert!(tracing::enabled!(tracing::Level::DEBUG));
         assert!(level.set("proffer=loud").is_err());
         assert!(tracing::enabled!(tracing::Level::DEBUG), "a wrong filter changes nothing");

@@ -44,7 +44,7 @@ use crate::Error;
 
 pub(crate) use detect::{Layout, detect};
 pub(crate) use group::{Entry, Extras, Limits, Room};
-pub(crate) use proffer_node::Counters;
+pub(crate) use proffer_lifecycle::Counters;
 pub(crate) use tree::Tree;
 pub(crate) use unit::enter;
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use proffer_quota::{Kind, Quotas};
+use proffer_disks::quota::{Kind, Quotas};
 use proffer_types::LaunchId;
 
 use super::engine::chain;
@@ -125,6 +125,6 @@ impl DiskLimits {
     }
 }
 
-pub(super) fn failed(error: proffer_quota::Error) -> Error {
+pub(super) fn failed(error: proffer_disks::quota::Error) -> Error {
     Error::System { operation: "limit what a task writes to the disk", source: std::io::Error::other(error) }
 }

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use proffer_node::{Config, Input, Node, Size};
+use proffer_lifecycle::{Config, Input, Node, Size};
 use proffer_types::LaunchId;
 
 use super::link::{Link, Stage};

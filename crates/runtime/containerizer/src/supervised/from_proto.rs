@@ -1,6 +1,6 @@
 //! What supervisors say and record, in the terms of the node's core.
 
-use proffer_node::{CheckResult, Failure, Listed, Outcome, Recorded};
+use proffer_lifecycle::{CheckResult, Failure, Listed, Outcome, Recorded};
 use proffer_wire::supervisor::v1::launch_info::End as ListedEnd;
 use proffer_wire::supervisor::v1::to_agent::Message as Told;
 use proffer_wire::supervisor::v1::{self as pb, FailureKind};

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use proffer_node::{Input, Node};
+use proffer_lifecycle::{Input, Node};
 use proffer_types::FrameworkId;
 
 use super::confine::Confinement;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use proffer_launcher::seqpacket::Receiver;
-use proffer_node::{Counters, Effect, Facts, Host, Input, Recorded, Warning};
+use proffer_lifecycle::{Counters, Effect, Facts, Host, Input, Recorded, Warning};
 use proffer_types::LaunchId;
 use rustix::process::{Signal, pidfd_send_signal};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use proffer_launcher::IdRange;
-use proffer_node::{Input, Need, Request, Size, Unfit};
+use proffer_lifecycle::{Input, Need, Request, Size, Unfit};
 use proffer_types::container::{Network, UserNamespace};
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::{Descriptor, Graft};

@@ -62,7 +62,7 @@ impl Drop for Moving {
 
 /// The kernel's error would not do: xfs tells a limit as a full disk, and ext4 lets root exceed it.
 fn check_size(from: &Path, limit: u64) -> Result<(), Error> {
-    let bytes = proffer_quota::measure(&[from], u64::MAX).map_err(super::disk::failed)?.bytes;
+    let bytes = proffer_disks::quota::measure(&[from], u64::MAX).map_err(super::disk::failed)?.bytes;
     if bytes <= limit {
         return Ok(());
     }

@@ -4,7 +4,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
 use proffer_launcher::seqpacket;
-use proffer_node::{Input, Order, Outcome};
+use proffer_lifecycle::{Input, Order, Outcome};
 use proffer_types::LaunchId;
 use proffer_wire::supervisor::v1 as pb;
 use proffer_wire::supervisor::v1::to_agent::Message as Told;

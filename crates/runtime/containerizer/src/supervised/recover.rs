@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use proffer_node::{Found, FoundSupervisor};
+use proffer_lifecycle::{Found, FoundSupervisor};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::confine::Confinement;

@@ -4,7 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use proffer_node::Need;
+use proffer_lifecycle::Need;
 use proffer_types::LaunchId;
 
 use super::Shared;

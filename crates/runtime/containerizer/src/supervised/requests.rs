@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::OwnedFd;
 
 use proffer_launcher::seqpacket::DATAGRAM_MAX;
-use proffer_node::Node;
+use proffer_lifecycle::Node;
 use proffer_types::LaunchId;
 use proffer_wire::supervisor::v1::to_agent::Message as Told;
 use proffer_wire::supervisor::v1::to_supervisor::Message as Order;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use proffer_node::Input;
+use proffer_lifecycle::Input;
 use proffer_types::FrameworkId;
 
 use super::confine::Confinement;

@@ -22,7 +22,7 @@ use crate::bench::{Bench, FRAMEWORK, PATIENCE, Program};
 const OLD: InstanceId = InstanceId(0xabc);
 
 fn recorded(name: &str) -> Vec<u8> {
-    let all = include_str!("../../../../executor/tests/golden/first_release.txt");
+    let all = include_str!("../../../../../executor/tests/golden/first_release.txt");
     let line = all.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let hex = line.unwrap_or_else(|| panic!("{name} is not recorded"));
     (0..hex.len())

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// Why a limit was not set.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// This disk limits nothing; see [`Kind::Nothing`](crate::Kind::Nothing).
+    /// This disk limits nothing; see [`Kind::Nothing`](crate::quota::Kind::Nothing).
     #[error("directories cannot be limited here: {0}")]
     Unsupported(String),
     /// A directory with files that count elsewhere.

@@ -15,8 +15,8 @@ use std::{fs, io};
 
 use rustix::fs::{Gid, Mode, Uid, fchmod, fchown};
 
-use crate::limiter::Limiter;
-use crate::{Error, open, sys};
+use crate::quota::limiter::Limiter;
+use crate::quota::{Error, open, sys};
 
 /// The level of our groups. Those of subvolumes have level 0, and operators and snapshot tools use the first levels.
 const LEVEL: u64 = 1000;

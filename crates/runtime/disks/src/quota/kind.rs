@@ -7,10 +7,10 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, StatxFlags, fstatfs, statx};
 
-use crate::groups::Groups;
-use crate::limiter::Limiter;
-use crate::projects::Projects;
-use crate::{Error, open, sys};
+use crate::quota::groups::Groups;
+use crate::quota::limiter::Limiter;
+use crate::quota::projects::Projects;
+use crate::quota::{Error, open, sys};
 
 /// What limits directories on a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::Error;
+use crate::quota::Error;
 
 /// A way to limit directories together. Each limit has a number.
 pub(crate) trait Limiter: Send + Sync {

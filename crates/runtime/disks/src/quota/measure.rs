@@ -9,7 +9,7 @@ use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Statx, StatxFlags, fstat, openat, openat2, statx,
 };
 
-use crate::Error;
+use crate::quota::Error;
 
 /// What was counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Measured {
 pub fn measure(dirs: &[&Path], files_max: u64) -> Result<Measured, Error> {
     let mut walk = Walk { measured: Measured::default(), files_max };
     for path in dirs {
-        match crate::open(path) {
+        match crate::quota::open(path) {
             Err(Error::Path { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
             dir => walk.tree(dir?).map_err(Error::path("measure", *path))?,
         }

@@ -1,15 +1,15 @@
 //! Limits for what containers write to a disk.
 //!
 //! A container has several directories on the agent's disk, which together may hold so many bytes and files. At the limit
-//! its programs get EDQUOT or ENOSPC, and nobody else notices. The crate knows nothing of containers: it limits directories,
+//! its programs get EDQUOT or ENOSPC, and nobody else notices. The module knows nothing of containers: it limits directories,
 //! measures those that have no limit, and removes them on request.
 //!
 //! ```no_run
 //! use std::path::Path;
 //!
-//! use proffer_quota::{Kind, Quotas, measure};
+//! use proffer_disks::quota::{Kind, Quotas, measure};
 //!
-//! # fn main() -> Result<(), proffer_quota::Error> {
+//! # fn main() -> Result<(), proffer_disks::quota::Error> {
 //! # let (sandbox, layer) = (Path::new("/work/sandboxes/7"), Path::new("/work/layers/7"));
 //! let quotas = Quotas::open(Path::new("/work"), Path::new("/work/quotas"))?;
 //! if let Kind::Nothing(why) = quotas.kind() {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::Error;
+use crate::quota::Error;
 
 const FIRST: u32 = 0x5000_0000;
 const PARTS: u64 = 1 << 11;

@@ -6,8 +6,8 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use crate::limiter::Limiter;
-use crate::{Error, open, room, sys};
+use crate::quota::limiter::Limiter;
+use crate::quota::{Error, open, room, sys};
 
 pub(crate) struct Projects(OwnedFd);
 

@@ -5,10 +5,10 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::limiter::Limiter;
-use crate::numbers::Numbers;
-use crate::record::Records;
-use crate::{Error, Kind, kind, open};
+use crate::quota::limiter::Limiter;
+use crate::quota::numbers::Numbers;
+use crate::quota::record::Records;
+use crate::quota::{Error, Kind, kind, open};
 
 /// How many released keys are looked at for each new one: more than one, so that they do not pile up.
 const LOOKED_AT: usize = 2;

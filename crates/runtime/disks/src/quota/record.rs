@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use crate::Error;
+use crate::quota::Error;
 
 /// The directory with the records.
 pub(crate) struct Records(PathBuf);

@@ -2,7 +2,7 @@
 
 use std::os::fd::BorrowedFd;
 
-use crate::Error;
+use crate::quota::Error;
 
 /// A container with little space may have that many all the same.
 const FILES_MIN: u64 = 4096;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_types::volume::{VolumeCondition, VolumeGoal, VolumeInfo, VolumeName, VolumeRecord};
 
-use crate::{directory_name, parse_directory_name};
+use crate::volumes::{directory_name, parse_directory_name};
 
 /// A volume on a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]

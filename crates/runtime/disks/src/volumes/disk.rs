@@ -6,7 +6,7 @@
 //!   NAME.KEY/data/           what tasks mount
 //!   .new-NAME.KEY/           being created or restored; appears under its name when it is complete and synced
 //!   .gone-NAME.KEY/          destroyed, and being deleted
-//!   .quotas/                 the records of `proffer_quota`
+//!   .quotas/                 the records of `quota`
 //! ```
 
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -14,12 +14,12 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use proffer_quota::{Kind, Quotas, remove_tree};
+use crate::quota::{Kind, Quotas, remove_tree};
 use proffer_types::volume::{Labels, VolumeInfo};
 use rustix::fs::{AtFlags, CWD, RenameFlags, StatxAttributes, StatxFlags};
 use serde::{Deserialize, Serialize};
 
-use crate::{directory_name, key};
+use crate::volumes::{directory_name, key};
 
 pub(crate) const DATA: &str = "data";
 pub(crate) const NEW: &str = ".new-";
@@ -54,7 +54,7 @@ pub enum Error {
     Path(&'static str, PathBuf, io::Error),
     /// The file system has quotas, and refused one.
     #[error("cannot limit the volume's size: {}", with_cause(.0))]
-    Limit(proffer_quota::Error),
+    Limit(crate::quota::Error),
 }
 
 fn with_cause(error: &dyn std::error::Error) -> String {

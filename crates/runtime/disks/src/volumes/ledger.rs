@@ -7,7 +7,7 @@ use proffer_types::volume::{
     VolumeCondition, VolumeGoal, VolumeInfo, VolumeName, VolumeRecord, VolumeReport,
 };
 
-use crate::{Held, Inventory, Job, Step, decide};
+use crate::volumes::{Held, Inventory, Job, Step, decide};
 
 /// The masters accept no more.
 const REPORTS_MAX: usize = 512;

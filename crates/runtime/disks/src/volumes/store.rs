@@ -6,12 +6,14 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use proffer_quota::Quotas;
+use crate::quota::Quotas;
 use proffer_types::volume::VolumeInfo;
 use rustix::fs::{Mode, OFlags};
 
-use crate::disk::{DATA, Disk, GONE, NEW, at};
-use crate::{Error, ExtraDisk, Held, Inventory, Job, Step, directory_name, key, parse_directory_name};
+use crate::volumes::disk::{DATA, Disk, GONE, NEW, at};
+use crate::volumes::{
+    Error, ExtraDisk, Held, Inventory, Job, Step, directory_name, key, parse_directory_name,
+};
 
 /// A volume without a quota and with more files is not measured: that would take minutes.
 const MEASURED_FILES_MAX: u64 = 5_000_000;
@@ -152,7 +154,7 @@ impl Store {
             |(name, known): (&String, &Known)| (!known.enforced).then(|| (name.clone(), known.data.clone()));
         let volumes: Vec<_> = self.lock().iter().filter_map(unlimited).collect();
         for (name, data) in volumes {
-            let measured = proffer_quota::measure(&[&data], MEASURED_FILES_MAX).ok();
+            let measured = crate::quota::measure(&[&data], MEASURED_FILES_MAX).ok();
             if let Some(known) = self.lock().get_mut(&name) {
                 known.measured = measured.filter(|sum| sum.files <= MEASURED_FILES_MAX).map(|sum| sum.bytes);
             }

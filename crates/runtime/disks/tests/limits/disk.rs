@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, unshare};
-use proffer_quota::Quotas;
+use proffer_disks::quota::Quotas;
 
 /// A program that writes has the rights of an ordinary user: root may exceed a limit on ext4.
 pub(crate) const USER: u32 = 12_345;

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 
-use proffer_quota::{Error, Kind};
+use proffer_disks::quota::{Error, Kind};
 
 use crate::disk::{Disk, Filesystem, USER, as_user, is_full, run, until, with, write, write_too_much};
 

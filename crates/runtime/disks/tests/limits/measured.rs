@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use proffer_quota::{Measured, measure};
+use proffer_disks::quota::{Measured, measure};
 
 #[test]
 fn the_sum_is_that_of_du() {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 
 use nix::sys::statvfs::statvfs;
-use proffer_quota::Kind;
+use proffer_disks::quota::Kind;
 
 use crate::disk::{Disk, Filesystem, as_user, is_full, run, try_run, with, write, write_too_much};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use proffer_quota::{Error, Kind, Quotas};
+use proffer_disks::quota::{Error, Kind, Quotas};
 
 use crate::disk::{Disk, Filesystem, run, with, with_mounted};
 

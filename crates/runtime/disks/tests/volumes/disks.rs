@@ -7,10 +7,10 @@ use std::path::Path;
 use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
+use proffer_disks::volumes::{Access, ExtraDisk};
 use proffer_types::volume::VolumeCondition::{Deleted, Failed, Missing, Ready};
 use proffer_types::volume::VolumeGoal::{Create, Destroy, Keep};
 use proffer_types::volume::VolumeInfo;
-use proffer_volumes::{Access, ExtraDisk};
 
 use super::{Agent, names, volume};
 

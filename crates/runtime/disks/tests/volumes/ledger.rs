@@ -3,11 +3,11 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use proffer_disks::volumes::{Access, Error, Store, Transfer};
 use proffer_types::Role;
 use proffer_types::volume::VolumeCondition::{Deleted, Failed, Incomplete, Missing, Ready};
 use proffer_types::volume::VolumeGoal::{Create, Destroy, Keep, Restore};
 use proffer_types::volume::{VolumeInfo, VolumeRecord};
-use proffer_volumes::{Access, Error, Store, Transfer};
 use tempfile::TempDir;
 
 use super::{Agent, names, volume};

@@ -6,8 +6,8 @@ mod ledger;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use proffer_disks::volumes::{Access, ExtraDisk, Ledger, Store};
 use proffer_types::volume::{VolumeCondition, VolumeGoal, VolumeInfo, VolumeRecord, VolumeReport};
-use proffer_volumes::{Access, ExtraDisk, Ledger, Store};
 
 struct Agent {
     ledger: Ledger,

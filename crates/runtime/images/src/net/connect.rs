@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::Request;
 use http::header::{HOST, PROXY_AUTHORIZATION, USER_AGENT};
-use proffer_http::Stream;
+use proffer_support::http::Stream;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -242,9 +242,9 @@ async fn tunnel(
         request = request.header(PROXY_AUTHORIZATION, authorization);
     }
     let request = request.body(Bytes::new()).expect("parts of a valid URL");
-    let response = proffer_http::send(stream, request).await.map_err(broken)?;
+    let response = proffer_support::http::send(stream, request).await.map_err(broken)?;
     if !response.status().is_success() {
         return Err(proxy.refusal(response.status().as_u16(), host));
     }
-    Ok(Box::new(proffer_http::tunnel(response).await.map_err(broken)?))
+    Ok(Box::new(proffer_support::http::tunnel(response).await.map_err(broken)?))
 }

@@ -113,7 +113,7 @@ impl Client {
         let (tls, host, port) = origin(&ask.url)
             .ok_or_else(|| Error::Redirect { host: ask.url.to_string(), why: "to an invalid HTTP URL" })?;
         let Opened { stream, forwarder } = self.connector.open(tls, host, port, reach).await?;
-        let sent = proffer_http::send(stream, request(ask, forwarder.as_ref()));
+        let sent = proffer_support::http::send(stream, request(ask, forwarder.as_ref()));
         let answer = tokio::time::timeout(self.silence, sent).await;
         let silent = |_| Error::Silent { host: host.to_owned(), after: self.silence };
         let (head, body) =

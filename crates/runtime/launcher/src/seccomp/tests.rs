@@ -280,7 +280,7 @@ fn a_call_newer_than_a_profile_that_denies_is_not_implemented() {
 
 #[test]
 fn the_documents_example_is_a_profile_and_does_what_it_says() {
-    let text = include_str!("../../../../docs/seccomp.md");
+    let text = include_str!("../../../../../docs/seccomp.md");
     let (_, rest) = text.split_once("```json\n").expect("an example");
     let (json, _) = rest.split_once("```").expect("its end");
     let program = Profile::parse(json).expect("a profile").compile().expect("compiled");

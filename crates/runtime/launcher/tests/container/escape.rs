@@ -6,10 +6,10 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
+use crate::escapes::{ATTEMPTS, CONTROLS, HostMemory, is_refused};
 use proffer_launcher::{
     EXECUTOR_PATH, Event, GROUP_PATH, Isolation, Mount, SANDBOX_PATH, Sandbox, Step, Template, UserNamespace,
 };
-use proffer_probes::{ATTEMPTS, CONTROLS, HostMemory, is_refused};
 
 use crate::harness::*;
 use crate::images::Images;

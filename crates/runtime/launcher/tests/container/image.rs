@@ -5,10 +5,10 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
 
+use crate::escapes::{ATTEMPTS, HostMemory, is_refused};
 use proffer_launcher::{
     Event, GROUP_PATH, Mount, RootFile, RootMount, RootSource, RootSpec, RootUpper, Roots, Sandbox, Step,
 };
-use proffer_probes::{ATTEMPTS, HostMemory, is_refused};
 
 use crate::harness::*;
 use crate::images::*;

@@ -43,6 +43,9 @@
 
 mod capabilities;
 mod escape;
+#[allow(unreachable_pub, reason = "shared with the cluster tests")]
+#[path = "../../../../../tests/src/escapes.rs"]
+mod escapes;
 mod harness;
 mod image;
 mod images;

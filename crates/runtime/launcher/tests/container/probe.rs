@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use proffer_probes::{ATTEMPTS, CONTROLS, alone, escape, writable};
+use crate::escapes::{ATTEMPTS, CONTROLS, alone, escape, writable};
 
 use crate::harness::{self, Options};
 

@@ -1,6 +1,6 @@
 //! Ids as Mesos clients see them.
 
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::command::Ack;
 use proffer_types::{AgentId, CellTag, Epoch, Framework, FrameworkId, LaunchId, OfferId, RequestId, Status};
 use sha2::{Digest, Sha256};

@@ -2,7 +2,7 @@
 
 use proffer_mesos_wire::v1;
 use proffer_mesos_wire::v1::capability::Type as Capability;
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::resources::ScalarKind;
 use proffer_types::{AgentInfo, Offer};
 

@@ -2,7 +2,7 @@
 
 use proffer_mesos_wire::v1::reservation_info::Type as Reservation;
 use proffer_mesos_wire::v1::{self, ValueType, disk_source};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::resources::{AMOUNT_MAX, AttributionParts, Custom, Disk, DiskKind, ScalarKind};
 use proffer_types::volume::{Labels, check_component};
 use proffer_types::{

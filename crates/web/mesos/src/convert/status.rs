@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use proffer_mesos_wire::v1::{self, Reason as Why, TaskState as State};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::command::Refusal;
 use proffer_types::{AgentId, LaunchId, Quantities, Reason, Source, Status, Task, TaskState};
 

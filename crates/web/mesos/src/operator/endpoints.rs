@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_mesos_wire::{VERSION, v1};
-use proffer_reads::rows::offered_by_agent;
+use proffer_queries::rows::offered_by_agent;
 use proffer_types::event::LaunchKind;
 use proffer_types::{
     Agent, AgentId, AttributeValue, Framework, FrameworkId, FrameworkState, LaunchId, Offer, Resources, Task,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use proffer_reads::rows;
+use proffer_queries::rows;
 use proffer_types::resources::ScalarKind;
 use proffer_types::{Agent, FrameworkState};
 

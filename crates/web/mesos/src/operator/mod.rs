@@ -26,7 +26,7 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use http::header;
 use proffer_mesos_wire::Media;
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::event::Refused;
 use proffer_types::{Epoch, Sight};
 use proffer_web::Connection;

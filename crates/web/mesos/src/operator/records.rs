@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_mesos_wire::v1::master::{self as pb, drain_info};
 use proffer_mesos_wire::{VERSION, v1};
-use proffer_reads::rows::offered_by_agent;
+use proffer_queries::rows::offered_by_agent;
 use proffer_types::maintenance::AfterDrain;
 use proffer_types::{
     Agent, AgentId, AgentService, Framework, FrameworkState, Offer, Reason, Resources, Role, Source, Status,

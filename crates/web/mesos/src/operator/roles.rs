@@ -28,7 +28,7 @@ pub(super) fn all(snapshot: &Snapshot) -> Vec<Row> {
         let frameworks = frameworks.remove(role.name.as_str()).unwrap_or_default();
         (role, frameworks)
     };
-    proffer_reads::roles::list(&snapshot.view).into_iter().map(row).collect()
+    proffer_queries::roles::list(&snapshot.view).into_iter().map(row).collect()
 }
 
 /// The sum of some amounts, in Mesos's units.

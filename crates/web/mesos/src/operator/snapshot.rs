@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use proffer_mesos_wire::v1;
-use proffer_reads::View;
-use proffer_reads::rows::Totals;
+use proffer_queries::View;
+use proffer_queries::rows::Totals;
 use proffer_types::{
     Action, Agent, AgentId, CellTag, Framework, FrameworkId, FrameworkState, Object, Offer, Resources, Role,
     Status, Task, TaskState,

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use proffer_mesos_wire::v1::scheduler::{self, call::Type};
 use proffer_mesos_wire::v1::{self, Filters, OperationState};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::call::Call;
 use proffer_types::command::{CallId, Rejection};
 use proffer_types::event::Refused;

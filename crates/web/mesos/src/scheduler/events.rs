@@ -7,7 +7,7 @@ use std::time::Duration;
 use proffer_mesos_wire::v1::capability::Type as Capability;
 use proffer_mesos_wire::v1::scheduler::{self, Event, event::Type};
 use proffer_mesos_wire::v1::{self, TaskState as State};
-use proffer_reads::seen::Seen;
+use proffer_queries::seen::Seen;
 use proffer_types::call::Call;
 use proffer_types::command::Ack;
 use proffer_types::event::{FrameworkEvent, StreamEnd, Update};

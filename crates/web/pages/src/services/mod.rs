@@ -43,7 +43,7 @@ pub struct Services {
     /// The rows of this page.
     pub services: Vec<Service>,
     /// The installed packages, some of which are among those rows.
-    pub packages: Vec<proffer_plans::records::Summary>,
+    pub packages: Vec<proffer_packages::plan::records::Summary>,
     pub page: Pages,
     /// How many services have each status, before the filter.
     pub statuses: Vec<(Status, u64)>,

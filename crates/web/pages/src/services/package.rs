@@ -1,7 +1,7 @@
 //! An installed package.
 
 use askama::Template;
-use proffer_plans::records::{Detail, Endpoint, Pod, PodData, PodState, State as Stage, Summary};
+use proffer_packages::plan::records::{Detail, Endpoint, Pod, PodData, PodState, State as Stage, Summary};
 
 use super::usage::Graphs;
 use super::{PackageAction, PodVerb, UsageHistory, links, logs, service_url};

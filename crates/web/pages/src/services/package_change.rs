@@ -1,8 +1,8 @@
 //! The form for a change of an installed package, with the result of its dry run.
 
 use askama::Template;
-use proffer_catalog::Setting;
-use proffer_plans::records::{Change, Preview};
+use proffer_packages::Setting;
+use proffer_packages::plan::records::{Change, Preview};
 
 use super::service_url;
 use crate::data::Frame;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use proffer_records::{Agent, Cause, Event, Explanation, Framework, Offer, Status, Task};
 use proffer_types::resources::Quantities;
 use proffer_types::{
     AgentId, AttributeValue, CellTag, ClusterId, FrameworkId, FrameworkInfo, LaunchId, MasterId, Reason,
     Resources, Role, Source, Status as TaskStatus, TaskId, TaskState,
 };
-use proffer_view::{Agent, Cause, Event, Explanation, Framework, Offer, Status, Task};
 use proffer_wire::rows::{AgentRow, EventRow, FrameworkRow, MasterRow, OfferRow, StatusSummary, TaskRow};
 
 pub(crate) const NOW: u64 = 1_797_606_849_000;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_pages::data::*;
 use proffer_pages::{self as pages, Page};
-use proffer_view::{Explanation, Framework, Task};
+use proffer_records::{Explanation, Framework, Task};
 
 use crate::cluster::{self, NOW};
 use crate::volumes;
@@ -21,7 +21,7 @@ pub(crate) struct Data {
     pub(crate) frameworks: Frameworks,
     pub(crate) framework: FrameworkPage,
     pub(crate) service: pages::ServicePage,
-    pub(crate) package: (pages::InstallForm, proffer_plans::records::Detail),
+    pub(crate) package: (pages::InstallForm, proffer_packages::plan::records::Detail),
     pub(crate) roles: Roles,
     pub(crate) volumes: Volumes,
     pub(crate) events: Events,
@@ -77,14 +77,14 @@ impl Default for Data {
         };
         let usage = Usage { cpus_milli: (2_100, 4_000), memory_bytes: (6_657_199_309, 8 << 30) };
         let role = |name: &str, cpus_milli, frameworks: &[usize]| RoleRow {
-            role: proffer_view::Role {
+            role: proffer_records::Role {
                 live_tasks: cpus_milli / 2_000,
-                exact: proffer_view::RoleAmounts {
+                exact: proffer_records::RoleAmounts {
                     used: proffer_types::Quantities::scalars(cpus_milli, cpus_milli << 22, 0, 0),
                     guarantee: proffer_types::Quantities::scalars(cpus_milli / 2, 0, 0, 0),
                     ..Default::default()
                 },
-                ..proffer_view::Role::unused(name)
+                ..proffer_records::Role::unused(name)
             },
             volumes: if name == "prod/data" { (2, 20 << 30) } else { (0, 0) },
             frameworks: frameworks.iter().map(|id| (format!("fw_7f3a_{id}"), format!("name-{id}"))).collect(),
@@ -222,7 +222,7 @@ impl Default for Data {
             volumes: volumes::list(None),
             package: crate::packages::sample(None),
             roles: Roles {
-                edited: Some(proffer_view::Role::unused("prod")),
+                edited: Some(proffer_records::Role::unused("prod")),
                 roles: vec![
                     role("prod", 220_000, &[]),
                     role("prod/data", 140_000, &[3, 4]),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_pages::data::{Frame, Output, Pages, SignIn, Sort};
 use proffer_pages::{OutputHtml, event_item};
-use proffer_view::{Agent, Event, Explanation, Framework, Offer, Task};
+use proffer_records::{Agent, Event, Explanation, Framework, Offer, Task};
 
 use crate::data::{Data, pages};
 use crate::markup::{Element, elements};
@@ -84,7 +84,7 @@ fn filled(text: &str) -> Data {
     for offer in data.framework.offers.iter_mut().chain(&mut data.agent.offers) {
         fill_offer(offer, text);
     }
-    data.roles.edited = Some(proffer_view::Role::unused(&own()));
+    data.roles.edited = Some(proffer_records::Role::unused(&own()));
     for role in &mut data.roles.roles {
         (role.role.name, role.role.preemption) = (own(), Some(own()));
         role.frameworks = vec![(own(), own())];

@@ -1,9 +1,9 @@
 //! The catalog, the install form and installed packages.
 
-use proffer_catalog::{About, License, Setting};
+use proffer_packages::plan::records::*;
+use proffer_packages::{About, License, Setting};
 use proffer_pages::data::Frame;
 use proffer_pages::{self as pages, Catalog, InstallForm, Page, Services};
-use proffer_plans::records::*;
 
 use crate::data::Data;
 use crate::markup::elements;

@@ -1,7 +1,7 @@
 //! Graphs, merged output, the terminal, and the forms for packages, volumes and secrets.
 
+use proffer_packages::plan::records::{Change, Preview};
 use proffer_pages::*;
-use proffer_plans::records::{Change, Preview};
 
 use crate::data::Data;
 

@@ -2,8 +2,8 @@
 
 use proffer_pages::data::{Frame, Group, Mount, Pages, VolumeFilter, Volumes};
 use proffer_pages::{self as pages, Page};
+use proffer_records::{Reservation, Volume, VolumeUser};
 use proffer_types::{CellTag, Resources};
-use proffer_view::{Reservation, Volume, VolumeUser};
 
 use crate::data::Data;
 use crate::markup::elements;

@@ -3,10 +3,10 @@
 use proffer_broker::Verdict;
 use proffer_broker::preemption::{Obstacle, RoleState};
 use proffer_pages::format::{readable, things};
+use proffer_records::{Cause, Explanation};
 use proffer_registry::{chargeable, total_guarantee};
 use proffer_types::quota::show_amount;
 use proffer_types::{ClusterTime, Quantities, Resources, Role, Task};
-use proffer_view::{Cause, Explanation};
 
 use super::cause;
 use crate::View;

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use proffer_types::{Quantities, TaskSpec};
 
-use crate::actual::Task;
-use crate::copies::Recovery;
-use crate::format::HookKind;
-use crate::installation::{Goal, Pod};
-use crate::place::Placer;
-use crate::records::{PodState, State};
-use crate::settle::AWAY_MS;
-use crate::survey::{Drift, Turn, UNCHECKED_MS};
-use crate::{AgentState, HookId, PodId, Survey, TaskName, TaskState, VolumeState};
+use crate::plan::actual::Task;
+use crate::plan::copies::Recovery;
+use crate::plan::format::HookKind;
+use crate::plan::installation::{Goal, Pod};
+use crate::plan::place::Placer;
+use crate::plan::records::{PodState, State};
+use crate::plan::settle::AWAY_MS;
+use crate::plan::survey::{Drift, Turn, UNCHECKED_MS};
+use crate::plan::{AgentState, HookId, PodId, Survey, TaskName, TaskState, VolumeState};
 
-/// The actions that are due. Perform them, tell [`Actual`](crate::Actual) the results, and survey again.
+/// The actions that are due. Perform them, tell [`Actual`](crate::plan::Actual) the results, and survey again.
 #[derive(Clone, Debug, Default)]
 pub struct Actions {
     /// What needs an offer in the installation's role.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use proffer_types::Quantities;
 
-use crate::format::HookKind;
-use crate::{Installation, PodId};
+use crate::plan::format::HookKind;
+use crate::plan::{Installation, PodId};
 
 /// The first restart is immediate. The delay then doubles between these.
 const BACKOFF_MS: (u64, u64) = (500, 30_000);

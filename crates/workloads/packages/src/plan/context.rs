@@ -9,9 +9,9 @@ use proffer_types::text::hex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::format::{Generated, HookKind};
-use crate::installation::{Place, Pod};
-use crate::{Installation, PodId, Release};
+use crate::plan::format::{Generated, HookKind};
+use crate::plan::installation::{Place, Pod};
+use crate::plan::{Installation, PodId, Release};
 
 const ALPHANUMERIC: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 

@@ -3,10 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::format::{HookKind, PodType};
-use crate::installation::{Goal, Pod};
-use crate::records::State;
-use crate::{Actual, AgentState, Installation, PodId, Survey, TaskState, VolumeState};
+use crate::plan::format::{HookKind, PodType};
+use crate::plan::installation::{Goal, Pod};
+use crate::plan::records::State;
+use crate::plan::{Actual, AgentState, Installation, PodId, Survey, TaskState, VolumeState};
 
 /// After a restore of the masters, an agent can be listed as connected before its tasks' states have arrived.
 const REPORTS_MS: u64 = 5_000;

@@ -1,10 +1,10 @@
 //! Builds the record of an installation.
 
-use crate::copies::{Data, Replication};
-use crate::installation::{Goal, Pod};
-use crate::records::{self, Detail, Endpoint, Left, PodData, PodState, State, Status, Summary};
-use crate::survey::Drift;
-use crate::{AgentState, PodId, Survey, TaskState, VolumeState};
+use crate::plan::copies::{Data, Replication};
+use crate::plan::installation::{Goal, Pod};
+use crate::plan::records::{self, Detail, Endpoint, Left, PodData, PodState, State, Status, Summary};
+use crate::plan::survey::Drift;
+use crate::plan::{AgentState, PodId, Survey, TaskState, VolumeState};
 
 const KEPT: &str = "its data is kept; `proffer volume destroy` or an uninstall with --delete-data deletes it";
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_catalog::Package;
+use crate::Package;
 use serde::Deserialize;
 
 const TYPES_MAX: usize = 16;
@@ -231,7 +231,7 @@ impl PodType {
     }
 
     pub(crate) fn most(&self) -> u32 {
-        self.max.unwrap_or(u32::MAX).min(crate::PODS_MAX)
+        self.max.unwrap_or(u32::MAX).min(crate::plan::PODS_MAX)
     }
 
     fn check(&self, package: &Package) -> Result<(), String> {

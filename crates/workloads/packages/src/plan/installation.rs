@@ -8,12 +8,12 @@ use proffer_types::Role;
 use proffer_types::discovery::{is_label, label};
 use serde::{Deserialize, Serialize};
 
-use crate::copies::{Data, Recovery};
-use crate::format::PodType;
-use crate::leaders::Leader;
-use crate::records::State;
-use crate::release::Shape;
-use crate::{Actual, Error, Release};
+use crate::plan::copies::{Data, Recovery};
+use crate::plan::format::PodType;
+use crate::plan::leaders::Leader;
+use crate::plan::records::State;
+use crate::plan::release::Shape;
+use crate::plan::{Actual, Error, Release};
 
 /// Volumes with a higher number in their name were not made by the engine.
 const INCARNATION_MAX: u32 = 100_000;
@@ -148,7 +148,7 @@ pub struct Installation {
     /// The first names of volumes that were restored under another one. Their pods' generated ids depend on those.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) scopes: BTreeMap<String, String>,
-    #[serde(with = "crate::release::shared")]
+    #[serde(with = "crate::plan::release::shared")]
     pub(crate) releases: BTreeMap<u32, Arc<Release>>,
     pub(crate) target: u32,
     /// The last release that was completely deployed, and the one before.
@@ -214,7 +214,7 @@ impl Installation {
             }
         }
         let mut new = Self {
-            version: crate::stored::VERSION,
+            version: crate::plan::stored::VERSION,
             name: name.to_owned(),
             role,
             seed: earlier.map_or(seed, |earlier| earlier.seed),

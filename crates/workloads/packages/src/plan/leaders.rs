@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::copies::{Data, Recovery, Replication};
-use crate::format::HookKind;
-use crate::installation::{Goal, Pod};
-use crate::records::State;
-use crate::{AgentState, Installation, PodId, Survey, TaskName, TaskState};
+use crate::plan::copies::{Data, Recovery, Replication};
+use crate::plan::format::HookKind;
+use crate::plan::installation::{Goal, Pod};
+use crate::plan::records::State;
+use crate::plan::{AgentState, Installation, PodId, Survey, TaskName, TaskState};
 
 /// The task that was chosen to lead. It is stored before `lead` runs, so that a failover cannot choose a second one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

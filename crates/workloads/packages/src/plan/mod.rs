@@ -52,8 +52,8 @@ pub enum Error {
     Missing(String),
 }
 
-impl From<proffer_catalog::Error> for Error {
-    fn from(error: proffer_catalog::Error) -> Self {
+impl From<crate::Error> for Error {
+    fn from(error: crate::Error) -> Self {
         Self::Invalid(error.message)
     }
 }

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::copies::{Data, Replication};
-use crate::format::HookKind;
-use crate::installation::{Goal, Pod};
-use crate::records::State;
-use crate::release::Shape;
-use crate::{Error, Installation, PODS_MAX, PodId};
+use crate::plan::copies::{Data, Replication};
+use crate::plan::format::HookKind;
+use crate::plan::installation::{Goal, Pod};
+use crate::plan::records::State;
+use crate::plan::release::Shape;
+use crate::plan::{Error, Installation, PODS_MAX, PodId};
 
 /// An order for one pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::Installation;
+use crate::plan::Installation;
 
 /// What the generated values in one volume derive from.
 #[derive(Clone, Debug, PartialEq, Eq)]

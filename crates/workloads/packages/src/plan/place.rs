@@ -10,9 +10,9 @@ use proffer_types::text::size;
 use proffer_types::{AgentId, Quantities, Ranges};
 use sha2::{Digest, Sha256};
 
-use crate::installation::Pod;
-use crate::render::port_ranges;
-use crate::{Agent, AgentState, Operation, PodId, Step, Survey, Volume, VolumeState};
+use crate::plan::installation::Pod;
+use crate::plan::render::port_ranges;
+use crate::plan::{Agent, AgentState, Operation, PodId, Step, Survey, Volume, VolumeState};
 
 /// Lower ports need privileges.
 const FIRST_PORT: u64 = 1_024;

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_catalog::Package;
+use crate::Package;
 use proffer_types::text::size;
 use proffer_types::{Quantities, TaskSpec};
 use serde_json::Value;
 
-use crate::format::HookKind;
-use crate::installation::{Goal, Place, Pod};
-use crate::place::Placer;
-use crate::records::{Change, PodNeeds, Preview};
-use crate::render::{Rendered, Renderer};
-use crate::{Actual, Error, Installation, PodId, Release, Survey};
+use crate::plan::format::HookKind;
+use crate::plan::installation::{Goal, Place, Pod};
+use crate::plan::place::Placer;
+use crate::plan::records::{Change, PodNeeds, Preview};
+use crate::plan::render::{Rendered, Renderer};
+use crate::plan::{Actual, Error, Installation, PodId, Release, Survey};
 
 /// How many pods without room are named.
 const MISSING_MAX: usize = 5;

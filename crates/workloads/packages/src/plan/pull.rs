@@ -3,8 +3,8 @@
 use proffer_types::{Quantities, TaskSpec};
 use sha2::{Digest, Sha256};
 
-use crate::actual::{Failures, Pull};
-use crate::{AgentState, Launch, Operation, PodId, Step, Survey, TaskName};
+use crate::plan::actual::{Failures, Pull};
+use crate::plan::{AgentState, Launch, Operation, PodId, Step, Survey, TaskName};
 
 /// An update continues without the pull if no offer for it arrives in this time, as under a quota.
 const OFFER_MS: u64 = 30_000;

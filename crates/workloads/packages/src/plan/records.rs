@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_catalog::Package;
+use crate::Package;
 pub use proffer_marathon::status::Status;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

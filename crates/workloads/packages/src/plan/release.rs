@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use proffer_catalog::Package;
-use proffer_catalog::template::{Escape, render};
+use crate::Package;
+use crate::template::{Escape, render};
 use proffer_types::Role;
 use proffer_types::container::SecretFile;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::Error;
-use crate::format::{Plan, PodType, Scalar};
+use crate::plan::Error;
+use crate::plan::format::{Plan, PodType, Scalar};
 
 /// The names that templates see beside the options.
 const RESERVED: [&str; 8] = ["resource", "package", "generated", "secret", "pod", "pods", "count", "leader"];

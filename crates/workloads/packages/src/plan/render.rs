@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_catalog::template::{Escape, render};
+use crate::template::{Escape, render};
 use proffer_types::container::{
     Check, Download, File, HealthCheck, Probe, ProbePort, Rlimit, RlimitValue, Volume, VolumeSource, absolute,
 };
@@ -13,9 +13,9 @@ use proffer_types::{Quantities, Ranges, TaskSpec};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::format::{self, Argument, HookKind, PodType};
-use crate::release::text;
-use crate::{Installation, PodId, Release};
+use crate::plan::format::{self, Argument, HookKind, PodType};
+use crate::plan::release::text;
+use crate::plan::{Installation, PodId, Release};
 
 const GRACE_SECONDS: u32 = 30;
 const HOOK_SECONDS: u32 = 60;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::format::HookKind;
-use crate::installation::{Goal, Place, Pod};
-use crate::place::Placer;
-use crate::records::State;
-use crate::{AgentState, Installation, PodId, Survey, TaskState, VolumeState};
+use crate::plan::format::HookKind;
+use crate::plan::installation::{Goal, Place, Pod};
+use crate::plan::place::Placer;
+use crate::plan::records::State;
+use crate::plan::{AgentState, Installation, PodId, Survey, TaskState, VolumeState};
 
 /// A pod without a volume leaves an agent that has been away this long.
 pub(crate) const AWAY_MS: u64 = 60_000;

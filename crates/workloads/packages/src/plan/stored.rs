@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::copies::{Data, Replication};
-use crate::format::HookKind;
-use crate::installation::Goal;
-use crate::records::State;
-use crate::{Installation, PodId};
+use crate::plan::copies::{Data, Replication};
+use crate::plan::format::HookKind;
+use crate::plan::installation::Goal;
+use crate::plan::records::State;
+use crate::plan::{Installation, PodId};
 
 /// Version 0 does not say what the volumes contain, or which pods an uninstall has ended.
 pub(crate) const VERSION: u32 = 1;

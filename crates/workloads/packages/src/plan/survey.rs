@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use proffer_types::Quantities;
 
-use crate::actual::{Crash, HookState, Task};
-use crate::copies::{Data, Replication};
-use crate::format::HookKind;
-use crate::installation::{Goal, Pod};
-use crate::render::{Rendered, Renderer};
-use crate::{Actual, HookId, Installation, PodId, TaskName, TaskState, Volume};
+use crate::plan::actual::{Crash, HookState, Task};
+use crate::plan::copies::{Data, Replication};
+use crate::plan::format::HookKind;
+use crate::plan::installation::{Goal, Pod};
+use crate::plan::render::{Rendered, Renderer};
+use crate::plan::{Actual, HookId, Installation, PodId, TaskName, TaskState, Volume};
 
 /// Without a readiness check, a task is ready after this time. A program that exits at once then stops an update.
 pub(crate) const UNCHECKED_MS: u64 = 1_000;

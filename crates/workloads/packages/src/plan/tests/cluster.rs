@@ -6,8 +6,8 @@ use proffer_types::{Quantities, Ranges, TaskSpec};
 use serde_json::Value;
 
 use super::{id, release};
-use crate::records::{self, Detail};
-use crate::{
+use crate::plan::records::{self, Detail};
+use crate::plan::{
     Actual, Agent, AgentState, Error, Hook, Installation, Operation, Step, Survey, TaskName, TaskState, Verb,
     Volume, VolumeState,
 };
@@ -90,9 +90,9 @@ impl Cluster {
     pub(super) fn updated(&self, over: &Value) -> Installation {
         let old = self.installed().release();
         let mut options = old.given.clone();
-        proffer_catalog::merge(&mut options, over);
+        crate::merge(&mut options, over);
         self.installed()
-            .update(crate::Release::new(old.package.clone(), options).unwrap(), false, self.now)
+            .update(crate::plan::Release::new(old.package.clone(), options).unwrap(), false, self.now)
             .unwrap()
     }
 

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use super::cluster::{Cluster, ended};
 use super::lifecycle::three_brokers;
 use super::{LOG, WEB, package};
-use crate::records::{PodData, PodState, Status};
-use crate::{AgentState, Installation, Release, Verb};
+use crate::plan::records::{PodData, PodState, Status};
+use crate::plan::{AgentState, Installation, Release, Verb};
 
 const REPLACE: Verb = Verb::Replace { delete_data: true };
 const PAIR: &str = r#"
@@ -228,7 +228,8 @@ fn a_preview_hides_passwords_and_a_volume_cannot_shrink() {
 #[test]
 fn records_of_release_ffd024bd_keep_their_tasks_passwords_and_leader() {
     let all: Value =
-        serde_json::from_str(include_str!("../../../../tests/data/ffd024bd/installations.json")).unwrap();
+        serde_json::from_str(include_str!("../../../../../../tests/data/ffd024bd/installations.json"))
+            .unwrap();
     let read = |name: &str| serde_json::from_value::<Installation>(all[name]["installation"].clone()).ok();
     let mut cluster = Cluster::new(3);
     cluster

@@ -7,8 +7,8 @@ use serde_json::json;
 use super::cluster::Cluster;
 use super::lifecycle::three_brokers;
 use super::{LOG, WEB};
-use crate::Verb;
-use crate::records::{PodState, State, Status};
+use crate::plan::Verb;
+use crate::plan::records::{PodState, State, Status};
 
 /// Runs `story` once for each of its events, with the engine killed there. The outcome must always be the same.
 fn with_every_kill<T: PartialEq + std::fmt::Debug>(

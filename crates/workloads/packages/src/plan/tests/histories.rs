@@ -11,8 +11,8 @@ use serde_json::json;
 use super::cluster::{Cluster, ended};
 use super::system::{Kind, System, Writes};
 use super::{id, release};
-use crate::records::{PodState, State};
-use crate::{AgentState, Installation, Survey, TaskName, Verb, VolumeState};
+use crate::plan::records::{PodState, State};
+use crate::plan::{AgentState, Installation, Survey, TaskName, Verb, VolumeState};
 
 const COMMANDS: usize = 30;
 const SEEDS: std::ops::Range<u64> = 0..40;
@@ -415,7 +415,7 @@ impl History {
         panic!("it does not settle: {:#?}", self.cluster.detail().pods);
     }
 
-    fn follow_advice(&mut self, pods: &[crate::records::Pod]) {
+    fn follow_advice(&mut self, pods: &[crate::plan::records::Pod]) {
         let advises =
             |words: &str| pods.iter().find(|it| it.waiting.as_ref().is_some_and(|why| why.contains(words)));
         let lost = advises("no longer exists").or_else(|| advises("is gone")).or_else(|| advises("is lost"));

@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::cluster::Cluster;
 use super::{LOG, WEB};
-use crate::records::{PodState, State, Status};
-use crate::{Error, Verb};
+use crate::plan::records::{PodState, State, Status};
+use crate::plan::{Error, Verb};
 
 const REMOVE: Verb = Verb::Remove { delete_data: false, force: false };
 

@@ -6,10 +6,10 @@ mod lifecycle;
 mod rendering;
 mod system;
 
-use proffer_catalog::Package;
+use crate::Package;
 use serde_json::{Value, json};
 
-use crate::{Error, PodId, Release};
+use crate::plan::{Error, PodId, Release};
 
 /// Controllers that must know each other, and brokers that join them one by one.
 const LOG: &str = r#"

@@ -4,7 +4,7 @@ use proffer_types::TaskSpec;
 use serde_json::{Value, json};
 
 use super::{LOG, WEB, package, release};
-use crate::{Installation, check};
+use crate::plan::{Installation, check};
 
 fn first_task(plan: &str, options: Value, seed: u8) -> TaskSpec {
     let installation = Installation::new(
@@ -12,7 +12,7 @@ fn first_task(plan: &str, options: Value, seed: u8) -> TaskSpec {
         release(plan, options).unwrap(),
         None,
         [seed; 32],
-        (&crate::Actual::default(), 0),
+        (&crate::plan::Actual::default(), 0),
     );
     installation.unwrap().samples().unwrap().swap_remove(0).1
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster::{Cluster, running};
-use crate::installation::Goal;
-use crate::{Hook, TaskName, TaskState};
+use crate::plan::installation::Goal;
+use crate::plan::{Hook, TaskName, TaskState};
 
 pub(super) type Writes = BTreeSet<u64>;
 

@@ -1,0 +1,4 @@
+//! A node's disks: limits on what containers write, and persistent volumes.
+
+pub mod quota;
+pub mod volumes;
