@@ -1,4 +1,4 @@
-//! `proffer-manual DIR`: writes the man pages of all programs, and the completions of the daemons, below DIR, which stands
+//! `man-pages DIR`: writes the man pages of all programs, and the completions of the daemons, below DIR, which stands
 //! for `/usr/share`. They are made from the definitions that `--help` prints. `cargo xtask dist` calls this.
 //!
 //! The completions of `proffer` itself know the cluster's tasks: `proffer completions` prints them.
@@ -17,7 +17,7 @@ const DAEMONS: [&str; 3] = ["master", "agent", "executor"];
 const SECTION: &str = "8";
 
 fn main() -> Result<()> {
-    let dir = std::env::args_os().nth(1).map(PathBuf::from).context("usage: proffer-manual DIR")?;
+    let dir = std::env::args_os().nth(1).map(PathBuf::from).context("usage: man-pages DIR")?;
     let pages = make(&dir, "man/man1")?;
     // `proffer agent` and `proffer-agent` have pages of the same name.
     let proffer = DAEMONS.into_iter().fold(proffer_cli::command(), |command, daemon| {

@@ -17,7 +17,7 @@ const CLIENT: u64 = 0;
 
 /// Serves a simulated cluster for testing schedulers. Usually started as `proffer dev --simulate N`.
 #[derive(Debug, Parser)]
-#[command(version)]
+#[command(name = "proffer-simulate", version)]
 struct Args {
     /// Number of agents.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=5_000))]

@@ -76,6 +76,10 @@ impl Built {
 pub(crate) fn build(args: &[&str], limit: Duration) -> Result<Vec<Built>> {
     let mut command = cargo();
     command.arg("build").args(args).arg("--message-format=json-render-diagnostics");
+    if args.contains(&"--workspace") {
+        // The root package would link every program a second time.
+        command.args(["--exclude", "proffer"]);
+    }
     let mut built = Vec::new();
     let ended = process::lines(command, limit, Read::Out, |line| built.extend(artifact(line)))?;
     if !ended.ok() {

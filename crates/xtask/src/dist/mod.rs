@@ -23,8 +23,6 @@ const PROGRAMS: [(&str, &str); 5] = [
     ("proffer-executor", "proffer-executor"),
     ("proffer-services", "proffer-services"),
 ];
-/// Writes man pages and completions. It is not released.
-const MANUAL: &str = "proffer-manual";
 
 /// What packing takes.
 const TOOLS: [Needed; 4] = [
@@ -41,14 +39,17 @@ pub(crate) fn run() -> Result<bool> {
     let mut flags = vec!["--profile=dist"];
     PROGRAMS.iter().for_each(|(_, package)| flags.extend(["-p", package]));
     let programs = workspace::build(&flags, BUILD_LIMIT)?;
-    // Nobody needs it to be fast, and optimising it would take as long as all of the above.
-    let manual = workspace::build(&["-p", MANUAL], BUILD_LIMIT)?;
-    let tree = Tree::make(&find(&programs)?, &one(&manual, MANUAL)?)?;
+    let tree = Tree::make(&find(&programs)?, &man_page_generator()?)?;
     for made in [package::deb(&tree, &version(), "dist", &["-Zxz"])?, package::tarball(&tree, "dist")?] {
         let size = made.metadata().with_context(|| made.display().to_string())?.len();
         println!("{} ({:.1} MB)", made.display(), size as f64 / 1e6);
     }
     Ok(true)
+}
+
+/// Builds it without optimization, which would take as long as for all released programs.
+fn man_page_generator() -> Result<PathBuf> {
+    one(&workspace::build(&["-p", "proffer", "--example", "man-pages"], BUILD_LIMIT)?, "man-pages")
 }
 
 /// The released programs among what was built.
@@ -58,7 +59,7 @@ fn find(built: &[Built]) -> Result<Vec<PathBuf>> {
 
 /// A program among what was built.
 fn one(built: &[Built], name: &str) -> Result<PathBuf> {
-    let found = built.iter().find(|built| !built.test && built.kind == "bin" && built.name == name);
+    let found = built.iter().find(|built| !built.test && built.name == name);
     found.map(|built| built.program.clone()).with_context(|| format!("cargo built no {name}"))
 }
 

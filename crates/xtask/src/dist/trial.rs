@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::tree::{Tree, mode, tool};
-use super::{MANUAL, TOOLS, deb, find, one, version};
+use super::{TOOLS, deb, find, man_page_generator, version};
 use crate::install::{self, Needed};
 use crate::process::{self, Read};
 use crate::test::output::Report;
@@ -75,7 +75,7 @@ pub(crate) fn build_and_test() -> Result<Report> {
             return Ok(report);
         }
     };
-    let tree = Tree::make(&find(built)?, &one(built, MANUAL)?)?;
+    let tree = Tree::make(&find(built)?, &man_page_generator()?)?;
     let pack = |version: &str| deb(&tree, version, "xtask/dist", &["-Zgzip", "-z1"]);
     let first = pack(&version())?;
     // The same files, which dpkg replaces nevertheless.

@@ -6,124 +6,52 @@ use serde_json::Value;
 use crate::workspace;
 
 /// Each package with the workspace's packages that it may depend on. Tests may depend on everything.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("proffer-types", &[]),
-    ("proffer-http", &[]),
-    ("proffer-wal", &[]),
-    ("proffer-telemetry", &[]),
-    ("proffer-settings", &[]),
-    ("proffer-launcher", &[]),
-    ("proffer-network", &[]),
-    ("proffer-quota", &[]),
-    ("proffer-probes", &[]),
-    ("proffer-xtask", &[]),
-    ("proffer-marathon", &[]),
-    ("proffer-catalog", &[]),
-    ("proffer-mesos-wire", &[]),
-    ("proffer-dns", &["types"]),
-    ("proffer-planner", &["marathon"]),
-    ("proffer-plans", &["types", "marathon", "catalog"]),
-    ("proffer-images", &["http", "launcher"]),
-    ("proffer-raft", &["wal"]),
-    ("proffer-wire", &["types"]),
-    ("proffer-identity", &["types"]),
-    ("proffer-registry", &["types"]),
-    ("proffer-allocator", &["types"]),
-    ("proffer-node", &["types"]),
-    ("proffer-volumes", &["types", "quota"]),
-    ("proffer-broker", &["types", "registry", "allocator"]),
-    ("proffer-containerizer", &["types", "wire", "launcher", "network", "node", "quota"]),
-    ("proffer-client", &["types", "wire", "identity"]),
-    ("proffer-view", &["types", "wire"]),
-    ("proffer-pages", &["types", "catalog", "plans", "view", "marathon"]),
-    ("proffer-reads", &["types", "wire", "registry", "broker", "view", "pages"]),
-    (
-        "proffer-web",
-        &[
-            "types",
-            "catalog",
-            "plans",
-            "http",
-            "wire",
-            "identity",
-            "broker",
-            "client",
-            "telemetry",
-            "view",
-            "pages",
-            "marathon",
-            "reads",
-        ],
-    ),
-    ("proffer-mesos", &["types", "wire", "mesos-wire", "registry", "reads", "web"]),
-    ("proffer-edge", &["types", "wire", "client", "marathon"]),
-    (
-        "proffer-services",
-        &[
-            "types",
-            "wire",
-            "client",
-            "view",
-            "marathon",
-            "planner",
-            "plans",
-            "catalog",
-            "edge",
-            "settings",
-            "telemetry",
-        ],
-    ),
-    ("proffer-cli", &["types", "http", "identity", "client", "view", "marathon", "catalog", "plans"]),
-    ("proffer-executor", &["wire", "launcher"]),
-    (
-        "proffer-agent",
-        &[
-            "types",
-            "wire",
-            "wal",
-            "containerizer",
-            "images",
-            "mesos-wire",
-            "client",
-            "dns",
-            "volumes",
-            "settings",
-            "telemetry",
-        ],
-    ),
+const ARROWS: &[(&str, &str)] = &[
+    ("proffer-types", ""),
+    ("proffer-support", ""),
+    ("proffer-wal", ""),
+    ("proffer-launcher", ""),
+    ("proffer-network", ""),
+    ("proffer-xtask", ""),
+    ("proffer-marathon", ""),
+    ("proffer-mesos-wire", ""),
+    ("proffer-cluster", "types marathon"),
+    ("proffer-deployments", "types marathon cluster"),
+    ("proffer-packages", "types marathon cluster"),
+    ("proffer-images", "support launcher"),
+    ("proffer-raft", "wal"),
+    ("proffer-wire", "types"),
+    ("proffer-identity", "types"),
+    ("proffer-registry", "types"),
+    ("proffer-allocator", "types"),
+    ("proffer-lifecycle", "types"),
+    ("proffer-disks", "types"),
+    ("proffer-broker", "types registry allocator"),
+    ("proffer-containerizer", "types wire launcher network lifecycle disks"),
+    ("proffer-client", "types wire identity"),
+    ("proffer-records", "types wire"),
+    ("proffer-pages", "types packages records marathon"),
+    ("proffer-queries", "types wire registry broker records pages"),
+    ("proffer-web", "types packages support wire identity broker client records pages marathon queries"),
+    ("proffer-mesos", "types wire mesos-wire registry queries web"),
+    ("proffer-services", "types wire client marathon cluster deployments packages support"),
+    ("proffer-cli", "types support identity client records marathon packages"),
+    ("proffer-executor", "wire launcher"),
+    ("proffer-agent", "types wire wal containerizer images mesos-wire client disks support"),
     (
         "proffer-master",
-        &[
-            "types",
-            "identity",
-            "wire",
-            "raft",
-            "wal",
-            "registry",
-            "broker",
-            "settings",
-            "telemetry",
-            "client",
-            "view",
-            "reads",
-            "web",
-            "mesos",
-        ],
+        "types identity wire raft wal registry broker support client records queries web mesos",
     ),
-    (
-        "proffer-simulate",
-        &["types", "wire", "raft", "registry", "broker", "node", "volumes", "agent", "master"],
-    ),
-    ("proffer-testkit", &["types", "client", "simulate"]),
-    ("proffer-manual", &["cli", "master", "agent", "executor", "services"]),
+    ("proffer-simulate", "types wire raft registry broker lifecycle disks agent master"),
+    ("proffer-testkit", "types client simulate"),
 ];
 /// Packages that may depend on everything.
-const FREE: &str = "proffer-tests";
+const FREE: [&str; 2] = ["proffer", "proffer-tests"];
 
 /// External crates that a package must not depend on, and why.
 const BANNED: [(&[&str], &[&str], &str); 2] = [
     (
-        &["proffer-types", "proffer-registry", "proffer-allocator", "proffer-broker", "proffer-node"],
+        &["proffer-types", "proffer-registry", "proffer-allocator", "proffer-broker", "proffer-lifecycle"],
         &["tokio", "tonic", "prost", "libc", "nix", "rustix", "rand", "getrandom", "tracing", "tempfile"],
         "it decides, and does nothing",
     ),
@@ -146,7 +74,7 @@ pub(super) fn check() -> Result<Vec<String>> {
             }
         }
         let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == package) else {
-            if package != FREE {
+            if !FREE.contains(&package.as_str()) {
                 problems.push(format!(
                     "{package} is not in the table of arrows: crates/xtask/src/tidy/arrows.rs"
                 ));
@@ -154,7 +82,7 @@ pub(super) fn check() -> Result<Vec<String>> {
             continue;
         };
         let ours = dependencies.iter().filter_map(|name| name.strip_prefix("proffer-"));
-        let wrong = ours.filter(|name| !allowed.contains(name));
+        let wrong = ours.filter(|name| !allowed.split_whitespace().any(|it| it == *name));
         problems.extend(wrong.map(|name| format!("{package} may not depend on proffer-{name}")));
     }
     Ok(problems)
@@ -224,7 +152,10 @@ mod tests {
         };
         for &(package, allowed) in ARROWS {
             let own = place(package.trim_start_matches("proffer-"));
-            assert!(allowed.iter().all(|name| place(name).is_some() && place(name) < own), "{package}");
+            assert!(
+                allowed.split_whitespace().all(|name| place(name).is_some() && place(name) < own),
+                "{package}"
+            );
         }
     }
 }
