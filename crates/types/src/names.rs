@@ -167,6 +167,12 @@ impl Role {
     }
 }
 
+impl std::borrow::Borrow<str> for Role {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
+}
+
 impl Default for Role {
     fn default() -> Self {
         Self::star()
