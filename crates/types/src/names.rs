@@ -167,12 +167,6 @@ impl Role {
     }
 }
 
-impl std::borrow::Borrow<str> for Role {
-    fn borrow(&self) -> &str {
-        &self.0
-    }
-}
-
 impl Default for Role {
     fn default() -> Self {
         Self::star()
