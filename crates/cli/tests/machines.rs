@@ -24,6 +24,8 @@ mod reuse;
 mod securing;
 #[path = "machines/site.rs"]
 mod site;
+#[path = "machines/tutorial.rs"]
+mod tutorial;
 
 use site::site;
 

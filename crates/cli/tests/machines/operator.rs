@@ -25,6 +25,8 @@ install -d -m 2750 -o proffer -g proffer-services /var/lib/proffer/master-servic
 pub(crate) struct Operator<'a> {
     site: &'a Site,
     page: &'static str,
+    /// Where a block runs that names no machine.
+    pub(crate) default_machine: Option<&'static str>,
     /// The `export` lines of each machine's shell.
     exports: BTreeMap<String, String>,
     placeholders: BTreeMap<&'static str, String>,
@@ -42,14 +44,25 @@ impl<'a> Operator<'a> {
                  cat >/var/lib/shims/systemctl <<'END'\n{SYSTEMCTL}END\nchmod +x /var/lib/shims/systemctl"
             ));
         }
-        Self { site, page, exports: BTreeMap::new(), placeholders: BTreeMap::new(), done: BTreeSet::new() }
+        Self {
+            site,
+            page,
+            default_machine: None,
+            exports: BTreeMap::new(),
+            placeholders: BTreeMap::new(),
+            done: BTreeSet::new(),
+        }
     }
 
     /// Runs the block with this number under a heading, and returns what it printed.
     pub(crate) fn follow(&mut self, heading: &'static str, number: usize) -> String {
         let found = blocks(self.page).into_iter().find(|(at, _)| *at == (heading, number));
         let (_, block) = found.unwrap_or_else(|| panic!("no block {number} under `{heading}`"));
-        assert!(block.starts_with("# On "), "{heading}: the block names no machine:\n{block}");
+        let block = match self.default_machine {
+            _ if block.starts_with("# On ") => block.to_owned(),
+            Some(name) => format!("# On {name}:\n{block}"),
+            None => panic!("{heading}: the block names no machine:\n{block}"),
+        };
         let mut printed = String::new();
         for step in format!("\n{block}").split("\n# On ").skip(1) {
             let (place, script) = step.split_once('\n').expect("commands follow");

@@ -11,7 +11,7 @@ const ALL: &[&str] = &[];
 const CLUSTERS: &[&str] = &["tests"];
 const DISKS: &[&str] = &["disks", "tests"];
 const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
-const PYTHON: &[&str] = &["containerizer", "executor", "launcher", "disks", "tests"];
+const PYTHON: &[&str] = &["cli", "containerizer", "executor", "launcher", "disks", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
 const TOOLS: [(Needed, &[&str]); 25] = [
@@ -35,7 +35,7 @@ const TOOLS: [(Needed, &[&str]); 25] = [
     (("chromium", "chromium", "to open the dashboard"), CLUSTERS),
     (("prometheus", "prometheus", "to scrape metrics and test the alert rules"), CLUSTERS),
     (("psql", "postgresql-client", "to write to PostgreSQL as a service"), CLUSTERS),
-    (("redis-check-rdb", "redis-tools", "as the database of the chaos test"), CLUSTERS),
+    (("redis-check-rdb", "redis-tools", "as the database of two cluster tests"), &["cli", "tests"]),
     (("mmdebstrap", "mmdebstrap", "to build images of real software"), CLUSTERS),
     (("umoci", "umoci", "to build images of real software"), CLUSTERS),
     (("skopeo", "skopeo", "to copy those images into a registry"), CLUSTERS),
