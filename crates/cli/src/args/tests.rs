@@ -1,5 +1,7 @@
 //! What can be typed, and what is refused.
 
+use proffer_types::TaskState;
+
 use super::*;
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
