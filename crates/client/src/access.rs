@@ -68,6 +68,14 @@ async fn read(
 
 /// Asks whether an account may do something, and which grant decides.
 ///
+/// ```no_run
+/// # use proffer_client::{AdminClient, Permission, access::{self, CheckAccessRequest}};
+/// # async fn example(client: AdminClient) -> Result<bool, Box<dyn std::error::Error>> {
+/// let request = CheckAccessRequest { action: Permission::KillTask.to_string(), ..Default::default() };
+/// Ok(access::check(&client, request).await?.allowed)
+/// # }
+/// ```
+///
 /// # Errors
 /// If the leader refuses to say, or there is none.
 pub async fn check(client: &AdminClient, request: CheckAccessRequest) -> Result<CheckAccessResponse, Error> {

@@ -44,6 +44,7 @@ pub mod explain {
     pub use proffer_wire::admin::v1::explain_request::Subject as ExplainSubject;
     pub use proffer_wire::admin::v1::{Cause, ExplainResponse as Explanation, TaskName};
 }
+mod extensible;
 mod failure;
 pub mod images;
 #[doc(hidden)]
@@ -76,6 +77,7 @@ pub use proffer_types::claim::Conversion;
 pub use proffer_types::constraint::Constraint;
 pub use proffer_types::demand::{Demand, Shape};
 pub use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Vip};
+pub use proffer_types::extensible::{ContainerOptions, Permission, TaskDefinition, TaskStatus};
 pub use proffer_types::store::{Expect, StateEntry, StatePage, StateWrite};
 pub use proffer_types::volume::{Labels, Mount, NewVolume, VolumeName};
 pub use proffer_wire::messages::{LogChunk, LogStream};

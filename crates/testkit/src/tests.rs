@@ -3,8 +3,10 @@
 use std::error::Error;
 use std::time::Duration;
 
-use proffer_client::{Conversion, Event, Labels, Options, Plan, Scheduler};
-use proffer_types::{FrameworkInfo, Resources, Role};
+use proffer_client::{
+    Conversion, Event, Expect, Labels, Launch, Options, Plan, Scheduler, StateWrite, TaskDefinition,
+};
+use proffer_types::{FrameworkInfo, Resources, Role, TaskId, TaskLaunch};
 
 use crate::{Finding, Kind, Report, Scenario};
 
@@ -110,4 +112,42 @@ fn a_panic_is_reported_once() {
         matches!(&findings[..], [one] if one.kind == Kind::Panic && one.detail.contains("invalid digit")),
         "{findings:?}"
     );
+}
+
+/// Launches one task, and stores the state of each update.
+async fn launch_a_definition(masters: Vec<String>) -> Result<(), Box<dyn Error>> {
+    let info = FrameworkInfo { roles: vec![Role::star()], ..FrameworkInfo::default() };
+    let (handle, mut events) = Scheduler::connect(&masters, info, Options::default()).await?;
+    let mut definition = TaskDefinition::new(vec!["nginx".into()], Resources::parse("cpus:0.1;mem:32MiB")?);
+    definition.container.hostname = "web".into();
+    let task = TaskLaunch { task_id: TaskId::new("web")?, name: String::new(), env: [].into(), array: None };
+    let mut launch = Some(Launch::new(definition, vec![task]));
+    loop {
+        match events.next().await? {
+            Event::Offers(offers) => {
+                for offer in offers {
+                    match launch.take() {
+                        Some(launch) => drop(handle.launch(&offer, launch, None).await?),
+                        None => handle.decline(vec![offer.id], None).await?,
+                    }
+                }
+            }
+            Event::Update(task) => {
+                handle
+                    .put_state(vec![StateWrite::put("web", task.task_status().state.name(), Expect::Any)])
+                    .await?;
+            }
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn a_scheduler_can_use_the_extensible_types() {
+    Scenario::new(launch_a_definition)
+        .chaos_for(Duration::ZERO)
+        .settle_within(Duration::from_secs(10))
+        .goal("it has its options", |state| state.running().any(|task| task.spec.container.hostname == "web"))
+        .goal("its status arrived", |state| state.stored("web").is_some_and(|state| state == b"RUNNING"))
+        .check([0]);
 }

@@ -26,6 +26,7 @@ pub enum Conversion {
 
 /// An operator's change of reservations or volumes. It needs no offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum ClaimOrder {
     /// Reserves free resources. Amounts with a role refine that role's reservation.
     Reserve { agent: AgentId, role: Role, resources: Resources, labels: Labels },

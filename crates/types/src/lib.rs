@@ -1,38 +1,50 @@
 //! The types that all parts of proffer share: identifiers, resources, time, records, calls, commands, and text as
 //! people write it. Everything here is a pure value or function: no IO, no clock, no randomness, no protocol encoding.
+//!
+//! Only the types that `proffer-client` and `proffer-testkit` use are a stable API. The masters' internals are hidden.
 
 #[macro_use]
 mod named;
 
 pub mod access;
 pub mod agent;
+#[doc(hidden)]
 pub mod call;
 pub mod caller;
+#[doc(hidden)]
 pub mod canonical;
 pub mod checks;
 pub mod claim;
+#[doc(hidden)]
 pub mod command;
 pub mod constraint;
 pub mod container;
 pub mod demand;
 pub mod discovery;
+#[doc(hidden)]
 pub mod event;
 pub mod executor;
+pub mod extensible;
 pub mod features;
 pub mod framework;
 pub mod ids;
+#[doc(hidden)]
 pub mod level;
 pub mod limits;
 pub mod maintenance;
+#[doc(hidden)]
 pub mod master;
 pub mod names;
+#[doc(hidden)]
 pub mod offer;
 pub mod ports;
 pub mod preemption;
 pub mod quota;
+#[doc(hidden)]
 pub mod recent;
 pub mod resources;
 pub mod roles;
+#[doc(hidden)]
 pub mod snapshot;
 pub mod store;
 pub mod task;
@@ -43,6 +55,7 @@ pub mod volume;
 pub mod what_if;
 
 /// The former name of [`snapshot`].
+#[doc(hidden)]
 pub mod image {
     pub use crate::snapshot::*;
 }
@@ -54,14 +67,20 @@ pub mod service {
 pub use access::{Action, Denied, Object, Rights, Sight, authorise};
 pub use agent::{Agent, AgentInfo, AgentState, AttributeValue};
 pub use caller::{Caller, CallerKind};
+#[doc(inline)]
+pub use command::Ack;
+#[doc(inline)]
+pub use event::{Group, LaunchKind};
 pub use framework::{Framework, FrameworkInfo, FrameworkState};
 pub use ids::{
     AgentId, BootId, CellTag, ClusterId, Epoch, FrameworkId, IdError, LaunchId, MasterId, OfferId, RequestId,
     SessionId, SpecDigest,
 };
 pub use maintenance::{AgentService, Unavailability};
+#[doc(hidden)]
 pub use master::Master;
 pub use names::{ExecutorId, NameError, Role, TaskId};
+#[doc(hidden)]
 pub use offer::Offer;
 pub use resources::{Attribution, Quantities, Ranges, ResourceError, Resources};
 pub use task::{AgentStatus, Reason, Source, Status, Task, TaskLaunch, TaskSpec, TaskState};

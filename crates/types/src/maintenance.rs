@@ -198,6 +198,7 @@ pub enum ServiceOrder {
 
 /// What is remembered of an agent that an operator has removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct GoneAgent {
     pub id: AgentId,
     pub hostname: String,

@@ -37,6 +37,7 @@ impl Canonical for Preemption {
 
 /// The leader's decisions about preemption.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct PreemptionOrder {
     /// Launches that get a notice, each with the role that needs its resources. An earlier notice keeps its deadline.
     pub notices: Vec<(LaunchId, Role)>,

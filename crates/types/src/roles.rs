@@ -83,6 +83,7 @@ impl fmt::Display for RoleChange {
 
 /// Changes of several roles, which take effect together or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct RoleOrder {
     /// At most one per role.
     pub changes: Vec<RoleChange>,

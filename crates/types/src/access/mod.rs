@@ -11,7 +11,7 @@ use core::net::IpAddr;
 use std::fmt;
 use std::sync::Arc;
 
-pub use policy::{Action, Denied, Object, Reach, Rights, Verdict, authorise};
+pub use policy::{Action, Denied, Object, Permission, Reach, Rights, Verdict, authorise};
 pub use sight::Sight;
 
 use crate::command::Rejection;
@@ -199,6 +199,7 @@ pub struct Node {
 
 /// An agent that was rejected after a restore because its key is unknown. It may have joined after the backup, and hold volumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct UnknownAgent {
     pub key: KeyId,
     /// As it claims; nothing verifies this.
@@ -209,6 +210,7 @@ pub struct UnknownAgent {
 
 /// A provider's machine that is being created or deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct MachineRecord {
     /// Its host name, without a domain.
     pub name: String,
@@ -444,6 +446,7 @@ pub struct Secret {
 
 /// A change of what is above.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum AccessOrder {
     /// The cluster gets its first authority, or the next one.
     AddAuthority(Authority),

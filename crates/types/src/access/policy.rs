@@ -20,6 +20,24 @@ macro_rules! actions {
                 match self { $(Self::$action => $name,)* }
             }
         }
+
+        named_enum!(
+            /// What a grant can allow: the successor of [`Action`]. Access checks take its [name](Self::name).
+            #[non_exhaustive]
+            Permission { $($(#[$doc])* $action = $number $name,)* }
+        );
+
+        impl From<Action> for Permission {
+            fn from(action: Action) -> Self {
+                match action { $(Action::$action => Self::$action,)* }
+            }
+        }
+
+        impl From<Permission> for Action {
+            fn from(permission: Permission) -> Self {
+                match permission { $(Permission::$action => Self::$action,)* }
+            }
+        }
     };
 }
 

@@ -1,0 +1,25 @@
+//! The successors of the frozen types, from outside the crate, where `#[non_exhaustive]` applies.
+
+use proffer_types::checks::CheckResult;
+use proffer_types::extensible::{Permission, TaskStatus};
+use proffer_types::preemption::Reclaim;
+use proffer_types::{Action, Reason, Source, Status, TaskState};
+
+#[test]
+fn a_status_has_its_checks_and_eviction_as_fields() {
+    let checks = vec![CheckResult { code: Some(503), ..CheckResult::default() }];
+    let mut old = Status::new(TaskState::Killed, Reason::None, Source::Agent);
+    old.set_checks(&checks);
+    old.set_evicted("memory is low");
+    let new = TaskStatus::from(old.clone());
+    assert_eq!((&new.checks, &new.reclaim), (&checks, &Some(Reclaim::Evicted)));
+    assert_eq!(Status::from(new), old);
+}
+
+#[test]
+fn every_action_is_the_permission_of_the_same_name() {
+    for &action in Action::ALL {
+        let permission = Permission::from(action);
+        assert_eq!((permission.name(), Action::from(permission)), (action.name(), action));
+    }
+}
