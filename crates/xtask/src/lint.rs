@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: format, clippy, house rules, the Python of the examples, dependencies' licences and advisories.
+//! `cargo xtask lint`: format, clippy, the released API, house rules, Python, dependencies' licences and advisories.
 //!
 //! What cannot be checked here, because its tool is missing, is reported as skipped.
 
@@ -10,13 +10,13 @@ use anyhow::Result;
 use crate::process::{self, Read};
 use crate::test::cargo_has;
 use crate::test::output::Report;
-use crate::{install, tidy, workspace};
+use crate::{api, install, tidy, workspace};
 
-const LIMIT: Duration = Duration::from_secs(20 * 60);
+pub(crate) const LIMIT: Duration = Duration::from_secs(20 * 60);
 const PYTHON_LIMIT: Duration = Duration::from_secs(120);
 /// Compiles each file that it is given, and writes nothing.
 const COMPILE: &str = "import sys\nfor name in sys.argv[1:]: compile(open(name, 'rb').read(), name, 'exec')";
-const CLIPPY: [&str; 8] =
+pub(crate) const CLIPPY: [&str; 8] =
     ["clippy", "--workspace", "--all-targets", "--keep-going", "--quiet", "--", "-D", "warnings"];
 
 /// Runs all of it; whether everything is clean.
@@ -34,6 +34,7 @@ pub(crate) fn check(report: &mut Report) -> Result<()> {
     }
     if has_component("clippy", "clippy", report)? {
         cargo("clippy", &CLIPPY, report)?;
+        api::check(&api::Args::default(), report)?;
     }
     for (rule, check) in tidy::RULES {
         let problems = check()?;
@@ -122,7 +123,7 @@ fn command(what: &str, command: Command, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn tell(what: &str, result: Result<(), String>, report: &mut Report) {
+pub(crate) fn tell(what: &str, result: Result<(), String>, report: &mut Report) {
     match &result {
         Ok(()) => println!("{what}: ok"),
         Err(why) => println!("{what}: FAILED\n  {why}"),

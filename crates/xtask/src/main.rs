@@ -1,11 +1,12 @@
 //! The project's verbs: `cargo xtask test`, `test-vm`, `test-dist`, `dist`, `dev`, `demo`, `images`, `lint`, `ci`,
-//! `sim`, `chaos`, `fuzz`, `bench`.
+//! `api`, `sim`, `chaos`, `fuzz`, `bench`.
 //!
 //! This crate refuses to know what the product knows: it builds and runs the programs, and looks at the machine from
 //! outside. It links none of the product's crates, so that it works while they do not compile.
 
 #![allow(clippy::print_stdout, reason = "a command line tool speaks on standard output")]
 
+mod api;
 mod bench;
 mod chaos;
 mod demo;
@@ -53,6 +54,8 @@ enum Verb {
     TestDist,
     /// Check format, lints and house rules.
     Lint,
+    /// Compare the public API with that of the last release. `lint` does this too.
+    Api(api::Args),
     /// `lint`, then `test`, counted together. A skip that .ci/expected-skips does not list is a failure.
     Ci(test::Args),
     /// Start a local cluster of three masters and two agents and show what it does.
@@ -83,6 +86,7 @@ fn main() -> ExitCode {
         Verb::Dist => dist::run(),
         Verb::TestDist => dist::trial::run(),
         Verb::Lint => lint::run(),
+        Verb::Api(args) => api::run(&args),
         Verb::Ci(args) => ci(&args),
         Verb::Dev(args) => dev::run(&args),
         Verb::Demo(args) => demo::run(&args),
