@@ -5,8 +5,6 @@
 //! the test decides when a launch starts, ends or is lost, and events wait in order until they are taken.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
-use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,9 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use proffer_types::{FrameworkId, LaunchId, Reason};
 
 use crate::{
-    Answer, Cause, CheckKind, ContainerSpec, Containerizer, End, Event, ExecEvent, ExecId, ExecSink,
-    ExecSpec, GcPolicy, InstanceId, KillCause, KillSent, Known, LogReader, NotThere, Oom, Stdio, Usage,
-    resize,
+    Answer, Cause, ContainerSpec, Containerizer, End, Event, ExecEvent, ExecId, ExecSink, ExecSpec, GcPolicy,
+    InstanceId, KillCause, KillSent, Known, LogReader, NotThere, Usage,
 };
 
 /// What [`Fake::isolation`](Containerizer::isolation) says.
@@ -38,44 +35,12 @@ struct State {
     events: VecDeque<Event>,
     /// How often each launch id's payload was started.
     starts: BTreeMap<LaunchId, u64>,
-    collected: u64,
     /// Launches start as soon as they are delivered.
     starts_at_once: bool,
     /// Kills end a container as soon as they are given.
     kills_at_once: bool,
-    now_ms: u64,
-    /// Counts programs that were run in containers.
-    execs_made: u64,
-    execs: BTreeMap<ExecId, Exec>,
     /// The listening sockets of executors.
     listeners: BTreeMap<LaunchId, OwnedFd>,
-}
-
-/// A program that was run in a container.
-struct Exec {
-    launch: LaunchId,
-    sink: ExecSink,
-    program: Option<ExecProgram>,
-    signals: Vec<i32>,
-}
-
-impl fmt::Debug for Exec {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Exec").field("launch", &self.launch).finish_non_exhaustive()
-    }
-}
-
-/// The ends that a program which was run in a container has in its hands.
-#[derive(Debug)]
-pub struct ExecProgram {
-    /// What it runs.
-    pub spec: ExecSpec,
-    /// With a terminal, all three are that.
-    pub stdin: File,
-    /// See `stdin`.
-    pub stdout: File,
-    /// See `stdin`.
-    pub stderr: File,
 }
 
 #[derive(Clone, Debug)]
@@ -87,7 +52,6 @@ struct Container {
     /// The first member of its group.
     group: Option<LaunchId>,
     forget: bool,
-    started_ms: u64,
     stdout: Arc<Vec<u8>>,
 }
 
@@ -109,7 +73,7 @@ impl Node {
         node
     }
 
-    /// Whether launches start by themselves; if not, by [`start`](Self::start).
+    /// Whether launches start by themselves; if not, they stay delivered.
     pub fn start_at_once(&self, yes: bool) {
         self.state().starts_at_once = yes;
     }
@@ -120,21 +84,6 @@ impl Node {
         self.state().kills_at_once = yes;
     }
 
-    /// Sets the wall clock that events carry.
-    pub fn set_time(&self, now_ms: u64) {
-        self.state().now_ms = now_ms;
-    }
-
-    /// Starts a delivered launch; `false` if there is none.
-    pub fn start(&self, launch: LaunchId) -> bool {
-        let mut state = self.state();
-        let waits = state.containers.get(&launch).is_some_and(|c| c.phase == Phase::Delivered);
-        if waits {
-            state.start(launch);
-        }
-        waits
-    }
-
     /// The payload exits with a code; `false` if it does not run.
     pub fn exit(&self, launch: LaunchId, code: i32) -> bool {
         self.state().end(launch, |end| end.exit_code = Some(code))
@@ -143,11 +92,6 @@ impl Node {
     /// A signal ends the payload; `false` if it does not run.
     pub fn signal(&self, launch: LaunchId, signal: i32) -> bool {
         self.state().end(launch, |end| end.signal = Some(signal))
-    }
-
-    /// The payload is killed for want of memory; `false` if it does not run.
-    pub fn out_of_memory(&self, launch: LaunchId) -> bool {
-        self.state().out_of_memory(launch)
     }
 
     /// A launch fails before its payload runs; `false` if none waits.
@@ -220,64 +164,9 @@ impl Node {
         state.containers.iter().filter(|(_, c)| c.phase == Phase::Running).map(|(&l, _)| l).collect()
     }
 
-    /// A check of a running launch has a result; a health check that fails as often as it may ends the launch.
-    pub fn check(&self, launch: LaunchId, kind: CheckKind, ok: bool, consecutive_failures: u32) {
-        let mut state = self.state();
-        let Some(container) = state.containers.get_mut(&launch).filter(|c| c.phase == Phase::Running) else {
-            return;
-        };
-        let health = container.spec.supervision.health.first();
-        let most = health.filter(|_| kind == CheckKind::Health).map(|health| health.failures);
-        let message = if ok { String::new() } else { "the check failed".to_owned() };
-        state.events.push_back(Event::Checked {
-            launch,
-            kind,
-            ok,
-            consecutive_failures,
-            message,
-            details: Vec::new(),
-        });
-        if !ok && most.is_some_and(|most| most > 0 && consecutive_failures >= most) {
-            state.kill_for(launch, KillCause::Health);
-        }
-    }
-
-    /// A running launch has run for as long as it may.
-    pub fn complete(&self, launch: LaunchId) {
-        self.state().kill_for(launch, KillCause::MaxCompletion);
-    }
-
-    /// The programs that were run in containers and have not ended.
-    pub fn execs(&self) -> Vec<ExecId> {
-        self.state().execs.keys().copied().collect()
-    }
-
-    /// Takes what a program that was run in a container has in its hands, to act as it.
-    pub fn exec_program(&self, exec: ExecId) -> Option<ExecProgram> {
-        self.state().execs.get_mut(&exec)?.program.take()
-    }
-
-    /// The signals that were sent to it so far.
-    pub fn exec_signals(&self, exec: ExecId) -> Vec<i32> {
-        self.state().execs.get(&exec).map(|exec| exec.signals.clone()).unwrap_or_default()
-    }
-
-    /// Such a program ends; `false` if there is none.
-    pub fn exec_exit(&self, exec: ExecId, exit_code: i32) -> bool {
-        let Some(mut ended) = self.state().execs.remove(&exec) else { return false };
-        ended.program = None;
-        (ended.sink)(ExecEvent::Exited { exit_code: Some(exit_code), signal: None });
-        true
-    }
-
     /// What a launch that is known to the node runs.
     pub fn spec(&self, launch: LaunchId) -> Option<ContainerSpec> {
         self.state().containers.get(&launch).map(|c| c.spec.clone())
-    }
-
-    /// The grace of the last kill of a launch, if one was given.
-    pub fn kill_grace_ms(&self, launch: LaunchId) -> Option<u64> {
-        self.state().containers.get(&launch).and_then(|c| c.kill)
     }
 
     /// How often the payload of each launch was started, for ever: more than once is a broken promise.
@@ -298,7 +187,6 @@ impl State {
             kill_cause: KillCause::Order,
             group,
             forget: false,
-            started_ms: 0,
             stdout: Arc::default(),
             spec,
         };
@@ -306,16 +194,13 @@ impl State {
     }
 
     fn start(&mut self, launch: LaunchId) {
-        let now = self.now_ms;
         let Some(container) = self.containers.get_mut(&launch) else { return };
         container.phase = Phase::Running;
-        container.started_ms = now;
         *self.starts.entry(launch).or_default() += 1;
-        self.events.push_back(Event::Started { launch, isolation: ISOLATION, started_unix_ms: now });
+        self.events.push_back(Event::Started { launch, isolation: ISOLATION, started_unix_ms: 0 });
     }
 
     fn end(&mut self, launch: LaunchId, how: impl FnOnce(&mut End)) -> bool {
-        let now = self.now_ms;
         let Some(container) = self.containers.get(&launch).filter(|c| c.phase == Phase::Running) else {
             return false;
         };
@@ -325,13 +210,7 @@ impl State {
             Some(_) => KillSent::Term,
         };
         let kill_cause = if container.kill.is_some() { container.kill_cause } else { KillCause::None };
-        let mut end = End {
-            kill_sent,
-            kill_cause,
-            started_unix_ms: container.started_ms,
-            finished_unix_ms: now,
-            ..End::default()
-        };
+        let mut end = End { kill_sent, kill_cause, ..End::default() };
         how(&mut end);
         let well = end.exit_code == Some(0);
         self.finish(launch, Event::Ended { launch, end });
@@ -341,30 +220,12 @@ impl State {
         true
     }
 
-    fn out_of_memory(&mut self, launch: LaunchId) -> bool {
-        let limit_bytes = self.containers.get(&launch).map_or(0, |c| c.spec.memory_bytes);
-        self.end(launch, |end| {
-            end.signal = Some(9);
-            end.oom = Some(Oom { peak_bytes: limit_bytes, limit_bytes });
-            end.oom_kills = 1;
-            end.memory_peak_bytes = Some(limit_bytes);
-        })
-    }
-
     fn finish(&mut self, launch: LaunchId, event: Event) {
         let Some(container) = self.containers.get_mut(&launch) else { return };
         container.phase = Phase::Ended(event.clone());
         let forget = container.forget;
         self.events.push_back(event);
         self.listeners.remove(&launch);
-        // What runs inside ends with it.
-        let inside: Vec<_> =
-            self.execs.iter().filter(|(_, e)| e.launch == launch).map(|(&id, _)| id).collect();
-        for exec in inside {
-            if let Some(mut exec) = self.execs.remove(&exec) {
-                (exec.sink)(ExecEvent::Exited { exit_code: None, signal: Some(9) });
-            }
-        }
         if forget {
             self.containers.remove(&launch);
             self.events.push_back(Event::Gone { launch });
@@ -396,7 +257,7 @@ impl State {
             container.kill_cause = cause;
         }
         let grace = container.spec.supervision.kill_grace_ms;
-        self.kill(launch, if cause == KillCause::MaxCompletion { 0 } else { grace });
+        self.kill(launch, grace);
     }
 
     fn kill(&mut self, launch: LaunchId, grace_ms: u64) {
@@ -418,21 +279,6 @@ impl State {
             Phase::Ended(_) => {}
         }
     }
-}
-
-/// Both sides of a program's standard input, output and error.
-fn exec_ends(spec: ExecSpec) -> (ExecProgram, Stdio) {
-    if let Some(size) = spec.terminal {
-        let pty = nix::pty::openpty(None, None).expect("a terminal");
-        resize(&pty.master, size).expect("a size");
-        let end = || File::from(pty.slave.try_clone().expect("a duplicate"));
-        let program = ExecProgram { spec, stdin: end(), stdout: end(), stderr: end() };
-        return (program, Stdio::Terminal(pty.master));
-    }
-    let pipe = || nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).expect("a pipe");
-    let ((stdin, to_stdin), (from_stdout, stdout), (from_stderr, stderr)) = (pipe(), pipe(), pipe());
-    let program = ExecProgram { spec, stdin: stdin.into(), stdout: stdout.into(), stderr: stderr.into() };
-    (program, Stdio::Pipes { stdin: to_stdin, stdout: from_stdout, stderr: from_stderr })
 }
 
 /// One life of the containerizer on a [`Node`].
@@ -486,12 +332,13 @@ impl Containerizer for Fake {
                 }
                 continue;
             };
-            let started_unix_ms = container.started_ms;
             match container.phase.clone() {
                 Phase::Ended(event) if !known.ended => state.events.push_back(event),
-                Phase::Running => {
-                    state.events.push_back(Event::Started { launch, isolation: ISOLATION, started_unix_ms })
-                }
+                Phase::Running => state.events.push_back(Event::Started {
+                    launch,
+                    isolation: ISOLATION,
+                    started_unix_ms: 0,
+                }),
                 Phase::Ended(_) | Phase::Delivered => {}
             }
         }
@@ -606,31 +453,12 @@ impl Containerizer for Fake {
         answer(Err(NotThere("it has no terminal".to_owned())));
     }
 
-    fn exec(&mut self, launch: LaunchId, spec: ExecSpec, mut sink: ExecSink) -> ExecId {
-        let mut state = self.node.state();
-        state.execs_made += 1;
-        let exec = ExecId(state.execs_made);
-        let runs = state.containers.get(&launch).is_some_and(|c| c.phase == Phase::Running);
-        if !runs {
-            drop(state);
-            let message = "it does not run".to_owned();
-            sink(ExecEvent::Failed { message, exit_code: None });
-            return exec;
-        }
-        drop(state);
-        let (program, stdio) = exec_ends(spec);
-        // Without the node in hand, which it may look at.
-        sink(ExecEvent::Started(stdio));
-        let running = Exec { launch, sink, program: Some(program), signals: Vec::new() };
-        self.node.state().execs.insert(exec, running);
-        exec
+    fn exec(&mut self, _launch: LaunchId, _spec: ExecSpec, mut sink: ExecSink) -> ExecId {
+        sink(ExecEvent::Failed { message: "it has no processes".to_owned(), exit_code: None });
+        ExecId(0)
     }
 
-    fn signal_exec(&mut self, exec: ExecId, signal: i32) {
-        if let Some(exec) = self.node.state().execs.get_mut(&exec) {
-            exec.signals.push(signal);
-        }
-    }
+    fn signal_exec(&mut self, _exec: ExecId, _signal: i32) {}
 
     fn logs(&self, launch: LaunchId) -> LogReader {
         let state = self.node.state();
@@ -646,9 +474,7 @@ impl Containerizer for Fake {
         runs.then_some(Usage { pids: 1, ..Usage::default() })
     }
 
-    fn gc(&mut self, _policy: GcPolicy) {
-        self.node.state().collected += 1;
-    }
+    fn gc(&mut self, _policy: GcPolicy) {}
 
     fn isolation(&self) -> &'static str {
         ISOLATION
