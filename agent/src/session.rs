@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use proffer_client::channel::{self, Channel, Habits};
 use proffer_client::leader::{Leader, watch_leader_as};
+pub(crate) use proffer_containerizer::chain;
 use proffer_types::event::AgentOrder;
 use proffer_types::{ClusterId, Epoch, LaunchId};
 use proffer_wire::agent::v1 as pb;
@@ -494,18 +495,6 @@ fn cause(mut error: &(dyn std::error::Error + 'static)) -> String {
         error = source;
     }
     error.to_string()
-}
-
-/// An error with its causes.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -190,11 +190,6 @@ impl Replica {
         self.flush(now);
     }
 
-    /// The highest log level that all masters know; 0 while one of them has not said so.
-    pub fn known_level(&self) -> u32 {
-        self.known_level
-    }
-
     /// The leader's address has changed.
     pub fn on_leader_address(&mut self, address: Option<String>) {
         self.leader_address = address;
@@ -426,7 +421,7 @@ const FOUNDING_TAG: u64 = u64::MAX;
 const FOUNDING_REQUEST: u128 = 1;
 
 /// The stream that a call opens or was received on; `None` for unary calls.
-fn connection_of(call: &Call) -> Option<ConnectionId> {
+pub(crate) fn connection_of(call: &Call) -> Option<ConnectionId> {
     match call {
         Call::AgentHello { connection, .. }
         | Call::AgentListing { connection, .. }

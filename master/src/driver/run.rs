@@ -27,7 +27,7 @@ use super::{
 use crate::audit::Audit;
 use crate::events::Feed;
 use crate::meter::Meter;
-use crate::replica::{Now, Output, Replica};
+use crate::replica::{Now, Output, Replica, connection_of};
 use crate::security::Known;
 use crate::seen::Seen;
 use crate::stopwatch::Stopwatch;
@@ -484,15 +484,7 @@ impl Driver {
             Call::Subscribe { connection, .. } | Call::SubscribeByName { connection, .. } => {
                 !self.frameworks.contains_key(connection)
             }
-            Call::AgentHello { connection, .. }
-            | Call::AgentListing { connection, .. }
-            | Call::AgentStatuses { connection, .. }
-            | Call::AgentAlive { connection, .. }
-            | Call::AgentMessage { connection, .. }
-            | Call::AgentVolumes { connection, .. }
-            | Call::AgentRevocable { connection, .. }
-            | Call::AgentCleaned { connection, .. } => !self.agents.contains_key(connection),
-            _ => false,
+            _ => connection_of(call).is_some_and(|connection| !self.agents.contains_key(&connection)),
         }
     }
 

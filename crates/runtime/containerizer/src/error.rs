@@ -3,6 +3,12 @@
 use std::io;
 use std::path::PathBuf;
 
+/// An error's message, followed by those of its causes.
+pub fn chain(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}
+
 /// Why the containerizer could not be opened or could not do something.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

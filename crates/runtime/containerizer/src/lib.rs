@@ -31,7 +31,7 @@ use std::path::PathBuf;
 
 use proffer_types::{FrameworkId, LaunchId};
 
-pub use error::{Error, LogError};
+pub use error::{Error, LogError, chain};
 pub use gc::{lack_of_room, make_room};
 pub use logs::{Chunk, LogReader, Stream};
 pub use proffer_lifecycle::{

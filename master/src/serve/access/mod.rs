@@ -18,14 +18,14 @@ use proffer_types::{Action, Caller, MasterId, Object, Rights, Role, Sight, autho
 use proffer_wire::access::v1 as pb;
 use proffer_wire::access::v1::access_service_server::AccessService;
 use proffer_wire::access::v1::change_access_request::Order;
-use proffer_wire::admin::v1 as admin_pb;
 use proffer_wire::malformed::{InvalidField, Malformed};
-use proffer_wire::rows::{ReadOptions, ViewStamp};
-use proffer_wire::{from_proto, status, to_proto};
+use proffer_wire::rows::ReadOptions;
+use proffer_wire::{from_proto, status};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 use tracing::info;
 
+use super::admin::stamp;
 use super::scheduler::settle;
 use super::{Connection, connection};
 use crate::driver::{Handle, View};
@@ -341,11 +341,6 @@ impl AccessService for Access {
         };
         Ok(Response::new(answers::verdict(&caller, authorise(&caller, &rights, action, object))))
     }
-}
-
-fn stamp(view: &View) -> admin_pb::View {
-    let cluster = view.registry.cluster().unwrap_or_default();
-    to_proto::admin_view(&ViewStamp { index: view.registry.applied(), time: view.time, cluster })
 }
 
 fn now_ms() -> u64 {

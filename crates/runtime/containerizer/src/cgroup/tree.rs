@@ -14,6 +14,7 @@ use super::slots::{Holding, Idle, Slots};
 use super::unit::Properties;
 use super::{Counters, Entry, Extras, Layout, Limits};
 use super::{cpu, cpuset, devices, hugetlb, make, memory, parse, read_number, write};
+use crate::error::chain;
 use crate::{Error, Usage, Users};
 
 /// The directory of all groups that agents make.
@@ -634,15 +635,4 @@ impl Rules {
             }
         }
     }
-}
-
-fn chain(error: &Error) -> String {
-    let mut text = error.to_string();
-    let mut source = std::error::Error::source(error);
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }

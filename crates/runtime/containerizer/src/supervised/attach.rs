@@ -20,10 +20,10 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
 use super::disk::DiskLimits;
-use super::engine::chain;
 use super::role_dirs::{HostDirs, RoleDir};
 use super::volumes::{self, Own};
 use crate::cgroup::{name, parse};
+use crate::error::chain;
 use crate::{ContainerSpec, Error, ImageFiles, Options, Secret, Volume};
 
 /// Makers of what containers have of their own. Most nodes never need one of them, so each is opened when it is first needed.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use proffer_disks::quota::{Kind, Quotas};
 use proffer_types::LaunchId;
 
-use super::engine::chain;
+use crate::error::chain;
 use crate::{ContainerSpec, Error, Options};
 
 /// Which containers may write how much.

@@ -13,6 +13,7 @@ use proffer_types::LaunchId;
 use super::link::{Link, Stage};
 use super::machine::Machine;
 use super::requests::Thing;
+use crate::error::chain;
 use crate::{Answer, ContainerSpec, ExecId, ExecSink, ExecSpec, GcPolicy, InstanceId, Known};
 
 /// How many messages of one supervisor are read before another has its turn.
@@ -231,16 +232,4 @@ impl Engine {
         let members = machine.keep(specs);
         self.hear(Input::Launch { instance, new_for: is_new.then_some(framework), members });
     }
-}
-
-/// An error with what caused it, on one line.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
 }

@@ -10,9 +10,9 @@ use proffer_lifecycle::{Input, Node};
 use proffer_types::FrameworkId;
 
 use super::confine::Confinement;
-use super::engine::chain;
 use super::lock::RuntimeLock;
 use super::machine::Machine;
+use crate::error::chain;
 use crate::gc::lack_of_room;
 use crate::{Error, Event, GcPolicy, InstanceId};
 

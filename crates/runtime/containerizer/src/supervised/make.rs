@@ -12,7 +12,6 @@ use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::{Descriptor, Graft};
 
 use super::attach::{add_host, root_error};
-use super::engine::chain;
 use super::features::{self, Features};
 use super::grafts::{self, Sandbox};
 use super::listeners;
@@ -21,6 +20,7 @@ use super::moved::Moving;
 use super::user::{Account, Refused};
 use super::volumes::Own;
 use crate::cgroup::Room;
+use crate::error::chain;
 use crate::{ContainerSpec, Error, Isolation, Mounted, Users, VolumeFiles};
 
 /// What the message to a supervisor is made of.

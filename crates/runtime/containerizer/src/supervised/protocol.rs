@@ -10,11 +10,11 @@ use proffer_wire::supervisor::v1 as pb;
 use proffer_wire::supervisor::v1::to_agent::Message as Told;
 use proffer_wire::supervisor::v1::to_supervisor::Message;
 
-use super::engine::chain;
 use super::link::{Link, Out};
 use super::machine::Machine;
 use super::{from_proto, message};
 use crate::InstanceId;
+use crate::error::chain;
 
 impl Machine {
     pub(super) fn deliver(&mut self, instance: InstanceId, launches: Vec<LaunchId>) -> Option<Input> {

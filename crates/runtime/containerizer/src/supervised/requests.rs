@@ -66,7 +66,7 @@ impl Machine {
         let fds = match self.confinement.entry(launch) {
             Ok(fds) => fds,
             Err(error) => {
-                let message = format!("its cgroup cannot be entered: {}", super::engine::chain(&error));
+                let message = format!("its cgroup cannot be entered: {}", crate::error::chain(&error));
                 return sink(ExecEvent::Failed { message, exit_code: None });
             }
         };

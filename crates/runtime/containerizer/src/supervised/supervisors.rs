@@ -6,10 +6,10 @@ use proffer_lifecycle::Input;
 use proffer_types::FrameworkId;
 
 use super::confine::Confinement;
-use super::engine::chain;
 use super::link::{Link, Stage, pin};
 use super::machine::Machine;
 use super::start::Starting;
+use crate::error::chain;
 use crate::{Error, InstanceId};
 
 impl Machine {
