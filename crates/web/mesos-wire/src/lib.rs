@@ -1,7 +1,8 @@
 //! The Mesos v1 HTTP API without I/O: its messages, their JSON and protobuf encodings, and RecordIO.
 //!
 //! prost does not report missing required fields, and has no JSON. So both are driven by the descriptors: JSON is
-//! transcoded to and from protobuf, and protobuf is validated before prost decodes it.
+//! transcoded to and from protobuf, and protobuf is validated before prost decodes it. `prost-reflect` takes three
+//! to five times the CPU time for JSON, and rejects the lenient forms that Mesos clients send.
 
 mod from_json;
 mod map_values;
