@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use proffer_client::{Event, Launch, Scheduler};
 use proffer_tests::cluster::{Cluster, Failure, Identity, Options, PlayedAgent, info, mesos, named, shell};
-use proffer_types::event::{AgentOrder, AgentReport};
-use proffer_types::{Reason, Source, Status, TaskState};
+use proffer_types::TaskState;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -47,7 +46,9 @@ async fn measure(args: Args) -> Result<(), Failure> {
         let master = &cluster.masters[0].address;
         let mut simulated = JoinSet::new();
         for n in 0..if agents == 0 { SIMULATED_AGENTS } else { 0 } {
-            simulated.spawn(play(PlayedAgent::open(master, None, &mut Identity::new(n)).await?));
+            let mut me = Identity::new(n);
+            let mut agent = PlayedAgent::open(master, None, &mut me).await?;
+            simulated.spawn(async move { agent.run(&mut me, |_| ()).await });
         }
         let (mut grpc, mut json) = (Vec::new(), Vec::new());
         for _ in 0..args.rounds {
@@ -71,20 +72,6 @@ fn summary(mut values: Vec<f64>) -> Value {
     values.sort_by(f64::total_cmp);
     let at = |index: usize| (values[index] * 100.0).round() / 100.0;
     json!({"median": at(values.len() / 2), "min": at(0), "max": at(values.len() - 1)})
-}
-
-/// An agent whose tasks finish at once.
-async fn play(mut agent: PlayedAgent) {
-    while let Ok(order) = agent.order().await {
-        let AgentOrder::Launch(order) = order else { continue };
-        let reports = [(1, TaskState::Running), (2, TaskState::Finished)].map(|(task_seq, state)| {
-            let status = Status { task_seq, ..Status::new(state, Reason::None, Source::Agent) };
-            AgentReport::Status { launch: order.launch, status }
-        });
-        if agent.say(agent.id, &reports).await.is_err() {
-            break;
-        }
-    }
 }
 
 /// The time from subscribing until all tasks have finished. The SDK acknowledges in batches.

@@ -13,8 +13,8 @@ use proffer_client::api::Request;
 use proffer_tests::cluster::{
     Cluster, Daemon, Failure, Identity, Options, PlayedAgent, open_many_files, until,
 };
-use proffer_types::event::{AgentOrder, AgentReport};
-use proffer_types::{AttributeValue, Reason, Resources, Source, Status, TaskState};
+use proffer_types::event::AgentOrder;
+use proffer_types::{AttributeValue, Resources};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -176,8 +176,11 @@ async fn simulate(args: &Args, cluster: &Cluster) -> Result<Arc<AtomicU64>, Fail
         identity.info.attributes.insert("simulated".into(), AttributeValue::Text("yes".into()));
         let (master, launches) = (cluster.masters[0].address.clone(), Arc::clone(&launches));
         opening.spawn(async move {
-            let agent = PlayedAgent::open(&master, None, &mut identity).await?;
-            tokio::spawn(play(agent, launches));
+            let mut agent = PlayedAgent::open(&master, None, &mut identity).await?;
+            let count = move |order: &AgentOrder| {
+                launches.fetch_add(matches!(order, AgentOrder::Launch(_)).into(), Ordering::Relaxed);
+            };
+            tokio::spawn(async move { agent.run(&mut identity, count).await });
             Ok::<(), Failure>(())
         });
         if opening.len() >= OPENING_MAX {
@@ -186,21 +189,6 @@ async fn simulate(args: &Args, cluster: &Cluster) -> Result<Arc<AtomicU64>, Fail
     }
     opening.join_all().await.into_iter().collect::<Result<(), Failure>>()?;
     Ok(launches)
-}
-
-async fn play(mut agent: PlayedAgent, launches: Arc<AtomicU64>) {
-    while let Ok(order) = agent.order().await {
-        let (launch, task_seq, state, reason) = match order {
-            AgentOrder::Launch(order) => (order.launch, 1, TaskState::Running, Reason::None),
-            AgentOrder::Kill { launch, reason, .. } => (launch, 2, TaskState::Killed, reason),
-            _ => continue,
-        };
-        launches.fetch_add(u64::from(state == TaskState::Running), Ordering::Relaxed);
-        let status = Status { task_seq, ..Status::new(state, reason, Source::Agent) };
-        if agent.say(agent.id, &[AgentReport::Status { launch, status }]).await.is_err() {
-            break;
-        }
-    }
 }
 
 /// The daemon's histogram of planning times.

@@ -12,6 +12,7 @@ pub mod mesos;
 pub mod net;
 mod played;
 mod programs;
+pub mod secure;
 mod wait;
 
 use std::fs;
@@ -28,7 +29,8 @@ use tempfile::TempDir;
 
 pub use daemon::Daemon;
 pub use framework::{Framework, info, named, shell, spec};
-pub use played::{Failure, Identity, PlayedAgent};
+pub(crate) use played::{FINISHES, Refused};
+pub use played::{Failure, Holdings, Identity, PlayedAgent};
 pub use programs::{Visible, copy_program, open_many_files, program};
 pub use wait::{until, until_true};
 

@@ -9,7 +9,7 @@ use proffer_client::{CallError, Event, EventStream, Handle, Launch, Offer, Optio
 use proffer_types::{OfferId, Resources, TaskId, TaskLaunch, TaskSpec, TaskState};
 use tokio::task::JoinSet;
 
-use super::agents::FINISHES;
+use crate::cluster::FINISHES;
 use crate::cluster::{Failure, info};
 
 const TASK_CPUS_MILLI: u64 = 500;

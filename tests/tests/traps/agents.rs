@@ -108,7 +108,7 @@ async fn an_agent_gets_nothing_of_another_s_and_the_attempt_is_written_down() {
     assert_eq!(refused, ask(1, LaunchId(1 << 40)).await.expect_err("it never was").to_string());
     // Its status.
     let lie = Status { task_seq: 1, ..Status::new(TaskState::Failed, Reason::None, Source::Agent) };
-    liar.say(liar.id, &[AgentReport::Status { launch, status: lie }]).await.expect("it is heard");
+    liar.say(liar.id, &[AgentReport::Status { launch, status: lie }]).expect("it is heard");
     let confirmed = |order| matches!(order, AgentOrder::Confirm { .. }).then_some(());
     next(&mut liar, confirmed).await.expect("its session");
     let task = secured.root().tasks(&Default::default()).await.expect("the tasks").remove(0);
@@ -138,7 +138,7 @@ async fn an_agent_gets_nothing_of_another_s_and_the_attempt_is_written_down() {
     let read = reading.await.expect("no panic").expect("the output").expect("some of it");
     assert_eq!(&read.data[..], b"mine");
     // Its place.
-    liar.say(honest.id, &[AgentReport::Cleaned(Vec::new())]).await.expect("it is sent");
+    liar.say(honest.id, &[AgentReport::Cleaned(Vec::new())]).expect("it is sent");
     let end = next(&mut liar, |_| None::<()>).await.expect_err("the end");
     assert!(end.to_string().contains("from another agent"), "{end}");
     let mut stolen = identities[0].clone();

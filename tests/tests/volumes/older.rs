@@ -61,7 +61,7 @@ impl Session {
             while let Ok(order) = agent.order().await {
                 if let AgentOrder::Volumes(records) = &order {
                     let reports = AgentReport::Volumes(records.iter().map(done).collect());
-                    agent.say(id, &[reports]).await.expect("sent");
+                    agent.say(id, &[reports]).expect("sent");
                 }
                 let _ = heard.send(order);
             }
