@@ -16,10 +16,9 @@ use proffer_identity::Credentials as KeyPair;
 use proffer_identity::authority::Key;
 use proffer_identity::client::Client;
 use proffer_identity::keyring::{Keyring, dir_of};
-use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::{Kind, Pin, Token};
 use proffer_master::serve::Rpc;
-use proffer_tests::cluster::{Cluster, Identity, Options, PlayedAgent, ran, spec, until};
+use proffer_tests::cluster::{Cluster, Identity, Options, PlayedAgent, ran, secure, spec, until};
 use proffer_types::access::{Action, Grant, NodeKind, Rights, authorise};
 use proffer_types::{Caller, ClusterId, FrameworkId, FrameworkInfo, MasterId, Role, TaskSpec};
 use proffer_wire::common::v1 as common;
@@ -43,41 +42,31 @@ impl Secured {
     pub(super) async fn start() -> Self {
         let mut cluster = Cluster::prepare(&Options { masters: 1, agents: 0, ..Options::default() });
         cluster.masters[0].flag("--secure", "true");
-        cluster.masters[0].start();
-        let keys = dir_of(&cluster.masters[0].dir);
-        let keyring =
-            until("the cluster's keys", LIMIT, async || Keyring::open(&keys).expect("readable")).await;
-        let secured = Self { cluster, keyring };
-        until("a secured cluster", LIMIT, async || {
-            access::get(&secured.root()).await.ok().filter(|access| access.encryption == "required")
-        })
-        .await;
-        secured
+        let keyring = secure::bootstrap(&mut cluster).await.expect("keys");
+        Self { cluster, keyring }
     }
 
     /// A cluster with an agent that is being secured while it runs: agents may still come without a key.
     pub(super) async fn while_running() -> Self {
-        let cluster = Cluster::start(Options::default()).await;
-        access::change(&cluster.admin(), Order::Secure(access::Secure {})).await.expect("keys");
-        let keyring = Keyring::open(&dir_of(&cluster.masters[0].dir)).expect("readable").expect("keys");
-        let secured = Self { cluster, keyring };
-        until("encryption", LIMIT, async || access::get(&secured.root()).await.ok().map(drop)).await;
-        secured
+        Self::of(Cluster::start(Options::default()).await).await
+    }
+
+    /// The same for a given cluster.
+    pub(super) async fn of(cluster: Cluster) -> Self {
+        let keyring = secure::enable(&cluster).await.expect("keys");
+        Self { cluster, keyring }
     }
 
     /// Adds a second master. Returns the addresses of the leader and of the other one.
     pub(super) async fn with_follower(&mut self) -> (String, String) {
         let (key, token) = (Key::generate(), self.join_token(NodeKind::Master, 1).await);
         let joined = access::join(&self.addresses(), &token.text(), &KeyPair::node(&key), "node", None).await;
-        let given = joined.expect("joined").master.expect("a master's keys");
-        let id = MasterId(given.master_id);
-        let cluster_key = ClusterKey::parse(&given.cluster_key).expect("a key");
-        let authority = self.keyring.authorities.last().expect("there is one").clone();
-        let keyring = Keyring::new(self.keyring.cluster, id, cluster_key, key, authority);
+        let keyring =
+            secure::master_keys(&self.keyring, joined.expect("joined"), key).expect("a master's keys");
         keyring.save(&dir_of(&self.cluster.dir().join("master-2/data"))).expect("saved");
         self.cluster.join_master();
         let root = self.root();
-        until("a second master", LIMIT, async || root.add_master(id, None).await.ok()).await;
+        until("a second master", LIMIT, async || root.add_master(keyring.master, None).await.ok()).await;
         let leader = until("both in contact", LIMIT, async || {
             let settled = root.masters().await.ok()?;
             // The second of two never votes: the loss of either would then stop the cluster.
@@ -100,8 +89,7 @@ impl Secured {
 
     /// Root on the master.
     pub(super) fn root(&self) -> AdminClient {
-        let credentials = Credentials::node(self.keyring.trust(), &self.root_key());
-        AdminClient::new(&self.addresses()).with_credentials(credentials)
+        secure::root(&self.cluster, &self.keyring).expect("a certificate")
     }
 
     pub(super) fn pin(&self) -> Pin {
@@ -114,34 +102,12 @@ impl Secured {
 
     /// A token of an account with these grants.
     pub(super) async fn token(&self, account: &str, grants: &[&str], ttl_ms: u64) -> Token {
-        for grant in grants {
-            let grant = Grant::parse(grant).expect("a grant");
-            let (policy, roles) = (grant.policy.name().into(), grant.roles.to_string());
-            let grant = Some(access::Grant { policy, roles, users: Vec::new() });
-            self.change(Order::Grant(access::ChangeGrant { account: account.into(), grant })).await;
-        }
-        let token = Token::new(Kind::Account, self.pin());
-        let (id, secret_sha256) = (token.id().to_string(), token.secret_hash().to_vec().into());
-        let stored = access::AccountToken { id, secret_sha256, ttl_ms, ..access::AccountToken::default() };
-        self.change(Order::AddToken(access::AddToken { account: account.into(), token: Some(stored) })).await;
-        token
+        secure::account_token(&self.root(), &self.keyring, account, grants, ttl_ms).await.expect("a token")
     }
 
     /// A token with which so many nodes join.
     pub(super) async fn join_token(&self, node: NodeKind, uses: u32) -> Token {
-        let token = Token::new(Kind::Join, self.pin());
-        let (id, secret_sha256) = (token.id().to_string(), token.secret_hash().to_vec().into());
-        let (for_masters, ttl_ms) = (node == NodeKind::Master, 3_600_000);
-        let stored = access::JoinToken {
-            id,
-            secret_sha256,
-            for_masters,
-            uses,
-            ttl_ms,
-            ..access::JoinToken::default()
-        };
-        self.change(Order::AddJoinToken(stored)).await;
-        token
+        secure::join_token(&self.root(), &self.keyring, node, uses).await.expect("a join token")
     }
 
     /// A node that has joined as an agent.
@@ -159,10 +125,17 @@ pub(super) enum Way {
     Tls(Client, Option<String>),
 }
 
+/// Without Nagle's algorithm, which delays each of the thousand short connections of a test by 40 ms.
+async fn connect(address: &str) -> TcpStream {
+    let stream = TcpStream::connect(address).await.expect("the port is open");
+    stream.set_nodelay(true).expect("an open socket");
+    stream
+}
+
 /// Calls a method with an empty message, and returns the status: its code and its text. Whoever passes the check of who he is
 /// gets an answer, or is told what is wrong with the message.
 pub(super) async fn call(address: &str, way: &Way, path: &str) -> (u32, String) {
-    let stream = TcpStream::connect(address).await.expect("the port is open");
+    let stream = connect(address).await;
     let mut request = http::Request::post(format!("http://{address}{path}"))
         .header("content-type", "application/grpc")
         .header("te", "trailers");
@@ -215,7 +188,7 @@ pub(super) async fn get(address: &str, way: &Way, path: &str) -> (u16, String) {
 /// Asks for something over HTTP. What is answered may go on for ever.
 pub(super) async fn ask(address: &str, way: &Way, method: Method, path: &str) -> http::Response<Incoming> {
     let Way::Tls(client, token) = way else { panic!("a token is shown over TLS only") };
-    let stream = TcpStream::connect(address).await.expect("the port is open");
+    let stream = connect(address).await;
     let connector = tokio_rustls::TlsConnector::from(client.config.clone());
     let stream = connector.connect(client.server_name.clone(), stream).await.expect("TLS");
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));

@@ -17,6 +17,7 @@ use proffer_identity::client::Client;
 use proffer_identity::keyring::{Keyring, dir_of, open_authority, record_of};
 use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::Token;
+use proffer_tests::cluster::secure::{agents_joined, require_tls};
 use proffer_tests::cluster::{Cluster, Framework, Options, Ran, info, ran, shell, until, until_true};
 use proffer_types::{MasterId, TaskState};
 use tokio::io::AsyncWriteExt;
@@ -61,23 +62,23 @@ async fn run_as(secured: &Secured, token: &Token, args: &[&str]) -> Ran {
     ran(command, LIMIT).await
 }
 
-/// Gives keys to a cluster of three masters. Returns the administrator's token.
+/// Secures a cluster as an operator does, with `proffer init` and `proffer join`. Returns the administrator's token.
 pub(super) async fn secure(cluster: &Cluster) -> String {
     let begun = good(on_master(cluster, 0, &["init"]).await);
     let join = tokens(&begun, "pfj_").remove(0);
-    for other in [1, 2] {
+    for other in 1..cluster.masters.len() {
         good(on_master(cluster, other, &["join", &cluster.masters[0].address, &join]).await);
     }
     tokens(&begun, "pft_").remove(0)
 }
 
-/// Waits until an agent has joined by itself.
-async fn an_agent_has_a_key(admin: &AdminClient) {
-    until("an agent with a key", LIMIT, async || {
-        let access = access::get(admin).await.ok()?;
-        access.nodes.iter().any(|node| node.agent_id > 0).then_some(())
-    })
-    .await;
+/// The same, and waits until all agents have joined. Also returns the administrator's client.
+pub(super) async fn secure_with_agents(cluster: &Cluster) -> (String, AdminClient) {
+    let token = secure(cluster).await;
+    let admin =
+        cluster.admin().with_credentials(Credentials::token(&token).expect("a token")).with_deadline(LIMIT);
+    agents_joined(&admin, cluster.agents.len()).await;
+    (token, admin)
 }
 
 #[tokio::test]
@@ -109,11 +110,7 @@ async fn a_running_cluster_is_secured_and_no_task_notices() {
     }
     let credentials = Credentials::token(&account[0]).expect("a token");
     let admin = AdminClient::new(&cluster.addresses()).with_credentials(credentials);
-    until("agents that have joined by themselves", LIMIT, async || {
-        let access = access::get(&admin).await.ok()?;
-        (access.nodes.iter().filter(|node| node.agent_id > 0).count() == 2).then_some(())
-    })
-    .await;
+    agents_joined(&admin, 2).await;
     // The framework knows nothing of all that, and goes on.
     framework.launch(LIMIT, "later", &shell("true"), None).await;
     assert_eq!(framework.end_of(LIMIT, "later").await.state, TaskState::Finished);
@@ -124,8 +121,7 @@ async fn a_running_cluster_is_secured_and_no_task_notices() {
 
     let refused = cluster.run(LIMIT, &["auth", "require-tls"]).await;
     assert_ne!(refused.code, Some(0), "a caller in plaintext must not decide that: {refused:?}");
-    let order = access::Order::RequireEncryption(access::RequireEncryption { force: true });
-    access::change(&admin, order).await.expect("plaintext is refused from now on");
+    require_tls(&admin).await.expect("plaintext is refused from now on");
     let late = until("a refusal of plaintext", LIMIT, async || {
         let ran = cluster.run(LIMIT, &["status"]).await;
         (ran.code != Some(0)).then_some(ran)
@@ -172,7 +168,7 @@ async fn an_agent_that_failed_to_join_is_asked_again() {
     until_true("a failed join", LIMIT, || agent.log_text().contains("cannot join the cluster")).await;
     fs::remove_file(obstacle).expect("removed");
     let credentials = Credentials::token(&tokens(&begun, "pft_")[0]).expect("a token");
-    an_agent_has_a_key(&AdminClient::new(&cluster.addresses()).with_credentials(credentials)).await;
+    agents_joined(&AdminClient::new(&cluster.addresses()).with_credentials(credentials), 1).await;
 }
 
 /// Nothing else happens afterwards that would have them look for their keys.
@@ -237,7 +233,7 @@ async fn the_ca_is_rotated_and_a_master_replaced_under_load() {
     let account = secure(&cluster).await;
     let credentials = Credentials::token(&account).expect("a token");
     let admin = AdminClient::new(&cluster.addresses()).with_credentials(credentials.clone());
-    an_agent_has_a_key(&admin).await;
+    agents_joined(&admin, 1).await;
     let order = access::Order::RequireEncryption(access::RequireEncryption { force: true });
     access::change(&admin, order).await.expect("plaintext is refused from now on");
 
@@ -276,7 +272,7 @@ async fn a_stolen_master_opens_nothing_any_more() {
     let account = secure(&cluster).await;
     let credentials = Credentials::token(&account).expect("a token");
     let admin = AdminClient::new(&cluster.addresses()).with_credentials(credentials.clone());
-    an_agent_has_a_key(&admin).await;
+    agents_joined(&admin, 1).await;
     let (role, name, value) = ("eng".into(), "db".into(), b"swordfish".to_vec().into());
     let put = access::Order::PutSecret(access::PutSecret { role, name, value });
     access::change(&admin, put).await.expect("a secret");
@@ -333,7 +329,8 @@ async fn a_stolen_master_opens_nothing_any_more() {
 #[tokio::test]
 async fn half_open_handshakes_by_the_thousand_keep_nobody_out() {
     const STRANGERS: usize = 10_000;
-    let _machine = beside_others().await;
+    // The limit of open files applies to all tests of this process, and the CLI below has one attempt with a fixed deadline.
+    let _machine = crate::alone().await;
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     let needed = 2 * STRANGERS as u64;
     if hard < needed {
@@ -344,7 +341,13 @@ async fn half_open_handshakes_by_the_thousand_keep_nobody_out() {
     limit(STRANGERS as u64 / 2);
     let cluster = Cluster::start(Options { masters: 3, agents: 0, ..Options::default() }).await;
     limit(soft.max(needed));
-    let account = secure(&cluster).await;
+    let (account, admin) = secure_with_agents(&cluster).await;
+    let in_contact = async || {
+        let masters = admin.masters().await.ok()?;
+        masters.iter().all(|master| master.role != "unknown").then_some(())
+    };
+    // Masters reconnect to each other when they get their keys.
+    until("all masters in contact", LIMIT, in_contact).await;
     let leader = cluster.leader().await;
     let address: SocketAddr = cluster.masters[leader].address.parse().expect("an address");
     let mut strangers = Vec::with_capacity(STRANGERS);
@@ -370,12 +373,6 @@ async fn half_open_handshakes_by_the_thousand_keep_nobody_out() {
     let other = (leader + 1) % 3;
     cluster.masters[other].kill();
     cluster.masters[other].start();
-    let credentials = Credentials::token(&account).expect("a token");
-    let admin = AdminClient::new(&cluster.addresses()).with_credentials(credentials);
-    until("it follows again", LIMIT, async || {
-        let masters = admin.masters().await.ok()?;
-        masters.iter().all(|master| master.role != "unknown").then_some(())
-    })
-    .await;
+    until("it follows again", LIMIT, in_contact).await;
     drop(strangers);
 }

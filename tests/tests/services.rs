@@ -20,11 +20,12 @@ use std::time::Duration;
 use proffer_client::AdminClient;
 use proffer_client::api::Request;
 use proffer_identity::token::Token;
-use proffer_tests::cluster::{Cluster, Options, until};
+use proffer_tests::cluster::{Cluster, Options, ran, until};
 use serde_json::Value;
 
-use super::LIMIT;
 use super::access::Secured;
+use super::secured::tokens;
+use super::{LIMIT, good};
 
 /// An agent's resources with ports, because an app takes one unless it says otherwise.
 const RESOURCES: &str = "cpus:4;mem:4GiB;ports:[31000-32000]";
@@ -83,6 +84,17 @@ impl Services {
             None
         })
         .await
+    }
+}
+
+/// Adds daemons to a secured cluster without starting them. An administrator creates their account with the CLI.
+async fn add_with_account(cluster: &mut Cluster, admin_token: &str, daemons: usize) {
+    let args = ["auth", "token", "create", "services", "--grant", "framework:/", "--grant", "viewer:/"];
+    let mut create = cluster.proffer(&cluster.addresses(), &args);
+    create.env("PROFFER_TOKEN", admin_token);
+    let own = tokens(&good(ran(create, LIMIT).await), "pft_").remove(0);
+    for _ in 0..daemons {
+        fs::write(cluster.add_services().dir.join("token"), &own).expect("a file of ours");
     }
 }
 

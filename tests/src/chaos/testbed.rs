@@ -3,21 +3,20 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use proffer_client::AdminClient;
-use proffer_client::access::{self, Order};
+use proffer_client::access;
 use proffer_client::credentials::Credentials;
 use proffer_client::node::NodeKeys;
 use proffer_identity::Credentials as KeyPair;
 use proffer_identity::authority::Key;
 use proffer_identity::keyring::{Keyring, dir_of, services_dir_of};
-use proffer_identity::seal::ClusterKey;
-use proffer_identity::token::{Kind, Token};
+use proffer_types::access::NodeKind;
 use proffer_types::{AgentId, MasterId};
 
 use super::Result;
-use crate::cluster::{Cluster, Options};
+use crate::cluster::{Cluster, Options, secure};
 
 /// The deadline of every wait. It only has to tell a stuck cluster from a slow one on a busy machine.
 pub(super) const WAIT_LIMIT: Duration = Duration::from_secs(180);
@@ -97,16 +96,8 @@ impl Testbed {
         }
         let first = &mut cluster.masters[0];
         first.replace_flag("--peers", &format!("1={}", first.address));
-        first.start();
-        let keys = dir_of(&first.dir);
-        let keyring = retry("create the keys", async || Ok(Keyring::open(&keys)?.ok_or("no keys")?)).await?;
-        let root = Credentials::node(keyring.trust(), &keyring.credentials(&[], SystemTime::now())?);
-        let root = cluster.admin().with_credentials(root).with_deadline(WAIT_LIMIT);
-        retry("secure the cluster", async || match access::get(&root).await?.encryption.as_str() {
-            "required" => Ok(()),
-            other => Err(format!("encryption is {other}").into()),
-        })
-        .await?;
+        let keyring = secure::bootstrap(&mut cluster).await?;
+        let root = secure::root(&cluster, &keyring)?.with_deadline(WAIT_LIMIT);
         // Root's certificate is revoked when the first master is replaced, so accounts are used from here on.
         let admin = cluster.admin().with_credentials(account(&root, &keyring, "admin", "/").await?);
         let admin = admin.with_deadline(CALL_LIMIT);
@@ -130,11 +121,8 @@ impl Testbed {
     /// Has the cluster assign an id and keys to a new master.
     pub(super) async fn new_master_keys(&self) -> Result<Keyring> {
         let key = Key::generate();
-        let joined = self.join(&KeyPair::node(&key), true).await?;
-        let given = joined.master.ok_or("the response to a join has no keys for a master")?;
-        let authority = self.keyring.authorities.last().ok_or("the first master has no CA")?.clone();
-        let cluster_key = ClusterKey::parse(&given.cluster_key)?;
-        Ok(Keyring::new(joined.cluster, MasterId(given.master_id), cluster_key, key, authority))
+        let joined = self.join(&KeyPair::node(&key), NodeKind::Master).await?;
+        secure::master_keys(&self.keyring, joined, key)
     }
 
     /// Sets a stopped master without data up to join as `keys.master`.
@@ -154,7 +142,7 @@ impl Testbed {
         let (dir, hostname) = (self.cluster.agents[index].dir.clone(), format!("agent-{}", index + 1));
         self.cluster.mount_tmpfs(&dir, AGENT_DISK_MIB)?;
         let mut keys = NodeKeys::create(&dir)?;
-        let joined = self.join(keys.key(), false).await?;
+        let joined = self.join(keys.key(), NodeKind::Agent).await?;
         keys.save_cluster(joined.cluster, &joined.authorities)?;
         let agent = &mut self.cluster.agents[index];
         agent.flag("--hostname", &hostname);
@@ -169,18 +157,9 @@ impl Testbed {
         Ok(())
     }
 
-    async fn join(&self, key: &std::sync::Arc<KeyPair>, for_masters: bool) -> Result<access::Joined> {
-        let token = Token::new(Kind::Join, self.keyring.signer()?.pin());
-        let (id, secret_sha256) = (token.id().to_string(), token.secret_hash().to_vec().into());
-        let stored = access::JoinToken {
-            id,
-            secret_sha256,
-            for_masters,
-            uses: 1,
-            ttl_ms: 600_000,
-            ..Default::default()
-        };
-        access::change(&self.admin.clone().with_deadline(WAIT_LIMIT), Order::AddJoinToken(stored)).await?;
+    async fn join(&self, key: &std::sync::Arc<KeyPair>, node: NodeKind) -> Result<access::Joined> {
+        let admin = self.admin.clone().with_deadline(WAIT_LIMIT);
+        let token = secure::join_token(&admin, &self.keyring, node, 1).await?;
         let masters = self.cluster.addresses();
         retry("join", async || Ok(access::join(&masters, &token.text(), key, "chaos", None).await?)).await
     }
@@ -199,13 +178,8 @@ pub(super) async fn add_master(admin: AdminClient, id: MasterId, replaces: Optio
 
 /// Creates an account that is named after its policy.
 async fn account(root: &AdminClient, keyring: &Keyring, policy: &str, roles: &str) -> Result<Credentials> {
-    let account = format!("chaos-{policy}");
-    let grant = Some(access::Grant { policy: policy.into(), roles: roles.into(), users: Vec::new() });
-    access::change(root, Order::Grant(access::ChangeGrant { account: account.clone(), grant })).await?;
-    let token = Token::new(Kind::Account, keyring.signer()?.pin());
-    let (id, secret_sha256) = (token.id().to_string(), token.secret_hash().to_vec().into());
-    let stored = access::AccountToken { id, secret_sha256, ttl_ms: TOKEN_TTL_MS, ..Default::default() };
-    access::change(root, Order::AddToken(access::AddToken { account, token: Some(stored) })).await?;
+    let (account, grant) = (format!("chaos-{policy}"), format!("{policy}:{roles}"));
+    let token = secure::account_token(root, keyring, &account, &[&grant], TOKEN_TTL_MS).await?;
     Ok(Credentials::token(&token.text())?)
 }
 

@@ -1,20 +1,15 @@
 //! Secures a cluster, and creates the keys of simulated agents and frameworks.
 
-use std::time::SystemTime;
-
-use proffer_client::AdminClient;
-use proffer_client::access::{self, Order};
+use proffer_client::access;
 use proffer_client::credentials::Credentials;
 use proffer_identity::authority::Key;
 use proffer_identity::client::Client;
-use proffer_identity::keyring::{Keyring, dir_of};
-use proffer_identity::seal::ClusterKey;
-use proffer_identity::token::{Kind, Token};
+use proffer_identity::keyring::dir_of;
 use proffer_identity::{Credentials as KeyPair, Trust};
-
 use proffer_types::MasterId;
+use proffer_types::access::NodeKind;
 
-use crate::cluster::{Cluster, Failure, READY_LIMIT, until};
+use crate::cluster::{Cluster, Failure, READY_LIMIT, secure, until};
 
 const TOKEN_TTL_MS: u64 = 3_600_000;
 
@@ -41,42 +36,18 @@ impl Keys {
 /// # Errors
 /// The masters refuse it.
 pub async fn secure(cluster: &mut Cluster, agents: usize) -> Result<Keys, Failure> {
-    let leader = cluster.leader().await;
-    access::change(&cluster.admin(), Order::Secure(access::Secure {})).await?;
-    let keys = dir_of(&cluster.masters[leader].dir);
-    let keyring = until("the leader's keys", READY_LIMIT, async || Keyring::open(&keys).ok()?).await;
-    let root = Credentials::node(keyring.trust(), &keyring.credentials(&[], SystemTime::now())?);
-    let root = AdminClient::new(&cluster.addresses()).with_credentials(root);
-    until("TLS", READY_LIMIT, async || access::get(&root).await.ok()).await;
-    let pin = keyring.signer()?.pin();
-    let stored = |token: &Token| (token.id().to_string(), token.secret_hash().to_vec().into());
-    let ttl_ms = TOKEN_TTL_MS;
-    let join_token = async |for_masters: bool, uses: usize| {
-        let token = Token::new(Kind::Join, pin);
-        let ((id, secret_sha256), uses) = (stored(&token), u32::try_from(uses)?);
-        let order = access::JoinToken { id, secret_sha256, for_masters, uses, ttl_ms, ..Default::default() };
-        access::change(&root, Order::AddJoinToken(order)).await?;
-        Ok::<_, Failure>(token.text())
-    };
-    for follower in (0..cluster.masters.len()).filter(|n| *n != leader) {
-        let (id, key, token) = (MasterId(follower as u64 + 1), Key::generate(), join_token(true, 1).await?);
-        let joined =
-            access::join(&cluster.addresses(), &token, &KeyPair::node(&key), "master", Some(id)).await?;
-        let cluster_key = ClusterKey::parse(&joined.master.ok_or("a master got no keys")?.cluster_key)?;
-        let authority = keyring.authorities.last().ok_or("the leader has no CA")?.clone();
-        let master = &mut cluster.masters[follower];
+    let keyring = secure::enable(cluster).await?;
+    let (root, masters) = (secure::root(cluster, &keyring)?, cluster.addresses());
+    for (id, master) in (1..).map(MasterId).zip(&mut cluster.masters).filter(|(id, _)| *id != keyring.master)
+    {
+        let (key, token) = (Key::generate(), secure::join_token(&root, &keyring, NodeKind::Master, 1).await?);
+        let joined = access::join(&masters, &token.text(), &KeyPair::node(&key), "master", Some(id)).await?;
         master.kill();
-        Keyring::new(keyring.cluster, id, cluster_key, key, authority).save(&dir_of(&master.dir))?;
+        secure::master_keys(&keyring, joined, key)?.save(&dir_of(&master.dir))?;
         master.start();
     }
-    let require = Order::RequireEncryption(access::RequireEncryption { force: true });
-    until("required TLS", READY_LIMIT, async || access::change(&root, require.clone()).await.ok()).await;
-
-    let (join_token, account) = (join_token(false, agents).await?, Token::new(Kind::Account, pin));
-    let grant = Some(access::Grant { policy: "admin".into(), roles: "/".into(), users: Vec::new() });
-    access::change(&root, Order::Grant(access::ChangeGrant { account: "load".into(), grant })).await?;
-    let (id, secret_sha256) = stored(&account);
-    let token = Some(access::AccountToken { id, secret_sha256, ttl_ms, ..Default::default() });
-    access::change(&root, Order::AddToken(access::AddToken { account: "load".into(), token })).await?;
+    until("required TLS", READY_LIMIT, async || secure::require_tls(&root).await.ok()).await;
+    let join_token = secure::join_token(&root, &keyring, NodeKind::Agent, agents.try_into()?).await?.text();
+    let account = secure::account_token(&root, &keyring, "load", &["admin:/"], TOKEN_TTL_MS).await?;
     Ok(Keys { framework: Credentials::token(&account.text())?, join_token, trust: keyring.trust() })
 }

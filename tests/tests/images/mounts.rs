@@ -16,7 +16,7 @@ use proffer_types::container::{
 use proffer_types::{Reason, Role, Status, TaskSpec, TaskState, features};
 use tokio::net::UdpSocket;
 
-use super::super::secured::{on_master, tokens};
+use super::super::secured::secure_with_agents;
 use super::super::{LIMIT, beside_others, good, json, ran_on};
 use super::registry::{Parts, Registry, layer};
 use super::{busybox, page};
@@ -51,16 +51,12 @@ struct Site {
 impl Site {
     async fn start(cluster: Cluster, secrets: &[(&str, &str)]) -> Self {
         let cluster = cluster.started().await;
-        let token = tokens(&good(on_master(&cluster, 0, &["init"]).await), "pft_").remove(0);
+        let (token, _) = secure_with_agents(&cluster).await;
         let proffer = |args: &[&str]| {
             let mut command = cluster.proffer(&cluster.addresses(), args);
             command.env("PROFFER_TOKEN", &token);
             command
         };
-        until("an agent with a key", LIMIT, async || {
-            good(ran(proffer(&["auth", "status"]), LIMIT).await).contains("agt_").then_some(())
-        })
-        .await;
         for (name, value) in secrets {
             let path = cluster.dir().join("value");
             fs::write(&path, value).expect("a file of ours");
@@ -200,7 +196,7 @@ async fn a_group_shares_a_network_and_volumes_and_each_check_has_a_result() {
         return;
     };
     let registry = Registry::start(busybox).await;
-    let resources = "cpus:4;mem:4GiB;ports:[31761-31762]";
+    let resources = "cpus:4;mem:4GiB;ports:[31771-31772]";
     let options = Options { masters: 3, containerizer: "linux", resources, ..Options::default() };
     let mut cluster = Cluster::start(options).await;
     let mut framework = Framework::connect(&cluster.addresses(), info("pod")).await;
@@ -216,14 +212,14 @@ async fn a_group_shares_a_network_and_volumes_and_each_check_has_a_result() {
     let http = |path: &str| check(Probe::Http { port: ProbePort::Index(0), path: path.into() });
 
     // The first member makes the network and exits early. The server listens only on the container's address.
-    let writes = script(";ports:[31761]", member(String::new(), "out", 81), "echo shared > out/index.html");
+    let writes = script(";ports:[31771]", member(String::new(), "out", 81), "echo shared > out/index.html");
     let serves = "exec httpd -f -h /www -p $(busybox ip -o -4 address | busybox awk -F'[ /]+' '$2 != \"lo\" {print $4}'):80";
     let serves = TaskSpec {
         health: Some(HealthCheck { check: http("/missing"), grace_ms: 0, failures: 0 }),
         readiness: Some(http("/")),
         report_checks: vec![check(Probe::Command(["/bin/sh", "-c", "exit 7"].map(str::to_owned).into()))],
         ..script(
-            ";ports:[31762]",
+            ";ports:[31772]",
             Container { dual_ports: [0].into(), ..member(registry.image("lib/box:1"), "/www", 80) },
             serves,
         )
@@ -235,7 +231,7 @@ async fn a_group_shares_a_network_and_volumes_and_each_check_has_a_result() {
         ..(*spec("cpus:0.2;mem:64MiB", &["python3", "-c", echoes])).clone()
     };
     let members = [("writes", Arc::new(writes)), ("serves", Arc::new(serves)), ("echoes", Arc::new(echoes))];
-    framework.launch_group(LIMIT, "cpus:1;mem:192MiB;ports:[31761-31762]", &members).await;
+    framework.launch_group(LIMIT, "cpus:1;mem:192MiB;ports:[31771-31772]", &members).await;
     let written = framework.end_of(LIMIT, "writes").await;
     assert_eq!(written.state, TaskState::Finished, "{written:?}");
 
@@ -263,10 +259,10 @@ async fn a_group_shares_a_network_and_volumes_and_each_check_has_a_result() {
     let shown = json(cluster.run(LIMIT, &["task", "show", "serves", "-o", "json"]).await);
     assert_eq!(shown["checks"][2]["last_failure"], "exit code 7", "{shown}");
     assert!(shown["checks"][1]["first_success_at"].is_string(), "{shown}");
-    assert_eq!(until("its page", LIMIT, async || page(31762).await).await, "shared");
+    assert_eq!(until("its page", LIMIT, async || page(31772).await).await, "shared");
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port of the loopback");
     until("an echo", LIMIT, async || {
-        socket.send_to(b"echo", "127.0.0.1:31762").await.ok()?;
+        socket.send_to(b"echo", "127.0.0.1:31772").await.ok()?;
         tokio::time::timeout(Duration::from_millis(500), socket.recv(&mut [0; 9])).await.ok()?.ok()
     })
     .await;

@@ -5,19 +5,19 @@ use base64::engine::general_purpose::STANDARD;
 use proffer_identity::client::Client;
 use proffer_identity::keyring::{Keyring, dir_of};
 use proffer_tests::cluster::mesos::{Http, JSON, Scheduler, launch, merged, subscription, task};
-use proffer_tests::cluster::{Cluster, Options, ran, until, until_true};
+use proffer_tests::cluster::{Cluster, Options, ran, until_true};
 use serde_json::json;
 
 use super::refusal;
 use crate::access::Secured;
-use crate::secured::{on_master, tokens};
+use crate::secured::secure_with_agents;
 use crate::{LIMIT, beside_others, best, good};
 
 #[tokio::test]
 async fn a_secured_cluster_authenticates_and_authorizes_each_call() {
     let _machine = beside_others().await;
     let cluster = Cluster::start(Options { containerizer: best(), ..Options::default() }).await;
-    let admin = tokens(&good(on_master(&cluster, 0, &["init"]).await), "pft_").remove(0);
+    let (admin, _) = secure_with_agents(&cluster).await;
     let keyring = Keyring::open(&dir_of(&cluster.masters[0].dir)).expect("readable").expect("keys");
     let secured = Secured { cluster, keyring };
     let (cluster, client) = (&secured.cluster, Client::new(secured.keyring.trust()).http1());
@@ -27,10 +27,6 @@ async fn a_secured_cluster_authenticates_and_authorizes_each_call() {
         command.env("PROFFER_TOKEN", &admin);
         command
     };
-    until("an agent with a key", LIMIT, async || {
-        good(ran(proffer(&["auth", "status"]), LIMIT).await).contains("agt_").then_some(())
-    })
-    .await;
     let connect = async || {
         let socket = tokio::net::TcpStream::connect(master).await.expect("a connection");
         Http::over(client.connect(socket).await.expect("TLS"), master)

@@ -12,7 +12,7 @@ use proffer_identity::seal::{ClusterKey, Context};
 use proffer_tests::cluster::{Daemon, until};
 use proffer_types::{Role, TaskState};
 
-use super::{an_agent_has_a_key, run_as};
+use super::{agents_joined, run_as};
 use crate::access::Secured;
 use crate::recovery::state_of;
 use crate::{LIMIT, beside_others, good, json};
@@ -39,7 +39,7 @@ async fn a_backup_and_the_recovery_key_restore_a_secured_cluster() {
     let _machine = beside_others().await;
     let mut secured = Secured::while_running().await;
     let ops = secured.token("ops", &["admin:/"], 0).await;
-    an_agent_has_a_key(&secured.root()).await;
+    agents_joined(&secured.root(), 1).await;
     good(run_as(&secured, &ops, &["run", "-d", "--name", "steady", "--", "sleep", "600"]).await);
     let runs = async |admin: &AdminClient| {
         let (tasks, agents) = (admin.tasks(&Default::default()).await.ok()?, admin.agents().await.ok()?);

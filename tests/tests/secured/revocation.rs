@@ -9,7 +9,7 @@ use proffer_identity::token::Token;
 use proffer_tests::cluster::{Ran, until};
 use proffer_types::access::NodeKind;
 
-use super::{an_agent_has_a_key, run_as};
+use super::{agents_joined, run_as};
 use crate::access::Secured;
 use crate::{LIMIT, beside_others, good, json};
 
@@ -18,7 +18,7 @@ async fn with_a_task() -> (Secured, Token, Token) {
     let secured = Secured::while_running().await;
     let ops = secured.token("ops", &["admin:/"], 0).await;
     let ann = secured.token("ann", &["framework:eng"], 0).await;
-    an_agent_has_a_key(&secured.root()).await;
+    agents_joined(&secured.root(), 1).await;
     let args = [
         "run",
         "-d",

@@ -62,7 +62,7 @@ async fn role_settings_bound_offers_and_survive_a_failover_and_a_restore() {
     let keyring = Keyring::open(&dir_of(&cluster.masters[0].dir)).expect("readable").expect("keys");
     let (trust, key) = (keyring.trust(), keyring.cluster_key.text().to_string());
     let secured = Secured { cluster, keyring };
-    super::an_agent_has_a_key(&secured.root()).await;
+    super::agents_joined(&secured.root(), 1).await;
     let team = User(secured.token("team", &["admin:ci"], 0).await.text());
     let mut cluster = Services::secured(secured, 1).await.cluster;
     let path = |name: &str| cluster.dir().join(name).display().to_string();

@@ -3,16 +3,14 @@
 use std::fs;
 use std::path::PathBuf;
 
-use proffer_client::access;
-use proffer_client::credentials::Credentials;
 use proffer_tests::cluster::{Cluster, Options, Ran, program, ran, until};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use super::Services;
 use super::marathon::blocks;
+use super::{Services, add_with_account};
 use crate::python::repository;
-use crate::secured::{secure, tokens};
+use crate::secured::secure_with_agents;
 use crate::software::Registry;
 use crate::{LIMIT, beside_others, good, ran_on};
 
@@ -59,16 +57,9 @@ async fn secured(registry: &Registry) -> (Services, Shell) {
         Cluster::prepare(&Options { masters: 3, containerizer: "linux", resources, ..Options::default() });
     cluster.agents[0].flag("--image-mirrors", &format!("docker.io={}", registry.address));
     let mut cluster = cluster.started().await;
-    let token = secure(&cluster).await;
-    let admin = cluster.admin().with_credentials(Credentials::token(&token).expect("a token"));
-    until("an agent with a key", LIMIT, async || {
-        access::get(&admin).await.ok()?.nodes.iter().any(|node| node.agent_id > 0).then_some(())
-    })
-    .await;
+    let (token, admin) = secure_with_agents(&cluster).await;
+    add_with_account(&mut cluster, &token, 1).await;
     let shell = Shell { dir: cluster.dir().to_owned(), masters: cluster.addresses().join(","), token };
-    let created = shell.ok("proffer auth token create services --grant framework:/ --grant viewer:/").await;
-    fs::write(cluster.add_services().dir.join("token"), &tokens(&created, "pft_")[0])
-        .expect("a file of ours");
     (Services::launch(cluster, 0, admin, None).await, shell)
 }
 

@@ -1,26 +1,24 @@
 //! No request through the edge proxy fails while the service and the cluster change.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use proffer_client::AdminClient;
-use proffer_client::access;
 use proffer_client::admin::DrainOptions;
-use proffer_client::credentials::Credentials;
 use proffer_client::rows::AgentRow;
-use proffer_tests::cluster::{Cluster, Options, is_root, ran, until};
+use proffer_tests::cluster::secure::require_tls;
+use proffer_tests::cluster::{Cluster, Options, is_root, until};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{interval, timeout};
 
-use super::Services;
-use crate::secured::{secure, tokens};
-use crate::{LIMIT, beside_others, good};
+use super::{Services, add_with_account};
+use crate::secured::secure_with_agents;
+use crate::{LIMIT, beside_others};
 
 /// It listens late, takes its time to respond, and drops its requests at SIGTERM. The response is its version.
 const SERVER: &str = r#"
@@ -99,23 +97,9 @@ pub(super) async fn secured_cluster() -> Option<(Services, AdminClient)> {
         agent.replace_flag("--resources", "cpus:8;mem:4GiB;ports:[31000-32000]");
     }
     let mut cluster = cluster.started().await;
-    let token = secure(&cluster).await;
-    let admin =
-        cluster.admin().with_credentials(Credentials::token(&token).expect("a token")).with_deadline(LIMIT);
-    until("agents with keys", LIMIT, async || {
-        let nodes = access::get(&admin).await.ok()?.nodes;
-        (nodes.iter().filter(|node| node.agent_id > 0).count() == 4).then_some(())
-    })
-    .await;
-    let order = access::Order::RequireEncryption(access::RequireEncryption { force: true });
-    access::change(&admin, order).await.expect("plaintext is refused from now on");
-    let args = ["auth", "token", "create", "services", "--grant", "framework:/", "--grant", "viewer:/"];
-    let mut create = cluster.proffer(&cluster.addresses(), &args);
-    create.env("PROFFER_TOKEN", &token);
-    let own = tokens(&good(ran(create, LIMIT).await), "pft_").remove(0);
-    for _ in 0..2 {
-        fs::write(cluster.add_services().dir.join("token"), &own).expect("a file of ours");
-    }
+    let (token, admin) = secure_with_agents(&cluster).await;
+    require_tls(&admin).await.expect("plaintext is refused from now on");
+    add_with_account(&mut cluster, &token, 2).await;
     Some((Services::launch(cluster, 0, admin.clone(), None).await, admin))
 }
 

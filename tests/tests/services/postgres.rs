@@ -7,20 +7,19 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use proffer_client::access;
 use proffer_client::api::Request;
-use proffer_client::credentials::Credentials;
 use proffer_identity::keyring::{Keyring, dir_of};
-use proffer_tests::cluster::{Cluster, Daemon, Options, audit, program, ran, until, until_true};
+use proffer_tests::cluster::secure::require_tls;
+use proffer_tests::cluster::{Cluster, Daemon, Options, audit, program, until, until_true};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use super::Services;
 use super::marathon::blocks;
+use super::{Services, add_with_account};
 use crate::python::{done, repository};
-use crate::secured::{secure, tokens};
+use crate::secured::secure_with_agents;
 use crate::software::Registry;
-use crate::{LIMIT, beside_others, good, ran_on};
+use crate::{LIMIT, beside_others, ran_on};
 
 const VOLUME: &str = "services/db.0.var-lib-postgresql-data";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -126,23 +125,9 @@ async fn secured_cluster(registry: &Registry) -> Journey {
         agent.flag("--hostname", &format!("node-{n}"));
     }
     let mut cluster = cluster.started().await;
-    let token = secure(&cluster).await;
-    let admin =
-        cluster.admin().with_credentials(Credentials::token(&token).expect("a token")).with_deadline(LIMIT);
-    until("authenticated agents", LIMIT, async || {
-        let nodes = access::get(&admin).await.ok()?.nodes;
-        (nodes.iter().filter(|node| node.agent_id > 0).count() == 2).then_some(())
-    })
-    .await;
-    let order = access::Order::RequireEncryption(access::RequireEncryption { force: true });
-    access::change(&admin, order).await.expect("plaintext is refused from now on");
-    let args = ["auth", "token", "create", "services", "--grant", "framework:/", "--grant", "viewer:/"];
-    let mut create = cluster.proffer(&cluster.addresses(), &args);
-    create.env("PROFFER_TOKEN", &token);
-    let own = tokens(&good(ran(create, LIMIT).await), "pft_").remove(0);
-    for _ in 0..2 {
-        fs::write(cluster.add_services().dir.join("token"), &own).expect("a file of ours");
-    }
+    let (token, admin) = secure_with_agents(&cluster).await;
+    require_tls(&admin).await.expect("plaintext is refused from now on");
+    add_with_account(&mut cluster, &token, 2).await;
     for agent in &mut cluster.agents {
         agent.stop().await;
     }

@@ -3,9 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
-use proffer_client::access::{self, Order};
 use proffer_client::{AdminClient, credentials::Credentials};
-use proffer_identity::keyring::{Keyring, dir_of};
 use proffer_tests::cluster::{Cluster, until, until_true};
 use tokio::io::AsyncWriteExt;
 
@@ -118,10 +116,7 @@ async fn one_role_cannot_back_up_or_restore_the_volume_of_another() {
     };
     create(&cluster, "eng/pg", "").await;
     let volume = cluster.admin().volume("eng/pg").await.expect("its record");
-    access::change(&cluster.admin(), Order::Secure(access::Secure {})).await.expect("keys");
-    let keyring = Keyring::open(&dir_of(&cluster.masters[0].dir)).expect("readable").expect("keys");
-    let secured = Secured { cluster, keyring };
-    until("encryption", LIMIT, async || access::get(&secured.root()).await.ok().map(drop)).await;
+    let secured = Secured::of(cluster).await;
     let owner = secured.token("ana", &["operator:eng"], 0).await;
     let backup = file(&secured.cluster, "pg.tar");
     // The agent reconnects when the cluster is secured.

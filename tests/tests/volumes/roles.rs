@@ -3,12 +3,10 @@
 use std::fs;
 use std::sync::Arc;
 
-use proffer_client::access::{self, Order};
 use proffer_client::credentials::Credentials;
 use proffer_client::{AdminClient, Launch, Operation, Options, orders};
-use proffer_identity::keyring::{Keyring, dir_of};
 use proffer_identity::token::Token;
-use proffer_tests::cluster::{Framework, Ran, info, named, ran, shell, until, until_true};
+use proffer_tests::cluster::{Framework, Ran, info, named, ran, shell, until_true};
 use proffer_types::volume::Mount;
 use proffer_types::{FrameworkInfo, Role, TaskSpec};
 
@@ -29,10 +27,7 @@ async fn one_role_cannot_list_mount_or_change_the_volume_of_another() {
     let Some(cluster) = cluster("one_role_cannot_list_mount_or_change_the_volume_of_another", 1).await else {
         return;
     };
-    access::change(&cluster.admin(), Order::Secure(access::Secure {})).await.expect("keys");
-    let keyring = Keyring::open(&dir_of(&cluster.masters[0].dir)).expect("readable").expect("keys");
-    let secured = Secured { cluster, keyring };
-    until("encryption", LIMIT, async || access::get(&secured.root()).await.ok().map(drop)).await;
+    let secured = Secured::of(cluster).await;
     let owner = secured.token("ana", &["operator:eng"], 0).await;
     // The role's name starts with the other's.
     let other = secured.token("bo", &["operator:engineering"], 0).await;
