@@ -258,6 +258,12 @@ async function services() {
 // Each step opens `page`, clicks `open`, fills fields, waits until an element `shows` a text, and clicks `submit`.
 async function steps() {
   const page = await open({ viewport: { width: 1280, height: 900 } }, '/ui');
+  // A page's stream can make it reload, which discards the response's body. So streams wait until that is read.
+  let reading;
+  await page.route(url => url.pathname === '/ui/stream', async route => {
+    await reading;
+    await route.continue();
+  });
   for await (const line of createInterface({ input: process.stdin })) {
     const step = JSON.parse(line);
     await page.goto(base + step.page);
@@ -265,8 +271,9 @@ async function steps() {
     await page.waitForLoadState();
     for (const [selector, text] of Object.entries(step.fill ?? {})) await page.fill(selector, text);
     if (step.shows) await page.locator(step.shows[0], { hasText: step.shows[1] }).waitFor();
-    // The status tells the result: a live page may load itself again at any time.
-    const [response] = await Promise.all([page.waitForNavigation(), page.click(step.submit)]);
+    reading = page.waitForNavigation().then(async response => [response, await response.text()]);
+    const [[response, body]] = await Promise.all([reading, page.click(step.submit)]);
+    for (const [, alert] of body.matchAll(/role="alert"[^>]*>(.*)/g)) problem(`${line}: alert: ${alert.replace(/<[^>]*>/g, '')}`);
     if (!response.ok()) problem(`${line}: status ${response.status()}`);
     console.log('done');
   }
