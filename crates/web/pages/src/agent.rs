@@ -187,7 +187,8 @@ fn held(agent: &Agent, tasks: &[Task], colours: &Palette<'_>) -> Vec<Held> {
         line(Some(role), "", Some(number), amount, colour)
     });
     let mut held: Vec<Held> = by_role.collect();
-    if rest != Amount::default() {
+    // The table has no column for disk space, which volumes hold.
+    if (Amount { disk_bytes: 0, ..rest }) != Amount::default() {
         held.push(line(None, "Other", None, rest, "u"));
     }
     if offered != Amount::default() {
