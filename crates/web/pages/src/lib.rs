@@ -66,7 +66,7 @@ pub use secrets::{Secret, Secrets, secrets};
 pub use services::{
     ActionForm, Comparison, EDITOR, GroupSums, ServiceEditor, ServicePage, Services, Verb, ancestors,
     comparison, deployments, package, service, service_action, service_editor, service_notice, service_url,
-    services,
+    services, shown_status,
 };
 pub use services::{
     Labelled, MergedLogs, PackageAction, PackageChange, PodVerb, merged_logs, package_change,

@@ -8,6 +8,9 @@ use crate::look;
 use crate::url;
 use crate::words::Word;
 
+/// How the [`change`] of a failed check begins: only failures have a message.
+const FAILED_CHECK: &str = ", check changed:";
+
 /// An event.
 pub(crate) struct Line {
     pub(crate) at: String,
@@ -19,7 +22,11 @@ pub(crate) struct Line {
 
 impl Line {
     pub(crate) fn new(event: &Event, now_ms: u64, sees_agents: bool) -> Self {
-        let (class, icon) = look::event(&event.kind, &event.state);
+        let (class, icon) = if change(event).is_some_and(|rest| rest.starts_with(FAILED_CHECK)) {
+            (look::WARN, look::WARNING)
+        } else {
+            look::event(&event.kind, &event.state)
+        };
         let clock = moment(&event.at).map_or_else(String::new, |at| clock(at, now_ms));
         Self { at: event.at.clone(), clock, class, icon, words: words(event, sees_agents) }
     }
@@ -40,7 +47,9 @@ pub fn event_item(event: &Event, now_ms: u64, sees_agents: bool) -> String {
 fn words(event: &Event, sees_agents: bool) -> Vec<Word> {
     match (change(event), &event.framework_id) {
         (Some(rest), Some(framework)) => {
+            let failure = rest.strip_prefix(FAILED_CHECK);
             let verb = match event.state.as_str() {
+                _ if failure.is_some() => "failed a check:",
                 "STARTING" => "is starting",
                 "RUNNING" => "is running",
                 "KILLING" => "is being killed",
@@ -56,7 +65,7 @@ fn words(event: &Event, sees_agents: bool) -> Vec<Word> {
             };
             let link = Word::link(crate::names::or_id(&event.task_id), url::task(framework, &event.task_id));
             let mut words = vec![link, Word::text(format!(" {verb}"))];
-            words.extend(linked(&rest, event, sees_agents));
+            words.extend(linked(failure.unwrap_or(&rest), event, sees_agents));
             words
         }
         _ => match event.text.strip_prefix("task ") {
@@ -97,6 +106,8 @@ pub(crate) fn linked(text: &str, event: &Event, sees_agents: bool) -> Vec<Word> 
             known.extend(crate::task_name(&event.task_id).map(|_| (event.task_id.clone(), link.clone())));
             known.push((format!("{framework}/{}", event.task_id), link));
         }
+    } else {
+        known.extend(crate::task_name(&event.task_id).map(|name| (event.task_id.clone(), Word::text(name))));
     }
     known.retain(|(name, _)| !name.is_empty());
 

@@ -14,6 +14,19 @@ pub(crate) fn or_id(id: &str) -> String {
     task_name(id).unwrap_or_else(|| id.to_owned())
 }
 
+/// `text` with names in place of task ids. Commands between backticks keep the ids, which they need.
+pub(crate) fn in_text(text: &str) -> String {
+    let named = |word: &str| {
+        let id = word.trim_end_matches([' ', '.', ',', ':']);
+        or_id(id) + &word[id.len()..]
+    };
+    let piece = |(at, piece): (usize, &str)| match at % 2 {
+        0 => piece.split_inclusive(' ').map(named).collect(),
+        _ => piece.to_owned(),
+    };
+    Vec::from_iter(text.split('`').enumerate().map(piece)).join("`")
+}
+
 /// The name without its service.
 pub(crate) fn short(id: &str) -> String {
     task_name(id).and_then(|name| Some(name.split_once(' ')?.1.to_owned())).unwrap_or_else(|| id.to_owned())

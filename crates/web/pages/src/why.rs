@@ -4,7 +4,7 @@ use proffer_records::{Cause, Explanation};
 
 use crate::format::{NONE, clock, count, moment};
 use crate::look::capital;
-use crate::words::Word;
+use crate::names::in_text;
 
 /// An explanation under its heading.
 pub(crate) struct Why {
@@ -19,7 +19,7 @@ pub(crate) struct Reason {
     /// The agents that it holds for.
     pub(crate) agents: String,
     pub(crate) title: String,
-    pub(crate) text: Vec<Word>,
+    pub(crate) text: String,
 }
 
 /// The title of a cause without the number that it begins with, which stands beside it.
@@ -37,7 +37,7 @@ impl Why {
         };
         Self {
             title,
-            summary: given.summary.clone(),
+            summary: in_text(&given.summary),
             causes: given.causes.iter().map(reason).collect(),
             advice: given.advice.as_deref().map(capital).unwrap_or_default(),
         }
@@ -48,11 +48,11 @@ impl Why {
     }
 }
 
-fn text(cause: &Cause, now_ms: u64) -> Vec<Word> {
-    let mut words = vec![Word::text(cause.text.clone())];
+fn text(cause: &Cause, now_ms: u64) -> String {
+    let mut text = in_text(&cause.text);
     if let Some(since) = cause.since.as_deref().and_then(moment) {
         let gap = if cause.text.is_empty() { "" } else { " " };
-        words.push(Word::text(format!("{gap}Since {}.", clock(since, now_ms))));
+        text += &format!("{gap}Since {}.", clock(since, now_ms));
     }
-    words
+    text
 }

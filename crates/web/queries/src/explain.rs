@@ -177,7 +177,7 @@ pub fn standing(view: &View, framework: &Framework, standings: &[Standing]) -> E
     let holds = view.offers().filter(|live| live.offer.framework == framework.id).count();
     let summary = match holds {
         _ if starves(view, framework, standings) => "Waiting for an offer".to_owned(),
-        0 => "Gets offers".to_owned(),
+        0 => "Wants offers".to_owned(),
         1 => "Holds an offer".to_owned(),
         holds => format!("Holds {holds} offers"),
     };

@@ -193,14 +193,17 @@ pub(super) async fn list(
     let packages = if has_packages { packages::installed(web, connection).await } else { Vec::new() };
     let frame = Frame { may_act: group.is_empty() && may_act(connection, None), ..frame };
     background::run(move || {
-        let counted = |status| (status, all.iter().filter(|service| service.status == status).count() as u64);
+        let mut statuses = BTreeMap::new();
+        for service in &all {
+            *statuses.entry(html::shown_status(service)).or_default() += 1;
+        }
         let wanted = q.trim().to_lowercase();
         let matches = |service: &&Service| {
             let texts = [
                 service.id.as_str(),
                 service.role.as_str(),
                 service.image.as_deref().unwrap_or_default(),
-                service.status.name(),
+                html::shown_status(service),
             ];
             texts.iter().any(|text: &&str| text.to_lowercase().contains(&wanted))
         };
@@ -212,17 +215,7 @@ pub(super) async fn list(
         let services = found[range].iter().map(|service| (*service).clone()).collect();
         html::services(
             &frame,
-            &Services {
-                services,
-                packages,
-                page,
-                statuses: Status::ALL.map(counted).into(),
-                q,
-                problem,
-                group,
-                groups,
-                actions,
-            },
+            &Services { services, packages, page, statuses, q, problem, group, groups, actions },
         )
     })
     .await

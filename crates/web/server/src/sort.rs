@@ -68,7 +68,7 @@ pub(super) fn services(services: &mut [&Service], sort: &Sort) {
     by(services, sort, |service| {
         let total = |each: u64| Key::Number(each.saturating_mul(service.instances.into()));
         Some(match sort.key.as_str() {
-            "state" => Key::Text(service.status.name()),
+            "state" => Key::Text(proffer_pages::shown_status(service)),
             "name" => Key::Text(&service.id),
             "role" => Key::Text(&service.role),
             "created" => Key::Text(&service.version),

@@ -82,17 +82,13 @@ pub(super) fn some_of(items: &[String]) -> String {
 }
 
 fn row(progress: &Progress) -> Row<'_> {
-    let [good, new, target] = [progress.good, progress.new, progress.target].map(u64::from);
+    let [good, target] = [progress.good, progress.target].map(u64::from);
     let done = format!("{} of {}", count(good), count(target));
     Row {
         name: Word::link(progress.id.clone(), service_url(&progress.id)),
         why: if progress.explanation.cause == Cause::None { "" } else { &progress.explanation.message },
         action: capital(&progress.action),
-        meter: Meter::new(
-            format!("{done} instances ready"),
-            target,
-            &[("u", good), ("o", new.saturating_sub(good))],
-        ),
+        meter: Meter::new(format!("{done} instances ready"), target, &[("u", good)]),
         done,
     }
 }

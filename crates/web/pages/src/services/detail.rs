@@ -186,11 +186,12 @@ fn summary(service: &Service) -> String {
     if service.instances == 0 && service.running == 0 {
         return "Scaled to 0 instances.".into();
     }
-    let mut text = format!(
-        "{} of {} running",
-        count(service.running.into()),
-        things(service.instances.into(), "instance")
-    );
+    let [running, target] = [service.running, service.instances].map(u64::from);
+    let mut text = if running > target {
+        format!("{} running for a target of {}", things(running, "instance"), count(target))
+    } else {
+        format!("{} of {} running", count(running), things(target, "instance"))
+    };
     if service.has_health_checks {
         text += &format!(", {} healthy", count(service.healthy.into()));
     }
@@ -217,7 +218,7 @@ fn rollout(deployment: &Deployment, service: &str, now: u64) -> Rollout {
         [progress.good, progress.new, progress.old, progress.target].map(u64::from);
     let done = format!("{} of {}", count(good), count(target));
     let mut note =
-        format!("{} ready, {} starting", things(good, "new instance"), count(new.saturating_sub(good)));
+        format!("{} ready, {} not ready", things(good, "new instance"), count(new.saturating_sub(good)));
     if old > 0 {
         note += &format!(", {} of an earlier version still running", count(old));
     }
@@ -234,11 +235,7 @@ fn rollout(deployment: &Deployment, service: &str, now: u64) -> Rollout {
         id: deployment.id.clone(),
         title,
         started: started(deployment, now),
-        meter: Meter::new(
-            format!("{done} new instances ready"),
-            target,
-            &[("u", good), ("o", new.saturating_sub(good))],
-        ),
+        meter: Meter::new(format!("{done} new instances ready"), target, &[("u", good)]),
         done,
         note: note + ".",
         next,
@@ -254,11 +251,16 @@ fn waiting(explanation: &Explanation, now: u64) -> Option<Waiting<'_>> {
     let more =
         u64::from(explanation.more_agents) + explanation.agents.len().saturating_sub(AGENTS_MAX) as u64;
     let since = |since: &String| [Word::text("for "), Word::age(since, now)];
+    let state = match explanation.cause {
+        Cause::NotHealthy => "not healthy",
+        Cause::NotReady => "not ready",
+        _ => "waiting",
+    };
     Some(Waiting {
         title: match explanation.missing {
-            0 => "Why it is waiting".into(),
-            1 => "Why 1 instance is waiting".into(),
-            missing => format!("Why {} instances are waiting", count(missing.into())),
+            0 => format!("Why it is {state}"),
+            1 => format!("Why 1 instance is {state}"),
+            missing => format!("Why {} instances are {state}", count(missing.into())),
         },
         since: explanation.since.iter().flat_map(since).collect(),
         message: statement(&explanation.message),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use askama::Template;
-use proffer_marathon::status::{Service, Status};
+use proffer_marathon::status::Service;
 
 use super::action::Form;
 use super::{EDITOR, Services, ancestors, instances, links, service_url};
@@ -58,7 +58,7 @@ struct Row {
 
 /// `/ui/services`.
 pub fn services(frame: &Frame, data: &Services) -> Page {
-    let all: u64 = data.statuses.iter().map(|(_, number)| number).sum();
+    let all: u64 = data.statuses.values().sum();
     let palette = Palette::new(frame);
     let inside = |group: &&str| group.len() > data.group.len() && data.groups.contains_key(*group);
     let row = |service: &Service| {
@@ -103,9 +103,8 @@ pub fn services(frame: &Frame, data: &Services) -> Page {
         }
         rows.push(row(service));
     }
-    let status =
-        |(status, number): &(Status, u64)| format!("{} {}", count(*number), status.name().to_lowercase());
-    let statuses: Vec<String> = data.statuses.iter().filter(|(_, number)| *number > 0).map(status).collect();
+    let status = |(status, number): (&&str, &u64)| format!("{} {}", count(*number), status.to_lowercase());
+    let statuses: Vec<String> = data.statuses.iter().map(status).collect();
     Page::of(&View {
         top: Top::new(frame, Place::Services, if data.group.is_empty() { "Services" } else { &data.group }),
         here: service_url(&data.group),

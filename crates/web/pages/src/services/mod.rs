@@ -36,6 +36,7 @@ pub use usage::{UsageHistory, UsagePoint};
 pub const EDITOR: &str = "/ui/service-editor";
 const ACTION: &str = "/ui/service-action";
 const DEPLOYMENTS: &str = "/ui/deployments";
+const UNHEALTHY: &str = "UNHEALTHY";
 
 /// `/ui/services`.
 #[derive(Clone, Debug, Default)]
@@ -45,8 +46,8 @@ pub struct Services {
     /// The installed packages, some of which are among those rows.
     pub packages: Vec<proffer_packages::plan::records::Summary>,
     pub page: Pages,
-    /// How many services have each status, before the filter.
-    pub statuses: Vec<(Status, u64)>,
+    /// How many services have each [`shown_status`], before the filter.
+    pub statuses: std::collections::BTreeMap<&'static str, u64>,
     /// The filter.
     pub q: String,
     /// Why the services cannot be read; empty if they can.
@@ -111,9 +112,17 @@ fn instances(service: &Service) -> (Meter, String) {
     (Meter::new(label, wanted.max(healthy + unhealthy), &[("u", healthy), ("fb", unhealthy)]), text)
 }
 
-/// A service's status. One whose instances run but fail their checks does not count as running.
+/// The status by which a service is listed, counted, filtered and sorted. Failed health checks take
+/// precedence over a status that suggests no problem.
+pub fn shown_status(service: &Service) -> &'static str {
+    match service.status {
+        Status::Running | Status::Deploying if service.unhealthy > 0 => UNHEALTHY,
+        status => status.name(),
+    }
+}
+
 fn state(service: &Service) -> State {
-    if service.status == Status::Running && service.unhealthy > 0 {
+    if shown_status(service) == UNHEALTHY {
         return State { class: look::BAD, icon: look::WARNING, word: "Unhealthy".into() };
     }
     look::service(service.status)

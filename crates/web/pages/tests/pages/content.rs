@@ -7,7 +7,7 @@ use crate::cluster;
 use crate::data::{Data, pages};
 
 /// A page's HTML, with plain spaces.
-fn page(name: &str, data: &Data) -> String {
+pub(crate) fn page(name: &str, data: &Data) -> String {
     let (_, page) = pages(data).into_iter().find(|(known, _)| *known == name).expect("a known page");
     page.html.replace('\u{a0}', " ")
 }

@@ -9,6 +9,7 @@ mod packages;
 mod services;
 mod structure;
 mod tools;
+mod trouble;
 mod volumes;
 
 use std::path::Path;

@@ -165,7 +165,7 @@ fn a_package_links_its_pods_volumes_and_only_a_web_ui() {
         let list = Services {
             services: vec![row],
             packages: vec![detail.summary.clone()],
-            statuses: vec![(Status::Idle, 1)],
+            statuses: [(Status::Idle.name(), 1)].into(),
             ..Services::default()
         };
         [

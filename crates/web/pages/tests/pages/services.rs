@@ -13,7 +13,7 @@ use crate::cluster::NOW;
 use crate::data::Data;
 use crate::markup::elements;
 
-const TASK: &str = "shop_web.instance-0195a3c4-7e10-7b21-9c55-0f3a9d2e4b11._app.1";
+pub(crate) const TASK: &str = "shop_web.instance-0195a3c4-7e10-7b21-9c55-0f3a9d2e4b11._app.1";
 const VERSION: &str = "2026-12-18T15:10:00.000Z";
 
 /// A service in the middle of a deployment. With `text`, that is in every field that users or agents can fill.
@@ -158,7 +158,7 @@ pub(crate) fn all(frame: &Frame, page: &ServicePage) -> Vec<(&'static str, Page)
     let list = Services {
         services: Status::ALL.map(|status| Service { status, ..service.clone() }).into(),
         page: Pages { first: 1, rows: 6, ..Pages::default() },
-        statuses: Status::ALL.map(|status| (status, 1)).into(),
+        statuses: Status::ALL.map(|status| (status.name(), 1)).into(),
         packages: Vec::new(),
         q: service.role.clone(),
         ..Services::default()
@@ -202,7 +202,7 @@ pub(crate) fn all(frame: &Frame, page: &ServicePage) -> Vec<(&'static str, Page)
     ]
 }
 
-fn html(may_act: bool, page: &ServicePage) -> String {
+pub(crate) fn html(may_act: bool, page: &ServicePage) -> String {
     pages::service(&Frame { may_act, ..Data::default().frame }, page).html.replace('\u{a0}', " ")
 }
 
@@ -250,7 +250,9 @@ fn actions_follow_permissions_and_the_state_of_the_deployment() {
     );
     assert!(html(true, &page).contains(r#"name="force" required"#));
     page.detail.progress = None;
+    page.actions.iter_mut().for_each(|form| form.needs_force = false);
     assert!(!html(true, &page).contains("formaction"));
+    assert!(!html(true, &page).contains(r#"name="force""#));
 }
 
 #[test]
