@@ -464,7 +464,8 @@ async fn usage_is_measured_while_somebody_looks() {
 
 #[tokio::test]
 async fn bash_completes_verbs_flags_and_ids() {
-    let _machine = beside_others().await;
+    // A completion gives up after a second.
+    let _machine = alone().await;
     let cluster = cluster().await;
     start(&cluster, "webserver", &format!("mkdir -p out/deep; echo x > out/file.txt; {WAIT}")).await;
     start(&cluster, "worker", WAIT).await;

@@ -60,7 +60,7 @@ mod walk;
 
 use std::time::Duration;
 
-use proffer_tests::cluster::Ran;
+use proffer_tests::cluster::{Ran, until};
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// How long anything may take that should be quick: the machine may be busy, or emulated, or both.
@@ -100,6 +100,11 @@ fn rounds(most: usize) -> usize {
 fn good(ran: Ran) -> String {
     assert_eq!(ran.code, Some(0), "{ran:?}");
     ran.stdout
+}
+
+/// The output of a completion, which is empty whenever the cluster has taken more than a second.
+async fn completed(complete: impl AsyncFn() -> Ran) -> String {
+    until("a completion", LIMIT, async || Some(good(complete().await)).filter(|text| !text.is_empty())).await
 }
 
 /// What `-o json` printed.

@@ -12,7 +12,7 @@ use super::{Services, add_with_account};
 use crate::python::repository;
 use crate::secured::secure_with_agents;
 use crate::software::Registry;
-use crate::{LIMIT, beside_others, good, ran_on};
+use crate::{LIMIT, beside_others, completed, good, ran_on};
 
 struct Shell {
     dir: PathBuf,
@@ -117,8 +117,8 @@ async fn redis_is_installed_used_and_removed() {
     shell.ok("proffer package install redis").await;
     assert_eq!(shell.ok("proffer redis cli GET greeting").await, "hello\n");
     shell.fails("package install redis", 6, "redis").await;
-    assert!(shell.ok("proffer __complete -- red").await.starts_with("redis\t"));
-    assert!(shell.ok("proffer __complete -- redis c").await.starts_with("cli\t"));
+    assert!(completed(|| shell.run("proffer __complete -- red")).await.starts_with("redis\t"));
+    assert!(completed(|| shell.run("proffer __complete -- redis c")).await.starts_with("cli\t"));
 
     shell.fails("package uninstall redis --delete-data", 2, "--yes").await;
     assert_eq!(shell.json("package uninstall redis --delete-data --yes").await["left"], json!([]));

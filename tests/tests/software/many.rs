@@ -60,7 +60,7 @@ async fn many_launches_of_images_leave_nothing() {
         Parts::new(format!("small-{n}"), vec![base.clone(), own], process.clone())
     };
     let registry = Registry::serving(&(0..IMAGES).map(image).collect::<Vec<_>>()).await;
-    let resources = "cpus:4;mem:4GiB;ports:[31760-31799]";
+    let resources = "cpus:4;mem:4GiB;ports:[31820-31859]";
     let mut cluster =
         Cluster::start(Options { containerizer: "linux", resources, ..Options::default() }).await;
     let mut first = None;

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::process::Child;
 
 use super::{cli, cluster, create, directories, hold, refused, sh, show, until_volume};
-use crate::{LIMIT, beside_others, good, json};
+use crate::{LIMIT, beside_others, completed, good, json};
 
 async fn list(cluster: &Cluster, what: &str, flags: &str) -> Vec<Value> {
     let all = json(cli(cluster, &format!("{what} list -o json {flags}")).await);
@@ -76,8 +76,11 @@ async fn a_volume_keeps_its_data_on_its_agent_until_it_is_destroyed() {
     let tasks = list(&cluster, "task", "").await;
     assert!(tasks.len() == 2 && tasks.iter().all(|task| task["agent_id"] == *agent && task["role"] == "db"));
     assert_eq!(json(cli(&cluster, "volume grow db/pg --size 32MiB -o json").await)["size_bytes"], 32 << 20);
-    assert_eq!(good(cli(&cluster, "__complete -- volume show d").await), "db/pg\tREADY\n");
-    assert_eq!(good(cli(&cluster, "__complete -- run -v /x=volume:").await), "/x=volume:db/pg\tREADY\n");
+    assert_eq!(completed(|| cli(&cluster, "__complete -- volume show d")).await, "db/pg\tREADY\n");
+    assert_eq!(
+        completed(|| cli(&cluster, "__complete -- run -v /x=volume:")).await,
+        "/x=volume:db/pg\tREADY\n"
+    );
 
     refused(&cli(&cluster, "volume destroy db/pg").await, 2, "add --yes");
     assert_eq!(good(sh(&cluster, "db/pg", "cat data/note").await), "kept\n");
