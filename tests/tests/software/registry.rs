@@ -107,15 +107,18 @@ async fn stored() -> Result<PathBuf, String> {
     }
     let half = dir.join("half");
     fs::create_dir(&half).expect("removed above");
-    // Whatever becomes of it, no mount stays.
-    let mut make = Command::new("unshare");
-    make.args(["--mount-proc", "--propagation", "private", "--pid", "--fork", "--kill-child", "sh"]);
-    done(make.arg(recipe).arg(&half), MAKE_LIMIT).await?;
+    // `cargo xtask test` has done this while it compiled.
+    let (mut make, layout) = (Command::new("sh"), kept("software-layout"));
+    done(make.arg(recipe.with_file_name("layout.sh")).arg(&layout), MAKE_LIMIT).await?;
     let registry = Registry::start(&half.join("storage")).await;
     for image in IMAGES {
         let mut push = Command::new("skopeo");
         push.args(["copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false"]);
-        push.arg(format!("oci:{}/layout:{}", half.display(), image.split(':').next().unwrap_or(image)));
+        push.arg(format!(
+            "oci:{}/made/layout:{}",
+            layout.display(),
+            image.split(':').next().unwrap_or(image)
+        ));
         done(push.arg(format!("docker://{}/library/{image}", registry.address)), LIMIT).await?;
     }
     drop(registry);

@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 
 use super::output::Report;
-use super::{BUILD_LIMIT, Selection, prerequisites, run_programs, run_sim};
+use super::{BUILD_LIMIT, Lane, prerequisites, run_programs, run_sim};
 use crate::{dist, fuzz, interrupt, sim, vm, workspace};
 
 /// How many seeds the part `sim` runs by default.
@@ -51,7 +51,7 @@ impl Part {
             Self::Stories => {
                 prerequisites::check(&[super::STORIES]);
                 let built = workspace::build(&["--workspace", "--bins", "--test", "main"], BUILD_LIMIT)?;
-                run_programs(&built, Selection::Stories(Some("--ignored")), &mut report)?;
+                run_programs(&built, Lane::Clusters, Some("--ignored"), &mut report)?;
             }
             Self::CgroupV2 => report = vm::build_and_test(&vm::Args::default())?,
             // Many seeds are worth a build that runs them faster. The part `planted` reuses it.

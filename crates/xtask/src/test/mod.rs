@@ -7,10 +7,11 @@
 //! `RAN: cgroup v2`.
 //!
 //! The tests of containers run again on pure cgroup v2 in a virtual machine (`vm`), which uses one processor, beside the
-//! other test programs. The stories of whole clusters, some of which measure, come when it is done. The simulator has
-//! what processor time the others leave, at the lowest priority. `--long` adds what takes long and seldom finds anything
-//! new: see [`Part`].
+//! other test programs. The stories of whole clusters, some of which measure, come when it is done. The simulator and the
+//! tests that only compute get the CPU time that the others leave: see [`Lane`]. `--long` adds what takes long and seldom
+//! finds anything new: see [`Part`].
 
+mod lanes;
 mod long;
 pub(crate) mod output;
 mod packages;
@@ -27,6 +28,7 @@ use anyhow::{Context, Result, ensure};
 use crate::process::{self, Limit, Read};
 use crate::workspace::{self, Built};
 use crate::{install, sim, vm};
+use lanes::Lane;
 use long::Part;
 use output::Report;
 pub(crate) use prerequisites::cargo_has;
@@ -37,7 +39,8 @@ const BUILD_LIMIT: Duration = Duration::from_secs(40 * 60);
 const PROGRAM_LIMIT: Duration = Duration::from_secs(5 * 60);
 /// The same for those with whole clusters, one of which first makes images of real software.
 const STORIES_LIMIT: Duration = Duration::from_secs(12 * 60);
-const DOCS_LIMIT: Duration = Duration::from_secs(6 * 60);
+/// The CPU time of a test program in the background.
+const CPU_LIMIT: Duration = Duration::from_secs(15 * 60);
 const SEEDS: u64 = 40;
 const STORIES: &str = "proffer-tests";
 /// With this variable the test programs of a stable toolchain take unstable flags.
@@ -82,14 +85,6 @@ impl Args {
     }
 }
 
-/// Which test binaries run.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Selection {
-    /// Those of whole clusters, with the flag that selects their ignored tests.
-    Stories(Option<&'static str>),
-    Others,
-}
-
 /// Runs everything; whether nothing failed. `report` has what ran before. With `strict`, unexpected skips are failures.
 pub(crate) fn run(args: &Args, mut report: Report, strict: bool) -> Result<bool> {
     if let Some(names) = &args.packages {
@@ -117,10 +112,13 @@ fn run_ordinary(args: &Args, report: &mut Report) -> Result<()> {
     let (kernel, built) = std::thread::scope(|scope| {
         // Its downloads need no processor, which the compiler does.
         let kernel = vm::has_tests_of(&args.package, long).then(|| scope.spawn(vm::prepare));
+        if args.package.is_empty() || args.package.iter().any(|package| package == STORIES) {
+            scope.spawn(prepare_images);
+        }
         let built = build(&args.package);
         (kernel.map(|kernel| kernel.join().expect("it does not panic")), built)
     });
-    let built = built?;
+    let (built, start) = (built?, Instant::now());
     let in_machine = || match kernel {
         Some(kernel) => vm::test(&built, kernel, long),
         None => Ok(Report::default()),
@@ -132,15 +130,33 @@ fn run_ordinary(args: &Args, report: &mut Report) -> Result<()> {
             run_sim(&simulator.context("the simulator was not built")?.program, args.seeds.unwrap_or(SEEDS))
         };
         let simulator = (args.package.is_empty() && !long).then(|| scope.spawn(simulate));
-        run_programs(&built, Selection::Others, report)?;
-        run_docs(args, &built, report)?;
+        let background = scope.spawn(|| {
+            let mut report = Report::default();
+            run_programs(&built, Lane::Background, None, &mut report)?;
+            run_docs(args, &built, &mut report).map(|()| report)
+        });
+        run_programs(&built, Lane::Crates, None, report)?;
         report.join(machine.join().expect("it does not panic")?);
-        run_programs(&built, Selection::Stories(long.then_some("--include-ignored")), report)?;
+        run_programs(&built, Lane::Clusters, long.then_some("--include-ignored"), report)?;
+        report.join(background.join().expect("it does not panic")?);
         if let Some(simulator) = simulator {
             report.join(simulator.join().expect("it does not panic")?);
         }
+        println!("tested in {} s after the build", start.elapsed().as_secs());
         Ok(())
     })
+}
+
+/// Builds the images of real software, for which several cluster tests would otherwise wait at once.
+fn prepare_images() {
+    if !nix::unistd::geteuid().is_root() {
+        return;
+    }
+    let mut command = Command::new("sh");
+    command.arg(workspace::root().join("tests/tests/software/layout.sh"));
+    command.arg(workspace::target().join("software-layout")).env("PATH", install::path());
+    // After a failure, the first test that needs the images tries again and reports the cause.
+    drop(process::text(command, STORIES_LIMIT, Read::Both));
 }
 
 /// Builds the programs and their tests; examples are for `lint` to look at.
@@ -157,32 +173,48 @@ fn build(packages: &[String]) -> Result<Vec<Built>> {
     Ok(built)
 }
 
-/// Runs the test programs: those of whole clusters, or all others.
-fn run_programs(built: &[Built], selection: Selection, report: &mut Report) -> Result<()> {
-    let stories = selection != Selection::Others;
-    let is_story = |built: &Built| built.package == STORIES && built.kind == "test";
+/// Runs the test programs of a lane. `ignored` is the flag that selects their ignored tests.
+fn run_programs(built: &[Built], lane: Lane, ignored: Option<&str>, report: &mut Report) -> Result<()> {
     let mut programs: Vec<&Built> =
-        built.iter().filter(|built| built.test && is_story(built) == stories).collect();
+        built.iter().filter(|built| built.test && Lane::of(built) == lane).collect();
     programs.sort_by_key(|built| (&built.package, &built.kind, &built.name));
-    let time = if stories { STORIES_LIMIT } else { PROGRAM_LIMIT };
+    let time = match lane {
+        Lane::Background => sim::PATIENCE,
+        Lane::Crates => PROGRAM_LIMIT,
+        Lane::Clusters => STORIES_LIMIT,
+    };
     // A test has two such lines at most: one after a minute, and one at its end.
     let limit = Limit { time, renewed_by: Some("test ") };
     for program in programs {
-        let mut command = Command::new(&program.program);
-        // As cargo does it: in the package's directory.
-        command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir);
-        command.env("PATH", install::path());
-        command.arg("--show-output").args(time_flags(&program.program)).env(UNSTABLE.0, UNSTABLE.1);
-        if let Selection::Stories(ignored) = selection {
-            // They wait more than they work.
-            let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-            command.arg(format!("--test-threads={}", cpus + 2));
-            command.args(ignored);
+        for args in lanes::runs(program) {
+            let mut command = Command::new(&program.program);
+            // As cargo does it: in the package's directory.
+            command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir);
+            command.env("PATH", install::path()).args(args).args(ignored);
+            command.arg("--show-output").args(time_flags(&program.program)).env(UNSTABLE.0, UNSTABLE.1);
+            if lane == Lane::Background {
+                command = in_background(&command, CPU_LIMIT);
+            }
+            let (ended, text) = process::text(command, limit, Read::Both)?;
+            output::tell(&program.title(), &ended, &text, report);
         }
-        let (ended, text) = process::text(command, limit, Read::Both)?;
-        output::tell(&program.title(), &ended, &text, report);
     }
     Ok(())
+}
+
+/// The same command at the lowest priority. Its limit is CPU time, because other programs delay it for as long as they run.
+fn in_background(inner: &Command, cpu: Duration) -> Command {
+    let mut command = Command::new("nice");
+    command.args(["-n", "19", "prlimit", &format!("--cpu={}", cpu.as_secs())]);
+    command.arg(inner.get_program()).args(inner.get_args());
+    command.current_dir(inner.get_current_dir().unwrap_or_else(|| workspace::root()));
+    for (name, value) in inner.get_envs() {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    command
 }
 
 /// The flags with which a test program prints how long each test took, if it knows them: they are not stable. All
@@ -203,7 +235,7 @@ fn run_docs(args: &Args, built: &[Built], report: &mut Report) -> Result<()> {
     let mut command = workspace::cargo();
     command.args(["test", "--doc", "--no-fail-fast"]);
     if args.package.is_empty() {
-        command.arg("--workspace");
+        command.args(["--workspace", "--exclude", "proffer"]);
     } else {
         let mut libraries = built.iter().filter(|built| built.test && built.kind == "lib").peekable();
         if libraries.peek().is_none() {
@@ -213,18 +245,14 @@ fn run_docs(args: &Args, built: &[Built], report: &mut Report) -> Result<()> {
             command.args(["-p", &library.package]);
         });
     }
-    let (ended, text) = process::text(command, DOCS_LIMIT, Read::Both)?;
+    let (ended, text) = process::text(in_background(&command, CPU_LIMIT), sim::PATIENCE, Read::Both)?;
     output::tell("examples in the documentation", &ended, &text, report);
     Ok(())
 }
 
 /// Runs the simulator at the lowest priority.
 fn run_sim(program: &Path, seeds: u64) -> Result<Report> {
-    let simulate = sim::command(program, 1, seeds);
-    let mut command = Command::new("nice");
-    // Its limit is of the processor's time: what runs beside it comes first, for as long as it takes.
-    let limit = format!("--cpu={}", sim::limit(seeds).as_secs());
-    command.args(["-n", "19", "prlimit", &limit]).arg(simulate.get_program()).args(simulate.get_args());
+    let command = in_background(&sim::command(program, 1, seeds), sim::limit(seeds));
     let (ended, text) = process::text(command, sim::PATIENCE.max(sim::limit(seeds)), Read::Both)?;
     println!("{text}simulator, {seeds} seeds: {} ({:.1} s)", ended.how(), ended.took.as_secs_f64());
     let mut report = Report::default();
