@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::router::message::Assembly;
-use crate::router::router::Router;
+use crate::router::supervisor::Router;
 use crate::router::{Report, Settings, Table};
 
 /// An unchanged report is repeated this often, in case it was lost or the daemon is new.

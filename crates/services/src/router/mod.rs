@@ -9,8 +9,8 @@ mod executor;
 mod haproxy;
 mod labels;
 mod message;
-mod router;
 mod routes;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 

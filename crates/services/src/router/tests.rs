@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::router::message::Assembly;
-use crate::router::router::Router;
+use crate::router::supervisor::Router;
 use crate::router::*;
 
 /// An app with one port, whose labels are given without `HAPROXY_`.
