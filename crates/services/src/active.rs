@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use proffer_client::rows::TaskFilter;
 use proffer_client::{AdminClient, Event as ClusterEvent, EventStream, Handle};
+use proffer_cluster::{AgentId, Cluster, Requests};
 use proffer_deployments::{Desired, Failure, InstanceId, Notice, TaskId};
 use proffer_marathon::Options;
 use proffer_types::FrameworkInfo;
@@ -16,14 +17,14 @@ use tokio::task::{JoinSet, coop::unconstrained};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::agents::{self, Agents, Listing};
+use crate::agents::{self, Agents};
 use crate::edge::{self, Edge, EdgeConfig};
 use crate::event::Event;
 use crate::handle::{Change, Error, Reply, Services, View};
 use crate::metrics::Metrics;
 use crate::now_ms;
 use crate::offers::{self, Job, Offers};
-use crate::packages::{Demand, Link};
+use crate::packages::Link;
 use crate::store::{self, Store};
 use crate::tasks::Tasks;
 
@@ -56,7 +57,7 @@ pub(crate) struct Session {
 /// The result of work that was done outside the loop.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    Agents(Listing),
+    Agents(Cluster),
     Obstacles(std::collections::BTreeMap<proffer_marathon::PathId, proffer_deployments::Obstacle>),
     /// An Accept has changed reservations or volumes, or has tried to.
     Converted,
@@ -67,14 +68,14 @@ pub(crate) enum Outcome {
     /// The leader refused an instance, and would do so again.
     Refused {
         tasks: Vec<TaskId>,
-        agent: u64,
+        agent: AgentId,
         message: String,
     },
     NotKilled(InstanceId),
-    Packages(Demand),
+    Packages(Requests),
     /// The launch of the edge proxy on an agent was refused.
     RouterRefused {
-        agent: u64,
+        agent: AgentId,
         task: proffer_types::TaskId,
         cause: String,
     },
@@ -193,7 +194,7 @@ impl Active {
         let options = Options { enforce_new_groups: secured, ..Options::default() };
         let filter = TaskFilter { framework: Some(identity.framework), ..TaskFilter::default() };
         let (loaded, task_rows, listing) =
-            tokio::join!(Store::load(&handle, options), admin.tasks(&filter), agents::list(&admin));
+            tokio::join!(Store::load(&handle, options), admin.tasks(&filter), crate::observe::list(&admin));
         let (store, desired) = loaded?;
         let claims = edge::calls::load(&handle).await?;
         let (packages, engine) =
@@ -202,7 +203,7 @@ impl Active {
         getrandom::fill(&mut seed).map_err(|error| anyhow!("cannot generate a random number: {error}"))?;
         let (cell, now) = (identity.cluster.tag(), now_ms());
         let (mut tasks, mut agents) = (Tasks::new(u128::from_be_bytes(seed), cell), Agents::default());
-        agents.replace(&mut tasks.actual, &listing?);
+        agents.replace(&mut tasks.actual, listing?.0);
         tasks.restore(&desired, &views, &task_rows?, now);
         edge.exposure().into_iter().for_each(|warning| warn!("{warning}"));
         let edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
@@ -304,7 +305,7 @@ impl Active {
                 self.synced = false;
             }
             ClusterEvent::ExecutorEnded { .. } => self.edge.on_executor_ended(),
-            ClusterEvent::Message { agent, data, .. } => self.edge.on_message(agent.0, &data),
+            ClusterEvent::Message { agent, data, .. } => self.edge.on_message(agent, &data),
             ClusterEvent::Subscribed { .. } | ClusterEvent::Reconciled { .. } => {}
         }
     }
@@ -312,7 +313,7 @@ impl Active {
     /// Returns whether a new plan is needed.
     fn on_outcome(&mut self, outcome: Outcome) -> anyhow::Result<bool> {
         match outcome {
-            Outcome::Agents(listing) => return Ok(self.agents.replace(&mut self.tasks.actual, &listing)),
+            Outcome::Agents(cluster) => return Ok(self.agents.replace(&mut self.tasks.actual, cluster)),
             Outcome::Obstacles(found) => self.tasks.actual.obstacles = Arc::new(found),
             Outcome::Converted => self.agents.refresh.notify_one(),
             Outcome::NotLaunched(instance) => self.tasks.actual.forget(&instance),
@@ -323,7 +324,7 @@ impl Active {
             Outcome::Refused { tasks, agent, message } => {
                 self.tasks.refuse(&self.desired, &tasks, agent, &message, now_ms());
             }
-            Outcome::Packages(demand) => self.packages.on_demand(demand),
+            Outcome::Packages(requests) => self.packages.requests.update(requests),
             Outcome::NotKilled(instance) => self.tasks.actual.retry_kill(&instance),
             Outcome::RouterRefused { agent, task, cause } => {
                 self.edge.on_ended(agent, &task, &cause, now_ms())
@@ -354,13 +355,13 @@ impl Active {
             // Whether a service states its demand depends on what is free.
             self.agents.refresh.notify_one();
         }
-        let demand = crate::demand::of(&plan, &self.tasks.actual, self.packages.shapes());
-        self.packages.after_plan(&mut plan, &mut self.offers.held);
         self.edge.after_plan(&self.desired, &self.tasks.actual, &mut plan, &mut self.offers.held, now);
         self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
         plan.kill.iter().for_each(|task| self.offers.send(Job::Kill(task.clone())));
-        self.offers.state(demand);
-        let placed = self.offers.respond(&plan, &self.desired, &mut self.tasks, &self.agents, now);
+        let mut requests = proffer_deployments::requests(&plan, &self.tasks.actual);
+        self.packages.after_plan(&mut requests, &mut self.offers.held);
+        let placed = self.offers.respond(&plan, &self.desired, &mut self.tasks, now);
+        self.offers.request(requests);
         self.metrics.planning.observe(&[], began.elapsed());
         self.metrics.launches.add(&[], placed as f64);
         self.publish();

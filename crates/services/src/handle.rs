@@ -19,8 +19,24 @@ use crate::store;
 pub(crate) type Checks = imbl::OrdMap<TaskId, Arc<[CheckResult]>>;
 /// Tells the author of a change how its commit ended.
 pub(crate) type Reply = Box<dyn FnOnce(Result<(), Error>) + Send>;
-/// Computes a new desired state, if any, from the current one and the time.
-pub(crate) type Change = Box<dyn FnOnce(&View, u64) -> (Option<Desired>, Reply) + Send>;
+/// Computes what to store, if anything, from the current state and the time.
+pub(crate) type Change<S = View, N = Desired> = Box<dyn FnOnce(&S, u64) -> (Option<N>, Reply) + Send>;
+type Receipt<T> = oneshot::Receiver<Result<T, Error>>;
+
+/// Wraps a change for the loop that owns the state. Its result arrives after the commit.
+pub(crate) fn deferred<S, N, T: Send + 'static, E: Send + 'static>(
+    change: impl FnOnce(&S, u64) -> Result<(Option<N>, T), E> + Send + 'static,
+) -> (Change<S, N>, Receipt<Result<T, E>>) {
+    let (sender, receiver) = oneshot::channel();
+    let run: Change<S, N> = Box::new(move |state, now| {
+        let (new, result) = match change(state, now) {
+            Ok((new, value)) => (new, Ok(value)),
+            Err(error) => (None, Err(error)),
+        };
+        (new, Box::new(move |stored| drop(sender.send(stored.map(|()| result)))))
+    });
+    (run, receiver)
+}
 
 /// Why a request was not served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,8 +69,8 @@ pub struct View {
 
 impl View {
     /// An agent's id as the CLI prints it.
-    pub fn agent_text(&self, agent: u64) -> String {
-        AgentId(agent).text(self.cell)
+    pub fn agent_text(&self, agent: AgentId) -> String {
+        agent.text(self.cell)
     }
 
     /// The newest result of each check of a task that has had one.
@@ -90,15 +106,7 @@ impl Services {
         &self,
         change: impl FnOnce(&View, u64) -> Result<(Desired, T), E> + Send + 'static,
     ) -> Result<Result<T, E>, Error> {
-        let (sender, receiver) = oneshot::channel();
-        let run: Change = Box::new(move |view: &View, now: u64| {
-            let (desired, result) = match change(view, now) {
-                Ok((desired, value)) => (Some(desired), Ok(value)),
-                Err(error) => (None, Err(error)),
-            };
-            let reply: Reply = Box::new(move |stored| drop(sender.send(stored.map(|()| result))));
-            (desired, reply)
-        });
+        let (run, receiver) = deferred(|view, now| change(view, now).map(|(new, value)| (Some(new), value)));
         self.changes.send(run).await.map_err(|_| Error::NotActive)?;
         receiver.await.map_err(|_| Error::NotActive)?
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use proffer_client::{Accepted, CallError, Demand, Handle, Launch, Member, Offer, Operation, Step};
+use proffer_cluster::{AgentId, Requests, pools};
 use proffer_deployments::{self as planner, Desired, InstanceId, Plan};
 use proffer_marathon::{PathId, Spec, Version};
 use proffer_types::text::hex;
@@ -16,8 +17,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::active::Outcome;
-use crate::agents::Agents;
-use crate::stock::{self, Stock};
+use crate::stock::Stock;
 use crate::task_spec;
 use crate::tasks::Tasks;
 
@@ -38,19 +38,14 @@ pub(crate) enum Job {
     /// `instances` has the tasks of each launch; it is empty if the tasks are not instances of services.
     Accept {
         plan: proffer_client::Plan,
-        agent: u64,
+        agent: AgentId,
         instances: Vec<Vec<planner::TaskId>>,
         filter: Duration,
     },
     Decline(Vec<OfferId>),
     Kill(planner::TaskId),
-    /// Request offers in `wanted` only, and clear the filters of `revive`.
-    Roles {
-        wanted: BTreeSet<String>,
-        revive: BTreeSet<String>,
-    },
-    /// State this demand, and none in other roles.
-    Demand(BTreeMap<String, Demand>),
+    /// Request these offers, and no others.
+    Request(Requests),
 }
 
 #[derive(Debug)]
@@ -58,21 +53,14 @@ pub(crate) struct Offers {
     /// The offers that arrived since the last turn.
     pub(crate) held: Vec<Offer>,
     jobs: mpsc::UnboundedSender<Job>,
-    wanted: BTreeSet<String>,
-    demand: BTreeMap<String, Demand>,
+    requested: Requests,
     /// Configurations whose agent features the planner knows.
     described: BTreeSet<(PathId, Version)>,
 }
 
 impl Offers {
     pub(crate) fn new(jobs: mpsc::UnboundedSender<Job>) -> Self {
-        Self {
-            held: Vec::new(),
-            jobs,
-            wanted: BTreeSet::new(),
-            demand: BTreeMap::new(),
-            described: BTreeSet::new(),
-        }
+        Self { held: Vec::new(), jobs, requested: Requests::default(), described: BTreeSet::new() }
     }
 
     pub(crate) fn send(&self, job: Job) {
@@ -80,34 +68,26 @@ impl Offers {
         drop(self.jobs.send(job));
     }
 
-    /// States the demand, if it has changed.
-    pub(crate) fn state(&mut self, demand: BTreeMap<String, Demand>) {
-        if demand != self.demand {
-            self.demand.clone_from(&demand);
-            self.send(Job::Demand(demand));
+    /// Requests offers. Call it after [`respond`](Self::respond), whose filters it may have to clear.
+    pub(crate) fn request(&mut self, requests: Requests) {
+        if requests != self.requested {
+            self.requested.roles.clone_from(&requests.roles);
+            self.send(Job::Request(requests));
         }
     }
 
-    /// Uses or declines every offer that is held, and requests those that the plan needs. Returns the number of
-    /// instances that were placed.
-    pub(crate) fn respond(
-        &mut self,
-        plan: &Plan,
-        desired: &Desired,
-        tasks: &mut Tasks,
-        agents: &Agents,
-        now: u64,
-    ) -> usize {
+    /// Uses or declines every offer that is held. Returns the number of instances that were placed.
+    pub(crate) fn respond(&mut self, plan: &Plan, desired: &Desired, tasks: &mut Tasks, now: u64) -> usize {
         self.describe(plan, tasks);
         let held = std::mem::take(&mut self.held);
         let offers: Vec<planner::Offer> = held
             .iter()
             .map(|offer| planner::Offer {
                 id: format!("{}-{}", offer.id.epoch.term, offer.id.n),
-                agent: offer.agent.0,
-                role: offer.role.to_string(),
-                resources: stock::pools(&offer.resources),
-                storage: stock::storage(&offer.resources),
+                agent: offer.agent,
+                role: offer.role.clone(),
+                resources: pools(&offer.resources),
+                storage: (&offer.resources).into(),
                 volumes: offer.resources.volumes().map(|(name, _)| name.to_string()).collect(),
             })
             .collect();
@@ -120,17 +100,13 @@ impl Offers {
         launches.iter().for_each(|launch| by_offer[launch.offer].push(launch));
         let mut unused = Vec::new();
         for (offer, launches) in held.iter().zip(by_offer) {
-            match accept(offer, &launches, plan, desired, tasks, agents, now) {
+            match accept(offer, &launches, plan, desired, tasks, now) {
                 Some(job) => self.send(job),
                 None => unused.push(offer.id),
             }
         }
         if !unused.is_empty() {
             self.send(Job::Decline(unused));
-        }
-        if plan.roles != self.wanted || !plan.revive.is_empty() {
-            self.wanted.clone_from(&plan.roles);
-            self.send(Job::Roles { wanted: plan.roles.clone(), revive: plan.revive.clone() });
         }
         launches.len()
     }
@@ -154,7 +130,6 @@ fn accept(
     plan: &Plan,
     desired: &Desired,
     tasks: &mut Tasks,
-    agents: &Agents,
     now: u64,
 ) -> Option<Job> {
     let (mut steps, mut instances, mut bytes, mut filter) = (Vec::new(), Vec::new(), 0, FILTER);
@@ -169,19 +144,17 @@ fn accept(
         // One invalid spec would make the leader refuse the whole call, with the launches of other services.
         let mut left = stock.clone();
         let taken = left.launch(launch.binding.as_ref(), launch.tasks.iter().map(|task| &task.resources));
-        match taken
-            .and_then(|(resources, first)| Ok((first, operation(offer, launch, resources, tasks, agents)?)))
-        {
+        match taken.and_then(|(resources, first)| Ok((first, operation(offer, launch, resources, tasks)?))) {
             Ok((conversions, operation)) => {
                 stock = left;
                 bytes += operation.tasks().map(|(spec, _)| spec.plain_bytes()).sum::<u64>();
                 steps.extend(conversions.into_iter().map(Step::from).chain([operation.into()]));
                 instances.push(ids);
             }
-            Err(message) => tasks.refuse(desired, &ids, offer.agent.0, &message, now),
+            Err(message) => tasks.refuse(desired, &ids, offer.agent, &message, now),
         }
     }
-    let chores = plan.chores.iter().filter(|chore| chore.agent == offer.agent.0);
+    let chores = plan.chores.iter().filter(|chore| chore.agent == offer.agent);
     steps.extend(chores.filter_map(|chore| stock.tidy(chore)).take(CONVERSIONS_MAX).map(Step::from));
     if steps.is_empty() {
         return None;
@@ -193,7 +166,7 @@ fn accept(
     }
     let mut plan = proffer_client::Plan::new(vec![offer.id]);
     plan.steps = steps;
-    Some(Job::Accept { plan, agent: offer.agent.0, instances, filter })
+    Some(Job::Accept { plan, agent: offer.agent, instances, filter })
 }
 
 fn operation(
@@ -201,13 +174,13 @@ fn operation(
     launch: &planner::Launch,
     resources: Vec<Resources>,
     tasks: &Tasks,
-    agents: &Agents,
 ) -> Result<Operation, String> {
     let ports: Vec<u16> = launch.tasks.iter().flat_map(|task| &task.ports).copied().collect();
     let number = launch.instance.number().unwrap_or(0);
-    let specs = task_spec::build(&launch.service, number, &ports, agents.is_contained(offer.agent.0));
+    let agent = tasks.actual.agent(offer.agent);
+    let specs = task_spec::build(&launch.service, number, &ports, agent.is_none_or(|it| !it.uncontained));
     let specs = specs.map_err(|invalid| invalid.to_string())?;
-    let host = tasks.actual.agent(offer.agent.0).map_or(&offer.hostname, |agent| &agent.address);
+    let host = agent.map_or(&offer.hostname, |agent| &agent.address);
     let mut members = Vec::new();
     for (index, ((mut spec, placed), resources)) in
         specs.into_iter().zip(&launch.tasks).zip(resources).enumerate()
@@ -269,8 +242,7 @@ pub(crate) async fn call(
         for job in round.drain(..) {
             match job {
                 Job::Kill(task) => doomed.push(task),
-                Job::Roles { wanted, revive } => roles.want(&wanted, &revive),
-                Job::Demand(demand) => roles.demand = demand,
+                Job::Request(requests) => roles.requests.update(requests),
                 job @ (Job::Accept { .. } | Job::Decline(_)) => {
                     roles.has_launched |= matches!(job, Job::Accept { .. });
                     answers.push(answer(&handle, job, &outcomes));
@@ -308,7 +280,7 @@ async fn answer(handle: &Handle, job: Job, outcomes: &mpsc::UnboundedSender<Outc
         }
         // An offer that cannot be declined is no longer held.
         Job::Decline(offers) => drop(handle.decline(offers, Some(FILTER)).await),
-        Job::Kill(_) | Job::Roles { .. } | Job::Demand(_) => {}
+        Job::Kill(_) | Job::Request(_) => {}
     }
 }
 
@@ -319,7 +291,7 @@ fn refusal(
     operation: usize,
     conversions: std::ops::Range<usize>,
     tasks: Vec<planner::TaskId>,
-    agent: u64,
+    agent: AgentId,
 ) -> Option<Outcome> {
     let (reason, message) = match result {
         Ok(accepted) => {
@@ -358,9 +330,7 @@ struct Roles {
     info: FrameworkInfo,
     /// Roles that are not suppressed.
     open: BTreeSet<Role>,
-    wanted: BTreeSet<Role>,
-    revive: BTreeSet<Role>,
-    demand: BTreeMap<String, Demand>,
+    requests: Requests,
     /// What the leader was last told.
     stated: BTreeMap<Role, Demand>,
     /// Whether the leader has subtracted launches from that since, perhaps from another service with the same amounts.
@@ -368,34 +338,29 @@ struct Roles {
 }
 
 impl Roles {
-    fn want(&mut self, wanted: &BTreeSet<String>, revive: &BTreeSet<String>) {
-        self.wanted = wanted.iter().filter_map(|role| Role::new(role).ok()).collect();
-        self.revive.extend(revive.iter().filter_map(|role| Role::new(role).ok()));
-    }
-
     async fn update(&mut self, handle: &Handle) -> Result<(), CallError> {
+        let wanted = BTreeSet::from_iter(self.requests.roles.keys().cloned());
         // To these calls an empty list means all roles.
-        let idle: Vec<Role> = self.open.difference(&self.wanted).cloned().collect();
+        let idle: Vec<Role> = self.open.difference(&wanted).cloned().collect();
         if !idle.is_empty() {
             handle.suppress(idle).await?;
-            self.open.retain(|role| self.wanted.contains(role));
+            self.open.retain(|role| wanted.contains(role));
         }
         self.state_demand(handle).await?;
         let is_due = |role: &&Role| {
-            self.wanted.contains(role) && (self.revive.contains(role) || !self.open.contains(role))
+            wanted.contains(*role) && (self.requests.revive.contains(*role) || !self.open.contains(*role))
         };
         let due: Vec<Role> = self.info.roles.iter().filter(is_due).cloned().collect();
         if !due.is_empty() {
             handle.revive(due.clone()).await?;
             self.open.extend(due);
         }
-        self.revive.clear();
-        let new: Vec<Role> =
-            self.wanted.iter().filter(|role| !self.info.roles.contains(role)).cloned().collect();
+        self.requests.revive.clear();
+        let new: Vec<Role> = wanted.iter().filter(|role| !self.info.roles.contains(role)).cloned().collect();
         if !new.is_empty() {
             let mut info = self.info.clone();
-            if info.roles.len() > IDLE_ROLES_MAX + self.wanted.len() {
-                info.roles.retain(|role| self.wanted.contains(role));
+            if info.roles.len() > IDLE_ROLES_MAX + wanted.len() {
+                info.roles.retain(|role| wanted.contains(role));
             }
             info.roles.extend(new.iter().cloned());
             handle.update_framework(info.clone()).await?;
@@ -409,11 +374,11 @@ impl Roles {
     async fn state_demand(&mut self, handle: &Handle) -> Result<(), CallError> {
         self.stated.retain(|role, _| self.info.roles.contains(role));
         for role in &self.info.roles {
-            let demand = self.demand.get(role.as_str());
-            if demand != self.stated.get(role) || (self.has_launched && demand.is_some()) {
-                handle.set_demand(role, demand.cloned()).await?;
+            let demand = self.requests.demand(role);
+            if demand.as_ref() != self.stated.get(role) || (self.has_launched && demand.is_some()) {
+                handle.set_demand(role, demand.clone()).await?;
                 self.stated.remove(role);
-                self.stated.extend(demand.map(|demand| (role.clone(), demand.clone())));
+                self.stated.extend(demand.map(|demand| (role.clone(), demand)));
             }
         }
         self.has_launched = false;
@@ -426,10 +391,11 @@ mod tests {
     use proffer_client::{Refused, RefusedKind, RefusedTask};
     use proffer_deployments::Request;
     use proffer_marathon::parse_app;
-    use proffer_types::{AgentId, CellTag, LaunchId};
+    use proffer_types::{CellTag, LaunchId};
     use serde_json::json;
 
     use super::*;
+    use crate::agents::Agents;
 
     #[test]
     fn a_service_that_cannot_be_launched_fails_alone() {
@@ -454,7 +420,7 @@ mod tests {
         let (sender, mut jobs) = mpsc::unbounded_channel();
         let mut offers = Offers::new(sender);
         offers.held.push(offer.clone());
-        offers.respond(&planner::plan(&desired, &tasks.actual, 2), &desired, &mut tasks, &agents, 2);
+        offers.respond(&planner::plan(&desired, &tasks.actual, 2), &desired, &mut tasks, 2);
 
         let Ok(Job::Accept { plan, .. }) = jobs.try_recv() else { panic!("the offer is accepted") };
         let [Step::Run(operation)] = &plan.steps[..] else { panic!("one launch: {plan:?}") };
@@ -470,7 +436,7 @@ mod tests {
     fn only_a_refusal_that_would_repeat_is_a_failure() {
         let task: planner::TaskId = "a.instance-00000000-07d0-7000-8000-000000000001.b.1".parse().unwrap();
         let accepted = |tasks| Ok(Accepted { index: 1, parts: vec![vec![tasks]], ..Accepted::default() });
-        let outcome = |result| refusal(&result, 0, 0..0, vec![task.clone()], 4);
+        let outcome = |result| refusal(&result, 0, 0..0, vec![task.clone()], AgentId(4));
         let refused =
             |reason: &str| Err(RefusedTask { reason: reason.into(), message: reason.to_lowercase() });
         assert!(outcome(accepted(vec![Ok(LaunchId(1))])).is_none());

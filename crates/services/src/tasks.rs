@@ -7,7 +7,7 @@ use proffer_client::rows::TaskRow;
 use proffer_deployments::{Actual, Desired, Failure, Instance, Report, State, TaskId, ports_in_order};
 use proffer_marathon::{PathId, Version};
 use proffer_types::checks::{CheckKind, CheckResult};
-use proffer_types::{AgentId, CellTag, LaunchId, Reason, Status, TaskState};
+use proffer_types::{AgentId, CellTag, LaunchId, Reason, Status};
 
 use crate::event::{About, Event};
 use crate::handle::Checks;
@@ -72,7 +72,7 @@ impl Tasks {
             let message = "the cluster no longer has this task".to_owned();
             self.apply(
                 desired,
-                Report { message, ..Report::new(task, view.agent.0, State::Dropped, now) },
+                Report { message, ..Report::new(task, view.agent, State::Dropped, now) },
                 None,
             );
         }
@@ -94,7 +94,7 @@ impl Tasks {
         &mut self,
         desired: &Desired,
         tasks: &[TaskId],
-        agent: u64,
+        agent: AgentId,
         message: &str,
         now: u64,
     ) {
@@ -166,7 +166,7 @@ impl Tasks {
         match status.image {
             // The registry may have deleted the image, so the next launch resolves the tag again.
             _ if status.reason == Reason::ImageFailed => _ = self.digests.remove(&image_key(task)),
-            Some(digest) if status.state == TaskState::Running => {
+            Some(digest) if status.state == State::Running => {
                 self.digests.entry(image_key(task)).or_insert(digest);
             }
             _ => {}
@@ -186,12 +186,12 @@ impl Tasks {
         self.checks.insert(task.clone(), results.into());
     }
 
-    fn about(&self, desired: &Desired, instance: &proffer_deployments::InstanceId, agent: u64) -> About {
+    fn about(&self, desired: &Desired, instance: &proffer_deployments::InstanceId, agent: AgentId) -> About {
         let id = &instance.service;
         About {
             instance: instance.clone(),
             service: desired.configuration(id, instance.config()).or_else(|| desired.last_known(id)).cloned(),
-            agent: AgentId(agent).text(self.cell),
+            agent: agent.text(self.cell),
             host: self.actual.agent(agent).map(|agent| agent.address.clone()).unwrap_or_default(),
         }
     }
@@ -204,19 +204,6 @@ fn image_key(task: &TaskId) -> ImageKey {
 /// `None` if the task is not an instance of a service.
 fn report(view: &TaskView, at_ms: u64) -> Option<Report> {
     let status = &view.status;
-    let state = match status.state {
-        TaskState::Staging => State::Staging,
-        TaskState::Starting => State::Starting,
-        TaskState::Running => State::Running,
-        TaskState::Killing => State::Killing,
-        TaskState::Unreachable => State::Unreachable,
-        TaskState::Finished => State::Finished,
-        TaskState::Failed => State::Failed,
-        TaskState::Killed => State::Killed,
-        TaskState::Error => State::Error,
-        TaskState::Dropped => State::Dropped,
-        TaskState::GoneByOperator => State::Gone,
-    };
     let has_been_ready = |it: &CheckResult| it.kind == CheckKind::Readiness && it.first_success_ms.is_some();
     Some(Report {
         reason: status.reason_word().to_owned(),
@@ -224,7 +211,7 @@ fn report(view: &TaskView, at_ms: u64) -> Option<Report> {
         healthy: status.healthy,
         ready: status.ready,
         was_ready: status.ready == Some(false) && status.checks().iter().any(has_been_ready),
-        ..Report::new(view.task.as_str().parse().ok()?, view.agent.0, state, at_ms)
+        ..Report::new(view.task.as_str().parse().ok()?, view.agent, status.state, at_ms)
     })
 }
 

@@ -69,14 +69,15 @@ fn render(call: &Call, item: &Queued) -> Value {
 fn offer(view: &View, offer: &Offer) -> Value {
     let agent = view.actual.agent(offer.agent);
     let resources = offer.resources.iter().flat_map(|(role, amounts)| {
+        let (role, [cpus, memory, disk, _]) = (role.as_str(), amounts.scalar_array());
         let scalar = |name, amount: u64, unit: u32| {
             json!({"name": name, "role": role, "scalar": amount as f64 / f64::from(unit), "ranges": [], "set": []})
         };
-        let ranges = Vec::from_iter(amounts.ports.iter().map(|(begin, end)| json!({"begin": begin, "end": end})));
+        let ranges = Vec::from_iter(amounts.ports().iter().map(|(begin, end)| json!({"begin": begin, "end": end})));
         [
-            scalar("cpus", amounts.milli_cpus, 1000),
-            scalar("mem", amounts.mem_bytes, 1 << 20),
-            scalar("disk", amounts.disk_bytes, 1 << 20),
+            scalar("cpus", cpus, 1000),
+            scalar("mem", memory, 1 << 20),
+            scalar("disk", disk, 1 << 20),
             json!({"name": "ports", "role": role, "ranges": ranges, "set": []}),
         ]
     });

@@ -95,7 +95,7 @@ pub(super) async fn kill_of_app(call: &Call, id: &PathId, task: Option<&str>) ->
         .view
         .actual
         .volumes(id)
-        .filter(|(owner, it)| owner.role == app.spec.role() && is_wanted(it.agent));
+        .filter(|(owner, it)| owner.role.as_str() == app.spec.role() && is_wanted(it.agent));
     let numbers = volumes.map(|(owner, _)| (id.clone(), owner.number)).collect();
     kill(call, instances.map(|instance| (app, &**instance)).collect(), numbers, false).await
 }
@@ -133,7 +133,7 @@ pub(super) fn time(ms: u64) -> Value {
 }
 
 pub(super) fn state_name(state: State) -> String {
-    if state == State::Gone { "TASK_GONE".into() } else { format!("TASK_{}", state.name()) }
+    if state == State::GoneByOperator { "TASK_GONE".into() } else { format!("TASK_{}", state.name()) }
 }
 
 /// The newest result of a task's checks of one kind.

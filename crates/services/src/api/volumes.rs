@@ -12,7 +12,7 @@ use crate::View;
 
 pub(super) fn records(view: &View, service: &Service) -> Vec<status::Volume> {
     let spec = &service.spec;
-    let record = |(owner, volume, state): (&Owner, &proffer_deployments::Volume, &str)| status::Volume {
+    let record = |(owner, volume, state): (&Owner, &proffer_cluster::Volume, &str)| status::Volume {
         name: volume.name.clone(),
         instance: owner.number,
         path: spec.claims().find(|it| owner.volume(*it) == volume.name).map_or("", |it| it.path).to_owned(),
@@ -26,9 +26,9 @@ pub(super) fn records(view: &View, service: &Service) -> Vec<status::Volume> {
 
 /// Marathon's `localVolumes` of an instance.
 pub(super) fn local(service: &Service, instance: &Instance) -> Value {
-    let (id, role) = (service.id(), service.spec.role());
+    let id = service.id();
     let one = |(number, claim)| {
-        let name = Owner { service: id.clone(), role: role.into(), number }.volume(claim);
+        let name = Owner::new(&service.spec, number).volume(claim);
         json!({"runSpecId": id, "containerPath": claim.path, "persistenceId": name})
     };
     service.spec.claims().filter_map(|claim| Some((instance.id.number()?, claim))).map(one).collect()

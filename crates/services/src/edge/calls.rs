@@ -29,11 +29,11 @@ pub(crate) enum Call {
     Kill(TaskId),
     /// Stop the executor of an agent that has no router.
     ShutDown {
-        agent: u64,
+        agent: AgentId,
     },
     /// Send a table to the router of an agent.
     Send {
-        agent: u64,
+        agent: AgentId,
         messages: Arc<Vec<Vec<u8>>>,
     },
     Store(Claims),
@@ -69,18 +69,16 @@ pub(crate) async fn perform(
                 };
                 if let Some(cause) = refusal {
                     warn!(host = offer.hostname, cause, "cannot launch the edge proxy");
-                    drop(outcomes.send(Outcome::RouterRefused { agent: offer.agent.0, task, cause }));
+                    drop(outcomes.send(Outcome::RouterRefused { agent: offer.agent, task, cause }));
                 }
             }
             // It is refused only if the task has ended already.
             Call::Kill(task) => drop(handle.kill(&task, None).await),
             // It is refused if there is no such executor.
             Call::ShutDown { agent } => {
-                drop(handle.shutdown_executor(AgentId(agent), &launch::executor_id()).await);
+                drop(handle.shutdown_executor(agent, &launch::executor_id()).await);
             }
-            Call::Send { agent, messages } => {
-                drop(sends.spawn(send(handle.clone(), AgentId(agent), messages)))
-            }
+            Call::Send { agent, messages } => drop(sends.spawn(send(handle.clone(), agent, messages))),
             Call::Store(claims) => {
                 if let Err(error) = store(&handle, &mut stored, claims).await {
                     warn!(%error, "cannot store which services hold the virtual hosts and service ports");

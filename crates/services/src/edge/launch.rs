@@ -7,16 +7,13 @@ use std::sync::Arc;
 
 use crate::router::Settings;
 use proffer_client::{Launch, Offer};
-use proffer_deployments::Agent;
+use proffer_cluster::{Agent, port_ranges};
 use proffer_types::container::{
     Burst, ExecutorSpec, SANDBOX_DIR, SECRETS_DIR, SERVICES_PROGRAM, SecretFile, Volume, VolumeSource,
 };
 use proffer_types::team::{CLUSTER_ROLE, EDGE_RESERVATION};
-use proffer_types::{
-    ExecutorId, Quantities, Ranges, Resources, Role, TaskId, TaskLaunch, TaskSpec, features,
-};
+use proffer_types::{ExecutorId, Quantities, Resources, Role, TaskId, TaskLaunch, TaskSpec, features};
 
-use super::PUBLIC_ROLE;
 use crate::config::Config;
 
 /// The executor's id, and the start of the task's.
@@ -107,14 +104,14 @@ pub(super) fn needs(config: &EdgeConfig) -> String {
 
 /// The launch of `agent`'s router on `offer`; `None` if it does not fit.
 pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64) -> Option<Launch> {
-    if offer.agent.0 != agent.id || !offer.role.is_edge() {
+    if offer.agent != agent.id || !offer.role.is_edge() {
         return None;
     }
-    let (has, agent_ports) = (agent.features.as_ref()?, agent.total.get(PUBLIC_ROLE)?.ports.clone());
+    let (has, owned) = (agent.features.as_ref()?, agent.total.get(&Role::public())?.ports());
     // It holds no service ports: they change while it runs, and each held port is a variable of the task.
-    let is_there = |port: &u16| agent_ports.iter().any(|(first, last)| (*first..=*last).contains(port));
-    let ports = [config.http_port, config.https_port].into_iter().filter(is_there);
-    let ports = Ranges::new("ports", ports.map(|port| (u64::from(port), u64::from(port)))).ok()?;
+    let ports = port_ranges([config.http_port, config.https_port]).intersection(owned);
+    let port = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
+    let agent_ports = owned.iter().map(|(first, last)| (port(first), port(last))).collect();
     let holds = |(cpus, memory)| Quantities::scalars(cpus, memory, 0, 0);
     let own = offer
         .resources
@@ -157,7 +154,7 @@ pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64
         data: serde_json::to_vec(&settings).ok()?,
         ..TaskSpec::default()
     };
-    let task_id = TaskId::new(&format!("{NAME}.{:x}.{now:x}", agent.id)).ok()?;
+    let task_id = TaskId::new(&format!("{NAME}.{:x}.{now:x}", agent.id.0)).ok()?;
     let task = TaskLaunch { task_id, name: NAME.into(), env: BTreeMap::new(), array: None };
     Some(Launch { spec: Arc::new(spec), tasks: vec![task] })
 }

@@ -16,14 +16,13 @@ use proffer_client::{Offer, TaskView};
 use proffer_deployments::{Actual, Desired, Instance, InstanceId, Plan, Route, State, Stop, Task};
 use proffer_marathon::{PathId, Service, Spec, Version};
 use proffer_types::team::EDGE_ROLE;
-use proffer_types::{SessionId, TaskId, TaskState};
+use proffer_types::{AgentId, Role, SessionId, TaskId, TaskState};
 
 use calls::Call;
 pub(crate) use launch::EdgeConfig;
 pub use launch::run_router;
 pub use status::EdgeStatus;
 
-const PUBLIC_ROLE: &str = "slave_public";
 /// A router that has not confirmed a table after this time is not waited for.
 const CONFIRM_MS: u64 = 5_000;
 /// How long open requests have to end after that, or a new instance to accept a connection.
@@ -81,8 +80,8 @@ pub(crate) struct Edge {
     resolved: Option<(Desired, Vec<(PathId, Version)>)>,
     routes: Arc<Routes>,
     table: Table,
-    routers: BTreeMap<u64, Router>,
-    attempts: BTreeMap<u64, Attempts>,
+    routers: BTreeMap<AgentId, Router>,
+    attempts: BTreeMap<AgentId, Attempts>,
     waits: BTreeMap<InstanceId, Wait>,
     /// Whether offers that were declined may now fit a router.
     revive: bool,
@@ -112,7 +111,7 @@ impl Edge {
         if !launch::is_router(&view.task) {
             return;
         }
-        let (agent, state) = (view.agent.0, view.status.state);
+        let (agent, state) = (view.agent, view.status.state);
         if state.is_terminal() {
             let cause =
                 if view.status.message.is_empty() { view.status.reason_word() } else { &view.status.message };
@@ -127,13 +126,13 @@ impl Edge {
         }
     }
 
-    fn add_router(&mut self, agent: u64, task: TaskId, state: TaskState) {
+    fn add_router(&mut self, agent: AgentId, task: TaskId, state: TaskState) {
         self.routers
             .insert(agent, Router { task, state, report: None, sent: Default::default(), killed_ms: None });
     }
 
     /// A router has ended, or its launch was refused.
-    pub(crate) fn on_ended(&mut self, agent: u64, task: &TaskId, cause: &str, now: u64) {
+    pub(crate) fn on_ended(&mut self, agent: AgentId, task: &TaskId, cause: &str, now: u64) {
         if self.routers.get(&agent).is_none_or(|router| router.task != *task) {
             return;
         }
@@ -152,7 +151,7 @@ impl Edge {
         self.revive = true;
     }
 
-    pub(crate) fn on_message(&mut self, agent: u64, data: &[u8]) {
+    pub(crate) fn on_message(&mut self, agent: AgentId, data: &[u8]) {
         if let (Some(router), Ok(report)) = (self.routers.get_mut(&agent), serde_json::from_slice(data)) {
             router.report = Some(report);
             self.attempts.entry(agent).or_default().failure = None;
@@ -163,7 +162,7 @@ impl Edge {
     pub(crate) fn on_synced(&mut self, changed: &[TaskView], gone: &[TaskView], now: u64) {
         changed.iter().for_each(|view| self.on_task(view, now));
         for view in gone {
-            self.on_ended(view.agent.0, &view.task, "the cluster no longer has it", now);
+            self.on_ended(view.agent, &view.task, "the cluster no longer has it", now);
         }
         for wait in self.waits.values_mut() {
             (wait.since_ms, wait.confirmed_ms) = (now, None);
@@ -318,10 +317,9 @@ impl Edge {
     ) -> Vec<u64> {
         let mut wake = Vec::new();
         self.attempts.retain(|agent, _| actual.agent(*agent).is_some());
-        for agent in actual.agents().filter(|agent| agent.total.contains_key(PUBLIC_ROLE)) {
+        for agent in actual.agents().filter(|agent| agent.is_public()) {
             let attempts = self.attempts.entry(agent.id).or_default();
-            let takes_tasks = !(agent.unreachable || agent.draining || agent.closed);
-            if self.table.routes.is_empty() || !takes_tasks || self.routers.contains_key(&agent.id) {
+            if self.table.routes.is_empty() || !agent.takes_tasks() || self.routers.contains_key(&agent.id) {
                 attempts.wanted_ms = None;
                 continue;
             }
@@ -329,7 +327,7 @@ impl Edge {
                 wake.push(attempts.not_before_ms);
                 continue;
             }
-            plan.roles.insert(EDGE_ROLE.to_owned());
+            plan.roles.extend(Role::new(EDGE_ROLE));
             self.revive |= attempts.wanted_ms.is_none();
             let wanted_ms = *attempts.wanted_ms.get_or_insert(now);
             let launch =
@@ -349,8 +347,8 @@ impl Edge {
             self.add_router(agent.id, launch.tasks[0].task_id.clone(), TaskState::Staging);
             self.calls.push(Call::Launch { offer: Box::new(offers.remove(at)), launch });
         }
-        if std::mem::take(&mut self.revive) && plan.roles.contains(EDGE_ROLE) {
-            plan.revive.insert(EDGE_ROLE.to_owned());
+        if std::mem::take(&mut self.revive) && plan.roles.iter().any(Role::is_edge) {
+            plan.revive.extend(Role::new(EDGE_ROLE));
         }
         wake
     }

@@ -9,7 +9,7 @@ use proffer_marathon::PathId;
 use proffer_marathon::status::Endpoint;
 use proffer_types::{TaskState, features};
 
-use super::{CONFIRM_MS, Edge, PUBLIC_ROLE, launch};
+use super::{CONFIRM_MS, Edge, launch};
 
 /// The edge proxy on one public agent.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ pub struct EdgeStatus {
 
 impl Edge {
     pub(crate) fn status(&self, actual: &Actual, now: u64) -> EdgeStatus {
-        let public = actual.agents().filter(|agent| agent.total.contains_key(PUBLIC_ROLE));
+        let public = actual.agents().filter(|agent| agent.is_public());
         let sites = public.map(|agent| {
             let (router, attempts) = (self.routers.get(&agent.id), self.attempts.get(&agent.id));
             let report = router

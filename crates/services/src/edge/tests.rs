@@ -1,13 +1,14 @@
 //! The order of joining and leaving, with the real planner and a router that is played.
 
-use proffer_deployments::{Agent, Amounts, Report as Status, Request, State};
+use proffer_cluster::{Agent, Cluster};
+use proffer_deployments::{Report as Status, Request, State};
 use proffer_marathon::{Options, PathId, parse_app};
 use proffer_types::{AgentId, LaunchId, Reason, Source};
 use serde_json::json;
 
 use super::*;
 
-const AGENT: u64 = 7;
+const AGENT: AgentId = AgentId(7);
 
 struct Bench {
     edge: Edge,
@@ -23,7 +24,7 @@ fn router(state: TaskState) -> TaskView {
     TaskView {
         launch: LaunchId(1),
         task: TaskId::new("proffer-edge.7.1").unwrap(),
-        agent: AgentId(AGENT),
+        agent: AGENT,
         role: None,
         resources: None,
         status: proffer_types::Status::new(state, Reason::None, Source::Agent),
@@ -42,7 +43,7 @@ impl Bench {
         let uuid = u128::from(service.last_config_change_at.0) << 80;
         let instance = InstanceId { service: service.id().clone(), uuid };
         let mut actual = Actual::new(1);
-        let total = [(PUBLIC_ROLE.to_owned(), Amounts::default())].into();
+        let total = [(Role::public(), Default::default())].into();
         actual.set_agent(Agent {
             id: AGENT,
             host: "n1".into(),
@@ -170,7 +171,7 @@ fn problems_of_a_router_are_shown_for_the_service() {
         [("http", true), ("https", false), ("http", true)]
     );
 
-    bench.actual.remove_agent(AGENT);
+    bench.actual.observe(Cluster::default());
     assert!(bench.edge.status(&bench.actual, bench.now).problems(id)[0].contains("proffer join --public"));
 }
 

@@ -7,22 +7,23 @@ use std::time::{Duration, Instant};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proffer_client::orders::DestroyVolumeRequest;
-use proffer_client::{AdminClient, CallError, Handle, Offer, TaskView, VolumeName};
+use proffer_client::{AdminClient, CallError, Handle, Offer, TaskView};
+use proffer_cluster::Requests;
 use proffer_packages::plan::{
-    Actions, Hook, HookId, Installation, Operation, Step, Survey, TaskName, TaskState,
+    Actions, Hook, HookId, Installation, Operation, Step, Survey, TaskName, TaskState, holder,
 };
-use proffer_types::{AgentId, TaskId};
+use proffer_types::text::hex;
+use proffer_types::{AgentId, Reason, Role, Status, TaskId, TaskState as State};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::offers::Draft;
 use super::store::Store;
-use super::{Change, Demand, Message, Snapshot, observe, secrets};
+use super::{Change, Message, Snapshot, secrets};
 use crate::active::Outcome;
-use crate::demand::Shapes;
 use crate::store::budget::Budget;
-use crate::{Error, agents, now_ms, store};
+use crate::{Error, now_ms, observe, store};
 
 /// How often the cluster is listed while a package waits for something, and otherwise. No event tells of room that others
 /// have freed, or of a volume that an agent has deleted.
@@ -49,7 +50,7 @@ pub(super) struct Engine {
     /// The steps for which offers have been requested.
     requested: Vec<Step>,
     /// The demand that went with them.
-    stated: Shapes,
+    stated: Requests,
     /// When the agents and volumes were listed, and how long that took; `None` if they may have changed.
     listed_ms: Option<(u64, u64)>,
     must_reload: bool,
@@ -80,7 +81,7 @@ impl Engine {
             offers: Vec::new(),
             changes: Vec::new(),
             requested: Vec::new(),
-            stated: Shapes::new(),
+            stated: Requests::default(),
             listed_ms: None,
             must_reload: false,
             must_isolate: false,
@@ -88,7 +89,7 @@ impl Engine {
             nonce: 0,
         };
         engine.reload().await?;
-        tasks.iter().for_each(|view| engine.report(view, observe::task_state(&view.status)));
+        tasks.iter().for_each(|view| engine.report(view, task_state(&view.status)));
         // Without the agents, the first readers would be told that all of them are gone.
         engine.list().await?;
         engine.publish();
@@ -119,7 +120,7 @@ impl Engine {
 
     fn take(&mut self, message: Message) {
         match message {
-            Message::Task(view) => self.report(&view, observe::task_state(&view.status)),
+            Message::Task(view) => self.report(&view, task_state(&view.status)),
             Message::Gone(view) => {
                 let message = "the cluster no longer has this task".to_owned();
                 self.report(&view, TaskState::Ended { message, image_failed: false });
@@ -130,9 +131,7 @@ impl Engine {
             }
             Message::Offers(offers) => {
                 // An offer for a pod that lacked room means that there is room now, which preemption keeps only briefly.
-                if offers
-                    .iter()
-                    .any(|offer| self.stated.get(offer.role.as_str()).is_some_and(Option::is_some))
+                if offers.iter().any(|offer| self.stated.roles.get(&offer.role).is_some_and(Option::is_some))
                 {
                     self.listed_ms = None;
                 }
@@ -151,7 +150,7 @@ impl Engine {
             // The cause may be its agent or its volume.
             self.listed_ms = None;
         }
-        self.state.actual.report(name, view.agent.0, state, now_ms());
+        self.state.actual.report(name, view.agent, state, now_ms());
     }
 
     fn next_list_ms(&self) -> u64 {
@@ -162,9 +161,9 @@ impl Engine {
     async fn list(&mut self) -> Result<(), proffer_client::admin::Error> {
         let began = Instant::now();
         if !self.state.installations.is_empty() || !self.changes.is_empty() {
-            let listing = agents::list(&self.admin).await?;
-            self.origins.observe(&self.handle, &self.state.installations, &listing.volumes).await?;
-            self.state.actual.observe(observe::agents(&listing), observe::volumes(&listing), now_ms());
+            let (cluster, volumes) = observe::list(&self.admin).await?;
+            self.origins.observe(&self.handle, &self.state.installations, &volumes).await?;
+            self.state.actual.observe(cluster, now_ms());
         }
         self.listed_ms = Some((now_ms(), began.elapsed().as_millis() as u64));
         Ok(())
@@ -218,11 +217,10 @@ impl Engine {
         let all = Vec::from_iter(self.state.installations.values().map(decide));
         self.is_waiting = all.iter().any(Actions::is_waiting);
         let (wake_ms, mut steps) = (all.iter().filter_map(|actions| actions.wake_ms).min(), Vec::new());
-        let mut shapes = Shapes::new();
+        let mut requests = Requests::default();
         for (installation, actions) in self.state.installations.values().zip(&all) {
             if !actions.lacking.is_empty() {
-                let role = shapes.entry(installation.role.to_string()).or_default();
-                role.get_or_insert_default().extend(actions.lacking.iter().cloned());
+                requests.add(&Role::new(&installation.role)?, Some(&actions.lacking));
             }
         }
         for mut actions in all {
@@ -230,7 +228,7 @@ impl Engine {
             self.perform(actions).await?;
         }
         let has_accepted = self.respond(&steps).await?;
-        self.request(steps, shapes);
+        self.request(steps, requests);
         Ok(if has_accepted { now } else { wake_ms.unwrap_or(u64::MAX).min(self.next_list_ms()) })
     }
 
@@ -280,12 +278,11 @@ impl Engine {
             }
         }
         for (agent, claim, amount) in actions.unreserve {
-            let name: VolumeName = claim.parse()?;
-            let (amount, labels) = (amount.into(), observe::labels(name.name()));
-            let result = self.admin.unreserve(AgentId(agent), name.role(), &amount, labels).await;
+            let holder = holder(&claim);
+            let result = self.admin.unreserve(agent, &holder.role, &amount.into(), holder.labels()).await;
             self.operated(&claim, result.map_err(|error| error.to_string()));
         }
-        for (agent_id, name) in actions.destroy {
+        for (AgentId(agent_id), name) in actions.destroy {
             info!(volume = name, "destroying a volume of a package");
             let result =
                 self.admin.order(DestroyVolumeRequest { call: None, name: name.clone(), agent_id }).await;
@@ -301,9 +298,9 @@ impl Engine {
 
     /// Performs the steps whose agents have been offered, and declines the other offers. Returns whether it performed any.
     async fn respond(&mut self, steps: &[Step]) -> anyhow::Result<bool> {
-        let mut groups: BTreeMap<(u64, String), Vec<Offer>> = BTreeMap::new();
+        let mut groups: BTreeMap<(AgentId, Role), Vec<Offer>> = BTreeMap::new();
         for offer in self.offers.drain(..) {
-            groups.entry((offer.agent.0, offer.role.to_string())).or_default().push(offer);
+            groups.entry((offer.agent, offer.role.clone())).or_default().push(offer);
         }
         let (mut has_accepted, mut useless, mut incomplete) = (false, Vec::new(), Vec::new());
         for ((agent, offered_role), offers) in groups {
@@ -370,21 +367,32 @@ impl Engine {
     }
 
     /// Asks for the offers that `steps` need. This follows the declines, whose filters it may have to clear.
-    fn request(&mut self, steps: Vec<Step>, mut shapes: Shapes) {
+    fn request(&mut self, steps: Vec<Step>, mut requests: Requests) {
         // A step needs particular ports and reservations, so its role gets whole offers.
-        shapes.extend(steps.iter().map(|step| (role(step).to_owned(), None)));
-        if steps != self.requested || shapes != self.stated {
-            let new = steps.iter().filter(|step| !self.requested.contains(step));
-            let demand =
-                Demand { revive: new.map(|it| role(it).to_owned()).collect(), shapes: shapes.clone() };
-            drop(self.outcomes.send(Outcome::Packages(demand)));
-            (self.requested, self.stated) = (steps, shapes);
+        steps.iter().for_each(|step| requests.add(&role(step), None));
+        if steps != self.requested || requests != self.stated {
+            let revive = steps.iter().filter(|step| !self.requested.contains(step)).map(role).collect();
+            drop(self.outcomes.send(Outcome::Packages(Requests { revive, ..requests.clone() })));
+            (self.requested, self.stated) = (steps, requests);
         }
     }
 }
 
-fn role(step: &Step) -> &str {
-    step.claim.rsplit_once('/').map_or("", |(role, _)| role)
+fn role(step: &Step) -> Role {
+    holder(&step.claim).role
+}
+
+fn task_state(status: &Status) -> TaskState {
+    match status.state {
+        state if state.is_terminal() => TaskState::Ended {
+            message: crate::tasks::cause(status),
+            image_failed: status.reason == Reason::ImageFailed,
+        },
+        State::Running => TaskState::Running { ready: status.ready, image: status.image.map(|it| hex(&it)) },
+        State::Killing => TaskState::Killing,
+        State::Unreachable => TaskState::Unreachable,
+        _ => TaskState::Starting,
+    }
 }
 
 async fn run_hook(handle: Handle, Hook { id, argv, timeout_ms }: Hook) -> (HookId, Result<(), String>) {

@@ -5,18 +5,18 @@
 //! never compete for an offer.
 
 mod engine;
-mod observe;
 mod offers;
 mod secrets;
 mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_client::roles::RoleRow;
 use proffer_client::{AdminClient, Handle, Offer, TaskView};
+use proffer_cluster::Requests;
 use proffer_packages::plan::{Actual, Installation, TaskName};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use crate::Error;
 use crate::active::Outcome;
@@ -30,8 +30,7 @@ pub(crate) struct Snapshot {
     pub(crate) actual: Actual,
 }
 
-/// Computes the installation to store, if any, and how to tell its author the result.
-type Change = Box<dyn FnOnce(&Snapshot, u64) -> (Option<Installation>, crate::handle::Reply) + Send>;
+type Change = crate::handle::Change<Snapshot, Installation>;
 
 enum Message {
     Task(Box<TaskView>),
@@ -41,15 +40,6 @@ enum Message {
     Synced,
     Offers(Vec<Offer>),
     Change(Change),
-}
-
-/// The roles in which packages want offers.
-#[derive(Debug, Default)]
-pub(crate) struct Demand {
-    /// Declined offers may have become useful in these.
-    revive: BTreeSet<String>,
-    /// Has each of them.
-    shapes: crate::demand::Shapes,
 }
 
 /// Reads and changes packages during one term. Cheap to clone.
@@ -71,14 +61,7 @@ impl Packages {
         &self,
         change: impl FnOnce(&Snapshot, u64) -> Result<(Option<Installation>, T), E> + Send + 'static,
     ) -> Result<Result<T, E>, Error> {
-        let (sender, receiver) = oneshot::channel();
-        let run: Change = Box::new(move |snapshot: &Snapshot, now: u64| {
-            let (installation, result) = match change(snapshot, now) {
-                Ok((installation, value)) => (installation, Ok(value)),
-                Err(error) => (None, Err(error)),
-            };
-            (installation, Box::new(move |stored| drop(sender.send(stored.map(|()| result)))))
-        });
+        let (run, receiver) = crate::handle::deferred(change);
         self.send(Message::Change(run));
         receiver.await.map_err(|_| Error::NotActive)?
     }
@@ -98,7 +81,7 @@ impl Packages {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) packages: Packages,
-    demand: Demand,
+    pub(crate) requests: Requests,
 }
 
 impl Link {
@@ -114,7 +97,7 @@ impl Link {
             engine::Engine::load(handle, admin.clone(), tasks, budget, outcomes).await?;
         let (messages, inbox) = mpsc::unbounded_channel();
         Ok((
-            Self { packages: Packages { snapshots, messages, admin }, demand: Demand::default() },
+            Self { packages: Packages { snapshots, messages, admin }, requests: Requests::default() },
             engine.run(inbox),
         ))
     }
@@ -131,21 +114,12 @@ impl Link {
         gone.iter().for_each(|view| self.packages.send(Message::Gone(Box::new(view.clone()))));
     }
 
-    pub(crate) fn on_demand(&mut self, Demand { revive, shapes }: Demand) {
-        self.demand.shapes = shapes;
-        self.demand.revive.extend(revive);
-    }
-
-    pub(crate) fn shapes(&self) -> &crate::demand::Shapes {
-        &self.demand.shapes
-    }
-
-    /// Adds the packages' roles to a plan, and takes the offers in those roles.
-    pub(crate) fn after_plan(&mut self, plan: &mut proffer_deployments::Plan, held: &mut Vec<Offer>) {
-        plan.roles.extend(self.demand.shapes.keys().cloned());
-        plan.revive.append(&mut self.demand.revive);
+    /// Adds the packages' requests to those of the services, and takes the offers in their roles.
+    pub(crate) fn after_plan(&mut self, requests: &mut Requests, held: &mut Vec<Offer>) {
+        self.requests.roles.iter().for_each(|(role, shapes)| requests.add(role, shapes.as_deref()));
+        requests.revive.append(&mut self.requests.revive);
         let offers =
-            Vec::from_iter(held.extract_if(.., |offer| self.demand.shapes.contains_key(offer.role.as_str())));
+            Vec::from_iter(held.extract_if(.., |offer| self.requests.roles.contains_key(&offer.role)));
         if !offers.is_empty() {
             self.packages.send(Message::Offers(offers));
         }

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proffer_client::{Conversion, Labels, Launch, NewVolume, Offer, Plan, VolumeName};
-use proffer_packages::plan::{Operation, Step};
-use proffer_types::{Attribution, Quantities, Resources, TaskId, TaskLaunch};
+use proffer_client::{Conversion, Launch, Offer, Plan, VolumeName};
+use proffer_packages::plan::{Operation, Step, holder};
+use proffer_types::resources::ScalarKind;
+use proffer_types::{Resources, TaskId, TaskLaunch};
 
-use super::observe::labels;
+use crate::stock::Stock;
 
 /// Operations on the offers of one agent in one role.
 pub(super) struct Draft {
     pub(super) plan: Plan,
-    /// What the operations have left.
-    offered: Resources,
+    stock: Stock,
 }
 
 impl Draft {
@@ -21,30 +21,27 @@ impl Draft {
         let offered = offers.iter().try_fold(Resources::new(), |sum, it| sum.checked_add(&it.resources));
         Self {
             plan: Plan::new(offers.iter().map(|offer| offer.id).collect()),
-            offered: offered.unwrap_or_default(),
+            stock: Stock { role: offers[0].role.clone(), free: offered.unwrap_or_default() },
         }
     }
 
     /// Adds the operations of `step`; `None` if the offers lack something for it.
     pub(super) fn add(&mut self, step: &Step) -> Option<()> {
         let name: VolumeName = step.claim.parse().ok()?;
-        let (labels, steps) = (labels(name.name()), &mut self.plan.steps);
-        let disk = |bytes| Quantities::scalars(0, 0, bytes, 0);
+        let (labels, steps) = (holder(&step.claim).labels(), &mut self.plan.steps);
+        let mut left = self.stock.clone();
         match &step.operation {
             Operation::Reserve { amount, create } => {
-                let all = amount.saturating_add(&disk(create.unwrap_or(0)));
-                self.offered = self.offered.checked_sub(&all.into()).ok()?;
-                if !amount.is_empty() {
-                    steps.push(Conversion::Reserve { resources: amount.clone().into(), labels }.into());
-                }
-                if let Some(bytes) = *create {
-                    let volume = NewVolume { name, bytes, shared: false, labels: Labels::new() };
-                    steps.push(Conversion::Create { volume, from: Attribution::unreserved() }.into());
-                }
+                let resources = amount.clone().into();
+                left.free.sub(&resources).ok()?;
+                let create = create.as_ref().map(|volume| left.create(volume)).transpose().ok()?;
+                let reserve = (!amount.is_empty()).then_some(Conversion::Reserve { resources, labels });
+                steps.extend(reserve.into_iter().chain(create).map(Into::into));
             }
             Operation::Grow(bytes) => {
-                let more = disk(*bytes).without(&self.offered.volume(&name)?.quantities);
-                self.offered = self.offered.checked_sub(&more.into()).ok()?;
+                let volume = left.free.volume(&name)?;
+                let more = bytes.saturating_sub(volume.quantities.scalar(ScalarKind::Disk));
+                left.free.sub(&Resources::extra_disk(volume.attribution.disk_name(), more)).ok()?;
                 steps.push(Conversion::Grow { name, bytes: *bytes }.into());
             }
             Operation::Launch(launch) => {
@@ -55,7 +52,7 @@ impl Draft {
                 spec.container
                     .persistent
                     .iter()
-                    .try_for_each(|mount| self.offered.volume(&mount.volume).map(drop))?;
+                    .try_for_each(|mount| left.free.volume(&mount.volume).map(drop))?;
                 let prefix = if launch.task.is_pull() { "pull." } else { "" };
                 let task = TaskLaunch {
                     task_id: TaskId::new(&launch.task.to_string()).ok()?,
@@ -63,10 +60,11 @@ impl Draft {
                     env: BTreeMap::new(),
                     array: None,
                 };
-                self.offered = self.offered.checked_sub(&spec.resources).ok()?;
+                left.free.sub(&spec.resources).ok()?;
                 steps.push(Launch { spec: Arc::new(spec), tasks: vec![task] }.into());
             }
         }
+        self.stock = left;
         Some(())
     }
 }

@@ -3,78 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use proffer_cluster::{Agent, AgentId, Cluster, Volume};
 use proffer_marathon::{Claim, PathId, Version};
 
 use crate::ids::scramble;
 use crate::volumes::{Volumes, by_owner};
 use crate::{
-    Chore, Failure, Instance, InstanceId, OfferStats, Owner, Plan, Pools, Report, Route, State, Stop,
-    Storage, Task, TaskId, Volume,
+    Chore, Failure, Instance, InstanceId, OfferStats, Owner, Plan, Report, Route, State, Stop, Task,
 };
-
-/// The number of an agent's id.
-pub type AgentId = u64;
-
-/// An agent.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Agent {
-    /// Its id.
-    pub id: AgentId,
-    /// Its host name.
-    pub host: String,
-    /// Its advertised address.
-    pub address: String,
-    /// Its attributes, as text.
-    pub attributes: BTreeMap<String, String>,
-    /// All its resources.
-    pub total: Pools,
-    /// What no task of any framework uses.
-    pub free: Pools,
-    /// Its extra disks and idle reservations, which `free` does not include.
-    pub storage: Storage,
-    /// Whether the masters have lost contact with it.
-    pub unreachable: bool,
-    /// Whether its instances are to be moved away.
-    pub draining: bool,
-    /// Whether it takes no new tasks, but keeps those that it has.
-    pub closed: bool,
-    /// Its features, if they are known.
-    pub features: Option<BTreeSet<String>>,
-}
-
-impl Agent {
-    /// Why it cannot start tasks, such as a full disk. It then advertises only the resources that its tasks hold.
-    pub fn problem(&self) -> Option<&str> {
-        self.attributes.get("cannot_start_tasks").map(String::as_str)
-    }
-
-    /// Whether the agent's value passes a constraint. A task's `host` is an address, and tools copy it into constraints.
-    pub(crate) fn passes(&self, constraint: &proffer_marathon::Constraint) -> bool {
-        let by_value = constraint.allows(self.value(constraint.field()));
-        let is_numeric =
-            constraint.value().is_some_and(|value| value.starts_with(|c: char| c.is_ascii_digit()));
-        if constraint.field() != "@hostname" || !is_numeric {
-            return by_value;
-        }
-        let by_address = constraint.allows(Some(&self.address));
-        if constraint.operator() == proffer_marathon::Operator::Unlike {
-            by_value && by_address
-        } else {
-            by_value || by_address
-        }
-    }
-
-    /// The value that a constraint on `field` compares.
-    pub(crate) fn value(&self, field: &str) -> Option<&str> {
-        match field {
-            "@hostname" => Some(&self.host),
-            "@region" | "@zone" => self.attributes.get(&field[1..]).map(String::as_str),
-            _ => self.attributes.get(field).map(String::as_str),
-        }
-    }
-}
-
-pub(crate) type Agents = BTreeMap<AgentId, Arc<Agent>>;
 
 /// A configuration that waits for offers.
 #[derive(Clone, Debug, Default)]
@@ -90,10 +26,10 @@ pub(crate) struct Waiting {
 #[derive(Clone, Debug, Default)]
 pub struct Actual {
     instances: BTreeMap<PathId, Arc<BTreeMap<u128, Arc<Instance>>>>,
-    pub(crate) agents: Arc<Agents>,
+    pub(crate) cluster: Cluster,
     pub(crate) draining: BTreeSet<AgentId>,
-    /// The agents that have idle reservations.
-    pub(crate) reserving: BTreeSet<AgentId>,
+    /// The reservations of instances that have no task.
+    pub(crate) idle: Arc<Vec<(Owner, AgentId)>>,
     volumes: Arc<Volumes>,
     /// Those of the last plan.
     pub(crate) chores: BTreeSet<Chore>,
@@ -176,18 +112,6 @@ impl Actual {
         }
     }
 
-    /// Removes the tasks that a new snapshot does not have.
-    pub fn retain_tasks(&mut self, keep: impl Fn(&TaskId) -> bool) {
-        let stale = self.all_instances().filter(|it| !it.tasks.iter().all(|task| keep(&task.id)));
-        for id in stale.map(|instance| instance.id.clone()).collect::<Vec<_>>() {
-            let Some(instance) = self.instance_mut(&id) else { continue };
-            instance.tasks.retain(|task| keep(&task.id));
-            if instance.tasks.iter().all(|task| task.state.is_terminal()) {
-                self.forget(&id);
-            }
-        }
-    }
-
     /// Makes the next plan kill an instance again, after the call has failed.
     pub fn retry_kill(&mut self, id: &InstanceId) {
         if let Some(instance) = self.instance_mut(id).filter(|instance| instance.stop.is_some()) {
@@ -238,46 +162,33 @@ impl Actual {
         }
     }
 
-    /// Adds or replaces an agent.
+    /// Takes a new picture of the cluster. Returns whether anything has changed.
+    pub fn observe(&mut self, cluster: Cluster) -> bool {
+        if cluster == self.cluster {
+            return false;
+        }
+        self.draining = cluster.agents().filter(|agent| agent.draining).map(|agent| agent.id).collect();
+        let idle = cluster.agents().flat_map(|agent| {
+            agent.storage.reserved.keys().filter_map(|holder| Some((Owner::of(holder)?, agent.id)))
+        });
+        (self.idle, self.volumes) = (Arc::new(idle.collect()), Arc::new(by_owner(&cluster)));
+        self.cluster = cluster;
+        true
+    }
+
+    /// Takes what an offer shows of an agent, ahead of the next picture. Its reservations must be unchanged.
     pub fn set_agent(&mut self, agent: Agent) {
-        if self.agent(agent.id).is_some_and(|known| **known == agent) {
-            return;
-        }
-        let reserves = !agent.storage.reserved.is_empty();
-        for (set, is_member) in [(&mut self.draining, agent.draining), (&mut self.reserving, reserves)] {
-            _ = if is_member { set.insert(agent.id) } else { set.remove(&agent.id) };
-        }
-        Arc::make_mut(&mut self.agents).insert(agent.id, Arc::new(agent));
-    }
-
-    /// Removes an agent. Its instances stay until their statuses arrive.
-    pub fn remove_agent(&mut self, id: AgentId) {
-        self.draining.remove(&id);
-        self.reserving.remove(&id);
-        Arc::make_mut(&mut self.agents).remove(&id);
-    }
-
-    /// Takes the list of all volumes. Returns whether those of services have changed.
-    pub fn set_volumes(&mut self, all: impl IntoIterator<Item = Volume>) -> bool {
-        let volumes = Arc::new(by_owner(all));
-        std::mem::replace(&mut self.volumes, volumes) != self.volumes
+        _ = if agent.draining { self.draining.insert(agent.id) } else { self.draining.remove(&agent.id) };
+        self.cluster.set_agent(agent);
     }
 
     /// The volumes of a service in all roles, whether or not it exists.
     pub fn volumes<'a>(&'a self, id: &PathId) -> impl Iterator<Item = (&'a Owner, &'a Volume)> + use<'a> {
-        let (id, first) = (id.clone(), Owner { service: id.clone(), role: String::new(), number: 0 });
-        let own = self.volumes.range(first..).take_while(move |(owner, _)| owner.service == id);
-        own.flat_map(|(owner, volumes)| volumes.iter().map(move |volume| (owner, volume)))
+        self.volumes.get(id).into_iter().flatten().map(|(owner, volume)| (owner, volume))
     }
 
     pub(crate) fn volume(&self, owner: &Owner, claim: Claim) -> Option<&Volume> {
-        let name = owner.volume(claim);
-        self.volumes.get(owner)?.iter().find(|volume| volume.name == name)
-    }
-
-    /// Whether offers of an agent can be expected.
-    pub(crate) fn takes_tasks(&self, id: AgentId) -> bool {
-        self.agent(id).is_some_and(|agent| !(agent.unreachable || agent.draining || agent.closed))
+        self.cluster.volumes.get(&owner.volume(claim))
     }
 
     /// Records the features that an agent needs to run a configuration.
@@ -292,13 +203,13 @@ impl Actual {
     }
 
     /// An agent by id.
-    pub fn agent(&self, id: AgentId) -> Option<&Arc<Agent>> {
-        self.agents.get(&id)
+    pub fn agent(&self, id: AgentId) -> Option<&Agent> {
+        self.cluster.agent(id)
     }
 
     /// All agents.
-    pub fn agents(&self) -> impl Iterator<Item = &Arc<Agent>> {
-        self.agents.values()
+    pub fn agents(&self) -> impl Iterator<Item = &Agent> {
+        self.cluster.agents()
     }
 
     /// The services that have instances.
@@ -333,10 +244,5 @@ impl Actual {
     pub(crate) fn next_entropy(&mut self) -> u128 {
         self.entropy = self.entropy.wrapping_add(1);
         scramble(self.entropy)
-    }
-
-    /// The host name of an agent, for messages.
-    pub(crate) fn host(&self, id: AgentId) -> &str {
-        self.agent(id).map_or("an unknown agent", |agent| &agent.host)
     }
 }

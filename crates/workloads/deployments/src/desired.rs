@@ -69,6 +69,7 @@ pub(crate) struct Failures {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Suspect {
     config: Version,
+    #[serde(with = "proffer_cluster::stored::AgentNumber")]
     agent: AgentId,
     failures: u32,
     at_ms: u64,

@@ -7,7 +7,7 @@ use crate::assess::{Assessment, Member, Mode, assess, blockers, min_healthy_ms};
 use crate::changes::some_of;
 use crate::instance::Fitness;
 use crate::resident::Vacancy;
-use crate::shortfall::{ever_fits, survey};
+use crate::shortfall::{ever_fits, lower_floor, survey};
 use crate::{Action, Actual, AgentId, Desired, Route, Want};
 
 /// Explains why a service is waiting. The cause is `None` if it is at its target or does not exist.
@@ -163,7 +163,7 @@ impl<'a> Explainer<'a> {
             Some(format!("{} ({failures} times)", self.actual.agent(*id)?.host))
         };
         let hosts: Vec<String> = avoided.iter().filter_map(named).collect();
-        (!hosts.is_empty() && hosts.len() < self.actual.agents.len())
+        (!hosts.is_empty() && hosts.len() < self.actual.cluster.agents.len())
             .then(|| format!("Instances have failed on {}, so other agents are preferred.", some_of(&hosts)))
     }
 
@@ -172,9 +172,12 @@ impl<'a> Explainer<'a> {
         let matching = self.service.members.iter().filter(|member| which(member));
         let first = matching.min_by_key(|member| member.instance.changed_ms())?;
         let subject = match self.service.count(which) {
-            1 => format!("The instance on {} is", self.actual.host(first.instance.agent)),
+            1 => format!("The instance on {} is", self.actual.cluster.host(first.instance.agent)),
             count => {
-                format!("{count} instances, such as one on {}, are", self.actual.host(first.instance.agent))
+                format!(
+                    "{count} instances, such as one on {}, are",
+                    self.actual.cluster.host(first.instance.agent)
+                )
             }
         };
         Some((subject, first))
@@ -241,7 +244,7 @@ impl<'a> Explainer<'a> {
             }
         };
         if let Some(Vacancy { number, home: Some(home) }) = want.vacancies.first() {
-            let (agents, host) = (misses.listed().0, actual.host(*home));
+            let (agents, host) = (misses.listed().0, actual.cluster.host(*home));
             let short = agents.first().map(|it| it.short.join("; ")).unwrap_or_default();
             let message =
                 format!("Instance {number} does not fit on {host}, which has its volumes ({short}).");
@@ -256,7 +259,7 @@ impl<'a> Explainer<'a> {
                 " {subject} kept running until there is a replacement or the drain's deadline passes."
             );
         }
-        let help = match misses.lower_floor(self.desired, self.service) {
+        let help = match lower_floor(&misses, spec, self.desired, self.service) {
             Some(lower) => format!("{}, or {lower}", misses.would_help()),
             None => misses.would_help(),
         };

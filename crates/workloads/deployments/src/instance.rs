@@ -1,61 +1,10 @@
 //! An instance and its tasks, as the masters report them.
 
+use proffer_cluster::stored::{AgentNumber, StateName};
 use proffer_marathon::Spec;
 use serde::{Deserialize, Serialize};
 
-use crate::{AgentId, InstanceId, TaskId};
-
-/// A task's state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum State {
-    /// Launched, but not started.
-    Staging,
-    /// The agent is setting it up.
-    Starting,
-    /// Its process runs.
-    Running,
-    /// It is being killed.
-    Killing,
-    /// Its agent is out of contact.
-    Unreachable,
-    /// It exited with code 0.
-    Finished,
-    /// It exited in another way, or could not be started.
-    Failed,
-    /// It was killed.
-    Killed,
-    /// Its launch is invalid.
-    Error,
-    /// It never started, for a temporary reason.
-    Dropped,
-    /// Its agent was removed.
-    Gone,
-}
-
-impl State {
-    /// Marathon's name without `TASK_`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Staging => "STAGING",
-            Self::Starting => "STARTING",
-            Self::Running => "RUNNING",
-            Self::Killing => "KILLING",
-            Self::Unreachable => "UNREACHABLE",
-            Self::Finished => "FINISHED",
-            Self::Failed => "FAILED",
-            Self::Killed => "KILLED",
-            Self::Error => "ERROR",
-            Self::Dropped => "DROPPED",
-            Self::Gone => "GONE",
-        }
-    }
-
-    /// Whether the state is final.
-    pub fn is_terminal(self) -> bool {
-        !matches!(self, Self::Staging | Self::Starting | Self::Running | Self::Killing | Self::Unreachable)
-    }
-}
+use crate::{AgentId, InstanceId, State, TaskId};
 
 /// A task's status, from an update or a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -318,10 +267,12 @@ pub struct Failure {
     /// The task that ended it.
     pub task: TaskId,
     /// Its agent.
+    #[serde(with = "AgentNumber")]
     pub agent: AgentId,
     /// The agent's host name.
     pub host: String,
     /// The task's terminal state.
+    #[serde(with = "StateName")]
     pub state: State,
     /// Why it ended.
     pub message: String,

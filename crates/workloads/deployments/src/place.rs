@@ -4,13 +4,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
+use proffer_cluster::{Accepts, Cluster, Fit, Usable, quantities, scalars};
 use proffer_marathon::{Resources, Service, Spec};
+use proffer_types::Role;
 
-use crate::actual::Agents;
-use crate::fit::Fit;
 use crate::reserve::{Room, room};
 use crate::resident::Vacancy;
-use crate::resources::{Usable, scalars, take, take_port};
 use crate::{
     Actual, Agent, AgentId, Binding, Instance, InstanceId, Owner, PUBLIC_ROLE, Pools, Rejection, Route,
     Storage, Task, TaskId, Want,
@@ -29,7 +28,7 @@ pub struct Offer {
     /// The agent.
     pub agent: AgentId,
     /// The role that tasks launched on it have.
-    pub role: String,
+    pub role: Role,
     /// The resources.
     pub resources: Pools,
     /// Extra disks and the reservations of instances, which `resources` does not include.
@@ -70,16 +69,16 @@ pub struct TaskLaunch {
 /// Agents on which the configuration has failed repeatedly come last. Of the others, those without an instance of another
 /// configuration come first, then those with the fewest instances of the service.
 pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) -> Vec<Launch> {
-    let agents = actual.agents.clone();
+    let cluster = actual.cluster.clone();
     let slot = |(index, offer): (usize, &Offer)| {
-        let agent = &**agents.get(&offer.agent)?;
+        let agent = cluster.agent(offer.agent)?;
         let (free, storage) = (offer.resources.clone(), offer.storage.clone());
         Some(Slot { index, offer: Arc::new(offer.clone()), agent, free, storage })
     };
     let mut placer =
         Placer { slots: offers.iter().enumerate().filter_map(slot).collect(), next: 0, launches: Vec::new() };
     if !placer.slots.is_empty() {
-        wants.iter().for_each(|want| placer.place(want, &agents, actual, now));
+        wants.iter().for_each(|want| placer.place(want, &cluster, actual, now));
     }
     placer.launches
 }
@@ -96,13 +95,14 @@ impl Slot<'_> {
     /// Removes the first of `vacancies` that fits: one whose volumes are in the offer, or else a new one.
     fn house(
         &self,
+        spec: &Spec,
         fit: &Fit,
         actual: &Actual,
         vacancies: &mut Vec<Vacancy>,
     ) -> Result<Room, Vec<Rejection>> {
         let is_here = |vacancy: &Vacancy| {
-            let owner = Owner::new(fit.spec, vacancy.number);
-            let mut own = fit.spec.claims().filter_map(|claim| actual.volume(&owner, claim));
+            let owner = Owner::new(spec, vacancy.number);
+            let mut own = spec.claims().filter_map(|claim| actual.volume(&owner, claim));
             own.all(|volume| self.offer.volumes.contains(&volume.name))
         };
         let here = (0..vacancies.len())
@@ -110,7 +110,7 @@ impl Slot<'_> {
         let new = vacancies.iter().position(|vacancy| vacancy.home.is_none());
         let mut reasons = vec![Rejection::NoCorrespondingReservationFound];
         for at in here.chain(new).collect::<Vec<_>>() {
-            match room(fit, actual, vacancies[at], self.agent, (&self.free, &self.storage)) {
+            match room(spec, fit, actual, vacancies[at], self.agent, (&self.free, &self.storage)) {
                 Ok(room) => {
                     vacancies.remove(at);
                     return Ok(room);
@@ -130,10 +130,10 @@ struct Placer<'a> {
 }
 
 impl<'a> Placer<'a> {
-    fn place(&mut self, want: &Want, agents: &'a Agents, actual: &mut Actual, now: u64) {
+    fn place(&mut self, want: &Want, cluster: &'a Cluster, actual: &mut Actual, now: u64) {
         let spec = &want.service.spec;
         let features = actual.needs(spec.id(), want.service.last_config_change_at).to_vec();
-        let mut fit = Fit::new(spec, &features, agents, &want.placed);
+        let mut fit = Fit::of(spec, &features).among(spec.instances(), cluster, &want.placed);
         let others: BTreeSet<AgentId> = want.others.iter().copied().collect();
         let mut loads: BTreeMap<AgentId, u32> = BTreeMap::new();
         want.placed.iter().for_each(|agent| *loads.entry(*agent).or_default() += 1);
@@ -166,16 +166,17 @@ impl<'a> Placer<'a> {
                 ranked.push(Reverse((actual_rank, turn)));
                 continue;
             }
-            let is_better = |agent: &Arc<Agent>| {
+            let is_better = |agent: &Agent| {
                 failures(agent) < rank.0
                     && !offered.contains(&agent.id)
                     && fit.lacks(agent, &agent.free).is_empty()
             };
-            if rank.0 > 0 && is_patient && agents.values().any(is_better) {
+            if rank.0 > 0 && is_patient && cluster.agents().any(is_better) {
                 break;
             }
-            let public = slot.offer.role == public_role && slot.offer.resources.contains_key(PUBLIC_ROLE);
-            let own = slot.offer.role == spec.role();
+            let public =
+                slot.offer.role.as_str() == public_role && slot.offer.resources.keys().any(Role::is_public);
+            let own = slot.offer.role.as_str() == spec.role();
             if !own && !public {
                 // The same resources are offered in the service's own role.
                 continue;
@@ -186,7 +187,7 @@ impl<'a> Placer<'a> {
                 let shorts = fit.lacks(slot.agent, &slot.free);
                 if shorts.is_empty() { Ok(None) } else { Err(Rejection::all_of(&shorts)) }
             } else {
-                slot.house(&fit, actual, &mut vacancies).map(Some)
+                slot.house(spec, &fit, actual, &mut vacancies).map(Some)
             };
             let resident = match found {
                 Ok(resident) => resident,
@@ -234,7 +235,7 @@ fn launch(
     actual: &mut Actual,
     now: u64,
 ) -> Launch {
-    let spec = &service.spec;
+    let (spec, accepts) = (&service.spec, Accepts::from(&service.spec));
     let mut instance =
         InstanceId::new(spec.id().clone(), service.last_config_change_at, actual.next_entropy());
     let (mut binding, mut former) = (None, Vec::new());
@@ -259,7 +260,7 @@ fn launch(
     let mut tasks = Vec::new();
     for (container, wanted) in containers {
         let mut resources = Pools::new();
-        take(spec, &mut slot.free, scalars(wanted), &mut resources);
+        accepts.take(&mut slot.free, quantities(scalars(wanted)), &mut resources);
         let id = TaskId { instance: instance.clone(), container, attempt: 1 };
         tasks.push(TaskLaunch { id, ports: Vec::new(), resources });
     }
@@ -267,21 +268,21 @@ fn launch(
     // Fixed ports first, so that none is given away as a dynamic one.
     let (mut held, mut dynamic) = (Pools::new(), BTreeSet::new());
     for port in ports.iter().filter(|port| port.host_port != 0) {
-        take_port(spec, &mut slot.free, port.host_port, &mut held);
+        accepts.take_port(&mut slot.free, port.host_port, &mut held);
     }
     for _ in ports.iter().filter(|port| port.host_port == 0) {
-        let usable = Usable(spec, &slot.free);
+        let usable = Usable(accepts, &slot.free);
         let number = (former.iter().copied().find(|port| usable.has_port(*port)))
             .or_else(|| usable.pick_port(actual.next_entropy() as u64))
             .expect("the ports were counted");
-        take_port(spec, &mut slot.free, number, &mut held);
+        accepts.take_port(&mut slot.free, number, &mut held);
         dynamic.insert(number);
     }
     // In ascending order, so that each container of a resident pod gets the same ports again.
     for port in ports {
         let number = if port.host_port == 0 { dynamic.pop_first().unwrap_or(0) } else { port.host_port };
         let task = &mut tasks[port.container];
-        take_port(spec, &mut held, number, &mut task.resources);
+        accepts.take_port(&mut held, number, &mut task.resources);
         task.ports.push(number);
     }
     actual.insert(Instance {

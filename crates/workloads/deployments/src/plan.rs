@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use proffer_cluster::Fit;
 use proffer_marathon::{PathId, Service, Version};
+use proffer_types::Role;
 
 use crate::assess::{Assessment, Mode, assess, deadline_ms};
 use crate::desired::Mark;
@@ -33,11 +35,20 @@ impl Want {
         (self.service.id().clone(), self.service.last_config_change_at)
     }
 
+    /// What its next instance needs.
+    pub(crate) fn fit<'a>(&'a self, actual: &'a Actual) -> Fit<'a> {
+        let spec = &self.service.spec;
+        let features = actual.needs(spec.id(), self.service.last_config_change_at);
+        Fit::of(spec, features).among(spec.instances(), &actual.cluster, &self.placed)
+    }
+
     /// The roles whose offers it can use.
-    pub(crate) fn roles(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn roles(&self) -> impl Iterator<Item = Role> {
         let spec = &self.service.spec;
         let own = self.own_role().map(str::to_owned);
-        own.into_iter().chain(spec.accepts(PUBLIC_ROLE).then(|| crate::public_role(spec)))
+        own.into_iter()
+            .chain(spec.accepts(PUBLIC_ROLE).then(|| crate::public_role(spec)))
+            .filter_map(|role| Role::new(&role).ok())
     }
 
     /// The service's role, unless it runs only on public agents.
@@ -61,9 +72,9 @@ pub struct Plan {
     /// What to destroy and unreserve when it is offered.
     pub chores: BTreeSet<Chore>,
     /// The roles in which offers are wanted.
-    pub roles: BTreeSet<String>,
+    pub roles: BTreeSet<Role>,
     /// The roles in which declined offers may have become useful.
-    pub revive: BTreeSet<String>,
+    pub revive: BTreeSet<Role>,
     /// When to plan again if nothing happens.
     pub wake_ms: Option<u64>,
 }
@@ -80,11 +91,10 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
         overdue: BTreeMap::new(),
     };
     let mut idle: BTreeMap<&PathId, Vec<(&Owner, AgentId)>> = BTreeMap::new();
-    for agent in actual.reserving.iter().filter_map(|id| actual.agent(*id)) {
-        for owner in agent.storage.reserved.keys() {
-            idle.entry(&owner.service).or_default().push((owner, agent.id));
-        }
-    }
+    actual
+        .idle
+        .iter()
+        .for_each(|(owner, agent)| idle.entry(&owner.service).or_default().push((owner, *agent)));
     let others = actual.services().chain(desired.facts.keys()).chain(idle.keys().copied());
     let removed: BTreeSet<&PathId> = others.filter(|id| desired.tree.get(id).is_none()).collect();
     for id in desired.tree.services().keys().chain(removed) {
@@ -166,7 +176,7 @@ impl<'a> Planner<'a> {
             .map(|(owner, volume)| (owner, volume.agent, Some(volume.name.clone())));
         for (owner, agent, destroy) in unneeded.map(|&(owner, agent)| (owner, agent, None)).chain(wiped) {
             let chore = Chore { agent, owner: owner.clone(), destroy };
-            if self.actual.takes_tasks(agent) {
+            if self.actual.cluster.takes_tasks(agent) {
                 self.plan.roles.insert(owner.role.clone());
                 self.plan.revive.extend((!self.actual.chores.contains(&chore)).then(|| owner.role.clone()));
                 self.plan.chores.insert(chore);

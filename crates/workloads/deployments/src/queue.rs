@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proffer_cluster::Short;
 use proffer_marathon::Service;
 
 use crate::assess::assess;
-use crate::fit::Short;
 use crate::{Actual, AgentId, Desired, Offer};
 
 /// For how many agents a waiting service keeps the last unused offer.

@@ -47,7 +47,7 @@ impl Residency {
         next.wiping = known.map(|it| it.uid).filter(|uid| self.wiping.contains(uid)).collect();
         let kept = actual
             .volumes(id)
-            .filter(|(owner, it)| !self.dooms(it) && role.is_none_or(|own| own == owner.role));
+            .filter(|(owner, it)| !self.dooms(it) && role.is_none_or(|own| own == owner.role.as_str()));
         let mut kept: BTreeSet<u16> = kept.map(|(owner, _)| owner.number).collect();
         let detached = next.order.split_off(size.min(next.order.len()));
         next.order.extend(detached.into_iter().filter(|number| kept.contains(number)));
@@ -176,13 +176,13 @@ impl<'a> Assessment<'a> {
                     "whose agent is unreachable",
                     Some(format!(
                         "the agent's return; or `proffer agent gone {:x}` and {restore}; or {wipe}",
-                        volume.agent
+                        volume.agent.0
                     )),
                 ),
                 _ if agent.is_some_and(|agent| agent.draining || agent.closed) => (
                     Cause::Volume,
                     "whose agent takes no tasks",
-                    Some(format!("`proffer agent reactivate {:x}`, or {wipe}", volume.agent)),
+                    Some(format!("`proffer agent reactivate {:x}`, or {wipe}", volume.agent.0)),
                 ),
                 _ if facts.dooms(volume) => (Cause::Volume, "which is being destroyed", None),
                 VolumeState::Restoring => (Cause::Volume, "which is being restored", None),
@@ -207,7 +207,7 @@ impl<'a> Assessment<'a> {
     /// Whether a reservation on `agent` is in use, or is needed for the owner's next task.
     pub(crate) fn needs(&self, owner: &Owner, agent: AgentId) -> bool {
         let runs = |it: &Member| it.instance.id.number() == Some(owner.number) && it.instance.agent == agent;
-        let spec = self.target.map(|target| &target.spec).filter(|spec| spec.role() == owner.role);
+        let spec = self.target.map(|target| &target.spec).filter(|spec| spec.role() == owner.role.as_str());
         let is_wanted =
             || self.wants.iter().flat_map(|want| &want.vacancies).any(|it| it.number == owner.number);
         self.members.iter().any(runs)
@@ -250,7 +250,8 @@ impl Desired {
     ) -> Result<Desired, String> {
         let mut residency = self.residency(id).clone();
         for &number in numbers {
-            let own = actual.volumes(id).filter(|(owner, _)| owner.number == number && owner.role == role);
+            let own =
+                actual.volumes(id).filter(|(owner, _)| owner.number == number && owner.role.as_str() == role);
             let own: Vec<&Volume> = own.map(|(_, volume)| volume).collect();
             if own.is_empty() {
                 return Err(format!(
@@ -265,7 +266,7 @@ impl Desired {
             }
             residency.wiping.extend(own.iter().filter(|it| it.state.is_offered()).map(|it| it.uid));
             // The names stay taken until the agent has deleted the data, so the successor gets another number.
-            if own.iter().any(|it| !actual.takes_tasks(it.agent))
+            if own.iter().any(|it| !actual.cluster.takes_tasks(it.agent))
                 && let Some(at) = residency.order.iter().position(|it| *it == number)
                 && let Some(unused) = residency.unused(actual, id).next()
             {
@@ -300,6 +301,6 @@ pub fn volumes<'a>(
             state => state.name(),
         }
     };
-    let own = actual.volumes(id).filter(|(owner, _)| owner.role == role);
+    let own = actual.volumes(id).filter(|(owner, _)| owner.role.as_str() == role);
     own.map(|(owner, volume)| (owner, volume, state(owner, volume))).collect()
 }

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use proffer_cluster::{Usable, scalars};
 use proffer_marathon::Spec;
 use proffer_marathon::status::Cause;
 
 use crate::assess::{Assessment, Member};
 use crate::resident::home;
-use crate::resources::{Usable, scalars};
 use crate::{AgentId, Obstacle, Owner};
 
 impl Assessment<'_> {
@@ -29,7 +29,7 @@ impl Assessment<'_> {
                 continue;
             }
             let agent = self.actual.agent(instance.agent);
-            let free = agent.map(|agent| Usable(spec, &agent.free).scalars()).unwrap_or_default();
+            let free = agent.map(|agent| Usable(spec.into(), &agent.free).scalars()).unwrap_or_default();
             let lacks = match [0, 1].map(|kind| more[kind].saturating_sub(free[kind])) {
                 [0, 0] => {
                     victims.push(instance.id.uuid);
@@ -41,7 +41,8 @@ impl Assessment<'_> {
                     format!("{} CPUs and {} MiB of memory", cpus as f64 / 1_000.0, mem.div_ceil(1 << 20))
                 }
             };
-            let (number, host) = (instance.id.number().unwrap_or(0), self.actual.host(instance.agent));
+            let (number, host) =
+                (instance.id.number().unwrap_or(0), self.actual.cluster.host(instance.agent));
             obstacles.push(Obstacle {
                 cause: Cause::Volume,
                 message: format!(

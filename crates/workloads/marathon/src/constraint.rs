@@ -113,6 +113,26 @@ impl Constraint {
     }
 }
 
+impl Constraint {
+    /// Reads an app's JSON form, or `FIELD:OPERATOR[:VALUE]` separated by commas.
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+        let one = |item: &str| {
+            let part = |(at, part): (usize, &str)| if at == 1 { part.to_uppercase() } else { part.into() };
+            serde_json::Value::from_iter(item.splitn(3, ':').map(str::trim).enumerate().map(part))
+        };
+        let value: Result<serde_json::Value, _> = match text.trim() {
+            json if json.starts_with('[') => serde_json::from_str(json),
+            list => Ok(list.split(',').filter(|item| !item.trim().is_empty()).map(one).collect()),
+        };
+        let list = value.and_then(arrays::deserialize).map_err(|error| {
+            format!(
+                "{error}; write them as in `hostname:UNIQUE,rack:LIKE:r.*`, or as JSON if a value has a comma"
+            )
+        })?;
+        Self::check(&list).map(|()| list)
+    }
+}
+
 impl PartialEq for Constraint {
     fn eq(&self, other: &Self) -> bool {
         (self.field(), self.operator, self.value()) == (other.field(), other.operator, other.value())

@@ -1,4 +1,4 @@
-//! A model of the masters, the agents, the edge proxy and the daemon's loop. It checks every action against its own
+//! A model of the tasks, the edge proxy and the daemon's loop. It checks every action against its own
 //! records, which the planner does not see.
 //!
 //! A task whose command starts with `crash` fails at once, one with `picky` does so on agent 0, and one with `sick` never
@@ -7,11 +7,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use proffer_cluster::testing::{self, Masters};
+use proffer_cluster::{port_ranges, quantities};
 use proffer_marathon::status::{Cause, Explanation, Status};
 use proffer_marathon::{Edit, Options, Service, Spec};
 
 use super::path;
-use super::storage::Claims;
 use crate::assess::{Mode, assess};
 use crate::ids::scramble;
 use crate::*;
@@ -49,9 +50,10 @@ pub(super) struct Cluster {
     pub desired: Desired,
     pub actual: Actual,
     pub plan: Plan,
-    pub agents: Vec<Agent>,
+    pub masters: Masters,
     pub tasks: BTreeMap<TaskId, Record>,
-    pub claims: Claims,
+    /// The uids of the volumes that a user has wiped.
+    pub wiped: BTreeSet<u64>,
     pub store: BTreeMap<String, Vec<u8>>,
     pub launched: BTreeSet<TaskId>,
     pub notices: Vec<Notice>,
@@ -65,20 +67,9 @@ pub(super) struct Cluster {
     pub random: u128,
 }
 
-pub(super) fn agent(id: AgentId, cpus: u64, role: &str) -> Agent {
-    let amounts =
-        Amounts { milli_cpus: cpus * 1000, mem_bytes: 1 << 40, disk_bytes: 0, ports: vec![(31000, 32000)] };
-    let total = Pools::from([(role.to_owned(), amounts)]);
-    let attributes = BTreeMap::from([("zone".to_owned(), format!("z{}", id % 2))]);
-    Agent {
-        id,
-        host: format!("n{id}"),
-        address: format!("10.0.0.{id}"),
-        attributes,
-        free: total.clone(),
-        total,
-        ..Agent::default()
-    }
+pub(super) fn agent(number: u64, cpus: u64, role: &str) -> Agent {
+    let amounts = quantities([cpus * 1000, 1 << 40, 0]).with_ports(port_ranges(31000..=32000));
+    testing::agent(number, [(super::role(role), amounts)].into())
 }
 
 impl Cluster {
@@ -92,9 +83,9 @@ impl Cluster {
             desired: Desired::default(),
             actual: Actual::new(seed.into()),
             plan: Plan::default(),
-            agents,
+            masters: Masters::default(),
             tasks: BTreeMap::new(),
-            claims: Claims::default(),
+            wiped: BTreeSet::new(),
             store: BTreeMap::new(),
             launched: BTreeSet::new(),
             notices: Vec::new(),
@@ -104,8 +95,13 @@ impl Cluster {
             fail_over_at: None,
             random: u128::from(seed) << 64,
         };
+        agents.into_iter().for_each(|agent| cluster.masters.join(agent));
         cluster.cycle();
         cluster
+    }
+
+    pub(super) fn agent(&mut self, number: usize) -> &mut Agent {
+        self.masters.agent(AgentId(number as u64))
     }
 
     pub(super) fn below(&mut self, bound: usize) -> usize {
@@ -201,48 +197,13 @@ impl Cluster {
         all
     }
 
-    fn free(&self, agent: &Agent) -> Pools {
-        let mut free = agent.total.clone();
-        let there = self.tasks.values().filter(|record| record.status.agent == agent.id);
-        let unreserved =
-            there.filter(|record| !record.service.spec.is_resident()).map(|record| &record.resources);
-        for resources in unreserved.chain(&self.claimed(agent.id)) {
-            for (role, taken) in resources {
-                let pool = free.get_mut(role).unwrap();
-                pool.disk_bytes =
-                    pool.disk_bytes.checked_sub(taken.disk_bytes).expect("a disk is overcommitted");
-                pool.milli_cpus =
-                    pool.milli_cpus.checked_sub(taken.milli_cpus).expect("CPUs are overcommitted");
-                pool.mem_bytes =
-                    pool.mem_bytes.checked_sub(taken.mem_bytes).expect("memory is overcommitted");
-                for port in taken.ports.iter().flat_map(|&(low, high)| low..=high) {
-                    let at = pool
-                        .ports
-                        .iter()
-                        .position(|it| (it.0..=it.1).contains(&port))
-                        .expect("a port is taken twice");
-                    let (low, high) = pool.ports[at];
-                    pool.ports.splice(
-                        at..=at,
-                        [(low, port - 1), (port + 1, high)].into_iter().filter(|it| it.0 <= it.1),
-                    );
-                }
-            }
-        }
-        free
-    }
-
     /// Plans and acts until the planner has nothing more to do now.
     pub(super) fn cycle(&mut self) {
         for _ in 0..200 {
-            for agent in &self.agents {
-                self.actual.set_agent(Agent {
-                    free: self.free(agent),
-                    storage: self.idle(agent),
-                    ..agent.clone()
-                });
-            }
-            self.actual.set_volumes(self.claims.volumes.clone());
+            self.actual.observe(self.masters.observe(self.tasks.iter().map(|(id, record)| {
+                let holder = id.instance.number().map(|it| Owner::new(&record.service.spec, it).holder());
+                (record.status.agent, holder, record.resources.clone())
+            })));
             for (id, record) in &self.tasks {
                 let waits = self.actual.instance(&id.instance).is_some_and(|it| it.route == Route::NotRouted);
                 if waits && record.service.spec.labels().contains_key("ROUTED") {
@@ -285,12 +246,14 @@ impl Cluster {
         }
         let mut offers = Vec::new();
         for agent in self.actual.agents().filter(|it| !it.unreachable && !it.draining) {
-            let public = agent.total.contains_key("slave_public");
-            if let Some(role) = plan.roles.iter().find(|role| role.starts_with("slave_public/") == public) {
+            let public = agent.is_public();
+            if let Some(role) =
+                plan.roles.iter().find(|role| role.as_str().starts_with("slave_public/") == public)
+            {
                 offers.push(Offer {
                     id: String::new(),
                     agent: agent.id,
-                    role: role.into(),
+                    role: role.clone(),
                     resources: agent.free.clone(),
                     storage: agent.storage.clone(),
                     volumes: self.offered(agent.id),
@@ -415,7 +378,7 @@ impl Cluster {
                     && instance.id.config() == service.last_config_change_at
             });
             let size = service.spec.instances() as usize;
-            let staying = good.clone().filter(|it| !self.agents[it.status.agent as usize].draining).count();
+            let staying = good.clone().filter(|it| !self.masters.agents[&it.status.agent].draining).count();
             let old = records
                 .iter()
                 .any(|it| it.is_good() && it.service.last_config_change_at != service.last_config_change_at);
@@ -460,10 +423,10 @@ impl Cluster {
     }
 
     pub(super) fn set_unreachable(&mut self, agent: usize, unreachable: bool) {
-        if std::mem::replace(&mut self.agents[agent].unreachable, unreachable) == unreachable {
+        if std::mem::replace(&mut self.agent(agent).unreachable, unreachable) == unreachable {
             return;
         }
-        let on_agent = self.tasks.iter().filter(|(_, record)| record.status.agent == agent as u64);
+        let on_agent = self.tasks.iter().filter(|(_, record)| record.status.agent.0 == agent as u64);
         for task in on_agent.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
             let record = self.tasks.get_mut(&task).unwrap();
             let state = record.hidden.unwrap_or(State::Unreachable);
@@ -486,7 +449,9 @@ impl Cluster {
                 State::Killing => Some(|it| it.state = State::Killed),
                 _ if record.kill_ordered => Some(|it| it.state = State::Killing),
                 State::Staging => Some(|it| it.state = State::Running),
-                _ if record.cmd().starts_with("crash") || (record.cmd() == "picky" && status.agent == 0) => {
+                _ if record.cmd().starts_with("crash")
+                    || (record.cmd() == "picky" && status.agent.0 == 0) =>
+                {
                     Some(|it| (it.state, it.message) = (State::Failed, "exit code 1".into()))
                 }
                 _ if record.cmd().starts_with("sick") => None,
@@ -555,8 +520,9 @@ impl Cluster {
 
     /// How many tasks each agent has.
     pub(super) fn spread(&self) -> Vec<usize> {
-        self.agents
-            .iter()
+        self.masters
+            .agents
+            .values()
             .map(|agent| self.tasks.values().filter(|it| it.status.agent == agent.id).count())
             .collect()
     }

@@ -185,7 +185,7 @@ fn a_held_service_replaces_its_dead_with_the_stable_version() {
     cluster.change(cluster.desired.stop_deployment(&id).unwrap());
     assert!(cluster.is_idle() && cluster.why("/web").cause == Cause::Held);
     for task in cluster.tasks_of("/web") {
-        cluster.report(&task, |status| status.state = State::Gone);
+        cluster.report(&task, |status| status.state = State::GoneByOperator);
     }
     cluster.settle();
     assert_eq!(cluster.census(), "v1=4");
@@ -223,7 +223,7 @@ fn canaries_and_green_instances_wait_for_promotion() {
         ));
         cluster.wait(3_600_000);
         for task in cluster.tasks_of("/web") {
-            cluster.report(&task, |status| status.state = State::Gone);
+            cluster.report(&task, |status| status.state = State::GoneByOperator);
         }
         cluster.settle();
         assert_eq!((cluster.census().as_str(), cluster.why("/web").cause), (waiting, Cause::Promotion));

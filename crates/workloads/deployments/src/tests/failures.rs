@@ -66,7 +66,7 @@ fn an_unreachable_instance_is_replaced_and_then_given_up() {
         let mut cluster = Cluster::new(2, 4);
         cluster.deploy(app("/a", "v1", 1, times.clone()));
         let first = cluster.tasks_of("/a").remove(0);
-        let agent = cluster.tasks[&first].status.agent as usize;
+        let agent = cluster.tasks[&first].status.agent.0 as usize;
         cluster.set_unreachable(agent, true);
         assert_eq!(
             (cluster.why("/a").cause, cluster.status("/a")),
@@ -101,7 +101,7 @@ fn a_single_instance_app_never_runs_twice_and_can_be_removed_while_unreachable()
 fn a_drain_replaces_first_and_says_so_if_there_is_no_room() {
     let mut cluster = Cluster::new(2, 2);
     cluster.deploy(app("/a", "v1", 4, strategy(0.5, 1.0)));
-    cluster.agents[0].draining = true;
+    cluster.agent(0).draining = true;
     cluster.cycle();
     cluster.wait(600_000);
     let why = cluster.why("/a");
@@ -112,7 +112,7 @@ fn a_drain_replaces_first_and_says_so_if_there_is_no_room() {
         why.message
     );
     assert_eq!(cluster.status("/a"), Status::Waiting);
-    cluster.agents.push(agent(2, 2, "*"));
+    cluster.masters.join(agent(2, 2, "*"));
     cluster.cycle();
     while cluster.step() {
         assert!(
@@ -171,8 +171,11 @@ fn retries_avoid_the_agent_on_which_they_fail() {
     let (mut actual, now) = (cluster.actual.clone(), cluster.now + 2000);
     let wanted = plan(&cluster.desired, &actual, now);
     actual.apply(&wanted, now);
-    let offer =
-        [Offer { role: "services".into(), resources: cluster.agents[0].total.clone(), ..Offer::default() }];
+    let offer = [Offer {
+        role: super::role("services"),
+        resources: cluster.agent(0).total.clone(),
+        ..Offer::default()
+    }];
     assert_eq!([0, 10_000].map(|ms| place(&wanted.wants, &offer, &mut actual, now + ms).len()), [0, 1]);
 
     cluster.wait(2000);

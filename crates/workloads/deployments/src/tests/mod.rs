@@ -12,6 +12,10 @@ mod vectors;
 use proffer_marathon::{PathId, Spec, parse_app};
 use serde_json::{Value, json};
 
+fn role(name: &str) -> proffer_types::Role {
+    proffer_types::Role::new(name).unwrap()
+}
+
 fn path(id: &str) -> PathId {
     id.parse().unwrap()
 }

@@ -56,7 +56,7 @@ fn scaling_down_keeps_groups_even() {
     cluster.deploy(app("/a", "sick", 8, json!({"constraints": [["zone", "GROUP_BY"]]})));
     // The unhealthy ones, which would otherwise go first, are all in one zone.
     for task in cluster.tasks_of("/a") {
-        cluster.report(&task, |status| status.healthy = Some(status.agent == 0));
+        cluster.report(&task, |status| status.healthy = Some(status.agent.0 == 0));
     }
     for (size, spread) in [(6, [4, 2]), (4, [4, 0])] {
         let mut guarded = cluster.clone();
@@ -80,14 +80,16 @@ fn scaling_down_keeps_groups_even() {
 fn only_services_that_accept_the_public_role_use_public_agents() {
     let mut cluster = Cluster::with(vec![agent(0, 2, "*"), agent(1, 2, "slave_public")], 1);
     cluster.deploy(app("/private", "a", 3, json!({})));
-    assert_eq!((cluster.spread(), &cluster.plan.roles), (vec![2, 0], &["services".to_owned()].into()));
+    assert_eq!((cluster.spread(), &cluster.plan.roles), (vec![2, 0], &[super::role("services")].into()));
     assert_eq!(
         cluster.why("/private").agents[1].short,
         ["role: reserved for slave_public, which acceptedResourceRoles lacks"]
     );
     cluster.deploy(app("/public", "b", 1, json!({"acceptedResourceRoles": ["slave_public"]})));
     assert_eq!(cluster.spread(), [2, 1]);
-    assert!(cluster.tasks[&cluster.tasks_of("/public")[0]].resources.keys().eq(["slave_public"]));
+    assert!(
+        cluster.tasks[&cluster.tasks_of("/public")[0]].resources.keys().eq([&super::role("slave_public")])
+    );
 }
 
 #[test]
@@ -96,7 +98,8 @@ fn offers_in_other_roles_are_not_used() {
     cluster.put([app("/a", "a", 1, json!({"acceptedResourceRoles": ["*", "slave_public"]}))]);
     cluster.actual.set_agent(agent(0, 4, "*"));
     for (role, launches) in [("slave_public/services", 0), ("eng", 0), ("services", 1)] {
-        let offers = [Offer { role: role.into(), resources: agent(0, 4, "*").free, ..Offer::default() }];
+        let offers =
+            [Offer { role: super::role(role), resources: agent(0, 4, "*").free, ..Offer::default() }];
         assert_eq!(
             place(&cluster.plan.wants, &offers, &mut cluster.actual, cluster.now).len(),
             launches,
@@ -108,8 +111,8 @@ fn offers_in_other_roles_are_not_used() {
 #[test]
 fn ports_keep_their_order_and_avoid_the_service_ports() {
     let mut node = agent(0, 9, "*");
-    node.total.get_mut("*").unwrap().ports =
-        vec![(80, 80), (8080, 8080), (8443, 8443), (10000, 20000), (31000, 31001)];
+    let ports = proffer_cluster::port_ranges([80, 8080, 8443, 31000, 31001].into_iter().chain(10000..=20000));
+    node.total.values_mut().for_each(|amounts| *amounts = amounts.clone().with_ports(ports.clone()));
     let mut cluster = Cluster::with(vec![node], 1);
     let ports = [8443, 0, 8080, 0].map(|port| json!({"containerPort": 0, "hostPort": port}));
     let container = json!({"docker": {"image": "web"}, "portMappings": ports});
@@ -159,7 +162,7 @@ fn the_explanation_lists_everything_that_is_short_and_the_smallest_remedy() {
         ((Rejection::UnfulfilledConstraint, 2, 3), (Rejection::InsufficientCpus, 1, 1))
     );
     assert_eq!(
-        offers.last_unused[&0].reasons,
+        offers.last_unused[&AgentId(0)].reasons,
         [Rejection::UnfulfilledConstraint, Rejection::InsufficientCpus]
     );
 
@@ -175,7 +178,7 @@ fn agents_without_a_needed_feature_are_not_used() {
     cluster.put([app("/a", "a", 1, json!({}))]);
     let config = cluster.desired.tree().get(&path("/a")).unwrap().last_config_change_at;
     cluster.actual.set_needs(&path("/a"), config, vec!["images".into()]);
-    cluster.agents.push(Agent { features: Some(["checks".to_owned()].into()), ..agent(0, 4, "*") });
+    cluster.masters.join(Agent { features: Some(["checks".to_owned()].into()), ..agent(0, 4, "*") });
     cluster.cycle();
     let why = cluster.why("/a");
     assert!(
@@ -193,7 +196,7 @@ fn only_a_new_or_larger_want_revives_offers() {
     let mut edit = cluster.desired.edit(cluster.now);
     edit.scale(&path("/a"), 3);
     let (desired, _) = cluster.desired.submit(edit.finish().unwrap(), &cluster.request(true)).unwrap();
-    assert!(plan(&desired, &cluster.actual, cluster.now).revive.contains("services"));
+    assert!(plan(&desired, &cluster.actual, cluster.now).revive.contains(&super::role("services")));
 }
 
 /// With a quadratic step, this would take minutes.
@@ -201,9 +204,9 @@ fn only_a_new_or_larger_want_revives_offers() {
 fn the_largest_service_is_placed_and_halved() {
     let (mut desired, mut actual, id) = (Desired::default(), Actual::new(1), path("/a"));
     (0..200).for_each(|index| actual.set_agent(agent(index, 60, "*")));
-    let offer = |it: &std::sync::Arc<Agent>| Offer {
+    let offer = |it: &Agent| Offer {
         agent: it.id,
-        role: "services".into(),
+        role: super::role("services"),
         resources: it.free.clone(),
         ..Offer::default()
     };
@@ -215,17 +218,17 @@ fn the_largest_service_is_placed_and_halved() {
             desired.submit(edit.finish().unwrap(), &Request { force: true, ..Request::default() }).unwrap().0;
         let mut first = plan(&desired, &actual, 1);
         while !first.wants.is_empty() {
-            assert!(first.revive.contains("services"));
+            assert!(first.revive.contains(&super::role("services")));
             actual.apply(&first, 1);
             assert_eq!(place(&first.wants, &offers, &mut actual, 1).len(), 1000);
             first = plan(&desired, &actual, 1);
         }
         desired = first.desired.unwrap_or(desired);
         for task in plan(&desired, &actual, 1).kill {
-            actual.update(Report::new(task, 0, State::Killed, 1));
+            actual.update(Report::new(task, AgentId(0), State::Killed, 1));
         }
         let mut counts = [0; 200];
-        actual.instances(&id).for_each(|instance| counts[instance.agent as usize] += 1);
+        actual.instances(&id).for_each(|instance| counts[instance.agent.0 as usize] += 1);
         assert_eq!(counts, [size / 200; 200]);
     }
 }
@@ -233,8 +236,15 @@ fn the_largest_service_is_placed_and_halved() {
 #[test]
 fn demand_is_stated_only_for_what_lacks_room() {
     let stated = |cluster: &Cluster| {
-        let by_role = unmet(&plan(&cluster.desired, &cluster.actual, cluster.now), &cluster.actual);
-        Vec::from_iter(by_role.into_values().flatten().map(|it| (it.scalars[0], it.count, it.avoid.len())))
+        let by_role = requests(&plan(&cluster.desired, &cluster.actual, cluster.now), &cluster.actual);
+        Vec::from_iter(
+            by_role
+                .roles
+                .into_values()
+                .flatten()
+                .flatten()
+                .map(|it| (it.resources.cpus_milli(), it.count, it.avoid.len())),
+        )
     };
     let mut cluster = Cluster::new(3, 2);
     cluster.deploy(app("/a", "v1", 5, json!({"constraints": [["zone", "CLUSTER", "z1"]]})));

@@ -104,7 +104,7 @@ fn disturb(cluster: &mut Cluster) {
             cluster.change(cluster.desired.kill(&[task.instance]));
         }
         (3, _) => cluster.set_unreachable(agent, on),
-        (4, _) => cluster.agents[agent].draining = on,
+        (4, _) => cluster.agent(agent).draining = on,
         (5, Some(task)) if cluster.tasks[&task].status.was_ready => {
             cluster.report(&task, |status| status.ready = Some(false));
         }
@@ -138,8 +138,8 @@ fn history(seed: u64) -> Cluster {
     }
     // Whatever has happened, a working definition reaches its target on a working cluster.
     for index in 0..4 {
-        cluster.agents[index] =
-            Agent { unreachable: cluster.agents[index].unreachable, ..agent(index as u64, 40, "*") };
+        *cluster.agent(index) =
+            Agent { unreachable: cluster.agent(index).unreachable, ..agent(index as u64, 40, "*") };
         cluster.set_unreachable(index, false);
     }
     cluster.cycle();

@@ -1,5 +1,7 @@
 //! Services with persistent volumes.
 
+use proffer_cluster::quantities;
+use proffer_cluster::testing::unreserved;
 use proffer_marathon::status::{Cause, Status};
 use proffer_marathon::{PathId, Spec, parse_pod};
 use serde_json::{Value, json};
@@ -19,7 +21,10 @@ fn db(cmd: &str, instances: u32, mut more: Value) -> Spec {
 fn cluster(agents: u64, cpus: u64, seed: u64) -> Cluster {
     let with_disk = |id| {
         let mut agent = agent(id, cpus, "*");
-        agent.total.values_mut().for_each(|amounts| amounts.disk_bytes = 1 << 32);
+        agent
+            .total
+            .values_mut()
+            .for_each(|amounts| *amounts = amounts.saturating_add(&quantities([0, 0, 1 << 32])));
         agent
     };
     Cluster::with((0..agents).map(with_disk).collect(), seed)
@@ -54,7 +59,7 @@ fn an_upgrade_stops_one_and_starts_it_again_in_place() {
     assert_eq!((killed, cluster.census()), (1, "v1=3".into()), "SV-6");
     cluster.settle();
     assert_eq!(
-        (cluster.census(), cluster.seats(), cluster.claims.created),
+        (cluster.census(), cluster.seats(), cluster.masters.created),
         ("v2=3".into(), seats, 3),
         "SV-6"
     );
@@ -67,10 +72,10 @@ fn a_resize_keeps_agents_ports_and_volumes() {
         let mut cluster = Cluster { fail_over_at, ..start.clone() };
         for (cmd, cpus, mem) in [("big", 3, 256), ("small", 2, 64)] {
             cluster.deploy(db(cmd, 3, json!({"cpus": cpus, "mem": mem})));
-            let state = (cluster.census(), cluster.seats(), cluster.claims.created);
+            let state = (cluster.census(), cluster.seats(), cluster.masters.created);
             assert_eq!(state, (format!("{cmd}=3"), start.seats(), 3), "{fail_over_at:?}");
-            let mut reserved = cluster.claims.reserved.values().map(|pools| &pools["*"]);
-            assert!(reserved.all(|it| (it.milli_cpus, it.mem_bytes) == (cpus * 1_000, mem << 20)));
+            let mut reserved = cluster.masters.reserved.values().map(|pools| &pools[&super::role("*")]);
+            assert!(reserved.all(|it| it.scalar_array()[..2] == [cpus * 1_000, mem << 20]));
         }
         cluster.events
     };
@@ -90,7 +95,7 @@ fn an_instance_keeps_running_until_its_agent_has_room_to_grow() {
     let why = cluster.why("/db");
     assert!(why.cause == Cause::Volume && why.message.contains("keeps its old size: n0"), "{why:?}");
     cluster.deploy(app("/other", "other", 0, json!({})));
-    assert_eq!((cluster.census(), cluster.claims.created), ("v2=2".into(), 2));
+    assert_eq!((cluster.census(), cluster.masters.created), ("v2=2".into(), 2));
 }
 
 #[test]
@@ -100,9 +105,9 @@ fn a_rollback_restarts_an_instance_that_failed_before_it_could_grow() {
     cluster.deploy(db("v2", 1, json!({"cpus": 5})));
     fail(&mut cluster, 0);
     cluster.wait(1 << 30);
-    assert_eq!((cluster.census(), cluster.claims.reserved.len()), (String::new(), 1));
+    assert_eq!((cluster.census(), cluster.masters.reserved.len()), (String::new(), 1));
     cluster.deploy(db("v1", 1, json!({})));
-    assert_eq!((cluster.census(), cluster.seats(), cluster.claims.created), ("v1=1".into(), seats, 1));
+    assert_eq!((cluster.census(), cluster.seats(), cluster.masters.created), ("v1=1".into(), seats, 1));
 }
 
 #[test]
@@ -149,14 +154,14 @@ fn scaling_down_and_removal_keep_only_the_volumes() {
     let before = homes(&cluster);
     scale(&mut cluster, 1);
     assert_eq!(cluster.volume_states("/db"), "0 ATTACHED, 1 DETACHED, 2 DETACHED");
-    assert_eq!(cluster.claims.reserved.len(), 1);
+    assert_eq!(cluster.masters.reserved.len(), 1);
     cluster.try_edit(true, |edit| _ = edit.remove(&path("/db"))).unwrap();
     cluster.wait(1 << 40);
-    assert!(cluster.is_idle() && cluster.claims.reserved.is_empty() && cluster.plan.roles.is_empty());
+    assert!(cluster.is_idle() && cluster.masters.reserved.is_empty() && cluster.plan.roles.is_empty());
     assert_eq!(cluster.volume_states("/db"), "0 DETACHED, 1 DETACHED, 2 DETACHED");
     // Constraints apply only to instances without volumes.
     cluster.deploy(db("v2", 3, json!({"cpus": 2, "constraints": [["hostname", "IS", "n0"]]})));
-    assert_eq!((homes(&cluster), cluster.claims.created), (before, 3));
+    assert_eq!((homes(&cluster), cluster.masters.created), (before, 3));
 }
 
 #[test]
@@ -182,7 +187,7 @@ fn an_unusable_volume_is_waited_for() {
         (VolumeState::Lost, "`proffer volume restore services/db.0.data FILE`"),
     ] {
         let mut cluster = running(1);
-        cluster.claims.volumes[0].state = state;
+        cluster.masters.volumes.get_mut("services/db.0.data").unwrap().state = state;
         fail(&mut cluster, 0);
         cluster.wait(1 << 40);
         let why = cluster.why("/db");
@@ -192,17 +197,17 @@ fn an_unusable_volume_is_waited_for() {
         );
         assert!(why.would_help.unwrap().contains(command) && cluster.plan.roles.is_empty());
         assert_eq!(cluster.clone().wipe("/db", 0).is_ok(), state == VolumeState::Missing);
-        cluster.claims.volumes[0].state = VolumeState::Ready;
+        cluster.masters.volumes.get_mut("services/db.0.data").unwrap().state = VolumeState::Ready;
         cluster.cycle();
-        assert_eq!((cluster.census(), cluster.claims.created), ("v1=1".into(), 1));
+        assert_eq!((cluster.census(), cluster.masters.created), ("v1=1".into(), 1));
     }
 }
 
 #[test]
 fn an_instance_leaves_its_agent_only_by_a_wipe() {
     let mut cluster = running(1);
-    let home = cluster.seats()[&0].0 as usize;
-    cluster.agents[home].draining = true;
+    let home = cluster.seats()[&0].0.0 as usize;
+    cluster.agent(home).draining = true;
     cluster.cycle();
     cluster.settle();
     assert_eq!(cluster.launched.len(), 1);
@@ -214,24 +219,23 @@ fn an_instance_leaves_its_agent_only_by_a_wipe() {
     cluster.wipe("/db", 0).unwrap();
     cluster.settle();
     assert_eq!(cluster.volume_states("/db"), "0 WIPING, 1 ATTACHED");
-    cluster.agents[home].draining = false;
+    cluster.agent(home).draining = false;
     cluster.set_unreachable(home, false);
     cluster.settle();
-    assert_eq!((cluster.volume_states("/db"), cluster.claims.reserved.len()), ("1 ATTACHED".into(), 1));
+    assert_eq!((cluster.volume_states("/db"), cluster.masters.reserved.len()), ("1 ATTACHED".into(), 1));
 }
 
 #[test]
 fn new_volumes_need_room_on_the_right_disk() {
     let mut cluster = cluster(2, 4, 1);
-    let disk =
-        |mib: u64| Pools::from([("*".into(), Amounts { disk_bytes: mib << 20, ..Amounts::default() })]);
-    cluster.agents[0].storage.disks = [("hdd".into(), disk(900)), ("ssd0".into(), disk(150))].into();
+    let disk = |mib: u64| unreserved(quantities([0, 0, mib << 20]));
+    cluster.agent(0).storage.disks = [("hdd".into(), disk(900)), ("ssd0".into(), disk(150))].into();
     let volume = |path| json!({"containerPath": path, "persistent": {"size": 100, "type": "path", "constraints": [["path", "LIKE", "ssd.*"]]}});
     cluster.deploy(db("v1", 1, json!({"container": {"volumes": [volume("a"), volume("b")]}})));
     assert_eq!(cluster.why("/db").agents[0].short, ["volume b: no 100 MiB free on a matching extra disk"]);
-    cluster.agents[0].storage.disks.insert("ssd1".into(), disk(100));
+    cluster.agent(0).storage.disks.insert("ssd1".into(), disk(100));
     cluster.cycle();
-    assert_eq!((cluster.spread(), cluster.claims.created), (vec![1, 0], 2));
+    assert_eq!((cluster.spread(), cluster.masters.created), (vec![1, 0], 2));
 }
 
 #[test]
@@ -263,7 +267,7 @@ fn a_failover_at_any_event_changes_nothing() {
         cluster.settle();
         scale(&mut cluster, 3);
         assert_eq!(cluster.volume_states("/db"), "0 ATTACHED, 1 ATTACHED, 3 ATTACHED", "{fail_over_at:?}");
-        let counts = (cluster.launched.len(), cluster.claims.created, cluster.claims.reserved.len());
+        let counts = (cluster.launched.len(), cluster.masters.created, cluster.masters.reserved.len());
         assert_eq!(counts, (9, 5, 3), "{fail_over_at:?}");
         cluster.events
     };
@@ -301,32 +305,32 @@ pub(super) fn history(seed: u64) {
             (9, _, Some(id)) if on => cluster.change(cluster.desired.pause(&id).unwrap()),
             (9, _, Some(id)) => cluster.change(cluster.desired.stop_deployment(&id).unwrap()),
             (10, ..) => cluster.set_unreachable(agent, on),
-            (11, ..) => cluster.agents[agent].draining = on,
+            (11, ..) => cluster.agent(agent).draining = on,
             (12, ..) => cluster.wait(u64::from(size) * 200_000),
             (13, ..) => cluster.fail_over_at = Some(cluster.events + 1 + u64::from(size)),
             (14 | 15, ..) => {
                 let state = cluster.pick(&[VolumeState::Unclaimed, VolumeState::Missing, VolumeState::Ready]);
-                let claims = &mut cluster.claims;
-                let mut kept = claims.volumes.iter_mut().filter(|it| !claims.wiped.contains(&it.uid));
+                let claims = &mut cluster.masters;
+                let mut kept = claims.volumes.values_mut().filter(|it| !cluster.wiped.contains(&it.uid));
                 kept.nth(agent).into_iter().for_each(|volume| volume.state = state.unwrap());
             }
             _ => drop(cluster.step()),
         }
         cluster.cycle();
     }
-    let kept = cluster.claims.volumes.iter_mut().filter(|it| it.state != VolumeState::Destroying);
+    let kept = cluster.masters.volumes.values_mut().filter(|it| it.state != VolumeState::Destroying);
     kept.for_each(|volume| volume.state = VolumeState::Ready);
     for index in 0..3 {
-        cluster.agents[index].draining = false;
-        cluster.agents[index].total.values_mut().for_each(|amounts| amounts.milli_cpus = 40_000);
+        cluster.agent(index).draining = false;
+        cluster.agent(index).total = self::cluster(1, 40, 1).agent(0).total.clone();
         cluster.set_unreachable(index, false);
     }
     cluster.put([db("last", 3, json!({})), app("/other", "other", 0, json!({}))]);
     cluster.wait(1_000_000);
-    let claims = &cluster.claims;
+    let claims = &cluster.masters;
     assert_eq!((cluster.census(), claims.reserved.len()), ("last=3".into(), 3));
     assert_eq!(
-        (claims.volumes.len() + claims.wiped.len()) as u64,
+        (claims.volumes.len() + cluster.wiped.len()) as u64,
         claims.created,
         "exactly the wiped ones are gone"
     );

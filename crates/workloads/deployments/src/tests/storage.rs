@@ -7,26 +7,7 @@ use super::cluster::Cluster;
 use super::path;
 use crate::*;
 
-#[derive(Clone, Default)]
-pub(super) struct Claims {
-    pub volumes: Vec<Volume>,
-    pub reserved: BTreeMap<(AgentId, Owner), Pools>,
-    /// The uids that a user has wiped.
-    pub wiped: BTreeSet<u64>,
-    /// How many volumes were created.
-    pub created: u64,
-}
-
 impl Cluster {
-    /// What reservations and volumes take from an agent.
-    pub(super) fn claimed(&self, agent: AgentId) -> Vec<Pools> {
-        let volumes = self.claims.volumes.iter().filter(|it| it.agent == agent);
-        let disk = Amounts { disk_bytes: volumes.map(|it| it.bytes).sum(), ..Amounts::default() };
-        let reserved = self.claims.reserved.iter().filter(|((on, _), _)| *on == agent);
-        let disk = (disk.disk_bytes > 0).then(|| Pools::from([("*".into(), disk)]));
-        reserved.map(|(_, pools)| pools.clone()).chain(disk).collect()
-    }
-
     fn has_task(&self, agent: AgentId, service: &proffer_marathon::PathId, number: u16) -> bool {
         let mut there = self.tasks.iter().filter(|(_, record)| record.status.agent == agent);
         there.any(|(id, _)| id.instance.service == *service && id.instance.number() == Some(number))
@@ -38,15 +19,8 @@ impl Cluster {
         self.has_task(volume.agent, &service, number)
     }
 
-    pub(super) fn idle(&self, agent: &Agent) -> Storage {
-        let own = self.claims.reserved.iter().filter(|((on, _), _)| *on == agent.id);
-        let idle = own.filter(|((_, owner), _)| !self.has_task(agent.id, &owner.service, owner.number));
-        let reserved = idle.map(|((_, owner), pools)| (owner.clone(), pools.clone())).collect();
-        Storage { reserved, disks: agent.storage.disks.clone() }
-    }
-
     pub(super) fn offered(&self, agent: AgentId) -> BTreeSet<String> {
-        let own = self.claims.volumes.iter().filter(|it| it.agent == agent && it.state.is_offered());
+        let own = self.masters.volumes.values().filter(|it| it.agent == agent && it.state.is_offered());
         own.filter(|it| !self.is_used(it)).map(|it| it.name.clone()).collect()
     }
 
@@ -55,43 +29,38 @@ impl Cluster {
         let spec = &launch.service.spec;
         assert_eq!(launch.binding.is_some(), spec.is_resident());
         let Some(Binding { owner, create }) = &launch.binding else { return };
-        for new in create {
-            assert!(self.claims.volumes.iter().all(|it| it.name != new.name), "{} is replaced", new.name);
-            self.claims.created += 1;
-            let (name, uid, host) = (new.name.clone(), self.claims.created, format!("n{agent}"));
-            let bytes = if new.disk.is_some() { 0 } else { new.bytes };
-            self.claims.volumes.push(Volume { name, uid, agent, host, bytes, state: VolumeState::Ready });
-        }
+        create.iter().for_each(|new| self.masters.create(agent, new.clone()));
         for name in spec.claims().map(|claim| owner.volume(claim)) {
-            let volume = self.claims.volumes.iter().find(|it| it.name == name).unwrap();
+            let volume = self.masters.volumes.values().find(|it| it.name == name).unwrap();
             assert_eq!((volume.agent, volume.state), (agent, VolumeState::Ready), "{name}");
-            assert!(!self.is_used(volume) && !self.claims.wiped.contains(&volume.uid), "{name} is not free");
+            assert!(!self.is_used(volume) && !self.wiped.contains(&volume.uid), "{name} is not free");
         }
-        let mut pools = Pools::new();
-        for (pool, amounts) in launch.tasks.iter().flat_map(|task| &task.resources) {
-            pools.entry(pool.clone()).or_default().add(amounts);
-        }
-        let former = self.claims.reserved.insert((agent, owner.clone()), pools.clone());
+        let key = (agent, owner.holder());
+        let former = self.masters.reserved.remove(&key);
+        launch.tasks.iter().for_each(|task| self.masters.reserve(agent, owner.holder(), &task.resources));
         assert!(
-            former.is_none_or(|former| former["*"].ports == pools["*"].ports),
+            former.is_none_or(|former| former[&super::role("*")].ports()
+                == self.masters.reserved[&key][&super::role("*")].ports()),
             "{owner:?} has other ports"
         );
     }
 
     pub(super) fn perform(&mut self, Chore { agent, owner, destroy }: &Chore) {
         assert!(!self.has_task(*agent, &owner.service, owner.number), "{owner:?} is in use");
-        let Some(name) = destroy else { return drop(self.claims.reserved.remove(&(*agent, owner.clone()))) };
-        let volume = self.claims.volumes.iter_mut().find(|it| it.name == *name).unwrap();
-        assert!(self.claims.wiped.contains(&volume.uid), "nobody has wiped {name}");
+        let Some(name) = destroy else {
+            return drop(self.masters.reserved.remove(&(*agent, owner.holder())));
+        };
+        let volume = self.masters.volumes.values_mut().find(|it| it.name == *name).unwrap();
+        assert!(self.wiped.contains(&volume.uid), "nobody has wiped {name}");
         volume.state = VolumeState::Destroying;
     }
 
     /// Lets an agent finish deleting a volume. Returns false if none has to.
     pub(super) fn delete_volume(&mut self) -> bool {
         let due =
-            |it: &Volume| it.state == VolumeState::Destroying && !self.agents[it.agent as usize].unreachable;
-        let Some(at) = self.claims.volumes.iter().position(due) else { return false };
-        self.claims.volumes.remove(at);
+            |it: &Volume| it.state == VolumeState::Destroying && !self.masters.agents[&it.agent].unreachable;
+        let Some(volume) = self.masters.volumes.values().find(|it| due(it)).cloned() else { return false };
+        self.masters.volumes.remove(&volume.name);
         self.cycle();
         true
     }
@@ -99,8 +68,8 @@ impl Cluster {
     pub(super) fn wipe(&mut self, id: &str, number: u16) -> Result<(), String> {
         let desired = self.desired.wipe(&self.actual, &path(id), "services", &[number].into())?;
         let prefix = format!("services/{}.{number}.", path(id).safe());
-        let own = self.claims.volumes.iter().filter(|it| it.name.starts_with(&prefix));
-        self.claims.wiped.extend(own.map(|it| it.uid));
+        let own = self.masters.volumes.values().filter(|it| it.name.starts_with(&prefix));
+        self.wiped.extend(own.map(|it| it.uid));
         let running = self.tasks.keys().filter(|task| task.instance.number() == Some(number));
         self.named.extend(running.map(|task| task.instance.clone()));
         self.change(desired);

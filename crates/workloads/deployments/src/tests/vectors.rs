@@ -32,7 +32,7 @@ fn first_move(
             for _ in 0..count {
                 let instance = InstanceId::new(id.clone(), config, actual.next_entropy());
                 let task = TaskId { instance, container: None, attempt: 1 };
-                actual.update(Report { healthy, ..Report::new(task, 0, state, 0) });
+                actual.update(Report { healthy, ..Report::new(task, AgentId(0), state, 0) });
             }
         }
     }

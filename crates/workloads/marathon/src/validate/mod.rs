@@ -50,6 +50,16 @@ pub(crate) fn vips<'a>(port: &Port<'a>) -> impl Iterator<Item = (&'a String, Str
     )
 }
 
+impl Constraint {
+    /// Applies the rules for the constraints of a service.
+    pub fn check(constraints: &[Self]) -> Result<(), String> {
+        let (secrets, warnings) = &Default::default();
+        let mut rules = Rules { problems: Vec::new(), secrets, prefix: "", warnings };
+        rules.constraints("", constraints, "");
+        rules.problems.into_iter().next().map_or(Ok(()), |problem| Err(problem.message))
+    }
+}
+
 struct Rules<'a> {
     problems: Vec<Problem>,
     secrets: &'a Secrets,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proffer_cluster::{AgentId, NewVolume};
 use proffer_types::{Quantities, TaskSpec};
 
 use crate::plan::actual::Task;
@@ -26,9 +27,9 @@ pub struct Actions {
     /// Commands to start in tasks.
     pub hooks: Vec<Hook>,
     /// The agent, `ROLE/CLAIM` and amount of each reservation to give back.
-    pub unreserve: Vec<(u64, String, Quantities)>,
+    pub unreserve: Vec<(AgentId, String, Quantities)>,
     /// The agent and name of each volume to destroy.
-    pub destroy: Vec<(u64, String)>,
+    pub destroy: Vec<(AgentId, String)>,
     /// When to survey again if nothing happens.
     pub wake_ms: Option<u64>,
     pub(crate) notes: BTreeMap<PodId, Note>,
@@ -55,7 +56,7 @@ pub(crate) type Note = (PodState, Option<String>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     /// The agent.
-    pub agent: u64,
+    pub agent: AgentId,
     /// Names the pod's reservation and volume, as `ROLE/CLAIM`.
     pub claim: String,
     /// What to do.
@@ -69,8 +70,8 @@ pub enum Operation {
     Reserve {
         /// May be empty.
         amount: Quantities,
-        /// The size of the volume, if it is to be created.
-        create: Option<u64>,
+        /// The volume, if it does not exist yet.
+        create: Option<NewVolume>,
     },
     /// Grows the volume to this size.
     Grow(u64),
@@ -149,7 +150,7 @@ impl Actor<'_, '_> {
         if let Some(refusal) = self.refusal(&step.claim) {
             return note(PodState::Placing, refusal);
         }
-        let sentence = format!("waiting for an offer from {}", self.survey.actual.host(step.agent));
+        let sentence = format!("waiting for an offer from {}", self.survey.actual.cluster.host(step.agent));
         self.actions.steps.push(step);
         note(state, sentence)
     }
@@ -217,13 +218,13 @@ impl Actor<'_, '_> {
     }
 
     fn is_away(&self, task: &Task) -> bool {
-        let agent = self.survey.actual.agents.get(&task.agent);
-        task.state == TaskState::Unreachable || agent.is_none_or(|agent| agent.state == AgentState::Away)
+        let agent = self.survey.actual.cluster.agent(task.agent);
+        task.state == TaskState::Unreachable || agent.is_none_or(|agent| agent.state() == AgentState::Away)
     }
 
     fn running(&mut self, pod: &Pod, name: &TaskName, task: &Task, placing: Option<Note>) -> Note {
         let (survey, id) = (self.survey, &name.pod);
-        let host = survey.actual.host(task.agent);
+        let host = survey.actual.cluster.host(task.agent);
         if survey.leader(&id.kind) == Some((name, false)) && survey.electable(id).is_some() {
             return self.hook(id, HookKind::Lead, name);
         } else if let Some(why) = survey.why_not_leading(id).filter(|_| !self.is_away(task)) {
@@ -284,7 +285,7 @@ impl Actor<'_, '_> {
         let unplaced = || note(PodState::Placing, "waiting for its reservation");
         let (agent, claim) = (pod.place.as_ref().ok_or_else(unplaced)?.agent, survey.claim(id));
         if let Some(obstacle) = survey.obstacle(id) {
-            let is_away = survey.agent(id).is_some_and(|agent| agent.state == AgentState::Away);
+            let is_away = survey.agent(id).is_some_and(|agent| agent.state() == AgentState::Away);
             return Err(note(if is_away { PodState::Unreachable } else { PodState::Placing }, obstacle));
         } else if !pod.started {
             return Err((
@@ -373,7 +374,7 @@ impl Actor<'_, '_> {
             self.actions.kill.push(name.clone());
         }
         if self.is_away(task) {
-            let host = survey.actual.host(task.agent);
+            let host = survey.actual.cluster.host(task.agent);
             return note(
                 PodState::Unreachable,
                 format!("its task cannot be stopped until the agent {host} returns or is declared gone"),
@@ -411,7 +412,7 @@ impl Actor<'_, '_> {
         let owners =
             BTreeMap::from_iter(installation.present().map(|(id, pod)| (survey.claim(id), (id, pod))));
         // A task of an earlier epoch may hold any of its pod's claims on its agent.
-        let is_used = |claim: &str, agent: u64| {
+        let is_used = |claim: &str, agent: AgentId| {
             let first = claim.rsplit('/').next().and_then(|name| name.split('.').next()).unwrap_or_default();
             survey.all_tasks().any(|(name, task)| {
                 let is_current = survey.task(&name.pod).is_some_and(|(own, _)| own == name);
@@ -420,15 +421,15 @@ impl Actor<'_, '_> {
         };
         for (agent, claim, held) in survey.reservations() {
             let owner =
-                owners.get(claim).filter(|(_, pod)| pod.place.as_ref().is_none_or(|it| it.agent == agent));
+                owners.get(&claim).filter(|(_, pod)| pod.place.as_ref().is_none_or(|it| it.agent == agent));
             let surplus = match owner {
                 Some((_, pod)) if pod.place.is_none() => continue,
                 Some((id, pod)) => held.without(&survey.want(id).held(pod)),
                 None => held.clone(),
             };
             self.actions.is_leaving |= !surplus.is_empty();
-            if !surplus.is_empty() && !is_used(claim, agent) && self.refusal(claim).is_none() {
-                self.actions.unreserve.push((agent, claim.clone(), surplus));
+            if !surplus.is_empty() && !is_used(&claim, agent) && self.refusal(&claim).is_none() {
+                self.actions.unreserve.push((agent, claim, surplus));
             }
         }
         for (id, pod) in &installation.pods {

@@ -1,75 +1,22 @@
 //! What the cluster reports, and what this instance remembers of failures and hooks. None of it is stored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
-use proffer_types::Quantities;
+use proffer_cluster::{AgentId, AgentState, Cluster};
+use proffer_marathon::{Backoff, Decimal};
 
 use crate::plan::format::HookKind;
 use crate::plan::{Installation, PodId};
 
-/// The first restart is immediate. The delay then doubles between these.
-const BACKOFF_MS: (u64, u64) = (500, 30_000);
+/// Applies from the second failure on: the first retry is immediate.
+const BACKOFF: Backoff = Backoff {
+    backoff: Decimal::milli(500),
+    backoff_factor: Decimal::whole(2),
+    max_launch_delay: Decimal::whole(30),
+};
 /// A task that ran this long does not continue a series of failures.
 const STABLE_MS: u64 = 60_000;
-
-/// Whether an agent takes tasks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum AgentState {
-    /// It does.
-    #[default]
-    Open,
-    /// It keeps its tasks, but takes no new ones.
-    Closed,
-    /// Its tasks have to leave.
-    Draining,
-    /// It is not connected.
-    Away,
-}
-
-/// An agent that has not been removed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Agent {
-    /// Its host name.
-    pub host: String,
-    /// Where its tasks are reached.
-    pub address: String,
-    /// Whether it takes tasks.
-    pub state: AgentState,
-    /// What it can run.
-    pub features: BTreeSet<String>,
-    /// What is neither reserved nor used.
-    pub free: Quantities,
-    /// What tasks hold that is not reserved. Preemption may free it.
-    pub lent: Quantities,
-    /// The reservations of pods, without volumes, by `ROLE/CLAIM`.
-    pub reserved: BTreeMap<String, Quantities>,
-}
-
-/// Whether a volume can be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VolumeState {
-    /// It can.
-    Ready,
-    /// Its agent has not confirmed the deletion yet.
-    Destroying,
-    /// It needs an operator, for this reason.
-    Unusable(String),
-}
-
-/// A persistent volume.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Volume {
-    /// Differs between volumes that have had the same name.
-    pub uid: u64,
-    /// The agent that has it.
-    pub agent: u64,
-    /// Its size.
-    pub bytes: u64,
-    /// Whether it can be used.
-    pub state: VolumeState,
-}
 
 /// The id of a pod's task. It says everything that the engine needs to know about the task, so a launch needs no write.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,7 +99,7 @@ impl TaskState {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Task {
-    pub agent: u64,
+    pub agent: AgentId,
     pub state: TaskState,
     pub running_since_ms: Option<u64>,
     pub kill_sent: bool,
@@ -168,8 +115,7 @@ pub(crate) struct Failures {
 
 impl Failures {
     fn after(earlier: u32, message: String, now: u64) -> Self {
-        let delay = if earlier == 0 { 0 } else { (BACKOFF_MS.0 << (earlier - 1).min(16)).min(BACKOFF_MS.1) };
-        Self { count: earlier.saturating_add(1), message, retry_ms: now + delay }
+        Self { count: earlier.saturating_add(1), message, retry_ms: now + BACKOFF.delay_ms(earlier) }
     }
 }
 
@@ -222,9 +168,8 @@ pub struct Actual {
     pub(crate) since_ms: Option<u64>,
     /// By the task's name without its nonce.
     pub(crate) pulls: BTreeMap<TaskName, Pull>,
-    pub(crate) agents: Arc<BTreeMap<u64, Agent>>,
-    pub(crate) away_since_ms: BTreeMap<u64, u64>,
-    pub(crate) volumes: Arc<BTreeMap<String, Volume>>,
+    pub(crate) cluster: Cluster,
+    pub(crate) away_since_ms: BTreeMap<AgentId, u64>,
     pub(crate) tasks: BTreeMap<TaskName, Task>,
     pub(crate) crashes: BTreeMap<(String, PodId), Crash>,
     pub(crate) hooks: BTreeMap<HookId, HookState>,
@@ -232,11 +177,12 @@ pub struct Actual {
 }
 
 impl Actual {
-    /// Takes complete lists of the agents by id, and of the volumes by `ROLE/NAME`.
-    pub fn observe(&mut self, agents: BTreeMap<u64, Agent>, volumes: BTreeMap<String, Volume>, now: u64) {
-        let away = agents.iter().filter(|(_, agent)| agent.state == AgentState::Away);
-        self.away_since_ms = away.map(|(id, _)| (*id, *self.away_since_ms.get(id).unwrap_or(&now))).collect();
-        (self.agents, self.volumes) = (Arc::new(agents), Arc::new(volumes));
+    /// Takes a new picture of the cluster.
+    pub fn observe(&mut self, cluster: Cluster, now: u64) {
+        let away = cluster.agents().filter(|agent| agent.state() == AgentState::Away);
+        self.away_since_ms =
+            away.map(|it| (it.id, *self.away_since_ms.get(&it.id).unwrap_or(&now))).collect();
+        self.cluster = cluster;
         self.since_ms.get_or_insert(now);
     }
 
@@ -244,9 +190,7 @@ impl Actual {
     #[must_use]
     pub fn reclaimed(&self) -> Self {
         let mut all = self.clone();
-        for agent in Arc::make_mut(&mut all.agents).values_mut() {
-            agent.free = agent.free.saturating_add(&std::mem::take(&mut agent.lent));
-        }
+        all.cluster.reclaim();
         all
     }
 
@@ -271,7 +215,7 @@ impl Actual {
     }
 
     /// Takes the newest state of a task.
-    pub fn report(&mut self, name: TaskName, agent: u64, state: TaskState, now: u64) {
+    pub fn report(&mut self, name: TaskName, agent: AgentId, state: TaskState, now: u64) {
         if name.is_pull() {
             return self.report_pull(name, state, now);
         } else if state == TaskState::Unreachable {
@@ -326,9 +270,5 @@ impl Actual {
         self.crashes.retain(|(name, _), _| *name != gone.name);
         self.pulls.retain(|task, _| task.package != gone.name);
         self.refusals.retain(|claim, _| !gone.owns(claim));
-    }
-
-    pub(crate) fn host(&self, agent: u64) -> &str {
-        self.agents.get(&agent).map_or("an agent that is gone", |agent| &agent.host)
     }
 }

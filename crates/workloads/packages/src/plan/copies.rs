@@ -126,7 +126,8 @@ impl Installation {
     /// Records the volumes in the role that no pod has. With `takes_later`, a pod also moves on to a later incarnation.
     pub(crate) fn discover(&mut self, actual: &Actual, takes_later: bool) {
         let prefix = format!("{}/", self.role);
-        let own = actual.volumes.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+        let own =
+            actual.cluster.volumes.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
         for (name, volume) in own.filter(|(_, volume)| volume.state != VolumeState::Destroying) {
             let Some((id, incarnation)) = self.parse_claim(name) else { continue };
             let is_known = self.pods.get(&id).is_some_and(|pod| {
@@ -178,7 +179,7 @@ impl Survey<'_> {
     pub(crate) fn volumes(&self, next: &mut Installation) {
         for (id, pod) in &mut next.pods {
             let volume = self.volume(id).filter(|volume| volume.state != VolumeState::Destroying);
-            let is_usable = volume.is_some_and(|volume| volume.state == VolumeState::Ready);
+            let is_usable = volume.is_some_and(|volume| volume.is_usable());
             let is_forgotten =
                 self.installation.recovery.is_some() && !pod.has_volume && volume.is_some() && !is_usable;
             let known = std::mem::take(&mut pod.uids);
@@ -194,9 +195,9 @@ impl Survey<'_> {
             if is_forgotten || (volume.is_some() && is_other(&own)) {
                 (pod.data, pod.emptied) = (Data::Unknown, false);
             }
-            let agent = volume.and_then(|volume| self.actual.agents.get(&volume.agent));
+            let agent = volume.and_then(|volume| self.actual.cluster.agent(volume.agent));
             pod.lost = pod.has_volume && !is_usable;
-            pod.away = agent.is_some_and(|agent| agent.state != AgentState::Open);
+            pod.away = agent.is_some_and(|agent| agent.state() != AgentState::Open);
         }
     }
 

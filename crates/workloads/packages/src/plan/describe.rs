@@ -1,5 +1,7 @@
 //! Builds the record of an installation.
 
+use proffer_types::AgentId;
+
 use crate::plan::copies::{Data, Replication};
 use crate::plan::installation::{Goal, Pod};
 use crate::plan::records::{self, Detail, Endpoint, Left, PodData, PodState, State, Status, Summary};
@@ -10,7 +12,7 @@ const KEPT: &str = "its data is kept; `proffer volume destroy` or an uninstall w
 
 impl Survey<'_> {
     /// Everything but the framework's id. `agent_text` formats an agent's id.
-    pub fn describe(&self, agent_text: &dyn Fn(u64) -> String) -> Detail {
+    pub fn describe(&self, agent_text: &dyn Fn(AgentId) -> String) -> Detail {
         let (installation, release) = (self.installation, self.installation.release());
         let (actions, installed) = (self.act(), installation.state == State::Installed);
         let turn = if installed { self.turn() } else { Default::default() };
@@ -154,9 +156,9 @@ impl Survey<'_> {
     fn left(&self) -> Vec<Left> {
         let (installation, actual, mut left) = (self.installation, self.actual, Vec::new());
         let installed = installation.state == State::Installed;
-        let mut add = |kind: &str, name: String, agent: u64, note: &str| {
-            let host = actual.host(agent).to_owned();
-            let is_away = actual.agents.get(&agent).is_some_and(|agent| agent.state == AgentState::Away);
+        let mut add = |kind: &str, name: String, agent: AgentId, note: &str| {
+            let host = actual.cluster.host(agent).to_owned();
+            let is_away = actual.cluster.agent(agent).is_some_and(|agent| agent.state() == AgentState::Away);
             let note = match actual.refusals.get(&name) {
                 _ if note == KEPT => note.to_owned(),
                 _ if is_away => format!("waiting for the agent {host} to return or to be declared gone"),

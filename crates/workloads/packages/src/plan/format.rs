@@ -47,6 +47,7 @@ pub(crate) struct PodType {
     pub volume: Option<Volume>,
     pub auto_replace: bool,
     pub unique: Option<Scalar>,
+    pub constraints: String,
     pub generate: BTreeMap<String, Generated>,
     pub once: Vec<Argument>,
     pub ready: Option<Check>,
@@ -88,6 +89,8 @@ pub(crate) enum Argument {
 pub(crate) struct Volume {
     pub path: String,
     pub size: Scalar,
+    #[serde(default)]
+    pub disk: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]

@@ -67,7 +67,8 @@ pub(crate) enum Goal {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Place {
-    pub agent: u64,
+    #[serde(with = "proffer_cluster::stored::AgentNumber")]
+    pub agent: proffer_types::AgentId,
     pub address: String,
     pub ports: BTreeMap<String, u16>,
 }

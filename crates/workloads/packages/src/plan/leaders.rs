@@ -98,7 +98,7 @@ impl<'a> Survey<'a> {
     }
 
     fn is_draining(&self, id: &PodId) -> bool {
-        self.agent(id).is_some_and(|agent| agent.state == AgentState::Draining)
+        self.agent(id).is_some_and(|agent| agent.state() == AgentState::Draining)
     }
 
     fn choose(&self, kind: &str) -> Option<&'a TaskName> {

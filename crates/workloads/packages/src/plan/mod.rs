@@ -27,11 +27,13 @@ mod survey;
 mod tests;
 
 pub use act::{Actions, Hook, Launch, Operation, Step};
-pub use actual::{Actual, Agent, AgentState, HookId, TaskName, TaskState, Volume, VolumeState};
+pub use actual::{Actual, HookId, TaskName, TaskState};
 pub use installation::{Installation, PodId};
 pub use orders::Verb;
 pub use origin::{Origin, Provenance};
+pub use place::holder;
 pub use preview::check;
+use proffer_cluster::{Agent, AgentState, Volume, VolumeState};
 pub use release::Release;
 pub use survey::Survey;
 

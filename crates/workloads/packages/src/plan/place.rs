@@ -4,18 +4,32 @@ use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_cluster::{
+    Accepts, Cluster, Fit, Holder, NewVolume, Pools, Short, allot, port_ranges, quantities, space_for,
+};
+use proffer_marathon::{Claim, DiskType, Persistent};
 use proffer_types::demand::Shape;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
-use proffer_types::{AgentId, Quantities, Ranges};
+use proffer_types::{AgentId, Quantities, Ranges, Role};
 use sha2::{Digest, Sha256};
 
 use crate::plan::installation::Pod;
-use crate::plan::render::port_ranges;
-use crate::plan::{Agent, AgentState, Operation, PodId, Step, Survey, Volume, VolumeState};
+use crate::plan::{Agent, AgentState, Operation, PodId, Step, Survey, Volume, VolumeState, release};
 
+const HOLDER_PREFIX: &str = "package:";
 /// Lower ports need privileges.
 const FIRST_PORT: u64 = 1_024;
+
+/// Names the reservation of a claim, `ROLE/CLAIM`.
+pub fn holder(claim: &str) -> Holder {
+    let (role, name) = claim.rsplit_once('/').unwrap_or_default();
+    Holder { role: Role::new(role).unwrap_or_default(), name: format!("{HOLDER_PREFIX}{name}") }
+}
+
+pub(crate) fn claim_of(holder: &Holder) -> Option<String> {
+    Some(format!("{}/{}", holder.role, holder.name.strip_prefix(HOLDER_PREFIX)?))
+}
 
 /// What a pod's reservation and volume must hold: enough for its own release and for the target.
 #[derive(Debug, Default)]
@@ -67,15 +81,18 @@ impl<'a> Survey<'a> {
     }
 
     pub(crate) fn volume(&self, id: &PodId) -> Option<&'a Volume> {
-        self.actual.volumes.get(&self.claim(id))
+        self.actual.cluster.volumes.get(&self.claim(id))
     }
 
     pub(crate) fn agent(&self, id: &PodId) -> Option<&'a Agent> {
-        self.actual.agents.get(&self.installation.pods[id].place.as_ref()?.agent)
+        self.actual.cluster.agent(self.installation.pods[id].place.as_ref()?.agent)
     }
 
     pub(crate) fn reserved(&self, id: &PodId) -> Quantities {
-        self.agent(id).and_then(|agent| agent.reserved.get(&self.claim(id))).cloned().unwrap_or_default()
+        self.agent(id)
+            .and_then(|agent| agent.reserved.get(&holder(&self.claim(id))))
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Whether its address and ports are known, and will not change before its first start.
@@ -90,8 +107,9 @@ impl<'a> Survey<'a> {
     /// Whether it could run the target release as soon as its task has ended.
     pub(crate) fn has_room(&self, id: &PodId) -> bool {
         let (want, Some(agent)) = (self.want(id), self.agent(id)) else { return false };
-        let free_disk = agent.free.scalar(ScalarKind::Disk);
-        let fits = |volume: &Volume| want.disk_bytes.saturating_sub(volume.bytes) <= free_disk;
+        let fits = |volume: &Volume| {
+            want.disk_bytes.saturating_sub(volume.bytes) <= agent.space(volume.disk.as_deref())
+        };
         self.reserved(id).contains(&want.held(&self.installation.pods[id]))
             && (want.disk_bytes == 0 || self.volume(id).is_some_and(fits))
     }
@@ -103,32 +121,50 @@ impl<'a> Survey<'a> {
         let advice =
             "restore it with `proffer volume restore`, or replace the pod to start with an empty one";
         pod.place.as_ref()?;
-        let Some(Agent { host, state, .. }) = self.agent(id) else {
+        let Some(agent @ Agent { host, .. }) = self.agent(id) else {
             return Some(format!("the agent with the volume {claim} is gone; {advice}"));
         };
-        match (state, self.volume(id).map(|volume| &volume.state)) {
-            (AgentState::Away, _) => Some(format!("its agent {host} is not connected")),
-            (AgentState::Closed | AgentState::Draining, _) => {
-                Some(format!("its agent {host} is drained or deactivated"))
+        let volume = match agent.state() {
+            AgentState::Away => return Some(format!("its agent {host} is not connected")),
+            AgentState::Open if needs_volume => self.volume(id),
+            AgentState::Open => return None,
+            _ => return Some(format!("its agent {host} is drained or deactivated")),
+        };
+        let adopt = format!("run `proffer volume adopt {claim}`");
+        let is_copy = |it: &Volume| it.name == claim && it.state == VolumeState::Unclaimed;
+        let why = match volume.map(|volume| volume.state) {
+            None | Some(VolumeState::Destroying) => format!("no longer exists; {advice}"),
+            Some(VolumeState::Ready) => format!("cannot be created: {}", volume?.problem.as_ref()?),
+            Some(VolumeState::Restoring) => "is being restored".to_owned(),
+            Some(VolumeState::Unclaimed) => format!("is not in the masters' records; {adopt}"),
+            Some(state) if self.actual.cluster.copies.iter().any(is_copy) => {
+                format!("is {}, but an agent has one with its name; {adopt}", state.name().to_lowercase())
             }
-            (_, None | Some(VolumeState::Destroying)) if needs_volume => {
-                Some(format!("its volume {claim} no longer exists; {advice}"))
-            }
-            (_, Some(VolumeState::Unusable(why))) if needs_volume => {
-                Some(format!("its volume {claim} {why}"))
-            }
-            _ => None,
-        }
+            Some(state) => format!("is {}; {advice}", state.name().to_lowercase()),
+        };
+        Some(format!("its volume {claim} {why}"))
+    }
+
+    /// The release that decides where a pod goes. It is the target, so that an upgrade can correct a constraint.
+    fn rules(&self, id: &PodId) -> &'a release::Shape {
+        let installation = self.installation;
+        installation.release().shapes.get(&id.kind).unwrap_or_else(|| installation.definition(id).1)
+    }
+
+    /// The space that a new volume of the pod needs on an extra disk.
+    fn extra_space(&self, id: &PodId) -> Option<Persistent> {
+        let (constraints, size) = (vec![self.rules(id).disk.clone()?], self.want(id).disk_bytes >> 20);
+        Some(Persistent { kind: DiskType::Path, size, constraints, ..Persistent::default() })
     }
 }
 
 /// Places pods one after the other, each on what the earlier ones have left.
 pub(crate) struct Placer<'a, 'b> {
     survey: &'b Survey<'a>,
-    taken: BTreeMap<u64, Quantities>,
-    /// The types of the pods on each agent.
-    neighbors: BTreeMap<u64, Vec<&'a str>>,
-    features: OnceCell<BTreeSet<(String, &'static str)>>,
+    /// Without what the earlier pods take.
+    cluster: Cluster,
+    neighbors: BTreeMap<AgentId, Vec<&'a PodId>>,
+    features: OnceCell<BTreeMap<String, Vec<String>>>,
     /// The pods for which there was no room.
     pub(crate) lacking: Vec<Shape>,
     /// What all pods have yet to reserve, whether it fits or not.
@@ -137,12 +173,12 @@ pub(crate) struct Placer<'a, 'b> {
 
 impl<'a, 'b> Placer<'a, 'b> {
     pub(crate) fn new(survey: &'b Survey<'a>) -> Self {
-        let mut neighbors: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        let mut neighbors: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (id, pod) in survey.installation.present() {
-            pod.place.iter().for_each(|place| neighbors.entry(place.agent).or_default().push(&id.kind));
+            pod.place.iter().for_each(|place| neighbors.entry(place.agent).or_default().push(id));
         }
-        let (taken, features, lacking, needed) = Default::default();
-        Self { survey, taken, neighbors, features, lacking, needed }
+        let (features, lacking, needed) = Default::default();
+        Self { survey, cluster: survey.actual.cluster.clone(), neighbors, features, lacking, needed }
     }
 
     /// What each pod still has to reserve, or why it cannot. The largest go first, because small ones fit the gaps.
@@ -160,65 +196,70 @@ impl<'a, 'b> Placer<'a, 'b> {
         let (claim, volume) = (survey.claim(id), survey.volume(id));
         let create = (want.disk_bytes > 0 && volume.is_none() && !pod.has_volume).then_some(want.disk_bytes);
         let growth = volume.map(|volume| want.disk_bytes.saturating_sub(volume.bytes));
-        let disk = Quantities::scalars(0, 0, create.or(growth).unwrap_or(0), 0);
+        let bytes = create.or(growth).unwrap_or(0);
         let (amount, count) = (want.held(pod).without(&survey.reserved(id)), want.unassigned(pod));
-        let needed = amount.saturating_add(&disk);
+        let mut needed = amount.saturating_add(&quantities([0, 0, bytes]));
         if needed.is_empty() && count == 0 {
             return Ok(None);
         }
         self.needed = self.needed.saturating_add(&needed.only_scalars());
-        let agent = match &pod.place {
+        let home = match &pod.place {
             None => {
                 let agent = self.choose(id).inspect_err(|_| self.note_lack(id))?;
-                self.neighbors.entry(agent).or_default().push(&id.kind);
+                self.neighbors.entry(agent).or_default().push(id);
                 agent
             }
-            Some(place) => {
-                survey.obstacle(id).map_or(Ok(()), Err)?;
-                let lacks = shortfall(&self.free(place.agent), &needed, count);
-                if !lacks.is_empty() {
-                    let shape = Shape { ports: count as u32, ..Shape::new(needed.into(), 1) };
-                    self.lacking.push(Shape { agent: Some(AgentId(place.agent)), ..shape });
-                    return Err(format!(
-                        "its agent {} lacks {}",
-                        survey.actual.host(place.agent),
-                        lacks.join(" and ")
-                    ));
-                }
-                place.agent
-            }
+            Some(place) => survey.obstacle(id).map_or(Ok(place.agent), Err)?,
         };
-        let ports = pick_ports(&usable_ports(&self.free(agent)).without(amount.ports()), count, &claim);
-        let amount = amount.saturating_add(&Quantities::default().with_ports(ports));
-        let taken = self.taken.entry(agent).or_default();
-        *taken = taken.saturating_add(&amount).saturating_add(&disk);
+        let mut agent = Agent::clone(&self.cluster.agents[&home]);
+        let disk = match create {
+            Some(_) => {
+                self.extra_disk(id, &agent).map_err(|why| format!("its agent {} {why}", agent.host))?
+            }
+            None => volume.and_then(|volume| volume.disk.clone()),
+        };
+        if let Some(name) = &disk {
+            if let missing @ 1.. = bytes.saturating_sub(agent.space(Some(name))) {
+                return Err(format!("its agent {} lacks {} on the disk {name}", agent.host, size(missing)));
+            }
+            take(agent.storage.disks.entry(name.clone()).or_default(), quantities([0, 0, bytes]));
+            needed.clone_from(&amount);
+        }
+        let lacks = shortfall(&agent.unreserved(), &needed, count);
+        if !lacks.is_empty() {
+            self.lacking.push(Shape {
+                ports: count as u32,
+                agent: Some(home),
+                ..Shape::new(needed.into(), 1)
+            });
+            return Err(format!("its agent {} lacks {}", agent.host, lacks.join(" and ")));
+        }
+        let ports = pick_ports(&usable_ports(&agent.unreserved()).without(amount.ports()), count, &claim);
+        let ports = Quantities::default().with_ports(ports);
+        take(&mut agent.free, needed.saturating_add(&ports));
+        self.cluster.set_agent(agent);
+        let amount = amount.saturating_add(&ports);
+        let create =
+            create.map(|bytes| NewVolume { name: claim.clone(), bytes, disk, ..NewVolume::default() });
         let is_due = !amount.is_empty() || create.is_some();
-        Ok(is_due.then_some(Step { agent, claim, operation: Operation::Reserve { amount, create } }))
+        Ok(is_due.then_some(Step { agent: home, claim, operation: Operation::Reserve { amount, create } }))
     }
 
     /// The agent with room that has the fewest pods of the type, then the fewest of the package, then the most memory.
-    pub(crate) fn choose(&self, id: &PodId) -> Result<u64, String> {
-        let (survey, want) = (self.survey, self.survey.want(id));
-        let needed = Quantities::scalars(want.cpus_milli, want.mem_bytes, want.disk_bytes, 0);
-        let (count, unique) = (want.ports.len() as u64, survey.installation.definition(id).1.unique);
-        let needs = self.needs(id);
-
+    pub(crate) fn choose(&self, id: &PodId) -> Result<AgentId, String> {
+        let fit = self.fit(id);
         let (mut best, mut closest, mut excluded) = (None, None, BTreeSet::new());
-        for (number, agent) in survey.actual.agents.iter() {
-            let neighbors = self.neighbors.get(number).map_or(&[][..], Vec::as_slice);
-            let peers = neighbors.iter().filter(|kind| **kind == id.kind).count();
-            if agent.state != AgentState::Open {
+        for agent in self.cluster.agents() {
+            if agent.state() != AgentState::Open {
                 excluded.insert("is drained, deactivated or not connected".to_owned());
-            } else if let Some(feature) = needs.iter().find(|feature| !agent.features.contains(**feature)) {
-                excluded.insert(format!("lacks the feature `{feature}`"));
-            } else if unique && peers > 0 {
-                excluded.insert(format!("already has a {} pod", id.kind));
+            } else if let Some(why) = self.exclusion(id, &fit, agent) {
+                excluded.insert(why);
             } else {
-                let free = self.free(*number);
-                let (lacks, memory) =
-                    (shortfall(&free, &needed, count), Reverse(free.scalar(ScalarKind::Memory)));
+                let free = agent.unreserved();
+                let lacks = shortfall(&free, &quantities(fit.wanted), fit.dynamic_ports);
+                let memory = Reverse(free.scalar(ScalarKind::Memory));
                 if lacks.is_empty() {
-                    best = best.into_iter().chain([(peers, neighbors.len(), memory, *number)]).min();
+                    best = best.into_iter().chain([(self.load(id, agent), memory, agent.id)]).min();
                 } else {
                     closest = closest.into_iter().chain([(lacks.len(), memory, lacks, &agent.host)]).min();
                 }
@@ -234,37 +275,63 @@ impl<'a, 'b> Placer<'a, 'b> {
         }
     }
 
-    /// The agent features that a pod needs.
-    fn needs(&self, id: &PodId) -> Vec<&'static str> {
-        let all = self.features.get_or_init(|| self.survey.installation.features());
-        all.iter().filter(|(kind, _)| *kind == id.kind).map(|(_, it)| *it).collect()
+    /// What a pod without a place needs, apart from an extra disk.
+    fn fit(&self, id: &PodId) -> Fit<'_> {
+        let (installation, want, rules) =
+            (self.survey.installation, self.survey.want(id), self.survey.rules(id));
+        let features = self.features.get_or_init(|| installation.features()).get(&id.kind);
+        let wanted =
+            [want.cpus_milli, want.mem_bytes, if rules.disk.is_some() { 0 } else { want.disk_bytes }];
+        let is_peer =
+            |other: &PodId| other.kind == id.kind && other != id && installation.pods[other].is_member();
+        let all = self.neighbors.iter().flat_map(|(agent, pods)| pods.iter().map(|pod| (*agent, pod)));
+        let placed = Vec::from_iter(all.filter(|(_, pod)| is_peer(pod)).map(|(agent, _)| agent));
+        let size = installation.of_kind(&id.kind).filter(|(_, pod)| pod.is_member()).count();
+        Fit::new(wanted, want.ports.len() as u64, &rules.constraints, features.map_or(&[], Vec::as_slice))
+            .among(size as u32, &self.cluster, &placed)
+    }
+
+    /// How many pods of the type an agent has, and how many of the package.
+    fn load(&self, id: &PodId, agent: &Agent) -> (usize, usize) {
+        let pods = self.neighbors.get(&agent.id).map_or(&[][..], Vec::as_slice);
+        (pods.iter().filter(|other| other.kind == id.kind).count(), pods.len())
+    }
+
+    /// Why a pod cannot go to an agent, even if tasks were preempted there.
+    fn exclusion(&self, id: &PodId, fit: &Fit, agent: &Agent) -> Option<String> {
+        match fit.violations(agent).first() {
+            Some(Short::Feature(feature)) => Some(format!("lacks the feature `{feature}`")),
+            Some(Short::Value(it) | Short::Spread(it)) => Some(format!("is excluded by the constraint {it}")),
+            _ if self.survey.installation.definition(id).1.unique && self.load(id, agent).0 > 0 => {
+                Some(format!("already has a {} pod", id.kind))
+            }
+            _ => self.extra_disk(id, agent).err(),
+        }
+    }
+
+    /// The extra disk for a new volume of the pod, if it needs one.
+    fn extra_disk(&self, id: &PodId, agent: &Agent) -> Result<Option<String>, String> {
+        let Some(persistent) = &self.survey.extra_space(id) else { return Ok(None) };
+        let claim = Claim { path: "", persistent };
+        let found = allot(Accepts::UNRESERVED, claim, &mut Pools::new(), &mut agent.storage.disks.clone());
+        Ok(found.ok_or_else(|| format!("lacks {}", space_for(claim)))?.0)
     }
 
     /// Records a pod for which [`choose`](Self::choose) found no agent.
     fn note_lack(&mut self, id: &PodId) {
-        let (survey, want, needs) = (self.survey, self.survey.want(id), self.needs(id));
-        let unique = survey.installation.definition(id).1.unique;
-        let has_peer =
-            |agent| self.neighbors.get(agent).is_some_and(|kinds| kinds.contains(&id.kind.as_str()));
-        let unfit = survey.actual.agents.iter().filter(|(number, agent)| {
-            (unique && has_peer(*number)) || needs.iter().any(|feature| !agent.features.contains(*feature))
-        });
-        let shape = Shape {
-            ports: want.ports.len() as u32,
-            one_per_agent: unique,
-            avoid: unfit.map(|(number, _)| AgentId(*number)).collect(),
-            ..Shape::new(Quantities::scalars(want.cpus_milli, want.mem_bytes, want.disk_bytes, 0).into(), 1)
-        };
+        let fit = self.fit(id);
+        let unfit = self.cluster.agents().filter(|agent| self.exclusion(id, &fit, agent).is_some());
+        let mut shape = fit.shape(1, unfit.map(|agent| agent.id).collect());
+        shape.one_per_agent |= self.survey.installation.definition(id).1.unique;
         match self.lacking.iter_mut().find(|known| **known == Shape { count: known.count, ..shape.clone() }) {
             Some(known) => known.count += 1,
             None => self.lacking.push(shape),
         }
     }
+}
 
-    fn free(&self, agent: u64) -> Quantities {
-        let free = &self.survey.actual.agents[&agent].free;
-        self.taken.get(&agent).map_or_else(|| free.clone(), |taken| free.without(taken))
-    }
+fn take(free: &mut Pools, amount: Quantities) {
+    Accepts::UNRESERVED.take(free, amount, &mut Pools::new());
 }
 
 fn usable_ports(free: &Quantities) -> Ranges {

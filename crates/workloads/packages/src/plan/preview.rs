@@ -59,9 +59,12 @@ impl Installation {
     }
 
     /// The features that agents must have for the target release, by pod type.
-    pub(crate) fn features(&self) -> BTreeSet<(String, &'static str)> {
-        let samples = self.samples().unwrap_or_default();
-        samples.iter().flat_map(|(id, spec)| spec.implied_needs().map(|it| (id.kind.clone(), it))).collect()
+    pub(crate) fn features(&self) -> BTreeMap<String, Vec<String>> {
+        let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (id, spec) in self.samples().unwrap_or_default() {
+            all.entry(id.kind).or_default().extend(spec.implied_needs().map(str::to_owned));
+        }
+        all.into_iter().map(|(kind, features)| (kind, Vec::from_iter(features))).collect()
     }
 
     /// Fills in the places and ports that are not known yet.
@@ -133,7 +136,7 @@ impl Installation {
             };
             names.extend(pod.doomed.iter().filter(|it| !is_confirmed(it)).map(|it| self.claim(id, *it)));
         }
-        names.retain(|name| actual.volumes.contains_key(name));
+        names.retain(|name| actual.cluster.volumes.contains_key(name));
         names
     }
 
@@ -146,7 +149,9 @@ impl Installation {
             let [old, new] =
                 [before, self].map(|it| it.release().shapes.get(&id.kind).map_or(0, |it| it.disk_bytes));
             let claim = self.claim(id, pod.incarnation);
-            if let Some(volume) = actual.volumes.get(&claim).filter(|it| 0 < new && new < old.min(it.bytes)) {
+            if let Some(volume) =
+                actual.cluster.volumes.get(&claim).filter(|it| 0 < new && new < old.min(it.bytes))
+            {
                 return Err(Error::Invalid(format!(
                     "the volume {claim} has {} and cannot shrink to {}; keep its size, or move the data to a new \
                      installation",

@@ -36,7 +36,7 @@ impl<'a> Survey<'a> {
         spec.container.image = installation.pinned(&new.image);
         spec.container.no_entrypoint = wanted.container.no_entrypoint;
         spec.container.volumes = wanted.container.volumes;
-        let digest = Sha256::digest(serde_json::json!([agent, installation.target, new.image]).to_string());
+        let digest = Sha256::digest(serde_json::json!([agent.0, installation.target, new.image]).to_string());
         let fingerprint = digest[..5].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
         Some((
             TaskName { package: installation.name.clone(), pod: id.clone(), epoch: 0, fingerprint, nonce: 0 },
@@ -61,8 +61,8 @@ impl<'a> Survey<'a> {
             None => self.installation.changed_ms.max(self.actual.since_ms.unwrap_or(0)) + OFFER_MS,
         };
         let has_room = self.agent(id).is_some_and(|agent| {
-            agent.state == AgentState::Open
-                && agent.free.contains(&Quantities::scalars(CPUS_MILLI, MEM_BYTES, 0, 0))
+            agent.state() == AgentState::Open
+                && agent.unreserved().contains(&Quantities::scalars(CPUS_MILLI, MEM_BYTES, 0, 0))
         });
         let step = Step { agent, claim, operation: Operation::Launch(Box::new(Launch { task, spec })) };
         let step =

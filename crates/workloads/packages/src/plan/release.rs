@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::Package;
 use crate::template::{Escape, render};
+use proffer_marathon::{Constraint, Operator};
 use proffer_types::Role;
 use proffer_types::container::SecretFile;
 use serde::{Deserialize, Serialize};
@@ -74,6 +75,9 @@ pub(crate) struct Shape {
     /// 0 without a volume.
     pub disk_bytes: u64,
     pub unique: bool,
+    pub constraints: Vec<Constraint>,
+    /// What the name of the volume's extra disk must match; `None` for the work directory's disk.
+    pub disk: Option<Constraint>,
     pub image: String,
     pub user: String,
     pub secrets: Vec<SecretFile>,
@@ -143,7 +147,13 @@ fn shape(pod: &PodType, context: &Value) -> Result<Shape, String> {
     }
     let (unique, _) = scalar("unique", pod.unique.as_ref().or(Some(&Scalar::Boolean(false))))?;
     let size = pod.volume.as_ref().map(|it| number("volume.size", Some(&it.size), 1.0, AMOUNT_MAX));
+    let constraints = Constraint::parse_list(&text("constraints", &pod.constraints, context)?);
+    let disk = text("volume.disk", pod.volume.as_ref().map_or("", |it| &it.disk), context)?;
+    let disk = (!disk.trim().is_empty()).then(|| Constraint::new("path", Operator::Like, Some(disk.trim())));
+    Constraint::check(disk.as_slice()).map_err(|why| format!("volume.disk: {why}"))?;
     let mut shape = Shape {
+        constraints: constraints.map_err(|why| format!("constraints: {why}"))?,
+        disk,
         count: count as u32,
         cpus_milli: (number("cpus", pod.cpus.as_ref(), 0.01, AMOUNT_MAX)? * 1e3).round() as u64,
         mem_bytes: (number("mem", pod.mem.as_ref(), 1.0, AMOUNT_MAX)?.ceil() * MIB) as u64,

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::template::{Escape, render};
+use proffer_cluster::port_ranges;
 use proffer_types::container::{
     Check, Download, File, HealthCheck, Probe, ProbePort, Rlimit, RlimitValue, Volume, VolumeSource, absolute,
 };
 use proffer_types::discovery::NamedPort;
 use proffer_types::text::unhex;
 use proffer_types::volume::Mount;
-use proffer_types::{Quantities, Ranges, TaskSpec};
+use proffer_types::{Quantities, TaskSpec};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -212,11 +213,6 @@ impl<'a> Renderer<'a> {
         }
         arguments("once", &definition.once, context)
     }
-}
-
-pub(crate) fn port_ranges(ports: impl Iterator<Item = u16>) -> Ranges {
-    let one = |port: u16| Ranges::new("ports", [(port.into(), port.into())]).unwrap_or_default();
-    ports.fold(Ranges::default(), |all, port| all.union(&one(port)))
 }
 
 fn in_plan(id: &PodId, why: &str) -> String {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use proffer_types::AgentId;
+
 use crate::plan::format::HookKind;
 use crate::plan::installation::{Goal, Place, Pod};
 use crate::plan::place::Placer;
@@ -44,7 +46,7 @@ impl Survey<'_> {
     }
 
     fn removals(&self, next: &mut Installation) {
-        let (installation, volumes) = (self.installation, &self.actual.volumes);
+        let (installation, volumes) = (self.installation, &self.actual.cluster.volumes);
         for (id, pod) in &mut next.pods {
             let has_ended = self.tasks(id).is_empty();
             match pod.goal {
@@ -99,11 +101,11 @@ impl Survey<'_> {
         for (id, old) in
             self.installation.pods.iter().filter(|(_, pod)| installed && (pod.runs() || pod.is_member()))
         {
-            let (claim, want, agents) = (self.claim(id), self.want(id), &self.actual.agents);
+            let (holder, want, cluster) =
+                (super::holder(&self.claim(id)), self.want(id), &self.actual.cluster);
             let volume =
                 self.volume(id).filter(|it| want.disk_bytes > 0 && it.state != VolumeState::Destroying);
-            let reserved =
-                || agents.iter().find(|(_, agent)| agent.reserved.contains_key(&claim)).map(|(id, _)| *id);
+            let reserved = || cluster.agents().find(|it| it.reserved.contains_key(&holder)).map(|it| it.id);
             // The volume decides, because it may have been restored on another agent.
             let home =
                 volume.map(|it| it.agent).or_else(|| old.place.as_ref().map(|it| it.agent)).or_else(reserved);
@@ -118,10 +120,10 @@ impl Survey<'_> {
             let pod = next.pods.entry(id.clone()).or_default();
             pod.has_volume |= volume.is_some();
             let place = pod.place.get_or_insert_with(|| Place { agent: home, ..Place::default() });
-            let Some(agent) = agents.get(&home) else { continue };
+            let Some(agent) = cluster.agent(home) else { continue };
             place.address.clone_from(&agent.address);
-            let held = agent.reserved.get(&claim).map(|it| it.ports().clone()).unwrap_or_default();
-            let available = held.union(agent.free.ports());
+            let held = agent.reserved.get(&holder).map(|it| it.ports().clone()).unwrap_or_default();
+            let available = held.union(agent.unreserved().ports());
             let is_available =
                 |port: u16| available.iter().any(|(first, last)| (first..=last).contains(&port.into()));
             // Peers know the ports of a pod that has started, so it waits for those.
@@ -136,18 +138,18 @@ impl Survey<'_> {
         }
     }
 
-    fn must_leave(&self, id: &PodId, pod: &Pod, home: u64) -> bool {
+    fn must_leave(&self, id: &PodId, pod: &Pod, home: AgentId) -> bool {
         let is_bound = self.want(id).disk_bytes > 0 && (pod.has_volume || self.volume(id).is_some());
-        let Some(agent) = self.actual.agents.get(&home) else {
+        let Some(agent) = self.actual.cluster.agent(home) else {
             let is_last_copy = pod.data.exists()
                 && self.installation.lacks_safe_copy(&id.kind)
                 && self.installation.peers(id).any(|(_, other)| other.is_member());
             return !is_bound || (self.installation.definition(id).0.auto_replace && !is_last_copy);
         };
         let is_lost = self.actual.away_since_ms.get(&home).is_some_and(|since| since + AWAY_MS <= self.now);
-        let is_shut_out = agent.state == AgentState::Closed && pod.runs() && self.tasks(id).is_empty();
+        let is_shut_out = agent.state() == AgentState::Closed && pod.runs() && self.tasks(id).is_empty();
         !is_bound
-            && (is_lost || is_shut_out || agent.state == AgentState::Draining)
+            && (is_lost || is_shut_out || agent.state() == AgentState::Draining)
             && Placer::new(self).choose(id).is_ok()
     }
 

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use proffer_types::Quantities;
+use proffer_types::{AgentId, Quantities};
 
 use crate::plan::actual::{Crash, HookState, Task};
 use crate::plan::copies::{Data, Replication};
@@ -75,11 +75,11 @@ impl<'a> Survey<'a> {
     }
 
     /// The agent, name and amount of each reservation in the installation's role.
-    pub(crate) fn reservations(&self) -> impl Iterator<Item = (u64, &'a String, &'a Quantities)> {
-        let agents = self.actual.agents.iter();
+    pub(crate) fn reservations(&self) -> impl Iterator<Item = (AgentId, String, &'a Quantities)> {
         let all =
-            agents.flat_map(|(id, agent)| agent.reserved.iter().map(|(claim, held)| (*id, claim, held)));
-        all.filter(|(_, claim, _)| self.installation.owns(claim))
+            self.actual.cluster.agents().flat_map(|agent| agent.reserved.iter().map(|it| (agent.id, it)));
+        let own = all.filter(|(_, (holder, _))| holder.role.as_str() == self.installation.role);
+        own.filter_map(|(agent, (holder, held))| Some((agent, super::place::claim_of(holder)?, held)))
     }
 
     /// The incarnation, name and state of each volume that the pod has had and that still exists.
@@ -90,7 +90,7 @@ impl<'a> Survey<'a> {
     ) -> impl Iterator<Item = (u32, &'a String, &'a Volume)> {
         (0..=pod.incarnation).filter_map(move |incarnation| {
             let (name, volume) =
-                self.actual.volumes.get_key_value(&self.installation.claim(id, incarnation))?;
+                self.actual.cluster.volumes.get_key_value(&self.installation.claim(id, incarnation))?;
             Some((incarnation, name, volume))
         })
     }

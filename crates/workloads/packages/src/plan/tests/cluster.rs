@@ -1,7 +1,9 @@
-//! A model of a cluster and of the engine's shell. It takes one event at a time, and checks the invariants at each.
+//! A model of the tasks and of the engine's shell. It takes one event at a time, and checks the invariants at each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_cluster::testing::{self, Masters, unreserved};
+use proffer_cluster::{AgentId, NewVolume, pools};
 use proffer_types::{Quantities, Ranges, TaskSpec};
 use serde_json::Value;
 
@@ -9,12 +11,12 @@ use super::{id, release};
 use crate::plan::records::{self, Detail};
 use crate::plan::{
     Actual, Agent, AgentState, Error, Hook, Installation, Operation, Step, Survey, TaskName, TaskState, Verb,
-    Volume, VolumeState,
+    holder,
 };
 
 #[derive(Clone)]
 pub(super) struct Task {
-    pub agent: u64,
+    pub agent: AgentId,
     pub claim: String,
     pub spec: TaskSpec,
     pub state: TaskState,
@@ -23,8 +25,7 @@ pub(super) struct Task {
 
 #[derive(Clone, Default)]
 pub(super) struct Cluster {
-    pub agents: BTreeMap<u64, Agent>,
-    pub volumes: BTreeMap<String, Volume>,
+    pub masters: Masters,
     pub tasks: BTreeMap<TaskName, Task>,
     pub stored: Option<Installation>,
     /// What has happened, such as `launch broker-0`.
@@ -45,26 +46,22 @@ pub(super) struct Cluster {
     /// How often the masters were restored from a backup.
     pub generation: u16,
     actual: Actual,
-    /// Numbers launches and volumes.
+    /// Numbers launches.
     last_id: u64,
-}
-
-fn disk(bytes: u64) -> Quantities {
-    Quantities::scalars(0, 0, bytes, 0)
 }
 
 impl Cluster {
     /// Agents n1, n2… with 4 CPUs, 2 GiB of memory and 1 GiB of disk.
     pub(super) fn new(agents: u64) -> Self {
+        let mut cluster = Self::default();
+        (1..=agents).for_each(|number| cluster.join(number));
+        cluster
+    }
+
+    pub(super) fn join(&mut self, number: u64) {
         let features = ["containment", "images", "checks", "mounts", "persistent_volumes", "more_checks"];
-        let agent = |n: u64| Agent {
-            host: format!("n{n}"),
-            address: format!("10.0.0.{n}"),
-            features: features.map(str::to_owned).into(),
-            free: Self::total(),
-            ..Agent::default()
-        };
-        Self { agents: (1..=agents).map(|n| (n, agent(n))).collect(), ..Self::default() }
+        let features = Some(features.map(str::to_owned).into());
+        self.masters.join(Agent { features, ..testing::agent(number, unreserved(Self::total())) });
     }
 
     pub(super) fn total() -> Quantities {
@@ -116,20 +113,26 @@ impl Cluster {
     }
 
     /// Creates a volume, or replaces one with a restored backup.
-    pub(super) fn put_volume(&mut self, name: &str, agent: u64, bytes: u64) -> Option<Volume> {
-        self.last_id += 1;
-        self.volumes
-            .insert(name.to_owned(), Volume { uid: self.last_id, agent, bytes, state: VolumeState::Ready })
+    pub(super) fn put_volume(&mut self, name: &str, agent: AgentId, bytes: u64) {
+        self.masters.volumes.remove(name);
+        self.masters.create(agent, NewVolume { name: name.into(), bytes, ..NewVolume::default() });
+    }
+
+    /// What the masters report.
+    pub(super) fn listed(&self) -> proffer_cluster::Cluster {
+        self.masters.observe(self.tasks.iter().map(|(name, task)| {
+            (task.agent, (!name.is_pull()).then(|| holder(&task.claim)), pools(&task.spec.resources))
+        }))
     }
 
     pub(super) fn observed(&mut self) -> Actual {
-        self.actual.observe(self.agents.clone(), self.volumes.clone(), self.now);
+        self.actual.observe(self.listed(), self.now);
         self.actual.set_generation(self.generation);
         self.actual.clone()
     }
 
     pub(super) fn detail(&self) -> Detail {
-        Survey::new(self.installed(), &self.actual, self.now).describe(&|agent| agent.to_string())
+        Survey::new(self.installed(), &self.actual, self.now).describe(&|agent| agent.0.to_string())
     }
 
     pub(super) fn pod(&self, name: &str) -> records::Pod {
@@ -151,13 +154,13 @@ impl Cluster {
         self
     }
 
-    pub(super) fn disconnect(&mut self, agent: u64, away: bool) -> &mut Self {
+    pub(super) fn disconnect(&mut self, agent: AgentId, away: bool) -> &mut Self {
         self.set_away(agent, away);
         self.run()
     }
 
-    pub(super) fn set_away(&mut self, agent: u64, away: bool) {
-        self.agents.get_mut(&agent).unwrap().state = if away { AgentState::Away } else { AgentState::Open };
+    pub(super) fn set_away(&mut self, agent: AgentId, away: bool) {
+        self.masters.agent(agent).unreachable = away;
         let state = if away { TaskState::Unreachable } else { running(Some(true)) };
         self.on(agent).iter().for_each(|name| self.set(name, state.clone()));
         // The masters send the kills that were ordered meanwhile.
@@ -165,20 +168,17 @@ impl Cluster {
         Vec::from_iter(killed).iter().for_each(|name| self.set(name, TaskState::Killing));
     }
 
-    pub(super) fn remove_agent(&mut self, agent: u64) -> &mut Self {
+    pub(super) fn remove_agent(&mut self, agent: AgentId) -> &mut Self {
         self.set_gone(agent);
         self.run()
     }
 
-    pub(super) fn set_gone(&mut self, agent: u64) {
-        self.agents.remove(&agent);
-        for volume in self.volumes.values_mut().filter(|volume| volume.agent == agent) {
-            volume.state = VolumeState::Unusable("is lost".into());
-        }
+    pub(super) fn set_gone(&mut self, agent: AgentId) {
+        self.masters.remove(agent);
         self.on(agent).iter().for_each(|name| self.set(name, ended("the agent is gone")));
     }
 
-    pub(super) fn on(&self, agent: u64) -> Vec<TaskName> {
+    pub(super) fn on(&self, agent: AgentId) -> Vec<TaskName> {
         self.tasks.iter().filter(|(_, task)| task.agent == agent).map(|(name, _)| name.clone()).collect()
     }
 
@@ -231,12 +231,11 @@ impl Cluster {
         } else if let Some(hook) = actions.hooks.pop() {
             self.start(hook);
         } else if let Some((agent, claim, amount)) = actions.unreserve.pop() {
-            self.unreserve(agent, &claim, &amount);
+            self.masters.unreserve(agent, holder(&claim), &unreserved(amount));
         } else if let Some((agent, name)) = actions.destroy.pop() {
             assert!(self.tasks.values().all(|task| task.claim != name), "{name} is in use");
             self.log.push(format!("destroy {name}"));
-            let bytes = self.volumes.remove(&name).unwrap().bytes;
-            self.agents.entry(agent).and_modify(|agent| agent.free = agent.free.saturating_add(&disk(bytes)));
+            assert_eq!(self.masters.volumes.remove(&name).unwrap().agent, agent);
         } else if !actions.steps.is_empty() {
             self.perform(actions.steps.swap_remove(0));
         } else if let Some(hook) = self.hooks.pop_if(|_| !self.holds_hooks) {
@@ -282,47 +281,31 @@ impl Cluster {
         self.hooks.push(hook);
     }
 
-    fn unreserve(&mut self, number: u64, claim: &str, amount: &Quantities) {
-        let agent = self.agents.get_mut(&number).unwrap();
-        assert!(agent.reserved[claim].contains(amount));
-        let rest = agent.reserved.remove(claim).unwrap().without(amount);
-        for task in self.tasks.values().filter(|task| task.claim == claim && task.agent == number) {
-            assert!(rest.contains(task.spec.resources.unreserved_part().unwrap()), "{claim} is in use");
-        }
-        agent.reserved.extend((!rest.is_empty()).then(|| (claim.to_owned(), rest)));
-        agent.free = agent.free.saturating_add(amount);
-    }
-
     fn perform(&mut self, Step { agent: number, claim, operation }: Step) {
-        let agent = self.agents.get_mut(&number).unwrap();
-        assert_eq!(agent.state, AgentState::Open, "only these are offered");
+        assert_eq!(self.masters.agent(number).state(), AgentState::Open, "only these are offered");
         let is_used = self.tasks.values().any(|task| task.claim == claim);
-        let mut take = |amount: &Quantities| {
-            assert!(agent.free.contains(amount), "{amount} is not offered");
-            agent.free = agent.free.without(amount);
-        };
         match operation {
             Operation::Reserve { amount, create } => {
-                take(&amount.saturating_add(&disk(create.unwrap_or(0))));
-                let held = agent.reserved.entry(claim.clone()).or_default();
-                *held = held.saturating_add(&amount);
+                self.masters.reserve(number, holder(&claim), &unreserved(amount));
                 self.log.push(format!("reserve {claim}"));
-                if let Some(bytes) = create {
+                if let Some(volume) = create {
                     self.log.push(format!("create {claim}"));
-                    assert!(self.put_volume(&claim, number, bytes).is_none(), "created twice");
+                    self.masters.create(number, volume);
                 }
             }
             Operation::Grow(bytes) => {
                 assert!(!is_used, "{claim} is in use");
-                take(&disk(
-                    bytes - std::mem::replace(&mut self.volumes.get_mut(&claim).unwrap().bytes, bytes),
-                ));
+                assert!(
+                    std::mem::replace(&mut self.masters.volumes.get_mut(&claim).unwrap().bytes, bytes)
+                        <= bytes
+                );
             }
             Operation::Launch(launch) => {
                 assert!(!is_used, "{claim} has two tasks");
-                let source = if launch.task.is_pull() { &agent.free } else { &agent.reserved[&claim] };
-                assert!(source.contains(launch.spec.resources.unreserved_part().unwrap()));
-                assert!(launch.spec.container.persistent.is_empty() || self.volumes[&claim].agent == number);
+                assert!(
+                    launch.spec.container.persistent.is_empty()
+                        || self.masters.volumes[&claim].agent == number
+                );
                 self.last_id += 1;
                 let (name, state) = (TaskName { nonce: self.last_id, ..launch.task }, TaskState::Starting);
                 assert_eq!(TaskName::parse(&name.to_string()).as_ref(), Some(&name));

@@ -1,12 +1,13 @@
 //! Current and stale volumes: who leads, what is removed, and what needs a person.
 
+use proffer_cluster::AgentId;
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, ended};
 use super::lifecycle::three_brokers;
 use super::{LOG, WEB, package};
 use crate::plan::records::{PodData, PodState, Status};
-use crate::plan::{AgentState, Installation, Release, Verb};
+use crate::plan::{Installation, Release, Verb};
 
 const REPLACE: Verb = Verb::Replace { delete_data: true };
 const PAIR: &str = r#"
@@ -68,12 +69,12 @@ fn a_synchronous_follower_stays_current_while_it_is_stopped() {
 fn a_drain_moves_the_lead_and_scaling_down_keeps_the_leader() {
     let mut cluster = pair("synchronous = true");
     let agent = cluster.task("db-0").1.agent;
-    cluster.agents.get_mut(&agent).unwrap().state = AgentState::Draining;
+    cluster.masters.agent(agent).draining = true;
     assert_eq!(cluster.run().took(&["kill", "lead"]), ["kill db-0", "lead db-1"]);
     cluster.update(json!({"controllers": 1}));
     assert_eq!(Vec::from_iter(cluster.detail().pods.into_iter().map(|pod| pod.name)), ["db-1"]);
 
-    cluster.agents.get_mut(&agent).unwrap().state = AgentState::Open;
+    cluster.masters.agent(agent).draining = false;
     cluster.update(json!({"controllers": 2}));
     assert_eq!(
         (cluster.took(&["lead", "follow"]), told(&cluster, "db-0")),
@@ -96,9 +97,9 @@ fn a_reinstall_starts_pods_with_data_together_and_keeps_the_leader() {
 #[test]
 fn volumes_without_a_record_need_a_decision_unless_there_is_one() {
     let mut cluster = Cluster::new(2);
-    cluster.put_volume("services/log/db-0", 1, 1 << 20);
+    cluster.put_volume("services/log/db-0", AgentId(1), 1 << 20);
     assert_eq!(cluster.clone().install(PAIR, json!({"controllers": 2})).took(&["lead"]), ["lead db-0"]);
-    cluster.put_volume("services/log/db-1.2", 2, 1 << 20);
+    cluster.put_volume("services/log/db-1.2", AgentId(2), 1 << 20);
     let summary = cluster.install(PAIR, json!({})).detail().summary;
     assert_eq!((summary.needs_decision, summary.status), (true, Status::Waiting));
     assert!(summary.waiting.unwrap().contains("the volume of db-1 may have later writes"));
@@ -125,14 +126,14 @@ fn neither_a_restore_nor_a_lower_count_makes_the_decision_for_the_user() {
         .order("db-1", Verb::Promote)
         .update(json!({"controllers": 1}))
         .change(|it| it.uninstall(false, 0));
-    cluster.volumes.remove("services/log/db-1");
+    cluster.masters.volumes.remove("services/log/db-1");
     cluster.run().install(PAIR, json!({})).log.clear();
     cluster.generation = 1;
     assert!(cluster.run().detail().summary.needs_decision && cluster.took(&["lead"]).is_empty());
 
     let mut cluster = Cluster::new(2);
-    cluster.put_volume("services/log/db-0", 1, 1 << 20);
-    cluster.put_volume("services/log/db-1", 2, 1 << 20);
+    cluster.put_volume("services/log/db-0", AgentId(1), 1 << 20);
+    cluster.put_volume("services/log/db-1", AgentId(2), 1 << 20);
     cluster.install(PAIR, json!({"controllers": 2})).update(json!({"controllers": 1}));
     for pod in ["db-0", "db-1"] {
         let refusal =

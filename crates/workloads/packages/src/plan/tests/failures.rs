@@ -77,7 +77,8 @@ fn scaling_down_and_uninstalling_leave_nothing_wherever_the_engine_is_killed() {
         log.dedup();
         cluster.change(|it| it.uninstall(true, 0));
         assert!(
-            cluster.stored.is_none() && cluster.agents.values().all(|agent| agent.free == Cluster::total())
+            cluster.stored.is_none()
+                && cluster.listed().agents().all(|agent| agent.unreserved() == Cluster::total())
         );
         log
     });
@@ -131,7 +132,7 @@ fn a_lost_volume_is_never_replaced_by_an_empty_one_unless_that_is_asked_for() {
     cluster.put_volume("services/log/broker-2", other, 100 << 20);
     assert_eq!(cluster.run().task("broker-2").1.agent, other);
 
-    cluster.crash("broker-2").volumes.remove("services/log/broker-2");
+    cluster.crash("broker-2").masters.volumes.remove("services/log/broker-2");
     assert!(cluster.run().pod("broker-2").waiting.unwrap().contains("no longer exists"));
     cluster.order("broker-2", Verb::Replace { delete_data: false });
     assert_eq!(cluster.took(&["create"]), ["create services/log/broker-2.1"]);
@@ -139,7 +140,7 @@ fn a_lost_volume_is_never_replaced_by_an_empty_one_unless_that_is_asked_for() {
     let mut cluster = Cluster::new(2);
     cluster.install(&format!("{WEB}volume = {{ path = 'data', size = 1 }}\nauto_replace = true"), json!({}));
     let agent = cluster.task("web-0").1.agent;
-    assert_eq!(cluster.disconnect(agent, true).volumes.len(), 2);
+    assert_eq!(cluster.disconnect(agent, true).masters.volumes.len(), 2);
     assert_eq!(cluster.remove_agent(agent).pod("web-0").volume.unwrap(), "services/log/web-0.1");
 }
 
@@ -152,7 +153,7 @@ fn a_stateless_pod_leaves_an_agent_that_stays_away() {
     assert!(cluster.now >= since + 60_000 && cluster.task("web-0").1.agent != agent);
     assert_eq!((cluster.detail().summary.status, cluster.tasks.len()), (Status::Running, 3));
     cluster.disconnect(agent, false);
-    assert_eq!((cluster.tasks.len(), &cluster.agents[&agent].free), (2, &Cluster::total()));
+    assert_eq!((cluster.tasks.len(), &cluster.listed().agents[&agent].unreserved()), (2, &Cluster::total()));
 }
 
 #[test]
@@ -163,6 +164,6 @@ fn an_uninstall_waits_for_an_agent_that_is_away_and_says_so() {
     let detail = cluster.detail();
     assert_eq!((detail.summary.state, cluster.tasks.len()), (State::Uninstalling, 1));
     assert_eq!(Vec::from_iter(detail.left.iter().map(|it| &it.kind)), ["task", "reservation", "volume"]);
-    assert!(detail.summary.waiting.unwrap().contains(&format!("until the agent n{agent} returns")));
+    assert!(detail.summary.waiting.unwrap().contains(&format!("until the agent n{} returns", agent.0)));
     assert!(cluster.disconnect(agent, false).stored.is_none());
 }

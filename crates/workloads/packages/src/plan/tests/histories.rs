@@ -16,7 +16,6 @@ use crate::plan::{AgentState, Installation, Survey, TaskName, Verb, VolumeState}
 
 const COMMANDS: usize = 30;
 const SEEDS: std::ops::Range<u64> = 0..40;
-const UNCLAIMED: &str = "is unclaimed";
 
 #[test]
 fn a_synchronous_pair_loses_no_write() {
@@ -270,13 +269,13 @@ impl History {
         }
     }
 
-    fn agent(&mut self) -> u64 {
-        self.pick(Vec::from_iter(self.cluster.agents.keys().copied())).unwrap()
+    fn agent(&mut self) -> proffer_types::AgentId {
+        self.pick(Vec::from_iter(self.cluster.masters.agents.keys().copied())).unwrap()
     }
 
     fn fault(&mut self) {
         let agent = self.agent();
-        let is_open = self.cluster.agents[&agent].state == AgentState::Open;
+        let is_open = self.cluster.masters.agents[&agent].state() == AgentState::Open;
         match self.below(8) {
             0..=2 => {
                 let tasks = self.cluster.tasks.iter().filter(|(_, task)| task.agent == agent && is_open);
@@ -290,14 +289,14 @@ impl History {
                 self.cluster.fail_over();
             }
             4 if is_open => {
-                self.say(format_args!("n{agent} is unreachable"));
+                self.say(format_args!("{agent:?} is unreachable"));
                 self.cluster.set_away(agent, true);
                 // No model covers a partition that ends before the engine has seen it.
                 self.refresh();
             }
             5 if is_open => {
-                self.say(format_args!("n{agent} is drained"));
-                self.cluster.agents.get_mut(&agent).unwrap().state = AgentState::Draining;
+                self.say(format_args!("{agent:?} is drained"));
+                self.cluster.masters.agent(agent).draining = true;
                 let until_deadline = self.below(10);
                 self.advance(until_deadline);
                 self.cluster.on(agent).iter().for_each(|name| self.cluster.set(name, ended("drained")));
@@ -308,31 +307,35 @@ impl History {
 
     fn heal(&mut self) {
         self.say("all agents are healthy");
-        for (agent, state) in Vec::from_iter(self.cluster.agents.iter().map(|(id, it)| (*id, it.state))) {
-            self.cluster.agents.get_mut(&agent).unwrap().state = AgentState::Open;
+        for (agent, state) in
+            Vec::from_iter(self.cluster.masters.agents.iter().map(|(id, it)| (*id, it.state())))
+        {
+            self.cluster.masters.agent(agent).draining = false;
             if state == AgentState::Away {
                 self.cluster.set_away(agent, false);
             }
         }
-        let unclaimed = VolumeState::Unusable(UNCLAIMED.into());
-        let volumes = self.cluster.volumes.values_mut().filter(|volume| volume.state == unclaimed);
+        let unclaimed = VolumeState::Unclaimed;
+        let volumes = self.cluster.masters.volumes.values_mut().filter(|volume| volume.state == unclaimed);
         volumes.for_each(|volume| volume.state = VolumeState::Ready);
     }
 
     fn disaster(&mut self) {
         let agent = self.agent();
-        let volume = self.pick(Vec::from_iter(self.cluster.volumes.keys().cloned()));
+        let volume = self.pick(Vec::from_iter(self.cluster.masters.volumes.keys().cloned()));
         let idle = volume.clone().filter(|name| self.cluster.tasks.values().all(|task| task.claim != *name));
         match (self.below(9), volume, idle) {
             (0, ..) => {
-                self.say(format_args!("n{agent} is gone, and a new agent joins"));
-                let new = self.cluster.agents.keys().max().unwrap() + 1;
-                self.cluster.agents.extend(Cluster::new(new).agents.pop_last());
+                self.say(format_args!("{agent:?} is gone, and a new agent joins"));
+                let new = self.cluster.masters.agents.keys().max().unwrap().0 + 1;
+                self.cluster.join(new);
                 self.cluster.set_gone(agent);
             }
-            (1, Some(name), _) if !self.cluster.agents.contains_key(&self.cluster.volumes[&name].agent) => {
-                self.say(format_args!("adopt {name} on n{agent}"));
-                let volume = self.cluster.volumes.get_mut(&name).unwrap();
+            (1, Some(name), _)
+                if !self.cluster.masters.agents.contains_key(&self.cluster.masters.volumes[&name].agent) =>
+            {
+                self.say(format_args!("adopt {name} on {agent:?}"));
+                let volume = self.cluster.masters.volumes.get_mut(&name).unwrap();
                 (volume.agent, volume.state) = (agent, VolumeState::Ready);
             }
             (1..=2, Some(name), _) => {
@@ -344,7 +347,7 @@ impl History {
                 let Some((name, writes)) = self.pick(self.volume_backups.clone()) else { return };
                 if self.cluster.tasks.values().all(|task| task.claim != name) {
                     self.destroy(&name);
-                    self.say(format_args!("restore {name} on n{agent}"));
+                    self.say(format_args!("restore {name} on {agent:?}"));
                     self.cluster.put_volume(&name, agent, 1 << 20);
                     self.system.volumes.insert(name, writes);
                 }
@@ -357,7 +360,7 @@ impl History {
     fn destroy(&mut self, name: &str) {
         self.say(format_args!("destroy {name}"));
         self.abandon(name);
-        self.cluster.volumes.remove(name);
+        self.cluster.masters.volumes.remove(name);
         self.system.volumes.remove(name);
         self.system.confirmed.remove(name);
     }
@@ -365,7 +368,7 @@ impl History {
     fn back_up_or_restore_masters(&mut self) {
         let cluster = &mut self.cluster;
         let Some(backup) = self.backup.take() else {
-            let volumes = cluster.volumes.values().map(|volume| volume.uid).collect();
+            let volumes = cluster.masters.volumes.values().map(|volume| volume.uid).collect();
             let tasks = cluster.tasks.keys().cloned().collect();
             self.backup = Some(Backup { stored: cluster.stored.clone(), tasks, volumes });
             return self.say("back up the masters");
@@ -373,14 +376,12 @@ impl History {
         for name in Vec::from_iter(cluster.tasks.keys().filter(|it| !backup.tasks.contains(it)).cloned()) {
             cluster.set(&name, ended("the masters do not know it"));
         }
-        let later = cluster.volumes.values_mut().filter(|it| !backup.volumes.contains(&it.uid));
+        let later = cluster.masters.volumes.values_mut().filter(|it| !backup.volumes.contains(&it.uid));
         for volume in later.filter(|volume| volume.state == VolumeState::Ready) {
-            volume.state = VolumeState::Unusable(UNCLAIMED.into());
+            volume.state = VolumeState::Unclaimed;
         }
         if backup.stored.is_none() {
-            for agent in cluster.agents.values_mut() {
-                (agent.free, agent.reserved) = (Cluster::total(), Default::default());
-            }
+            cluster.masters.reserved.clear();
         }
         (cluster.stored, cluster.generation) = (backup.stored, cluster.generation + 1);
         cluster.fail_over();

@@ -92,8 +92,8 @@ fn scaling_down_empties_one_pod_at_a_time_and_keeps_the_volumes() {
     let expected = "empty broker-2, launch broker-1, kill broker-2, unregister broker-2, \
         empty broker-1, kill broker-1, unregister broker-1";
     assert_eq!(cluster.took(&["launch", "empty", "kill", "unregister", "destroy"]).join(", "), expected);
-    assert_eq!((cluster.detail().pods.len(), cluster.volumes.len()), (2, 4));
-    assert_eq!(cluster.agents.values().map(|agent| agent.reserved.len()).sum::<usize>(), 2);
+    assert_eq!((cluster.detail().pods.len(), cluster.masters.volumes.len()), (2, 4));
+    assert_eq!(cluster.listed().agents().map(|agent| agent.reserved.len()).sum::<usize>(), 2);
     cluster.update(json!({"brokers": 2}));
     assert_eq!(
         cluster.took(&["create"]),
@@ -125,11 +125,11 @@ fn an_update_restarts_only_what_differs_one_at_a_time_and_adjusts_the_reservatio
     cluster.update(json!({"mem": 1024, "disk": 200}));
     let each = |n| format!("kill broker-{n}, launch broker-{n}, ready broker-{n}");
     assert_eq!(cluster.took(&["kill", "launch", "ready"]).join(", "), [0, 1, 2].map(each).join(", "));
-    assert_eq!(cluster.volumes["services/log/broker-2"].bytes, 200 << 20);
+    assert_eq!(cluster.masters.volumes["services/log/broker-2"].bytes, 200 << 20);
     cluster.update(json!({"mem": 128}));
     let (_, task) = cluster.task("broker-2");
     assert_eq!(
-        Some(&cluster.agents[&task.agent].reserved[&task.claim]),
+        Some(&cluster.listed().agents[&task.agent].reserved[&crate::plan::holder(&task.claim)]),
         task.spec.resources.unreserved_part()
     );
     assert_eq!(
@@ -161,14 +161,17 @@ fn uninstall_leaves_only_volumes_and_a_new_install_takes_them_over() {
     let detail = cluster.detail();
     assert_eq!(detail.summary.state, State::Uninstalled);
     assert_eq!(Vec::from_iter(detail.left.iter().map(|it| &it.kind)), ["volume"; 4]);
-    assert!(cluster.tasks.is_empty() && cluster.agents.values().all(|agent| agent.reserved.is_empty()));
+    assert!(cluster.tasks.is_empty() && cluster.listed().agents().all(|agent| agent.reserved.is_empty()));
 
     cluster.install(LOG, json!({"brokers": 3}));
     assert_eq!(cluster.took(&["create"]), [""; 0]);
     assert_eq!((cluster.detail().context, cluster.detail().secrets), (before.context, before.secrets));
 
     cluster.change(|it| it.uninstall(false, 0)).change(|it| it.uninstall(true, 0));
-    assert!(cluster.stored.is_none() && cluster.agents.values().all(|agent| agent.free == Cluster::total()));
+    assert!(
+        cluster.stored.is_none()
+            && cluster.listed().agents().all(|agent| agent.unreserved() == Cluster::total())
+    );
 }
 
 #[test]

@@ -87,7 +87,7 @@ impl System {
     /// Takes what has happened in the cluster, and checks the invariants.
     pub(super) fn observe(&mut self, cluster: &Cluster) {
         for (name, writes) in
-            Vec::from_iter(self.volumes.extract_if(.., |it, _| !cluster.volumes.contains_key(it)))
+            Vec::from_iter(self.volumes.extract_if(.., |it, _| !cluster.masters.volumes.contains_key(it)))
         {
             let after_hand_over = self.confirmed.remove(&name);
             assert!(after_hand_over.is_some(), "{name} is destroyed without a confirmation");
@@ -100,7 +100,7 @@ impl System {
         if cluster.stored.as_ref().is_some_and(|it| it.deletes_all && !it.is_uninstalled()) {
             self.acknowledged.clear();
         }
-        cluster.volumes.keys().for_each(|name| _ = self.volumes.entry(name.clone()).or_default());
+        cluster.masters.volumes.keys().for_each(|name| _ = self.volumes.entry(name.clone()).or_default());
         let is_kept = self.kind == Kind::Shards || self.volumes.keys().any(|name| self.is_complete(name));
         assert!(is_kept || self.may_lose || self.acknowledged.is_empty(), "no volume has all writes");
 

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_marathon::{Claim, Constraint, Operator, Spec};
+use proffer_types::demand::Shape;
 
-use crate::actual::Agents;
-use crate::resources::{Scalars, Usable, scalars};
-use crate::{Agent, AgentId, Pools};
+use crate::{Accepts, Agent, AgentId, Cluster, Pools, Scalars, Usable, port_ranges, quantities, scalars};
 
 /// Something that keeps an instance off an agent.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Short<'a> {
+pub enum Short<'a> {
     /// The service accepts none of the resources.
     Role,
     /// The agent's value does not pass.
@@ -74,78 +73,71 @@ pub(crate) fn counts_instances(constraint: &Constraint) -> bool {
     }
 }
 
-/// The needs of a configuration, and where its instances are.
-pub(crate) struct Fit<'a> {
-    pub spec: &'a Spec,
+/// What each instance of a workload needs, and where the others are.
+#[derive(Default)]
+pub struct Fit<'a> {
+    pub accepts: Accepts<'a>,
     pub wanted: Scalars,
     pub fixed_ports: Vec<u16>,
     pub dynamic_ports: u64,
+    pub(crate) constraints: &'a [Constraint],
     features: &'a [String],
     spreads: Vec<Spread<'a>>,
 }
 
 impl<'a> Fit<'a> {
-    /// Without the constraints that count instances.
-    pub(crate) fn alone(spec: &'a Spec, features: &'a [String]) -> Self {
-        let mut fixed_ports: Vec<u16> = spec.ports().iter().map(|port| port.host_port).collect();
-        let ports = fixed_ports.len();
-        fixed_ports.retain(|port| *port != 0);
-        let dynamic_ports = (ports - fixed_ports.len()) as u64;
-        Self {
-            spec,
-            wanted: scalars(spec.resources()),
-            fixed_ports,
-            dynamic_ports,
-            features,
-            spreads: Vec::new(),
-        }
+    /// On unreserved resources. Constraints that count instances apply only after [`among`](Self::among).
+    pub fn new(wanted: Scalars, ports: u64, constraints: &'a [Constraint], features: &'a [String]) -> Self {
+        Self { wanted, dynamic_ports: ports, constraints, features, ..Self::default() }
     }
 
-    /// With an instance on each of `placed`.
-    pub(crate) fn new(
-        spec: &'a Spec,
-        features: &'a [String],
-        agents: &'a Agents,
-        placed: &[AgentId],
-    ) -> Self {
-        let mut fit = Self::alone(spec, features);
+    /// The same for an app or pod.
+    pub fn of(spec: &'a Spec, features: &'a [String]) -> Self {
+        let (dynamic, fixed_ports): (Vec<_>, _) =
+            spec.ports().iter().map(|port| port.host_port).partition(|port| *port == 0);
+        let fit = Self::new(scalars(spec.resources()), dynamic.len() as u64, spec.constraints(), features);
+        Self { accepts: spec.into(), fixed_ports, ..fit }
+    }
+
+    /// For one of `size` instances, with another on each of `placed`.
+    #[must_use]
+    pub fn among(mut self, size: u32, cluster: &'a Cluster, placed: &[AgentId]) -> Self {
         let spread = |constraint: &'a Constraint| {
             let groups = match constraint.count() {
                 Some(groups) => groups,
                 None if constraint.operator() == Operator::GroupBy => {
-                    let usable = agents.values().filter(|agent| fit.lacks(agent, &agent.total).is_empty());
+                    let usable = cluster.agents().filter(|agent| self.lacks(agent, &agent.total).is_empty());
                     usable.filter_map(|agent| agent.value(constraint.field())).collect::<BTreeSet<_>>().len()
                         as u32
                 }
                 None => 1,
             };
-            let (size, groups) = (spec.instances().max(1), groups.max(1));
+            let (size, groups) = (size.max(1), groups.max(1));
             Spread { constraint, counts: BTreeMap::new(), share: size / groups, remainder: size % groups }
         };
-        fit.spreads = spec.constraints().iter().filter(|it| counts_instances(it)).map(spread).collect();
-        if !fit.spreads.is_empty() {
-            placed.iter().filter_map(|id| agents.get(id)).for_each(|agent| fit.add(agent));
+        self.spreads = self.constraints.iter().filter(|it| counts_instances(it)).map(spread).collect();
+        if !self.spreads.is_empty() {
+            placed.iter().filter_map(|id| cluster.agent(*id)).for_each(|agent| self.add(agent));
         }
-        fit
+        self
     }
 
     /// Counts an instance on `agent`.
-    pub(crate) fn add(&mut self, agent: &'a Agent) {
+    pub fn add(&mut self, agent: &'a Agent) {
         self.spreads.iter_mut().for_each(|spread| spread.add(agent));
     }
 
-    /// Everything that keeps the next instance off `agent`, which has `pools` available.
-    pub(crate) fn lacks(&self, agent: &Agent, pools: &Pools) -> Vec<Short<'a>> {
+    /// The demand for `count` instances.
+    pub fn shape(&self, count: u32, avoid: BTreeSet<AgentId>) -> Shape {
+        let amounts = quantities(self.wanted).with_ports(port_ranges(self.fixed_ports.iter().copied()));
+        let one_per_agent = self.constraints.iter().any(|it| it.operator() == Operator::Unique);
+        Shape { ports: self.dynamic_ports as u32, one_per_agent, avoid, ..Shape::new(amounts.into(), count) }
+    }
+
+    /// The constraints and features that keep the next instance off `agent`, whatever is free there.
+    pub fn violations(&self, agent: &Agent) -> Vec<Short<'a>> {
         let mut shorts = Vec::new();
-        let usable = Usable(self.spec, pools);
-        let foreign =
-            usable.parts().next().is_none() && Usable(self.spec, &agent.total).parts().next().is_none();
-        // What such an agent advertises says nothing about its roles or its size.
-        let is_unable = agent.problem().is_some();
-        if foreign && !is_unable {
-            shorts.push(Short::Role);
-        }
-        let failing = self.spec.constraints().iter().filter(|it| !agent.passes(it));
+        let failing = self.constraints.iter().filter(|it| !agent.passes(it));
         shorts.extend(failing.map(Short::Value));
         for spread in &self.spreads {
             if agent.value(spread.constraint.field()).is_some_and(|value| !spread.allows(value)) {
@@ -156,6 +148,21 @@ impl<'a> Fit<'a> {
             shorts
                 .extend(self.features.iter().filter(|it| !known.contains(*it)).map(|it| Short::Feature(it)));
         }
+        shorts
+    }
+
+    /// Everything that keeps the next instance off `agent`, which has `pools` available.
+    pub fn lacks(&self, agent: &Agent, pools: &Pools) -> Vec<Short<'a>> {
+        let mut shorts = Vec::new();
+        let usable = Usable(self.accepts, pools);
+        let foreign =
+            usable.parts().next().is_none() && Usable(self.accepts, &agent.total).parts().next().is_none();
+        // What such an agent advertises says nothing about its roles or its size.
+        let is_unable = agent.problem().is_some();
+        if foreign && !is_unable {
+            shorts.push(Short::Role);
+        }
+        shorts.append(&mut self.violations(agent));
         if agent.unreachable {
             shorts.push(Short::Unreachable);
         } else if agent.draining || agent.closed {

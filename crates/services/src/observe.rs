@@ -1,0 +1,114 @@
+//! Reads the masters' agents, reservations and volumes into the model that services and packages share.
+
+use std::collections::BTreeMap;
+
+use proffer_client::rows::AgentRow;
+use proffer_client::volumes::{Reservation, Volume, VolumeFilter};
+use proffer_client::{AdminClient, admin};
+use proffer_cluster::{Agent, Cluster, Holder, VolumeState, pools};
+use proffer_types::resources::milli;
+use proffer_types::{AgentId, AttributeValue, Quantities, Resources, Role};
+use proffer_wire::from_proto::reserved_amounts;
+
+/// The cluster, and the volumes with their labels.
+pub(crate) async fn list(admin: &AdminClient) -> Result<(Cluster, Vec<Volume>), admin::Error> {
+    let all = VolumeFilter::default();
+    let (agents, reservations, volumes) =
+        tokio::try_join!(admin.agents(), admin.reservations(&all), admin.volumes(&all))?;
+    let mut claims: BTreeMap<u64, (Vec<&Reservation>, Vec<&Volume>)> = BTreeMap::new();
+    for reservation in reservations.iter().filter(|it| it.dynamic && it.disk.is_empty()) {
+        claims.entry(reservation.agent_id).or_default().0.push(reservation);
+    }
+    volumes.iter().for_each(|volume| claims.entry(volume.agent_id).or_default().1.push(volume));
+    let agents = agents.into_iter().map(|row| {
+        let (reservations, volumes) = claims.remove(&row.id.0).unwrap_or_default();
+        agent(row, &reservations, &volumes)
+    });
+    Ok((Cluster::new(agents, volumes.iter().map(volume).collect()), volumes))
+}
+
+fn agent(row: AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> Agent {
+    let (total, free) = as_offered(&row, reservations, volumes);
+    let plain = |all: &Resources| all.unreserved_part().cloned().unwrap_or_default();
+    let amounts = |list: &Vec<_>| plain(&reserved_amounts(list.clone()).unwrap_or_default().flattened());
+    let held = |it: &&Reservation| {
+        Some((Holder::of(Role::new(&it.role).ok()?, &it.labels)?, amounts(&it.resources)))
+    };
+    Agent {
+        id: row.id,
+        address: row.address.map_or_else(|| row.hostname.clone(), |address| address.to_string()),
+        host: row.hostname,
+        attributes: attributes(&row.attributes),
+        features: Some(row.features),
+        uncontained: !row.isolation.starts_with("linux"),
+        total: pools(&total),
+        free: pools(&free),
+        storage: (&free).into(),
+        reserved: reservations.iter().filter_map(held).collect(),
+        // A row has what tasks use of dynamic reservations among its unreserved amounts.
+        lent: reservations.iter().fold(plain(&row.used), |rest, it| rest.without(&amounts(&it.used))),
+        disconnected: !row.connected,
+        unreachable: row.state == "UNREACHABLE",
+        draining: row.drain.is_some(),
+        closed: row.service == "DEACTIVATED",
+    }
+}
+
+fn volume(row: &Volume) -> proffer_cluster::Volume {
+    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    proffer_cluster::Volume {
+        name: row.name.clone(),
+        uid: row.uid,
+        agent: AgentId(row.agent_id),
+        host: row.hostname.clone(),
+        disk: given(&row.disk),
+        bytes: row.size_bytes,
+        state: VolumeState::named(&row.state),
+        problem: given(&row.message).filter(|_| row.state == "CREATING"),
+    }
+}
+
+/// Reserves `amounts` of `resources` as the masters did. Nothing happens if the lists were read at different times
+/// and disagree.
+fn reserve(resources: &mut Resources, amounts: &Resources, reservation: &Reservation) -> Option<()> {
+    let role = Role::new(&reservation.role).ok()?;
+    let open = resources.filter(|attribution| attribution.reserve(&role, &reservation.labels).is_some());
+    let drawn = open.draw_reserved_first(amounts)?;
+    *resources =
+        resources.checked_sub(&drawn).ok()?.checked_add(&drawn.reserve(&role, &reservation.labels)?).ok()?;
+    Some(())
+}
+
+/// A row has its resources as the agent declared them. An offer has them as they are reserved.
+fn as_offered(row: &AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> (Resources, Resources) {
+    // An agent that cannot start tasks may advertise less than they hold.
+    let (mut total, mut free) = (row.total.clone(), row.total.checked_sub(&row.used).unwrap_or_default());
+    for reservation in reservations {
+        let [all, used] = [&reservation.resources, &reservation.used]
+            .map(|list| reserved_amounts(list.clone()).unwrap_or_default().flattened());
+        reserve(&mut free, &all.checked_sub(&used).unwrap_or_default(), reservation);
+        if reservation.labels.is_empty() {
+            reserve(&mut total, &all, reservation);
+        }
+    }
+    // A task holds an exclusive volume as one of its resources.
+    for volume in volumes.iter().filter(|volume| volume.shared || !volume.in_use) {
+        let space = Quantities::scalars(0, 0, volume.size_bytes, 0);
+        let role = Role::new(&volume.role).unwrap_or_else(|_| Role::star());
+        let unreserved = free.filter(|attribution| !attribution.is_dynamic());
+        if let Some(from) = unreserved.disk_for(&role, Some(&volume.disk), volume.size_bytes) {
+            free = free.checked_sub(&Resources::of(from, space)).unwrap_or_default();
+        }
+    }
+    (total, free)
+}
+
+pub(crate) fn attributes(attributes: &BTreeMap<String, AttributeValue>) -> BTreeMap<String, String> {
+    let text = |value: &AttributeValue| match value {
+        AttributeValue::Text(text) => text.clone(),
+        AttributeValue::Milli(number) => {
+            format!("{}{}", if *number < 0 { "-" } else { "" }, milli(number.unsigned_abs()))
+        }
+    };
+    attributes.iter().map(|(name, value)| (name.clone(), text(value))).collect()
+}

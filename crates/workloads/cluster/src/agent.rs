@@ -1,0 +1,109 @@
+//! An agent and what it has left.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proffer_marathon::{Constraint, Operator};
+use proffer_types::{AgentId, Quantities, Role};
+
+use crate::{Holder, Pools, Storage};
+
+/// An agent that has not been removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Agent {
+    pub id: AgentId,
+    pub host: String,
+    /// Where its tasks are reached.
+    pub address: String,
+    pub attributes: BTreeMap<String, String>,
+    /// `None` while the agent is known only from an offer.
+    pub features: Option<BTreeSet<String>>,
+    /// Whether its tasks have no mount namespace.
+    pub uncontained: bool,
+    pub total: Pools,
+    /// What no task of any framework uses.
+    pub free: Pools,
+    /// Its extra disks and the idle part of reservations, which `free` does not include.
+    pub storage: Storage,
+    /// The reservations, in use or not.
+    pub reserved: BTreeMap<Holder, Quantities>,
+    /// What tasks hold that is not reserved. Preemption may free it.
+    pub lent: Quantities,
+    pub disconnected: bool,
+    /// Whether it has been disconnected for longer than the masters' timeout.
+    pub unreachable: bool,
+    /// Whether its tasks have to leave.
+    pub draining: bool,
+    /// Whether it takes no new tasks, but keeps those that it has.
+    pub closed: bool,
+}
+
+/// The most severe of an agent's conditions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AgentState {
+    Open,
+    Closed,
+    Draining,
+    /// Disconnected or unreachable.
+    Away,
+}
+
+impl Agent {
+    pub fn state(&self) -> AgentState {
+        match () {
+            () if self.disconnected || self.unreachable => AgentState::Away,
+            () if self.draining => AgentState::Draining,
+            () if self.closed => AgentState::Closed,
+            () => AgentState::Open,
+        }
+    }
+
+    /// Whether its offers can be expected. A short disconnect only delays them.
+    pub fn takes_tasks(&self) -> bool {
+        !(self.unreachable || self.draining || self.closed)
+    }
+
+    pub fn is_public(&self) -> bool {
+        self.total.keys().any(Role::is_public)
+    }
+
+    /// What is neither reserved nor used.
+    pub fn unreserved(&self) -> Quantities {
+        self.free.get(&Role::star()).cloned().unwrap_or_default()
+    }
+
+    /// The unreserved space on an extra disk, or on the work directory's.
+    pub fn space(&self, disk: Option<&str>) -> u64 {
+        let pools = disk.map_or(Some(&self.free), |disk| self.storage.disks.get(disk));
+        pools.map_or(0, |pools| crate::Usable(crate::Accepts::UNRESERVED, pools).scalars()[2])
+    }
+
+    /// Why it cannot start tasks, such as a full disk. It then advertises only the resources that its tasks hold.
+    pub fn problem(&self) -> Option<&str> {
+        self.attributes.get("cannot_start_tasks").map(String::as_str)
+    }
+
+    /// Whether the agent's value passes a constraint. A task's `host` is an address, and tools copy it into constraints.
+    pub(crate) fn passes(&self, constraint: &Constraint) -> bool {
+        let by_value = constraint.allows(self.value(constraint.field()));
+        let is_numeric =
+            constraint.value().is_some_and(|value| value.starts_with(|c: char| c.is_ascii_digit()));
+        if constraint.field() != "@hostname" || !is_numeric {
+            return by_value;
+        }
+        let by_address = constraint.allows(Some(&self.address));
+        if constraint.operator() == Operator::Unlike {
+            by_value && by_address
+        } else {
+            by_value || by_address
+        }
+    }
+
+    /// The value that a constraint on `field` compares.
+    pub fn value(&self, field: &str) -> Option<&str> {
+        match field {
+            "@hostname" => Some(&self.host),
+            "@region" | "@zone" => self.attributes.get(&field[1..]).map(String::as_str),
+            _ => self.attributes.get(field).map(String::as_str),
+        }
+    }
+}
