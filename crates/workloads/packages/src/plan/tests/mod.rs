@@ -3,6 +3,7 @@ mod copies;
 mod failures;
 mod histories;
 mod lifecycle;
+mod placement;
 mod rendering;
 mod system;
 
