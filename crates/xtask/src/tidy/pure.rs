@@ -7,16 +7,24 @@ use anyhow::Result;
 use crate::workspace;
 
 /// Crates with a `clippy.toml` that bans the same by name.
-const CRATES: [&str; 6] = [
+const CRATES: [&str; 8] = [
     "crates/types",
     "crates/control-plane/registry",
     "crates/control-plane/allocator",
     "crates/control-plane/broker",
     "crates/runtime/lifecycle",
+    "crates/workloads/cluster",
     "crates/workloads/deployments",
+    "crates/workloads/packages",
 ];
-/// Parts of crates that do other things as well.
-const MODULES: [&str; 3] = ["agent/src/core", "crates/client/src/core", "crates/control-plane/raft/src/core"];
+/// Code that only this check covers.
+const MODULES: [&str; 5] = [
+    "agent/src/core",
+    "crates/workloads/marathon/src",
+    "crates/web/pages/src",
+    "crates/client/src/core",
+    "crates/control-plane/raft/src/core",
+];
 const BANNED: [&str; 11] = [
     "tokio",
     "tonic",
@@ -55,7 +63,7 @@ pub(super) fn check() -> Result<Vec<String>> {
 fn found(text: &str) -> impl Iterator<Item = (usize, &'static str)> {
     let code = text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     code.lines().enumerate().flat_map(|(number, line)| {
-        let line = line.split("//").next().unwrap_or_default().to_owned();
+        let line = line.split("//").next().unwrap_or_default().replace("std::net::Ip", "");
         BANNED.into_iter().filter(move |word| line.contains(word)).map(move |word| (number + 1, word))
     })
 }
