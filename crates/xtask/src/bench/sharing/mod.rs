@@ -52,7 +52,7 @@ pub(super) struct Args {
     /// Rounds at the peak load, each with one period beside batch and one alone.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Where the chart is written [default: docs/sharing.svg]
+    /// Where the chart is written [default: target/sharing.svg]
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
 }
@@ -101,7 +101,7 @@ pub(super) fn run(args: &Args) -> Result<bool> {
         "load_before": load_before.split(' ').next(),
     }));
     tell(&latency);
-    let path = args.chart.clone().unwrap_or_else(|| workspace::root().join("docs/sharing.svg"));
+    let path = args.chart.clone().unwrap_or_else(|| workspace::target().join("sharing.svg"));
     fs::write(&path, chart::svg(&day)).with_context(|| format!("write {}", path.display()))?;
     Ok(true)
 }
