@@ -8,7 +8,7 @@ use crate::teams::{TEAM_LIMITS, team_counts, team_of};
 use crate::tree::inside;
 use crate::{
     App, Decimal, Document, Group, GroupSettings, GroupUpdate, Invalid, InvalidKind, PathId, Problem,
-    Service, Spec, Tree, Version, limits, validate,
+    Service, Spec, Tree, Version, limits, ports, validate,
 };
 
 /// The cluster's settings for roles.
@@ -45,6 +45,8 @@ pub struct Edit {
     version: Version,
     options: Options,
     written: BTreeMap<PathId, Identity>,
+    /// The edge proxy's ports for earlier configurations, each with its role.
+    earlier_ports: Vec<(u16, String)>,
     problems: Vec<Problem>,
 }
 
@@ -57,6 +59,7 @@ impl Tree {
             version: now.max(Version(self.version().0 + 1)),
             options: options.clone(),
             written: BTreeMap::new(),
+            earlier_ports: Vec::new(),
             problems: Vec::new(),
         }
     }
@@ -66,6 +69,13 @@ impl Edit {
     /// The version of everything that this edit changes.
     pub fn version(&self) -> Version {
         self.version
+    }
+
+    /// Keeps the service ports of a configuration that is in use, but no longer in the tree, from being assigned or
+    /// becoming another team's host ports.
+    pub fn reserve_ports(&mut self, earlier: &Spec) {
+        let numbers = ports::on_edge(earlier).into_iter();
+        self.earlier_ports.extend(numbers.map(|number| (number, earlier.role().to_owned())));
     }
 
     /// Creates or replaces a service. An unchanged definition keeps its version.
@@ -240,6 +250,7 @@ impl Edit {
             }
         }
         self.assign_service_ports(&mut specs);
+        self.check_host_ports(&specs);
         self.check_vips(&specs);
         for spec in specs {
             let service = self.stamp(spec);
@@ -294,6 +305,13 @@ impl Edit {
 
     /// `self.new` does not hold `specs` at this point.
     fn assign_service_ports(&mut self, specs: &mut [Spec]) {
+        let mut taken = BTreeSet::from_iter(self.earlier_ports.iter().map(|(number, _)| *number));
+        if specs.iter().flat_map(Spec::ports).any(|port| port.service_port == 0) {
+            // What this edit replaces or removes still runs for a while.
+            for spec in self.old.services.values().map(|service| &service.spec).chain(&*specs) {
+                taken.extend(spec.ports().iter().map(|port| port.host_port).chain(ports::on_edge(spec)));
+            }
+        }
         // With `requirePorts` the numbers are host ports, which apps on different agents may share.
         let mut apps: Vec<&mut App> = (specs.iter_mut())
             .filter_map(|spec| if let Spec::App(app) = spec { Some(app) } else { None })
@@ -302,7 +320,6 @@ impl Edit {
         if apps.is_empty() {
             return;
         }
-        let mut taken = BTreeSet::new();
         let mut owners = BTreeMap::new();
         let mut claim = |app: &App, number: u16| {
             taken.insert(number);
@@ -362,6 +379,30 @@ impl Edit {
         }
     }
 
+    /// A task on a public agent could bind a service port before the edge proxy does, and get its traffic.
+    fn check_host_ports(&mut self, specs: &[Spec]) {
+        if specs.iter().all(|spec| ports::on_public_hosts(spec).is_empty()) {
+            return;
+        }
+        let mut held = BTreeSet::from_iter(self.earlier_ports.iter().cloned());
+        for spec in self.new.services.values().map(|service| &service.spec).chain(specs) {
+            held.extend(ports::on_edge(spec).into_iter().map(|number| (number, spec.role().to_owned())));
+        }
+        for spec in specs {
+            let had =
+                self.old.get(spec.id()).map(|old| ports::on_public_hosts(&old.spec)).unwrap_or_default();
+            for number in ports::on_public_hosts(spec).into_iter().filter(|number| !had.contains(number)) {
+                let mut holders = held.range((number, String::new())..).take_while(|(it, _)| *it == number);
+                if holders.any(|(_, role)| team_of(role) != team_of(spec.role())) {
+                    let message = format!(
+                        "host port {number} is a service port of another team on public agents; choose another"
+                    );
+                    self.refuse(spec.id(), ports_path(spec), &message);
+                }
+            }
+        }
+    }
+
     /// Services of one role may share a VIP. Another role could take their traffic with it.
     fn check_vips(&mut self, specs: &[Spec]) {
         let names = |spec: &Spec| -> Vec<String> {
@@ -377,14 +418,9 @@ impl Edit {
         for spec in specs {
             for name in names(spec) {
                 if roles.entry(name.clone()).or_insert_with(|| spec.role().into()) != spec.role() {
-                    let path = match spec.as_app() {
-                        Some(app) if app.port_definitions.is_some() => "/portDefinitions",
-                        Some(_) => "/container/portMappings",
-                        None => "/containers",
-                    };
                     self.refuse(
                         spec.id(),
-                        path,
+                        ports_path(spec),
                         &format!("the VIP {} belongs to a service of another role", printable(&name)),
                     );
                 }
@@ -459,6 +495,14 @@ fn service_ports(app: &mut App) -> impl Iterator<Item = (&mut u16, Option<&str>)
         app.port_definitions.iter_mut().flatten().map(|port| (&mut port.port, port.name.as_deref()));
     let mappings = app.container.iter_mut().flat_map(|container| &mut container.port_mappings).flatten();
     defined.chain(mappings.map(|port| (&mut port.service_port, port.name.as_deref())))
+}
+
+fn ports_path(spec: &Spec) -> &'static str {
+    match spec.as_app() {
+        Some(app) if app.port_definitions.is_some() => "/portDefinitions",
+        Some(_) => "/container/portMappings",
+        None => "/containers",
+    }
 }
 
 fn service_port_path(app: &App, index: usize) -> String {

@@ -16,6 +16,7 @@ mod lenient;
 pub mod limits;
 mod parse;
 mod pod;
+mod ports;
 pub mod preview;
 mod read;
 mod resident;

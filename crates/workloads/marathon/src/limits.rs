@@ -42,3 +42,5 @@ pub const PATTERN_BYTES: usize = 4096;
 pub const TEAM_SERVICE_PORTS: u64 = 30_000;
 /// The range from which service ports are assigned.
 pub const SERVICE_PORTS: std::ops::RangeInclusive<u16> = 10_000..=20_000;
+/// The service ports on which the edge proxy listens. Lower ports need privileges, and tasks get theirs from 31000 on.
+pub const EDGE_PORTS: std::ops::RangeInclusive<u16> = 1_024..=30_999;

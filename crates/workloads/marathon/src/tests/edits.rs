@@ -79,6 +79,43 @@ fn service_ports_are_unique_and_stay() {
 }
 
 #[test]
+fn an_assigned_service_port_is_claimed_by_nothing_else() {
+    let endpoints = json!([{"name": "e", "hostPort": 10_003}]);
+    let container = json!({"name": "c", "resources": {"cpus": 1, "mem": 32}, "exec": {"command": {"shell": "x"}}, "endpoints": endpoints});
+    let mut all = vec![
+        json!({"id": "x", "cmd": "x", "ports": [15_000], "labels": {"HAPROXY_0_PORT": "10000"}}),
+        json!({"id": "y", "cmd": "x", "ports": [10_001], "requirePorts": true}),
+        json!({"id": "z", "containers": [container], "labels": {"HAPROXY_00_PORT": " 10002"}}),
+    ];
+    let tree = add(&Tree::default(), json!(all)).unwrap();
+    assert_eq!(service_ports(&put(&tree, json!({})).unwrap(), "/web"), [10_004]);
+    all.push(named("web", &[]));
+    assert_eq!(service_ports(&add(&Tree::default(), json!(all)).unwrap(), "/web"), [10_004]);
+}
+
+#[test]
+fn a_new_public_host_port_is_not_another_teams_service_port() {
+    let fixed = |team: &str, port: u16, accepted: &str| {
+        json!({
+            "id": format!("/{team}/fixed"), "role": team, "ports": [port], "requirePorts": true,
+            "acceptedResourceRoles": [accepted],
+        })
+    };
+    let eng = json!({"id": "/eng/web", "role": "eng", "ports": [10_050, 80], "labels": {"HAPROXY_1_PORT": "10051"}});
+    let tree = put(&Tree::default(), eng.clone()).unwrap();
+    let tree = put(&tree, fixed("ads", 10_050, "*")).unwrap();
+    for port in [10_050, 10_051] {
+        let refusal = put(&tree, fixed("ads", port, "slave_public")).unwrap_err().to_string();
+        assert!(refusal.contains("service port of another team") && !refusal.contains("eng"), "{refusal}");
+    }
+    put(&tree, fixed("eng", 10_050, "slave_public")).unwrap();
+    put(&tree, fixed("ads", 80, "slave_public")).unwrap();
+
+    let stored = put(&put(&Tree::default(), fixed("ads", 10_050, "slave_public")).unwrap(), eng).unwrap();
+    edit(&stored, |edit| assert!(edit.restart(&id("/ads/fixed")) && edit.restart(&id("/eng/web")))).unwrap();
+}
+
+#[test]
 fn roles_follow_top_level_groups() {
     let role = |enforce_new_groups, extra| {
         let mut edit =
