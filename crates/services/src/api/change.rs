@@ -156,6 +156,7 @@ pub(super) fn target(
         named: Vec::new(),
         warnings: Vec::new(),
     };
+    view.desired.earlier_configurations().for_each(|earlier| draft.edit.reserve_ports(&earlier.spec));
     edit(&mut draft)?;
     let Draft { edit, named, mut warnings, .. } = draft;
     let tree = edit.finish()?;
@@ -165,11 +166,9 @@ pub(super) fn target(
         warnings.push("secrets need a secured cluster, so instances that use them will fail".to_owned());
     }
     for service in tree.changed_since(old).iter().filter_map(|id| tree.get(id)) {
-        let labels =
-            crate::router::label_warnings(&service.spec).into_iter().map(|warning| warning.to_string());
         warnings.extend(unfit(view, &service.spec));
-        warnings.extend(labels.map(|text| format!("{}: {text}", service.id())));
     }
+    warnings.extend(view.edge.warnings_for(&tree, &view.desired, &view.actual));
     Ok(Target { tree, named, warnings })
 }
 
@@ -287,3 +286,43 @@ impl Call {
 
 /// The new state, its deployment, the services that the request named, and warnings.
 type Submitted = (Desired, Arc<Deployment>, Vec<PathId>, Vec<String>);
+
+#[cfg(test)]
+mod tests {
+    use proffer_types::{Caller, Rights};
+
+    use super::*;
+
+    /// Deploys an app for each team, service port and list of host names. Returns the last change.
+    fn deploy(apps: &[(&str, u16, &str)]) -> Target {
+        let (edge, framework, secured, active_since_ms, cell, checks) = Default::default();
+        let (desired, actual) = (Desired::new(Options::default()), proffer_deployments::Actual::new(1));
+        let mut view = View { desired, actual, edge, framework, secured, active_since_ms, cell, checks };
+        let (access, mut last) = (Access::new(Caller::default(), Rights::Open), None);
+        for (now, (team, port, hosts)) in (1..).zip(apps) {
+            let app = json!({
+                "id": format!("/{team}/web"), "role": team, "cmd": "x", "instances": 0, "ports": [port],
+                "labels": {"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": hosts},
+            });
+            let app = proffer_marathon::parse_app(&app, &PathId::root()).unwrap().0;
+            let target = last.insert(target(&view, now, &access, |draft| draft.put(app.into())).unwrap());
+            let request = Request { now, force: true, ..Request::default() };
+            view.desired = view.desired.submit(target.tree.clone(), &request).unwrap().0;
+        }
+        last.unwrap()
+    }
+
+    #[test]
+    fn a_change_warns_of_a_host_name_in_use() {
+        let last = deploy(&[("eng", 0, "a.com"), ("ads", 0, "b.com"), ("eng", 0, "a.com,b.com")]);
+        let expected =
+            "/eng/web: /labels/HAPROXY_0_VHOST: another service already uses b.com; port 0 is not routed";
+        assert_eq!(last.warnings, [expected]);
+    }
+
+    #[test]
+    fn the_service_port_of_an_earlier_configuration_is_not_assigned() {
+        let last = deploy(&[("ads", 10_000, "b.com"), ("ads", 15_000, "b.com"), ("eng", 0, "a.com")]);
+        assert_eq!(last.tree.services()["/eng/web"].spec.ports()[0].service_port, 10_001);
+    }
+}

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::router::{Claims, Generation, Report, Routes, Table};
+use crate::router::{Claims, Generation, Report, Routes, Table, has_labels};
 use proffer_client::{Offer, TaskView};
 use proffer_deployments::{Actual, Desired, Instance, InstanceId, Plan, Route, State, Stop, Task};
 use proffer_marathon::{PathId, Service, Spec, Version};
@@ -358,7 +358,7 @@ impl Edge {
 fn earlier_in_use<'a>(desired: &'a Desired, actual: &Actual) -> Vec<&'a Service> {
     let is_in_use = |service: &&Service| {
         let mut instances = actual.instances(service.id());
-        service.spec.labels().keys().any(|label| label.starts_with("HAPROXY_"))
+        has_labels(&service.spec)
             && instances.any(|instance| {
                 instance.id.config() == service.last_config_change_at
                     && instance.stop != Some(Stop::Killed)

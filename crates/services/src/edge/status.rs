@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::router::{Mode, Route, Routes};
-use proffer_deployments::Actual;
-use proffer_marathon::PathId;
+use crate::router::{Mode, Route, Routes, has_labels};
+use proffer_deployments::{Actual, Desired};
 use proffer_marathon::status::Endpoint;
+use proffer_marathon::{PathId, Tree};
 use proffer_types::{TaskState, features};
 
-use super::{CONFIRM_MS, Edge, launch};
+use super::{CONFIRM_MS, Edge, earlier_in_use, launch};
 
 /// The edge proxy on one public agent.
 #[derive(Clone, Debug, Default)]
@@ -116,6 +116,18 @@ impl EdgeStatus {
             }
         }
         endpoints
+    }
+
+    /// The wrong labels and the conflicts that the changed services would have if `tree` were deployed.
+    pub(crate) fn warnings_for(&self, tree: &Tree, desired: &Desired, actual: &Actual) -> Vec<String> {
+        let changed = tree.changed_since(desired.tree());
+        if !changed.iter().filter_map(|id| tree.get(id)).any(|service| has_labels(&service.spec)) {
+            return Vec::new();
+        }
+        let services = tree.services().values().map(Arc::as_ref);
+        let routes = Routes::resolve(services, &earlier_in_use(desired, actual), &self.routes.claims);
+        let own = routes.warnings.iter().filter(|(id, _)| changed.contains(*id));
+        own.flat_map(|(id, all)| all.iter().map(move |warning| format!("{id}: {warning}"))).collect()
     }
 
     /// What keeps the edge proxy from serving a service as its labels ask.

@@ -1,16 +1,13 @@
 //! marathon-lb's labels. Only values that pass the checks here ever reach HAProxy's configuration.
 
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 
-use proffer_marathon::{Labels, Spec, Warning};
+use proffer_marathon::{Labels, Spec, Warning, limits};
 use serde::{Deserialize, Serialize};
 
 const PREFIX: &str = "HAPROXY_";
 /// The group that the edge serves.
 const GROUP: &str = "external";
-/// Lower ports need privileges, and tasks get theirs from 31000 on.
-const SERVICE_PORTS: RangeInclusive<u16> = 1_024..=30_999;
 /// Most host names, and most paths, of one port.
 const NAMES_MAX: usize = 32;
 /// Most combinations of host name and path of one service. Each is a rule that every request may be compared with.
@@ -58,9 +55,9 @@ pub(crate) struct Exposed {
     pub(crate) behaviour: Behaviour,
 }
 
-/// What is wrong with the marathon-lb labels of a service, without regard to other services.
-pub fn label_warnings(spec: &Spec) -> Vec<Warning> {
-    read(spec).1
+/// Whether a service has any of marathon-lb's labels.
+pub(crate) fn has_labels(spec: &Spec) -> bool {
+    spec.labels().keys().any(|label| label.starts_with(PREFIX))
 }
 
 pub(crate) fn warning(label: &str, message: impl Into<String>) -> Warning {
@@ -77,7 +74,7 @@ fn indexed(label: &str) -> Option<(usize, &str)> {
 /// The ports that a service exposes.
 pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
     let (labels, mut all, mut warnings) = (spec.labels(), Vec::new(), Vec::new());
-    if !labels.keys().any(|label| label.starts_with(PREFIX)) {
+    if !has_labels(spec) {
         return (all, warnings);
     }
     let ports = spec.ports();
@@ -142,11 +139,7 @@ fn exposed(
         let Some((_, name)) = indexed(key).filter(|(of, _)| *of == index) else { continue };
         let wrong = |message: &str| warning(key, message);
         let word = value.trim().to_ascii_lowercase();
-        let flag = || match word.as_str() {
-            "true" | "t" | "yes" | "y" | "1" => Ok(true),
-            "false" | "f" | "no" | "n" | "0" => Ok(false),
-            _ => Err(wrong("must be true or false")),
-        };
+        let flag = || flag(value).ok_or_else(|| wrong("must be true or false"));
         match name {
             "GROUP" => {}
             "ENABLED" if flag()? => {}
@@ -191,7 +184,7 @@ fn exposed(
     if !has_hosts && (behaviour.redirect_to_https || !exposed.paths.is_empty()) {
         warnings.push(warning(&label("VHOST"), "is missing, so PATH and REDIRECT_TO_HTTPS have no effect"));
     }
-    exposed.port = Some(port).filter(|port| SERVICE_PORTS.contains(port));
+    exposed.port = Some(port).filter(|port| limits::EDGE_PORTS.contains(port));
     if exposed.port.is_none() && (port != 0 || !has_hosts) {
         let message = format!(
             "the edge proxy cannot listen on service port {port}: set this label to a port from 10000 to 20000"
@@ -199,6 +192,32 @@ fn exposed(
         warnings.push(warning(&label("PORT"), message));
     }
     Ok((has_hosts || exposed.port.is_some()).then_some(exposed))
+}
+
+/// What the labels name, even if they are invalid, without the host names that nobody holds. It must never be routed.
+pub(crate) fn named(spec: &Spec, is_held: impl Fn(&str) -> bool) -> Vec<Exposed> {
+    let ports = if has_labels(spec) { spec.ports() } else { Vec::new() };
+    let all = ports.iter().enumerate().filter_map(|(index, port)| {
+        let label =
+            |name: &str| spec.labels().get(&format!("{PREFIX}{index}_{name}")).map_or("", |it| it.trim());
+        let hosts = BTreeSet::from_iter(words(label("VHOST")).map(str::to_ascii_lowercase));
+        (flag(label("ENABLED")) != Some(false)).then(|| Exposed {
+            index,
+            hosts: hosts.into_iter().filter(|host| is_held(host)).collect(),
+            paths: words(label("PATH")).filter(|it| is_path(it)).take(NAMES_MAX).map(str::to_owned).collect(),
+            port: Some(label("PORT").parse().unwrap_or(port.service_port)),
+            behaviour: Behaviour::default(),
+        })
+    });
+    all.collect()
+}
+
+fn flag(text: &str) -> Option<bool> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "t" | "yes" | "y" | "1" => Some(true),
+        "false" | "f" | "no" | "n" | "0" => Some(false),
+        _ => None,
+    }
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {

@@ -15,6 +15,7 @@ mod supervisor;
 mod tests;
 
 pub use executor::run;
-pub use labels::{Mode, label_warnings};
+pub use labels::Mode;
+pub(crate) use labels::has_labels;
 pub use message::{Generation, Report, Settings, Table};
 pub use routes::{Claims, Route, Routes};

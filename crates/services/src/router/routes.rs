@@ -103,6 +103,10 @@ impl<'a> Applicant<'a> {
         self.exposed.hosts.iter().flat_map(of_host).chain(self.exposed.port.map(Entry::Port)).collect()
     }
 
+    fn all_claims(&self) -> Vec<Claim> {
+        self.entries().iter().flat_map(|entry| self.claims(entry)).collect()
+    }
+
     /// A host name belongs to one role, or another role could divert some of its paths.
     fn claims(&self, entry: &Entry) -> Vec<Claim> {
         let claim = |key, holder: &str, label, what| Claim { key, holder: holder.into(), label, what };
@@ -132,15 +136,16 @@ type Entries = BTreeMap<Entry, BTreeSet<usize>>;
 impl Routes {
     /// Reads the labels of `services`. In a conflict the holder in `before` wins, and otherwise the older configuration.
     ///
-    /// `earlier` are the other configurations that instances still run. They keep what no other service has claimed.
+    /// `earlier` are the other configurations that instances still run. They give way only within their role.
     pub fn resolve<'a>(
         services: impl IntoIterator<Item = &'a Service>,
         earlier: &[&'a Service],
         before: &Claims,
     ) -> Self {
         let mut all = Self::default();
-        let mut applicants = Vec::new();
+        let (mut applicants, mut kept) = (Vec::new(), Vec::new());
         for service in services {
+            kept.extend(held(service, before));
             let (exposed, warnings) = labels::read(&service.spec);
             if !warnings.is_empty() {
                 all.warnings.insert(service.id().clone(), warnings);
@@ -148,7 +153,8 @@ impl Routes {
             applicants.extend(exposed.into_iter().map(|exposed| Applicant::new(service, exposed)));
         }
         applicants.sort_by_key(|applicant| applicant.service.last_config_change_at);
-        let mut entries = all.grant(&applicants, before);
+        kept.extend(held_by_earlier(earlier, &applicants, before));
+        let mut entries = all.grant(&applicants, kept, before);
         let current = applicants.len();
         for service in earlier {
             let exposed = labels::read(&service.spec).0;
@@ -162,10 +168,9 @@ impl Routes {
         all
     }
 
-    /// Decides the claims of current definitions.
-    fn grant(&mut self, applicants: &[Applicant<'_>], before: &Claims) -> Entries {
-        let claims_of = |it: &Applicant<'_>| it.entries().iter().flat_map(|entry| it.claims(entry)).collect();
-        let claims: Vec<Vec<Claim>> = applicants.iter().map(claims_of).collect();
+    /// Decides the claims of current definitions. `kept` stay with their holders even without a route.
+    fn grant(&mut self, applicants: &[Applicant<'_>], kept: Vec<Claim>, before: &Claims) -> Entries {
+        let claims: Vec<Vec<Claim>> = applicants.iter().map(Applicant::all_claims).collect();
         for claim in claims.iter().flatten() {
             match before.get(&claim.key) {
                 Some(holder) if *holder == claim.holder => {}
@@ -173,6 +178,9 @@ impl Routes {
                 _ => continue,
             }
             self.claims.insert(claim.key.clone(), claim.holder.clone());
+        }
+        for claim in kept {
+            self.claims.entry(claim.key).or_insert(claim.holder);
         }
         let (mut modes, mut entries) = (BTreeMap::new(), Entries::new());
         let mut owners: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
@@ -238,6 +246,36 @@ impl Routes {
             self.routes.push(Route { name, behaviour, ..route });
         }
     }
+}
+
+/// What a configuration holds in `before` and still names, whether or not its labels are valid.
+fn held(service: &Service, before: &Claims) -> Vec<Claim> {
+    let named = labels::named(&service.spec, |host| before.contains_key(&format!("host:{host}")));
+    let claims = named.into_iter().flat_map(|exposed| Applicant::new(service, exposed).all_claims());
+    claims.filter(|claim| before.get(&claim.key).is_some_and(|holder| claim.is_kin(holder))).collect()
+}
+
+/// What earlier configurations hold. It passes to an applicant of the same service or role, so that a team can move a
+/// name without a gap.
+fn held_by_earlier(earlier: &[&Service], applicants: &[Applicant<'_>], before: &Claims) -> Vec<Claim> {
+    // The oldest applicant for each key, by id and by role. Only ids start with a slash.
+    let mut heirs = BTreeMap::new();
+    for applicant in applicants.iter().take_while(|_| !earlier.is_empty()) {
+        for claim in applicant.all_claims() {
+            for name in [applicant.service.id().as_str(), applicant.service.spec.role()] {
+                heirs.entry((name, claim.key.clone())).or_insert_with(|| claim.holder.clone());
+            }
+        }
+    }
+    let mut kept = Vec::new();
+    for service in earlier {
+        for claim in held(service, before) {
+            let names = [service.id().as_str(), service.spec.role()];
+            let heir = names.into_iter().find_map(|name| heirs.get(&(name, claim.key.clone())).cloned());
+            kept.push(Claim { holder: heir.unwrap_or(claim.holder), ..claim });
+        }
+    }
+    kept
 }
 
 /// Adds the applicants from `first` on to the entries that are free, or that their own service or group has.

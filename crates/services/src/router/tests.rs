@@ -53,7 +53,7 @@ fn a_label_that_would_add_configuration_disables_only_its_route() {
         let bad = app("/bad", "a", 0, 10_001, &[(label, value)]);
         let routes = Routes::resolve([&bad, &good], &[], &Claims::new());
         assert_eq!(routed(&routes), ["/good"], "{label}={value}");
-        let [warning] = &label_warnings(&bad.spec)[..] else { panic!("one warning for {label}={value}") };
+        let [warning] = &labels::read(&bad.spec).1[..] else { panic!("one warning for {label}={value}") };
         assert_eq!(warning.path, format!("/labels/HAPROXY_{label}"));
         assert_eq!(routes.routes[0].matches.len(), 2);
     }
@@ -71,7 +71,7 @@ fn labels_without_effect_are_named() {
     ] {
         let service = app("/a", "a", 1, port, &[(label, value)]);
         let paths: Vec<String> =
-            label_warnings(&service.spec).into_iter().map(|warning| warning.path).collect();
+            labels::read(&service.spec).1.into_iter().map(|warning| warning.path).collect();
         assert_eq!(paths, [format!("/labels/HAPROXY_{named}")]);
         assert_eq!(
             Routes::resolve([&service], &[], &Claims::new()).routes.len(),
@@ -103,6 +103,47 @@ fn the_holder_keeps_its_host_and_port_when_it_is_redeployed() {
     }
     let api = app("/api", "eng", 2, 10_001, &[host, ("0_PATH", "/api")]);
     assert_eq!(routed(&Routes::resolve([&api, &redeployed], &[], &first.claims)), ["/api", "/web"]);
+}
+
+#[test]
+fn the_holder_keeps_what_a_disabled_route_asks_for() {
+    let host = ("0_VHOST", "a.com");
+    let good = app("/web", "eng", 1, 10_000, &[host]);
+    let other = app("/other", "ads", 1, 10_002, &[("0_VHOST", "ads.com")]);
+    let first = Routes::resolve([&good, &other], &[], &Claims::new());
+    for (role, wish) in [("ads", host), ("eng", host), ("ads", ("0_PORT", "10000"))] {
+        let rival = app("/rival", role, 2, 10_001, &[wish]);
+        for mistake in [
+            ("0_VHOST", "a.com,ads.com"),
+            ("0_BALANCE", "leastcon"),
+            ("0_VHOST", "A.com,*.a.com,new.com"),
+            ("0_PATH", "api"),
+            ("GROUP", "externl"),
+        ] {
+            let bad = app("/web", "eng", 3, 10_000, &[host, mistake]);
+            let routes = Routes::resolve([&bad, &rival, &other], &[], &first.claims);
+            assert_eq!((routed(&routes), &routes.claims), (vec!["/other"], &first.claims), "{mistake:?}");
+        }
+        let off = app("/web", "eng", 3, 10_000, &[host, ("0_ENABLED", "false")]);
+        assert_eq!(routed(&Routes::resolve([&off, &rival], &[], &first.claims)), ["/rival"]);
+    }
+}
+
+#[test]
+fn another_role_waits_for_the_end_of_an_earlier_configuration() {
+    let old = app("/web", "eng", 1, 10_000, &[("0_VHOST", "a.com")]);
+    let canary = app("/web", "eng", 3, 10_002, &[("0_VHOST", "b.com")]);
+    let first = Routes::resolve([&old], &[], &Claims::new());
+    for wish in [("0_VHOST", "a.com"), ("0_PORT", "10000")] {
+        let rival = app("/rival", "ads", 2, 10_001, &[wish]);
+        let routes = Routes::resolve([&canary, &rival], &[&old], &first.claims);
+        assert_eq!((routed(&routes), targets(&routes, "a.com", "")), (vec!["/web"], vec![(1, 0)]));
+        assert_eq!(routed(&Routes::resolve([&old, &rival], &[&canary], &routes.claims)), ["/web"]);
+        assert_eq!(routed(&Routes::resolve([&canary, &rival], &[], &routes.claims)), ["/rival", "/web"]);
+
+        let moved = app("/web", "shop", 3, 10_000, &[("0_VHOST", "a.com")]);
+        assert_eq!(routed(&Routes::resolve([&moved, &rival], &[&old], &first.claims)), ["/web"]);
+    }
 }
 
 #[test]
@@ -138,7 +179,7 @@ fn each_configuration_is_reached_only_as_its_own_labels_say() {
     let (old, new) = (two_ports(1, 1, "a.com,old.com,taken.com", "/"), two_ports(9, 0, "a.com,new.com", "/"));
     let before = Routes::resolve([&old], &[], &Claims::new());
     let waiting = app("/waiting", "eng", 2, 10_001, &[("0_VHOST", "a.com")]);
-    let heir = app("/heir", "ads", 3, 10_002, &[("0_VHOST", "taken.com")]);
+    let heir = app("/heir", "eng", 3, 10_002, &[("0_VHOST", "taken.com")]);
     let routes = Routes::resolve([&new, &waiting, &heir], &[&old], &before.claims);
     assert_eq!(targets(&routes, "a.com", ""), [(1, 1), (9, 0)]);
     assert_eq!(targets(&routes, "old.com", ""), [(1, 1)]);
