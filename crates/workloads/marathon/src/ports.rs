@@ -7,7 +7,7 @@ pub(crate) fn on_edge(spec: &Spec) -> Vec<u16> {
     let (ports, labels) = (spec.ports(), spec.labels());
     let chosen = labels.iter().filter_map(|(key, value)| {
         let index: usize = key.strip_prefix("HAPROXY_")?.strip_suffix("_PORT")?.parse().ok()?;
-        ports.get(index).and(value.trim().parse::<u16>().ok())
+        value.trim().parse::<u16>().ok().filter(|_| index < ports.len())
     });
     let only_host_ports = spec.as_app().is_some_and(|app| app.require_ports)
         && !labels.keys().any(|key| key.starts_with("HAPROXY_"));
