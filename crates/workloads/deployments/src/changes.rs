@@ -118,7 +118,7 @@ impl Desired {
         for (id, change) in &deployment.changes {
             match change.from.and_then(|from| self.version(id, from)) {
                 Some(earlier) => {
-                    edit.restore(earlier);
+                    edit.restore(self.rollback_target(earlier));
                     kept.insert(id);
                 }
                 None => {
@@ -144,6 +144,17 @@ impl Desired {
         }
         let reason = format!("rolled back by {}", caller(request));
         self.revert(deployment, edit.finish()?, deployment.changes.keys(), reason, request)
+    }
+
+    /// A rollback has no canaries, so it skips a version that needs promotion and has not replaced the stable one.
+    fn rollback_target<'a>(&'a self, earlier: &'a Arc<Service>) -> &'a Arc<Service> {
+        let policy = earlier.spec.policy();
+        let is_gated = |stable: &&Arc<Service>| {
+            (policy.blue_green || policy.canary > 0)
+                && stable.last_config_change_at != earlier.last_config_change_at
+                && stable.spec.instances().min(earlier.spec.instances()) > 0
+        };
+        self.stable(earlier.id()).filter(is_gated).unwrap_or(earlier)
     }
 
     /// Fails a deployment, and returns its services to their stable versions. Those without one are held.

@@ -235,6 +235,38 @@ fn canaries_and_green_instances_wait_for_promotion() {
 }
 
 #[test]
+fn a_rollback_skips_a_version_that_was_never_promoted() {
+    for labels in [json!({"PROFFER_CANARY": "1"}), json!({"PROFFER_BLUE_GREEN": "true"})] {
+        for case in ["scaled", "replaced", "held", "rolled back", "promoted"] {
+            let web = |cmd, size| app("/web", cmd, size, json!({"labels": labels}));
+            let roll_back = |cluster: &mut Cluster| {
+                let id = &cluster.desired.deployment_of(&path("/web")).unwrap().id;
+                cluster.change(cluster.desired.roll_back(id, &cluster.request(false)).unwrap().0);
+            };
+            let mut cluster = running(json!({}));
+            let id = cluster.deploy(web("v2", 4));
+            match case {
+                "held" => cluster.change(cluster.desired.stop_deployment(&id).unwrap()),
+                "promoted" => {
+                    cluster.change(cluster.desired.promote(&id, &cluster.actual, cluster.now).unwrap())
+                }
+                _ => {}
+            }
+            cluster.settle();
+            match case {
+                "scaled" | "held" => drop(cluster.deploy(web("v2", 3))),
+                "rolled back" => roll_back(&mut cluster),
+                _ => drop(cluster.deploy(web("v3", 4))),
+            }
+            roll_back(&mut cluster);
+            cluster.settle();
+            let expected = if case == "promoted" { "v2=4" } else { "v1=4" };
+            assert_eq!((cluster.census().as_str(), cluster.is_idle()), (expected, true), "{labels} {case}");
+        }
+    }
+}
+
+#[test]
 fn a_missed_deadline_reverts_once_or_holds() {
     let labels =
         |revert: &str| json!({"labels": {"PROFFER_PROGRESS_DEADLINE": "1m", "PROFFER_AUTO_REVERT": revert}});
