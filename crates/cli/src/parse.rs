@@ -49,10 +49,17 @@ pub(crate) fn env(text: &str) -> Result<(String, String), String> {
 /// `PATH=FILE`: a path in a container, and a file here.
 pub(crate) fn file(text: &str) -> Result<(String, PathBuf), String> {
     match text.split_once('=') {
-        Some((path, from)) if path.starts_with('/') && !from.is_empty() => Ok((path.into(), from.into())),
         Some((path, _)) if !path.starts_with('/') => {
             Err(format!("`{path}` is not an absolute path in the container"))
         }
+        _ => service_file(text),
+    }
+}
+
+/// Like [`file()`], but the path can also be relative to the sandbox.
+pub(crate) fn service_file(text: &str) -> Result<(String, PathBuf), String> {
+    match text.split_once('=') {
+        Some((path, from)) if !path.is_empty() && !from.is_empty() => Ok((path.into(), from.into())),
         _ => Err(format!("`{text}` is not PATH=FILE, as in /etc/app.conf=./app.conf")),
     }
 }

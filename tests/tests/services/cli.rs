@@ -49,6 +49,19 @@ impl Cli<'_> {
 }
 
 #[tokio::test]
+async fn a_file_with_a_relative_path_is_in_the_sandbox() {
+    let _machine = beside_others().await;
+    if !is_root("a_file_with_a_relative_path_is_in_the_sandbox") {
+        return;
+    }
+    let services = Services::start(crate::volumes::options(1), 1).await;
+    let cli = Cli(&services.cluster);
+    let script = cli.file("echo found; exec sleep 3600");
+    cli.exits(0, &format!("service run shop/web --instances 2 --file x={script} --wait -- sh x")).await;
+    cli.prints("found", 2).await;
+}
+
+#[tokio::test]
 async fn a_service_is_deployed_changed_and_removed() {
     let _machine = beside_others().await;
     let resources = "cpus:4;mem:4GiB;ports:[31000-31099]";

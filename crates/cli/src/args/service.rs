@@ -264,6 +264,7 @@ pub(crate) struct ServiceExecArgs {
     }),
     mut_arg("role", |arg| arg.hide_default_value(true).help("The role: services, or the name of the service's top-level group")),
     mut_arg("no_entrypoint", |arg| arg.help("Run the command through the image's /bin/sh, without its entrypoint")),
+    mut_arg("file", |arg| arg.value_parser(parse::service_file)),
     mut_arg("download", |arg| {
         arg.value_name("URL#unverified").help("Download a file into the sandbox. Further options after `#`: unpack; executable; path=…. May be repeated")
     })
