@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Api, Services};
 use crate::access::Secured;
+use crate::volumes::web::{form, page, submit};
 use crate::{LIMIT, beside_others, good, volumes};
 
 const PACKAGES: &str = "/proffer/v1/packages";
@@ -140,6 +141,61 @@ async fn a_package_keeps_its_data_until_that_is_deleted() {
     assert_eq!(settled(&services).await["secrets"], first["secrets"]);
     assert_eq!(read(&services, "node-0", "log"), "node-0\nstart\nstop\nstart\n");
     assert_eq!(volumes::show(&services.cluster, "services/notes/node-0").await["size_bytes"], 16 << 20);
+    api.ok("DELETE", &format!("{NOTES}?delete_data=true"), Value::Null).await;
+    gone(&services).await;
+}
+
+#[tokio::test]
+async fn an_outdated_form_destroys_nothing() {
+    let _machine = beside_others().await;
+    if !is_root("an_outdated_form_destroys_nothing") {
+        return;
+    }
+    let services = Services::start(volumes::options(1), 1).await;
+    let (api, master) = (&services.api, &services.cluster.masters[0].address);
+    let load = async || {
+        let fingerprint = settled(&services).await["fingerprint"].as_str().unwrap_or_default().to_owned();
+        (page(master, "/ui/services/notes").await, fingerprint)
+    };
+    let uninstall = async |html: &str| submit(master, html, "uninstall", "name=notes&delete_data=on").await.0;
+    api.ok("POST", PACKAGES, install(json!({}))).await;
+    let (first, fingerprint) = load().await;
+    assert_eq!(uninstall(&first).await, 303);
+    gone(&services).await;
+
+    // The new installation's volume has the same name.
+    api.ok("POST", PACKAGES, install(json!({}))).await;
+    let (second, _) = load().await;
+    assert_eq!(uninstall(&first).await, 412);
+    assert_eq!(submit(master, &first, "uninstall", "name=notes").await.0, 412);
+    assert_eq!(uninstall(&second.replace("name=\"expect\"", "name=\"other\"")).await, 412);
+    let replace = format!("{NOTES}/pods/node/0/replace?delete_data=true&expect={fingerprint}");
+    assert_eq!(api.call("POST", &replace, Value::Null).await.status, 412);
+
+    api.ok("PATCH", NOTES, json!({"options": {"nodes": 2}})).await;
+    let (third, _) = load().await;
+    assert_eq!(uninstall(&second).await, 412);
+    assert_eq!(api.get(NOTES).await["volumes"], json!(["services/notes/node-0", "services/notes/node-1"]));
+    assert_eq!(uninstall(&third).await, 303);
+    gone(&services).await;
+}
+
+#[tokio::test]
+async fn the_options_form_keeps_line_breaks() {
+    let _machine = beside_others().await;
+    if !is_root("the_options_form_keeps_line_breaks") {
+        return;
+    }
+    let services = Services::start(volumes::options(1), 1).await;
+    let (api, master) = (&services.api, &services.cluster.masters[0].address);
+    api.ok("POST", PACKAGES, install(json!({"motto": "a\nb"}))).await;
+    settled(&services).await;
+    let html = page(master, "/ui/packages/notes/options").await;
+    assert_eq!(form(&html, "submit").matches(">\na\nb</textarea>").count(), 2, "{html}");
+    let typed = "was.motto=a%0D%0Ab&option.motto=a%0D%0Ac";
+    let (_, preview) = submit(master, &html, "submit", typed).await;
+    assert_eq!(submit(master, &preview, "submit", &format!("{typed}&action=apply")).await.0, 303);
+    assert_eq!(settled(&services).await["given"], json!({"motto": "a\nc"}));
     api.ok("DELETE", &format!("{NOTES}?delete_data=true"), Value::Null).await;
     gone(&services).await;
 }

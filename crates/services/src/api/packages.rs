@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proffer_marathon::preview::digest;
 use proffer_marathon::status::{self, Cause, Explanation, ServiceDetail};
 use proffer_marathon::{PathId, Version};
 use proffer_packages::plan::records::{Detail, Install, PodState, Preview, Summary, Update};
@@ -62,7 +63,13 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let (force, delete_data) = (call.flag("force", false)?, call.flag("delete_data", false)?);
     match (call.method(), path) {
         ("GET", []) => ok(&json!({"packages": summaries(call, call.flag("all", false)?)})),
-        ("GET", [name]) => ok(&shown(name)?),
+        ("GET", [name]) => {
+            let (volumes, fingerprint) =
+                precondition(find(&call.access, &snapshot, name)?, &snapshot.actual, call.now);
+            let mut body = json!(shown(name)?);
+            (body["volumes"], body["fingerprint"]) = (volumes.into(), fingerprint.into());
+            ok(&body)
+        }
         ("GET", [name, "endpoints"]) => ok(&json!({"endpoints": shown(name)?.endpoints})),
         ("POST", []) => install(call).await,
         ("PATCH", [name]) => {
@@ -105,6 +112,15 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         }
         _ => Err(call.no_route()),
     }
+}
+
+/// The volumes that an uninstall can destroy, and a fingerprint of them and of the installation's last change.
+fn precondition(installation: &Installation, actual: &Actual, now: u64) -> (Vec<String>, String) {
+    let volumes = installation.uninstall(true, now).preview(None, actual, now).destroys;
+    let changed_ms = Survey::new(installation, actual, now).describe(&|_| String::new()).summary.changed_ms;
+    let identities = volumes.iter().map(|name| format!("{name} {}", actual.cluster.volumes[name].uid));
+    let fingerprint = digest(identities.chain([format!("{} {changed_ms}", installation.role)]));
+    (volumes, fingerprint)
 }
 
 fn body<T: DeserializeOwned>(call: &Call) -> Result<T, Fault> {
@@ -176,9 +192,19 @@ async fn edit(
         Checks::GrantsAndRoom => facts(call, &find(&access, &snapshot, &name)?.role).await?,
         _ => Facts::default(),
     };
+    let expected = call.parameter("expect").map(str::to_owned);
     commit(call, 200, checks, facts, move |snapshot, now| {
         let old = find(&access, snapshot, &name)?;
         access.require(&old.role)?;
+        if expected.is_some_and(|expected| expected != precondition(old, &snapshot.actual, now).1) {
+            let advice = "Load it again, and check what would change";
+            return Err(Fault::new(
+                412,
+                format!(
+                    "Nothing was changed: {name} or its volumes have changed since it was read. {advice}"
+                ),
+            ));
+        }
         Ok(edit(old, now)?)
     })
     .await

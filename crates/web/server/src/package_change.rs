@@ -10,8 +10,8 @@ use proffer_types::text::hex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::forms::{again, typed};
-use super::packages::{api_path, default_text, error_text, upgrade};
+use super::forms::again;
+use super::packages::{Installed, api_path, default_text, error_text, expecting, option_text, upgrade};
 use super::problem::Problem;
 use super::query::invalid;
 use super::routes::Call;
@@ -74,7 +74,7 @@ async fn preview(
     path: &[&str],
     submitted: Option<&[u8]>,
 ) -> Result<(PackageChange, Result<Request, Problem>), Fault> {
-    let detail: Detail = get(web, connection, &api_path(name)?).await?;
+    let Installed { detail, fingerprint, .. } = get(web, connection, &api_path(name)?).await?;
     if detail.given.is_null() {
         return Err(Problem::new(403, "DENIED", "your account may not change this package").into());
     }
@@ -90,12 +90,14 @@ async fn preview(
                 request.query,
                 detail.summary.revision,
                 detail.summary.changed_ms,
-                preview.destroys
+                preview.destroys,
+                // A volume may have been replaced by another one of the same name.
+                (!preview.destroys.is_empty()).then_some(&fingerprint)
             ]);
             form.digest =
                 hex(&Sha256::new().chain_update(state.to_string()).chain_update(&request.body).finalize());
             form.preview = Some(preview);
-            Ok((form, Ok(request)))
+            Ok((form, Ok(expecting(request, &fingerprint))))
         }
         Err(Fault::Problem(problem)) => {
             Ok((PackageChange { error: error_text(&problem), ..form }, Err(problem)))
@@ -175,9 +177,10 @@ fn options(package: &Package, given: &Value, form: &[u8]) -> Vec<(Setting, Strin
         let value = setting.key.split('.').fold(&values, |value, name| &value[name]).clone();
         let current = default_text(&Setting { default: value, ..setting.clone() });
         // Browsers omit a checkbox that is not checked.
-        let text = typed(form, &format!("option.{}", setting.key))
+        let text = option_text(form, &format!("option.{}", setting.key))
             .or_else(|| (setting.kind == "boolean").then(|| "false".into()));
-        let edited = typed(form, &format!("was.{}", setting.key)).zip(text).filter(|(was, text)| was != text);
+        let edited =
+            option_text(form, &format!("was.{}", setting.key)).zip(text).filter(|(was, text)| was != text);
         (setting, current.clone(), edited.map_or(current, |(_, text)| text))
     };
     package.settings().into_iter().map(option).collect()

@@ -28,6 +28,16 @@ struct List {
     packages: Vec<Summary>,
 }
 
+/// The response of `GET /packages/NAME`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Installed {
+    #[serde(flatten)]
+    pub(super) detail: Detail,
+    volumes: Vec<String>,
+    pub(super) fingerprint: String,
+}
+
 /// The installed packages. Pages that list them also work without `proffer-services`.
 pub(super) async fn installed(web: &Web, connection: &Connection) -> Vec<Summary> {
     get::<List>(web, connection, "/packages").await.map(|list| list.packages).unwrap_or_default()
@@ -49,12 +59,17 @@ pub(super) fn upgrade(detail: &Detail) -> Option<&'static Package> {
     find(&detail.summary.package).ok().filter(|package| json!(package) != json!(detail.files))
 }
 
-/// An option's default, as its field shows it. Browsers drop line breaks from a field.
+/// The text of an option's field. Browsers submit each line break as CRLF.
+pub(super) fn option_text(form: &[u8], name: &str) -> Option<String> {
+    super::forms::typed(form, name).map(|text| text.replace("\r\n", "\n"))
+}
+
+/// An option's default, as its field shows it.
 pub(super) fn default_text(setting: &Setting) -> String {
     match &setting.default {
         Value::Null if setting.kind == "boolean" => "false".into(),
         Value::Null => String::new(),
-        Value::String(text) => text.replace(['\r', '\n'], ""),
+        Value::String(text) => text.replace('\r', ""),
         other => other.to_string(),
     }
 }
@@ -78,9 +93,8 @@ fn filled(package: &Package, submitted: Option<&[u8]>) -> InstallForm {
     };
     for setting in package.settings() {
         let (name, default) = (format!("option.{}", setting.key), default_text(&setting));
-        let text = match submitted.map(|form| form_urlencoded::parse(form).find(|(known, _)| *known == name))
-        {
-            Some(Some((_, text))) => text.into_owned(),
+        let text = match submitted.map(|form| option_text(form, &name)) {
+            Some(Some(text)) => text,
             // Browsers omit a checkbox that is not checked.
             Some(None) if setting.kind == "boolean" => "false".into(),
             _ => default.clone(),
@@ -221,7 +235,7 @@ pub(super) async fn one(
     registry: &proffer_queries::seen::Seen,
     id: &str,
 ) -> Result<Page, Fault> {
-    let detail: Detail = get(web, connection, &api_path(id)?).await?;
+    let Installed { detail, volumes, fingerprint } = get(web, connection, &api_path(id)?).await?;
     let about = detail.files.get("package.json").and_then(|text| serde_json::from_str::<About>(text).ok());
     // Viewers get no context, and so no notes.
     let notes = about.and_then(|about| about.post_install_notes).filter(|_| !detail.context.is_null());
@@ -230,7 +244,7 @@ pub(super) async fn one(
     let frame = Frame { may_act: may_act(connection, Some(&detail.summary.role)), ..frame };
     let usage = web.usage.history(registry, &detail.framework, &detail.summary.role);
     let upgrade = upgrade(&detail).map(|package| package.about().version.as_str());
-    Ok(html::package(&frame, &detail, &notes, &usage, upgrade))
+    Ok(html::package(&frame, &detail, &notes, &usage, upgrade, (&volumes, &fingerprint)))
 }
 
 /// The request for the form that uninstalls a package.
@@ -239,7 +253,14 @@ pub(super) fn uninstall(id: &str, form: &[u8]) -> Result<Request, Problem> {
     if field(form, "name") != id.trim_start_matches('/') {
         return Err(invalid("name", "does not match the package's name, so nothing was uninstalled"));
     }
-    Ok(Request::new("DELETE", &format!("{path}?delete_data={}", !field(form, "delete_data").is_empty())))
+    let target = format!("{path}?delete_data={}", !field(form, "delete_data").is_empty());
+    Ok(expecting(Request::new("DELETE", &target), &field(form, "expect")))
+}
+
+/// Adds the precondition of a change. An empty one matches no installation.
+pub(super) fn expecting(request: Request, fingerprint: &str) -> Request {
+    let query = form_urlencoded::Serializer::new(request.query).append_pair("expect", fingerprint).finish();
+    Request { query, ..request }
 }
 
 #[cfg(test)]

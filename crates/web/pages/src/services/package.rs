@@ -30,6 +30,7 @@ struct View<'a> {
     pods: Vec<PodRow<'a>>,
     endpoints: Vec<(String, Word)>,
     volumes: Vec<&'a str>,
+    fingerprint: &'a str,
     facts: Vec<Fact>,
     command: String,
     graphs: Graphs,
@@ -57,13 +58,15 @@ pub(super) fn ui(summary: &Summary) -> &str {
 }
 
 /// `/ui/services/NAME` of a package. `notes` tell what to do after the installation. `upgrade` is the version in the
-/// catalog, if that differs.
+/// catalog, if that differs. `destroyable` are the volumes that an uninstall can destroy, and `fingerprint` is its
+/// precondition.
 pub fn package(
     frame: &Frame,
     detail: &Detail,
     notes: &str,
     usage: &UsageHistory,
     upgrade: Option<&str>,
+    (destroyable, fingerprint): (&[String], &str),
 ) -> Page {
     let summary = &detail.summary;
     let (healthy, wanted) = (u64::from(summary.healthy), u64::from(summary.instances));
@@ -79,6 +82,7 @@ pub fn package(
     let kept = detail.left.iter().filter(|left| left.kind == "volume").map(|left| left.name.as_str());
     let mut volumes: Vec<&str> =
         detail.pods.iter().filter_map(|pod| pod.volume.as_deref()).chain(kept).collect();
+    volumes.extend(destroyable.iter().map(String::as_str));
     volumes.sort_unstable();
     volumes.dedup();
     let size = if summary.disk_bytes == 0 { String::new() } else { bytes(summary.disk_bytes) };
@@ -101,6 +105,7 @@ pub fn package(
         pods: detail.pods.iter().map(pod).collect(),
         endpoints: detail.endpoints.iter().map(endpoint).collect(),
         volumes,
+        fingerprint,
         facts: Fact::said(vec![
             Fact::role("Role", &Palette::new(frame).role(&summary.role)),
             Fact::text("CPUs", cpus(summary.cpus_milli)),

@@ -44,7 +44,9 @@ pub(crate) fn sample(text: Option<&str>) -> (InstallForm, Detail) {
         },
         name: or("events"),
         options: vec![
-            (setting("broker.mem", "integer"), or("1024")),
+            (setting("broker.mem", "integer"), or("1024").replace('\n', "")),
+            // Only a text with a line break gets a text area.
+            (setting("broker.rules", "string"), or("allow") + "\ndeny"),
             (setting("broker.tls", "boolean"), "true".into()),
         ],
         assignments: vec![or("motd=it's on")],
@@ -109,7 +111,14 @@ pub(crate) fn all(frame: &Frame, (form, detail): &(InstallForm, Detail)) -> Vec<
         ),
         (
             "package",
-            pages::package(frame, detail, &form.error, &crate::tools::usage(), Some(&form.about.version)),
+            pages::package(
+                frame,
+                detail,
+                &form.error,
+                &crate::tools::usage(),
+                Some(&form.about.version),
+                (&[], &form.error),
+            ),
         ),
     ]
 }
@@ -169,7 +178,7 @@ fn a_package_links_its_pods_volumes_and_only_a_web_ui() {
             ..Services::default()
         };
         [
-            pages::package(&frame, detail, "", &Default::default(), None).html,
+            pages::package(&frame, detail, "", &Default::default(), None, (&[], "")).html,
             pages::services(&frame, &list).html,
         ]
     };

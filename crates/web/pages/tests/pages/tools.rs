@@ -25,7 +25,7 @@ pub(crate) fn all(data: &Data) -> Vec<(&'static str, Page)> {
         options: form
             .options
             .iter()
-            .map(|(setting, value)| (setting.clone(), text(), value.clone()))
+            .map(|(setting, value)| (setting.clone(), format!("old {value}"), value.clone()))
             .collect(),
         preview: Some(Preview {
             changes: vec![change],

@@ -168,7 +168,8 @@ pub struct Actual {
     pub(crate) since_ms: Option<u64>,
     /// By the task's name without its nonce.
     pub(crate) pulls: BTreeMap<TaskName, Pull>,
-    pub(crate) cluster: Cluster,
+    /// The agents and volumes as they were last [observed](Self::observe).
+    pub cluster: Cluster,
     pub(crate) away_since_ms: BTreeMap<AgentId, u64>,
     pub(crate) tasks: BTreeMap<TaskName, Task>,
     pub(crate) crashes: BTreeMap<(String, PodId), Crash>,
