@@ -40,7 +40,8 @@ pub(crate) enum PackageVerb {
     Upgrade {
         #[command(flatten)]
         name: Installed,
-        /// Take the new version from this package or directory [default: the catalog's package of the same name].
+        /// Take the new version from this package or directory [default: the catalog's package of the same name, or else
+        /// the directory of that name].
         #[arg(long, value_name = "PACKAGE")]
         from: Option<String>,
         /// Keep the installed version, and change only options.
