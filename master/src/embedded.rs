@@ -13,11 +13,16 @@ thread_local! {
     static SIMULATES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Does slow work on another thread, except in a simulation, whose runs would not be repeatable then.
+/// Whether this thread runs a simulation, which work on other threads would make unrepeatable.
+pub(crate) fn simulates() -> bool {
+    SIMULATES.get()
+}
+
+/// Does slow work on another thread, except in a simulation.
 pub(crate) async fn off_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    if SIMULATES.get() { Ok(work()) } else { tokio::task::spawn_blocking(work).await }
+    if simulates() { Ok(work()) } else { tokio::task::spawn_blocking(work).await }
 }
 
 /// A master that runs until its runtime ends. Cheap to clone.

@@ -223,6 +223,9 @@ impl Server {
             .add_service(reflection().build_v1alpha().expect("our descriptors are valid"))
             .prepare();
         let web = Web::new(backend.clone(), routes.clone(), hosts, masters);
+        if !crate::embedded::simulates() {
+            web.record_usage();
+        }
         let mesos = proffer_mesos::Adapter::new(backend.clone(), driver, routes.clone(), web.clone());
         Self {
             routes: routes.into_axum_router(),

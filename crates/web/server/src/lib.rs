@@ -139,7 +139,7 @@ impl From<Refused> for Fault {
 impl Web {
     /// `grpc` has the admin service. `hosts` are the addresses and names under which browsers may reach this master.
     pub fn new(master: Arc<dyn Master>, grpc: Routes, hosts: &[String], masters: &[(u64, String)]) -> Self {
-        let web = Self {
+        Self {
             history: History::start(master.clone()),
             master,
             grpc,
@@ -149,9 +149,12 @@ impl Web {
             open: live::Open::default(),
             usage: usage::Recorder::default(),
             terminals: terminal::Sessions::default(),
-        };
-        tokio::spawn(usage::record(web.clone()));
-        web
+        }
+    }
+
+    /// Starts to record the data of the usage graphs, partly on another thread.
+    pub fn record_usage(&self) {
+        tokio::spawn(usage::record(self.clone()));
     }
 
     /// Refuses a request that a browser sent for another website, with an HTTP status and a text.
