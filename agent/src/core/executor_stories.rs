@@ -406,3 +406,23 @@ fn an_executor_that_is_forgotten_before_it_starts_leaves_no_task() {
     let over = story.status_of(60);
     assert_eq!((over.state, over.reason), (TaskState::Dropped, Reason::ExecutorEnded));
 }
+
+#[test]
+fn a_task_that_arrives_after_its_executor_failed_to_start_reports_why() {
+    for orders in [vec![task(2, 60)], vec![task(2, 60), confirm(50, 1)]] {
+        let mut story = Story::open();
+        story.orders(5, vec![executor(1)]);
+        story.core.conclude(
+            EXECUTOR,
+            Status {
+                message: "no such file".into(),
+                ..Status::new(TaskState::Failed, Reason::ExecFailed, Source::Agent)
+            },
+        );
+        story.effects();
+        story.orders(5, orders);
+        let over = story.status_of(60);
+        assert_eq!((over.state, over.reason), (TaskState::Failed, Reason::ExecFailed));
+        assert_eq!(over.message, "its executor has terminated: no such file");
+    }
+}

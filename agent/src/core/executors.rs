@@ -320,6 +320,9 @@ impl Core {
 
     /// Hands staged tasks, one or the members of a group, to their executor, if it listens.
     pub(super) fn hand(&mut self, executor: LaunchId, launches: &[LaunchId]) {
+        if self.fail_late_tasks(executor) {
+            return;
+        }
         let there = self.held.get(&executor).filter(|task| task.is_executor() && task.phase != Phase::Ended);
         if there.is_none_or(|task| task.forget) {
             for launch in launches {
@@ -343,6 +346,20 @@ impl Core {
         }
         self.resize(executor);
         self.effects.push(Effect::Hand { executor, orders });
+    }
+
+    /// If `executor` has failed to start or to register, ends its tasks for that reason and returns true. An executor and
+    /// its first tasks are separate orders, so it can fail before they arrive.
+    pub(super) fn fail_late_tasks(&mut self, executor: LaunchId) -> bool {
+        let held = self.held.get(&executor).filter(|task| task.is_executor());
+        let end = held.and_then(|task| task.updates.newest());
+        let Some(end) = end.filter(|end| end.state == TaskState::Failed && is_start_failure(end.reason))
+        else {
+            return false;
+        };
+        let end = end.clone();
+        self.end_tasks_of(executor, &end);
+        true
     }
 
     /// Tells an executor to end a task that it was handed. If it does not listen now it is told when it does.
@@ -430,13 +447,10 @@ impl Core {
     }
 }
 
-/// What the end of an executor makes of its tasks.
-fn verdict_on_tasks(executor: &Status) -> (TaskState, Reason) {
-    match (executor.state, executor.reason) {
-        (state @ (TaskState::Dropped | TaskState::Killed), reason) => (state, reason),
-        (
-            _,
-            reason @ (Reason::LaunchFailed
+fn is_start_failure(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::LaunchFailed
             | Reason::ExecFailed
             | Reason::LaunchInterrupted
             | Reason::UserRefused
@@ -444,8 +458,16 @@ fn verdict_on_tasks(executor: &Status) -> (TaskState, Reason) {
             | Reason::ImageFailed
             | Reason::DownloadFailed
             | Reason::ExecutorUnregistered
-            | Reason::ExecutorMisbehaved),
-        ) => (TaskState::Failed, reason),
+    )
+}
+
+/// What the end of an executor makes of its tasks.
+fn verdict_on_tasks(executor: &Status) -> (TaskState, Reason) {
+    match (executor.state, executor.reason) {
+        (state @ (TaskState::Dropped | TaskState::Killed), reason) => (state, reason),
+        (_, reason) if is_start_failure(reason) || reason == Reason::ExecutorMisbehaved => {
+            (TaskState::Failed, reason)
+        }
         _ => (TaskState::Failed, Reason::ExecutorEnded),
     }
 }

@@ -400,6 +400,8 @@ impl Core {
         let Some(task) = self.held.get_mut(&launch) else { return };
         task.updates.confirm(task_seq);
         if task.phase == Phase::Ended && task.updates.is_confirmed() {
+            // Tasks that arrived in this batch need their executor's status before it is dropped.
+            self.fail_late_tasks(launch);
             self.drop_launch(launch);
         }
     }
