@@ -67,10 +67,7 @@ impl Accepts<'_> {
     pub const UNRESERVED: Self = Self { role: "", listed: &[] };
 
     pub(crate) fn has(self, pool: &Role) -> bool {
-        match self.listed {
-            [] => pool.as_str() == "*" || pool.as_str() == self.role,
-            listed => listed.iter().any(|role| role == pool.as_str()),
-        }
+        Spec::role_accepts(self.role, self.listed, pool.as_str())
     }
 
     /// Moves amounts from `free` to `taken`. Reservations go first, because other roles can use the rest.

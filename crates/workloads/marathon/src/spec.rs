@@ -219,8 +219,13 @@ impl Spec {
 
     /// Whether it may use resources reserved for `role`, or unreserved ones if `role` is `*`.
     pub fn accepts(&self, role: &str) -> bool {
-        match self.accepted_roles() {
-            [] => role == "*" || role == self.role(),
+        Self::role_accepts(self.role(), self.accepted_roles(), role)
+    }
+
+    /// The rule of [`accepts`](Self::accepts) for any workload: the `listed` roles, or else `*` and its `own`.
+    pub fn role_accepts(own: &str, listed: &[String], role: &str) -> bool {
+        match listed {
+            [] => role == "*" || role == own,
             roles => roles.iter().any(|accepted| accepted == role),
         }
     }
