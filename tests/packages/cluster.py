@@ -11,7 +11,7 @@ import tempfile
 import threading
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Optional
@@ -56,7 +56,7 @@ def wildcard_listeners(directory: Path) -> Iterator[str]:
 
 
 class Cluster:
-    def __init__(self, masters: int = 1, agents: int = 2) -> None:
+    def __init__(self, masters: int = 1, agents: int = 2, agent_flags: Iterable[str] = ()) -> None:
         self.dir = Path(tempfile.mkdtemp(prefix="proffer-packages-"))
         self.dir.chmod(0o755)
         self.env = {**os.environ, "XDG_CONFIG_HOME": str(self.dir / "config")}
@@ -64,7 +64,7 @@ class Cluster:
         # Below the ports of tasks, and apart from other runs of these tests.
         port = random.randrange(12_000, 19_000, 100)
         flags = [f"--masters={masters}", f"--agents={agents}", f"--port={port}", f"--dir={self.dir}/cluster"]
-        flags += ["--secure", "--containerizer=linux", f"--agent-flag={AGENT_FLAG}"]
+        flags += ["--secure", "--containerizer=linux", *(f"--agent-flag={flag}" for flag in (AGENT_FLAG, *agent_flags))]
         self.dev = subprocess.Popen([PROFFER, "dev", *flags], stdout=subprocess.PIPE, text=True)
         self.exposed: set[str] = set()
         self.ended = threading.Event()

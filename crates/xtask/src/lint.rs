@@ -1,4 +1,4 @@
-//! `cargo xtask lint`: format, clippy, the released API, house rules, Python, dependencies' licences and advisories.
+//! `cargo xtask lint`: format, clippy, the released API, house rules, Python, Java, dependencies' licences and advisories.
 //!
 //! What cannot be checked here, because its tool is missing, is reported as skipped.
 
@@ -10,7 +10,7 @@ use anyhow::Result;
 use crate::process::{self, Read};
 use crate::test::cargo_has;
 use crate::test::output::Report;
-use crate::{api, install, tidy, workspace};
+use crate::{api, install, java, tidy, workspace};
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(20 * 60);
 const PYTHON_LIMIT: Duration = Duration::from_secs(120);
@@ -41,6 +41,10 @@ pub(crate) fn check(report: &mut Report) -> Result<()> {
         tell(rule, if problems.is_empty() { Ok(()) } else { Err(problems.join("\n  ")) }, report);
     }
     python(report)?;
+    match java::tools() {
+        Ok(()) => tell("Java", java::lint().map_err(|error| format!("{error:#}")), report),
+        Err(why) => skip("Java", &format!("{why:#}"), report),
+    }
     dependencies(report)
 }
 

@@ -1,5 +1,5 @@
 //! The project's verbs: `cargo xtask test`, `test-vm`, `test-dist`, `dist`, `dev`, `demo`, `images`, `lint`, `ci`,
-//! `api`, `sim`, `chaos`, `fuzz`, `bench`.
+//! `api`, `sim`, `chaos`, `fuzz`, `bench`, `java`.
 //!
 //! This crate refuses to know what the product knows: it builds and runs the programs, and looks at the machine from
 //! outside. It links none of the product's crates, so that it works while they do not compile.
@@ -16,6 +16,7 @@ mod fuzz;
 mod images;
 mod install;
 mod interrupt;
+mod java;
 mod lint;
 mod process;
 mod sim;
@@ -52,6 +53,8 @@ enum Verb {
     Dist,
     /// Install, upgrade and remove the Debian package on a clean Debian, in a virtual machine.
     TestDist,
+    /// Build the jars that replace Mesos's Java drivers: proffer-mesos.jar and proffer-mesos-shaded.jar.
+    Java(java::Args),
     /// Check format, lints and house rules.
     Lint,
     /// Compare the public API with that of the last release. `lint` does this too.
@@ -85,6 +88,7 @@ fn main() -> ExitCode {
         Verb::TestVm(args) => vm::run(&args),
         Verb::Dist => dist::run(),
         Verb::TestDist => dist::trial::run(),
+        Verb::Java(args) => java::run(&args),
         Verb::Lint => lint::run(),
         Verb::Api(args) => api::run(&args),
         Verb::Ci(args) => ci(&args),

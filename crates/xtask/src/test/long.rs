@@ -5,7 +5,7 @@ use clap::ValueEnum;
 
 use super::output::Report;
 use super::{BUILD_LIMIT, Lane, prerequisites, run_programs, run_sim};
-use crate::{dist, fuzz, interrupt, sim, vm, workspace};
+use crate::{dist, fuzz, interrupt, java, sim, vm, workspace};
 
 /// How many seeds the part `sim` runs by default.
 const SEEDS: u64 = 1_000;
@@ -21,6 +21,10 @@ pub(super) enum Part {
     Sim,
     /// Every planted bug, which the simulator must find.
     Planted,
+    /// The tests of the Java drivers. The ordinary tests include them.
+    Java,
+    /// Spark on the Java drivers, through the loss of the leader and of an agent.
+    Spark,
     /// The Debian package, in a virtual machine.
     Dist,
     /// Every fuzz target, for ten minutes each.
@@ -47,6 +51,7 @@ impl Part {
 
     fn test(self, seeds: Option<u64>) -> Result<Report> {
         let mut report = Report::default();
+        let programs = || workspace::build(&["--workspace", "--bins"], BUILD_LIMIT);
         match self {
             Self::Stories => {
                 prerequisites::check(&[super::STORIES]);
@@ -57,6 +62,8 @@ impl Part {
             // Many seeds are worth a build that runs them faster. The part `planted` reuses it.
             Self::Sim => report = run_sim(&sim::build_copy(None)?, seeds.unwrap_or(SEEDS))?,
             Self::Planted => report.add_one("planted bugs", sim::plant_all(sim::PLANT_SEEDS)?),
+            Self::Java => report = java::test(&programs()?)?,
+            Self::Spark => report = java::test_spark(&programs()?)?,
             Self::Dist => report = dist::trial::build_and_test()?,
             Self::Fuzz => report = fuzz::test()?,
         }

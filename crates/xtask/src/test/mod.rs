@@ -27,7 +27,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::process::{self, Limit, Read};
 use crate::workspace::{self, Built};
-use crate::{install, sim, vm};
+use crate::{install, java, sim, vm};
 use lanes::Lane;
 use long::Part;
 use output::Report;
@@ -78,8 +78,8 @@ impl Args {
                 vec![part]
             }
             _ if !self.package.is_empty() => Vec::new(),
-            // The other two parts extend runs that the ordinary tests have anyway.
-            Some(None) => vec![Part::Sim, Part::Planted, Part::Dist, Part::Fuzz],
+            // The other parts repeat or extend runs that the ordinary tests have anyway.
+            Some(None) => vec![Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Fuzz],
             None => Vec::from_iter(self.planted.then_some(Part::Planted)),
         })
     }
@@ -138,6 +138,9 @@ fn run_ordinary(args: &Args, report: &mut Report) -> Result<()> {
         run_programs(&built, Lane::Crates, None, report)?;
         report.join(machine.join().expect("it does not panic")?);
         run_programs(&built, Lane::Clusters, long.then_some("--include-ignored"), report)?;
+        if args.package.is_empty() {
+            report.join(java::test(&built)?);
+        }
         report.join(background.join().expect("it does not panic")?);
         if let Some(simulator) = simulator {
             report.join(simulator.join().expect("it does not panic")?);
@@ -280,7 +283,7 @@ mod tests {
         for (flags, expected) in [
             ("", &[][..]),
             ("--planted", &[Part::Planted]),
-            ("--long --planted", &[Part::Sim, Part::Planted, Part::Dist, Part::Fuzz]),
+            ("--long --planted", &[Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Fuzz]),
             ("--long -p proffer-wal", &[]),
             ("--long cgroup-v2", &[Part::CgroupV2]),
             ("--long sim --seeds 5", &[Part::Sim]),
@@ -292,7 +295,7 @@ mod tests {
     #[test]
     fn unknown_parts_and_flags_without_effect_are_refused() {
         for (flags, expected) in [
-            ("--long vm", "stories, cgroup-v2, sim, planted, dist, fuzz"),
+            ("--long vm", "stories, cgroup-v2, sim, planted, java, spark, dist, fuzz"),
             ("--long fuzz -p proffer-wal", "runs alone"),
             ("--long fuzz --seeds 5", "only to the part `sim`"),
         ] {

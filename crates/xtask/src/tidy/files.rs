@@ -84,8 +84,8 @@ pub(super) fn check_documents() -> Result<Vec<String>> {
 
 /// The paths that a document names: in backticks, or as a link; below a directory of the repository.
 fn paths(text: &str) -> Vec<&str> {
-    const TOPS: [&str; 9] =
-        ["proto", "crates", "master", "agent", "executor", "tests", "deploy", "docs", ".ci"];
+    const TOPS: [&str; 10] =
+        ["proto", "crates", "master", "agent", "executor", "tests", "deploy", "docs", "java", ".ci"];
     let quoted = text.split('`').skip(1).step_by(2);
     let linked = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(path, _)| path);
     let mut paths: Vec<&str> = Vec::new();
