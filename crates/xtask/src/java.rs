@@ -16,8 +16,7 @@ use crate::{install, interrupt};
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 const PLAIN: [&str; 2] = ["org.apache.mesos:mesos:1.11.0", "com.google.protobuf:protobuf-java:3.5.0"];
 const SHADED: [&str; 1] = ["org.apache.mesos:mesos:1.11.0:jar:shaded-protobuf"];
-/// What Spark 3.5 contains.
-const OLD_SHADED: [&str; 1] = ["org.apache.mesos:mesos:1.4.3:jar:shaded-protobuf"];
+/// It contains the shaded jar of Mesos 1.4.3.
 const SPARK: &str = "pyspark==3.5.3";
 /// For tools that run for a second or two.
 const QUICK_START: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
@@ -52,7 +51,7 @@ pub(crate) fn lint() -> Result<()> {
     compile("lint", &sources, &fetch(&PLAIN)?, &["-Werror"]).map(drop)
 }
 
-/// Tests the plain jar on a secured cluster, and the shaded one with an old Mesos jar on an insecure cluster.
+/// Tests the plain jar on a secured cluster, and the shaded one on an insecure cluster.
 pub(crate) fn test(built: &[Built]) -> Result<Report> {
     let mut report = Report::default();
     if let Err(why) = tools() {
@@ -74,7 +73,7 @@ pub(crate) fn test(built: &[Built]) -> Result<Report> {
 fn test_jars(cli: &Path, report: &mut Report) -> Result<()> {
     let [plain, shaded] = build(&default_out())?;
     let plain = [vec![plain], fetch(&PLAIN)?].concat();
-    let shaded = [vec![shaded], fetch(&OLD_SHADED)?].concat();
+    let shaded = [vec![shaded], fetch(&SHADED)?].concat();
     let tests = compile("tests", &sources("java/test/driver")?, &plain, &[])?;
     for (cluster, mut jars) in [("secured", plain), ("insecure", shaded)] {
         jars.push(tests.clone());
