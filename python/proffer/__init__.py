@@ -7,6 +7,7 @@ from . import aio, blocking
 from .errors import Closed, Completed, Ended, Fenced, NoLeader, OutcomeUnknown, ProfferError, Refused
 from .events import Disconnected, Event, Notice, Offers, Rescinded, Subscribed, Synced, Update
 from .model import Offer, Options, StateEntry, Task, TaskSpec, TaskState, command
+from .plan import Plan
 
 __all__ = [
     "Closed",
@@ -21,6 +22,7 @@ __all__ = [
     "Offers",
     "Options",
     "OutcomeUnknown",
+    "Plan",
     "ProfferError",
     "Refused",
     "Rescinded",

@@ -16,6 +16,7 @@ from ._tasks import Position, Tasks, position
 from .errors import Closed, Completed, NoLeader, ProfferError, Refused
 from .events import Disconnected, Event, Notice, Offers, Rescinded, Subscribed, Update
 from .model import Offer, Options, StateEntry, Task, TaskSpec
+from .plan import Plan
 
 ACKS_PER_CALL = 4_096
 # How long `close` waits for the last acknowledgements.
@@ -186,24 +187,39 @@ class Scheduler:
                 part.operations.add(launch=pb.Launch(spec=spec))
             part.operations[-1].launch.tasks.add(task_id=task_id)
             previous = spec
-        # A cancelled caller must still find the tasks in `tasks`.
-        return await asyncio.shield(self._session.spawn(self._accept(request, list(tasks), offer.agent_id)))
+        refusals = await self._accept(request, offer)
+        return {task_id: refused for task_id, refused in zip(tasks, refusals) if refused}
 
-    async def _accept(self, request: pb.AcceptRequest, ids: list[str], agent: int) -> dict[str, Refused]:
+    async def accept(self, plan: Plan, refuse_for: float | None = None) -> Refused | None:
+        """Carries out all steps of a plan or none, and declines the rest of its offer for `refuse_for` (default 5 s).
+
+        Returns None, or why nothing was done: `INVALID_OFFER` if the offer was rescinded, or `ATOMIC` if a step was refused.
+        """
+        request = pb.AcceptRequest(atomic=True, filter_ms=_ms(refuse_for))
+        request.parts.add(offer_ids=[plan.offer.id], operations=plan.operations)
+        return next((refused for refused in await self._accept(request, plan.offer) if refused), None)
+
+    async def _accept(self, request: pb.AcceptRequest, offer: Offer) -> list[Refused | None]:
+        """Returns the outcome of each task and each conversion, in order."""
+        # A cancelled caller must still find the tasks in `tasks`.
+        return await asyncio.shield(self._session.spawn(self._send_accept(request, offer.agent_id)))
+
+    async def _send_accept(self, request: pb.AcceptRequest, agent: int) -> list[Refused | None]:
+        operations = request.parts[0].operations
         try:
             response = await self._session.call("Accept", request)
         except Refused as refused:
-            if refused.reason != "INVALID_OFFER":
+            if refused.reason not in ("INVALID_OFFER", "ATOMIC"):
                 raise
-            return dict.fromkeys(ids, refused)
-        outcomes = (task for part in response.parts for operation in part.operations for task in operation.tasks)
-        refusals = {}
-        for task_id, outcome in zip(ids, outcomes):
-            if outcome.refused:
-                refusals[task_id] = Refused(outcome.refused, outcome.message)
-            else:
-                staging = common.Status(state=common.TASK_STATE_STAGING)
-                self._tasks.launched(Task(task_id, outcome.launch_id, agent, staging), response.index)
+            return [refused] * sum(len(operation.launch.tasks) or 1 for operation in operations)
+        refusals: list[Refused | None] = []
+        for operation, done in zip(operations, (done for part in response.parts for done in part.operations)):
+            for outcome in done.tasks or [done]:
+                refusals.append(Refused(outcome.refused, outcome.message) if outcome.refused else None)
+            for task, outcome in zip(operation.launch.tasks, done.tasks):
+                if not outcome.refused:
+                    staging = common.Status(state=common.TASK_STATE_STAGING)
+                    self._tasks.launched(Task(task.task_id, outcome.launch_id, agent, staging), response.index)
         return refusals
 
     async def decline(self, offers: Iterable[Offer], refuse_for: float | None = None) -> None:

@@ -9,6 +9,7 @@ from . import aio
 from .errors import Closed, Refused
 from .events import Event
 from .model import Offer, Options, StateEntry, Task, TaskSpec
+from .plan import Plan
 
 T = TypeVar("T")
 _lock = threading.Lock()
@@ -92,6 +93,9 @@ class Scheduler:
         self, offer: Offer, tasks: Mapping[str, TaskSpec], refuse_for: float | None = None
     ) -> dict[str, Refused]:
         return _wait(self._inner.launch(offer, tasks, refuse_for))
+
+    def accept(self, plan: Plan, refuse_for: float | None = None) -> Refused | None:
+        return _wait(self._inner.accept(plan, refuse_for))
 
     def decline(self, offers: Iterable[Offer], refuse_for: float | None = None) -> None:
         _wait(self._inner.decline(list(offers), refuse_for))

@@ -115,6 +115,23 @@ class Offer:
     def ports(self) -> list[int]:
         return _ports(self.raw.resources)
 
+    @property
+    def volumes(self) -> dict[str, float]:
+        """The sizes in MiB of the offered persistent volumes, by ROLE/NAME."""
+        found = (it for it in self.raw.claimed if it.attribution.HasField("volume"))
+        return {f"{it.attribution.reservation[-1]}/{it.attribution.volume.id}": it.amount / MIB for it in found}
+
+    def reserved(self, labels: Mapping[str, str] | None = None) -> list[common.Resource]:
+        """The offered resources, except volumes, that are dynamically reserved for the role with exactly these labels."""
+        return [
+            it
+            for it in (*self.raw.resources, *self.raw.claimed)
+            if it.attribution.dynamic
+            and it.attribution.reservation[-1] == self.role
+            and dict(it.attribution.dynamic[-1].labels) == dict(labels or {})
+            and not it.attribution.HasField("volume")
+        ]
+
     def fits(self, spec: TaskSpec) -> int:
         """How many tasks of this spec the offer has room for."""
         free = _amounts(self.raw.resources)
@@ -142,9 +159,11 @@ def command(
     ports: Iterable[int] = (),
     env: Mapping[str, str] | None = None,
     image: str = "",
+    volumes: Mapping[str, str] | None = None,
 ) -> TaskSpec:
     """Describes a task. A string is run by `sh -c`. `mem` and `disk` are MiB; `ports` come from `Offer.ports`.
 
+    `volumes` maps paths to the persistent volumes (ROLE/NAME) that are mounted there, writable.
     The result is a protocol message, so its other fields can be set afterwards.
     """
     spec = common.TaskSpec(argv=["sh", "-c", argv] if isinstance(argv, str) else argv, env=env)
@@ -157,6 +176,8 @@ def command(
         spec.resources.add(kind="ports", ranges=common.Ranges(ranges=ranges))
     if image:
         spec.container.image = image
+    for path, volume in (volumes or {}).items():
+        spec.container.persistent.add(volume=volume, path=path, writable=True)
     return spec
 
 

@@ -150,13 +150,15 @@ class Secured(unittest.TestCase):
 
         async def run() -> int:
             waiting, finished, losses = {f"t{n}" for n in range(40)}, set(), 0
+            is_stopped = False
             async with await aio.Scheduler.connect(self.masters, "batch") as scheduler:
                 async for event in scheduler:
                     match event:
                         case proffer.Offers(offers):
                             for offer in offers:
                                 ids = [waiting.pop() for _ in range(min(offer.fits(spec), len(waiting), 5))]
-                                if len(waiting) == 20 and not losses:
+                                if len(waiting) <= 20 and not is_stopped:
+                                    is_stopped = True
                                     os.kill(leader, signal.SIGSTOP)
                                 if ids:
                                     waiting.update(await scheduler.launch(offer, dict.fromkeys(ids, spec), 0))
@@ -244,6 +246,45 @@ class Secured(unittest.TestCase):
         parts = token.split("_")[:3] + ["a" * 26]
         checksum = proffer._tls._base32(proffer._tls.zlib.crc32("_".join(parts).encode()).to_bytes(4, "big"))
         self.assertRaisesRegex(proffer.NoLeader, "not from the cluster", connect, token="_".join([*parts, checksum]))
+
+
+class Volumes(unittest.TestCase):
+    def test_plans_reserve_and_keep_data(self) -> None:
+        if os.geteuid() != 0:
+            self.skipTest("volumes need the linux containerizer")
+        for variable in ("PROFFER_TOKEN", "PROFFER_MASTER"):
+            os.environ.pop(variable, None)
+        stack = contextlib.ExitStack()
+        self.addCleanup(stack.close)
+        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="proffer-test")))
+        place.chmod(0o755)
+        flags = ["--agents=1", "--no-services", "--containerizer=linux", f"--port={PORT}", f"--dir={place / 'dev'}"]
+        dev = stack.enter_context(running(PROFFER, "dev", "--quiet", *flags, stop=signal.SIGINT, stdout=subprocess.PIPE))
+        assert dev.stdout and dev.stdout.readline().startswith("ready")
+        os.environ["PROFFER_MASTER"] = masters = f"127.0.0.1:{PORT}"
+
+        def example(verb: str, *command: str) -> str:
+            argv = [sys.executable, str(Path(PYTHON_REPLICAS[1]).with_name("stateful.py")), masters, verb, "db/notes"]
+            done = subprocess.run([*argv, *command], capture_output=True, text=True, timeout=LIMIT, check=False)
+            return done.stderr if done.returncode else ""
+
+        self.assertEqual(example("create", "sh", "-c", "date > data/created"), "")
+        self.assertEqual(example("run", "test", "-s", "data/created"), "")
+        self.assertRegex(example("create", "true"), "^the atomic call .* exists")
+        with blocking.Scheduler.connect(masters, "grow", proffer.Options(roles=["db"])) as scheduler:
+            offers = (offer for event in scheduler if isinstance(event, proffer.Offers) for offer in event.offers)
+            while "db/notes" not in (offer := next(offers)).volumes:
+                scheduler.decline([offer], refuse_for=0)
+            plan = proffer.Plan(offer)
+            plan.grow_volume("db/notes", 32)
+            plan.launch("t", proffer.command("true"))
+            self.assertIsNone(scheduler.accept(plan))
+            self.assertIn("t", scheduler.tasks)
+            self.assertEqual(getattr(scheduler.accept(plan), "reason", None), "INVALID_OFFER")
+            scheduler.teardown()
+        self.assertEqual(example("destroy"), "")
+        self.assertEqual(cli("reservation", "list")["reservations"], [])
+        until("the volume is gone", lambda: cli("volume", "list")["volumes"] == [])
 
 
 class Simulated(unittest.TestCase):
