@@ -134,6 +134,10 @@ pub struct Flags {
     /// eng=/srv/eng,ops=/srv/ops; tasks without an image cannot see them [default: none]
     #[arg(long, env = "PROFFER_ROLE_VOLUME_DIRS", value_name = "ROLE=DIR,…")]
     role_volume_dirs: Vec<String>,
+    /// Host directories, such as NFS mounts, that every task of one role and its subroles gets writable at the same path, as in
+    /// eng=/nfs/eng; other roles cannot see them [default: none]
+    #[arg(long, env = "PROFFER_ROLE_SHARED_DIRS", value_name = "ROLE=DIR,…")]
+    role_shared_dirs: Vec<String>,
     /// Extra disks for persistent volumes, as in fast=/mnt/ssd,big=/mnt/hdd:4TiB; each directory must be a mount point, and tasks
     /// cannot see it [default: none]
     #[arg(long, env = "PROFFER_VOLUME_DISKS", value_name = "NAME=DIR[:SIZE],…")]
@@ -248,6 +252,8 @@ pub struct Config {
     pub volume_dirs: Vec<PathBuf>,
     /// Those that only some roles may have.
     pub role_volume_dirs: Vec<RoleDir>,
+    /// Host directories that are mounted in every task of a role.
+    pub role_shared_dirs: Vec<RoleDir>,
     /// Disks for persistent volumes, besides that of the work directory.
     pub volume_disks: Vec<ExtraDisk>,
     /// The addresses of tasks in bridge networks, if the operator has chosen them.
@@ -275,6 +281,7 @@ impl Config {
     pub fn load(flags: &Flags) -> Result<Self, Problems> {
         let repeatable = [
             ("role-volume-dirs", &flags.role_volume_dirs),
+            ("role-shared-dirs", &flags.role_shared_dirs),
             ("role-image-credentials", &flags.role_image_credentials),
             ("role-image-dirs", &flags.role_image_dirs),
         ];
@@ -336,6 +343,7 @@ impl Config {
             enforce_disk: reader.get("enforce-disk", parse_bool).unwrap_or(false),
             volume_dirs: reader.get("volume-dirs", parse_dirs).unwrap_or_default(),
             role_volume_dirs: reader.get("role-volume-dirs", parse_role_dirs).unwrap_or_default(),
+            role_shared_dirs: reader.get("role-shared-dirs", parse_role_dirs).unwrap_or_default(),
             volume_disks: reader.get("volume-disks", volumes::parse_disks).unwrap_or_default(),
             bridge_subnet: reader.get("bridge-subnet", parse_subnet),
             dns: reader.get("dns", parse_bool).unwrap_or(true),
@@ -376,6 +384,11 @@ impl Config {
             && matches!(self.containerizer, Containerizer::Cgroup | Containerizer::Process)
         {
             reader.problem("role-volume-dirs: needs --containerizer linux; with the others, every task sees the host's files");
+        }
+        if !self.role_shared_dirs.is_empty()
+            && matches!(self.containerizer, Containerizer::Cgroup | Containerizer::Process)
+        {
+            reader.problem("role-shared-dirs: needs --containerizer linux; with the others, every task sees the host's files");
         }
         if !self.volume_disks.is_empty()
             && matches!(self.containerizer, Containerizer::Cgroup | Containerizer::Process)
@@ -465,6 +478,7 @@ impl Default for Config {
             enforce_disk: false,
             volume_dirs: Vec::new(),
             role_volume_dirs: Vec::new(),
+            role_shared_dirs: Vec::new(),
             volume_disks: Vec::new(),
             bridge_subnet: None,
             dns: true,

@@ -96,7 +96,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let discovery = dns.start(&config, core.info().hostname.clone(), core.info().address);
     let masters = config.masters.clone();
     let (work_dir, runtime_dir) = (&config.work_dir, &config.runtime_dir);
-    let makers = Makers::new(
+    let mut makers = Makers::new(
         work_dir,
         runtime_dir,
         config.images.clone(),
@@ -105,6 +105,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         keys.clone(),
         discovery,
     );
+    makers.0.shared_dirs.clone_from(&config.role_shared_dirs);
     let (driver, handle) = Driver::new(core, store, containerizer, container, masters, keys.clone(), makers);
     if let Some(settings) = config.oversubscribe {
         driver.oversubscribe(settings, handle.clone());
@@ -125,13 +126,20 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
 
 /// Only a directory that exists can be hidden from tasks.
 fn check_role_dirs(config: &Config) -> Result<()> {
-    for scope in &config.role_volume_dirs {
+    let volumes = config.role_volume_dirs.iter().map(|scope| ("role-volume-dirs", scope));
+    for (key, scope) in volumes.chain(config.role_shared_dirs.iter().map(|scope| ("role-shared-dirs", scope)))
+    {
         let (role, dir) = (&scope.role, scope.dir.display());
         let real = std::fs::canonicalize(&scope.dir).with_context(|| {
-            format!("role-volume-dirs: {role}={dir} must exist when the agent starts: create it, or correct the path")
+            format!("{key}: {role}={dir} must exist when the agent starts: create it, or correct the path")
         })?;
         if !real.is_dir() || real.parent().is_none() {
-            bail!("role-volume-dirs: {role}={dir} must be a directory other than /");
+            bail!("{key}: {role}={dir} must be a directory other than /");
+        }
+    }
+    for scope in &config.role_shared_dirs {
+        if let Err(why) = scope.check_writable() {
+            bail!("role-shared-dirs: {}={} {why}", scope.role, scope.dir.display());
         }
     }
     Ok(())
@@ -272,7 +280,8 @@ fn options(config: &Config) -> Result<Options> {
         Containerizer::Process => Isolation::Process,
     };
     // One supervisor runs tasks of all roles of its framework, so these are hidden from every task without an image.
-    let role_dirs = config.role_volume_dirs.iter().map(|scope| scope.dir.clone());
+    let role_volume_dirs = [&config.role_volume_dirs[..], &config.role_shared_dirs].concat();
+    let role_dirs = role_volume_dirs.iter().map(|scope| scope.dir.clone());
     let disks = || config.volume_disks.iter().map(|disk| disk.dir.clone());
     Ok(Options {
         isolation,
@@ -299,7 +308,7 @@ fn options(config: &Config) -> Result<Options> {
         disk_default_bytes: config.task_disk,
         enforce_disk: config.enforce_disk,
         volume_dirs: config.volume_dirs.clone(),
-        role_volume_dirs: config.role_volume_dirs.clone(),
+        role_volume_dirs,
         volume_stores: disks().chain([volumes::Store::in_work_dir(&config.work_dir)]).collect(),
         bridge_subnet: config.bridge_subnet,
         bridge_redirects: Vec::new(),

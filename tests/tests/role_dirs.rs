@@ -67,3 +67,40 @@ async fn a_roles_directory_is_out_of_reach_of_other_roles() {
     assert_eq!(good(cluster.run(LIMIT, &["run", "--role", "ops", "--", "sh", "-c", &script]).await), "pub");
     ran_on();
 }
+
+/// Like NFS, ramfs supports no idmapped mounts.
+struct Ramfs(String);
+
+impl Drop for Ramfs {
+    fn drop(&mut self) {
+        let _ = std::process::Command::new("umount").args(["--lazy", &self.0]).status();
+    }
+}
+
+#[tokio::test]
+async fn a_shared_directory_is_writable_in_every_task_of_its_role() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("a_shared_directory_is_writable_in_every_task_of_its_role") else { return };
+    let registry = Registry::start(busybox).await;
+    let image = registry.image("lib/box:1");
+    let place = tempfile::Builder::new().prefix("proffer-test").tempdir_in("/opt").expect("a directory");
+    let dir = place.path().to_str().expect("a text");
+    let mount = ["-t", "ramfs", "-o", "nosuid,mode=777", "proffer-test", dir];
+    assert!(std::process::Command::new("mount").args(mount).status().expect("mount").success());
+    let _mounted = Ramfs(dir.to_owned());
+    let mut cluster = Cluster::prepare(&Options { containerizer: "linux", ..Options::default() });
+    cluster.agents[0].flag("--role-shared-dirs", &format!("eng={dir}"));
+    let cluster = cluster.started().await;
+
+    let write = format!("echo x > {dir}/$0");
+    good(cluster.run(LIMIT, &["run", "--role", "eng/ml", "--", "sh", "-c", &write, "plain"]).await);
+    let boxed = format!("echo x > {dir}/boxed");
+    good(cluster.run(LIMIT, &["run", "--role", "eng", "--image", &image, "--", &boxed]).await);
+    assert_eq!(fs::read_dir(dir).expect("a directory").count(), 2);
+    let script = format!("ls {dir}; {write}; true");
+    assert_eq!(
+        good(cluster.run(LIMIT, &["run", "--role", "ops", "--", "sh", "-c", &script, "other"]).await),
+        ""
+    );
+    assert_eq!(fs::read_dir(dir).expect("a directory").count(), 2);
+}

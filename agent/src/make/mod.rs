@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_client::{access, admin};
-use proffer_containerizer::{ContainerSpec, DiskRule, Secret, VolumeFiles};
+use proffer_containerizer::{ContainerSpec, DiskRule, RoleDir, Secret, Volume, VolumeFiles};
 use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
 use proffer_types::volume::VolumeName;
@@ -136,6 +136,7 @@ pub struct Makers {
     keys: Keys,
     pub(crate) discovery: Discovery,
     pub(crate) volumes: Volumes,
+    pub(crate) shared_dirs: Vec<RoleDir>,
     news: mpsc::UnboundedSender<News>,
     launches: BTreeMap<LaunchId, Things>,
 }
@@ -180,6 +181,7 @@ impl Makers {
                 keys,
                 discovery,
                 volumes,
+                shared_dirs: Vec::new(),
                 news,
                 launches: BTreeMap::new(),
             },
@@ -298,7 +300,16 @@ impl Makers {
             let dir = found.and_then(|volume| self.volumes.store.data_dir(volume)).unwrap_or_default();
             VolumeFiles::Persistent { dir, shared: found.is_some_and(|volume| volume.shared) }
         };
-        let (in_root, others) = compose::divide(&order.spec.container, files, &things.volumes, persistent);
+        let (mut in_root, mut others) =
+            compose::divide(&order.spec.container, files, &things.volumes, persistent);
+        let volumes = if asked.image.is_empty() { &mut others.volumes } else { &mut in_root.volumes };
+        for RoleDir { dir, .. } in self.shared_dirs.iter().filter(|scope| order.role.is_within(&scope.role)) {
+            // A volume that the task declares at this path or above takes precedence.
+            if !volumes.iter().any(|volume| dir.starts_with(&volume.path)) {
+                let (path, files) = (dir.to_string_lossy().into_owned(), VolumeFiles::Shared(dir.clone()));
+                volumes.push(Volume { path, files, writable: true });
+            }
+        }
         spec.mounted = others;
         if let Some(image) = &things.image {
             spec = image.complete(order, spec, in_root);

@@ -257,6 +257,8 @@ pub enum VolumeFiles {
     Layers(Vec<PathBuf>),
     /// The node's, below one of [`Options::volume_dirs`].
     Host(PathBuf),
+    /// One of [`Options::role_volume_dirs`] that the operator gives to every task of the role. It may be on NFS.
+    Shared(PathBuf),
     /// A file of the node that the agent chose, never a task. It keeps its owner, so everybody must be allowed to read it.
     Trusted(PathBuf),
     /// None at first. They are in memory, at most so many bytes.

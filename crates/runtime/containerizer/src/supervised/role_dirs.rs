@@ -21,6 +21,16 @@ pub struct RoleDir {
     pub dir: PathBuf,
 }
 
+impl RoleDir {
+    /// Checks that tasks can mount it writable.
+    ///
+    /// # Errors
+    /// Why they cannot, as a phrase that follows the path.
+    pub fn check_writable(&self) -> Result<(), String> {
+        volumes::open(std::slice::from_ref(&self.dir), &self.dir, true).map(drop)
+    }
+}
+
 /// The host directories, as one launch may use them.
 pub(super) struct HostDirs<'a> {
     pub(super) role: &'a Role,

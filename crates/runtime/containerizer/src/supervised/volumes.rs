@@ -66,6 +66,12 @@ pub(super) fn mounts(
                     why: format!("{}: {why}", path.display()),
                 })?)
             }
+            VolumeFiles::Shared(path) => {
+                RootSource::Shared(dirs.open(path, volume.writable).map_err(|why| Error::Refused {
+                    field: "the agent's --role-shared-dirs".into(),
+                    why: format!("{}: {why}", path.display()),
+                })?)
+            }
             VolumeFiles::Trusted(path) => {
                 let opened = openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
                 let opened = opened.map_err(path_error("executor", &path.to_string_lossy()))?;

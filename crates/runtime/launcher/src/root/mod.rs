@@ -115,6 +115,8 @@ pub enum RootSource {
     /// A directory or file of the host, with all that is mounted below it now. With a range of ids each of these file
     /// systems must support idmapped mounts.
     Path(OwnedFd),
+    /// Like `Path`, but without an id mapping if a file system supports none, as NFS does not.
+    Shared(OwnedFd),
     /// A detached mount with all below it, such as another root of [`Roots::make`].
     Mount(OwnedFd),
     /// Memory, which counts as that of who writes to it. It is not swapped out, where the kernel (6.4) can promise that.
@@ -266,7 +268,7 @@ fn serve(mut maker: Maker, jobs: &Receiver<Work>) {
 /// Must be done in the host's mount namespace, to which the paths belong.
 fn clone_sources(mounts: &mut [RootMount]) -> Result<(), Error> {
     for mount in mounts {
-        if let RootSource::Path(path) = &mut mount.source {
+        if let RootSource::Path(path) | RootSource::Shared(path) = &mut mount.source {
             *path = clone_tree(path).map_err(at(Step::RootMount, &mount.target))?;
         }
     }

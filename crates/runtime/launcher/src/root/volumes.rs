@@ -31,7 +31,7 @@ pub(super) fn end(source: &RootSource) -> Result<End, Errno> {
     match source {
         RootSource::Memory { .. } => Ok(End::Directory),
         RootSource::File(_) => Ok(End::File),
-        RootSource::Path(mount) | RootSource::Mount(mount) => {
+        RootSource::Path(mount) | RootSource::Shared(mount) | RootSource::Mount(mount) => {
             let kind = FileType::from_raw_mode(fstat(mount)?.st_mode);
             Ok(if kind == FileType::Directory { End::Directory } else { End::File })
         }
@@ -92,6 +92,10 @@ pub(super) fn detached(
     };
     match source {
         RootSource::Path(mount) => set(mount, true, users),
+        RootSource::Shared(mount) => match set(rustix::io::fcntl_dupfd_cloexec(&mount, 0)?, true, users) {
+            Err(Errno::INVAL | Errno::OPNOTSUPP) => set(mount, true, None),
+            mapped => mapped,
+        },
         RootSource::Mount(mount) => set(mount, true, None),
         RootSource::Memory { bytes, mode, files } => set(memory(bytes, mode, &files, users)?, false, None),
         RootSource::File(file) => set(memory_file(file, users)?, false, None),
