@@ -119,7 +119,12 @@ pub(crate) fn find_target(seen: &Seen, order: &DataOrder) -> Result<(LaunchId, A
     // Several finished tasks may have had this name: take the last one.
     let finished = || seen.history_of_framework(framework).filter(|t| t.task_id == *name).last();
     let task = live.or_else(finished).or_else(|| seen.task_of_service(framework, name));
-    let task = task.ok_or_else(|| Refused::NotFound { what: format!("task `{name}`") })?;
+    let is_read = matches!(action, DataAction::ReadLogs | DataAction::ReadFiles);
+    let executor = || {
+        let all = seen.executor_history().chain(seen.executors());
+        all.filter(|one| is_read && one.framework == framework && one.task_id == *name).last()
+    };
+    let task = task.or_else(executor).ok_or_else(|| Refused::NotFound { what: format!("task `{name}`") })?;
     seen.check_task(needed(action), task)?;
     if let Some(user) = order.exec_user() {
         seen.sight().check_exec_user(task, seen.framework(framework), user)?;
@@ -135,5 +140,11 @@ pub(crate) fn find_target(seen: &Seen, order: &DataOrder) -> Result<(LaunchId, A
     {
         return Err(Refused::TaskNotRunning { state });
     }
-    Ok((task.launch_id, task.agent))
+    match task.kind {
+        // The output and the sandbox are the executor's, and the agent forgets which tasks that ran.
+        proffer_types::event::LaunchKind::TaskOf(executor) if is_read && state.is_terminal() => {
+            Ok((executor, task.agent))
+        }
+        _ => Ok((task.launch_id, task.agent)),
+    }
 }
