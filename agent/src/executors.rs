@@ -334,8 +334,11 @@ impl ExecutorService for Service {
         &self,
         request: Request<pb::UpdateRequest>,
     ) -> Result<Response<pb::UpdateResponse>, Status> {
-        let updates = from_proto::executor_updates(request.into_inner(), self.data_max)
-            .map_err(|e| status::malformed(&e))?;
+        let mut request = request.into_inner();
+        // Parsing would cut them without a mark.
+        request.statuses.iter_mut().for_each(|status| crate::core::truncate(&mut status.message));
+        let updates =
+            from_proto::executor_updates(request, self.data_max).map_err(|e| status::malformed(&e))?;
         self.spend(|budget, now| budget.statuses.take(STATUSES, updates.len() as f64, now))?;
         let executor = self.executor;
         self.ask(|answer| Said::Updates { executor, updates, answer }).await?;

@@ -39,6 +39,7 @@ pub use idle::{NodeMemory, Oversubscription, Sample};
 pub use proffer_containerizer::Need;
 pub use session::{Disconnect, Fatal, Identity};
 pub use task::{HeldView, Phase};
+pub(crate) use updates::truncate;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -104,7 +104,8 @@ impl Updates {
     }
 }
 
-fn truncate(message: &mut String) {
+/// Cuts a status message to its limit, and marks the cut.
+pub(crate) fn truncate(message: &mut String) {
     if message.len() > MESSAGE_BYTES_MAX {
         let mut end = MESSAGE_BYTES_MAX - "…".len();
         while !message.is_char_boundary(end) {

@@ -3,6 +3,8 @@
 //! The container of such an executor starts this binary as a *relay*. The relay starts the executor as its child and serves
 //! Mesos's executor API to it on a loopback port. To the agent it is an ordinary executor, so it outlives the agent.
 
+mod details;
+mod endpoints;
 mod peer;
 mod process;
 mod relay;

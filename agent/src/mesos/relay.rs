@@ -51,6 +51,7 @@ struct Task {
     /// Until its first status. Executors forget a task when that is acknowledged, and would run it again.
     info: Option<TaskInfo>,
     was_sent: bool,
+    takes_details: bool,
     kill: Option<Duration>,
 }
 
@@ -97,6 +98,10 @@ impl Relay {
 
     pub(super) fn has_subscribed(&self) -> bool {
         self.lock().has_subscribed()
+    }
+
+    pub(super) fn subscribed(&self) -> Option<event::Subscribed> {
+        self.lock().identity.as_ref().map(|identity| identity.0.clone())
     }
 
     pub(super) fn is(&self, framework: &str, executor: &str) -> bool {
@@ -147,10 +152,11 @@ impl Relay {
     pub(super) fn update(&self, given: TaskStatus) -> Result<(), Refusal> {
         let mut status = Status::new(reported_state(&given)?);
         let uuid: [u8; 16] = given.uuid().try_into().unwrap_or_default();
-        let id = given.task_id;
-        (status.message, status.data) = (given.message.unwrap_or_default(), given.data.unwrap_or_default());
+        let id = given.task_id.clone();
         status.healthy = given.healthy;
         let mut state = self.lock();
+        let takes_details = state.tasks.get(&id.value).is_some_and(|task| task.takes_details);
+        (status.message, status.data) = super::details::message_and_data(given, takes_details);
         if state.storing.contains(&uuid) {
             return Ok(());
         }
@@ -293,13 +299,14 @@ impl Executor for Relay {
             let mut info = std::mem::take(&mut handover.task);
             // The members of a group must not name their executor.
             info.executor = group.is_none().then(|| handover.executor.clone());
+            let takes_details = handover.takes_details();
             state.identify(handover);
             info.agent_id = state.identity.as_ref().map(|identity| identity.agent_id().into());
             let group = group.map(|group| group.first);
             ids.push(task_id.to_string());
             state.tasks.insert(
                 task_id.to_string(),
-                Task { launch, group, info: Some(info), was_sent: false, kill: None },
+                Task { launch, group, info: Some(info), was_sent: false, takes_details, kill: None },
             );
         }
         if state.has_subscribed() {

@@ -1,4 +1,4 @@
-//! `POST /api/v1/executor`.
+//! `POST /api/v1/executor`, and the routing of the other endpoints.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::peer;
 use super::relay::{Refusal, Relay, of_type};
+use super::{endpoints, peer};
 
 const BODY_BYTES_MAX: usize = 8 << 20;
 const HEARTBEAT: Duration = Duration::from_secs(15);
@@ -60,7 +60,11 @@ async fn answer(relay: Relay, request: Request<Incoming>) -> Result<Response, Re
     let refusal = |status: u16, text: &str| (status, text.to_owned());
     let value = |name| parts.headers.get(name).map(|value| value.to_str().unwrap_or_default());
     if !parts.uri.path().trim_end_matches('/').ends_with("/api/v1/executor") {
-        return Err(refusal(404, "only /api/v1/executor is served here"));
+        let document = relay.subscribed().and_then(|own| endpoints::document(parts.uri.path(), &own));
+        let served =
+            "only /api/v1/executor, /state, /version, /health, /flags and /metrics/snapshot are served here";
+        let document = document.ok_or_else(|| refusal(404, served))?;
+        return Ok(([("content-type", Media::Json.name())], document.to_string()).into_response());
     }
     if parts.method != Method::POST {
         return Err(refusal(405, "only POST is allowed"));

@@ -20,12 +20,14 @@ const EXECUTOR: &str = r#"
 cd "$MESOS_SANDBOX"
 printf %s "$MESOS_AGENT_ENDPOINT" > endpoint
 id='{"value":"'$MESOS_EXECUTOR_ID'"}'
+more='"reason":"REASON_TASK_INVALID","labels":{"labels":[{"key":"k","value":"v"}]},"message":"'$(busybox seq -s, 1000)'"'
+busybox wget -q -O state "http://$MESOS_AGENT_ENDPOINT/state"
 call() {
     body='{"framework_id":{"value":"'$MESOS_FRAMEWORK_ID'"},"executor_id":'$id,$1}
     busybox wget -q -O - --header 'Content-Type: application/json' --post-data "$body" "http://$MESOS_AGENT_ENDPOINT/api/v1/executor"
 }
 update() {
-    call '"type":"UPDATE","update":{"status":{"task_id":'$id',"state":"'$1'","source":"SOURCE_EXECUTOR","uuid":"'$2'","data":"b3V0"}}'
+    call '"type":"UPDATE","update":{"status":{"task_id":'$id',"state":"'$1'","source":"SOURCE_EXECUTOR","uuid":"'$2'","data":"b3V0",'$more'}}'
 }
 await() { until grep -q '"type":"'$1'"' events; do sleep 0.05; done; }
 update TASK_RUNNING AAAAAAAAAAAAAAAAAAAAAA==
@@ -65,7 +67,12 @@ async fn an_executor_gets_its_task_once_and_outlives_the_agent() {
     });
     let agent = scheduler.operate(&[launch(&tasks)]).await["agent_id"].take();
     for name in names {
-        assert_eq!(scheduler.state(name, "TASK_RUNNING").await["data"], "b3V0");
+        let running = scheduler.state(name, "TASK_RUNNING").await;
+        assert_eq!([&running["data"], &running["reason"]], ["b3V0", "REASON_TASK_INVALID"]);
+        assert_eq!(running["labels"]["labels"], json!([{ "key": "k", "value": "v" }]));
+        assert_eq!(running["message"].as_str().map(|text| text.split(',').count()), Some(1_000));
+        let state: Value = serde_json::from_str(&file(name, "state").await).expect("JSON");
+        assert_eq!((&state["id"], &state["frameworks"][0]["id"]), (&agent["value"], &framework["value"]));
         // The relay serves only its own container.
         let mut outside = TcpStream::connect(file(name, "endpoint").await).await.expect("the port is open");
         let _ = outside.write_all(b"GET /api/v1/executor HTTP/1.1\r\nhost: x\r\n\r\n").await;
@@ -108,6 +115,7 @@ async fn an_executor_gets_its_task_once_and_outlives_the_agent() {
 
         scheduler.caller.tell("SHUTDOWN", executor).await;
         assert_eq!(scheduler.event("FAILURE", |_| true).await["status"], 7 << 8);
+        assert_eq!(file(name, "stderr").await, refused, "the output outlives the executor");
     }
     scheduler.teardown().await;
     cluster.all_free(LIMIT).await;

@@ -141,6 +141,11 @@ impl Seen {
         self.tasks_of_framework(framework.id).filter(|task| !task.is_terminal()).count() as u64
     }
 
+    /// The cluster version.
+    pub fn level(&self) -> u32 {
+        self.registry.level()
+    }
+
     // Tasks and executors.
 
     pub fn task(&self, launch: LaunchId) -> Option<&Task> {

@@ -2,6 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use proffer_mesos_wire::v1::executor::StatusDetails;
 use proffer_mesos_wire::v1::{self, Reason as Why, TaskState as State};
 use proffer_queries::seen::Seen;
 use proffer_types::command::Refusal;
@@ -40,6 +41,18 @@ pub(crate) fn known_state(state: State, partition_aware: bool) -> State {
     }
 }
 
+/// What a custom executor reported beyond the fields of a native status.
+pub(crate) fn details(status: &Status) -> StatusDetails {
+    StatusDetails::from_data(&status.data)
+}
+
+/// The state that an executor reported, if the native status could only say FAILED.
+fn lost_state(status: &Status) -> Option<State> {
+    use State::{TaskDropped, TaskGone, TaskGoneByOperator, TaskLost};
+    let state = State::try_from(details(status).state?).ok()?;
+    matches!(state, TaskLost | TaskDropped | TaskGone | TaskGoneByOperator).then_some(state)
+}
+
 pub(crate) fn state(status: &Status, partition_aware: bool) -> State {
     let state = match status.state {
         TaskState::Staging => State::TaskStaging,
@@ -49,7 +62,7 @@ pub(crate) fn state(status: &Status, partition_aware: bool) -> State {
         TaskState::Unreachable => State::TaskUnreachable,
         TaskState::Finished => State::TaskFinished,
         TaskState::Failed if status.reason == Reason::Unhealthy => State::TaskKilled,
-        TaskState::Failed => State::TaskFailed,
+        TaskState::Failed => lost_state(status).unwrap_or(State::TaskFailed),
         TaskState::Killed => State::TaskKilled,
         TaskState::Error => State::TaskError,
         TaskState::Dropped => State::TaskDropped,
@@ -140,25 +153,27 @@ pub(crate) fn of_launch(
         let memory = Quantities::scalars(0, task.resources.memory_bytes(), 0, 0);
         v1::task_status::Limitation { resources: resources::to_mesos(&memory.into(), Format::default()) }
     });
+    let details = executor.map(|_| details(status)).unwrap_or_default();
     v1::TaskStatus {
         task_id: task_id.into(),
         state: state(status, partition_aware).into(),
-        data: executor.filter(|_| !status.data.is_empty()).map(|_| status.data.clone()),
-        message: message(status, reason),
+        data: details.data,
+        labels: details.labels,
+        message: details.message.or_else(|| message(status, reason)),
         agent_id: Some(agent.text(cell).into()),
         timestamp: Some(status.wall_ms as f64 / 1e3),
         executor_id: Some(executor.map_or(default_executor, |executor| executor.id.as_str()).into()),
         healthy: if status.reason == Reason::Unhealthy { Some(false) } else { status.healthy },
         source: Some(source.into()),
-        reason: reason.map(Into::into),
+        reason: reason.map(Into::into).or(details.reason),
         container_status: Some(v1::ContainerStatus {
             network_infos: address.into_iter().collect(),
             executor_pid: None,
             container_id: Some(v1::ContainerId { value: launch.text(cell), parent: None }),
         }),
         unreachable_time: (status.state == TaskState::Unreachable).then(|| ms_to_nanos(status.wall_ms)),
-        check_status: spec.and_then(|spec| checks::result(spec, status)),
-        limitation,
+        check_status: details.check_status.or_else(|| checks::result(spec?, status)),
+        limitation: limitation.or(details.limitation),
         ..Default::default()
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Context<'a> {
     pub(crate) role: &'a Role,
     pub(crate) agent: &'a AgentInfo,
     pub(crate) agent_id: &'a str,
+    /// The cluster version.
+    pub(crate) level: u32,
 }
 
 /// The parts of a task or an executor that describe its process.
@@ -161,6 +163,7 @@ impl Context<'_> {
             framework: self.framework.clone(),
             executor: v1::ExecutorInfo { framework_id: self.framework.id.clone(), ..executor.clone() },
             task: v1::TaskInfo { agent_id: Some(self.agent_id.into()), executor: None, ..task.clone() },
+            takes_details: (self.level >= proffer_types::level::V0_4).then_some(true),
         };
         let executor =
             pb::ExecutorSpec { executor_id: executor.executor_id.value.clone(), spec: Some(Box::new(own)) };

@@ -22,8 +22,14 @@ fn task_info(fields: &str) -> v1::TaskInfo {
 /// The spec for a task of a framework whose user is root.
 fn spec_on(agent: &AgentInfo, task: &v1::TaskInfo) -> Result<TaskSpec, BadField> {
     let framework = v1::FrameworkInfo { user: "root".into(), ..Default::default() };
-    let (spec, task) =
-        Context { framework: &framework, role: &Role::star(), agent, agent_id: "a" }.task(task, None)?;
+    let (spec, task) = Context {
+        framework: &framework,
+        role: &Role::star(),
+        agent,
+        agent_id: "a",
+        level: proffer_types::level::KNOWN,
+    }
+    .task(task, None)?;
     match operation::validate(Native::Launch(native::Launch { spec: Some(spec), tasks: vec![task] }))? {
         Operation::Launch(launch) => Ok(TaskSpec::clone(&launch.spec)),
         other => panic!("{other:?}"),

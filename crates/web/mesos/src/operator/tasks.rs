@@ -68,6 +68,8 @@ struct StatusJson<'a> {
     timestamp: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     healthy: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    labels: Option<Value>,
     container_status: ContainerJson<'a>,
 }
 
@@ -110,13 +112,17 @@ impl Names {
             state: state.as_str_name(),
             timestamp: seconds(wall_ms),
             healthy,
+            labels: None,
             container_status: ContainerJson {
                 container_id: IdJson { value: task.launch_id.text(self.cell) },
                 network_infos,
             },
         };
         let started = earlier_start(task).map(|wall_ms| status(v1::TaskState::TaskRunning, wall_ms, None));
-        let newest = newest_status(task).map(|newest| status(state(newest), newest.wall_ms, newest.healthy));
+        let newest = newest_status(task).map(|newest| StatusJson {
+            labels: crate::convert::status::details(newest).labels.map(labels),
+            ..status(state(newest), newest.wall_ms, newest.healthy)
+        });
         TaskJson {
             id: task.task_id.as_str(),
             name: name(task),

@@ -168,8 +168,13 @@ impl Request {
         held: &Held,
     ) -> Result<(), Failure> {
         let (profile, agent_id) = (self.session.profile(), held.agent.text(self.session.cell));
-        let context =
-            Context { framework: &profile.info, role: &held.role, agent: &held.info, agent_id: &agent_id };
+        let context = Context {
+            framework: &profile.info,
+            role: &held.role,
+            agent: &held.info,
+            agent_id: &agent_id,
+            level: held.level,
+        };
         let mut plan = Plan::default();
         for given in &request.operations {
             plan.add(&context, given).await;

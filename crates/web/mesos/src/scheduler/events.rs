@@ -163,8 +163,12 @@ impl Pump {
                     unwanted.push(offer.id);
                     continue;
                 };
-                let held =
-                    Held { agent: offer.agent, role: offer.role.clone(), info: Arc::new(agent.info.clone()) };
+                let held = Held {
+                    agent: offer.agent,
+                    role: offer.role.clone(),
+                    info: Arc::new(agent.info.clone()),
+                    level: seen.level(),
+                };
                 session.state().offers.insert(offer.id, held);
                 wanted.push(converted);
             }

@@ -80,6 +80,8 @@ pub(super) struct Held {
     pub(super) agent: AgentId,
     pub(super) role: Role,
     pub(super) info: Arc<AgentInfo>,
+    /// The cluster version at the time of the offer.
+    pub(super) level: u32,
 }
 
 impl State {

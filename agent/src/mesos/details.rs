@@ -1,0 +1,85 @@
+//! Fits an executor's status into the message and the data of a native one.
+
+use proffer_mesos_wire::v1::executor::StatusDetails;
+use proffer_mesos_wire::v1::{TaskState, TaskStatus};
+use proffer_types::limits::{MESOS_STATUS_DATA_BYTES_MAX, MESSAGE_BYTES_MAX};
+
+/// Of a message in the details. Masters keep the newest status of every task in memory.
+const LONG_MESSAGE_BYTES_MAX: usize = 16 << 10;
+const DROPPED: &str = " [proffer: labels and other fields were dropped: with the data they exceed 64 KiB]";
+
+/// Without `takes_details`, an older master may lead, which would hand the details to the scheduler as data.
+pub(super) fn message_and_data(given: TaskStatus, takes_details: bool) -> (String, Vec<u8>) {
+    use TaskState::{TaskDropped, TaskGone, TaskGoneByOperator, TaskLost};
+    let is_lost = matches!(given.state(), TaskLost | TaskDropped | TaskGone | TaskGoneByOperator);
+    let message = given.message.unwrap_or_default();
+    let short = shorten(&message, MESSAGE_BYTES_MAX);
+    if !takes_details {
+        return (short, given.data.unwrap_or_default());
+    }
+    let mut details = StatusDetails {
+        data: given.data.filter(|data| !data.is_empty()),
+        message: (message.len() > MESSAGE_BYTES_MAX).then(|| shorten(&message, LONG_MESSAGE_BYTES_MAX)),
+        reason: given.reason,
+        labels: given.labels,
+        check_status: given.check_status,
+        limitation: given.limitation,
+        state: is_lost.then_some(given.state),
+    };
+    let mut data = details.to_data();
+    if data.len() > MESOS_STATUS_DATA_BYTES_MAX && details.message.take().is_some() {
+        data = details.to_data();
+    }
+    if data.len() > MESOS_STATUS_DATA_BYTES_MAX {
+        let data = StatusDetails { data: details.data, ..Default::default() }.to_data();
+        return (shorten(&message, MESSAGE_BYTES_MAX - DROPPED.len()) + DROPPED, data);
+    }
+    (short, data)
+}
+
+/// Cuts out the middle, because a stack trace has its cause at one of its ends.
+fn shorten(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    let mark = format!(" … [cut from {} bytes] … ", text.len());
+    let half = (bytes_max - mark.len()) / 2;
+    [&text[..text.floor_char_boundary(half)], &mark, &text[text.ceil_char_boundary(text.len() - half)..]]
+        .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use proffer_mesos_wire::v1::{Label, Labels};
+
+    use super::*;
+
+    fn status(message_bytes: usize, data_bytes: usize) -> TaskStatus {
+        TaskStatus {
+            message: Some("ä".repeat(message_bytes / 2) + "cause"),
+            data: Some(vec![7; data_bytes]),
+            labels: Some(Labels { labels: vec![Label { key: "k".into(), value: None }] }),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn what_does_not_fit_is_marked() {
+        let (short, data) = message_and_data(status(100_000, 1), true);
+        let long = StatusDetails::from_data(&data).message.unwrap();
+        for (text, limit) in [(short, MESSAGE_BYTES_MAX), (long, LONG_MESSAGE_BYTES_MAX)] {
+            assert!(text.len() <= limit && text.contains("cut from 100005") && text.ends_with("cause"));
+        }
+        let (_, data) = message_and_data(status(8_000, 60 << 10), true);
+        let details = StatusDetails::from_data(&data);
+        assert!(details.labels.is_some() && details.message.is_none());
+        let (message, data) = message_and_data(status(8_000, MESOS_STATUS_DATA_BYTES_MAX), true);
+        assert!(message.ends_with(DROPPED) && message.len() <= MESSAGE_BYTES_MAX);
+        assert_eq!(data.len(), MESOS_STATUS_DATA_BYTES_MAX);
+    }
+
+    #[test]
+    fn older_masters_get_the_data_as_it_is() {
+        assert_eq!(message_and_data(status(0, 2), false), ("cause".into(), vec![7, 7]));
+    }
+}
