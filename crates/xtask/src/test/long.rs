@@ -27,6 +27,8 @@ pub(super) enum Part {
     Spark,
     /// The Debian package, in a virtual machine.
     Dist,
+    /// A workflow of Toil from PyPI, through the Mesos API.
+    Toil,
     /// Every fuzz target, for ten minutes each.
     Fuzz,
 }
@@ -65,6 +67,14 @@ impl Part {
             Self::Java => report = java::test(&programs()?)?,
             Self::Spark => report = java::test_spark(&programs()?)?,
             Self::Dist => report = dist::trial::build_and_test()?,
+            Self::Toil => {
+                let built = workspace::build(&["--workspace", "--bins"], BUILD_LIMIT)?;
+                let proffer = built.iter().find(|built| built.name == "proffer");
+                let mut command = std::process::Command::new("python3");
+                command.arg(workspace::root().join("tests/toil/run.py"));
+                command.arg(&anyhow::Context::context(proffer, "`proffer` was not built")?.program);
+                report.add_one("toil", command.status()?.success());
+            }
             Self::Fuzz => report = fuzz::test()?,
         }
         Ok(report)

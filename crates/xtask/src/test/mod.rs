@@ -79,7 +79,7 @@ impl Args {
             }
             _ if !self.package.is_empty() => Vec::new(),
             // The other parts repeat or extend runs that the ordinary tests have anyway.
-            Some(None) => vec![Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Fuzz],
+            Some(None) => vec![Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Toil, Part::Fuzz],
             None => Vec::from_iter(self.planted.then_some(Part::Planted)),
         })
     }
@@ -283,7 +283,10 @@ mod tests {
         for (flags, expected) in [
             ("", &[][..]),
             ("--planted", &[Part::Planted]),
-            ("--long --planted", &[Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Fuzz]),
+            (
+                "--long --planted",
+                &[Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Toil, Part::Fuzz],
+            ),
             ("--long -p proffer-wal", &[]),
             ("--long cgroup-v2", &[Part::CgroupV2]),
             ("--long sim --seeds 5", &[Part::Sim]),
@@ -295,7 +298,7 @@ mod tests {
     #[test]
     fn unknown_parts_and_flags_without_effect_are_refused() {
         for (flags, expected) in [
-            ("--long vm", "stories, cgroup-v2, sim, planted, java, spark, dist, fuzz"),
+            ("--long vm", "stories, cgroup-v2, sim, planted, java, spark, dist, toil, fuzz"),
             ("--long fuzz -p proffer-wal", "runs alone"),
             ("--long fuzz --seeds 5", "only to the part `sim`"),
         ] {
