@@ -3,11 +3,11 @@
 usage: run.py PROFFER
 """
 
+import ctypes
 import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -18,6 +18,7 @@ TOIL = "toil[mesos]==9.6.0"
 # Toil installs its Mesos client only up to this version.
 PYTHON = "python=3.10"
 LIMIT = 900
+CLONE_NEWNET = 0x4000_0000
 
 
 def run(*argv: object, cwd: Path | None = None) -> str:
@@ -38,12 +39,17 @@ def run_workflow(master: str, python: Path, shared: Path) -> None:
 
 def main(proffer: str, place: Path) -> None:
     place.chmod(0o755)
-    python, shared = place / "env/bin/python", place / "shared"
+    python, shared = place / "venv/bin/python", place / "shared"
     run("micromamba", "create", "-qy", "--override-channels", "-c", "conda-forge", "-p", place / "env", PYTHON, "pip")
-    run(python, "-m", "pip", "install", "--quiet", "--root-user-action=ignore", TOIL)
+    # With this variable and a virtual environment, Toil names its executor by an absolute path.
+    os.environ["TOIL_CHECK_ENV"] = "True"
+    run(place / "env/bin/python", "-m", "venv", place / "venv")
+    run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", TOIL)
     shared.mkdir(mode=0o700)
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1] % 4_000 + 25_000
+    # After a failure Toil connects to port 5051, which must not be that of another cluster on this machine.
+    assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "cannot create a network namespace"
+    run("ip", "link", "set", "lo", "up")
+    port = 5050
     flags = ["--agents=1", "--no-services", "--containerizer=linux", f"--port={port}", f"--dir={place / 'dev'}"]
     # Toil's executor resolves its agent's host name.
     flags += [f"--agent-flag=--role-shared-dirs=*={shared}", "--agent-flag=--hostname=localhost"]

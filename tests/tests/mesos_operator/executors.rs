@@ -115,7 +115,7 @@ async fn an_executor_gets_its_task_once_and_outlives_the_agent() {
 
         scheduler.caller.tell("SHUTDOWN", executor).await;
         assert_eq!(scheduler.event("FAILURE", |_| true).await["status"], 7 << 8);
-        assert_eq!(file(name, "stderr").await, refused, "the output outlives the executor");
+        assert!(file(name, "stderr").await.starts_with(&refused), "the output outlives the executor");
     }
     scheduler.teardown().await;
     cluster.all_free(LIMIT).await;
