@@ -12,6 +12,7 @@ mod marathon;
 mod packages;
 mod postgres;
 mod resident;
+mod sizing;
 mod teams;
 
 use std::fs;

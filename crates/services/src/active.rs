@@ -59,6 +59,7 @@ pub(crate) struct Session {
 pub(crate) enum Outcome {
     Agents(Cluster),
     Obstacles(std::collections::BTreeMap<proffer_marathon::PathId, proffer_deployments::Obstacle>),
+    Scaling(std::collections::BTreeMap<proffer_marathon::PathId, String>),
     /// An Accept has changed reservations or volumes, or has tried to.
     Converted,
     /// The offer was no longer valid.
@@ -176,7 +177,7 @@ pub(crate) async fn run(
 }
 
 impl Active {
-    /// Reads the stored state and the tasks, and starts the workers. The future runs the packages.
+    /// Reads the stored state and the tasks, and starts the workers. The future runs the packages and the autoscaler.
     async fn start(
         session: Session,
         stream: &mut EventStream,
@@ -234,6 +235,7 @@ impl Active {
             handle: handle.clone(),
             packages: packages.packages.clone(),
         };
+        let autoscaler = Box::pin(crate::autoscale::run(admin.clone(), services.clone(), outcomes.clone()));
         let mut workers = JoinSet::new();
         let (edge_calls, calls) = mpsc::unbounded_channel();
         workers.spawn(edge::calls::perform(handle.clone(), claims, calls, outcomes.clone()));
@@ -264,7 +266,12 @@ impl Active {
             outcomes,
             workers,
         };
-        Ok((active, Box::pin(engine)))
+        Ok((
+            active,
+            Box::pin(async {
+                tokio::select! { error = engine => error, never = autoscaler => match never {} }
+            }),
+        ))
     }
 
     fn on_event(&mut self, event: ClusterEvent, stream: &EventStream) {
@@ -315,6 +322,7 @@ impl Active {
         match outcome {
             Outcome::Agents(cluster) => return Ok(self.agents.replace(&mut self.tasks.actual, cluster)),
             Outcome::Obstacles(found) => self.tasks.actual.obstacles = Arc::new(found),
+            Outcome::Scaling(notes) => self.tasks.actual.scaling = Arc::new(notes),
             Outcome::Converted => self.agents.refresh.notify_one(),
             Outcome::NotLaunched(instance) => self.tasks.actual.forget(&instance),
             Outcome::Outdated(instance) => {

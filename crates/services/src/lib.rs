@@ -4,6 +4,7 @@
 mod active;
 mod agents;
 mod api;
+mod autoscale;
 pub mod config;
 pub mod daemon;
 mod edge;

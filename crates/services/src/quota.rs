@@ -31,14 +31,7 @@ pub(crate) async fn poll(
         let (view, began) = (Arc::clone(&view.borrow()), tokio::time::Instant::now());
         let (mut answers, mut obstacles) = (BTreeMap::new(), BTreeMap::new());
         for service in view.actual.waiting_services().filter_map(|id| view.desired.tree().get(id)) {
-            let spec = &service.spec;
-            let is_public = !spec.accepts("*") && !spec.accepts(spec.role());
-            let role =
-                if is_public { proffer_deployments::public_role(spec) } else { spec.role().to_owned() };
-            let (Ok(role), need) = (Role::new(&role), spec.resources()) else {
-                continue;
-            };
-            let key = (role, Quantities::scalars(need.milli_cpus, need.mem_bytes, need.disk_bytes, 0));
+            let Some(key) = question(&service.spec, 1) else { continue };
             if !answers.contains_key(&key) && answers.len() < QUESTIONS_MAX {
                 answers.insert(key.clone(), ask(&admin, &key).await);
             }
@@ -52,8 +45,16 @@ pub(crate) async fn poll(
     }
 }
 
+/// The role and the resources of `count` instances.
+pub(crate) fn question(spec: &proffer_marathon::Spec, count: u64) -> Option<(Role, Quantities)> {
+    let is_public = !spec.accepts("*") && !spec.accepts(spec.role());
+    let role = if is_public { proffer_deployments::public_role(spec) } else { spec.role().to_owned() };
+    let need = proffer_cluster::scalars(spec.resources()).map(|one| one.saturating_mul(count));
+    Some((Role::new(&role).ok()?, proffer_cluster::quantities(need)))
+}
+
 /// Errors count as no obstacle: the planner's own explanation remains.
-async fn ask(admin: &AdminClient, (role, need): &(Role, Quantities)) -> Option<Obstacle> {
+pub(crate) async fn ask(admin: &AdminClient, (role, need): &(Role, Quantities)) -> Option<Obstacle> {
     let answer = admin.explain_quota(role, &need.clone().into()).await.ok()?;
     let first = answer.causes.into_iter().next()?;
     let cause = match first.kind.as_str() {

@@ -86,6 +86,13 @@ pub(super) fn prefix(cluster: ClusterId) -> String {
     format!("proffer-{:.8}-", cluster.to_string())
 }
 
+/// Whether a task belongs to a per-agent service. Every machine has those, so they are no reason to keep one.
+fn is_per_agent(spec: &proffer_types::TaskSpec) -> bool {
+    spec.env
+        .get("MARATHON_APP_LABEL_PROFFER_PER_AGENT")
+        .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+}
+
 impl Node {
     fn of(agent: &Agent, registry: &Registry, view: &View) -> Self {
         let is_leaving = agent.service.drain().is_some_and(|drain| drain.then == AfterDrain::Remove);
@@ -108,7 +115,7 @@ impl Node {
                 _ => Stage::Staying,
             },
             obstacle: obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle)),
-            tasks: registry.launches_on_agent(agent.id).count(),
+            tasks: registry.launches_on_agent(agent.id).filter(|task| !is_per_agent(&task.spec)).count(),
         }
     }
 }

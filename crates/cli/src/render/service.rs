@@ -69,7 +69,7 @@ impl Record for Service {
         } else {
             String::new()
         };
-        vec![
+        let mut rows = vec![
             ("service", format!("{} ({})", clean(&self.id), clean(&self.kind))),
             ("status", self.status.name().into()),
             ("instances", format!("{} of {} running{health}", self.running, self.instances)),
@@ -81,7 +81,9 @@ impl Record for Service {
             ("role", clean(&self.role)),
             ("version", clean(&self.version)),
             ("deployment", optional(self.deployment.as_ref())),
-        ]
+        ];
+        rows.extend(self.scaling.as_ref().map(|text| ("scaling", clean(text))));
+        rows
     }
 }
 

@@ -37,6 +37,8 @@ pub struct Actual {
     needs: Arc<BTreeMap<(PathId, Version), Vec<String>>>,
     /// What the masters report of quota for services that wait. Only explanations use it.
     pub obstacles: Arc<BTreeMap<PathId, crate::Obstacle>>,
+    /// The notes of the [`Autoscaler`](crate::Autoscaler). Only explanations use them.
+    pub scaling: Arc<BTreeMap<PathId, String>>,
     entropy: u128,
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proffer_marathon::{DeployPolicy, PathId, Service, Spec, UnreachableStrategy, Version};
+use proffer_marathon::{DeployPolicy, PathId, Service, Sizing, Spec, UnreachableStrategy, Version};
 
 use crate::desired::Delay;
 use crate::instance::Fitness;
@@ -84,6 +84,8 @@ pub(crate) struct Assessment<'a> {
     pub members: Vec<Member<'a>>,
     /// Good instances of the target's configuration.
     pub good_new: u32,
+    /// For a per-agent service: how many agents should have an instance.
+    pub matching: Option<u32>,
     pub wants: Vec<Want>,
     /// What would be wanted without the backoff.
     pub delayed: Vec<(Want, Delay)>,
@@ -138,6 +140,7 @@ pub(crate) fn assess<'a>(
         mode,
         members: Vec::new(),
         good_new: 0,
+        matching: None,
         wants: Vec::new(),
         delayed: Vec::new(),
         victims: Vec::new(),
@@ -163,7 +166,7 @@ pub(crate) fn blockers<'a>(desired: &'a Desired, change: &'a Change) -> impl Ite
 impl<'a> Assessment<'a> {
     /// The target's number of instances.
     pub(crate) fn size(&self) -> u32 {
-        self.target.map_or(0, |target| target.spec.instances())
+        self.target.map_or(0, |target| target.spec.instances()).min(self.matching.unwrap_or(u32::MAX))
     }
 
     /// How many good new instances the running phase of the deployment needs.
@@ -249,6 +252,10 @@ impl<'a> Assessment<'a> {
     }
 
     fn decide(&mut self, target: &'a Arc<Service>) {
+        if target.spec.sizing() == Sizing::PerAgent {
+            self.number_instances(0);
+            return self.converge_per_agent(target);
+        }
         let size = self.size();
         let bounds = |size| Bounds::new(size, target.spec.upgrade_strategy());
         if self.mode == Mode::Active {
@@ -330,7 +337,8 @@ impl<'a> Assessment<'a> {
     fn want(&mut self, service: &Arc<Service>, count: u32) {
         let (placed, others, vacancies) = Default::default();
         let avoided = self.desired.avoided(service, self.now);
-        let mut want = Want { service: service.clone(), count, placed, others, avoided, vacancies };
+        let mut want =
+            Want { service: service.clone(), count, placed, others, avoided, vacancies, only: None };
         for member in self.members.iter().filter(|member| !member.lost && !member.draining) {
             let same = member.instance.id.config() == service.last_config_change_at;
             if same { &mut want.placed } else { &mut want.others }.push(member.instance.agent);

@@ -37,6 +37,9 @@ fn status_of(actual: &Actual, service: &Assessment, now: u64) -> Status {
             Status::Idle
         }
         _ if service.change.is_some() || !service.wants.is_empty() => Status::Deploying,
+        _ if service.matching == Some(0) && service.target.is_some_and(|it| it.spec.instances() > 0) => {
+            Status::Idle
+        }
         _ if service.size() == 0 => Status::Suspended,
         _ if running >= service.size() => Status::Running,
         _ if service.count(|member| member.is_unreachable()) + running >= service.size() => Status::Waiting,
@@ -70,6 +73,7 @@ pub fn summary(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Opt
         },
         version: definition.version.to_string(),
         deployment: desired.deployment_of(id).map(|deployment| deployment.id.clone()),
+        scaling: crate::explain::scaling(&service),
         waiting: (explanation.cause != Cause::None).then_some(explanation.message),
     })
 }

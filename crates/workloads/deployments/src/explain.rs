@@ -12,7 +12,30 @@ use crate::{Action, Actual, AgentId, Desired, Route, Want};
 
 /// Explains why a service is waiting. The cause is `None` if it is at its target or does not exist.
 pub fn explain(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Explanation {
-    explain_assessed(desired, actual, &assess(desired, actual, id, now), now)
+    let service = assess(desired, actual, id, now);
+    let mut explanation = explain_assessed(desired, actual, &service, now);
+    if let Some(note) = scaling(&service) {
+        append(&mut explanation, &note);
+    }
+    explanation
+}
+
+fn append(explanation: &mut Explanation, note: &str) {
+    let stop = if explanation.message.ends_with('.') { "" } else { "." };
+    explanation.message += &format!("{stop} {note}");
+}
+
+/// What sets the number of instances, unless the user does.
+pub(crate) fn scaling(service: &Assessment) -> Option<String> {
+    let size = service.target?.spec.instances();
+    match service.matching {
+        _ if size == 0 => None,
+        Some(count) if count > size => {
+            Some(format!("One instance per agent, limited to {size} of {count} matching agents."))
+        }
+        Some(count) => Some(format!("One instance per agent, on {}.", counted(count, "matching agent"))),
+        None => service.actual.scaling.get(service.id).cloned(),
+    }
 }
 
 /// A duration in its largest units, such as `1m 30s`.
@@ -50,8 +73,7 @@ pub(crate) fn explain_assessed(
     let mut explanation =
         found.unwrap_or_else(|| because(Cause::None, "It is at its target.".into(), None, None));
     if let Some(note) = it.avoided() {
-        let stop = if explanation.message.ends_with('.') { "" } else { "." };
-        explanation.message += &format!("{stop} {note}");
+        append(&mut explanation, &note);
     }
     let good = service.count(|member| member.current && member.is_good() && !member.draining);
     Explanation {
@@ -253,7 +275,14 @@ impl<'a> Explainer<'a> {
                 ..because(Cause::Volume, message, since, Some(misses.would_help()))
             };
         }
-        let mut message = format!("No agent fits {wanted}. {}.", misses.closest());
+        let mut message = match want.only {
+            Some(_) => format!(
+                "No room on {} without an instance. {}.",
+                counted(want.count, "agent"),
+                misses.closest()
+            ),
+            None => format!("No agent fits {wanted}. {}.", misses.closest()),
+        };
         if let Some((subject, _)) = self.members(|it| it.draining && it.is_active()) {
             message += &format!(
                 " {subject} kept running until there is a replacement or the drain's deadline passes."

@@ -6,6 +6,7 @@
 
 mod actual;
 mod assess;
+mod autoscale;
 mod changes;
 mod deployment;
 mod desired;
@@ -13,6 +14,7 @@ mod display;
 mod explain;
 mod ids;
 mod instance;
+mod per_agent;
 mod place;
 mod plan;
 mod queue;
@@ -29,6 +31,7 @@ mod victims;
 mod volumes;
 
 pub use actual::Actual;
+pub use autoscale::{Autoscaler, Resize, Sample};
 pub use changes::{DEPLOYMENTS_MAX, Refusal, Request};
 pub use deployment::{Action, Change, Deployment, Ended, Notice, Step, StepAction};
 pub use desired::Desired;

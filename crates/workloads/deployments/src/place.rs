@@ -161,6 +161,9 @@ impl<'a> Placer<'a> {
             let at = (first + turn) % count;
             let slot = &mut self.slots[at];
             let load = loads.get(&slot.agent.id).copied().unwrap_or(0);
+            if !want.allows(slot.agent.id) || (want.only.is_some() && load > 0) {
+                continue;
+            }
             let actual_rank = (failures(slot.agent), others.contains(&slot.agent.id), load);
             if actual_rank != rank {
                 ranked.push(Reverse((actual_rank, turn)));

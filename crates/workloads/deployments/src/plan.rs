@@ -28,11 +28,17 @@ pub struct Want {
     pub(crate) avoided: BTreeMap<AgentId, u32>,
     /// Which instances they are, if the service is resident.
     pub(crate) vacancies: Vec<Vacancy>,
+    /// For a per-agent service: the agents that lack an instance.
+    pub(crate) only: Option<BTreeSet<AgentId>>,
 }
 
 impl Want {
     pub(crate) fn key(&self) -> (PathId, Version) {
         (self.service.id().clone(), self.service.last_config_change_at)
+    }
+
+    pub(crate) fn allows(&self, agent: AgentId) -> bool {
+        self.only.as_ref().is_none_or(|only| only.contains(&agent))
     }
 
     /// What its next instance needs.
@@ -106,7 +112,8 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
     planner.forget_versions();
     let Planner { next, mut plan, .. } = planner;
     plan.wants.sort_by_cached_key(|want| actual.waiting.get(&want.key()).map_or(now, |it| it.since_ms));
-    let same = Arc::ptr_eq(&next.deployments, &desired.deployments)
+    let same = next.same_tree(desired)
+        && Arc::ptr_eq(&next.deployments, &desired.deployments)
         && Arc::ptr_eq(&next.facts, &desired.facts)
         && Arc::ptr_eq(&next.earlier, &desired.earlier);
     if !same {
@@ -137,8 +144,10 @@ impl<'a> Planner<'a> {
             self.wake_at(at_ms);
         }
         self.stop(&service);
+        let is_resized = self.follow_agents(&service);
         if let Some((deployment, change)) = service.change {
-            if change.stage == deployment.reached && !(service.mode == Mode::Active && service.is_at_target())
+            if change.stage == deployment.reached
+                && (is_resized || !(service.mode == Mode::Active && service.is_at_target()))
             {
                 self.busy.insert(&deployment.id);
             }
@@ -156,6 +165,21 @@ impl<'a> Planner<'a> {
             }
             self.plan.wants.push(want);
         }
+    }
+
+    /// Keeps the number of matching agents in the definition of a per-agent service, where the team's limit counts it.
+    /// It is at least 1, because 0 means suspended. Returns whether it has changed.
+    fn follow_agents(&mut self, service: &Assessment) -> bool {
+        let (Some(target), Some(matching)) = (service.target, service.matching) else { return false };
+        let (old, wanted) = (target.spec.instances(), matching.max(1));
+        if old == 0 || old == wanted {
+            return false;
+        }
+        let new = wanted.min(self.next.most_instances(target));
+        if new != old {
+            self.next.set_size(target, new);
+        }
+        new != old
     }
 
     /// Stores the numbers of resident instances, destroys wiped volumes, and releases the `idle` reservations that no

@@ -130,6 +130,7 @@ impl<'a> Assessment<'a> {
                 others: Vec::new(),
                 avoided: Default::default(),
                 vacancies,
+                only: None,
             });
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_cluster::{Agent, Fit, Miss, Misses, Short, Usable, scalars};
-use proffer_marathon::{Decimal, Spec};
+use proffer_marathon::{Decimal, Sizing, Spec};
 
 use crate::assess::{Assessment, Mode};
 use crate::reserve::room;
@@ -16,7 +16,9 @@ pub(crate) fn survey<'a>(want: &'a Want, actual: &'a Actual) -> Result<&'a Agent
     let mut misses = Vec::new();
     let vacancy = want.vacancies.first();
     let home = vacancy.and_then(|vacancy| vacancy.home);
-    for agent in actual.agents().filter(|agent| home.is_none_or(|home| home == agent.id)) {
+    for agent in
+        actual.agents().filter(|agent| want.allows(agent.id) && home.is_none_or(|home| home == agent.id))
+    {
         let shorts = match vacancy {
             Some(it) => {
                 room(spec, &fit, actual, *it, agent, (&agent.free, &agent.storage)).err().unwrap_or_default()
@@ -38,7 +40,10 @@ pub(crate) fn lower_floor(
     desired: &Desired,
     service: &Assessment,
 ) -> Option<String> {
-    if service.mode != Mode::Active || service.members.iter().any(|member| member.ending) {
+    if service.mode != Mode::Active
+        || service.matching.is_some()
+        || service.members.iter().any(|member| member.ending)
+    {
         return None;
     }
     let old = service.members.iter().filter(|member| !member.current && member.is_active());
@@ -70,7 +75,7 @@ pub fn can_ever_fit(spec: &Spec, actual: &Actual) -> Result<(), String> {
 }
 
 pub(crate) fn ever_fits(spec: &Spec, features: &[String], actual: &Actual) -> Result<(), String> {
-    let size = u64::from(spec.instances());
+    let size = u64::from(spec.instances().min(if spec.sizing() == Sizing::PerAgent { 1 } else { u32::MAX }));
     if size == 0 {
         return Ok(());
     }

@@ -37,6 +37,14 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
 fn describe(want: &Want, actual: &Actual) -> Option<Vec<Shape>> {
     let spec = &want.service.spec;
     let fit = want.fit(actual);
+    if let Some(only) = &want.only {
+        // Each shape names its agent, so that the masters make room there and add no machine for it.
+        let shape = |agent: &Agent| {
+            let is_full = !fit.lacks(agent, &agent.free).is_empty();
+            is_full.then(|| Shape { agent: Some(agent.id), ..fit.shape(1, [].into()) })
+        };
+        return only.iter().filter_map(|id| actual.agent(*id)).map(shape).collect();
+    }
     let (usable, useless): (Vec<&Agent>, Vec<&Agent>) =
         actual.agents().partition(|agent| fit.lacks(agent, &agent.total).is_empty());
     // The launch queue shows why offers were declined, so a service that fits nowhere sees some first, if there are any.

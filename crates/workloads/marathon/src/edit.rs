@@ -91,6 +91,11 @@ impl Edit {
     /// Changes the number of instances. Returns false if there is no such service.
     pub fn scale(&mut self, id: &PathId, instances: u32) -> bool {
         let Some(mut spec) = self.new.get(id).map(|service| service.spec.clone()) else { return false };
+        let changes = instances > 0 && ![0, instances].contains(&spec.instances());
+        if let Some(message) = spec.sizing().refusal().filter(|_| changes) {
+            let path = if spec.as_app().is_some() { "/instances" } else { "/scaling/instances" };
+            self.problems.push(Problem::new(path, format!("{id} cannot be scaled: {message}")));
+        }
         spec.set_instances(instances);
         self.write(spec, self.written.get(id).copied().unwrap_or(Identity::IfChanged));
         true
@@ -232,6 +237,10 @@ impl Edit {
         let mut specs: Vec<Spec> = self.written.keys().filter_map(take).collect();
         for spec in &mut specs {
             self.assign_role(spec);
+            spec.inherit_size(self.old.get(spec.id()).map(|old| &old.spec));
+            if let Some(problem) = spec.sizing_conflict() {
+                self.refuse(spec.id(), &problem.path, &problem.message);
+            }
             let bound = self.old.get(spec.id()).map(|old| Spec::changed_bindings(&old.spec, spec));
             for path in bound.unwrap_or_default() {
                 let message = "cannot change in a service with persistent volumes; remove the service and add it \

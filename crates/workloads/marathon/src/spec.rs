@@ -72,12 +72,14 @@ pub struct DeployPolicy {
 }
 
 impl DeployPolicy {
-    pub(crate) const LABELS: [&str; 5] = [
+    pub(crate) const LABELS: [&str; 7] = [
         "PROFFER_PROGRESS_DEADLINE",
         "PROFFER_AUTO_REVERT",
         "PROFFER_CANARY",
         "PROFFER_MIN_HEALTHY",
         "PROFFER_BLUE_GREEN",
+        crate::PER_AGENT_LABEL,
+        crate::sizing::AUTOSCALE_LABEL,
     ];
 
     /// The policy, and a problem for each label that was skipped because it is malformed.
@@ -117,7 +119,7 @@ impl DeployPolicy {
 }
 
 /// A duration such as `1m30s`, or a number of seconds. At most a year.
-fn duration_ms(text: &str) -> Option<u64> {
+pub(crate) fn duration_ms(text: &str) -> Option<u64> {
     let ms = match text.parse::<Decimal>() {
         Ok(seconds) => seconds.to_milli(),
         Err(_) => u64::try_from(text.parse::<jiff::SignedDuration>().ok()?.as_millis()).ok()?,

@@ -160,6 +160,9 @@ pub struct Service {
     pub deployment: Option<String>,
     /// Why it is not at its target, as a sentence.
     pub waiting: Option<String>,
+    /// For a per-agent or autoscaled service: what sets its number of instances, as sentences.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scaling: Option<String>,
 }
 
 /// A service with its details.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use proffer_cluster::testing::{self, Masters};
 use proffer_cluster::{port_ranges, quantities};
 use proffer_marathon::status::{Cause, Explanation, Status};
-use proffer_marathon::{Edit, Options, Service, Spec};
+use proffer_marathon::{Edit, Options, Service, Sizing, Spec};
 
 use super::path;
 use crate::assess::{Mode, assess};
@@ -308,6 +308,9 @@ impl Cluster {
 
     fn check_floor(&self, stopped: &InstanceId) {
         let Some((spec @ Spec::App(_), _, sizes)) = self.sizes(stopped) else { return };
+        if spec.sizing() == Sizing::PerAgent {
+            return;
+        }
         let size = sizes.into_iter().min().unwrap();
         let mut floor = spec.upgrade_strategy().minimum_health_capacity.mul_ceil(size);
         if let Some(number) = stopped.number() {
@@ -338,6 +341,14 @@ impl Cluster {
 
     fn check_ceiling(&self, started: &InstanceId) {
         let Some((spec @ Spec::App(_), mode, sizes)) = self.sizes(started) else { return };
+        if spec.sizing() == Sizing::PerAgent {
+            let agent = self.actual.instance(started).unwrap().agent;
+            let here = self
+                .tasks
+                .iter()
+                .filter(|(id, it)| id.instance.service == started.service && it.status.agent == agent);
+            return assert_eq!(here.count(), 1, "two instances on one agent");
+        }
         // `bind` has checked that it has no second task. Detached instances may still be stopping.
         if spec.is_resident() {
             return;
@@ -377,7 +388,7 @@ impl Cluster {
                     && instance.stop.is_none()
                     && instance.id.config() == service.last_config_change_at
             });
-            let size = service.spec.instances() as usize;
+            let size = assess(&self.desired, &self.actual, id, self.now).size() as usize;
             let staying = good.clone().filter(|it| !self.masters.agents[&it.status.agent].draining).count();
             let old = records
                 .iter()

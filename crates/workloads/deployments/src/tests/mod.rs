@@ -6,6 +6,7 @@ mod failures;
 mod placement;
 mod properties;
 mod resident;
+mod sizing;
 mod storage;
 mod vectors;
 

@@ -90,7 +90,7 @@ fn control_randomly(cluster: &mut Cluster) {
     }
 }
 
-fn disturb(cluster: &mut Cluster) {
+pub(super) fn disturb(cluster: &mut Cluster) {
     let running = cluster.tasks.iter().filter(|(_, record)| record.status.state == State::Running);
     let running: Vec<TaskId> = running.map(|(id, _)| id.clone()).collect();
     let (task, agent, on) = (cluster.pick(&running), cluster.below(4), cluster.below(3) == 0);

@@ -141,6 +141,7 @@ impl<'a> Rules<'a> {
             "must not end in restart, tasks or versions, which are routes of the API",
         );
         self.problems.extend(DeployPolicy::parse(labels).1);
+        self.problems.extend(crate::Sizing::parse(labels).err());
         for key in labels.keys() {
             self.require(
                 !key.is_empty() && !key.contains(char::is_control),
