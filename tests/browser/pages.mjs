@@ -4,6 +4,7 @@
 //   node pages.mjs live BASE AGENT  follows one task, a change of leaders and a loss of quorum on pages that stay open
 //   node pages.mjs services BASE    creates, scales, restarts, edits, rolls back and removes a service
 //   node pages.mjs steps BASE       submits one form for each line of standard input
+//   node pages.mjs races BASE       updates the page of the service /web in the middle of what its user does
 // Problems are printed as lines beginning with `problem: `. SHOTS names a directory for pictures.
 import { createRequire } from 'node:module';
 import { createInterface } from 'node:readline';
@@ -26,7 +27,8 @@ const browser = await chromium.launch({
 async function open(options, path) {
   // The policy of the pages forbids scripts that are put in, such as axe.
   // No browser knows the CA of a cluster.
-  const context = await browser.newContext({ bypassCSP: mode !== 'live', ignoreHTTPSErrors: mode === 'sign-in', ...options });
+  // Contrast must not be measured in the middle of an animation.
+  const context = await browser.newContext({ bypassCSP: mode !== 'live', ignoreHTTPSErrors: mode === 'sign-in', reducedMotion: 'reduce', ...options });
   // Its own 30 seconds are too few for a machine that does much else.
   context.setDefaultTimeout(120_000);
   const page = await context.newPage();
@@ -46,6 +48,12 @@ async function open(options, path) {
   return page;
 }
 
+// Clicks, and waits for the next page. The current one must have loaded, or its event would be taken for that of the next.
+async function follow(page, selector) {
+  await page.waitForLoadState();
+  await Promise.all([page.waitForEvent('load'), page.click(selector)]);
+}
+
 // The addresses of all pages that can be reached, one of each shape.
 async function addresses() {
   const page = await open({}, '/ui');
@@ -62,6 +70,7 @@ async function addresses() {
 
 // Whether a page fits, and can be used by everybody.
 async function judge(page, name, look) {
+  await page.waitForLoadState();
   const wide = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
   if (wide > 0) problem(`${name} ${look}: ${wide} pixels too wide`);
   await page.addScriptTag({ path: axe });
@@ -107,7 +116,7 @@ async function walk() {
   await page.keyboard.press('Enter');
   await tabTo('#kill button.go, #kill button[type="submit"], #kill button:not([type="button"])');
   await page.keyboard.press('Enter');
-  await page.waitForFunction(() => /Kill(ed|ing)/.test(document.querySelector('#head').textContent));
+  await page.waitForFunction(() => /Kill(ed|ing)/.test(document.querySelector('#head')?.textContent));
   await browser.close();
 }
 
@@ -116,9 +125,6 @@ async function live() {
   const overview = await open({ viewport: { width: 1280, height: 900 } }, '/ui');
   const node = await open({ viewport: { width: 1280, height: 900 } }, agent);
   const count = () => overview.textContent('#n-tasks');
-  for (const page of [overview, node]) await page.waitForFunction(() => document.querySelector('#live b').textContent === 'Live');
-  // The first fragments have come.
-  await overview.waitForTimeout(1500);
   const before = await count();
   console.log('open');
   const { value: name } = await told.next();
@@ -130,11 +136,11 @@ async function live() {
   await overview.waitForFunction(leader => {
     const rows = [...document.querySelectorAll('#masters tr')].map(row => row.textContent);
     return rows.some(row => row.includes('Leader') && !row.includes(leader));
-  }, leader, { polling: 50, timeout: 60000 });
+  }, leader, { polling: 50 });
   console.log('recovered');
   await told.next();
   await overview.waitForFunction(() => document.querySelector('#live b').textContent === 'No leader');
-  if (!await overview.isVisible('text=The cluster has no leader')) problem('no banner says that there is no leader');
+  await overview.waitForSelector('text=The cluster has no leader');
   console.log('leaderless');
   await overview.waitForFunction(() => document.querySelector('#live b').textContent === 'Live');
   console.log('live');
@@ -171,16 +177,16 @@ async function signIn() {
   await other.waitForSelector('text=Signed in as ops', { state: 'attached' });
   await other.close();
   await page.setViewportSize({ width: 1280, height: 900 });
-  await page.click('text=Sign out');
+  await follow(page, 'text=Sign out');
   await page.waitForSelector('#token');
   const cookies = await page.context().cookies();
   if (cookies.length) problem(`cookies are left: ${cookies.map(cookie => cookie.name)}`);
   // The same without scripts.
   const plain = await open({ javaScriptEnabled: false, viewport: { width: 1280, height: 900 } }, '/ui/roles');
   await plain.fill('#token', process.env.TOKEN);
-  await plain.keyboard.press('Enter');
+  await Promise.all([plain.waitForEvent('load'), plain.keyboard.press('Enter')]);
   await plain.waitForURL(`${base}/ui/roles`);
-  await plain.click('text=Sign out');
+  await follow(plain, 'text=Sign out');
   await plain.waitForSelector('#token');
   console.log('signed out');
   await browser.close();
@@ -198,7 +204,7 @@ async function services() {
     }
   };
   const shows = (where, text) => page.waitForSelector(`${where}:has-text(${JSON.stringify(text)})`);
-  const submit = selector => Promise.all([page.waitForEvent('load'), page.click(selector)]);
+  const submit = selector => follow(page, selector);
   const deploy = async changes => {
     const app = { id: '/shop/web', cmd: 'echo "<b>$PORT0</b>"; exec sleep 300', cpus: 0.1, mem: 32, labels: { a: MARKUP } };
     const text = JSON.stringify({ ...app, ...changes }, null, 2);
@@ -257,28 +263,76 @@ async function services() {
 
 // Each step opens `page`, clicks `open`, fills fields, waits until an element `shows` a text, and clicks `submit`.
 async function steps() {
-  const page = await open({ viewport: { width: 1280, height: 900 } }, '/ui');
-  // A page's stream can make it reload, which discards the response's body. So streams wait until that is read.
-  let reading;
-  await page.route(url => url.pathname === '/ui/stream', async route => {
-    await reading;
-    await route.continue();
-  });
   for await (const line of createInterface({ input: process.stdin })) {
     const step = JSON.parse(line);
-    await page.goto(base + step.page);
-    if (step.open) await page.click(step.open);
-    await page.waitForLoadState();
+    // The page of a new service reloads when its first instance starts, which would interrupt the next step.
+    const page = await open({ viewport: { width: 1280, height: 900 } }, step.page);
+    if (step.open) await (await page.getAttribute(step.open, 'href') ? follow(page, step.open) : page.click(step.open));
     for (const [selector, text] of Object.entries(step.fill ?? {})) await page.fill(selector, text);
     if (step.shows) await page.locator(step.shows[0], { hasText: step.shows[1] }).waitFor();
-    reading = page.waitForNavigation().then(async response => [response, await response.text()]);
-    const [[response, body]] = await Promise.all([reading, page.click(step.submit)]);
+    // That reload would also discard the response's body, so the next page gets no stream.
+    await page.route(url => url.pathname === '/ui/stream', route => route.abort());
+    const [response] = await Promise.all([page.waitForNavigation(), page.click(step.submit)]);
+    const body = await response.text();
     for (const [, alert] of body.matchAll(/role="alert"[^>]*>(.*)/g)) problem(`${line}: alert: ${alert.replace(/<[^>]*>/g, '')}`);
     if (!response.ok()) problem(`${line}: status ${response.status()}`);
+    await page.context().close();
     console.log('done');
   }
   await browser.close();
 }
 
-await { walk, live, services, steps, 'sign-in': signIn }[mode]();
+async function races() {
+  const EDIT = 'a:text-is("Edit")';
+  const page = await open({ viewport: { width: 1280, height: 900 } }, '/ui');
+  // The test takes the place of the stream, to choose the moment of each event.
+  await page.addInitScript(() => {
+    window.EventSource = class extends EventTarget {
+      constructor() { super(); window.send = data => this.dispatchEvent(new MessageEvent('frag', { data })); }
+      close() {}
+    };
+  });
+  const changeHead = () => page.evaluate(() => send(`head\n${document.querySelector('#head').outerHTML.replace('</h1>', '!</h1>')}`));
+  // Delays requests until the returned function is called.
+  const delay = async path => {
+    let release;
+    const released = new Promise(done => { release = done; });
+    await page.route(url => url.pathname === path, route => released.then(() => route.continue()));
+    return release;
+  };
+
+  await page.goto(`${base}/ui/services/web`);
+  await page.focus('#head [popovertarget=restart]');
+  await changeHead();
+  if (!await page.evaluate(() => document.activeElement.matches('[popovertarget=restart]'))) problem('an update took the focus from a button');
+
+  await page.hover(EDIT);
+  await page.mouse.down();
+  await changeHead();
+  await page.mouse.up();
+  await page.waitForSelector('#json');
+  await page.waitForLoadState();
+  const editor = new URL(page.url());
+
+  await page.goto(`${base}/ui/services/web`);
+  const respond = await delay(editor.pathname);
+  await page.route('**/sent', route => { respond(); return route.abort(); });
+  await page.evaluate(() => addEventListener('beforeunload', () => setTimeout(() => {
+    send('notice\n<p data-reload></p>');
+    fetch('/sent').catch(() => {});
+  }), { once: true }));
+  await follow(page, EDIT);
+  if (page.url() !== editor.href) problem('a reload cancelled the navigation to the editor');
+
+  const runScript = await delay('/ui/assets/live.js');
+  await page.goto(editor.href, { waitUntil: 'commit' });
+  // The parser has passed the text area.
+  await page.waitForSelector('#editor-preview', { state: 'attached' });
+  await page.fill('#json', JSON.stringify({ id: '/web', cmd: 'typed early' }));
+  runScript();
+  await page.waitForSelector('.changes:has-text("typed early")');
+  await browser.close();
+}
+
+await { walk, live, services, steps, races, 'sign-in': signIn }[mode]();
 process.exit(problems ? 1 : 0);

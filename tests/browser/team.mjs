@@ -25,7 +25,7 @@ const browser = await chromium.launch({
 
 // The pages keep their content security policy, so that a violation is reported.
 async function signIn(account) {
-  const context = await browser.newContext({ ignoreHTTPSErrors: true, viewport: { width: 1280, height: 900 } });
+  const context = await browser.newContext({ ignoreHTTPSErrors: true, reducedMotion: 'reduce', viewport: { width: 1280, height: 900 } });
   context.setDefaultTimeout(90_000);
   const page = await context.newPage();
   page.on('pageerror', error => { throw error; });
@@ -41,7 +41,11 @@ const [page, other] = [await signIn('eng'), await signIn('ads')];
 const shows = (where, text) => page.waitForSelector(`${where}:has-text(${JSON.stringify(text)})`);
 // The same words can also stand in a heading or a note.
 const control = selector => selector.replace(/text=([^"]+)$/, ':is(a, button):has-text("$1")');
-const submit = selector => Promise.all([page.waitForEvent('load'), page.click(control(selector))]);
+// The current page must have loaded, or its event would be taken for that of the next.
+const submit = async (selector, on = page) => {
+  await on.waitForLoadState();
+  await Promise.all([on.waitForEvent('load'), on.click(control(selector))]);
+};
 const post = (from, path, fields) => from.evaluate(async ([path, fields]) => {
   const body = new URLSearchParams({ token: document.querySelector('[name=token]').value, ...fields });
   return (await fetch(path, { method: 'POST', body })).status;
@@ -158,10 +162,10 @@ async function packages() {
   };
   // An administrator knows it by its qualified name.
   const admin = await signIn('admin');
-  await admin.click('text=toy.eng');
-  await admin.click('text=Options…');
+  await submit('a:has-text("toy.eng")', admin);
+  await submit('text=Options…', admin);
   await admin.fill('[name="option.n"]', '2');
-  await admin.click('[value=preview]');
+  await submit('[value=preview]', admin);
   await admin.waitForSelector('#preview:has-text("main-1")');
   assert.equal((await other.goto(`${base}/ui/packages/toy.eng/options`)).status(), 404);
 
@@ -177,9 +181,9 @@ async function packages() {
   await settles('more CPUs', now => now.cpus_milli === 200);
 
   // The form that was open meanwhile is refused once, and then keeps the other change.
-  await admin.click('[value=apply]');
+  await submit('[value=apply]', admin);
   await admin.waitForSelector('[role=alert]');
-  await admin.click('[value=apply]');
+  await submit('[value=apply]', admin);
   await settles('two pods', now => now.cpus_milli === 400);
   await page.reload();
   await submit('text=Roll back…');
@@ -215,7 +219,7 @@ async function graphs() {
     await page.goto(`${base}/ui/services/${id}`);
     await page.waitForFunction(text => [...document.querySelectorAll('#usage figure')].some(it => it.textContent.includes(text)), allocated);
   }
-  assert.match(await page.textContent('#usage figure:last-child .big'), /^[1-9]/);
+  await page.waitForFunction(() => /^[1-9]/.test(document.querySelector('#usage figure:last-child .big')?.textContent));
   await judge('service');
 }
 

@@ -112,6 +112,22 @@ async fn a_service_is_created_changed_and_removed_in_a_browser() {
 }
 
 #[tokio::test]
+async fn updates_of_a_page_lose_no_input() {
+    let _machine = with_a_still_network().await;
+    let (script, browser) = match script().await {
+        Ok(found) => found,
+        Err(why) => return println!("SKIPPED: {why}"),
+    };
+    let services = Services::start(Options::default(), 1).await;
+    let app = serde_json::json!({"id": "/web", "cmd": "true", "instances": 0});
+    services.api.ok("POST", "/v2/apps", app).await;
+    services.api.deployed().await;
+    let mut races = Command::new("node");
+    races.arg(&script).args(["races", &base(&services.cluster, 0)]).env("CHROMIUM", browser);
+    done(&mut races, WALK_LIMIT).await.unwrap_or_else(|problems| panic!("{problems}"));
+}
+
+#[tokio::test]
 async fn open_pages_follow_tasks_and_leaders() {
     let _machine = with_a_still_network().await;
     let (script, browser) = match script().await {
@@ -125,13 +141,17 @@ async fn open_pages_follow_tasks_and_leaders() {
     let agent = format!("/ui/agents/{}", agents["agents"][0]["agent_id"].as_str().expect("an id"));
     let mut pages = Command::new("node");
     pages.arg(&script).args(["live", &base(&cluster, follower), &agent]).env("CHROMIUM", browser);
+    let errors = cluster.dir().join("node.stderr");
+    pages.stderr(fs::File::create(&errors).expect("a file of ours"));
+    let errors = || fs::read_to_string(&errors).expect("a file of ours");
     pages.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut pages = pages.spawn().expect("node starts");
     let mut say = pages.stdin.take().expect("a pipe");
     let mut lines = BufReader::new(pages.stdout.take().expect("a pipe")).lines();
     let mut next = async || {
-        let line = tokio::time::timeout(LIMIT, lines.next_line()).await.expect("in time").expect("a line");
-        line.expect("the browser goes on")
+        let line =
+            tokio::time::timeout(WALK_LIMIT, lines.next_line()).await.expect("in time").expect("a line");
+        line.unwrap_or_else(|| panic!("node has exited: {}", errors()))
     };
     assert_eq!(next().await, "open");
     say.write_all(b"newcomer\n").await.expect("it listens");
@@ -153,6 +173,6 @@ async fn open_pages_follow_tasks_and_leaders() {
     assert_eq!(next().await, "leaderless");
     cluster.masters[third].start();
     assert_eq!(next().await, "live");
-    assert!(pages.wait().await.expect("its end").success());
+    assert!(pages.wait().await.expect("its end").success(), "{}", errors());
     assert_eq!(cluster.end(), Vec::<String>::new());
 }

@@ -14,6 +14,7 @@ use super::services::Services;
 use super::{LIMIT, browser, good, with_a_still_network};
 
 const GROUPS: [&str; 2] = ["browser", "cli"];
+const ERRORS: &str = "node.stderr";
 
 /// In the arguments of all methods, `@` stands for the group.
 struct Twins {
@@ -66,6 +67,11 @@ impl Twins {
         serde_json::from_str(&json!(state).to_string().replace(&format!("/{group}/"), "/@/")).expect("JSON")
     }
 
+    /// What node has written to its standard error.
+    fn errors(&self) -> String {
+        fs::read_to_string(self.services.cluster.dir().join(ERRORS)).expect("a file of ours")
+    }
+
     /// Waits until both deployments are in this state.
     async fn reach(&self, state: &str) {
         until(state, LIMIT, async || {
@@ -81,7 +87,8 @@ impl Twins {
         let before = self.state("cli").await;
         let step = self.filled("browser", &step.to_string()).await;
         self.steps.write_all(format!("{step}\n").as_bytes()).await.expect("it listens");
-        assert_eq!(self.results.next_line().await.expect("text").as_deref(), Some("done"), "{step}");
+        let result = self.results.next_line().await.expect("text");
+        assert_eq!(result.as_deref(), Some("done"), "{step}\n{}", self.errors());
         self.cli("cli", line).await;
         match then {
             Some(state) => self.reach(state).await,
@@ -116,6 +123,7 @@ async fn each_action_has_the_result_of_its_command() {
     let mut node = Command::new("node");
     node.arg(&script).args(["steps", &format!("http://{}", services.cluster.masters[0].address)]);
     node.env("CHROMIUM", browser).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    node.stderr(fs::File::create(services.cluster.dir().join(ERRORS)).expect("a file of ours"));
     let mut node = node.spawn().expect("node starts");
     let results = BufReader::new(node.stdout.take().expect("a pipe")).lines();
     let mut twins = Twins { services, steps: node.stdin.take().expect("a pipe"), results };
@@ -165,6 +173,7 @@ async fn each_action_has_the_result_of_its_command() {
 
     let Twins { services, steps, results: _results } = twins;
     drop(steps);
-    assert!(node.wait().await.expect("its end").success());
+    let status = node.wait().await.expect("its end");
+    assert!(status.success(), "{:?}", fs::read_to_string(services.cluster.dir().join(ERRORS)));
     assert_eq!(services.cluster.end(), Vec::<String>::new());
 }
