@@ -1,9 +1,8 @@
 //! Services whose number of instances follows the agents or the load.
 
 use std::collections::BTreeSet;
-use std::fs;
 
-use proffer_tests::cluster::{Cluster, Options, until};
+use proffer_tests::cluster::{Cluster, Options, is_root, until};
 use serde_json::{Value, json};
 
 use super::super::{LIMIT, beside_others, good};
@@ -44,19 +43,35 @@ async fn a_per_agent_service_follows_joins_and_drains() {
 #[tokio::test]
 async fn an_autoscaled_service_follows_its_load_within_the_limit() {
     let _machine = beside_others().await;
-    let services = Services::start(Options { masters: 1, agents: 1, ..Options::default() }, 1).await;
-    good(services.cluster.run(LIMIT, &["role", "set", "services", "--limit", "cpus:0.04"]).await);
-    let load = services.cluster.dir().join("load");
-    fs::write(&load, "").unwrap();
+    if !is_root("an_autoscaled_service_follows_its_load_within_the_limit") {
+        return;
+    }
+    let options = Options { masters: 1, agents: 1, containerizer: "linux", ..Options::default() };
+    let services = Services::start(options, 1).await;
+    good(services.cluster.run(LIMIT, &["role", "set", "services", "--limit", "cpus:0.2"]).await);
+    // The target is low, because a busy machine gives the loop only a small part of its request.
     let app = json!({
-        "id": "/web", "cmd": format!("while [ -e {} ]; do :; done; sleep 3600", load.display()), "cpus": 0.02,
-        "labels": {"PROFFER_AUTOSCALE": "min=1,max=5,cpu=25%,window=1s"},
+        "id": "/web", "cmd": "until [ -e idle ]; do :; done; exec sleep 3600", "cpus": 0.1,
+        "labels": {"PROFFER_AUTOSCALE": "min=1,max=5,cpu=2%,window=1s"},
     });
     services.api.ok("POST", "/v2/apps", app).await;
     settled(&services, "/web", 2, "its role's limit allows no more").await;
 
-    fs::remove_file(&load).unwrap();
+    for instance in ["1", "2"] {
+        let touch = ["service", "exec", "web", "--instance", instance, "--", "touch", "idle"];
+        good(services.cluster.run(LIMIT, &touch).await);
+    }
     settled(&services, "/web", 1, "Last scaled from 2 to 1").await;
     let versions = services.api.get("/v2/apps/web/versions").await;
     assert_eq!(versions["versions"].as_array().map(Vec::len), Some(1), "{versions}");
+}
+
+#[tokio::test]
+async fn an_autoscaled_service_reports_an_agent_that_cannot_measure() {
+    let _machine = beside_others().await;
+    let options = Options { masters: 1, agents: 1, containerizer: "process", ..Options::default() };
+    let services = Services::start(options, 1).await;
+    let app = json!({"id": "/web", "cmd": "sleep 3600", "labels": {"PROFFER_AUTOSCALE": "max=2,cpu=50%"}});
+    services.api.ok("POST", "/v2/apps", app).await;
+    settled(&services, "/web", 1, "reports no use").await;
 }

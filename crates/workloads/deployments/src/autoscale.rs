@@ -46,6 +46,7 @@ struct Track {
     needs: VecDeque<(u64, u32)>,
     seen: String,
     last: String,
+    blind: String,
 }
 
 fn autoscaled(desired: &Desired) -> impl Iterator<Item = (&Arc<Service>, Autoscale)> {
@@ -85,6 +86,7 @@ impl Autoscaler {
                 let to = track.stabilize(service.spec.instances(), need, settings.window_ms, now);
                 changes.extend(to.map(|to| Resize { service: service.clone(), to }));
             }
+            track.blind = unmeasured(service, actual, &self.samples).unwrap_or_default();
             track.seen = format!("Autoscaled from {} to {}: {}", settings.min, settings.max, track.seen);
             self.tracks.insert(id.clone(), track);
         }
@@ -109,8 +111,21 @@ impl Autoscaler {
 
     /// For each service: what was measured, and the last change.
     pub fn notes(&self) -> BTreeMap<PathId, String> {
-        self.tracks.iter().map(|(id, it)| (id.clone(), format!("{}.{}", it.seen, it.last))).collect()
+        self.tracks
+            .iter()
+            .map(|(id, it)| (id.clone(), format!("{}.{}{}", it.seen, it.last, it.blind)))
+            .collect()
     }
+}
+
+/// Names an agent that may never measure its instance. Agents without containers have cgroups or not.
+fn unmeasured(service: &Service, actual: &Actual, samples: &BTreeMap<TaskId, Sample>) -> Option<String> {
+    let serving = actual.instances(service.id()).filter(|it| it.serves(&service.spec));
+    let silent = serving.filter(|it| !it.tasks.iter().any(|task| samples.contains_key(&task.id)));
+    let host = &silent.filter_map(|it| actual.agent(it.agent)).find(|agent| agent.uncontained)?.host;
+    Some(format!(
+        " {host} reports no use: agents measure it only with the containerizer `linux` or `cgroup`."
+    ))
 }
 
 /// Thousandths of a CPU and bytes. `None` unless each task has two samples.
