@@ -112,6 +112,10 @@ async fn endpoints(leader: &Client, follower: &Client) -> Value {
     );
 
     let (process, address) = agent["pid"].as_str().and_then(|pid| pid.split_once('@')).expect("a pid");
+    let own = &task["statuses"][0]["container_status"]["network_infos"][0]["ip_addresses"][0]["ip_address"];
+    let own = format!("{process}@{}:{}", own.as_str().expect("an address"), agent["port"]);
+    assert_ne!(agent["pid"], own);
+    assert_eq!([&state["slaves"][0]["pid"], &summary["slaves"][0]["pid"]], [&own; 2]);
     let on_agent = Client::new(address).json(&format!("/{process}/state")).await;
     assert_eq!(on_agent["frameworks"][0]["executors"][0]["directory"], sandbox(&task), "{on_agent}");
     task

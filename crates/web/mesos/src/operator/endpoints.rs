@@ -56,7 +56,7 @@ impl Endpoint {
         match self {
             Self::State => {
                 json.open(&state_head(snapshot, master));
-                write_agents(snapshot, None, &mut json).await?;
+                write_agents(snapshot, None, Pid::Own, &mut json).await?;
                 write_frameworks(snapshot, None, &mut json).await?;
                 json.list("orphan_tasks", none()).await?;
             }
@@ -66,7 +66,7 @@ impl Endpoint {
             }
             Self::Agents { only } => {
                 json.open(&json!({}));
-                write_agents(snapshot, only, &mut json).await?;
+                write_agents(snapshot, only, Pid::Leader, &mut json).await?;
             }
             Self::Frameworks { only } => {
                 json.open(&json!({}));
@@ -124,7 +124,20 @@ fn state_head(snapshot: &Snapshot, master: &v1::MasterInfo) -> Value {
     merged(value(&records::version()), head)
 }
 
-fn agent(snapshot: &Snapshot, agent: &Agent, offered: &BTreeMap<AgentId, Resources>) -> Value {
+/// The address in an agent's `pid`. No one address suits all tools, because agents serve no API.
+#[derive(Clone, Copy)]
+enum Pid {
+    /// Service discovery, such as Mesos-DNS, reads `/state` and sends the tasks' clients there.
+    Own,
+    /// `mesos task exec` and `attach` read `/slaves` and send the agent's calls there.
+    Leader,
+}
+
+fn agent(snapshot: &Snapshot, agent: &Agent, pid: Pid, offered: &BTreeMap<AgentId, Resources>) -> Value {
+    let pid = match pid {
+        Pid::Own => snapshot.own_pid(agent),
+        Pid::Leader => snapshot.pid(agent.id),
+    };
     let attribute = |value: &AttributeValue| match value {
         AttributeValue::Text(text) => json!(text),
         AttributeValue::Milli(milli) => json!(*milli as f64 / 1e3),
@@ -137,7 +150,7 @@ fn agent(snapshot: &Snapshot, agent: &Agent, offered: &BTreeMap<AgentId, Resourc
     let nothing = Resources::new();
     json!({
         "id": agent.id.text(snapshot.cell), "hostname": agent.info.hostname, "port": snapshot.port(),
-        "pid": snapshot.pid(agent.id), "active": snapshot.is_active(agent), "deactivated": !agent.takes_tasks(),
+        "pid": pid, "active": snapshot.is_active(agent), "deactivated": !agent.takes_tasks(),
         "version": VERSION, "registered_time": seconds(agent.registered_wall_ms), "attributes": attributes,
         "capabilities": AGENT_CAPABILITIES, "resources": Summary::of(&total), "used_resources": Summary::of(&agent.used),
         "offered_resources": Summary::of(offered.get(&agent.id).unwrap_or(&nothing)),
@@ -146,11 +159,16 @@ fn agent(snapshot: &Snapshot, agent: &Agent, offered: &BTreeMap<AgentId, Resourc
     })
 }
 
-async fn write_agents(snapshot: &Snapshot, only: Option<String>, json: &mut Json) -> Result<(), Gone> {
+async fn write_agents(
+    snapshot: &Snapshot,
+    only: Option<String>,
+    pid: Pid,
+    json: &mut Json,
+) -> Result<(), Gone> {
     let offered = offered_by_agent(&snapshot.view);
     let agents =
         snapshot.agents().filter(|agent| only.as_ref().is_none_or(|id| *id == agent.id.text(snapshot.cell)));
-    json.list("slaves", agents.map(|one| agent(snapshot, one, &offered))).await?;
+    json.list("slaves", agents.map(|one| agent(snapshot, one, pid, &offered))).await?;
     json.list("recovered_slaves", std::iter::empty::<Value>()).await
 }
 
@@ -228,7 +246,7 @@ async fn write_summary(snapshot: &Snapshot, json: &mut Json) -> Result<(), Gone>
             tasks().filter(|task| !task.is_terminal()).map(|task| task.framework).collect();
         let mut more = json!(state_counts(tasks()));
         more["framework_ids"] = ids.into_iter().map(|id| snapshot.framework_id(id)).collect();
-        merged(agent(snapshot, one, &offered), more)
+        merged(agent(snapshot, one, Pid::Own, &offered), more)
     };
     json.list("slaves", snapshot.agents().map(of_agent)).await?;
     let mut held = snapshot.held(|framework, _| framework);
@@ -248,7 +266,7 @@ async fn write_agent_state(snapshot: &Snapshot, id: AgentId, json: &mut Json) ->
     let head = json!({ "id": id.text(snapshot.cell), "pid": snapshot.pid(id), "flags": {}, "completed_frameworks": [] });
     json.open(&merged(
         head,
-        record.map(|record| agent(snapshot, record, &offered_by_agent(&snapshot.view))).into(),
+        record.map(|record| agent(snapshot, record, Pid::Leader, &offered_by_agent(&snapshot.view))).into(),
     ));
     let tasks: Vec<&Task> = snapshot.tasks(None).filter(|task| task.agent == id).collect();
     let names = Names::new(snapshot, tasks.iter().copied());

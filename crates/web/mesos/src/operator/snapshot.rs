@@ -1,6 +1,7 @@
 //! The leader's state as one caller may see it, with the names that Mesos's tools know its parts by.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use proffer_mesos_wire::v1;
@@ -51,6 +52,14 @@ impl Snapshot {
 
     pub(super) fn is_active(&self, agent: &Agent) -> bool {
         agent.takes_tasks() && self.view.connected.contains(&agent.id)
+    }
+
+    /// With the agent's own address, which is unknown before version 0.3 of the agent.
+    pub(super) fn own_pid(&self, agent: &Agent) -> String {
+        match agent.info.address {
+            Some(ip) => format!("slave({})@{}", agent.id.0, SocketAddr::new(ip, self.port())),
+            None => format!("slave({})@{}:{}", agent.id.0, agent.info.hostname, self.port()),
+        }
     }
 
     /// Tools send their requests for an agent to the address after the `@`. The leader serves them for all agents.
