@@ -7,10 +7,12 @@ use std::process::Command;
 
 use nix::mount::{MntFlags, umount2};
 use proffer_tests::cluster::{Cluster, is_root};
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::{cli, create, options, refused, sh, show, until_volume};
 use crate::disk::Disk;
+use crate::services::Services;
 use crate::{beside_others, good};
 
 /// A directory that tasks without an image can see, unlike those in /tmp.
@@ -162,4 +164,22 @@ async fn no_task_reaches_a_volume_through_the_node() {
     for dir in [format!("{top}"), format!("{top}/open/link"), format!("{work}"), format!("{work}/volumes")] {
         refused(&cli(&cluster, &format!("run -v /host={dir}:ro -- true")).await, 125, "persistent volumes");
     }
+}
+
+#[tokio::test]
+async fn a_service_under_a_disk_limit_gets_an_extra_disk() {
+    let _machine = beside_others().await;
+    if !is_root("a_service_under_a_disk_limit_gets_an_extra_disk") {
+        return;
+    }
+    let place = place();
+    let disk = small_disk(place.path());
+    let services = Services::on(cluster_with(&disk.0).await, 1).await;
+    // The work directory's disk has more free space than this.
+    good(cli(&services.cluster, "role set services --limit disk:16MiB").await);
+    let volume = json!({"containerPath": "data", "persistent": {"size": 8, "type": "path"}});
+    let app = json!({"id": "/db", "cmd": "exec sleep 600", "container": {"volumes": [volume]}});
+    services.api.ok("POST", "/v2/apps", app).await;
+    services.api.deployed().await;
+    assert_eq!(show(&services.cluster, "services/db.0.data").await["disk"], "fast");
 }

@@ -190,7 +190,7 @@ impl Allocator {
         if let Some(verdict) = wants.and_then(|wants| self.why_ineligible(number, wants, spot)) {
             return verdict;
         }
-        let offer = agent.free.available_to(role);
+        let offer = self.past_declined_disks(number, spot).available_to(role);
         if offer.is_empty() {
             return Verdict::NothingFree;
         }

@@ -4,11 +4,13 @@
 //! of shares. One client is served at a time, because its grant changes the room of the others.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
-use proffer_types::{Quantities, Resources};
+use proffer_types::resources::ScalarKind;
+use proffer_types::{Attribution, Quantities, Resources};
 
 use crate::bits::Bits;
-use crate::ledger::{Above, PerKind, Sought};
+use crate::ledger::{Above, PerKind, Sought, counts_for_tenant};
 use crate::limit::Turn;
 use crate::round::Decision;
 use crate::sorter::Sorter;
@@ -105,10 +107,8 @@ impl Allocator {
         if self.must_answer(client) {
             return None;
         }
-        let mut usable = self.usable(client, spot, &agent.free, &self.room_on(client, &[spot.at], now_ms));
-        if let tenant @ Some(_) = self.client(client).tenant {
-            usable = self.ledger.cut_for_tenant(usable, &self.ledger.under_limits(tenant));
-        }
+        let free = self.past_declined_disks(client, spot);
+        let usable = self.within_quota(client, spot, &free);
         if let Some(wants) = wants {
             if wants.is_gang {
                 return self.turn_of_gang(client, wants, spot, &usable);
@@ -133,6 +133,44 @@ impl Allocator {
         Some(saving.map_or(Decision::One(client, offer, Default::default()), |saving| {
             Decision::Save(client, saving)
         }))
+    }
+
+    fn within_quota<'a>(&self, client: u32, spot: Spot<'_>, free: &'a Resources) -> Cow<'a, Resources> {
+        let usable = self.usable(client, spot, free, &self.room_on(client, &[spot.at], spot.now_ms));
+        match self.client(client).tenant {
+            None => usable,
+            tenant => self.ledger.cut_for_tenant(usable, &self.ledger.under_limits(tenant)),
+        }
+    }
+
+    /// What is free, less the space of the first disks if the client has declined them. A quota is filled from one disk
+    /// after the other, so the later ones would otherwise never be offered.
+    pub(crate) fn past_declined_disks<'a>(&self, client: u32, spot: Spot<'a>) -> Cow<'a, Resources> {
+        let Agent { free, layers, .. } = spot.agent;
+        // One more refusal would be merged away, and the same offer would be made again without a pause.
+        let is_full = layers.iter().count() >= self.policy.layers_max;
+        if layers.is_empty() || is_full || self.client(client).wants.is_some() {
+            return Cow::Borrowed(free);
+        }
+        let is_space = |it: &Attribution| counts_for_tenant(it) && !it.is_volume();
+        let spaces = free.entries().iter().map(|entry| &entry.attribution).filter(|it| is_space(it));
+        let disks = BTreeSet::from_iter(spaces.map(Attribution::disk_name).filter(|name| !name.is_empty()));
+        let is_declined = |free: &Resources| {
+            layers.longest(client, &self.within_quota(client, spot, free), spot.now_ms).is_some()
+        };
+        if disks.is_empty() || !is_declined(free) {
+            return Cow::Borrowed(free);
+        }
+        let starting_at = |first: &str| {
+            let mut rest = free.clone();
+            let earlier = |it: &Attribution| is_space(it) && it.disk_name() < first;
+            for entry in free.entries().iter().filter(|entry| earlier(&entry.attribution)) {
+                let space = Quantities::scalars(0, 0, entry.quantities.scalar(ScalarKind::Disk), 0);
+                rest.sub(&Resources::of(entry.attribution.clone(), space)).expect("it is free");
+            }
+            rest
+        };
+        disks.into_iter().map(starting_at).find(|it| !is_declined(it)).map_or(Cow::Borrowed(free), Cow::Owned)
     }
 
     /// How much of each kind with a quota a client may take of these agents. Its earmarks are exempt from the headroom.

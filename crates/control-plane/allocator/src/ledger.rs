@@ -122,7 +122,7 @@ fn is_unreserved(attribution: &Attribution) -> bool {
     attribution.role().is_none()
 }
 
-fn counts_for_tenant(attribution: &Attribution) -> bool {
+pub(crate) fn counts_for_tenant(attribution: &Attribution) -> bool {
     attribution.role().is_none_or(Role::is_public)
 }
 

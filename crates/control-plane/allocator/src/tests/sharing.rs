@@ -288,3 +288,25 @@ fn an_earmark_lasts_until_its_role_launches_or_it_expires() {
         }
     }
 }
+
+/// The offers that a role with a disk limit gets of an agent with extra disks, if it declines each at once.
+fn offers_under_a_disk_limit(disks: usize) -> Vec<Resources> {
+    let (mut engine, mut total) = (cluster(&[]), r("cpus:1;disk:100GiB"));
+    (0..disks).for_each(|n| total.add(&Resources::extra_disk(&format!("d{n}"), 100 << 30)).unwrap());
+    engine.tell(0, Event::AgentAdded { agent: agent(0), total });
+    engine.quotas(&[("eng", "", "disk:10GiB", true)]);
+    engine.join(1, "eng");
+    let decline = || {
+        let grant = engine.round(0).pop()?;
+        engine.tell(0, Event::Declined { grant: grant.clone(), filter_ms: 5_000 });
+        Some(grant.resources)
+    };
+    std::iter::from_fn(decline).take(100).collect()
+}
+
+#[test]
+fn a_disk_limit_offers_each_disk_in_turn() {
+    let on = |disk| r("cpus:1").checked_add(&Resources::extra_disk(disk, 10 << 30)).unwrap();
+    assert_eq!(offers_under_a_disk_limit(2), ["", "d0", "d1"].map(on));
+    assert_eq!(offers_under_a_disk_limit(30).len(), Policy::default().layers_max);
+}

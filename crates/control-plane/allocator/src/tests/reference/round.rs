@@ -1,6 +1,6 @@
 //! A round of the reference: each client in turn is asked whether it takes something of an agent.
 
-use proffer_types::{AgentId, Resources};
+use proffer_types::{AgentId, Quantities, Resources};
 
 use super::demand::Part;
 use super::{Client, Filter, Reach, Reference, for_role, has_claims};
@@ -72,7 +72,7 @@ impl Reference {
             if !self.stated.contains_key(client) && !self.is_enough(&for_role(&left, &client.1)) {
                 continue;
             }
-            let usable = self.usable(&client.1, id, &left, &self.room(&client.1, Some(&[id])));
+            let usable = self.first_not_declined(client, id, &left);
             self.cuts += u64::from(usable != for_role(&left, &client.1));
             let parts: Vec<(AgentId, Part)> = if self.limit(client, id, &left).is_none() {
                 continue;
@@ -109,6 +109,27 @@ impl Reference {
             }
         }
         grants.len() > before
+    }
+
+    /// What a client may have. If it has declined that, and states no demand, the first disks are left out one by one.
+    fn first_not_declined(&self, client: &Client, id: AgentId, free: &Resources) -> Resources {
+        let room = self.room(&client.1, Some(&[id]));
+        let mut spaces = free.filter(|given| given.role().is_none()).entries().to_vec();
+        spaces.sort_by_key(|entry| entry.attribution.disk_name().to_owned());
+        let (mut rest, mut offers) = (free.clone(), vec![self.usable(&client.1, id, free, &room)]);
+        for entry in &spaces[..spaces.len().saturating_sub(1)] {
+            let space = Quantities::scalars(0, 0, entry.quantities.amount("disk"), 0);
+            rest.sub(&Resources::of(entry.attribution.clone(), space)).unwrap();
+            offers.push(self.usable(&client.1, id, &rest, &room));
+        }
+        let is_open = |offer: &&Resources| {
+            self.stated.contains_key(client)
+                || !self
+                    .filters
+                    .iter()
+                    .any(|f| f.client == *client && f.agent == id && f.refused.contains(offer))
+        };
+        offers.iter().find(is_open).unwrap_or(&offers[0]).clone()
     }
 
     /// `free` is all that is free on the agent, if the client may wait for more.
