@@ -217,6 +217,7 @@ async fn data_and_passwords_outlast_ordinary_commands() {
     VAULT.iter().for_each(|(path, text)| shell.write(&format!("vault/{path}"), text));
     let first = shell.json("package install ./vault --set n=2").await;
     let password = first["secrets"]["admin"].as_str().expect("a password");
+    shell.fails("package upgrade vault", 3, "the catalog has no package `vault`").await;
     let upgrade = "package upgrade vault --keep-version --set";
     shell.fails(&format!("{upgrade} disk=4"), 2, "cannot shrink").await;
     shell.fails(&format!("{upgrade} image=absent:1"), 1, "keeps running with its old image").await;

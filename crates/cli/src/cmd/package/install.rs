@@ -60,7 +60,8 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
             providers.push(existing);
             continue;
         }
-        let (package, mut given) = (repository::find(&required.package)?, json!({}));
+        let next = "it is required: install it first, or add its repository with `proffer package repo add`";
+        let (package, mut given) = (repository::in_catalog(&required.package, next)?, json!({}));
         words(&required.set, &options)?
             .iter()
             .try_for_each(|assignment| package.set(&mut given, assignment))?;

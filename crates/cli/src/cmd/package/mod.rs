@@ -64,8 +64,11 @@ pub(crate) async fn package(cluster: &Cluster, verb: PackageVerb, out: &Out) -> 
             let old = detail(cluster, &name.installed).await?;
             let package = if keep_version {
                 Package::from_files(old.files)?
+            } else if let Some(from) = from {
+                repository::find(&from)?
             } else {
-                repository::find(from.as_ref().unwrap_or(&old.summary.package))?
+                let next = "name its directory with --from, or change only options with --keep-version";
+                repository::in_catalog(&old.summary.package, next)?
             };
             check_client_files(&package)?;
             let body = json!({"options": given(&package, &options)?, "package": package});

@@ -121,15 +121,26 @@ pub(crate) fn catalog() -> Vec<Entry> {
     entries
 }
 
-/// The package that `typed` names: `NAME`, `REPOSITORY/NAME` or a directory.
-pub(super) fn find(typed: &str) -> Result<Package, Failure> {
-    let entries = catalog();
+fn named(entries: &[Entry], typed: &str) -> Option<Package> {
     let is_named = |entry: &&Entry| {
         let name = &entry.package.about().name;
         name.eq_ignore_ascii_case(typed) || format!("{}/{name}", entry.repository) == typed
     };
-    if let Some(entry) = entries.iter().find(is_named) {
-        return Ok(entry.package.clone());
+    entries.iter().find(is_named).map(|entry| entry.package.clone())
+}
+
+/// For a name that the user has not typed, which must not select whatever the working directory has.
+pub(super) fn in_catalog(name: &str, next: &str) -> Result<Package, Failure> {
+    named(&catalog(), name).ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("the catalog has no package `{}`", clean(name))).next(next)
+    })
+}
+
+/// The package that `typed` names: `NAME`, `REPOSITORY/NAME` or a directory.
+pub(super) fn find(typed: &str) -> Result<Package, Failure> {
+    let entries = catalog();
+    if let Some(package) = named(&entries, typed) {
+        return Ok(package);
     }
     let path = Path::new(typed);
     if path.is_dir() {
