@@ -146,6 +146,24 @@ async fn a_package_keeps_its_data_until_that_is_deleted() {
 }
 
 #[tokio::test]
+async fn a_pod_is_replaced_only_if_the_new_one_has_room() {
+    let _machine = beside_others().await;
+    if !is_root("a_pod_is_replaced_only_if_the_new_one_has_room") {
+        return;
+    }
+    let services = Services::start(volumes::options(1), 1).await;
+    // The agent has the memory and the disk for one such pod.
+    services.api.ok("POST", PACKAGES, install(json!({"mem": 3000, "disk": 600}))).await;
+    let first = settled(&services).await;
+    let replace = "package pod notes replace node 0 --yes --timeout 100s";
+    let refused = volumes::cli(&services.cluster, replace).await;
+    assert!(refused.stderr.contains("of disk") && refused.stderr.contains("--force"), "{refused:?}");
+    assert_eq!(settled(&services).await["pods"][0]["task"], first["pods"][0]["task"]);
+    good(volumes::cli(&services.cluster, &format!("{replace} --delete-data")).await);
+    services.api.ok("POST", &format!("{NOTES}/pods/node/0/replace?force=true"), Value::Null).await;
+}
+
+#[tokio::test]
 async fn an_outdated_form_destroys_nothing() {
     let _machine = beside_others().await;
     if !is_root("an_outdated_form_destroys_nothing") {

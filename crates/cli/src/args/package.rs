@@ -40,8 +40,7 @@ pub(crate) enum PackageVerb {
     Upgrade {
         #[command(flatten)]
         name: Installed,
-        /// Take the new version from this package or directory [default: the catalog's package of the same name, or else
-        /// the directory of that name].
+        /// Take the new version from this package or directory [default: the catalog's package of the same name].
         #[arg(long, value_name = "PACKAGE")]
         from: Option<String>,
         /// Keep the installed version, and change only options.
@@ -202,7 +201,7 @@ pub(crate) struct PodArgs {
     /// With `replace` and `remove`: destroy the old volume.
     #[arg(long)]
     pub(crate) delete_data: bool,
-    /// With `remove`: do not move data off the pod first.
+    /// With `remove`: do not move data off the pod first. With `replace`: continue even if the new pod has no room.
     #[arg(long)]
     pub(crate) force: bool,
     /// With `promote`, `replace` and `remove`: continue even if acknowledged writes may be lost.

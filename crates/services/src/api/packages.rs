@@ -96,7 +96,8 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
                 "start" => (Verb::Start, Checks::GrantsAndRoom),
                 "stop" => (Verb::Stop, Checks::None),
                 "restart" => (Verb::Restart, Checks::None),
-                "replace" => (Verb::Replace { delete_data }, Checks::Grants),
+                "replace" if force => (Verb::Replace { delete_data }, Checks::Grants),
+                "replace" => (Verb::Replace { delete_data }, Checks::GrantsAndRoom),
                 "promote" => (Verb::Promote, Checks::None),
                 "remove" => (Verb::Remove { delete_data, force }, Checks::None),
                 _ => {
@@ -226,7 +227,8 @@ fn room(
     actual: &Actual,
     now: u64,
 ) -> Preview {
-    let (preview, more) = (new.preview(before, actual, now), new.unreserved(actual, now));
+    let (actual, released) = &actual.after_replacements(before.unwrap_or(new), new);
+    let (preview, more) = (new.preview(before, actual, now), new.unreserved(actual, now).without(released));
     // Pods that waited before must not block the change that helps them.
     let grows = before.is_none_or(|before| !before.unreserved(actual, now).contains(&more));
     if let Some(why) = quotas.exceeded(&more).filter(|_| grows) {
@@ -254,6 +256,10 @@ async fn commit(
     make: impl FnOnce(&Snapshot, u64) -> Result<Installation, Fault> + Send + 'static,
 ) -> Reply {
     let (access, dry_run) = (call.access.clone(), call.flag("dry_run", false)?);
+    let advice = match call.incoming.request.path.ends_with("/replace") {
+        true => "Add agents or free resources, or add --force to stop the old pod and let the new one wait",
+        false => "Add agents, free resources, or choose smaller options with --set",
+    };
     let change = move |snapshot: &Snapshot, now| -> Result<(_, (Installation, Preview)), Fault> {
         let mut new = make(snapshot, now)?;
         let before = snapshot.installations.get(&new.name).map(|before| &**before);
@@ -277,7 +283,6 @@ async fn commit(
         };
         preview.warnings.extend(warnings);
         if needs_room && !dry_run && !preview.fits {
-            let advice = "Add agents, free resources, or choose smaller options with --set";
             let message = format!("{} does not fit. {}. {advice}", new.name, preview.missing.join(". "));
             return Err(Fault(reply(422, &json!({"message": message, "missing": preview.missing}))));
         }

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_marathon::{Claim, Constraint, Operator, Spec};
 use proffer_types::demand::Shape;
 
-use crate::{Accepts, Agent, AgentId, Cluster, Pools, Scalars, Usable, port_ranges, quantities, scalars};
+use crate::{
+    Accepts, Agent, AgentId, Cluster, Pools, Scalars, Usable, allot, port_ranges, quantities, scalars,
+};
 
 /// Something that keeps an instance off an agent.
 #[derive(Clone, Copy, Debug)]
@@ -99,16 +101,27 @@ impl<'a> Fit<'a> {
         Self { accepts: spec.into(), fixed_ports, ..fit }
     }
 
-    /// For one of `size` instances, with another on each of `placed`.
+    /// For one of `size` instances that need the volumes `claims`, with another on each of `placed`.
     #[must_use]
-    pub fn among(mut self, size: u32, cluster: &'a Cluster, placed: &[AgentId]) -> Self {
+    pub fn among(mut self, size: u32, claims: &[Claim], cluster: &'a Cluster, placed: &[AgentId]) -> Self {
+        // The totals of extra disks are not known, and the instances' own volumes may have filled them.
+        let has_disks = |agent: &&Agent| {
+            let has_space = |claim: &Claim| {
+                allot(self.accepts, *claim, &mut agent.total.clone(), &mut agent.storage.disks.clone())
+                    .is_some()
+            };
+            claims.iter().all(has_space) || placed.contains(&agent.id)
+        };
         let spread = |constraint: &'a Constraint| {
             let groups = match constraint.count() {
                 Some(groups) => groups,
                 None if constraint.operator() == Operator::GroupBy => {
                     let usable = cluster.agents().filter(|agent| self.lacks(agent, &agent.total).is_empty());
-                    usable.filter_map(|agent| agent.value(constraint.field())).collect::<BTreeSet<_>>().len()
-                        as u32
+                    usable
+                        .filter(has_disks)
+                        .filter_map(|agent| agent.value(constraint.field()))
+                        .collect::<BTreeSet<_>>()
+                        .len() as u32
                 }
                 None => 1,
             };

@@ -133,7 +133,8 @@ impl<'a> Placer<'a> {
     fn place(&mut self, want: &Want, cluster: &'a Cluster, actual: &mut Actual, now: u64) {
         let spec = &want.service.spec;
         let features = actual.needs(spec.id(), want.service.last_config_change_at).to_vec();
-        let mut fit = Fit::of(spec, &features).among(spec.instances(), cluster, &want.placed);
+        let claims = Vec::from_iter(spec.claims());
+        let mut fit = Fit::of(spec, &features).among(spec.instances(), &claims, cluster, &want.placed);
         let others: BTreeSet<AgentId> = want.others.iter().copied().collect();
         let mut loads: BTreeMap<AgentId, u32> = BTreeMap::new();
         want.placed.iter().for_each(|agent| *loads.entry(*agent).or_default() += 1);

@@ -45,7 +45,8 @@ impl Want {
     pub(crate) fn fit<'a>(&'a self, actual: &'a Actual) -> Fit<'a> {
         let spec = &self.service.spec;
         let features = actual.needs(spec.id(), self.service.last_config_change_at);
-        Fit::of(spec, features).among(spec.instances(), &actual.cluster, &self.placed)
+        let claims = Vec::from_iter(spec.claims());
+        Fit::of(spec, features).among(spec.instances(), &claims, &actual.cluster, &self.placed)
     }
 
     /// The roles whose offers it can use.

@@ -48,10 +48,8 @@ impl Order<'_> {
 
     fn check_flags(&self) -> Result<(), Failure> {
         let is = |verbs: &[&str]| verbs.contains(&self.verb);
-        let mistake = if (self.args.delete_data && !is(&["replace", "remove"]))
-            || (self.args.force && !is(&["remove"]))
-        {
-            "--delete-data is for `replace` and `remove`, and --force for `remove`"
+        let mistake = if (self.args.delete_data || self.args.force) && !is(&["replace", "remove"]) {
+            "--delete-data and --force are for `replace` and `remove`"
         } else if self.args.accept_data_loss && !is(&["promote", "replace", "remove"]) {
             "--accept-data-loss is for `promote`, `replace` and `remove`"
         } else if is(&["promote"]) && self.args.indexes.0.len() > 1 {

@@ -239,6 +239,19 @@ fn new_volumes_need_room_on_the_right_disk() {
 }
 
 #[test]
+fn group_by_counts_only_agents_with_the_disk() {
+    let mut cluster = cluster(3, 8, 1);
+    for index in [0, 2] {
+        cluster.agent(index).storage.disks =
+            [("ssd".into(), unreserved(quantities([0, 0, 200 << 20])))].into();
+    }
+    let volume = json!({"containerPath": "a", "persistent": {"size": 100, "type": "path"}});
+    let more = json!({"container": {"volumes": [volume]}, "constraints": [["hostname", "GROUP_BY"]]});
+    cluster.deploy(db("v1", 4, more));
+    assert_eq!(cluster.spread(), [2, 0, 2]);
+}
+
+#[test]
 fn the_containers_of_a_pod_keep_their_ports() {
     let container = |name: &str| {
         json!({"name": name, "exec": {"command": {"shell": "x"}}, "resources": {"cpus": 0.1},

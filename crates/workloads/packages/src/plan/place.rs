@@ -287,8 +287,10 @@ impl<'a, 'b> Placer<'a, 'b> {
         let all = self.neighbors.iter().flat_map(|(agent, pods)| pods.iter().map(|pod| (*agent, pod)));
         let placed = Vec::from_iter(all.filter(|(_, pod)| is_peer(pod)).map(|(agent, _)| agent));
         let size = installation.of_kind(&id.kind).filter(|(_, pod)| pod.is_member()).count();
+        let space = self.survey.extra_space(id);
+        let claim = space.as_ref().map(|persistent| Claim { path: "", persistent });
         Fit::new(wanted, want.ports.len() as u64, &rules.constraints, features.map_or(&[], Vec::as_slice))
-            .among(size as u32, &self.cluster, &placed)
+            .among(size as u32, claim.as_slice(), &self.cluster, &placed)
     }
 
     /// How many pods of the type an agent has, and how many of the package.

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Package;
+use proffer_cluster::{add, quantities};
 use proffer_types::text::size;
-use proffer_types::{Quantities, TaskSpec};
+use proffer_types::{AgentId, Quantities, Role, TaskSpec};
 use serde_json::Value;
 
 use crate::plan::format::HookKind;
 use crate::plan::installation::{Goal, Place, Pod};
-use crate::plan::place::Placer;
+use crate::plan::place::{Placer, holder};
 use crate::plan::records::{Change, PodNeeds, Preview};
 use crate::plan::render::{Rendered, Renderer};
 use crate::plan::{Actual, Error, Installation, PodId, Release, Survey};
@@ -211,6 +212,34 @@ impl Installation {
             }
         }
         changes
+    }
+}
+
+impl Actual {
+    /// The cluster once the pods that `new` replaces have released their reservations and the volumes that are to be
+    /// destroyed, and the sum of those.
+    pub fn after_replacements(&self, old: &Installation, new: &Installation) -> (Self, Quantities) {
+        let (mut after, mut sum) = (self.clone(), Quantities::default());
+        let mut release = |id: AgentId, disk: Option<&String>, amount: &Quantities| {
+            let Some(mut agent) = after.cluster.agent(id).cloned() else { return };
+            let pools = disk.map_or(&mut agent.free, |it| agent.storage.disks.entry(it.clone()).or_default());
+            add(pools, Role::star(), amount);
+            after.cluster.set_agent(agent);
+            sum = sum.saturating_add(&amount.only_scalars());
+        };
+        for (id, pod) in old.pods.iter().filter(|(_, pod)| pod.is_member()) {
+            let Some(next) = new.pods.get(id).filter(|it| it.incarnation > pod.incarnation) else { continue };
+            let claim = old.claim(id, pod.incarnation);
+            let holder = holder(&claim);
+            for agent in self.cluster.agents() {
+                agent.reserved.get(&holder).into_iter().for_each(|held| release(agent.id, None, held));
+            }
+            let is_destroyed = next.doomed.contains(&pod.incarnation);
+            if let Some(volume) = self.cluster.volumes.get(&claim).filter(|_| is_destroyed) {
+                release(volume.agent, volume.disk.as_ref(), &quantities([0, 0, volume.bytes]));
+            }
+        }
+        (after, sum)
     }
 }
 
