@@ -18,6 +18,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-cluster", "types marathon"),
     ("proffer-deployments", "types marathon cluster"),
     ("proffer-packages", "types marathon cluster"),
+    ("proffer-jobs", "types marathon cluster"),
     ("proffer-images", "support launcher"),
     ("proffer-raft", "wal"),
     ("proffer-wire", "types"),

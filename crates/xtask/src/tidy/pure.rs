@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::workspace;
 
 /// Crates with a `clippy.toml` that bans the same by name.
-const CRATES: [&str; 8] = [
+const CRATES: [&str; 9] = [
     "crates/types",
     "crates/control-plane/registry",
     "crates/control-plane/allocator",
@@ -15,6 +15,7 @@ const CRATES: [&str; 8] = [
     "crates/runtime/lifecycle",
     "crates/workloads/cluster",
     "crates/workloads/deployments",
+    "crates/workloads/jobs",
     "crates/workloads/packages",
 ];
 /// Code that only this check covers.

@@ -1,0 +1,208 @@
+//! The records of `/proffer/v1/jobs`, which the CLI and the dashboard read. Times are RFC 3339 in UTC, to the second.
+
+use std::collections::BTreeMap;
+
+use proffer_marathon::status::Shortfall;
+use serde::{Deserialize, Serialize};
+
+/// A row of the list of jobs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Job {
+    pub id: String,
+    pub role: String,
+    pub description: String,
+    pub kind: Kind,
+    /// The indexes of an array, or the members of a gang; otherwise 1.
+    pub size: u32,
+    pub schedules: Vec<Schedule>,
+    /// The jobs whose success starts it.
+    pub dependencies: Vec<String>,
+    /// Whether neither a schedule nor a dependency starts it, although it has one.
+    pub paused: bool,
+    /// Whether a scheduled time has passed without a success since.
+    pub overdue: bool,
+    pub next_run_at: Option<String>,
+    pub active_runs: u32,
+    /// The newest run, without its attempts.
+    pub last_run: Option<Run>,
+    pub success_count: u64,
+    pub failure_count: u64,
+    pub last_success_at: Option<String>,
+    pub last_failure_at: Option<String>,
+}
+
+/// What a run consists of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    #[default]
+    Single,
+    /// Independent tasks, with indexes from 1.
+    Array,
+    /// Tasks that start and fail together, with ranks from 0.
+    Gang,
+}
+
+/// A job with its details.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobDetail {
+    #[serde(flatten)]
+    pub job: Job,
+    /// The next three scheduled times.
+    pub next_runs: Vec<String>,
+    pub labels: BTreeMap<String, String>,
+    /// Metronome's JSON, with the schedules. `env` is hidden from those who may only look.
+    pub definition: serde_json::Value,
+    /// The id of the framework that its tasks belong to.
+    pub framework: String,
+}
+
+/// The response to a new or changed definition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Saved {
+    #[serde(flatten)]
+    pub job: JobDetail,
+    pub created: bool,
+    /// Ignored keys, doubtful schedules, and tasks that fit on no agent.
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Schedule {
+    pub id: String,
+    pub cron: String,
+    pub timezone: String,
+    pub enabled: bool,
+    /// `ALLOW` or `FORBID`.
+    pub concurrency_policy: String,
+    /// The next three times in the schedule's zone, as in `2027-03-14T03:00:00-04:00`.
+    pub next_runs: Vec<String>,
+}
+
+/// The runs of a job, and the scheduled times without one. Newest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Runs {
+    /// Without their attempts, except for `last_failure`.
+    pub runs: Vec<Run>,
+    pub omitted: Vec<Omitted>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Status {
+    /// No task has been launched.
+    #[default]
+    Initial,
+    /// No task has started.
+    Starting,
+    Active,
+    Success,
+    Failed,
+}
+
+/// One execution of a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Run {
+    pub id: String,
+    pub job: String,
+    pub status: Status,
+    /// Whether its tasks are being killed. It fails when they have ended.
+    pub stopping: bool,
+    /// Why it failed or is stopping. It names the failed indexes.
+    pub message: Option<String>,
+    /// `schedule ID`, `dependencies`, or the account that started it.
+    pub started_by: String,
+    pub scheduled_at: Option<String>,
+    pub created_at: String,
+    /// When its first task started.
+    pub started_at: Option<String>,
+    pub completed_at: Option<String>,
+    /// From its creation to its end, or to now.
+    pub duration_ms: u64,
+    pub kind: Kind,
+    pub size: u32,
+    /// Tasks that are launched and have not ended.
+    pub running: u32,
+    pub succeeded: u32,
+    pub failed: u32,
+    /// The indexes or ranks that failed, as in `4,7-9`.
+    pub failed_indexes: String,
+    /// The newest attempt that failed. Of a gang, the member that failed first.
+    pub last_failure: Option<Attempt>,
+    /// By index, then by number. A large run keeps the newest 300 each of those that run, succeeded and failed.
+    pub attempts: Vec<Attempt>,
+    /// The id of the framework that its tasks belong to.
+    pub framework: String,
+}
+
+/// One task of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Attempt {
+    /// The task's id.
+    pub task: String,
+    /// The index in an array, or the rank in a gang; otherwise 1.
+    pub index: u32,
+    /// From 1.
+    pub attempt: u32,
+    /// The task's state, such as `RUNNING`.
+    pub state: String,
+    /// The agent's id.
+    pub agent: String,
+    pub host: String,
+    /// 0 if the launch was refused.
+    pub launch: u64,
+    pub exit_code: Option<i32>,
+    /// As in a task's status, such as `oom` or `preempted`.
+    pub reason: String,
+    pub message: String,
+    pub started_at: Option<String>,
+    pub completed_at: Option<String>,
+}
+
+/// Consecutive scheduled times that had no run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Omitted {
+    pub schedule: String,
+    /// `MISSED` after an outage, otherwise `SKIPPED`.
+    pub status: String,
+    /// The newest of the times.
+    pub scheduled_at: String,
+    /// At most 1,000 are counted.
+    pub count: u32,
+    pub message: String,
+}
+
+/// What a job is waiting for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Explanation {
+    pub job: String,
+    /// What starts its next run, as sentences.
+    pub message: String,
+    /// One for each active run, the oldest first.
+    pub runs: Vec<Waiting>,
+}
+
+/// What a run is waiting for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Waiting {
+    pub run: String,
+    /// `running`, `starting`, `stopping`, `unreachable`, `earlier_run`, `backoff`, `quota`, `no_room` or `offers`.
+    pub cause: String,
+    pub message: String,
+    /// What each agent lacks, the closest first.
+    pub agents: Vec<Shortfall>,
+    /// How many further agents are not listed.
+    pub more_agents: u32,
+    /// The smallest change that helps.
+    pub would_help: Option<String>,
+}
