@@ -83,5 +83,5 @@ pub use proffer_types::volume::{Labels, Mount, NewVolume, VolumeName};
 pub use proffer_wire::messages::{LogChunk, LogStream};
 pub use proffer_wire::operations::orders;
 pub use proffer_wire::rows;
-pub use scheduler::{ConnectError, EventStream, Handle, Identity, Options, Scheduler};
+pub use scheduler::{Acknowledgement, ConnectError, EventStream, Handle, Identity, Options, Scheduler};
 pub use store::{StateChanges, StateWatcher};

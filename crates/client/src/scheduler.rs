@@ -383,6 +383,22 @@ impl Handle {
     }
 }
 
+/// A task status that is not acknowledged yet. Until it is, the masters keep the task, and repeat the status to the next
+/// instance of the framework. Acknowledging a later status of the same task includes this one.
+#[derive(Debug)]
+#[must_use = "the masters keep the task until the acknowledgement is sent"]
+pub struct Acknowledgement {
+    ack: Ack,
+    commands: mpsc::Sender<Command>,
+}
+
+impl Acknowledgement {
+    /// Queues the acknowledgement. It has no effect if the session has ended.
+    pub async fn send(self) {
+        drop(self.commands.send(Command::Handed(self.ack)).await);
+    }
+}
+
 /// The events of a framework.
 #[derive(Debug)]
 pub struct EventStream {
@@ -429,6 +445,13 @@ impl EventStream {
     /// The framework's tasks as of the last event, without those whose end has been processed.
     pub fn tasks(&self) -> &BTreeMap<TaskId, TaskView> {
         &self.tasks
+    }
+
+    /// Keeps [`next`](Self::next) from acknowledging the task status in the last event, so that you can first store what
+    /// follows from it. `None` if that event has nothing to acknowledge.
+    pub fn defer_acknowledgement(&mut self) -> Option<Acknowledgement> {
+        let ack = self.waiting.as_mut()?.0.take()?;
+        Some(Acknowledgement { ack, commands: self.commands.clone() })
     }
 
     /// Acknowledges the last event. Cancel safe.
