@@ -10,6 +10,8 @@ use proffer_types::demand::{Demand, SHAPES_MAX, Shape};
 pub struct Requests {
     /// What waits for room in each role; `None` if the role needs whole offers.
     pub roles: BTreeMap<Role, Option<Vec<Shape>>>,
+    /// The shapes of a gang that has a role's demand to itself for now. The role is also in `roles`.
+    pub gangs: BTreeMap<Role, Vec<Shape>>,
     /// The roles in which declined offers may have become useful.
     pub revive: BTreeSet<Role>,
 }
@@ -23,15 +25,16 @@ impl Requests {
 
     /// Takes the roles of a later request, and keeps the revives that are still due.
     pub fn update(&mut self, later: Self) {
-        self.roles = later.roles;
+        (self.roles, self.gangs) = (later.roles, later.gangs);
         self.revive.extend(later.revive);
     }
 
     /// The demand to state in a role.
     pub fn demand(&self, role: &Role) -> Option<Demand> {
+        let gang = self.gangs.get(role);
         // The rest is stated once the first shapes have been served.
-        let shapes = self.roles.get(role)?.as_ref()?.iter().take(SHAPES_MAX).cloned().collect();
+        let shapes = gang.or(self.roles.get(role)?.as_ref())?.iter().take(SHAPES_MAX).cloned().collect();
         // A demand beyond the limits would be refused, and whole offers work as well.
-        Some(Demand { shapes, gang: false }).filter(|demand| demand.validate().is_ok())
+        Some(Demand { shapes, gang: gang.is_some() }).filter(|demand| demand.validate().is_ok())
     }
 }

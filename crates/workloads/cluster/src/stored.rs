@@ -25,3 +25,17 @@ pub enum StateName {
     #[serde(rename = "GONE")]
     GoneByOperator,
 }
+
+/// A role as its name.
+pub mod role {
+    use proffer_types::Role;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(role: &Role, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(role.as_str())
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Role, D::Error> {
+        Role::new(&String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
+}

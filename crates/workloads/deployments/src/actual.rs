@@ -43,6 +43,11 @@ pub struct Actual {
 }
 
 impl Actual {
+    /// The agents and volumes.
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
     /// No instances and no agents. Instance ids derive from `seed`, which must be random.
     pub fn new(seed: u128) -> Self {
         Self { entropy: scramble(seed), ..Self::default() }

@@ -30,7 +30,7 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
         |wants: Vec<&Want>| wants.into_iter().map(|want| describe(want, actual)).collect::<Option<Vec<_>>>();
     let mut shapes = |role: &str| Some(all(by_role.remove(role)?)?.concat());
     let roles = plan.roles.iter().map(|role| (role.clone(), shapes(role.as_str()))).collect();
-    Requests { roles, revive: plan.revive.clone() }
+    Requests { roles, revive: plan.revive.clone(), ..Requests::default() }
 }
 
 /// `None` if the want needs whole offers.

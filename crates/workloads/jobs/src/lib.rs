@@ -1,3 +1,40 @@
-//! Jobs.
+//! Jobs: work that ends, with Metronome's JSON. No I/O, clock or randomness.
+//!
+//! A [`Job`] is a definition, a [`Run`] is one execution of it, and an attempt is one task of a run. [`Jobs`] holds what is
+//! stored, and [`Tasks`] what the masters report. [`Jobs::advance`] derives the next facts to store from both. Only from
+//! stored facts do [`kills`], [`wants`] and [`place`] derive what to do, so a failover repeats nothing and loses nothing.
 
+mod advance;
+mod cron;
+mod definition;
+mod demand;
+mod edit;
+mod explain;
+mod indexes;
+pub mod limits;
+pub mod metronome;
+mod parse;
+mod place;
+mod report;
+mod run;
+mod state;
 pub mod status;
+mod stored;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
+pub use advance::Room;
+pub use cron::Timetable;
+pub use definition::{Concurrency, Definition, Job, Layout, Policy, Schedule};
+pub use demand::{Wishes, wishes};
+pub use edit::Refusal;
+pub use explain::fit_warning;
+pub use jiff_1::tz::{TimeZoneDatabase as Zones, db as system_zones};
+pub use parse::{Parsed, parse_job, parse_schedule};
+pub use place::{Launch, Offer, Want, kills, place, wants};
+pub use report::Report;
+pub use run::Run;
+pub use state::{Entry, Jobs, Record, Scheduled};
+pub use stored::writes;
+pub use tasks::{Task, TaskName, Tasks};

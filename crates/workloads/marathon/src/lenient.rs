@@ -67,7 +67,7 @@ impl Warnings {
 }
 
 /// The known word that `word` is probably a misspelling of.
-pub(crate) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     let plain = |text: &str| text.to_lowercase().replace(['_', '-'], "");
     let word = plain(word);
     let (distance, best) = known.iter().map(|key| (strsim::osa_distance(&word, &plain(key)), *key)).min()?;
@@ -84,6 +84,12 @@ pub(crate) fn read<T: DeserializeOwned>(
         let error = error.at(path);
         Invalid::new(InvalidKind::Type, error.path, error.message)
     })
+}
+
+/// Reads a whole document, with a warning for each unknown key.
+pub fn read_lenient<T: DeserializeOwned>(value: &Value) -> Result<(T, Vec<Warning>), Invalid> {
+    let warnings = Warnings::default();
+    Ok((read(value, "", &warnings)?, warnings.into_vec()))
 }
 
 /// The message for a value of the wrong type.

@@ -40,13 +40,14 @@ pub use group::{Document, GroupSettings, GroupUpdate, parse_document, parse_grou
 pub use id::PathId;
 pub use instance_name::{InstanceName, ORDINAL_MAX, instance_number, with_ordinal};
 pub use invalid::{Invalid, InvalidKind, Problem, Warning};
+pub use lenient::{nearest, read_lenient};
 pub use parse::{merge, parse_app, parse_pod, rollback_version};
 pub use pod::*;
 pub use read::{read_json, repeated_keys};
 pub use resident::{Claim, DiskType, Persistent};
 pub use selector::Selector;
 pub use sizing::{Autoscale, PER_AGENT_LABEL, Sizing};
-pub use spec::{DeployPolicy, Port, Resources, Spec};
+pub use spec::{DeployPolicy, Port, Resources, Spec, duration_ms};
 pub use teams::team_of;
 pub use tree::{Group, Service, Tree};
 pub use version::Version;

@@ -119,7 +119,7 @@ impl DeployPolicy {
 }
 
 /// A duration such as `1m30s`, or a number of seconds. At most a year.
-pub(crate) fn duration_ms(text: &str) -> Option<u64> {
+pub fn duration_ms(text: &str) -> Option<u64> {
     let ms = match text.parse::<Decimal>() {
         Ok(seconds) => seconds.to_milli(),
         Err(_) => u64::try_from(text.parse::<jiff::SignedDuration>().ok()?.as_millis()).ok()?,

@@ -4,10 +4,11 @@ use super::STORIES;
 use crate::workspace::Built;
 
 /// Packages whose tests use neither a real clock nor another process, without their prefix `proffer-`.
-const COMPUTING: [&str; 16] = [
+const COMPUTING: [&str; 17] = [
     "allocator",
     "broker",
     "deployments",
+    "jobs",
     "lifecycle",
     "marathon",
     "mesos-wire",

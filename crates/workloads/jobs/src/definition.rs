@@ -1,0 +1,392 @@
+//! Metronome's JSON in canonical form, and what it means. `Deserialize` validates nothing.
+
+use std::sync::OnceLock;
+
+use proffer_cluster::Fit;
+use proffer_marathon::{
+    Artifact, Decimal, Docker, Env, Invalid, Labels, Mode, Network, PathId, Secrets, Spec, Warning,
+    duration_ms, nearest, parse_app,
+};
+use proffer_types::Role;
+use proffer_types::text::quoted;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::limits;
+
+/// A job without its schedules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    pub id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
+    #[serde(default)]
+    pub labels: Labels,
+    #[serde(default)]
+    pub(crate) dependencies: Vec<Dependency>,
+    pub(crate) run: RunSpec,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dependency {
+    pub(crate) id: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct RunSpec {
+    pub(crate) cpus: Decimal,
+    pub(crate) mem: Decimal,
+    disk: Decimal,
+    gpus: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cmd: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    args: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
+    pub(crate) env: Env,
+    secrets: Secrets,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    task_kill_grace_period_seconds: Option<Decimal>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) docker: Option<Docker>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ucr: Option<Ucr>,
+    artifacts: Vec<Artifact>,
+    volumes: Vec<Volume>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    networks: Vec<Network>,
+    placement: Placement,
+    restart: Restart,
+    pub(crate) max_launch_delay: u32,
+}
+
+impl Default for RunSpec {
+    fn default() -> Self {
+        Self {
+            cpus: Decimal::ONE,
+            mem: Decimal::whole(128),
+            disk: Decimal::ZERO,
+            gpus: 0,
+            cmd: None,
+            args: Vec::new(),
+            user: None,
+            env: Env::new(),
+            secrets: Secrets::new(),
+            task_kill_grace_period_seconds: None,
+            docker: None,
+            ucr: None,
+            artifacts: Vec::new(),
+            volumes: Vec::new(),
+            networks: Vec::new(),
+            placement: Placement::default(),
+            restart: Restart::default(),
+            max_launch_delay: 3_600,
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ucr {
+    pub(crate) image: Image,
+    #[serde(default)]
+    privileged: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Image {
+    id: String,
+    #[serde(default)]
+    pub(crate) kind: ImageKind,
+    #[serde(default)]
+    force_pull: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ImageKind {
+    #[default]
+    Docker,
+    Appc,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Volume {
+    container_path: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host_path: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<Mode>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Placement {
+    constraints: Vec<Constraint>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Constraint {
+    attribute: String,
+    operator: Operator,
+    value: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+enum Operator {
+    #[serde(alias = "EQ")]
+    Is,
+    Like,
+    Unlike,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Restart {
+    policy: RestartPolicy,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    active_deadline_seconds: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+enum RestartPolicy {
+    #[default]
+    Never,
+    OnFailure,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Schedule {
+    pub id: String,
+    pub cron: String,
+    pub timezone: String,
+    pub starting_deadline_seconds: u32,
+    pub concurrency_policy: Concurrency,
+    pub enabled: bool,
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self {
+            id: String::new(),
+            cron: String::new(),
+            timezone: "UTC".into(),
+            starting_deadline_seconds: 900,
+            concurrency_policy: Concurrency::Allow,
+            enabled: true,
+        }
+    }
+}
+
+/// Whether a schedule starts a run while another is active.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Concurrency {
+    Allow,
+    Forbid,
+}
+
+/// The tasks of a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Layout {
+    #[default]
+    Single,
+    Array(u32),
+    Gang(u32),
+}
+
+impl Layout {
+    pub fn size(self) -> u32 {
+        match self {
+            Self::Single => 1,
+            Self::Array(size) | Self::Gang(size) => size,
+        }
+    }
+
+    pub(crate) fn is_gang(self) -> bool {
+        matches!(self, Self::Gang(_))
+    }
+}
+
+/// What the labels and the restart settings ask for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    pub layout: Layout,
+    /// The time limit of an attempt.
+    pub timeout_ms: Option<u64>,
+    /// `None` if nothing is retried, not even a preempted task.
+    pub(crate) retries: Option<u32>,
+    pub(crate) deadline_ms: Option<u64>,
+    pub(crate) delay_max_ms: u64,
+    pub(crate) parallelism: u32,
+    pub(crate) replaces: bool,
+    /// Whether the exit of rank 0 ends a gang.
+    pub(crate) leader_decides: bool,
+}
+
+const LABELS: [&str; 7] = [
+    "PROFFER_RETRIES",
+    "PROFFER_TIMEOUT",
+    "PROFFER_REPLACE",
+    "PROFFER_ARRAY",
+    "PROFFER_PARALLELISM",
+    "PROFFER_GANG",
+    "PROFFER_GANG_SUCCESS",
+];
+
+impl Job {
+    /// The ids of the jobs that it depends on.
+    pub fn parents(&self) -> impl Iterator<Item = &str> {
+        self.dependencies.iter().map(|parent| parent.id.as_str())
+    }
+
+    fn label<T>(
+        &self,
+        key: &str,
+        expected: &str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<Option<T>, Invalid> {
+        let read = |text: &String| {
+            let message = || format!("got {}, expected {expected}", quoted(text));
+            parse(&text.trim().to_lowercase())
+                .ok_or_else(|| Invalid::rule(format!("/labels/{key}"), message()))
+        };
+        self.labels.get(key).map(read).transpose()
+    }
+
+    pub(crate) fn policy(&self) -> Result<Policy, Invalid> {
+        let [retries, timeout, replace, array, parallelism, gang, success] = LABELS;
+        let number = |key, least: u32, most: u32| {
+            let parse = |text: &str| text.parse().ok().filter(|number| (least..=most).contains(number));
+            self.label(key, &format!("a number from {least} to {most}"), parse)
+        };
+        let layout = match (number(array, 1, limits::ARRAY)?, number(gang, 1, limits::GANG)?) {
+            (Some(_), Some(_)) => {
+                return Err(Invalid::rule(
+                    format!("/labels/{gang}"),
+                    format!("cannot be combined with {array}"),
+                ));
+            }
+            (Some(size), None) => Layout::Array(size),
+            (None, size) => size.map_or(Layout::Single, Layout::Gang),
+        };
+        for (key, needed) in [(parallelism, array), (success, gang)] {
+            if self.labels.contains_key(key) && !self.labels.contains_key(needed) {
+                return Err(Invalid::rule(format!("/labels/{key}"), format!("needs the label {needed}")));
+            }
+        }
+        let restart = &self.run.restart;
+        let unlimited = (restart.policy == RestartPolicy::OnFailure).then_some(u32::MAX);
+        let is_leader = |text: &str| ["all", "leader"].contains(&text).then_some(text == "leader");
+        Ok(Policy {
+            layout,
+            timeout_ms: self
+                .label(timeout, "a duration such as 1h30m", |it| duration_ms(it).filter(|ms| *ms > 0))?,
+            retries: number(retries, 0, 1_000_000)?.or(unlimited),
+            deadline_ms: restart.active_deadline_seconds.map(|seconds| u64::from(seconds) * 1_000),
+            delay_max_ms: u64::from(self.run.max_launch_delay) * 1_000,
+            parallelism: number(parallelism, 1, limits::ARRAY)?.unwrap_or(u32::MAX).min(limits::OPEN_INDEXES),
+            replaces: self.label(replace, "true or false", |text| text.parse().ok())?.unwrap_or(false),
+            leader_decides: self.label(success, "all or leader", is_leader)?.unwrap_or(false),
+        })
+    }
+
+    pub(crate) fn misspelled_labels(&self) -> impl Iterator<Item = Warning> {
+        let unknown =
+            |key: &&String| key.starts_with("PROFFER_") && key.len() < 64 && !LABELS.contains(&key.as_str());
+        self.labels.keys().filter(unknown).filter_map(|key| {
+            let begins_alike = || LABELS.into_iter().find(|label| label.get(..12) == key.get(..12));
+            let message =
+                format!("has no effect; did you mean `{}`?", nearest(key, &LABELS).or_else(begins_alike)?);
+            Some(Warning::new(format!("/labels/{}", key.escape_default()), message))
+        })
+    }
+
+    /// The app whose instance is an attempt of this job, so that both have the same rules and the same tasks.
+    pub(crate) fn app(&self, role: &Role) -> Result<(Spec, Vec<Warning>), Invalid> {
+        let run = &self.run;
+        let ucr = run.ucr.as_ref().map(|Ucr { image, privileged }| {
+            json!({"image": image.id, "forcePullImage": image.force_pull, "privileged": privileged})
+        });
+        let (kind, docker) = run.docker.as_ref().map_or(("MESOS", ucr), |it| ("DOCKER", Some(json!(it))));
+        let constraints =
+            run.placement.constraints.iter().map(|it| json!([it.attribute, it.operator, it.value]));
+        let is_file = |(key, _): &(&String, &String)| key.starts_with(proffer_marathon::FILE_LABEL);
+        let app = json!({
+            "id": format!("/{}", self.id.replace('.', "/")), "role": role.as_str(),
+            "cpus": run.cpus, "mem": run.mem, "disk": run.disk, "gpus": run.gpus,
+            "cmd": run.cmd, "args": run.args, "user": run.user, "env": run.env, "secrets": run.secrets,
+            "taskKillGracePeriodSeconds": run.task_kill_grace_period_seconds.map(|seconds| seconds.mul_ceil(1)),
+            "container": {"type": kind, "docker": docker, "volumes": run.volumes},
+            "fetch": run.artifacts, "networks": run.networks, "portDefinitions": [],
+            "constraints": Value::from_iter(constraints),
+            "labels": Value::from_iter(self.labels.iter().filter(is_file).map(|(key, text)| (key, text.as_str()))),
+        });
+        let (app, warnings) = parse_app(&app, &PathId::root()).map_err(|invalid| self.relocate(invalid))?;
+        Ok((app.into(), warnings.into_iter().map(|warning| self.relocated(warning)).collect()))
+    }
+
+    /// Turns the paths in the job's app into those in the job.
+    pub fn relocate(&self, invalid: Invalid) -> Invalid {
+        Invalid { problems: invalid.problems.into_iter().map(|it| self.relocated(it)).collect(), ..invalid }
+    }
+
+    fn relocated(&self, problem: Warning) -> Warning {
+        let moves = [
+            ("/id", "/id"),
+            ("/role", "/id"),
+            ("/labels", "/labels"),
+            ("/container/docker", if self.run.ucr.is_some() { "/run/ucr" } else { "/run/docker" }),
+            ("/container/volumes", "/run/volumes"),
+            ("/fetch", "/run/artifacts"),
+            ("/constraints", "/run/placement/constraints"),
+        ];
+        let moved =
+            moves.iter().find_map(|(from, to)| Some(format!("{to}{}", problem.path.strip_prefix(from)?)));
+        match moved {
+            Some(path) => Warning { path, ..problem },
+            None => problem.under("/run"),
+        }
+    }
+}
+
+/// One version of a job, as its runs hold it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Definition {
+    pub job: Job,
+    #[serde(with = "proffer_cluster::stored::role")]
+    pub role: Role,
+    /// What an agent must support to run it.
+    pub features: Vec<String>,
+    #[serde(skip)]
+    meaning: OnceLock<Result<(Spec, Policy), Invalid>>,
+}
+
+impl Definition {
+    pub fn new(job: Job, role: Role) -> Self {
+        Self { job, role, features: Vec::new(), meaning: OnceLock::new() }
+    }
+
+    /// The job as an app, and its policy. An error means that the rules have changed since it was stored.
+    pub fn meaning(&self) -> Result<&(Spec, Policy), &Invalid> {
+        self.meaning.get_or_init(|| Ok((self.job.app(&self.role)?.0, self.job.policy()?))).as_ref()
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        self.meaning().map(|(_, policy)| *policy).unwrap_or_default()
+    }
+
+    /// What one attempt needs of an agent.
+    pub(crate) fn fit(&self) -> Option<Fit<'_>> {
+        Some(Fit::of(&self.meaning().ok()?.0, &self.features))
+    }
+}

@@ -1,0 +1,130 @@
+//! Why a job or a run waits.
+
+use proffer_cluster::{Cluster, Miss, Misses, Usable};
+use proffer_types::TaskState;
+
+use crate::cron::rfc3339;
+use crate::place::{launchable, replaced};
+use crate::status::{Explanation, Waiting};
+use crate::{Definition, Entry, Layout, Report, Run};
+
+/// A warning if the tasks of a run would not fit even if nothing else ran.
+pub fn fit_warning(definition: &Definition, cluster: &Cluster) -> Option<String> {
+    let layout = definition.policy().layout;
+    let together = if layout.is_gang() { layout.size() } else { 1 };
+    definition.fit()?.ever(&definition.job.id, together.into(), cluster).err()
+}
+
+impl Report<'_> {
+    pub fn explain(&self, entry: &Entry) -> Explanation {
+        let runs = entry.active.iter().map(|run| self.waiting(entry, run)).collect();
+        Explanation { job: entry.id().to_owned(), message: self.next_start(entry), runs }
+    }
+
+    fn next_start(&self, entry: &Entry) -> String {
+        let (id, record) = (entry.id(), &entry.record);
+        let job = &record.definition.job;
+        let mut sentences = Vec::new();
+        for scheduled in &record.schedules {
+            let (name, zone) = (&scheduled.schedule.id, &scheduled.schedule.timezone);
+            if scheduled.timetable.is_none() {
+                sentences.push(format!(
+                    "The schedule {name} cannot run: its time zone {zone} is no longer known."
+                ));
+            } else if scheduled.schedule.enabled && scheduled.cursor_ms > self.now {
+                let cursor = rfc3339(scheduled.cursor_ms);
+                sentences.push(format!(
+                    "The clock was set back: the schedule {name} has already run up to {cursor}."
+                ));
+            }
+        }
+        let lacking = Vec::from_iter(job.parents().filter(|it| self.jobs.fresh_success(entry, it).is_none()));
+        sentences.push(match self.next_times(entry).first() {
+            _ if entry.is_paused() => format!("It is paused; resume it with `proffer job resume {id}`."),
+            Some(next) => format!("Its next scheduled time is {next}."),
+            None if !record.schedules.is_empty() => "Its schedules have no further time.".into(),
+            None if !lacking.is_empty() => {
+                format!("It starts after the next success of {}.", lacking.join(", "))
+            }
+            None if !job.dependencies.is_empty() => "It starts again when its active runs have ended.".into(),
+            None => format!("It has no schedule; start it with `proffer job run {id}`."),
+        });
+        if let Some(last) =
+            record.omissions.last().filter(|it| entry.runs().all(|run| run.created_ms < it.at_ms))
+        {
+            sentences.push(format!("{} had no run: {}.", rfc3339(last.at_ms), last.message()));
+        }
+        sentences.join(" ")
+    }
+
+    fn waiting(&self, entry: &Entry, run: &Run) -> Waiting {
+        let tasks = Vec::from_iter(self.tasks.of(&run.job, &run.id).filter(|(_, task)| !task.has_ended()));
+        let with = |state| tasks.iter().find(|(_, task)| task.status.state == state);
+        let says = |cause: &str, message: String| Waiting {
+            run: run.id.to_string(),
+            cause: cause.into(),
+            message,
+            ..Waiting::default()
+        };
+        let wanted = launchable(entry, run, self.tasks, self.now).len();
+        let due = run.retries.values().map(|retry| retry.due_ms).filter(|due| *due > self.now).min();
+        let cause = run.last_failure.as_ref().map(|last| last.cause()).unwrap_or_default();
+        if let Some((name, task)) = with(TaskState::Unreachable) {
+            let help = format!("the agent's return, or `proffer agent gone {}`", task.agent.text(self.cell));
+            let message = format!("{name} is on {}, which is unreachable. It may still run", task.host);
+            Waiting { would_help: Some(help), ..says("unreachable", message) }
+        } else if run.is_ending() {
+            let why = run.failure.as_deref().unwrap_or("a member of the gang has ended");
+            says("stopping", format!("Its tasks are being killed: {why}"))
+        } else if let Some(earlier) = replaced(entry, run) {
+            says("earlier_run", format!("It replaces run {}, whose tasks are being killed", earlier.id))
+        } else if let Some(definition) = run.definition.as_ref().filter(|_| wanted > 0) {
+            let count = if wanted == 1 { "1 task waits".into() } else { format!("{wanted} tasks wait") };
+            match shortfall(definition, run.layout, self.cluster) {
+                Some(lack) => {
+                    Waiting { message: format!("{count}. {}", lack.message), run: run.id.to_string(), ..lack }
+                }
+                None => says("offers", format!("{count} for an offer")),
+            }
+        } else if let Some(due) = due.filter(|_| tasks.is_empty()) {
+            says(
+                "backoff",
+                format!("The next attempt is at {}. The last one ended with: {cause}", rfc3339(due)),
+            )
+        } else if let Some((name, task)) = with(TaskState::Staging).or_else(|| with(TaskState::Starting)) {
+            says(
+                "starting",
+                format!("{name} is starting on {}. {}", task.host, task.status.message).trim_end().into(),
+            )
+        } else {
+            says("running", format!("{} of its {} tasks are running", tasks.len(), run.layout.size()))
+        }
+    }
+}
+
+/// What the agents lack; `None` if they have room.
+fn shortfall(definition: &Definition, layout: Layout, cluster: &Cluster) -> Option<Waiting> {
+    let fit = definition.fit()?;
+    let all = cluster.agents().map(|agent| Miss { agent, shorts: fit.lacks(agent, &agent.free) });
+    let (fitting, misses): (Vec<_>, Vec<_>) = all.partition(|miss| miss.shorts.is_empty());
+    let room_on = |miss: &Miss| {
+        let free = Usable(fit.accepts, &miss.agent.free).scalars();
+        free.iter().zip(fit.wanted).filter_map(|(free, wanted)| free.checked_div(wanted)).min().unwrap_or(0)
+    };
+    let (room, size) = (fitting.iter().map(room_on).sum::<u64>(), u64::from(layout.size()));
+    let lack = Waiting { cause: "no_room".into(), ..Waiting::default() };
+    if room > 0 {
+        let message = format!("The agents have room for {room} of the gang's {size} members");
+        let would_help = Some(format!("room for {} more", size.saturating_sub(room)));
+        return (layout.is_gang() && room < size).then_some(Waiting { message, would_help, ..lack });
+    }
+    let misses = Misses::new(fit, misses);
+    let ((agents, more_agents), would_help) = (misses.listed(), Some(misses.would_help()));
+    Some(Waiting {
+        message: format!("No agent has room. {}", misses.closest()),
+        agents,
+        more_agents,
+        would_help,
+        ..lack
+    })
+}

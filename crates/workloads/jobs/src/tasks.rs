@@ -1,0 +1,111 @@
+//! The tasks of jobs, as the masters report them. None of this is stored.
+
+use std::fmt;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use proffer_types::{AgentId, Reason, Source, Status, TaskState};
+
+use crate::Jobs;
+
+/// A task id: `job:ID:RUN:INDEX:ATTEMPT`. No id of a service or package has a colon.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TaskName {
+    pub job: Arc<str>,
+    pub run: Arc<str>,
+    /// The index in an array or the rank in a gang; otherwise 1.
+    pub index: u32,
+    pub attempt: u32,
+}
+
+impl TaskName {
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.strip_prefix("job:")?.split(':');
+        let (job, run) = (parts.next()?.into(), parts.next()?.into());
+        Some(Self { job, run, index: parts.next()?.parse().ok()?, attempt: parts.next()?.parse().ok()? })
+    }
+}
+
+impl fmt::Display for TaskName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "job:{}:{}:{}:{}", self.job, self.run, self.index, self.attempt)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Task {
+    pub agent: AgentId,
+    pub host: String,
+    /// 0 until the masters have reported it.
+    pub launch: u64,
+    pub status: Status,
+    pub started_ms: Option<u64>,
+    /// Whether the masters have accepted a kill in this term.
+    pub is_killed: bool,
+}
+
+impl Task {
+    /// A task whose Accept is being sent.
+    pub fn staged(agent: AgentId, host: String) -> Self {
+        let status = Status::new(TaskState::Staging, Reason::None, Source::Master);
+        Self { agent, host, launch: 0, status, started_ms: None, is_killed: false }
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.status.state.is_terminal()
+    }
+}
+
+/// The tasks that have not ended, and those whose result is not stored yet. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Tasks(pub OrdMap<TaskName, Arc<Task>>);
+
+impl Tasks {
+    /// By index.
+    pub(crate) fn of<'a>(
+        &'a self,
+        job: &Arc<str>,
+        run: &Arc<str>,
+    ) -> impl Iterator<Item = (&'a TaskName, &'a Task)> + use<'a> {
+        let name = |index| TaskName { job: Arc::clone(job), run: Arc::clone(run), index, attempt: 0 };
+        self.0.range(name(0)..name(u32::MAX)).map(|(name, task)| (name, &**task))
+    }
+
+    /// Takes a status, unless the task is known to have ended.
+    pub fn update(&mut self, name: TaskName, mut task: Task) {
+        if let Some(known) = self.0.get(&name) {
+            if known.has_ended() {
+                return;
+            }
+            (task.started_ms, task.is_killed) = (known.started_ms, known.is_killed);
+        }
+        if task.status.state == TaskState::Running {
+            task.started_ms.get_or_insert(task.status.wall_ms);
+        }
+        self.0.insert(name, Arc::new(task));
+    }
+
+    /// Ends a task that the masters refused or no longer have.
+    pub fn end(&mut self, name: &TaskName, state: TaskState, message: String, now: u64) {
+        if let Some(task) = self.0.get_mut(name).filter(|task| !task.has_ended()) {
+            let status = Status::new(state, Reason::None, Source::Master);
+            Arc::make_mut(task).status = Status { message, wall_ms: now, ..status };
+        }
+    }
+
+    pub fn killed(&mut self, name: &TaskName) {
+        if let Some(task) = self.0.get_mut(name) {
+            Arc::make_mut(task).is_killed = true;
+        }
+    }
+
+    /// Drops the ended tasks whose result `stored` has, or does not need. Their statuses may then be acknowledged.
+    pub fn settle(&mut self, stored: &Jobs) {
+        let is_settled = |(name, task): &(&TaskName, &Arc<Task>)| {
+            task.has_ended() && !stored.run_of(name).is_some_and(|run| run.awaits(name))
+        };
+        for name in Vec::from_iter(self.0.iter().filter(is_settled).map(|(name, _)| name.clone())) {
+            self.0.remove(&name);
+        }
+    }
+}
