@@ -35,6 +35,7 @@ async fn a_per_agent_service_follows_joins_and_drains() {
     services.cluster.agents[1].start();
     let shown = settled(&services, "/logs", 2, "2 matching agents").await;
     assert_eq!(BTreeSet::from([0, 1].map(|at| shown["tasks"][at]["agent"].as_str())).len(), 2, "{shown}");
+    assert_eq!(services.api.call("PUT", "/v2/apps/logs", json!({"instances": 5})).await.status, 422);
 
     good(services.cluster.run(LIMIT, &["agent", "drain", first.as_str().unwrap(), "--wait"]).await);
     assert_ne!(settled(&services, "/logs", 1, "1 matching agent").await["tasks"][0]["agent"], first);

@@ -110,11 +110,18 @@ impl Update {
         if let Some(object) = body.as_object_mut() {
             object.insert("id".into(), json!(id));
         }
-        let parsed = match old.and_then(|old| old.spec.as_app()).filter(|_| self.merges) {
+        let base = old.and_then(|old| old.spec.as_app()).filter(|_| self.merges);
+        let only_scales = base.is_some()
+            && body.as_object().is_some_and(|it| it.len() == 2 && it.contains_key("instances"));
+        let parsed = match base {
             Some(old) => merge(old, &body),
             None => parse_app(&body, &id.parent()),
         };
         let (app, warnings) = parsed.map_err(|invalid| invalid.under(at))?;
+        if only_scales {
+            // This refuses it if the cluster sets the number.
+            draft.edit.scale(id, app.instances);
+        }
         draft.warn(warnings.into_iter().map(|warning| warning.under(at)));
         draft.put(app.into())
     }

@@ -25,6 +25,8 @@ pub(crate) fn min_healthy_ms(spec: &Spec) -> u64 {
     let unchecked = policy.min_healthy_ms == 0 && !spec.has_health_checks() && !spec.has_readiness_checks();
     match deadline_ms(policy) {
         Some(deadline) if unchecked => UNCHECKED_MIN_HEALTHY_MS.min(deadline / 2),
+        // Its old instances stop first, so a broken upgrade would otherwise reach every agent.
+        None if unchecked && spec.sizing() == Sizing::PerAgent => UNCHECKED_MIN_HEALTHY_MS,
         _ => policy.min_healthy_ms,
     }
 }

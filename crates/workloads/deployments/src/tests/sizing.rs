@@ -129,3 +129,16 @@ fn random_histories_keep_one_per_agent_and_the_bounds() {
         );
     }
 }
+
+#[test]
+fn a_per_agent_upgrade_without_checks_waits_for_each_instance() {
+    let unchecked =
+        |cmd| app("/logs", cmd, 1, json!({"healthChecks": [], "labels": {"PROFFER_PER_AGENT": "true"}}));
+    let mut cluster = Cluster::new(3, 4);
+    cluster.deploy(unchecked("v1"));
+    cluster.wait(6_000);
+    cluster.deploy(unchecked("v2"));
+    assert_eq!(cluster.census(), "v1=2 v2=1");
+    cluster.wait(20_000);
+    assert_eq!(cluster.census(), "v2=3");
+}
