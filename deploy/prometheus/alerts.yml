@@ -140,6 +140,17 @@ groups:
             Their instances do not fit on any agent, or keep failing. `proffer service list` shows which, and
             `proffer service explain ID` shows why.
 
+      - alert: ProfferJobOverdue
+        expr: max by (id) (proffer_jobs_overdue) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The job {{ $labels.id }} has not succeeded in time
+          description: >-
+            A scheduled time has passed without a success. `proffer job runs {{ $labels.id }}` shows failed runs and missed
+            times, and `proffer job explain {{ $labels.id }}` why a run waits.
+
       - alert: ProfferDeploymentStuck
         expr: max(proffer_services_deployment_age_seconds) > 1800
         for: 1m

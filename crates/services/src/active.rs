@@ -74,6 +74,11 @@ pub(crate) enum Outcome {
     },
     NotKilled(InstanceId),
     Packages(Requests),
+    Jobs {
+        wishes: proffer_jobs::Wishes,
+        has_launched: bool,
+    },
+    JobsFailed(anyhow::Error),
     /// The launch of the edge proxy on an agent was refused.
     RouterRefused {
         agent: AgentId,
@@ -94,6 +99,9 @@ struct Active {
     agents: Agents,
     offers: Offers,
     packages: Link,
+    jobs: crate::jobs::Link,
+    /// Whether jobs have launched tasks since the last turn.
+    jobs_launched: bool,
     edge: Edge,
     edge_calls: mpsc::UnboundedSender<edge::calls::Call>,
     /// What the store has.
@@ -141,7 +149,7 @@ pub(crate) async fn run(
     loop {
         let (mut changed, before_ms) = (true, now_ms());
         tokio::select! {
-            event = stream.next() => active.on_event(event?, &stream),
+            event = stream.next() => active.on_event(event?, &mut stream),
             Some(outcome) = outcomes.recv() => changed = active.on_outcome(outcome)?,
             Some(change) = active.changes.recv(), if active.next_change.is_none() => {
                 active.next_change = Some(change);
@@ -164,7 +172,7 @@ pub(crate) async fn run(
         for _ in 0..BATCH_MAX {
             // Tokio's budget would end the batch after 128 events.
             let Some(event) = unconstrained(stream.next()).now_or_never() else { break };
-            active.on_event(event?, &stream);
+            active.on_event(event?, &mut stream);
             changed = true;
         }
         while let Ok(outcome) = outcomes.try_recv() {
@@ -206,6 +214,9 @@ impl Active {
         let (mut tasks, mut agents) = (Tasks::new(u128::from_be_bytes(seed), cell), Agents::default());
         agents.replace(&mut tasks.actual, listing?.0);
         tasks.restore(&desired, &views, &task_rows?, now);
+        let (seen, budget) = ((&views[..], tasks.actual.cluster()), store.budget());
+        let (jobs, scheduler) =
+            crate::jobs::Link::start(handle.clone(), admin.clone(), seen, budget, outcomes.clone()).await?;
         edge.exposure().into_iter().for_each(|warning| warn!("{warning}"));
         let edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
 
@@ -221,10 +232,10 @@ impl Active {
             cell,
             checks: tasks.checks.clone(),
         }));
-        metrics.follow(view.clone());
+        metrics.follow(view.clone(), jobs.client.snapshots.clone());
         metrics.state_bytes.set(&[], store.bytes() as f64);
         let (changes_in, changes) = mpsc::channel(CHANGES_WAITING);
-        let (jobs_in, jobs) = mpsc::unbounded_channel();
+        let (orders_in, orders) = mpsc::unbounded_channel();
         let events = broadcast::Sender::new(EVENTS_KEPT);
         let services = Services {
             view,
@@ -234,20 +245,24 @@ impl Active {
             metrics: Arc::clone(&metrics),
             handle: handle.clone(),
             packages: packages.packages.clone(),
+            jobs: jobs.client.clone(),
         };
         let autoscaler = Box::pin(crate::autoscale::run(admin.clone(), services.clone(), outcomes.clone()));
         let mut workers = JoinSet::new();
         let (edge_calls, calls) = mpsc::unbounded_channel();
         workers.spawn(edge::calls::perform(handle.clone(), claims, calls, outcomes.clone()));
-        workers.spawn(offers::call(handle.clone(), info, jobs, outcomes.clone()));
+        workers.spawn(offers::call(handle.clone(), info, orders, outcomes.clone()));
+        workers.spawn(scheduler);
         workers.spawn(crate::api::serve(services, handle.serve_api()));
         let active = Self {
             handle,
             packages,
+            jobs,
+            jobs_launched: false,
             metrics,
             tasks,
             agents,
-            offers: Offers::new(jobs_in),
+            offers: Offers::new(orders_in),
             edge,
             edge_calls,
             stored: desired.clone(),
@@ -274,7 +289,7 @@ impl Active {
         ))
     }
 
-    fn on_event(&mut self, event: ClusterEvent, stream: &EventStream) {
+    fn on_event(&mut self, event: ClusterEvent, stream: &mut EventStream) {
         match event {
             ClusterEvent::Update(view) => {
                 // After a snapshot, the statuses that were not acknowledged are repeated from the oldest on.
@@ -283,12 +298,14 @@ impl Active {
                     self.tasks.on_update(&self.desired, &view, now_ms());
                     self.edge.on_task(&view, now_ms());
                     self.packages.on_task(&view);
+                    self.jobs.on_update(&view, stream);
                 }
             }
             ClusterEvent::Synced { changed, gone } => {
                 self.tasks.on_synced(&self.desired, &changed, &gone, now_ms());
                 self.edge.on_synced(&changed, &gone, now_ms());
                 self.packages.on_synced(&changed, &gone);
+                self.jobs.on_synced(&changed, &gone);
                 self.agents.refresh.notify_one();
                 // The new leader may have been restored from a backup, which the next write detects.
                 (self.synced, self.must_commit) = (true, true);
@@ -309,6 +326,7 @@ impl Active {
             }
             ClusterEvent::Disconnected => {
                 self.offers.held.clear();
+                self.jobs.on_disconnected();
                 self.synced = false;
             }
             ClusterEvent::ExecutorEnded { .. } => self.edge.on_executor_ended(),
@@ -333,6 +351,11 @@ impl Active {
                 self.tasks.refuse(&self.desired, &tasks, agent, &message, now_ms());
             }
             Outcome::Packages(requests) => self.packages.requests.update(requests),
+            Outcome::Jobs { mut wishes, has_launched } => {
+                wishes.requests.revive.append(&mut self.jobs.wishes.requests.revive);
+                (self.jobs.wishes, self.jobs_launched) = (wishes, self.jobs_launched || has_launched);
+            }
+            Outcome::JobsFailed(error) => return Err(error),
             Outcome::NotKilled(instance) => self.tasks.actual.retry_kill(&instance),
             Outcome::RouterRefused { agent, task, cause } => {
                 self.edge.on_ended(agent, &task, &cause, now_ms())
@@ -368,8 +391,14 @@ impl Active {
         plan.kill.iter().for_each(|task| self.offers.send(Job::Kill(task.clone())));
         let mut requests = proffer_deployments::requests(&plan, &self.tasks.actual);
         self.packages.after_plan(&mut requests, &mut self.offers.held);
-        let placed = self.offers.respond(&plan, &self.desired, &mut self.tasks, now);
+        self.jobs.after_plan(self.tasks.actual.cluster(), &mut requests, &mut self.offers.held);
+        let is_shared = |role: &_| self.jobs.waits_in(role);
+        let placed = self.offers.respond(&plan, &self.desired, &mut self.tasks, is_shared, now);
+        self.jobs.offer(std::mem::take(&mut self.offers.held));
         self.offers.request(requests);
+        if std::mem::take(&mut self.jobs_launched) {
+            self.offers.send(Job::Launched);
+        }
         self.metrics.planning.observe(&[], began.elapsed());
         self.metrics.launches.add(&[], placed as f64);
         self.publish();

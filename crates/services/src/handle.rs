@@ -89,6 +89,7 @@ pub struct Services {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) handle: Handle,
     pub(crate) packages: Packages,
+    pub(crate) jobs: crate::jobs::Client,
 }
 
 impl Services {

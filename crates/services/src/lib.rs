@@ -10,6 +10,7 @@ pub mod daemon;
 mod edge;
 mod event;
 mod handle;
+mod jobs;
 mod metrics;
 mod observe;
 mod offers;

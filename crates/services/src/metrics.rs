@@ -8,6 +8,9 @@ use proffer_support::telemetry::metrics::{Catalogue, Counters, Durations, Gauges
 use tokio::sync::watch;
 
 use crate::handle::View;
+use crate::jobs::Snapshot;
+
+type Term = (watch::Receiver<Arc<View>>, watch::Receiver<Arc<Snapshot>>);
 
 #[derive(Debug)]
 pub(crate) struct Metrics {
@@ -19,7 +22,7 @@ pub(crate) struct Metrics {
     pub(crate) state_bytes: Gauges,
     catalogue: Catalogue,
     /// The views of the latest term. The term is over when the channel is closed.
-    term: Mutex<Option<watch::Receiver<Arc<View>>>>,
+    term: Mutex<Option<Term>>,
 }
 
 impl Default for Metrics {
@@ -63,17 +66,21 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn follow(&self, views: watch::Receiver<Arc<View>>) {
-        *self.term.lock().unwrap_or_else(PoisonError::into_inner) = Some(views);
+    pub(crate) fn follow(&self, views: watch::Receiver<Arc<View>>, jobs: watch::Receiver<Arc<Snapshot>>) {
+        *self.term.lock().unwrap_or_else(PoisonError::into_inner) = Some((views, jobs));
     }
 
     pub(crate) fn text(&self) -> String {
-        let view = {
+        let (view, jobs) = {
             let mut term = self.term.lock().unwrap_or_else(PoisonError::into_inner);
-            term.take_if(|views| views.has_changed().is_err());
-            term.as_ref().map(|views| Arc::clone(&views.borrow()))
+            term.take_if(|(views, _)| views.has_changed().is_err());
+            term.as_ref()
+                .map(|(views, jobs)| (Arc::clone(&views.borrow()), Arc::clone(&jobs.borrow())))
+                .unzip()
         };
-        self.catalogue.text() + &gauges(view.as_deref(), crate::now_ms()).text()
+        self.catalogue.text()
+            + &gauges(view.as_deref(), crate::now_ms()).text()
+            + &of_jobs(jobs.as_deref()).text()
     }
 }
 
@@ -118,6 +125,33 @@ fn gauges(view: Option<&View>, now: u64) -> Catalogue {
     list
 }
 
+fn of_jobs(snapshot: Option<&Snapshot>) -> Catalogue {
+    let mut list = Catalogue::default();
+    // Prometheus sets the label `job` itself.
+    let active = list.gauges("proffer_jobs_active_runs", &["id"], "Runs of a job that have not ended");
+    let ended =
+        list.counters("proffer_jobs_runs", &["id", "result"], "Runs of a job that succeeded or failed");
+    let last = list.gauges(
+        "proffer_jobs_last_success_timestamp_seconds",
+        &["id"],
+        "When a run of a job last succeeded; 0 if none has",
+    );
+    let overdue = list.gauges(
+        "proffer_jobs_overdue",
+        &["id"],
+        "1 if a scheduled time of a job has passed without a success",
+    );
+    for entry in snapshot.iter().flat_map(|snapshot| snapshot.jobs.all()) {
+        let (id, record) = (entry.id(), &entry.record);
+        active.set(&[id], entry.active.len() as f64);
+        ended.add(&[id, "succeeded"], record.successes.count as f64);
+        ended.add(&[id, "failed"], record.failures.count as f64);
+        last.set(&[id], (record.successes.last_ms.unwrap_or(0) / 1_000) as f64);
+        overdue.set(&[id], u8::from(entry.is_overdue()).into());
+    }
+    list
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -126,7 +160,7 @@ mod tests {
     fn the_manual_lists_every_metric() {
         let page = include_str!("../../../docs/metrics.md");
         let (counted, computed) = (Metrics::default().catalogue, gauges(None, 0));
-        for row in counted.rows().iter().chain(computed.rows()) {
+        for row in counted.rows().iter().chain(computed.rows()).chain(of_jobs(None).rows()) {
             assert!(page.lines().any(|line| line == row), "docs/metrics.md lacks: {row}");
         }
     }

@@ -24,7 +24,7 @@ use crate::tasks::Tasks;
 /// How long unused resources are withheld. A new want clears it.
 const FILTER: Duration = Duration::from_secs(5);
 /// The specs of one Accept stay far below the limit of a call.
-const ACCEPT_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const ACCEPT_BYTES_MAX: u64 = 4 << 20;
 /// For the launches of one Accept, and again for its chores. Together they stay below the limit of a call.
 const CONVERSIONS_MAX: usize = 400;
 /// The pause before a refused kill or change of roles is tried again.
@@ -46,6 +46,8 @@ pub(crate) enum Job {
     Kill(planner::TaskId),
     /// Request these offers, and no others.
     Request(Requests),
+    /// Tasks were launched without this worker.
+    Launched,
 }
 
 #[derive(Debug)]
@@ -71,13 +73,21 @@ impl Offers {
     /// Requests offers. Call it after [`respond`](Self::respond), whose filters it may have to clear.
     pub(crate) fn request(&mut self, requests: Requests) {
         if requests != self.requested {
-            self.requested.roles.clone_from(&requests.roles);
+            self.requested = Requests { revive: BTreeSet::new(), ..requests.clone() };
             self.send(Job::Request(requests));
         }
     }
 
-    /// Uses or declines every offer that is held. Returns the number of instances that were placed.
-    pub(crate) fn respond(&mut self, plan: &Plan, desired: &Desired, tasks: &mut Tasks, now: u64) -> usize {
+    /// Uses or declines the offers that are held. Unused ones stay held if their role `is_shared` with a job that waits.
+    /// Returns the number of instances that were placed.
+    pub(crate) fn respond(
+        &mut self,
+        plan: &Plan,
+        desired: &Desired,
+        tasks: &mut Tasks,
+        is_shared: impl Fn(&Role) -> bool,
+        now: u64,
+    ) -> usize {
         self.describe(plan, tasks);
         let held = std::mem::take(&mut self.held);
         let offers: Vec<planner::Offer> = held
@@ -99,9 +109,11 @@ impl Offers {
         let mut by_offer = vec![Vec::new(); held.len()];
         launches.iter().for_each(|launch| by_offer[launch.offer].push(launch));
         let mut unused = Vec::new();
-        for (offer, launches) in held.iter().zip(by_offer) {
-            match accept(offer, &launches, plan, desired, tasks, now) {
+        for (offer, launches) in held.into_iter().zip(by_offer) {
+            let filter = if is_shared(&offer.role) { Duration::ZERO } else { FILTER };
+            match accept(&offer, filter, &launches, plan, desired, tasks, now) {
                 Some(job) => self.send(job),
+                None if is_shared(&offer.role) => self.held.push(offer),
                 None => unused.push(offer.id),
             }
         }
@@ -126,13 +138,14 @@ impl Offers {
 /// The Accept of one offer; `None` if it has no use.
 fn accept(
     offer: &Offer,
+    mut filter: Duration,
     launches: &[&planner::Launch],
     plan: &Plan,
     desired: &Desired,
     tasks: &mut Tasks,
     now: u64,
 ) -> Option<Job> {
-    let (mut steps, mut instances, mut bytes, mut filter) = (Vec::new(), Vec::new(), 0, FILTER);
+    let (mut steps, mut instances, mut bytes) = (Vec::new(), Vec::new(), 0);
     let mut stock = Stock { role: offer.role.clone(), free: offer.resources.clone() };
     for launch in launches {
         if bytes > ACCEPT_BYTES_MAX || steps.len() - instances.len() > CONVERSIONS_MAX {
@@ -243,6 +256,7 @@ pub(crate) async fn call(
             match job {
                 Job::Kill(task) => doomed.push(task),
                 Job::Request(requests) => roles.requests.update(requests),
+                Job::Launched => roles.has_launched = true,
                 job @ (Job::Accept { .. } | Job::Decline(_)) => {
                     roles.has_launched |= matches!(job, Job::Accept { .. });
                     answers.push(answer(&handle, job, &outcomes));
@@ -280,7 +294,7 @@ async fn answer(handle: &Handle, job: Job, outcomes: &mpsc::UnboundedSender<Outc
         }
         // An offer that cannot be declined is no longer held.
         Job::Decline(offers) => drop(handle.decline(offers, Some(FILTER)).await),
-        Job::Kill(_) | Job::Request(_) => {}
+        Job::Kill(_) | Job::Request(_) | Job::Launched => {}
     }
 }
 
@@ -420,7 +434,7 @@ mod tests {
         let (sender, mut jobs) = mpsc::unbounded_channel();
         let mut offers = Offers::new(sender);
         offers.held.push(offer.clone());
-        offers.respond(&planner::plan(&desired, &tasks.actual, 2), &desired, &mut tasks, 2);
+        offers.respond(&planner::plan(&desired, &tasks.actual, 2), &desired, &mut tasks, |_| false, 2);
 
         let Ok(Job::Accept { plan, .. }) = jobs.try_recv() else { panic!("the offer is accepted") };
         let [Step::Run(operation)] = &plan.steps[..] else { panic!("one launch: {plan:?}") };

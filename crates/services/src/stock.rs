@@ -14,7 +14,7 @@ pub(crate) struct Stock {
 
 impl Stock {
     /// Removes what the planner has chosen for a task.
-    fn take(&mut self, chosen: &Pools) -> Result<Resources, String> {
+    pub(crate) fn take(&mut self, chosen: &Pools) -> Result<Resources, String> {
         let mut taken = Resources::new();
         for (role, amounts) in chosen {
             let part =

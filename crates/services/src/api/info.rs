@@ -8,7 +8,7 @@ use super::call::Call;
 use super::fault::{Fault, Reply, ok, reply};
 
 /// The Marathon release whose API is served. Clients choose field names by this number.
-const MARATHON_VERSION: &str = "1.11.0";
+pub(super) const MARATHON_VERSION: &str = "1.11.0";
 
 pub(super) fn info(call: &Call) -> Response {
     let options = call.view.desired.options();

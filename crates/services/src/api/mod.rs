@@ -1,4 +1,4 @@
-//! Marathon's REST API at `/v2`, and proffer's additions at `/proffer/v1`. Requests arrive through the masters, which
+//! Marathon's REST API at `/v2`, Metronome's at `/v1`, and proffer's additions at `/proffer/v1`. Requests arrive through the masters, which
 //! authenticate the caller; [`access`] decides what the caller may do.
 
 mod access;
@@ -12,6 +12,8 @@ mod fault;
 mod groups;
 mod info;
 mod installations;
+mod jobs;
+mod metronome;
 mod names;
 mod packages;
 mod pods;
@@ -62,6 +64,8 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "packages", rest @ ..] => packages::route(call, rest).await,
         ["proffer", "v1", "deployments", rest @ ..] => deployments::route_progress(call, rest).await,
         ["proffer", "v1", "dry-run", rest @ ..] => Box::pin(dry_run::route(call, rest)).await,
+        ["proffer", "v1", "jobs", rest @ ..] => Box::pin(jobs::route(call, rest)).await,
+        ["metronome", rest @ ..] | rest @ ["v0" | "v1", ..] => Box::pin(metronome::route(call, rest)).await,
         ["v2", "events"] => Err(Fault::method("GET")),
         ["v2", "info"] => call.only("GET").map(|()| info::info(call)),
         ["v2", "leader"] => info::leader(call),

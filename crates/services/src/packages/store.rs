@@ -87,7 +87,7 @@ impl Store {
         let mut used = before.clone();
         used.replace(team_of(role), Usage::of(&key, old), Usage::of(&key, stored.len()));
         if is_limited {
-            used.check(&before, &self.budget.services.get(), team_of(role))?;
+            used.check(&before, &self.budget.besides_packages(), team_of(role))?;
         }
         record::write_packed(&mut writes, &key, old, &stored);
         let writes = writes.into_iter().map(|(key, value)| StateWrite { key, value, expect: Expect::Any });

@@ -1,4 +1,4 @@
-//! How teams share the state store. Services and packages write to it independently, and both report here.
+//! How teams share the state store. Services, packages and jobs write to it independently, and all report here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,6 +29,11 @@ impl Accounts {
         };
     }
 
+    fn plus(mut self, other: &Self) -> Self {
+        other.teams.iter().for_each(|(team, usage)| self.replace(team, Usage::default(), *usage));
+        self
+    }
+
     fn of(&self, team: &str) -> Usage {
         self.teams.get(team).copied().unwrap_or_default()
     }
@@ -39,7 +44,7 @@ impl Accounts {
     }
 
     /// Whether `team` holds more than half of what the other teams leave.
-    pub(super) fn is_large(&self, other: &Self, team: &str) -> bool {
+    pub(crate) fn is_large(&self, other: &Self, team: &str) -> bool {
         let (own, free) = self.standing(other, team);
         own.exceeds(free)
     }
@@ -55,7 +60,7 @@ impl Accounts {
     }
 }
 
-/// The accounts of one writer, where the other can read them.
+/// The accounts of one writer, where the others can read them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Published(Arc<Mutex<Accounts>>);
 
@@ -69,11 +74,26 @@ impl Published {
     }
 }
 
-/// Both writers' accounts.
+/// The accounts of all writers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
     pub(crate) services: Published,
     pub(crate) packages: Published,
+    pub(crate) jobs: Published,
+}
+
+impl Budget {
+    pub(super) fn besides_services(&self) -> Accounts {
+        self.packages.get().plus(&self.jobs.get())
+    }
+
+    pub(crate) fn besides_packages(&self) -> Accounts {
+        self.services.get().plus(&self.jobs.get())
+    }
+
+    pub(crate) fn besides_jobs(&self) -> Accounts {
+        self.services.get().plus(&self.packages.get())
+    }
 }
 
 /// The team of a key of the services: the top-level group in it, which on a secured cluster is the role.

@@ -46,7 +46,7 @@ pub(crate) enum Error {
     /// Nothing has changed, and the same write without the user's change would succeed.
     #[error(
         "{team} would have {} MiB of definitions, which is more than its share of the state store; remove some of its \
-         services or packages",
+         services, packages or jobs",
         bytes >> 20
     )]
     OverShare { team: String, bytes: usize },
@@ -117,7 +117,7 @@ struct Delta {
     sizes: Vec<(String, usize)>,
     histories: Vec<(PathId, History)>,
     used: Accounts,
-    /// What the packages have.
+    /// What the packages and jobs have.
     others: Accounts,
     /// The teams whose services or groups it adds or changes.
     authors: BTreeSet<String>,
@@ -187,14 +187,14 @@ impl Store {
         self.used.total.bytes
     }
 
-    /// Where the packages report what they store.
+    /// Where the packages and jobs report what they store.
     pub(crate) fn budget(&self) -> Budget {
         self.budget.clone()
     }
 
     /// Whether some team may be near its share.
     pub(crate) fn is_crowded(&self) -> bool {
-        let used = self.used.total.plus(self.budget.packages.get().total);
+        let used = self.used.total.plus(self.budget.besides_services().total);
         used.plus(used).exceeds(CAPACITY)
     }
 
@@ -232,7 +232,7 @@ impl Store {
 
     fn delta(&self, old: &Desired, new: &Desired) -> Delta {
         let mut delta =
-            Delta { used: self.used.clone(), others: self.budget.packages.get(), ..Delta::default() };
+            Delta { used: self.used.clone(), others: self.budget.besides_services(), ..Delta::default() };
         let mut records = new.writes_since(old);
         // A removal changes the versions of groups, and must always be possible.
         let is_authored = |name: &str| {

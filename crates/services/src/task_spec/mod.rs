@@ -99,6 +99,18 @@ pub(crate) fn build(
     instance(&service.spec, service.last_config_change_at, number, ports, contained)
 }
 
+/// The spec of a job's tasks. It has no DNS names, and none of the variables that describe an app.
+pub(crate) fn of_job(definition: &proffer_jobs::Definition, contained: bool) -> Result<TaskSpec, Invalid> {
+    let (spec, policy) = definition.meaning().map_err(Clone::clone)?;
+    let tasks = instance(spec, Version(0), 0, &[], contained);
+    let mut task = tasks.map_err(|invalid| definition.job.relocate(invalid))?.swap_remove(0);
+    let is_own = |name: &str| spec.as_app().is_some_and(|app| app.env.contains_key(name));
+    task.env.retain(|name, _| !name.starts_with("MARATHON_APP_") || is_own(name));
+    task.discovery = Default::default();
+    task.max_completion_ms = policy.timeout_ms.unwrap_or(0);
+    Ok(task)
+}
+
 fn roles(spec: &Spec) -> Result<Vec<Role>, Invalid> {
     let own = Role::new(spec.role()).map_err(|error| Invalid::rule("/role", error.to_string()))?;
     if !spec.accepts(Role::public().as_str()) {

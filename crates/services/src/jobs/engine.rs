@@ -1,0 +1,283 @@
+//! The loop of the jobs: store what has happened, then act on what is stored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use proffer_client::{Acknowledgement, CallError, Handle, Offer, TaskView};
+use proffer_cluster::Cluster;
+use proffer_jobs::{Jobs, Room, Task, TaskName, Tasks, Want, Wishes};
+use proffer_types::{TaskId, TaskState};
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+use tracing::{debug, info, warn};
+
+use super::launch::{self, Accept};
+use super::store::Store;
+use super::{Change, Message, Snapshot};
+use crate::active::Outcome;
+use crate::store::budget::Budget;
+use crate::{Error, now_ms};
+
+/// The wall clock may be stepped, so it is read at least this often.
+const TICK_MS: u64 = 1_000;
+/// Messages that are processed before the next turn.
+const BATCH_MAX: usize = 10_000;
+/// Users' changes per turn, so that they do not delay launches.
+const CHANGES_MAX: usize = 500;
+/// How long a job gets no new run after the store has refused one.
+const FULL_MS: u64 = 10_000;
+const CALLS_AT_ONCE: usize = 256;
+/// Short, because services of the same role may want what is declined.
+const FILTER: Duration = Duration::from_millis(100);
+
+pub(super) struct Engine {
+    handle: Handle,
+    store: Store,
+    /// What the store has.
+    jobs: Jobs,
+    tasks: Tasks,
+    cluster: watch::Receiver<Cluster>,
+    is_synced: bool,
+    /// The ends whose results are not stored yet.
+    unacknowledged: Vec<(TaskName, Acknowledgement)>,
+    offers: Vec<Offer>,
+    changes: Vec<(Arc<str>, Change)>,
+    /// When the store last refused a change of these jobs.
+    refused: BTreeMap<Arc<str>, u64>,
+    /// What was last requested, and for which runs.
+    wishes: Wishes,
+    waiting: BTreeSet<(Arc<str>, Arc<str>)>,
+    snapshots: watch::Sender<Arc<Snapshot>>,
+    outcomes: mpsc::UnboundedSender<Outcome>,
+}
+
+impl Engine {
+    pub(super) async fn load(
+        handle: Handle,
+        cluster: watch::Receiver<Cluster>,
+        views: &[TaskView],
+        budget: Budget,
+        outcomes: mpsc::UnboundedSender<Outcome>,
+    ) -> anyhow::Result<(Self, watch::Receiver<Arc<Snapshot>>)> {
+        let (store, jobs) = Store::load(&handle, budget, now_ms()).await?;
+        let (snapshots, receiver) =
+            watch::channel(Arc::new(Snapshot { jobs: jobs.clone(), tasks: Tasks::default() }));
+        let (tasks, unacknowledged, offers, changes, refused, wishes, waiting) = Default::default();
+        let mut engine = Self {
+            handle,
+            store,
+            jobs,
+            tasks,
+            cluster,
+            is_synced: true,
+            unacknowledged,
+            offers,
+            changes,
+            refused,
+            wishes,
+            waiting,
+            snapshots,
+            outcomes,
+        };
+        for (view, name) in views.iter().filter_map(|it| Some((it, TaskName::parse(it.task.as_str())?))) {
+            engine.on_task(name, view);
+        }
+        engine.publish();
+        Ok((engine, receiver))
+    }
+
+    pub(super) async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Message>) {
+        let (mut messages, mut pause_ms) = (Vec::new(), 0);
+        while timeout(Duration::from_millis(pause_ms), inbox.recv_many(&mut messages, BATCH_MAX)).await
+            != Ok(0)
+        {
+            messages.drain(..).for_each(|message| self.on_message(message));
+            match Box::pin(self.turn()).await {
+                Ok(pause) => pause_ms = pause,
+                Err(error) => return drop(self.outcomes.send(Outcome::JobsFailed(error))),
+            }
+        }
+    }
+
+    fn on_message(&mut self, message: Message) {
+        match message {
+            Message::Task(name, view, deferred) => {
+                self.unacknowledged.extend(deferred.map(|deferred| (name.clone(), deferred)));
+                self.on_task(name, &view);
+            }
+            Message::Gone(name) => {
+                self.tasks.end(
+                    &name,
+                    TaskState::Failed,
+                    "the cluster no longer has this task".into(),
+                    now_ms(),
+                );
+            }
+            Message::Synced(is_synced) => {
+                self.is_synced = is_synced;
+                self.offers.clear();
+            }
+            Message::Offers(offers) => self.offers.extend(offers),
+            Message::Change(id, change) => self.changes.push((id, change)),
+        }
+    }
+
+    fn on_task(&mut self, name: TaskName, view: &TaskView) {
+        let known = self.tasks.0.get(&name).map(|task| task.host.clone());
+        let host = known.unwrap_or_else(|| self.cluster.borrow().host(view.agent).to_owned());
+        let task =
+            Task { launch: view.launch.0, status: view.status.clone(), ..Task::staged(view.agent, host) };
+        self.tasks.update(name, task);
+    }
+
+    /// Returns the time until the next turn.
+    async fn turn(&mut self) -> anyhow::Result<u64> {
+        // A deadline must not be judged by statuses from before an outage.
+        if !self.is_synced {
+            return Ok(TICK_MS);
+        }
+        anyhow::ensure!(!self.store.is_outdated(&self.handle), "the masters were restored from a backup");
+        let has_edits = self.commit().await?;
+        self.kill().await;
+        let cluster = self.cluster.borrow().clone();
+        let mut wants = proffer_jobs::wants(&self.jobs, &self.tasks, now_ms());
+        let has_answered = !self.offers.is_empty();
+        if has_answered {
+            self.answer(&wants, &cluster).await?;
+            wants = proffer_jobs::wants(&self.jobs, &self.tasks, now_ms());
+        }
+        self.request(&wants, &cluster, has_answered);
+        self.publish();
+        let now = now_ms();
+        let due = self.jobs.next_ms(now).map_or(TICK_MS, |due| due.saturating_sub(now).min(TICK_MS));
+        Ok(if has_edits { 0 } else { due.max(if self.refused.is_empty() { 1 } else { 100 }) })
+    }
+
+    /// Stores results, due runs and users' changes. Returns whether there were any of the last.
+    async fn commit(&mut self) -> anyhow::Result<bool> {
+        let (now, mut draft) = (now_ms(), self.jobs.clone());
+        self.refused.retain(|_, at| now.abs_diff(*at) < FULL_MS);
+        let mut changed = {
+            let (room, refused) = (self.store.room(), &self.refused);
+            let room =
+                |it: &proffer_jobs::Entry| if refused.contains_key(it.id()) { Room::Full } else { room(it) };
+            BTreeSet::from_iter(draft.advance(&self.tasks, now, room))
+        };
+        let mut replies = Vec::new();
+        for (id, change) in self.changes.drain(..self.changes.len().min(CHANGES_MAX)) {
+            let (new, reply) = change(&draft, now);
+            if let Some(new) = new {
+                draft.set(&id, new.map(Arc::new));
+                changed.insert(Arc::clone(&id));
+            }
+            replies.push((id, reply));
+        }
+        let before = self.jobs.clone();
+        let refused = self.store.commit(&self.handle, &mut self.jobs, &draft, changed.clone()).await?;
+        for (id, error) in &refused {
+            if self.refused.insert(Arc::clone(id), now).is_none() {
+                warn!(job = %id, %error, "cannot store a change of a job");
+            }
+        }
+        changed.iter().for_each(|id| log_ends(&before, &self.jobs, id));
+        self.tasks.settle(&self.jobs);
+        self.publish();
+        let has_edits = !replies.is_empty();
+        for (id, reply) in replies {
+            reply(refused.get(&id).map_or(Ok(()), |error| Err(Error::Storage(error.to_string()))));
+        }
+        let settled = self.unacknowledged.extract_if(.., |(name, _)| !self.tasks.0.contains_key(name));
+        for (_, acknowledgement) in Vec::from_iter(settled) {
+            acknowledgement.send().await;
+        }
+        Ok(has_edits)
+    }
+
+    async fn kill(&mut self) {
+        let handle = &self.handle;
+        let calls = stream::iter(proffer_jobs::kills(&self.jobs, &self.tasks)).map(|name| async move {
+            let result = handle.kill(&TaskId::new(&name.to_string()).ok()?, None).await;
+            // The next turn repeats it.
+            result.inspect_err(|error| debug!(task = %name, %error, "kill refused")).ok().map(|()| name)
+        });
+        let killed: Vec<_> = calls.buffer_unordered(CALLS_AT_ONCE).collect().await;
+        killed.iter().flatten().for_each(|name| self.tasks.killed(name));
+    }
+
+    /// Uses or declines every offer.
+    async fn answer(&mut self, wants: &[Want], cluster: &Cluster) -> Result<(), CallError> {
+        let offers = std::mem::take(&mut self.offers);
+        let (accepts, unused) = launch::answer(wants, &offers, cluster, &self.wishes.gangs);
+        let handle = &self.handle;
+        let calls = accepts.into_iter().map(|Accept { parts, is_atomic, tasks }| async move {
+            let result = match parts {
+                Ok(parts) => Ok(handle.accept(parts, is_atomic, Some(FILTER)).await),
+                Err(message) => Err(message),
+            };
+            (tasks, result)
+        });
+        // An offer that cannot be declined is no longer held.
+        let decline =
+            async { unused.is_empty() || handle.decline(unused.clone(), Some(FILTER)).await.is_ok() };
+        let (answers, _) = tokio::join!(join_all(calls), decline);
+        for (tasks, result) in answers {
+            let refusals: Vec<Option<(String, String)>> = match result {
+                Ok(Ok(accepted)) => {
+                    accepted.tasks().map(|it| it.clone().err().map(|it| (it.reason, it.message))).collect()
+                }
+                Ok(Err(CallError::Refused(it))) => vec![Some((it.reason, it.message)); tasks.len()],
+                Ok(Err(error)) => return Err(error),
+                Err(message) => vec![Some((String::new(), message)); tasks.len()],
+            };
+            for ((name, task), refusal) in tasks.into_iter().zip(refusals) {
+                if refusal.as_ref().is_some_and(launch::is_transient) {
+                    continue;
+                }
+                self.tasks.update(name.clone(), task);
+                if let Some((_, message)) = refusal {
+                    self.tasks.end(
+                        &name,
+                        TaskState::Error,
+                        format!("the launch was refused: {message}"),
+                        now_ms(),
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// After an Accept the demand is stated again even if it is the same, because the leader subtracts launches.
+    fn request(&mut self, wants: &[Want], cluster: &Cluster, has_answered: bool) {
+        let mut wishes = proffer_jobs::wishes(wants, cluster, now_ms());
+        let key = |want: &Want| (Arc::clone(&want.run.job), Arc::clone(&want.run.id));
+        let earlier = std::mem::replace(&mut self.waiting, wants.iter().map(key).collect());
+        let new = wants.iter().filter(|want| !earlier.contains(&key(want)));
+        let revive = BTreeSet::from_iter(new.map(|want| want.definition.role.clone()));
+        if has_answered || !revive.is_empty() || wishes != self.wishes {
+            self.wishes.clone_from(&wishes);
+            wishes.requests.revive = revive;
+            drop(self.outcomes.send(Outcome::Jobs { wishes, has_launched: has_answered }));
+        }
+    }
+
+    fn publish(&self) {
+        self.snapshots
+            .send_replace(Arc::new(Snapshot { jobs: self.jobs.clone(), tasks: self.tasks.clone() }));
+    }
+}
+
+fn log_ends(before: &Jobs, after: &Jobs, id: &str) {
+    let (Some(before), Some(after)) = (before.get(id), after.get(id)) else { return };
+    let ended =
+        before.active.iter().filter_map(|run| after.run(&run.id)).filter(|run| run.ended_ms.is_some());
+    for run in ended {
+        match &run.failure {
+            Some(cause) => info!(job = id, run = %run.id, cause, "run failed"),
+            None => debug!(job = id, run = %run.id, "run succeeded"),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Runs jobs beside the services. `proffer-jobs` makes the decisions.
+//!
+//! The [`engine`] waits for each write before it acts on it, and acknowledges a task's end only after it has stored the
+//! result. An attempt that has neither a stored result nor a task was therefore never launched.
+
+mod engine;
+mod launch;
+mod store;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use proffer_client::{AdminClient, EventStream, Handle, Offer, TaskView};
+use proffer_cluster::{Cluster, Requests};
+use proffer_jobs::{Entry, Jobs, TaskName, Tasks, Wishes};
+use proffer_types::Role;
+use tokio::sync::{mpsc, watch};
+
+use crate::Error;
+use crate::active::Outcome;
+use crate::store::budget::Budget;
+
+/// All jobs and their tasks at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Snapshot {
+    pub(crate) jobs: Jobs,
+    pub(crate) tasks: Tasks,
+}
+
+/// Computes the new state of one job; `None` removes it.
+type Change = crate::handle::Change<Jobs, Option<Entry>>;
+
+enum Message {
+    Task(TaskName, Box<TaskView>, Option<proffer_client::Acknowledgement>),
+    /// The masters no longer have this task.
+    Gone(TaskName),
+    /// Whether the tasks are known as the current leader has them.
+    Synced(bool),
+    Offers(Vec<Offer>),
+    Change(Arc<str>, Change),
+}
+
+/// Reads and changes jobs during one term. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Client {
+    pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
+    pub(crate) admin: AdminClient,
+    messages: mpsc::UnboundedSender<Message>,
+}
+
+impl Client {
+    /// The current state. It includes every change that has returned.
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshots.borrow())
+    }
+
+    /// Replaces or removes the job `id` as `change` says, and returns its result once that is stored.
+    pub(crate) async fn change<T: Send + 'static, E: Send + 'static>(
+        &self,
+        id: &str,
+        change: impl FnOnce(&Jobs, u64) -> Result<(Option<Entry>, T), E> + Send + 'static,
+    ) -> Result<Result<T, E>, Error> {
+        let (run, receiver) =
+            crate::handle::deferred(|jobs, now| change(jobs, now).map(|(new, value)| (Some(new), value)));
+        self.send(Message::Change(id.into(), run));
+        receiver.await.map_err(|_| Error::NotActive)?
+    }
+
+    fn send(&self, message: Message) {
+        // If the engine has stopped, the term is about to end.
+        drop(self.messages.send(message));
+    }
+}
+
+/// What the loop of the services has of the engine.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) client: Client,
+    pub(crate) wishes: Wishes,
+    cluster: watch::Sender<Cluster>,
+}
+
+impl Link {
+    /// Loads the jobs. The future runs them, and reports why it has ended.
+    pub(crate) async fn start(
+        handle: Handle,
+        admin: AdminClient,
+        (tasks, cluster): (&[TaskView], &Cluster),
+        budget: Budget,
+        outcomes: mpsc::UnboundedSender<Outcome>,
+    ) -> anyhow::Result<(Self, impl Future<Output = ()> + use<>)> {
+        let (cluster, clusters) = watch::channel(cluster.clone());
+        let (engine, snapshots) = engine::Engine::load(handle, clusters, tasks, budget, outcomes).await?;
+        let (messages, inbox) = mpsc::unbounded_channel();
+        let client = Client { snapshots, admin, messages };
+        Ok((Self { client, wishes: Wishes::default(), cluster }, engine.run(inbox)))
+    }
+
+    /// Takes the status in the stream's last event.
+    pub(crate) fn on_update(&self, view: &TaskView, stream: &mut EventStream) {
+        let Some(name) = TaskName::parse(view.task.as_str()) else { return };
+        let deferred = view.status.state.is_terminal().then(|| stream.defer_acknowledgement()).flatten();
+        self.client.send(Message::Task(name, Box::new(view.clone()), deferred));
+    }
+
+    pub(crate) fn on_synced(&self, changed: &[TaskView], gone: &[TaskView]) {
+        for (view, name) in changed.iter().filter_map(|it| Some((it, TaskName::parse(it.task.as_str())?))) {
+            self.client.send(Message::Task(name, Box::new(view.clone()), None));
+        }
+        let gone = gone.iter().filter_map(|view| TaskName::parse(view.task.as_str()));
+        gone.map(Message::Gone).chain([Message::Synced(true)]).for_each(|message| self.client.send(message));
+    }
+
+    pub(crate) fn on_disconnected(&self) {
+        self.client.send(Message::Synced(false));
+    }
+
+    /// Adds the jobs' requests to the others, and takes the offers that were made for a gang.
+    pub(crate) fn after_plan(&mut self, cluster: &Cluster, requests: &mut Requests, held: &mut Vec<Offer>) {
+        self.cluster.send_replace(cluster.clone());
+        self.wishes.merge_into(requests);
+        self.offer(held.extract_if(.., |offer| requests.gangs.contains_key(&offer.role)).collect());
+    }
+
+    /// Whether a run waits for offers in this role.
+    pub(crate) fn waits_in(&self, role: &Role) -> bool {
+        self.wishes.requests.roles.contains_key(role)
+    }
+
+    pub(crate) fn offer(&self, offers: Vec<Offer>) {
+        if !offers.is_empty() {
+            self.client.send(Message::Offers(offers));
+        }
+    }
+}

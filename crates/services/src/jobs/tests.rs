@@ -1,0 +1,90 @@
+//! Jobs in the whole daemon under the test kit's faults, with a standby.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Parser;
+use proffer_client::{Options, Scheduler};
+use proffer_jobs::{Definition, TaskName, parse_job};
+use proffer_testkit::{Scenario, State};
+use proffer_types::{FrameworkInfo, Role};
+use serde_json::json;
+
+use super::store::Store;
+use crate::config::{Config, Flags};
+use crate::daemon::{NAME, alternate};
+use crate::now_ms;
+
+/// Stores the jobs directly: the REST API waits on a blocking thread, which would stop virtual time.
+async fn define(masters: &[String]) -> Result<(), Box<dyn Error>> {
+    let role = Role::new("jobs")?;
+    let info = FrameworkInfo { name: NAME.into(), roles: vec![role.clone()], ..FrameworkInfo::default() };
+    let quiet = Options { suppressed: [role.clone()].into(), ..Options::default() };
+    let (handle, _events) = Scheduler::standby(masters, info, quiet).await?;
+    let (mut store, mut stored) = Store::load(&handle, Default::default(), now_ms()).await?;
+    let (mut draft, retried) = (stored.clone(), json!({"policy": "ON_FAILURE"}));
+    for mut job in [
+        json!({"id": "array", "labels": {"PROFFER_ARRAY": "40", "PROFFER_PARALLELISM": "3"}}),
+        json!({"id": "gang", "labels": {"PROFFER_GANG": "3"}, "dependencies": [{"id": "array"}]}),
+        json!({"id": "tick", "schedules": [{"id": "s", "cron": "* * * * *"}]}),
+    ] {
+        job["run"] = json!({"cmd": "sleep 5", "cpus": 0.5, "restart": retried});
+        let parsed = parse_job(&job, None, &draft.zones)?;
+        let entry = draft.define(Definition::new(parsed.job, role.clone()), Some(parsed.schedules), now_ms());
+        let mut entry = entry.expect("a valid job");
+        if entry.id() == "array" && entry.runs().next().is_none() {
+            entry = draft.start(&entry, "test".into(), now_ms()).expect("room for a run");
+        }
+        draft.set(&entry.id().into(), Some(Arc::new(entry)));
+    }
+    store.commit(&handle, &mut stored, &draft, draft.entries.keys().cloned()).await?;
+    Ok(())
+}
+
+/// The processes of a job that have exited with 0.
+fn succeeded(state: &State, job: &str) -> Vec<TaskName> {
+    let runs = state.runs().iter().filter(|run| run.exit_code == Some(0));
+    runs.filter_map(|run| TaskName::parse(run.task.as_str())).filter(|name| &*name.job == job).collect()
+}
+
+#[test]
+fn jobs_recover_from_every_fault() {
+    let seeds = std::env::var("PROFFER_JOB_SEEDS").unwrap_or_else(|_| "0..3".into());
+    let (first, end) = seeds.split_once("..").expect("FIRST..END");
+    for seed in first.parse().expect("a seed")..end.parse().expect("a seed") {
+        let defined = Rc::new(Cell::new(false));
+        let daemon = move |masters: Vec<String>| {
+            let defined = Rc::clone(&defined);
+            async move {
+                if !defined.get() {
+                    Box::pin(define(&masters)).await?;
+                    defined.set(true);
+                }
+                let flags = Flags::parse_from(["proffer-services", "--config=/dev/null"]);
+                let config = Config { masters, ..Config::load(&flags).expect("defaults") };
+                Box::pin(alternate(&config, &Arc::default(), &mut None)).await;
+                Ok::<_, Box<dyn Error>>(())
+            }
+        };
+        Scenario::new(daemon)
+            .instances(2)
+            .chaos_for(Duration::from_secs(130))
+            .settle_within(Duration::from_secs(300))
+            .goal("each index has succeeded", |state| {
+                BTreeSet::from_iter(succeeded(state, "array").iter().map(|name| name.index)).len() == 40
+            })
+            .goal("the gang has succeeded in one run", |state| {
+                let members = succeeded(state, "gang");
+                members.len() >= 3 && members.iter().all(|name| name.run == members[0].run)
+            })
+            .goal("the schedule runs", |state| succeeded(state, "tick").len() > 1)
+            .goal("no attempt has started twice", |state| {
+                BTreeSet::from_iter(state.runs().iter().map(|run| &run.task)).len() == state.runs().len()
+            })
+            .check([seed]);
+    }
+}
