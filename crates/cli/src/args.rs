@@ -7,6 +7,7 @@ pub(crate) mod backup;
 pub(crate) mod cluster;
 mod dev;
 mod framework;
+pub(crate) mod job;
 pub(crate) mod package;
 mod read;
 pub(crate) mod reset;
@@ -135,6 +136,9 @@ pub(crate) enum Verb {
     /// List, cancel and promote deployments, the changes of services in progress.
     #[command(subcommand)]
     Deployment(service::DeploymentVerb),
+    /// Define, run and inspect jobs: commands that run on a schedule, after other jobs, or on request.
+    #[command(subcommand)]
+    Job(job::JobVerb),
     /// Search, install and upgrade packages such as Kafka and Spark. Each adds its own command: `proffer NAME --help`.
     #[command(subcommand)]
     Package(package::PackageVerb),

@@ -73,6 +73,7 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
         Verb::Service(verb) => return Box::pin(cmd::service::service(&cluster, verb, out)).await,
         Verb::Marathon(verb) => return Box::pin(cmd::service::service(&cluster, verb.into(), out)).await,
         Verb::Deployment(verb) => return Box::pin(cmd::service::deployment(&cluster, verb, out)).await,
+        Verb::Job(verb) => return Box::pin(cmd::job::job(&cluster, verb, out)).await,
         Verb::Package(verb) => return Box::pin(cmd::package::package(&cluster, verb, out)).await,
         Verb::Installed(name, unknown) => {
             return Box::pin(cmd::package::installed::run(&cluster, &name, &unknown)).await;

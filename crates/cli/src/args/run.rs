@@ -8,7 +8,8 @@ use proffer_types::container::{Download, Network, SecretFile, SecretVariable};
 
 use crate::parse;
 
-// `service run` shares these flags: translate or refuse a new one in `cmd/service/run.rs`.
+// `service run` and `job create` share these flags: translate or refuse a new one in `cmd/service/run.rs` and
+// `cmd/job/create.rs`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RunArgs {
     /// Name of the task and of its framework [default: the command's].

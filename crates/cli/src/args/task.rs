@@ -96,6 +96,12 @@ pub(crate) struct LogsArgs {
     /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
     #[arg(value_parser = parse::task)]
     pub(crate) task: TaskName,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct OutputArgs {
     /// Follow the output until the task exits.
     #[arg(short, long)]
     pub(crate) follow: bool,

@@ -42,7 +42,7 @@ fn what_hands_type_out_of_habit_works() {
     assert_eq!((run.detach, run.interactive, run.tty, run.mem), (true, true, true, 1 << 30));
     assert_eq!((run.env, run.command), (vec![("K".into(), "V".into())], vec!["sleep".into(), "60".into()]));
     let Verb::Logs(logs) = verb("proffer logs --tail 5 -f web") else { panic!() };
-    assert_eq!((logs.tail, logs.follow, logs.task.task.as_str()), (Some(5), true, "web"));
+    assert_eq!((logs.output.tail, logs.output.follow, logs.task.task.as_str()), (Some(5), true, "web"));
     let Verb::Exec(exec) = verb("proffer exec -it -e A=b -w data web sh -c x") else { panic!() };
     assert_eq!((exec.program.workdir.as_deref(), exec.program.command.len()), (Some("data"), 3));
     let Verb::Kill(kill) = verb("proffer kill web db") else { panic!() };

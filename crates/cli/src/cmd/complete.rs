@@ -13,6 +13,7 @@ use super::{Cluster, package};
 use crate::args::{Cli, Shell};
 use crate::ids::{self, TaskName, Use};
 use crate::parse;
+use crate::render::text::clean;
 
 /// A completion must not take longer than this.
 const PATIENCE: Duration = Duration::from_millis(1_000);
@@ -268,6 +269,10 @@ async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
                     .iter()
                     .map(|one| (one.id.chars().skip(skip).collect(), one.status.name().to_owned()))
                     .collect()
+            }
+            "job" | "after" => {
+                let jobs = super::job::jobs(&cluster).await.unwrap_or_default();
+                jobs.into_iter().map(|job| (job.id, clean(&job.description))).collect()
             }
             "role" => {
                 let rows = cluster.admin.roles().await.unwrap_or_default().into_iter();

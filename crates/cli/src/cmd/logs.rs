@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use proffer_client::{LogReader, LogRequest, LogStream};
+use proffer_types::{FrameworkId, TaskId};
 
 use super::Cluster;
 use super::run::output::{Cut, Printer, Sink};
-use crate::args::{LogsArgs, Stream};
+use crate::args::{LogsArgs, OutputArgs, Stream};
 use crate::fail::Failure;
 use crate::ids::{self, Use};
 
@@ -19,6 +20,16 @@ const TAIL_BYTES: i64 = 64 << 10;
 
 pub(crate) async fn logs(cluster: &Cluster, args: LogsArgs) -> Result<(), Failure> {
     let (framework, task) = ids::task(cluster, &args.task, Use::Read).await?;
+    print(cluster, framework, task, args.output).await
+}
+
+/// Prints both streams of a task, or the chosen one.
+pub(super) async fn print(
+    cluster: &Cluster,
+    framework: FrameworkId,
+    task: TaskId,
+    args: OutputArgs,
+) -> Result<(), Failure> {
     let (printer, done) = Printer::start();
     let read = async |stream: LogStream, wanted: bool| {
         if !wanted {

@@ -14,6 +14,7 @@ pub(crate) mod framework;
 pub(crate) mod image;
 pub(crate) mod init;
 pub(crate) mod interactive;
+pub(crate) mod job;
 pub(crate) mod join;
 mod logs;
 pub(crate) mod master;

@@ -1,5 +1,6 @@
 //! The output of all commands: tables, JSON, notices.
 
+pub(crate) mod job;
 pub(crate) mod package;
 pub(crate) mod preview;
 mod record;

@@ -12,7 +12,7 @@ use super::{Cell, Out, Record};
 use crate::args::Format;
 use crate::fail::Failure;
 
-fn optional(value: Option<&String>) -> String {
+pub(super) fn optional(value: Option<&String>) -> String {
     or_dash(value.map(|value| clean(value)).unwrap_or_default())
 }
 
@@ -273,14 +273,19 @@ pub(crate) fn show_deployment(out: &Out, deployment: &Deployment) -> Result<(), 
     table_below(out, &["SERVICE", "ACTION", "READY", "OLD", "WHY"], &[], rows.collect())
 }
 
-fn table_below(out: &Out, titles: &[&str], optional: &[&str], rows: Vec<Vec<Cell>>) -> Result<(), Failure> {
+pub(super) fn table_below(
+    out: &Out,
+    titles: &[&str],
+    optional: &[&str],
+    rows: Vec<Vec<Cell>>,
+) -> Result<(), Failure> {
     if out.format() != Format::Table || out.is_quiet() || rows.is_empty() {
         return Ok(());
     }
     out.text(&format!("\n{}", out.table(titles, optional, rows)))
 }
 
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     text.lines().map(clean).collect::<Vec<_>>().join(" ")
 }
 
@@ -310,13 +315,20 @@ pub(crate) fn explanation(explanation: &Explanation) -> String {
     let message: Vec<String> = explanation.message.lines().map(clean).collect();
     let mut lines = vec![format!("{}: {}", clean(&explanation.service), message.join("\n  "))];
     lines.extend(explanation.since.as_ref().map(|since| format!("  since {}", clean(since))));
-    let width = explanation.agents.iter().map(|agent| agent.host.chars().count()).max().unwrap_or(0);
-    for agent in &explanation.agents {
-        lines.push(format!("  {:width$}  {}", clean(&agent.host), clean(&agent.short.join("; "))));
-    }
-    if explanation.more_agents > 0 {
-        lines.push(format!("  and {} more agents", explanation.more_agents));
-    }
-    lines.extend(explanation.would_help.as_ref().map(|help| format!("  what would help: {}", clean(help))));
+    lines.extend(shortfalls(&explanation.agents, explanation.more_agents, explanation.would_help.as_deref()));
     lines.join("\n")
+}
+
+/// The indented lines of an explanation. `more` agents are not listed.
+pub(super) fn shortfalls(agents: &[status::Shortfall], more: u32, would_help: Option<&str>) -> Vec<String> {
+    let width = agents.iter().map(|agent| agent.host.chars().count()).max().unwrap_or(0);
+    let line = |agent: &status::Shortfall| {
+        format!("  {:width$}  {}", clean(&agent.host), clean(&agent.short.join("; ")))
+    };
+    let mut lines = Vec::from_iter(agents.iter().map(line));
+    if more > 0 {
+        lines.push(format!("  and {more} more agents"));
+    }
+    lines.extend(would_help.map(|help| format!("  what would help: {}", clean(help))));
+    lines
 }

@@ -3,7 +3,7 @@
 pub(crate) mod api;
 mod exec;
 mod logs;
-mod run;
+pub(super) mod run;
 mod wait;
 
 use std::io::Read;

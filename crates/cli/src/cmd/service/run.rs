@@ -15,32 +15,26 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
+/// Whether a flag was given, its name, and what to do instead.
+pub(in crate::cmd) type Refusal = (bool, &'static str, &'static str);
+
+/// Fails for the first of `own` that applies, or for a flag that [`app`] cannot express. `what` is `service` or `job`.
+pub(in crate::cmd) fn refuse(what: &str, run: &RunArgs, own: &[Refusal]) -> Result<(), Failure> {
     let needs_image = |given: bool| given && run.image.is_none();
-    let (volumes, persistent) = crate::parse::Mounted::split(&run.volume);
+    let (volumes, _) = crate::parse::Mounted::split(&run.volume);
     let in_memory = || volumes.iter().filter(|volume| matches!(volume.source, VolumeSource::Memory(_)));
     let refusals = [
-        (run.name.is_some(), "--name", "the service's id is the first argument"),
-        (run.array.is_some(), "--array", "use --instances"),
-        (run.detach, "--detach", "a service always runs in the background"),
-        (run.retries > 0, "--retries", "a service is always restarted"),
-        (run.revocable, "--revocable", "services run only on regular resources"),
         (run.interactive, "--interactive", "use `proffer exec -it TASK` once it runs"),
         (run.network == Some(Network::None), "--network none", "use host or bridge"),
         (
             run.download.iter().any(|file| file.sha256.is_some()),
             "--download with sha256",
-            "Marathon's JSON has no checksums: use URL#unverified",
+            "its JSON has no checksums: use URL#unverified",
         ),
         (
             volumes.iter().any(|volume| matches!(volume.source, VolumeSource::Image(_))),
             "--volume with an image",
-            "add the files to the service's image",
-        ),
-        (
-            !persistent.is_empty(),
-            "--volume with volume:ROLE/NAME",
-            "use --persistent PATH=SIZE, which gives each instance its own",
+            "add the files to its image",
         ),
         (in_memory().any(|volume| !volume.writable), "a read-only memory volume", "remove :ro"),
         (
@@ -63,12 +57,29 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
             "use --ports",
         ),
     ];
-    match refusals.into_iter().find(|(given, ..)| *given) {
-        Some((_, what, instead)) => {
-            Err(Failure::new(Code::Usage, format!("a service does not support {what}")).next(instead))
+    match own.iter().chain(&refusals).find(|(given, ..)| *given) {
+        Some((_, flag, instead)) => {
+            Err(Failure::new(Code::Usage, format!("a {what} does not support {flag}")).next(*instead))
         }
         None => Ok(()),
     }
+}
+
+fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
+    let (_, persistent) = crate::parse::Mounted::split(&run.volume);
+    let own = [
+        (run.name.is_some(), "--name", "the service's id is the first argument"),
+        (run.array.is_some(), "--array", "use --instances"),
+        (run.detach, "--detach", "a service always runs in the background"),
+        (run.retries > 0, "--retries", "a service is always restarted"),
+        (run.revocable, "--revocable", "services run only on regular resources"),
+        (
+            !persistent.is_empty(),
+            "--volume with volume:ROLE/NAME",
+            "use --persistent PATH=SIZE, which gives each instance its own",
+        ),
+    ];
+    refuse("service", run, &own)
 }
 
 /// The same condition with Marathon's operators.
@@ -89,8 +100,15 @@ fn constraint(constraint: &Constraint) -> Value {
 
 /// The app that the arguments describe.
 pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
-    let run = &args.run;
-    refuse_unsupported(run)?;
+    refuse_unsupported(&args.run)?;
+    let mut app = app(&args.run, &args.claims)?;
+    app["id"] = json!(args.id);
+    app["instances"] = json!(args.instances);
+    Ok(app)
+}
+
+/// The keys of an app that describe one task. `claims` are its persistent volumes.
+pub(in crate::cmd) fn app(run: &RunArgs, claims: &[(String, u64)]) -> Result<Value, Failure> {
     let request = crate::cmd::run::spec::request(run)?;
     let mut env: BTreeMap<&String, Value> =
         request.env.iter().map(|(name, value)| (name, json!(value))).collect();
@@ -114,7 +132,7 @@ pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
             json!({"containerPath": path, "secret": declare(format!("{}/{}", secret.role, secret.name))}),
         );
     }
-    for (path, bytes) in &args.claims {
+    for (path, bytes) in claims {
         volumes.push(json!({"containerPath": path, "persistent": {"size": bytes.div_ceil(1 << 20)}}));
     }
     let signal = run.stop_signal.map(|signal| signal.to_string());
@@ -135,8 +153,6 @@ pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
 
     // A null is a key that is not set.
     let mut app = json!({
-        "id": args.id,
-        "instances": args.instances,
         "cpus": run.cpus as f64 / 1000.0,
         "mem": mib(run.mem),
         "disk": run.disk.map(mib),

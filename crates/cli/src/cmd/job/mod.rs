@@ -1,0 +1,181 @@
+//! `proffer job`
+
+mod create;
+mod logs;
+mod wait;
+
+use std::path::Path;
+
+use proffer_client::api::Request;
+use proffer_jobs::status::{Explanation, Job, JobDetail, Run, Runs, Saved};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::Cluster;
+use super::service::api::{self, request};
+use crate::args::Format;
+use crate::args::job::{JobVerb, job_id};
+use crate::fail::{Code, Failure};
+use crate::nearest::nearest;
+use crate::render::text::clean;
+use crate::render::{Out, job as render, tell};
+
+pub(crate) async fn job(cluster: &Cluster, verb: JobVerb, out: &Out) -> Result<u8, Failure> {
+    match verb {
+        JobVerb::Add { file } => {
+            let (id, definition) = read_file(&file)?;
+            save(cluster, &id, &definition, "", out).await?;
+        }
+        JobVerb::Create(args) => {
+            let query = if args.force { "" } else { "?create=true" };
+            let saved = save(cluster, &args.id, &create::definition(&args)?, query, out).await;
+            saved.map_err(|failure| match failure.code {
+                Code::Conflict if !args.force => failure.next("add --force to replace it"),
+                _ => failure,
+            })?;
+        }
+        JobVerb::List => out.list(&jobs(cluster).await?)?,
+        JobVerb::Show { id, run: Some(run), .. } => {
+            render::show_run(out, &call(cluster, "GET", &id.job, &format!("/runs/{run}")).await?)?;
+        }
+        JobVerb::Show { id, run: None, definition } => {
+            let detail: JobDetail = call(cluster, "GET", &id.job, "").await?;
+            if definition { out.document(&detail.definition)? } else { render::show_job(out, &detail)? }
+        }
+        JobVerb::Run { id, wait, timeout } => {
+            let run = start(cluster, &id.job).await?;
+            if !wait || out.format() == Format::Table {
+                report(out, &run, &[&run], &format!("run {} of {} started", clean(&run.id), id.job))?;
+            }
+            if wait {
+                wait::wait(cluster, run, timeout, out).await?;
+            }
+        }
+        JobVerb::Stop { id, run: Some(run) } => {
+            let run: Run = call(cluster, "POST", &id.job, &format!("/runs/{run}/stop")).await?;
+            report(out, &run, &[&run], &render::stopped(&id.job, std::slice::from_ref(&run)))?;
+        }
+        JobVerb::Stop { id, run: None } => {
+            let all: Runs = call(cluster, "POST", &id.job, "/stop").await?;
+            report(out, &all, &Vec::from_iter(&all.runs), &render::stopped(&id.job, &all.runs))?;
+        }
+        JobVerb::Runs(id) => render::list_runs(out, &call(cluster, "GET", &id.job, "/runs").await?)?,
+        JobVerb::Logs(args) => logs::logs(cluster, args).await?,
+        JobVerb::Explain(id) => {
+            let explanation: Explanation = call(cluster, "GET", &id.job, "/explain").await?;
+            out.said(&explanation, &render::explanation(&explanation))?;
+        }
+        JobVerb::Pause(id) => {
+            let detail: JobDetail = call(cluster, "POST", &id.job, "/pause").await?;
+            out.said(&detail, &format!("{} paused", id.job))?;
+        }
+        JobVerb::Resume(id) => {
+            let detail: JobDetail = call(cluster, "POST", &id.job, "/resume").await?;
+            out.said(&detail, &format!("{} resumed\n{}", id.job, render::next_runs(&detail)))?;
+        }
+        JobVerb::Remove { id, stop } => {
+            out.said(&remove(cluster, &id.job, stop).await?, &format!("{} removed", id.job))?;
+        }
+    }
+    Ok(0)
+}
+
+/// The jobs that the caller may see.
+pub(super) async fn jobs(cluster: &Cluster) -> Result<Vec<Job>, Failure> {
+    api::items(api::call(cluster, request("GET", "jobs")).await.map_err(unsupported)?, "jobs")
+}
+
+/// For routes that need no existing job, where only an older daemon responds with 404.
+fn unsupported(failure: Failure) -> Failure {
+    match failure.code {
+        Code::NotFound => Failure::new(Code::Failed, "this version of proffer-services has no jobs")
+            .next("upgrade it, then run `proffer admin finish-upgrade`"),
+        _ => failure,
+    }
+}
+
+fn route(method: &str, id: &str, rest: &str) -> Request {
+    request(method, &format!("jobs/{id}{rest}"))
+}
+
+/// A request about one job. If that does not exist, the failure suggests a similar id.
+async fn call<T: DeserializeOwned>(
+    cluster: &Cluster,
+    method: &str,
+    id: &str,
+    rest: &str,
+) -> Result<T, Failure> {
+    let failure = match api::call(cluster, route(method, id, rest)).await {
+        Err(failure) if failure.code == Code::NotFound => failure,
+        other => return other,
+    };
+    let all = jobs(cluster).await?;
+    let ids = || all.iter().map(|job| job.id.as_str());
+    if ids().any(|known| known == id) {
+        return Err(failure.next(format!("`proffer job runs {id}` shows its runs")));
+    }
+    Err(match ids().find(|other| other.ends_with(&format!(".{id}"))).or_else(|| nearest(id, ids())) {
+        Some(similar) => failure.next(format!("did you mean {}?", clean(similar))),
+        None => failure.next("`proffer job list` shows the jobs"),
+    })
+}
+
+/// The id and the definition in a file.
+fn read_file(path: &Path) -> Result<(String, Value), Failure> {
+    let definition = proffer_marathon::read_json(&super::service::read_file(path)?).unwrap_or_default();
+    let id = match definition["id"].as_str() {
+        Some(id) => job_id(id).map_err(|why| format!("/id: {why}")),
+        None if definition.is_object() => Err("/id: a string is required".into()),
+        None => Err("/: expected one job, as an object".into()),
+    };
+    let invalid = |why| Failure::new(Code::Usage, format!("the definition is not valid\n  {why}"));
+    Ok((id.map_err(invalid)?, definition))
+}
+
+async fn save(
+    cluster: &Cluster,
+    id: &str,
+    definition: &Value,
+    query: &str,
+    out: &Out,
+) -> Result<(), Failure> {
+    let request = route("PUT", id, query).with_json(definition.to_string());
+    let saved: Saved = api::call(cluster, request).await.map_err(unsupported)?;
+    for warning in &saved.warnings {
+        tell!("proffer: warning: {}", clean(warning));
+    }
+    if out.is_quiet() && out.format() == Format::Table {
+        return out.text(&format!("{id}\n"));
+    }
+    let done = if saved.created { "created" } else { "updated" };
+    out.said(&saved, &format!("{id} {done}\n{}", render::next_runs(&saved.job)))
+}
+
+/// Never repeats the request, because that could start a second run.
+async fn start(cluster: &Cluster, id: &str) -> Result<Run, Failure> {
+    call(cluster, "POST", id, "/runs").await.map_err(|failure| match failure.code {
+        Code::Unavailable if failure.next.is_empty() => failure
+            .next(format!("before you retry, check with `proffer job runs {id}` whether a run has started")),
+        _ => failure,
+    })
+}
+
+async fn remove(cluster: &Cluster, id: &str, stop: bool) -> Result<Job, Failure> {
+    let failure = match call(cluster, "DELETE", id, if stop { "?stop=true" } else { "" }).await {
+        Err(failure) if failure.code == Code::Conflict && !stop => failure,
+        other => return other,
+    };
+    // The other conflict is a job that depends on this one.
+    Err(match call::<Job>(cluster, "GET", id, "").await {
+        Ok(job) if job.active_runs > 0 => failure.next(format!("proffer job remove --stop {id}")),
+        _ => failure,
+    })
+}
+
+/// Prints the result of a change to runs; with `--quiet`, only their ids.
+fn report(out: &Out, record: &impl serde::Serialize, runs: &[&Run], text: &str) -> Result<(), Failure> {
+    if out.is_quiet() && out.format() == Format::Table {
+        return out.text(&String::from_iter(runs.iter().map(|run| clean(&run.id) + "\n")));
+    }
+    out.said(record, text)
+}
