@@ -9,6 +9,7 @@ pub(crate) enum Place {
     Overview,
     Services,
     Deployments,
+    Jobs,
     Catalog,
     Agents,
     Tasks,
@@ -44,7 +45,7 @@ pub(crate) struct Entry {
     pub(crate) warning: String,
 }
 
-const ENTRIES: [(Place, &str, &str, &str, &str); 13] = [
+const ENTRIES: [(Place, &str, &str, &str, &str); 14] = [
     (Place::Overview, "/ui", "Overview", "", r#"<path d="M2 12.5h12M3.5 9.5 6 6l3 2.5 4-5.5"/>"#),
     (
         Place::Services,
@@ -59,6 +60,13 @@ const ENTRIES: [(Place, &str, &str, &str, &str); 13] = [
         "Deployments",
         "",
         r#"<path d="M8 11V2.5M4.5 6 8 2.5 11.5 6M2.5 10.5v3h11v-3"/>"#,
+    ),
+    (
+        Place::Jobs,
+        "/ui/jobs",
+        "Jobs",
+        "",
+        r#"<rect x="2.5" y="3.5" width="11" height="10" rx="1"/><path d="M5.5 2v3M10.5 2v3M5.8 9.2l1.6 1.6 2.8-3"/>"#,
     ),
     (
         Place::Catalog,

@@ -140,6 +140,24 @@ pub(crate) fn service(status: Status) -> State {
     State::new(status.name(), look)
 }
 
+/// By the status of a job, of a run, or of a scheduled time without a run.
+pub(crate) fn job(status: &str) -> State {
+    let look = match status {
+        "WAITING" => ("", GLASS),
+        "STARTING" => ("", HALF),
+        "ACTIVE" => ("", DISC),
+        "STOPPING" => ("", MINUS),
+        "SUCCEEDED" => (PAST, TICK),
+        "FAILED" => (BAD, CROSS),
+        "OVERDUE" => (BAD, WARNING),
+        "MISSED" | "SKIPPED" => (WARN, DASH),
+        "SCHEDULED" => ("", DOTTED),
+        "PAUSED" => (PAST, MINUS),
+        _ => (PAST, RING),
+    };
+    State::new(status, look)
+}
+
 pub(crate) fn pod(state: PodState) -> State {
     match state {
         PodState::Placing => State::new("placing", (WARN, GLASS)),

@@ -62,6 +62,9 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
             let action = path.strip_prefix("/ui/services").unwrap_or(path);
             return Box::pin(service_actions::act(web, connection, action, body)).await;
         }
+        ["jobs", id, action @ ..] => {
+            return Box::pin(super::job_pages::act(web, connection, id, action, body)).await;
+        }
         ["deployments", action] => {
             return Box::pin(service_actions::act(web, connection, &format!("/{action}"), body)).await;
         }

@@ -12,6 +12,7 @@ mod gather;
 mod guard;
 mod history;
 mod ids;
+mod job_pages;
 mod live;
 mod master;
 mod merged_logs;

@@ -136,7 +136,7 @@ impl Reader {
     }
 
     fn is_of_services(&self) -> bool {
-        self.address.starts_with("/ui/services") || self.address.starts_with("/ui/deployments")
+        ["/ui/services", "/ui/deployments", "/ui/jobs"].iter().any(|top| self.address.starts_with(top))
     }
 
     /// How long a rendered page serves all who have it open.

@@ -29,7 +29,7 @@ use super::problem::Problem;
 use super::query::{Query, integer, invalid, text};
 use super::routes::Call;
 use super::{
-    Fault, Web, api, background, events, gather, ids, packages, service_actions, service_editor,
+    Fault, Web, api, background, events, gather, ids, job_pages, packages, service_actions, service_editor,
     service_pages, service_views, session, sort, volumes,
 };
 use proffer_queries::View;
@@ -246,12 +246,13 @@ pub(super) async fn render(
                     }
                     found => found,
                 };
-            match found {
-                Err(Fault::Problem(problem)) if live => {
-                    Ok(html::service_notice(&service_pages::sentences(&problem)))
-                }
-                found => found,
-            }
+            or_notice(found, live)
+        }
+        ["jobs"] => Box::pin(job_pages::list(web, connection, frame, given("q"), page, link)).await,
+        ["jobs", id] => or_notice(Box::pin(job_pages::one(web, connection, frame, id)).await, live),
+        ["jobs", job, "runs", run] => {
+            let asked = job_pages::RunQuery { job, run, task: given("task"), log: given("log"), live };
+            or_notice(Box::pin(job_pages::run(web, connection, frame, &view.registry, asked)).await, live)
         }
         ["service-logs"] => {
             Box::pin(super::merged_logs::page(
@@ -368,6 +369,14 @@ pub(super) async fn render(
     }
 }
 
+/// A page that is already open gets a notice in place of an error.
+fn or_notice(page: Result<Page, Fault>, live: bool) -> Result<Page, Fault> {
+    match page {
+        Err(Fault::Problem(problem)) if live => Ok(html::service_notice(&service_pages::sentences(&problem))),
+        page => page,
+    }
+}
+
 /// The frame of a page without live updates.
 fn fixed(frame: Frame) -> Frame {
     Frame { stream: String::new(), ..frame }
@@ -407,7 +416,10 @@ async fn overview(web: &Web, connection: &Connection, frame: Frame, view: View) 
         let record = view.registry.framework(id).map(|f| rows::framework_row(&view, f));
         starving.extend(record.map(|row| (view::Framework::new(row, gather::cell(&view)), why)));
     }
-    let services = service_views::notices(web, connection, frame.now_ms).await;
+    let (services, jobs) = tokio::join!(
+        service_views::notices(web, connection, frame.now_ms),
+        job_pages::notices(web, connection)
+    );
     let history = web.history.clone();
     background::run(move || {
         let summary = rows::summary(&view);
@@ -416,7 +428,7 @@ async fn overview(web: &Web, connection: &Connection, frame: Frame, view: View) 
         // After unreachable masters and agents, which are often their cause.
         let at =
             data.attention.iter().take_while(|notice| notice.kind == html::data::NoticeKind::Lost).count();
-        data.attention.splice(at..at, services);
+        data.attention.splice(at..at, services.into_iter().chain(jobs));
         html::overview(&frame, &data)
     })
     .await

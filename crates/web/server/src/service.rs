@@ -1,4 +1,4 @@
-//! The APIs of frameworks: `/service/NAME/…`, and Marathon's own paths for the framework `marathon`.
+//! The APIs of frameworks: `/service/NAME/…`, and Marathon's and Metronome's own paths for the framework `marathon`.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -33,6 +33,9 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a request waits for an election.
 const ELECTION_WAIT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(100);
+/// The paths that `proffer-services` receives unchanged.
+const OF_SERVICES: [&str; 7] =
+    ["/v2", "/ping", "/proffer/v1", "/metronome", "/v1/jobs", "/v1/queue", "/v0/scheduled-jobs"];
 
 /// A path, divided between the master and a framework.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,9 +56,11 @@ impl<'a> Route<'a> {
         let is_under =
             |top| path.strip_prefix(top).is_some_and(|rest: &str| rest.is_empty() || rest.starts_with('/'));
         let (name, length) = match path.strip_prefix("/service/") {
+            // Not to the owner of that name: any account can take it, and would receive the jobs of others.
+            Some(_) if is_under("/service/metronome") => (MARATHON, "/service".len()),
             Some(rest) => rest.split('/').next().map(|name| (name, "/service/".len() + name.len()))?,
             None if is_under("/marathon") => (MARATHON, "/marathon".len()),
-            None if ["/v2", "/ping", "/proffer/v1"].into_iter().any(is_under) => (MARATHON, 0),
+            None if OF_SERVICES.into_iter().any(is_under) => (MARATHON, 0),
             None => return None,
         };
         let (prefix, rest) = path.split_at(length);
@@ -287,10 +292,27 @@ mod tests {
             ("/marathon//v2/info", "marathon", "/marathon", "/v2/info"),
             ("/service/marathon/metrics", "marathon", "/service/marathon", "/metrics"),
             ("/service/a%20b", "a%20b", "/service/a%20b", "/"),
+            ("//v1/jobs/a.b/runs", "marathon", "", "/v1/jobs/a.b/runs"),
+            ("/v0/scheduled-jobs", "marathon", "", "/v0/scheduled-jobs"),
+            ("/v1/queue", "marathon", "", "/v1/queue"),
+            ("/metronome/ping", "marathon", "", "/metronome/ping"),
+            ("/service/metronome/v1/jobs", "marathon", "/service", "/metronome/v1/jobs"),
+            ("/service/metronome2/v1", "metronome2", "/service/metronome2", "/v1"),
+            ("/service/%6Detronome/v1", "%6Detronome", "/service/%6Detronome", "/v1"),
         ] {
             assert_eq!(Route::of(path), Some(Route { name, prefix, rest }));
         }
-        for own in ["/", "/metrics", "/v22", "/pings", "/marathons", "/api/v1/tasks", "/ui/services"] {
+        for own in [
+            "/",
+            "/metrics",
+            "/v22",
+            "/pings",
+            "/marathons",
+            "/api/v1/tasks",
+            "/ui/services",
+            "/v1",
+            "/v1/jobs2",
+        ] {
             assert_eq!(Route::of(own), None, "{own}");
         }
     }

@@ -275,32 +275,14 @@ pub(super) async fn one(
         Err(fault) => return Err(titled(fault)),
     };
     let output_of = if asked.task.is_empty() { default_task(&detail).to_owned() } else { asked.task };
-    let mut output = Output::default();
-    if !asked.live && !output_of.is_empty() {
-        output = match ids::framework(registry, &detail.framework) {
-            Ok(framework) => {
-                let task = TaskAddress { framework, task: &output_of };
-                let (stdout, stderr) = tokio::join!(
-                    web.output(connection, &task, "stdout"),
-                    web.output(connection, &task, "stderr")
-                );
-                let has_failed =
-                    detail.last_failure.as_ref().is_some_and(|failure| failure.task == output_of);
-                choose(stdout, stderr, &asked.log, has_failed)
-            }
-            Err(_) => {
-                Output { problem: "you have no permission to view this task".into(), ..Output::default() }
-            }
-        };
-    }
-    let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-    // Updates are about the task that this page shows, also once another one is the default.
-    let address = format!("{}?task={}", service_url(&detail.service.id), encoded(&output_of));
-    frame.stream = format!("/ui/stream?page={}", encoded(&address));
-    if let Some(bytes) = output.bytes {
-        let task = encoded(&format!("{}/{}", encoded(&detail.framework), encoded(&output_of)));
-        frame.stream += &format!("&from={bytes}&log={}&task={task}", output.stream);
-    }
+    let shown = Shown {
+        page: &service_url(&detail.service.id),
+        framework: &detail.framework,
+        task: &output_of,
+        log: &asked.log,
+        has_failed: detail.last_failure.as_ref().is_some_and(|failure| failure.task == output_of),
+    };
+    let output = self::output(web, connection, registry, &mut frame, shown, asked.live).await;
     frame.may_act = may_act(connection, Some(&detail.service.role));
     let usage = web.usage.history(registry, &detail.framework, &detail.service.id);
     let members = Vec::from_iter(frame.may_act.then_some(&detail.service));
@@ -309,6 +291,50 @@ pub(super) async fn one(
         html::service(&frame, &ServicePage { detail, versions, output_of, output, actions, usage })
     })
     .await
+}
+
+/// The task whose output a page shows.
+pub(super) struct Shown<'a> {
+    /// The page's path.
+    pub(super) page: &'a str,
+    pub(super) framework: &'a str,
+    /// Empty for none.
+    pub(super) task: &'a str,
+    /// The stream that was asked for.
+    pub(super) log: &'a str,
+    pub(super) has_failed: bool,
+}
+
+/// Reads the end of a task's output, unless the page is `live`, and makes the page's stream continue it.
+pub(super) async fn output(
+    web: &Web,
+    connection: &Connection,
+    registry: &Seen,
+    frame: &mut Frame,
+    shown: Shown<'_>,
+    live: bool,
+) -> Output {
+    let output = match ids::framework(registry, shown.framework) {
+        _ if live || shown.task.is_empty() => Output::default(),
+        Ok(framework) => {
+            let task = TaskAddress { framework, task: shown.task };
+            let (stdout, stderr) = tokio::join!(
+                web.output(connection, &task, "stdout"),
+                web.output(connection, &task, "stderr")
+            );
+            choose(stdout, stderr, shown.log, shown.has_failed)
+        }
+        Err(_) => Output { problem: "you have no permission to view this task".into(), ..Output::default() },
+    };
+    let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+    // Updates are about the task that this page shows, also once another one is the default.
+    let address = format!("{}?task={}", shown.page, encoded(shown.task));
+    frame.stream = format!("/ui/stream?page={}", encoded(&address));
+    if let Some(bytes) = output.bytes {
+        let task = encoded(&format!("{}/{}", encoded(shown.framework), encoded(shown.task)));
+        frame.stream += &format!("&from={bytes}&log={}&task={task}", output.stream);
+    }
+    output
 }
 
 /// The task whose output is shown unless another was chosen: the newest that has started. It is the last that failed if

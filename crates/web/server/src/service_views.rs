@@ -16,7 +16,7 @@ use super::session::field;
 use super::{Connection, Fault, Web, background, gather};
 
 /// How long a page that is not about services waits for them.
-const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 /// Services that the overview names.
 const NOTICES_MAX: usize = 6;
 /// A deployment that takes longer needs attention.

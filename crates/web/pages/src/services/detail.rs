@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use askama::Template;
-use askama::filters::Safe;
 use proffer_marathon::status::{
     Cause, Deployment, Endpoint, Explanation, Service, ServiceDetail, Task, VersionInfo, Volume,
 };
@@ -15,15 +14,16 @@ use super::{EDITOR, ServicePage, instances, links, service_url};
 use crate::data::Frame;
 use crate::format::{NONE, bytes, count, cpus, date, things};
 use crate::frame::{Place, Top};
+use crate::log::Log;
 use crate::look::{self, Palette, State, capital, sentence, statement};
 use crate::meter::Meter;
 use crate::page::Page;
+use crate::shortfalls::Shortfalls;
 use crate::url;
 use crate::words::{Fact, Word, shell};
 
 /// The most rows of each table.
 const TASKS_MAX: usize = 200;
-const AGENTS_MAX: usize = 20;
 const VERSIONS_MAX: usize = 10;
 const ENDPOINTS_MAX: usize = 12;
 
@@ -56,6 +56,8 @@ struct View<'a> {
     facts: Vec<Fact>,
     command: String,
     log: Option<Log>,
+    /// Whether an instance has started that can be shown instead of an ended one.
+    has_successor: bool,
     graphs: Graphs,
     all_logs: String,
 }
@@ -77,9 +79,7 @@ struct Waiting<'a> {
     message: String,
     /// Whether it would not even fit on an empty cluster.
     never: bool,
-    agents: Vec<(&'a str, &'a [String])>,
-    more: String,
-    advice: String,
+    shortfalls: Shortfalls<'a>,
 }
 
 struct TaskRow {
@@ -107,18 +107,6 @@ struct VersionRow {
     date: String,
     changes: String,
     current: bool,
-}
-
-struct Log {
-    has_ended: bool,
-    /// Whether an instance has started that can be shown instead.
-    has_successor: bool,
-    task: Word,
-    streams: [(&'static str, String, bool); 2],
-    download: String,
-    problem: String,
-    cut: String,
-    html: Safe<String>,
 }
 
 #[derive(Template)]
@@ -170,6 +158,7 @@ pub fn service(frame: &Frame, data: &ServicePage) -> Page {
         facts: facts(frame, detail),
         command: format!("proffer service show {}", shell(&service.id)),
         log: (!data.output_of.is_empty()).then(|| log(data, &here)),
+        has_successor: detail.tasks.iter().any(|task| task.started_ms.is_some()),
         graphs: Graphs::new(&data.usage, now),
         all_logs: super::logs::url(&service.id, ""),
         here,
@@ -247,9 +236,6 @@ fn waiting(explanation: &Explanation, now: u64) -> Option<Waiting<'_>> {
     if matches!(explanation.cause, Cause::None | Cause::Paused | Cause::Promotion) {
         return None;
     }
-    let agents = explanation.agents.iter().take(AGENTS_MAX);
-    let more =
-        u64::from(explanation.more_agents) + explanation.agents.len().saturating_sub(AGENTS_MAX) as u64;
     let since = |since: &String| [Word::text("for "), Word::age(since, now)];
     let state = match explanation.cause {
         Cause::NotHealthy => "not healthy",
@@ -265,9 +251,11 @@ fn waiting(explanation: &Explanation, now: u64) -> Option<Waiting<'_>> {
         since: explanation.since.iter().flat_map(since).collect(),
         message: statement(&explanation.message),
         never: explanation.cause == Cause::NoAgentFits && !explanation.ever,
-        agents: agents.map(|agent| (agent.host.as_str(), agent.short.as_slice())).collect(),
-        more: if more == 0 { String::new() } else { things(more, "more agent") },
-        advice: explanation.would_help.clone().unwrap_or_default(),
+        shortfalls: Shortfalls::new(
+            &explanation.agents,
+            explanation.more_agents,
+            explanation.would_help.as_deref(),
+        ),
     })
 }
 
@@ -386,23 +374,8 @@ fn facts(frame: &Frame, detail: &ServiceDetail) -> Vec<Fact> {
 }
 
 fn log(data: &ServicePage, here: &str) -> Log {
-    let (task, output) = (&data.output_of, &data.output);
-    let stream =
-        |name| (name, url::query(here, &[("task", task), ("log", name)]) + "#output", output.stream == name);
+    let task = &data.output_of;
     let has_ended = !data.detail.tasks.iter().any(|known| known.id == *task);
-    Log {
-        has_ended,
-        has_successor: data.detail.tasks.iter().any(|known| known.started_ms.is_some()),
-        task: Word::link(crate::names::or_id(task), url::task(&data.detail.framework, task)),
-        streams: ["stdout", "stderr"].map(stream),
-        download: url::local(&output.download),
-        problem: statement(&output.problem),
-        cut: match output.skipped {
-            0 => String::new(),
-            skipped => {
-                format!("The first {} are not shown. Download the output to read them.", bytes(skipped))
-            }
-        },
-        html: crate::task::log(output, has_ended),
-    }
+    let name = Word::link(crate::names::or_id(task), url::task(&data.detail.framework, task));
+    Log::new(name, task, &data.output, has_ended, here)
 }

@@ -21,6 +21,7 @@ pub(crate) struct Data {
     pub(crate) frameworks: Frameworks,
     pub(crate) framework: FrameworkPage,
     pub(crate) service: pages::ServicePage,
+    pub(crate) job: pages::JobPage,
     pub(crate) package: (pages::InstallForm, proffer_packages::plan::records::Detail),
     pub(crate) roles: Roles,
     pub(crate) volumes: Volumes,
@@ -246,6 +247,7 @@ impl Default for Data {
                 masters: status.masters,
             },
             service: crate::services::service(None),
+            job: crate::jobs::job(None),
             problem: Problem {
                 status: 404,
                 title: "There is no task “search-api.44”".into(),
@@ -348,6 +350,7 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
         ("sign-in-failed", alone(pages::sign_in(&data.sign_in))),
     ];
     all.extend(crate::services::all(frame, &data.service));
+    all.extend(crate::jobs::all(frame, &data.job));
     all.extend(volumes::all(frame, &data.volumes));
     all.extend(crate::packages::all(frame, &data.package));
     all.extend(crate::tools::all(data));

@@ -92,6 +92,7 @@ fn filled(text: &str) -> Data {
     (data.events.kind, data.events.before, data.events.older) = (own(), own(), own());
     data.masters.cluster_id = own();
     data.service = crate::services::service(Some(text));
+    data.job = crate::jobs::job(Some(text));
     data.volumes = crate::volumes::list(Some(text));
     (data.agent.volumes, data.framework.volumes) =
         (data.volumes.volumes.clone(), data.volumes.volumes.clone());

@@ -4,6 +4,7 @@ mod cluster;
 mod content;
 mod data;
 mod hostile;
+mod jobs;
 mod markup;
 mod packages;
 mod services;

@@ -84,7 +84,8 @@ fn live_parts_are_the_elements_with_their_ids() {
             let parts = elements(html);
             assert_eq!(parts[0].get("id"), Some(id), "{name}: {html}");
             assert_eq!(parts.iter().filter(|element| element.around.is_empty()).count(), 1, "{name}: {id}");
-            let is_elsewhere = [("index", "first-agent"), ("service", "no-output")].contains(&(name, id));
+            let is_elsewhere = [("index", "first-agent"), ("service", "no-output"), ("run", "no-output")]
+                .contains(&(name, id));
             assert!(page.html.contains(html) || is_elsewhere, "{name}: {id}");
             assert!(ids.insert(id), "{name}: {id} twice");
         }
@@ -106,6 +107,9 @@ fn live_parts_are_the_elements_with_their_ids() {
             "service" | "service-bare" => {
                 &["head", "notice", "why", "deployment", "instances", "open", "versions"]
             }
+            "jobs" | "jobs-none" | "jobs-down" => &["head", "jobs"],
+            "job" | "job-bare" => &["head", "notice", "why", "runs", "next"],
+            "run" | "run-waiting" => &["head", "notice", "why", "attempts"],
             _ => &[],
         };
         for id in expected {
