@@ -85,10 +85,12 @@ async fn a_shared_directory_is_writable_in_every_task_of_its_role() {
     let image = registry.image("lib/box:1");
     let place = tempfile::Builder::new().prefix("proffer-test").tempdir_in("/opt").expect("a directory");
     let dir = place.path().to_str().expect("a text");
+    let mut cluster = Cluster::prepare(&Options { containerizer: "linux", ..Options::default() });
+    let refused = cluster.agents[0].run_to_end(&["--role-shared-dirs", &format!("eng={dir}")]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("must be mounted with nosuid"), "{refused:?}");
     let mount = ["-t", "ramfs", "-o", "nosuid,mode=777", "proffer-test", dir];
     assert!(std::process::Command::new("mount").args(mount).status().expect("mount").success());
     let _mounted = Ramfs(dir.to_owned());
-    let mut cluster = Cluster::prepare(&Options { containerizer: "linux", ..Options::default() });
     cluster.agents[0].flag("--role-shared-dirs", &format!("eng={dir}"));
     let cluster = cluster.started().await;
 

@@ -18,7 +18,7 @@ TOIL = "toil[mesos]==9.6.0"
 # Toil installs its Mesos client only up to this version.
 PYTHON = "python=3.10"
 LIMIT = 900
-CLONE_NEWNET = 0x4000_0000
+CLONE_NEWNET, CLONE_NEWNS = 0x4000_0000, 0x2_0000
 
 
 def run(*argv: object, cwd: Path | None = None) -> str:
@@ -47,7 +47,9 @@ def main(proffer: str, place: Path) -> None:
     run(python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", TOIL)
     shared.mkdir(mode=0o700)
     # After a failure Toil connects to port 5051, which must not be that of another cluster on this machine.
-    assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0, "cannot create a network namespace"
+    assert ctypes.CDLL(None).unshare(CLONE_NEWNET | CLONE_NEWNS) == 0, "cannot create namespaces"
+    run("mount", "--make-rprivate", "/")
+    run("mount", "--bind", "-o", "nosuid", shared, shared)
     run("ip", "link", "set", "lo", "up")
     port = 5050
     flags = ["--agents=1", "--no-services", "--containerizer=linux", f"--port={port}", f"--dir={place / 'dev'}"]
@@ -59,6 +61,7 @@ def main(proffer: str, place: Path) -> None:
             run_workflow(f"127.0.0.1:{port}", python, shared)
         finally:
             dev.send_signal(signal.SIGINT)
+            run("umount", "--lazy", shared)
 
 
 if __name__ == "__main__":

@@ -27,6 +27,14 @@ impl RoleDir {
     /// # Errors
     /// Why they cannot, as a phrase that follows the path.
     pub fn check_writable(&self) -> Result<(), String> {
+        // A task could change the directory's mode and owner, and with them whether the agent starts.
+        if !std::fs::File::open(&self.dir).is_ok_and(|dir| volumes::is_nosuid(dir) == Ok(true)) {
+            return Err(format!(
+                "must be mounted with nosuid, or users of the node could run set-user-id programs that tasks leave there. \
+                 For a local directory: mount --bind -o nosuid {0} {0}",
+                self.dir.display()
+            ));
+        }
         volumes::open(std::slice::from_ref(&self.dir), &self.dir, true).map(drop)
     }
 }

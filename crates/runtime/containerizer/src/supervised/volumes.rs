@@ -225,7 +225,7 @@ fn admits_others(dir: impl AsFd) -> Result<bool, Errno> {
     fstat(dir).map(|found| found.st_uid != 0 || found.st_mode & 0o011 != 0)
 }
 
-fn is_nosuid(file: impl AsFd) -> Result<bool, Errno> {
+pub(super) fn is_nosuid(file: impl AsFd) -> Result<bool, Errno> {
     fstatvfs(file).map(|found| found.f_flag.contains(StatVfsMountFlags::NOSUID))
 }
 
