@@ -6,16 +6,13 @@
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use proffer_client::{Event, Launch, Scheduler};
-use proffer_tests::cluster::{Cluster, Failure, Identity, Options, PlayedAgent, info, mesos, named, shell};
-use proffer_types::TaskState;
+use proffer_tests::cluster::rate::{TASK_CPUS_MILLI, summary, through_grpc};
+use proffer_tests::cluster::{Cluster, Failure, Identity, Options, PlayedAgent, mesos};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 const LIMIT: Duration = Duration::from_secs(300);
-/// The CPU of a task, in thousandths. Memory is never the scarcer resource.
-const TASK_CPUS_MILLI: u64 = 100;
 const SIMULATED_AGENTS: usize = 10;
 
 #[derive(Debug, Parser)]
@@ -52,7 +49,7 @@ async fn measure(args: Args) -> Result<(), Failure> {
         }
         let (mut grpc, mut json) = (Vec::new(), Vec::new());
         for _ in 0..args.rounds {
-            grpc.push(tasks as f64 / through_grpc(master, tasks).await?.as_secs_f64());
+            grpc.push(tasks as f64 / through_grpc(master, tasks, 1).await?.as_secs_f64());
             cluster.all_free(LIMIT).await;
             json.push(tasks as f64 / through_json(master, tasks, args.connections).await?.as_secs_f64());
             cluster.all_free(LIMIT).await;
@@ -66,45 +63,6 @@ async fn measure(args: Args) -> Result<(), Failure> {
         println!("{result}");
     }
     Ok(())
-}
-
-fn summary(mut values: Vec<f64>) -> Value {
-    values.sort_by(f64::total_cmp);
-    let at = |index: usize| (values[index] * 100.0).round() / 100.0;
-    json!({"median": at(values.len() / 2), "min": at(0), "max": at(values.len() - 1)})
-}
-
-/// The time from subscribing until all tasks have finished. The SDK acknowledges in batches.
-async fn through_grpc(master: &str, tasks: usize) -> Result<Duration, Failure> {
-    let (begun, spec) = (Instant::now(), shell("true"));
-    let (handle, mut events) =
-        Scheduler::connect(&[master.to_owned()], info("grpc"), Default::default()).await?;
-    let (mut launched, mut finished) = (0, 0);
-    while finished < tasks {
-        match events.next().await? {
-            Event::Offers(offers) => {
-                for offer in offers {
-                    let count = usize::try_from(offer.resources.cpus_milli() / TASK_CPUS_MILLI)?
-                        .min(tasks - launched);
-                    if count > 0 {
-                        let tasks = (launched..launched + count).map(|n| named(&format!("t{n}"))).collect();
-                        handle
-                            .launch(&offer, Launch { spec: spec.clone(), tasks }, Some(Duration::ZERO))
-                            .await?;
-                        launched += count;
-                    }
-                }
-            }
-            Event::Update(view) if view.status.state == TaskState::Finished => finished += 1,
-            Event::Update(view) if view.status.state.is_terminal() => {
-                return Err(format!("{:?}", view.status).into());
-            }
-            _ => {}
-        }
-    }
-    let took = begun.elapsed();
-    handle.teardown().await?;
-    Ok(took)
 }
 
 /// The time from subscribing until all tasks have finished and every status is acknowledged, one per request.

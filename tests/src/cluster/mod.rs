@@ -12,6 +12,7 @@ pub mod mesos;
 pub mod net;
 mod played;
 mod programs;
+pub mod rate;
 pub mod secure;
 mod wait;
 

@@ -12,6 +12,7 @@ mod failover;
 mod floor;
 mod http;
 mod images;
+mod jobs;
 mod launch;
 mod load;
 mod look;
@@ -59,6 +60,8 @@ enum What {
         #[arg(long, value_name = "PATH")]
         floor_c: Option<PathBuf>,
     },
+    /// A large array beside a plain framework, and many schedules that are due at once, on simulated agents.
+    Jobs(jobs::Args),
     /// Tasks from frameworks through the masters to an agent and back.
     Launch(launch::Args),
     /// An agent with running containers is killed and started again, many times.
@@ -90,6 +93,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         }
         What::ControlPlane(args) => control_plane::run(args),
         What::Floor { floor_c } => floor::run(floor_c.as_deref()),
+        What::Jobs(args) => jobs::run(args),
         What::Launch(args) => launch::run(args),
         What::AgentRestart(args) => restart::run(args),
         What::Failover(args) => failover::run(args),
