@@ -1,7 +1,9 @@
-"""PostgreSQL keeps every committed row. Further arguments select parts: failover, restore or upgrade."""
+"""PostgreSQL keeps every committed row. Further arguments select parts: failover, restore, upgrade or nightly."""
 
+import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 from cluster import PROFFER, Cluster, until
@@ -221,7 +223,28 @@ def upgrade(cluster: Cluster) -> None:
         cluster.uninstall(db.name)
 
 
-PARTS = {part.__name__: part for part in (failover, restore, upgrade)}
-with Cluster() as secured:
-    for chosen in sys.argv[3:] or PARTS:
-        PARTS[chosen](secured)
+def nightly(cluster: Cluster) -> None:
+    """Runs the manual's backup job and restore as printed."""
+    db = Postgres(cluster)
+    cluster.install(db.name)
+    db.check()
+    page = (HERE.parents[1] / "docs/jobs.md").read_text("utf-8")
+    script = page.split("## Back up PostgreSQL")[1].split("```sh\n")[1].split("```")[0].replace("/nfs/backups", backups)
+    env = {**cluster.env, "PATH": f"{Path(PROFFER).parent}:{os.environ['PATH']}"}
+    subprocess.check_call(["sh", "-exc", script], env=env, stdin=subprocess.DEVNULL)
+    copy = Postgres(cluster, "restored", db.commits)
+    copy.check()
+    assert copy.accepts(copy.password())
+    cluster.run("job", "remove", "backup", "--stop")
+    cluster.uninstall(db.name, copy.name)
+
+
+PARTS = {part.__name__: part for part in (failover, restore, upgrade, nightly)}
+with tempfile.TemporaryDirectory(dir="/opt") as backups:
+    subprocess.check_call(["mount", "-t", "tmpfs", "-o", "nosuid,size=16m", "proffer-test", backups])
+    try:
+        with Cluster(agent_flags=[f"--role-shared-dirs=jobs={backups}"]) as secured:
+            for chosen in sys.argv[3:] or PARTS:
+                PARTS[chosen](secured)
+    finally:
+        subprocess.check_call(["umount", "--lazy", backups])

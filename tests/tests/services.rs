@@ -7,6 +7,8 @@ mod edge;
 mod exposure;
 mod images;
 mod input;
+mod job_commands;
+mod jobs;
 mod lifecycle;
 mod marathon;
 mod packages;

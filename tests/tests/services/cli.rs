@@ -9,21 +9,21 @@ use serde_json::{Value, json};
 use super::super::{LIMIT, beside_others};
 use super::Services;
 
-struct Cli<'a>(&'a Cluster);
+pub(super) struct Cli<'a>(pub(super) &'a Cluster);
 
 impl Cli<'_> {
     /// Runs a command line that must exit with `code`. Returns stdout, then stderr.
-    async fn exits(&self, code: i32, line: &str) -> (String, String) {
+    pub(super) async fn exits(&self, code: i32, line: &str) -> (String, String) {
         let ran = self.0.run(LIMIT, &line.split(' ').collect::<Vec<_>>()).await;
         assert_eq!(ran.code, Some(code), "{line}: {ran:?}");
         (ran.stdout, ran.stderr)
     }
 
-    async fn json(&self, line: &str) -> Value {
+    pub(super) async fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.exits(0, &format!("-o json {line}")).await.0).expect("one JSON document")
     }
 
-    fn file(&self, text: &str) -> String {
+    pub(super) fn file(&self, text: &str) -> String {
         let path = self.0.dir().join("service.json");
         fs::write(&path, text).expect("a file of ours");
         path.display().to_string()

@@ -154,7 +154,7 @@ fn command(rng: &mut Rng) -> String {
     let (package, role) =
         (rng.one_of(&["toy", "ads", "web"]), rng.one_of(&["eng", "eng/x", "slave_public/eng"]));
     let accepted = rng.one_of(&[r#"["*"]"#, r#"["slave_public"]"#, r#"["*", "slave_public"]"#]);
-    match rng.below(17) {
+    match rng.below(19) {
         0 | 1 => format!(
             r#"echo '{{"id": "/eng/s{n}", "cmd": "sleep 3600", "cpus": {cpus}, "mem": 32, "instances": {count},
                "acceptedResourceRoles": {accepted}}}' | proffer service add - --force"#
@@ -179,6 +179,10 @@ fn command(rng: &mut Rng) -> String {
         ),
         14 => format!("proffer reservation remove {role} --agent {agent}"),
         15 => format!("timeout 1 proffer run -d --role {role} --cpus {cpus} --mem 32MiB -- sleep 5"),
+        16 | 17 => format!(
+            "proffer job create eng.j{n} --force --{} 3 --cpus {cpus} --mem 32MiB -- sleep 5; proffer job run eng.j{n}",
+            rng.one_of(&["array", "gang"])
+        ),
         _ => format!(
             "proffer service run {} --cpus 0.1 -- sleep 3600",
             rng.one_of(&["ads/x", "web-ads", "eng/web.ads"])
@@ -282,6 +286,43 @@ async fn one_grant_does_a_teams_work_and_reaches_nothing_else() {
     let message = teams.refused("ci", "proffer service logs ads/web", 4).await;
     assert!(message.contains("logs:ads"), "{message}");
     teams.refused("ci", "proffer service logs eng/front", 3).await;
+    teams.dev.interrupt().await;
+}
+
+#[tokio::test]
+async fn jobs_stay_within_their_team() {
+    let _machine = beside_others().await;
+    if !is_root("jobs_stay_within_their_team") {
+        return;
+    }
+    let teams = Teams::start().await;
+    let small = "--cpus 0.1 --mem 32MiB";
+    teams.ok("ads", "printf ads-key | proffer secret put ads/key").await;
+    teams
+        .ok("ads", &format!("proffer job create ads.sum {small} --secret ads/key -- cat /run/secrets/key"))
+        .await;
+    let printed = teams.ok("ads", "proffer -q job run ads.sum --wait >&2; proffer job logs ads.sum").await;
+    assert_eq!(printed.trim_end(), "ads-key");
+    for verb in ["show", "run", "stop", "pause", "logs", "runs", "explain", "remove"] {
+        teams.refused("eng", &format!("proffer job {verb} ads.sum"), 3).await;
+    }
+    for (arguments, cause) in [
+        ("ads.sum --force", "may not add jobs in the role ads"),
+        ("plain", "use an id such as eng.plain"),
+        ("eng.a --secret ads/key", "ads"),
+        ("eng.a --user root", "root"),
+        ("eng.a --after ads.sum", "there is no job `ads.sum`"),
+    ] {
+        let ran = teams.sh("eng", &format!("proffer job create {arguments} -- true")).await;
+        assert!(ran.code != Some(0) && ran.stderr.contains(cause), "{arguments}: {ran:?}");
+    }
+    assert_eq!(teams.ok("eng", "proffer -q job list").await, "");
+
+    teams.ok("eng", "proffer job create eng.all --array 50 --cpus 0.5 --mem 32MiB -- sleep 3600").await;
+    teams.ok("eng", "proffer job run eng.all").await;
+    let explain = async || teams.ok("eng", "proffer job explain eng.all").await;
+    until("the limit", LIMIT, async || explain().await.contains("limit of cpus:1.5").then_some(())).await;
+    teams.ok("ads", "proffer job run ads.sum --wait").await;
     teams.dev.interrupt().await;
 }
 

@@ -11,7 +11,7 @@ use crate::{LIMIT, beside_others, good};
 const FORM: &str = "application/x-www-form-urlencoded";
 
 /// The status of a response, and its body.
-async fn send(master: &str, line: &str, kind: &str, body: &str) -> (u16, String) {
+pub(crate) async fn send(master: &str, line: &str, kind: &str, body: &str) -> (u16, String) {
     let head = format!("{line} HTTP/1.1\r\nhost: {master}\r\ncontent-type: {kind}\r\nconnection: close\r\n");
     let response = raw(master, &format!("{head}content-length: {}\r\n\r\n{body}", body.len())).await;
     let (head, body) = response.split_once("\r\n\r\n").expect("a response");

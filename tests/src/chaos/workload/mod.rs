@@ -1,6 +1,7 @@
 //! The clients and tasks that run during the faults, and the recording of what they observe.
 
 mod batch;
+mod job;
 mod probes;
 mod services;
 mod store;
@@ -170,6 +171,7 @@ impl Workload {
     pub(super) async fn start(&mut self, testbed: &Testbed, seed: u64) -> Result<()> {
         let (shared, mut rng) = (&self.shared, Rng(!seed));
         self.database_agent = services::deploy(testbed).await?;
+        job::define(testbed).await?;
         // Both exclusive volumes are on one agent, which the schedule prefers.
         let agent = testbed.agent_ids[self.database_agent];
         batch::create_volume(&testbed.admin, agent).await?;
@@ -203,6 +205,7 @@ impl Workload {
     /// must be running. Each call checks the version again, because an earlier request may have been in flight.
     pub(super) async fn wind_down(&self, testbed: &Testbed) -> Result<usize> {
         self.shared.stopping.store(true, Relaxed);
+        job::finish(testbed, self.shared.start.elapsed()).await?;
         services::deploy_last(testbed).await
     }
 

@@ -53,7 +53,7 @@ fn database(shared: &Path) -> Value {
     app
 }
 
-async fn call(admin: &AdminClient, request: Request) -> Result<Value> {
+pub(super) async fn call(admin: &AdminClient, request: Request) -> Result<Value> {
     let response = admin.call_framework("marathon", request).await?;
     match response.status {
         200..300 => Ok(serde_json::from_slice(&response.body)?),
