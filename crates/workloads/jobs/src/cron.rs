@@ -137,6 +137,7 @@ pub(crate) fn doubts(expression: &str) -> Vec<Warning> {
     let six_fields = "has six fields: the first is the minute and the last is the year; there are no seconds";
     [(is_restricted(2) && is_restricted(4), both_days), (fields.len() == 6 && !is_restricted(5), six_fields)]
         .into_iter()
-        .filter_map(|(applies, message)| applies.then(|| Warning::new("/cron", message)))
+        .filter(|(applies, _)| *applies)
+        .map(|(_, message)| Warning::new("/cron", message))
         .collect()
 }

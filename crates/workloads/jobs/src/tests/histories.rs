@@ -57,6 +57,10 @@ impl History {
     fn command(&mut self) {
         let (id, choice) = (self.pick(&[TICK, "a", "b"]), self.below(7));
         let (jobs, now) = (self.world.jobs.clone(), self.world.now);
+        // A removed job takes its cursors along, so a new one of that name would repeat times of a clock set back.
+        if jobs.get(id).is_none() && now < self.latest {
+            return;
+        }
         let Some(entry) = jobs.get(id).filter(|_| choice > 0) else { return self.define(id) };
         match choice {
             1 | 2 => self.world.start(id),
@@ -64,8 +68,7 @@ impl History {
             _ if id == TICK => {}
             4 => self.world.write(id, Some(jobs.pause(entry, now).unwrap())),
             5 => self.world.write(id, Some(jobs.resume(entry, now).unwrap())),
-            // A removed job takes its cursors along, so a new one of that name would repeat times of a clock set back.
-            _ if now == self.latest && jobs.check_removal(entry, true).is_ok() => self.world.write(id, None),
+            _ if jobs.check_removal(entry, true).is_ok() => self.world.write(id, None),
             _ => {}
         }
     }
