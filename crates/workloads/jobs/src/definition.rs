@@ -162,6 +162,7 @@ enum RestartPolicy {
     OnFailure,
 }
 
+/// When a job runs by itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Schedule {

@@ -18,6 +18,7 @@ pub(crate) fn definition(entry: &Entry, shows_env: bool) -> Value {
     json!(job)
 }
 
+/// A schedule, with its next time.
 pub fn schedule(scheduled: &Scheduled) -> Value {
     let mut value = json!(scheduled.schedule);
     if let Some(next) = scheduled.next_ms {
@@ -52,6 +53,7 @@ pub fn job(report: &Report, entry: &Entry, shows_env: bool, embeds: impl Fn(&str
     value
 }
 
+/// A run, with its tasks.
 pub fn run(report: &Report, run: &Run) -> Value {
     let tasks = report.attempts(run).into_iter().map(|attempt| {
         json!({

@@ -47,6 +47,7 @@ pub struct Record {
     pub(crate) omissions: Vec<Omission>,
 }
 
+/// How many runs had one result, and when the last of them ended.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Tally {
     pub count: u64,

@@ -70,6 +70,7 @@ pub struct Saved {
     pub warnings: Vec<String>,
 }
 
+/// A schedule, with its next times.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Schedule {
@@ -92,6 +93,7 @@ pub struct Runs {
     pub omitted: Vec<Omitted>,
 }
 
+/// The status of a run, as in Metronome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Status {

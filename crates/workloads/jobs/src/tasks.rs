@@ -32,6 +32,7 @@ impl fmt::Display for TaskName {
     }
 }
 
+/// An attempt that was launched.
 #[derive(Clone, Debug)]
 pub struct Task {
     pub agent: AgentId,

@@ -42,7 +42,7 @@ pub(super) async fn logs(cluster: &Cluster, args: JobLogsArgs) -> Result<(), Fai
     if run.attempts.len() > 1 && !cluster.quiet {
         tell!("proffer: showing {name}");
     }
-    let (Ok((_, framework)), Ok(task)) = (FrameworkId::parse(&run.framework), TaskId::new(&*attempt.task))
+    let (Ok((_, framework)), Ok(task)) = (FrameworkId::parse(&run.framework), TaskId::new(&attempt.task))
     else {
         return Err(Failure::new(Code::Failed, "proffer-services named no valid task"));
     };

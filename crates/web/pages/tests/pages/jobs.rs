@@ -90,7 +90,7 @@ pub(crate) fn job(text: Option<&str>) -> JobPage {
         run: active.id.clone(),
         cause: "no_room".into(),
         message: or("4 tasks wait. No agent has room"),
-        agents: vec![Shortfall { host: or("r2-node06"), short: vec![or("2 CPUs")], ..Shortfall::default() }],
+        agents: vec![Shortfall { host: or("r2-node06"), short: vec![or("2 CPUs")] }],
         more_agents: 3,
         would_help: Some(or("2 more CPUs on r2-node06")),
     };

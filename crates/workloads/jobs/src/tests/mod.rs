@@ -110,7 +110,7 @@ impl World {
         let parsed = parse_job(job, None, &self.jobs.zones)?;
         let definition = Definition::new(parsed.job, Role::new("jobs").unwrap());
         let entry = self.jobs.define(definition, Some(parsed.schedules), self.now)?;
-        self.write(&entry.id().to_owned(), Some(entry));
+        self.write(job["id"].as_str().unwrap(), Some(entry));
         Ok(())
     }
 
