@@ -53,6 +53,8 @@ tests:
         values: 1x20 stale
       - series: proffer_services_deployment_age_seconds{instance="a"}
         values: 1200+60x20 stale
+      - series: proffer_jobs_overdue{instance="a", id="backup"}
+        values: 1x20 stale
     promql_expr_test:
       - expr: count by (alertname, status) (ALERTS{alertstate="firing"})
         eval_time: 15m
@@ -60,6 +62,8 @@ tests:
           - labels: '{alertname="ProfferServicesDegraded", status="DELAYED"}'
             value: 1
           - labels: '{alertname="ProfferDeploymentStuck"}'
+            value: 1
+          - labels: '{alertname="ProfferJobOverdue"}'
             value: 1
       - expr: count by (alertname, status) (ALERTS{alertstate="firing"})
         eval_time: 30m
