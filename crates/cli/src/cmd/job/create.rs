@@ -11,7 +11,7 @@ use crate::fail::Failure;
 pub(super) fn definition(args: &CreateArgs) -> Result<Value, Failure> {
     let run = &args.run;
     refuse_unsupported(run)?;
-    let mut app = app(run, &[])?;
+    let mut app = app(run, None)?;
     let mut labels = app["labels"].take();
     let text = |number: Option<u32>| number.map(|number| number.to_string());
     for (name, value) in [

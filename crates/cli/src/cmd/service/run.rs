@@ -101,14 +101,11 @@ fn constraint(constraint: &Constraint) -> Value {
 /// The app that the arguments describe.
 pub(super) fn definition(args: &ServiceRunArgs) -> Result<Value, Failure> {
     refuse_unsupported(&args.run)?;
-    let mut app = app(&args.run, &args.claims)?;
-    app["id"] = json!(args.id);
-    app["instances"] = json!(args.instances);
-    Ok(app)
+    app(&args.run, Some(args))
 }
 
-/// The keys of an app that describe one task. `claims` are its persistent volumes.
-pub(in crate::cmd) fn app(run: &RunArgs, claims: &[(String, u64)]) -> Result<Value, Failure> {
+/// An app. Without `service`, it has only the keys that describe one task.
+pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Result<Value, Failure> {
     let request = crate::cmd::run::spec::request(run)?;
     let mut env: BTreeMap<&String, Value> =
         request.env.iter().map(|(name, value)| (name, json!(value))).collect();
@@ -132,7 +129,7 @@ pub(in crate::cmd) fn app(run: &RunArgs, claims: &[(String, u64)]) -> Result<Val
             json!({"containerPath": path, "secret": declare(format!("{}/{}", secret.role, secret.name))}),
         );
     }
-    for (path, bytes) in claims {
+    for (path, bytes) in service.iter().flat_map(|service| &service.claims) {
         volumes.push(json!({"containerPath": path, "persistent": {"size": bytes.div_ceil(1 << 20)}}));
     }
     let signal = run.stop_signal.map(|signal| signal.to_string());
@@ -153,6 +150,8 @@ pub(in crate::cmd) fn app(run: &RunArgs, claims: &[(String, u64)]) -> Result<Val
 
     // A null is a key that is not set.
     let mut app = json!({
+        "id": service.map(|service| &service.id),
+        "instances": service.map(|service| service.instances),
         "cpus": run.cpus as f64 / 1000.0,
         "mem": mib(run.mem),
         "disk": run.disk.map(mib),
