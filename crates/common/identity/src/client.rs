@@ -34,6 +34,11 @@ impl Client {
         Self::with(trust, Some(credentials), NODE_NAME)
     }
 
+    /// Which masters it accepts.
+    pub fn trust(&self) -> &Trust {
+        &self.trust
+    }
+
     /// For HTTP/1.1 instead of HTTP/2.
     #[must_use]
     pub fn http1(mut self) -> Self {

@@ -37,6 +37,11 @@ impl Credentials {
         Self(ArcSwap::from_pointee(certified))
     }
 
+    /// The SHA-256 of the public key, by which masters know a node.
+    pub fn public_hash(&self) -> Option<[u8; 32]> {
+        self.0.load().cert.first().and_then(crate::public_key_hash)
+    }
+
     /// Replaces the certificate, and the key if it is another one.
     ///
     /// # Errors

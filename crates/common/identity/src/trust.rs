@@ -18,14 +18,14 @@ use crate::authority::{VALID_BEFORE, master_uri};
 use crate::{Pin, provider};
 
 /// Which masters to believe.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trust {
     by: By,
     cluster: Option<ClusterId>,
     any_date: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum By {
     Authorities(Vec<CertificateDer<'static>>),
     Pin(Pin),

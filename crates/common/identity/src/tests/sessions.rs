@@ -2,7 +2,7 @@
 
 use rustls::client::Resumption;
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, HandshakeKind};
+use rustls::{CertificateError, HandshakeKind, NamedGroup};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
@@ -99,6 +99,26 @@ async fn no_session_is_resumed() {
             assert_eq!(connection.tls13_tickets_received(), 0);
             assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));
         }
+    }
+}
+
+#[tokio::test]
+async fn x25519_is_preferred_and_clients_that_prefer_p384_need_no_retry() {
+    let authority = authority(1);
+    let (server, ours) = (Server::new(&master(&authority)), Client::new(trust(&authority)));
+    let mut provider = crate::provider().clone();
+    provider.kx_groups.reverse();
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(authority.certificate().clone()).expect("a CA");
+    let config =
+        rustls::ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&crate::TLS13);
+    let config = config.expect("TLS 1.3").with_root_certificates(roots).with_no_client_auth();
+    let older = Client { config: Arc::new(config), ..ours.clone() };
+    for (client, group) in [(ours, NamedGroup::X25519), (older, NamedGroup::secp384r1)] {
+        let connected = handshake(&server, &client).await.1.expect("a master");
+        let connection = connected.get_ref().1;
+        assert_eq!(connection.negotiated_key_exchange_group().map(|it| it.name()), Some(group));
+        assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full));
     }
 }
 
