@@ -8,7 +8,7 @@ pub(crate) mod masters;
 use std::time::Duration;
 
 use proffer_client::channel::{self, Channel, Habits};
-use proffer_client::leader::{Leader, watch_leader_as};
+use proffer_client::leader::{Connections, Leader};
 pub(crate) use proffer_containerizer::chain;
 use proffer_types::event::AgentOrder;
 use proffer_types::{ClusterId, Epoch, LaunchId};
@@ -90,6 +90,7 @@ pub(crate) struct Worker {
     discovery: Discovery,
     /// Whether this agent encrypts, now that `leader` is asked for.
     encrypts: bool,
+    connections: Connections,
     /// The newest leader that the masters tell of.
     leader: watch::Receiver<Option<Leader>>,
     /// The cluster that has welcomed this agent.
@@ -126,10 +127,12 @@ impl Worker {
         wanted: watch::Receiver<bool>,
     ) -> Self {
         let masters = masters::known(keys.work_dir(), &configured);
+        let connections = connections(&masters, &keys);
         Self {
             learned: masters::store(keys.work_dir(), configured),
             encrypts: keys.have_joined(),
-            leader: leader_as(&masters, &keys),
+            leader: connections.leader(),
+            connections,
             keys,
             discovery,
             cluster: None,
@@ -170,7 +173,8 @@ impl Worker {
         }
         if self.keys.have_joined() && !std::mem::replace(&mut self.encrypts, true) {
             // The connection on which the masters told it so far is not encrypted.
-            self.leader = leader_as(&self.masters, &self.keys);
+            self.connections = connections(&self.masters, &self.keys);
+            self.leader = self.connections.leader();
         }
         self.learn_masters();
         for _ in 0..self.masters.len() {
@@ -260,7 +264,7 @@ impl Worker {
         let credentials = self.keys.credentials();
         let encrypted = credentials.is_some();
         let dialled = tokio::select! {
-            dialled = channel::connect(address, &HABITS, credentials.as_ref()) => dialled,
+            dialled = self.connections.connect(address, credentials.as_ref()) => dialled,
             () = elected(self.leader.clone(), self.epoch, address) => return Outcome::Nowhere,
         };
         let channel = match dialled {
@@ -289,8 +293,11 @@ impl Worker {
             () = elected(self.leader.clone(), self.epoch, address) => Ok(Err(Status::unavailable(REPLACED))),
         };
         let (outcome, why) = match opened {
-            Err(_) => (Outcome::Nowhere, format!("does not respond within {} s", FIRST_ANSWER.as_secs())),
-            Ok(Err(status)) => refused(&status),
+            Err(_) => {
+                self.connections.forget(address);
+                (Outcome::Nowhere, format!("does not respond within {} s", FIRST_ANSWER.as_secs()))
+            }
+            Ok(Err(status)) => self.failed(address, &status),
             Ok(Ok(response)) => self.serve(address, (stream, encrypted), response.into_inner(), closed).await,
         };
         if !matches!(outcome, Outcome::Served) {
@@ -350,11 +357,19 @@ impl Worker {
                 }
                 Ok(None) => return (over(served), "closed the stream".into()),
                 Err(status) => {
-                    let (outcome, why) = refused(&status);
+                    let (outcome, why) = self.failed(address, &status);
                     return (if matches!(outcome, Outcome::Nowhere) { over(served) } else { outcome }, why);
                 }
             }
         }
+    }
+
+    /// Keeps the connection unless it has failed itself: a master that refuses a session may be elected in a moment.
+    fn failed(&self, address: &str, status: &Status) -> (Outcome, String) {
+        if std::error::Error::source(status).is_some() || status.code() == Code::Unauthenticated {
+            self.connections.forget(address);
+        }
+        refused(status)
     }
 
     fn note(&mut self, orders: &[Order], served: &mut bool) {
@@ -388,9 +403,14 @@ impl Worker {
     }
 }
 
-fn leader_as(masters: &[String], keys: &Keys) -> watch::Receiver<Option<Leader>> {
+fn connections(masters: &[String], keys: &Keys) -> Connections {
     let keys = keys.clone();
-    watch_leader_as(masters, move || keys.refresh().map(|()| keys.credentials()).map_err(drop))
+    Connections::watch(masters, HABITS, None, move || {
+        if !keys.have_joined() {
+            keys.refresh().map_err(drop)?;
+        }
+        Ok(keys.credentials())
+    })
 }
 
 /// Takes out what is for this worker and no order for the driver.

@@ -1,7 +1,7 @@
 //! Threads for TLS handshakes.
 //!
-//! A handshake takes over 1 ms of CPU time, and all agents need one after a failover. On the port's thread they would delay
-//! every call for many seconds. The queue is bounded: otherwise clients would time out in it, and all work would be wasted.
+//! All agents need a handshake with a master that starts, and those of older versions with each new leader. On the port's
+//! thread they would delay every call for seconds. The queue is bounded: otherwise clients would time out in it, and all work would be wasted.
 
 use std::num::NonZero;
 use std::sync::{Arc, LazyLock};

@@ -3,6 +3,7 @@
 use std::error::Error as StdError;
 use std::fmt;
 use std::io;
+use std::net::IpAddr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use crate::in_process;
 /// Largest message that is received: masters send at most 1 MiB.
 pub(crate) const RECEIVE_BYTES_MAX: usize = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longer than for the connection, which the kernel accepts: a new leader has thousands of handshakes to do.
+/// Longer than for the connection, which the kernel accepts: a master that starts has thousands of handshakes to do.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a connection is watched and buffered.
@@ -43,13 +44,13 @@ pub struct Habits {
 }
 
 /// Of the SDK. The window bounds what a slow author holds in memory.
-const BUSY: Habits = Habits {
+pub(crate) const BUSY: Habits = Habits {
     ping_every: Duration::from_secs(5),
     ping_timeout: Duration::from_secs(3),
     stream_window: Some(256 << 10),
 };
 /// The same for a connection on which nothing is missed for long if it is dead.
-const IDLE: Habits = Habits { ping_every: Duration::from_secs(30), ..BUSY };
+pub(crate) const IDLE: Habits = Habits { ping_every: Duration::from_secs(30), ..BUSY };
 
 /// A connection to a master, for the generated clients. Shows the token with each call, if there is one.
 #[derive(Clone, Debug)]
@@ -97,12 +98,22 @@ pub async fn connect(
     habits: &Habits,
     credentials: Option<&Credentials>,
 ) -> Result<Channel, transport::Error> {
-    let endpoint = endpoint(master, habits)?;
+    connect_from(None, master, habits, credentials).await
+}
+
+/// Like [`connect`], from a chosen local address.
+pub(crate) async fn connect_from(
+    local: Option<IpAddr>,
+    master: &str,
+    habits: &Habits,
+    credentials: Option<&Credentials>,
+) -> Result<Channel, transport::Error> {
+    let endpoint = endpoint(master, habits)?.local_address(local);
     let inner = match credentials {
         None => endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await?,
         Some(credentials) => match credentials.network() {
             Some(network) => endpoint.connect_with_connector(in_process::connector(network)).await?,
-            None => endpoint.connect_with_connector(connector(credentials.tls())).await?,
+            None => endpoint.connect_with_connector(connector(credentials.tls(), local)).await?,
         },
     };
     Ok(Channel::new(inner, credentials))
@@ -115,17 +126,10 @@ pub(crate) fn lazy(master: &str, credentials: Option<&Credentials>) -> Result<Ch
         None => endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy(),
         Some(credentials) => match credentials.network() {
             Some(network) => endpoint.connect_with_connector_lazy(in_process::connector(network)),
-            None => endpoint.connect_with_connector_lazy(connector(credentials.tls())),
+            None => endpoint.connect_with_connector_lazy(connector(credentials.tls(), None)),
         },
     };
     Ok(Channel::new(inner, credentials))
-}
-
-/// A connection of its own for one event stream.
-pub(crate) async fn for_events(master: &str, given: Option<&Credentials>) -> Result<Channel, Failure> {
-    let credentials = credentials_for(given)?;
-    let connected = connect(master, &BUSY, credentials.as_ref()).await;
-    connected.map_err(|error| Failure::Transport(reason(&error)))
 }
 
 /// A connection that is silent most of the time.
@@ -161,10 +165,12 @@ fn endpoint(master: &str, habits: &Habits) -> Result<Endpoint, transport::Error>
 /// Opens encrypted connections.
 fn connector(
     tls: &Client,
+    local: Option<IpAddr>,
 ) -> impl Service<Uri, Response = TokioIo<TlsStream<TcpStream>>, Error = BoxError, Future: Send> + Send + 'static
 {
     let mut http = HttpConnector::new();
     http.set_nodelay(true);
+    http.set_local_address(local);
     http.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let tls = tls.clone();
     tower::service_fn(move |uri: Uri| {

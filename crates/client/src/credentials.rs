@@ -103,6 +103,14 @@ impl Credentials {
         Self { tls, ..self }
     }
 
+    /// Whether both present the same identity, and trust the same masters.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        let key = |it: &Self| it.key.as_ref().map(|key| key.public_hash());
+        (self.tls.trust(), &self.bearer, &self.relayed_from)
+            == (other.tls.trust(), &other.bearer, &other.relayed_from)
+            && key(self) == key(other)
+    }
+
     pub(crate) fn tls(&self) -> &Client {
         &self.tls
     }

@@ -19,9 +19,9 @@ use crate::convert;
 use crate::core::{
     CallError, Core, DialId, Ended, Event, Failure, Header, Heard, Output, Reply, Request, Subscribe, Ticket,
 };
-use crate::credentials::Credentials;
+use crate::credentials::{self, Credentials};
 use crate::failure::{call_failure, failure};
-use crate::leader::Leader;
+use crate::leader::{Connections, Leader};
 use crate::scheduler::Identity;
 
 /// Events queued for a slow author; above this nothing more is read from the master, who then cuts the stream.
@@ -74,7 +74,12 @@ pub(crate) struct Driver {
     identity: Option<watch::Sender<Option<Identity>>>,
     /// Of the leader of the last subscription.
     pub(crate) generation: Arc<AtomicU16>,
-    leader: watch::Receiver<Option<Leader>>,
+    pub(crate) leader: watch::Receiver<Option<Leader>>,
+    masters: Vec<String>,
+    /// For event streams. Calls do not share them, because a master closes a slow reader's whole connection.
+    for_events: Connections,
+    /// Opened by the first call.
+    for_calls: Option<Connections>,
     /// Instead of this process's.
     credentials: Option<Credentials>,
     pub(crate) addresses: Addresses,
@@ -83,6 +88,7 @@ pub(crate) struct Driver {
     replies: mpsc::UnboundedReceiver<CallEnd>,
     replies_in: mpsc::UnboundedSender<CallEnd>,
     dials: BTreeMap<DialId, AbortHandle>,
+    /// Those of `for_calls` that this subscription has used, which spares each call the lookup of its credentials.
     channels: BTreeMap<String, Channel>,
     waiting: BTreeMap<Ticket, oneshot::Sender<Result<Reply, CallError>>>,
     backlog: VecDeque<Delivered>,
@@ -95,9 +101,10 @@ impl Driver {
         commands: mpsc::Receiver<Command>,
         events: mpsc::Sender<Delivered>,
         identity: watch::Sender<Option<Identity>>,
-        leader: watch::Receiver<Option<Leader>>,
+        masters: &[String],
         credentials: Option<Credentials>,
     ) -> Self {
+        let for_events = connections(masters, credentials.clone());
         let (streams_in, streams) = mpsc::channel(MESSAGES_WAITING);
         // Bounded by the core's window of open calls.
         let (replies_in, replies) = mpsc::unbounded_channel();
@@ -108,7 +115,10 @@ impl Driver {
             events,
             identity: Some(identity),
             generation: Arc::default(),
-            leader,
+            leader: for_events.leader(),
+            masters: masters.to_vec(),
+            for_events,
+            for_calls: None,
             credentials,
             addresses: Addresses::default(),
             streams,
@@ -219,15 +229,30 @@ impl Driver {
                 Output::Dial { dial, master, subscribe } => {
                     tracing::debug!(%master, "subscribing");
                     let (credentials, out) = (self.credentials.clone(), self.streams_in.clone());
-                    let addresses = self.addresses.clone();
-                    let reader =
-                        tokio::spawn(read_stream(dial, master, credentials, subscribe, addresses, out));
+                    let (addresses, connections) = (self.addresses.clone(), self.for_events.clone());
+                    let reader = tokio::spawn(async move {
+                        let stream = async {
+                            let credentials = channel::credentials_for(credentials.as_ref())?;
+                            let channel = connections.connect(&master, credentials.as_ref()).await;
+                            let channel =
+                                channel.map_err(|error| Failure::Transport(channel::reason(&error)))?;
+                            read(dial, &master, channel, &subscribe, &addresses, &out).await
+                        };
+                        let end = stream
+                            .await
+                            .err()
+                            .unwrap_or_else(|| Failure::Transport("the stream ended".into()));
+                        drop(out.send((dial, Err(end))).await);
+                    });
                     self.dials.insert(dial, reader.abort_handle());
                 }
                 Output::Hang { dial } => {
                     self.dials.remove(&dial).into_iter().for_each(|reader| reader.abort())
                 }
-                Output::Forget { master } => drop(self.channels.remove(&master)),
+                Output::Forget { master } => {
+                    self.channels.remove(&master);
+                    self.for_calls.iter().chain([&self.for_events]).for_each(|it| it.forget(&master));
+                }
                 Output::Send { dial, master, ticket, header, request } => {
                     self.send(dial, &master, ticket, header, request);
                 }
@@ -243,6 +268,7 @@ impl Driver {
                         (&event, &self.identity)
                     {
                         let (framework, session, cluster) = (*framework, *session, *cluster);
+                        self.channels.clear();
                         self.generation.store(self.core.generation(), Ordering::SeqCst);
                         known.send_replace(Some(Identity { framework, session, cluster }));
                     }
@@ -251,6 +277,7 @@ impl Driver {
                 Output::End(why) => {
                     self.over = true;
                     self.identity = None;
+                    self.for_calls = None;
                     self.backlog.push_back(Delivered::End(why));
                 }
             }
@@ -261,8 +288,10 @@ impl Driver {
         let replies = self.replies_in.clone();
         let channel = match self.channels.get(master) {
             Some(channel) => Ok(channel.clone()),
-            None => channel::credentials_for(self.credentials.as_ref())
-                .and_then(|credentials| channel::lazy(master, credentials.as_ref())),
+            None => channel::credentials_for(self.credentials.as_ref()).and_then(|credentials| {
+                let open = || connections(&self.masters, self.credentials.clone());
+                self.for_calls.get_or_insert_with(open).lazy(master, credentials.as_ref())
+            }),
         };
         match channel {
             Ok(channel) => {
@@ -288,32 +317,21 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-/// Opens an event stream on a connection of its own (a slow reader's connection is cut as a whole) and passes on what
-/// comes of it.
-async fn read_stream(
-    dial: DialId,
-    master: String,
-    credentials: Option<Credentials>,
-    subscribe: Box<Subscribe>,
-    addresses: Addresses,
-    out: mpsc::Sender<StreamItem>,
-) {
-    let end = match read(dial, &master, credentials.as_ref(), &subscribe, &addresses, &out).await {
-        Ok(()) => Failure::Transport("the stream ended".into()),
-        Err(failure) => failure,
-    };
-    drop(out.send((dial, Err(end))).await);
+fn connections(masters: &[String], given: Option<Credentials>) -> Connections {
+    Connections::watch(masters, channel::BUSY, None, move || {
+        credentials::or_own(given.as_ref()).map_err(drop)
+    })
 }
 
+/// Opens an event stream, and passes its events on.
 async fn read(
     dial: DialId,
     master: &str,
-    credentials: Option<&Credentials>,
+    channel: Channel,
     subscribe: &Subscribe,
     addresses: &Addresses,
     out: &mpsc::Sender<StreamItem>,
 ) -> Result<(), Failure> {
-    let channel = channel::for_events(master, credentials).await?;
     let mut client = SchedulerServiceClient::new(channel).max_decoding_message_size(RECEIVE_BYTES_MAX);
     let Subscribe { info, framework, session, origin, suppressed, last_seq, by_name } = subscribe;
     let request = to_proto::subscribe(info, *framework, *session, *origin, suppressed, *last_seq);

@@ -19,9 +19,9 @@ use crate::core::{
     Accepted, CallError, Config, Core, Ended, Event, Launch, Member, Offer, Operation, Part, Plan, Refused,
     RefusedKind, Reply, Request, TaskView,
 };
-use crate::credentials::{self, Credentials};
+use crate::credentials::Credentials;
 use crate::driver::{Command, Delivered, Driver};
-use crate::leader::{Leader, watch_leader_as};
+use crate::leader::Leader;
 
 /// Length of the queue between the driver and [`EventStream`].
 const EVENTS_WAITING: usize = 64;
@@ -176,9 +176,8 @@ impl Scheduler {
             Some(credentials) => admin.with_credentials(credentials.clone()),
             None => admin,
         };
-        let source = given.clone();
-        let leader = watch_leader_as(masters, move || credentials::or_own(source.as_ref()).map_err(drop));
-        let driver = Driver::new(core, commands_in, events_out, identity_out, leader.clone(), given);
+        let driver = Driver::new(core, commands_in, events_out, identity_out, masters, given);
+        let leader = driver.leader.clone();
         let (addresses, generation) = (driver.addresses.clone(), Arc::clone(&driver.generation));
         tokio::spawn(driver.run());
 

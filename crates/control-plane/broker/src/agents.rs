@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proffer_allocator::Event;
 use proffer_registry::{Change, Order, Registry};
-use proffer_types::access::{KeyId, Protection};
+use proffer_types::access::KeyId;
 use proffer_types::call::ConnectionId;
 use proffer_types::command::{Attach, Command, Held};
 use proffer_types::container::ExecutorSpec;
@@ -19,8 +19,6 @@ use crate::{Broker, Effect, Peer, Then, Waiting};
 
 /// How many agents may reconnect per second after a failover. It determines the spread that they are given.
 const REATTACH_PER_SECOND: u64 = 8_000;
-/// The same if each needs a TLS handshake.
-const REATTACH_TLS_PER_SECOND: u64 = 5_000;
 /// The longest spread (milliseconds).
 const REATTACH_SPREAD_MAX_MS: u64 = 10_000;
 /// How long an attached agent may take to answer a ping when a second one says hello with its identity (milliseconds).
@@ -32,9 +30,7 @@ const ABSENCE_MS: u64 = 3_000;
 
 /// Agents wait a random time up to this before they connect to a new leader (milliseconds).
 pub fn reattach_spread_ms(registry: &Registry) -> u64 {
-    let is_plain = registry.access().protection() == Protection::Off;
-    let rate = if is_plain { REATTACH_PER_SECOND } else { REATTACH_TLS_PER_SECOND };
-    (registry.agents_len() as u64 * 1_000 / rate).min(REATTACH_SPREAD_MAX_MS)
+    (registry.agents_len() as u64 * 1_000 / REATTACH_PER_SECOND).min(REATTACH_SPREAD_MAX_MS)
 }
 
 /// An agent as this leader sees it.
