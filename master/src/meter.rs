@@ -35,6 +35,7 @@ pub(crate) struct Meter {
     refused_launches: Counters,
     refused_calls: Counters,
     refused_mesos_fields: Counters,
+    handshakes: Counters,
     commits: Durations,
     writes: Durations,
     /// Notices that waited when the driver looked last.
@@ -95,6 +96,11 @@ impl Default for Meter {
                 &["field"],
                 "Tasks, operations and calls of the Mesos API that were refused because of this field",
             ),
+            handshakes: list.counters(
+                "proffer_tls_handshakes",
+                &["client"],
+                "TLS handshakes that this master completed with a `node`, which presents a key, or an `other` client",
+            ),
             commits: list.durations(
                 "proffer_raft_commit_seconds",
                 &[],
@@ -123,6 +129,10 @@ impl Meter {
     /// What is counted here, for [`Catalogue::text`].
     pub(crate) fn catalogue(&self) -> &Catalogue {
         &self.catalogue
+    }
+
+    pub(crate) fn handshake(&self, is_node: bool) {
+        self.handshakes.add(&[if is_node { "node" } else { "other" }], 1.0);
     }
 
     /// The label for a role: its name, unless there are too many.

@@ -251,6 +251,9 @@ impl Server {
 
     /// Registers a new connection. `hang_up` closes it.
     pub(crate) fn connection(&self, hang_up: Arc<Notify>, proof: Proof, from: IpAddr) -> Connection {
+        if !matches!(proof, Proof::Plain) {
+            self.backend.handle.meter().handshake(matches!(proof, Proof::Key { .. }));
+        }
         Connection {
             sight: Sight::new(Caller::anonymous(), Rights::Nobody),
             token: None,
