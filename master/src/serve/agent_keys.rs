@@ -33,7 +33,8 @@ pub(super) struct KeyNews {
 struct Listener {
     news: KeyNews,
     encrypted: bool,
-    told: Vec<Vec<u8>>,
+    /// The numbers of the CAs that it was last sent.
+    told: Vec<u32>,
     /// The pause before the next enrolment. Zero until the agent was asked once.
     backoff: Duration,
     changes: watch::Receiver<u64>,
@@ -80,11 +81,12 @@ impl Listener {
             self.changes.borrow_and_update();
             let current = self.news.security.current();
             if self.encrypted {
-                let known: Vec<Vec<u8>> =
-                    current.known.access.authorities().iter().map(|a| a.certificate.clone()).collect();
-                if !known.is_empty() && known != self.told {
-                    self.told.clone_from(&known);
-                    let certificates = known.into_iter().map(Into::into).collect();
+                let known = current.known.access.authorities();
+                let numbers: Vec<u32> = known.iter().map(|authority| authority.number).collect();
+                if !known.is_empty() && numbers != self.told {
+                    self.told = numbers;
+                    let certificates =
+                        known.iter().map(|authority| authority.certificate.clone().into()).collect();
                     return item(Item::Authorities(pb::Authorities { certificates }));
                 }
             } else if current.protection == Protection::Optional {
@@ -94,6 +96,8 @@ impl Listener {
                 }
                 continue;
             }
+            // Otherwise each session would keep the accounts and keys as they were when it opened.
+            drop(current);
             // The port outlives its connections.
             let _ = self.changes.changed().await;
         }
