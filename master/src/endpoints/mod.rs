@@ -1,5 +1,6 @@
 //! Endpoints of tasks, as operators read them and as agents receive them.
 
+mod changes;
 mod publish;
 mod table;
 

@@ -12,13 +12,16 @@ use proffer_wire::agent::v1 as pb;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::table::{self, Table};
+use super::changes::Tracker;
+use super::table::Table;
 use crate::driver::{Handle, State};
 
 /// The shortest pause between two updates of the table.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The pause is at least this multiple of the time that an update took, which bounds its share of a CPU.
 const PAUSE_FACTOR: u32 = 20;
+/// The pause after a change is at least this long for each agent, because each gets a message.
+const PAUSE_PER_AGENT: Duration = Duration::from_micros(100);
 
 /// The endpoint table of this master. Cheap to clone.
 #[derive(Clone)]
@@ -39,18 +42,28 @@ impl Publisher {
 
     async fn run(self, handle: Handle, updated: watch::Sender<Epoch>) {
         let (mut applied, mut leader) = (handle.feed().changes(), handle.leader());
-        while leader.wait_for(|leader| leader.is_self).await.is_ok() {
+        let mut tracker = Tracker::default();
+        loop {
+            if !leader.borrow().is_self {
+                tracker.release();
+            }
+            if leader.wait_for(|leader| leader.is_self).await.is_err() {
+                return;
+            }
             let mut pause = PAUSE_MIN;
             if let Ok(State { registry, epoch }) = handle.state().await {
                 let publisher = self.clone();
                 let update = crate::embedded::off_thread(move || {
-                    let (started, before) = (Instant::now(), publisher.table().entries());
-                    let entries = table::entries(&registry, &before);
-                    (publisher.table().replace(entries), started.elapsed())
+                    let started = Instant::now();
+                    let changes = tracker.advance(&registry);
+                    let changed = publisher.table().apply(changes);
+                    (tracker, changed, started.elapsed())
                 });
-                let Ok((changed, took)) = update.await else { return };
+                let Ok((advanced, changed, took)) = update.await else { return };
+                tracker = advanced;
                 updated.send_if_modified(|last| std::mem::replace(last, epoch) != epoch || changed);
-                pause = pause.max(took * PAUSE_FACTOR);
+                let told = if changed { updated.receiver_count() as u32 } else { 0 };
+                pause = pause.max(took * PAUSE_FACTOR).max(PAUSE_PER_AGENT * told);
             }
             tokio::time::sleep(pause).await;
             let woken = tokio::select! {

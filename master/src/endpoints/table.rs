@@ -3,11 +3,9 @@
 //! A table is identified by a digest of its content. An agent therefore gets nothing from a new leader whose table is the same.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use proffer_registry::Registry;
-use proffer_types::discovery::{self, Record, TaskRecord};
+use proffer_types::discovery::Record;
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::to_proto;
 use prost::Message;
@@ -15,70 +13,33 @@ use sha2::{Digest, Sha256};
 
 use crate::serve::pack::Packer;
 
-/// Agents that are in the table. Every agent gets all of them, so more would make the cost grow with the square of their number.
-const AGENTS_MAX: usize = 1_000;
 /// Changes that are kept for agents that are behind. One that is further behind gets the whole table.
 const CHANGES_KEPT: usize = 64;
 
 /// The messages of one change, shared by all agents.
 pub(super) type Parts = Vec<Arc<pb::EndpointTable>>;
 
-/// What can change in the record of a task.
-type Version = (IpAddr, bool);
-
 /// A record of a table.
-#[derive(Clone)]
 pub(super) struct Entry {
-    version: Version,
     hash: u64,
-    record: Arc<pb::EndpointRecord>,
+    record: pb::EndpointRecord,
 }
 
 impl Entry {
-    fn new(id: u64, version: Version, record: &Record) -> Self {
+    pub(super) fn new(id: u64, record: &Record) -> Self {
         let record = to_proto::endpoint_record(id, record);
         let hash = Sha256::digest(record.encode_to_vec());
-        let hash = u64::from_le_bytes(hash[..8].try_into().expect("8 of 32 bytes"));
-        Self { version, hash, record: Arc::new(record) }
+        Self { hash: u64::from_le_bytes(hash[..8].try_into().expect("8 of 32 bytes")), record }
     }
 }
 
-/// The records of a table, by the id of the launch or agent.
-pub(super) type Entries = BTreeMap<u64, Entry>;
-
-/// The table that follows from `registry`. Records of tasks that have not changed are taken from `before`.
-pub(super) fn entries(registry: &Registry, before: &Entries) -> Entries {
-    let mut entries = Entries::new();
-    for framework in registry.name_owners().filter(|owner| discovery::is_domain(&owner.info.name)) {
-        let tasks = registry.tasks_of_framework(framework.id);
-        for task in tasks.filter(|task| discovery::is_serving(task) && task.spec.discovery.is_published()) {
-            let Some(ip) = registry.agent(task.agent).and_then(|agent| agent.info.address) else { continue };
-            let (id, version) = (task.launch_id.0, (ip, discovery::is_good(task)));
-            let entry = before.get(&id).filter(|entry| entry.version == version).cloned().or_else(|| {
-                let record = Record::Task(TaskRecord::of(task, ip, &framework.info.name)?);
-                Some(Entry::new(id, version, &record))
-            });
-            entries.extend(entry.map(|entry| (id, entry)));
-        }
-    }
-    if !entries.is_empty() {
-        let reachable = registry.agents().filter(|agent| agent.is_reachable());
-        for (agent, ip) in reachable.filter_map(|agent| Some((agent, agent.info.address?))).take(AGENTS_MAX) {
-            let (id, hostname) = (agent.id.0, &agent.info.hostname);
-            let same =
-                before.get(&id).filter(|entry| entry.version.0 == ip && entry.record.hostname == *hostname);
-            let new =
-                || Entry::new(id, (ip, true), &Record::Agent { hostname: hostname.clone(), address: ip });
-            entries.insert(id, same.cloned().unwrap_or_else(new));
-        }
-    }
-    entries
-}
+/// Records that may have changed, by the id of the launch or agent. `None` removes one.
+pub(super) type Changes = BTreeMap<u64, Option<Entry>>;
 
 /// The current table and its latest changes.
 #[derive(Default)]
 pub(super) struct Table {
-    entries: Arc<Entries>,
+    entries: BTreeMap<u64, Box<Entry>>,
     digest: u64,
     /// Each with the digest of the table to which it applies, oldest first.
     changes: VecDeque<(u64, Parts)>,
@@ -87,29 +48,37 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn entries(&self) -> Arc<Entries> {
-        self.entries.clone()
-    }
-
     pub(super) fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// Replaces the records, and returns whether they differ.
-    pub(super) fn replace(&mut self, entries: Entries) -> bool {
-        let digest = entries.values().fold(0, |sum: u64, entry| sum.wrapping_add(entry.hash));
-        if digest == self.digest {
+    /// Returns whether any record differs.
+    pub(super) fn apply(&mut self, mut changes: Changes) -> bool {
+        let hash = |entry: Option<&Entry>| entry.map(|entry| entry.hash);
+        changes.retain(|id, new| hash(self.entries.get(id).map(Box::as_ref)) != hash(new.as_ref()));
+        if changes.is_empty() {
             return false;
         }
-        let removed = self.entries.keys().copied().filter(|id| !entries.contains_key(id)).collect();
-        let is_new = |id: &u64, entry: &Entry| self.entries.get(id).is_none_or(|old| old.hash != entry.hash);
-        let changed = entries.iter().filter(|(id, entry)| is_new(id, entry)).map(|(_, entry)| entry);
+        let (mut digest, mut removed, mut changed) = (self.digest, Vec::new(), Vec::new());
+        for (id, new) in changes {
+            let old = self.entries.remove(&id);
+            digest = digest.wrapping_sub(old.map_or(0, |old| old.hash));
+            match new {
+                Some(new) => {
+                    digest = digest.wrapping_add(new.hash);
+                    self.entries.insert(id, Box::new(new));
+                    changed.push(id);
+                }
+                None => removed.push(id),
+            }
+        }
+        let changed = changed.iter().map(|id| &*self.entries[id]);
         let change = parts(pb::EndpointTable { removed, ..Default::default() }, changed, digest);
         if self.changes.len() == CHANGES_KEPT {
             self.changes.pop_front();
         }
         self.changes.push_back((self.digest, change));
-        (self.entries, self.digest, self.whole) = (Arc::new(entries), digest, None);
+        (self.digest, self.whole) = (digest, None);
         true
     }
 
@@ -123,7 +92,9 @@ impl Table {
             return self.changes.range(first..).flat_map(|(_, parts)| parts).cloned().collect();
         }
         let reset = pb::EndpointTable { reset: true, ..Default::default() };
-        self.whole.get_or_insert_with(|| parts(reset, self.entries.values(), self.digest)).clone()
+        self.whole
+            .get_or_insert_with(|| parts(reset, self.entries.values().map(Box::as_ref), self.digest))
+            .clone()
     }
 }
 
@@ -132,7 +103,7 @@ fn parts<'a>(mut first: pb::EndpointTable, entries: impl Iterator<Item = &'a Ent
     let mut packer = Packer::new();
     let mut parts = Parts::new();
     for entry in entries {
-        if let Some(records) = packer.push(pb::EndpointRecord::clone(&entry.record)) {
+        if let Some(records) = packer.push(entry.record.clone()) {
             parts.push(Arc::new(pb::EndpointTable { records, ..std::mem::take(&mut first) }));
         }
     }
@@ -144,29 +115,29 @@ fn parts<'a>(mut first: pb::EndpointTable, entries: impl Iterator<Item = &'a Ent
 mod tests {
     use super::*;
 
-    fn agents(ids: std::ops::Range<u64>) -> Entries {
-        let address = IpAddr::from([192, 0, 2, 1]);
+    fn agents(ids: std::ops::Range<u64>) -> Changes {
+        let address = std::net::IpAddr::from([192, 0, 2, 1]);
         let record = Record::Agent { hostname: "n".repeat(100), address };
-        ids.map(|id| (id, Entry::new(id, (address, true), &record))).collect()
+        ids.map(|id| (id, Some(Entry::new(id, &record)))).collect()
     }
 
     #[test]
     fn an_agent_gets_nothing_or_the_changes_or_the_whole_table() {
         let mut table = Table::default();
         assert!(table.since(0).is_empty());
-        assert!(table.replace(agents(1..2_001)) && !table.replace(agents(1..2_001)));
+        assert!(table.apply(agents(1..2_001)) && !table.apply(agents(1..2_001)));
         let (whole, first) = (table.since(0), table.digest());
         let flags: Vec<_> = whole.iter().map(|part| (part.reset, part.digest)).collect();
         assert_eq!(flags, [(true, None), (false, None), (false, None), (false, Some(first))]);
         assert_eq!(whole.iter().map(|part| part.records.len()).sum::<usize>(), 2_000);
 
-        table.replace(agents(2..2_002));
+        table.apply(agents(2..2_002).into_iter().chain([(1, None), (5_000, None)]).collect());
         let [change] = &table.since(first)[..] else { panic!("one message") };
         assert_eq!((change.reset, &change.removed[..], change.records.len()), (false, &[1][..], 1));
 
         // Another leader with the same records.
         let mut other = Table::default();
-        other.replace(agents(2..2_002));
+        other.apply(agents(2..2_002));
         assert!(other.since(table.digest()).is_empty());
         assert!(other.since(first)[0].reset);
     }

@@ -329,6 +329,17 @@ impl Registry {
         self.index.executors.iter().filter_map(|(.., launch)| self.task(*launch))
     }
 
+    /// The launches that were added, changed or removed since `before`. If that is an earlier clone of this registry, the
+    /// cost depends only on their number.
+    pub fn launches_changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = LaunchId> + 'a {
+        self.tasks.changed_since(&before.tasks).copied()
+    }
+
+    /// The same for agents.
+    pub fn agents_changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = AgentId> + 'a {
+        self.agents.changed_since(&before.agents).copied()
+    }
+
     /// The number of records in [`Self::launches`].
     pub fn tasks_len(&self) -> usize {
         self.tasks.len()

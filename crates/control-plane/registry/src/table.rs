@@ -6,6 +6,8 @@ use std::borrow::Borrow;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
+
 /// Records by key, in key order.
 pub(crate) struct Table<K, V> {
     map: imbl::OrdMap<K, Arc<V>>,
@@ -42,6 +44,16 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     /// Whether neither table has changed since one was cloned from the other. `false` proves nothing.
     pub(crate) fn is_clone_of(&self, other: &Self) -> bool {
         self.map.ptr_eq(&other.map)
+    }
+
+    /// The keys whose records differ. The parts that the tables share are skipped.
+    pub(crate) fn changed_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a K> + 'a
+    where
+        V: Eq,
+    {
+        before.map.diff(&self.map).map(|item| match item {
+            DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => key,
+        })
     }
 
     pub(crate) fn contains(&self, key: &K) -> bool {

@@ -1,0 +1,231 @@
+//! Derives the changes of the endpoint table from those of the registry, at a cost that does not depend on the size of either.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proffer_registry::Registry;
+use proffer_types::discovery::{self, Record, TaskRecord};
+use proffer_types::{Agent, AgentId, FrameworkId, LaunchId};
+
+use super::table::{Changes, Entry};
+
+/// Agents that are in the table. Every agent gets all of them, so more would make the cost grow with the square of their number.
+const AGENTS_MAX: usize = 1_000;
+
+/// The names of the frameworks that have a DNS domain.
+type Domains = BTreeMap<FrameworkId, String>;
+
+/// Remembers what the table was last derived from.
+#[derive(Default)]
+pub(super) struct Tracker {
+    /// `None` if the next table must be derived in full.
+    before: Option<(Registry, Domains)>,
+    /// The ids of the table's records.
+    tasks: BTreeSet<LaunchId>,
+    agents: Vec<AgentId>,
+}
+
+impl Tracker {
+    /// Drops the clone of the registry, which would keep every record that changes from now on.
+    pub(super) fn release(&mut self) {
+        self.before = None;
+    }
+
+    /// The records that may differ from those at the last call.
+    pub(super) fn advance(&mut self, registry: &Registry) -> Changes {
+        let owners = registry.name_owners().filter(|owner| discovery::is_domain(&owner.info.name));
+        let domains: Domains = owners.map(|owner| (owner.id, owner.info.name.clone())).collect();
+        let (launches, have_agents_changed) = self.changed(registry, &domains);
+        let (was_empty, mut changes) = (self.tasks.is_empty(), Changes::new());
+        for launch in launches {
+            if let Some(record) = task_record(registry, &domains, launch) {
+                self.tasks.insert(launch);
+                changes.insert(launch.0, Some(Entry::new(launch.0, &record)));
+            } else if self.tasks.remove(&launch) {
+                changes.insert(launch.0, None);
+            }
+        }
+        if have_agents_changed || was_empty != self.tasks.is_empty() {
+            changes.extend(self.agents.drain(..).map(|agent| (agent.0, None)));
+            let listed = registry.agents().filter_map(|agent| Some((agent.id, agent_record(agent)?)));
+            for (agent, record) in listed.take(if self.tasks.is_empty() { 0 } else { AGENTS_MAX }) {
+                self.agents.push(agent);
+                changes.insert(agent.0, Some(Entry::new(agent.0, &record)));
+            }
+        }
+        self.before = (!domains.is_empty()).then(|| (registry.clone(), domains));
+        changes
+    }
+
+    /// The launches whose records may have changed, and whether that of an agent may have.
+    fn changed(&self, registry: &Registry, domains: &Domains) -> (BTreeSet<LaunchId>, bool) {
+        let Some((before, domains_before)) = &self.before else {
+            let tasks = domains.keys().flat_map(|framework| registry.tasks_of_framework(*framework));
+            return (tasks.map(|task| task.launch_id).chain(self.tasks.iter().copied()).collect(), true);
+        };
+        let mut launches: BTreeSet<LaunchId> = registry.launches_changed_since(before).collect();
+        let frameworks = domains.keys().chain(domains_before.keys());
+        for framework in frameworks.filter(|id| domains.get(id) != domains_before.get(id)) {
+            launches.extend(registry.tasks_of_framework(*framework).map(|task| task.launch_id));
+        }
+        let mut have_agents_changed = false;
+        for id in registry.agents_changed_since(before) {
+            let [old, new] = [before, registry].map(|registry| registry.agent(id));
+            have_agents_changed |= old.and_then(agent_record) != new.and_then(agent_record);
+            if old.and_then(|agent| agent.info.address) != new.and_then(|agent| agent.info.address) {
+                launches.extend(registry.tasks_on_agent(id).map(|task| task.launch_id));
+            }
+        }
+        (launches, have_agents_changed)
+    }
+}
+
+fn task_record(registry: &Registry, domains: &Domains, launch: LaunchId) -> Option<Record> {
+    let task = registry.task(launch).filter(|task| !task.is_executor())?;
+    let domain = domains.get(&task.framework)?;
+    TaskRecord::of(task, registry.agent(task.agent)?.info.address?, domain).map(Record::Task)
+}
+
+fn agent_record(agent: &Agent) -> Option<Record> {
+    let address = agent.info.address.filter(|_| agent.is_reachable())?;
+    Some(Record::Agent { hostname: agent.info.hostname.clone(), address })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proffer_types::command::{AcceptPart, Attach, CallId, Command, Entry as LogEntry, Launch, Operation};
+    use proffer_types::{
+        AgentInfo, BootId, Caller, ClusterTime, FrameworkInfo, Reason, RequestId, Resources, Role, Source,
+        Status, TaskId, TaskLaunch, TaskSpec, TaskState,
+    };
+    use prost::Message;
+
+    use super::super::table::Table;
+    use super::*;
+
+    #[derive(Default)]
+    struct Lab {
+        registry: Registry,
+        tracker: Tracker,
+        table: Table,
+    }
+
+    impl Lab {
+        /// A framework with a domain, and two agents.
+        fn new() -> (Self, [AgentId; 2]) {
+            let mut lab = Self::default();
+            let info =
+                FrameworkInfo { name: "web".into(), roles: vec![Role::star()], ..FrameworkInfo::default() };
+            lab.apply(Command::ClaimName { origin: RequestId(9), info, expired: None });
+            let agents = [1, 2].map(|n| {
+                let resources = Resources::parse("cpus:100").expect("resources");
+                let (instance, info) = (RequestId(n), AgentInfo { resources, ..AgentInfo::default() });
+                lab.apply(Command::RegisterAgent { instance, info, boot_id: BootId(1) });
+                let agent = lab.registry.agent_by_instance(instance).expect("it is registered").id;
+                lab.attach(agent, n as u8);
+                agent
+            });
+            (lab, agents)
+        }
+
+        fn apply(&mut self, command: Command) {
+            let entry =
+                LogEntry { term: 1, time: ClusterTime(0), wall_ms: 0, caller: Caller::anonymous(), command };
+            let changes = self.registry.apply(self.registry.applied() + 1, 1, &entry);
+            assert!(!matches!(changes[..], [proffer_registry::Change::Rejected { .. }]), "{changes:?}");
+        }
+
+        fn attach(&mut self, agent: AgentId, host: u8) {
+            let Agent { instance, mut info, boot_id, last_seq, .. } =
+                self.registry.agent(agent).expect("known").clone();
+            info.address = Some([192, 0, 2, host].into());
+            let digest = self.registry.digest_of_agent(agent, last_seq);
+            self.apply(Command::AttachAgent(Attach {
+                agent,
+                instance,
+                info,
+                boot_id,
+                last_seq,
+                digest,
+                held: None,
+            }));
+        }
+
+        fn call(&self) -> CallId {
+            let (framework, seq) = (self.registry.frameworks().next().expect("one"), self.registry.applied());
+            CallId { framework: framework.id, session: framework.session, seq, done_below: seq, content: seq }
+        }
+
+        fn run(&mut self, agent: AgentId) -> LaunchId {
+            let resources = Resources::parse("cpus:0.01").expect("resources");
+            let mut spec =
+                TaskSpec { argv: vec!["true".into()], resources: resources.clone(), ..TaskSpec::default() };
+            spec.discovery.names.push("shop".into());
+            let task_id = TaskId::new(&format!("t{}", self.registry.applied())).expect("a name");
+            let task = TaskLaunch { task_id, name: String::new(), env: BTreeMap::new(), array: None };
+            let operations = vec![Operation::Launch(Launch { spec: Arc::new(spec), tasks: vec![Ok(task)] })];
+            let parts = vec![AcceptPart { agent, role: Role::star(), offered: resources, operations }];
+            self.apply(Command::Accept { call: self.call(), atomic: false, parts });
+            let launch = LaunchId(self.registry.last_id());
+            self.report(launch, 1, TaskState::Running);
+            launch
+        }
+
+        fn report(&mut self, launch: LaunchId, task_seq: u32, state: TaskState) {
+            let agent = self.registry.task(launch).expect("it was launched").agent;
+            let attachment = self.registry.agent(agent).expect("known").attachment;
+            let status = Status { task_seq, ..Status::new(state, Reason::None, Source::Task) };
+            self.apply(Command::Statuses { agent, attachment, statuses: vec![(launch, status)] });
+        }
+
+        /// Updates the table, which must equal one that is derived in full. Returns how many records were derived, and how
+        /// many bytes an agent gets.
+        fn publish(&mut self) -> (usize, usize) {
+            let (digest, changes) = (self.table.digest(), self.tracker.advance(&self.registry));
+            let derived = changes.len();
+            self.table.apply(changes);
+            let mut whole = Table::default();
+            whole.apply(Tracker::default().advance(&self.registry));
+            assert_eq!(self.table.digest(), whole.digest());
+            (derived, self.table.since(digest).iter().map(|part| part.encoded_len()).sum())
+        }
+    }
+
+    #[test]
+    fn the_cost_of_a_change_does_not_depend_on_the_number_of_endpoints() {
+        for endpoints in [10, 2_000] {
+            let (mut lab, [agent, _]) = Lab::new();
+            let launches: Vec<LaunchId> = (0..endpoints).map(|_| lab.run(agent)).collect();
+            assert_eq!(lab.publish().0, endpoints + 2);
+            lab.run(agent);
+            let added = lab.publish();
+            lab.report(launches[endpoints / 2], 2, TaskState::Finished);
+            let removed = lab.publish();
+            assert!(matches!([added, removed], [(1, 30..64), (1, 1..20)]), "{added:?} {removed:?}");
+            lab.apply(Command::Tick);
+            assert_eq!(lab.publish(), (0, 0));
+        }
+    }
+
+    #[test]
+    fn changes_of_agents_frameworks_and_leaders_reach_the_table() {
+        let (mut lab, [first, second]) = Lab::new();
+        assert_eq!(lab.publish(), (0, 0), "agents are listed only beside tasks");
+        let launch = lab.run(first);
+        lab.run(second);
+        lab.publish();
+        lab.attach(first, 7);
+        assert_ne!(lab.publish().1, 0);
+        let attachment = lab.registry.agent(second).expect("known").attachment;
+        lab.apply(Command::MarkUnreachable { agent: second, attachment });
+        assert_ne!(lab.publish().1, 0);
+        lab.run(first);
+        lab.tracker.release();
+        lab.report(launch, 2, TaskState::Finished);
+        assert_ne!(lab.publish().1, 0);
+        lab.apply(Command::Teardown { call: lab.call() });
+        lab.publish();
+        assert_eq!(lab.table.digest(), 0);
+    }
+}
