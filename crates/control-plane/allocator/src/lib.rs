@@ -122,6 +122,10 @@ pub struct Allocator {
     sweep: Bits,
     /// Whether the sweep must start again.
     is_sweep_stale: bool,
+    /// The agents of which the headroom may have withheld something. More headroom changes nothing on the others.
+    withheld: Bits,
+    /// Whether the sweep must visit those again.
+    is_withheld_due: bool,
     /// The agents in the order of their visits.
     #[cfg(test)]
     visited: Vec<AgentId>,
@@ -257,6 +261,8 @@ impl Allocator {
             woken: Bits::default(),
             sweep: Bits::default(),
             is_sweep_stale: false,
+            withheld: Bits::default(),
+            is_withheld_due: false,
             #[cfg(test)]
             visited: Vec::new(),
             row: Bits::default(),

@@ -145,14 +145,14 @@ impl Allocator {
     /// the largest agent has, nothing was cut, except for gangs.
     fn before_more_room(&mut self, account: Option<u32>) {
         let mut is_woken = self.woken.add_any(&self.gangs);
-        if self.ledger.is_headroom_tight(&self.largest) {
-            is_woken |= self.woken.add_any(&self.active) | self.woken.add_any(&self.last);
-        }
+        let has_headroom_woken = self.ledger.is_headroom_tight(&self.largest)
+            && (self.woken.add_any(&self.active) | self.woken.add_any(&self.last));
         for at in self.ledger.chain(account).filter(|at| self.ledger.is_limit_tight(*at, &self.largest)) {
             is_woken |= self.woken.add_any(&self.members[at as usize]);
         }
         self.is_sweep_stale |= is_woken;
-        self.demand += u64::from(is_woken);
+        self.is_withheld_due |= has_headroom_woken;
+        self.demand += u64::from(is_woken || has_headroom_woken);
     }
 }
 

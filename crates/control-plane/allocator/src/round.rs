@@ -161,6 +161,7 @@ impl Allocator {
         }
         let enough = self.policy.is_enough(&self.agent(at).free);
         self.close_unless(at, enough);
+        self.withheld.set(at, enough && self.ledger.is_headroom_tight(&self.largest));
     }
 
     fn close_unless(&mut self, at: u32, is_enough: bool) {

@@ -2,6 +2,7 @@
 //!
 //! Such a client may want agents on which nothing has changed. Marking all of them dirty would make each freed resource
 //! cost a visit of every agent. A sweep instead visits open agents only until no woken client can take more.
+//! If only the headroom has changed, it visits just the agents that were decided while the headroom was tight.
 
 use proffer_types::{AgentId, Resources};
 
@@ -21,17 +22,25 @@ impl Allocator {
         if std::mem::take(&mut self.is_sweep_stale) {
             self.sweep.copy_from(&self.open);
         }
+        if std::mem::take(&mut self.is_withheld_due) {
+            self.sweep.add_all(&self.withheld);
+        }
     }
 
     /// The next agent to visit for the woken clients; `None` when none is woken any more.
     pub(crate) fn next_in_sweep(&mut self, seed: u64) -> Option<u32> {
         self.restart_sweep();
-        loop {
-            let client = self.woken.iter().next()?;
-            if self.may_take_more(client) {
-                break;
-            }
+        let mut is_cut_short = false;
+        while let Some(client) = self.first_woken().filter(|client| !self.may_take_more(*client)) {
             self.woken.remove(client);
+            is_cut_short = true;
+        }
+        if is_cut_short && self.ledger.is_headroom_tight(&self.largest) {
+            self.withheld.add_all(&self.sweep);
+        }
+        if self.woken.is_empty() {
+            self.sweep.clear();
+            return None;
         }
         while let Some(at) = self.sweep.first_from(shuffled(seed, AgentId(0))) {
             self.sweep.remove(at);
@@ -41,6 +50,10 @@ impl Allocator {
         }
         self.woken.clear();
         None
+    }
+
+    fn first_woken(&self) -> Option<u32> {
+        self.woken.iter().next()
     }
 
     /// Whether a client could take something of an agent that is free and unreserved. If it only lacks room, the agents

@@ -127,6 +127,27 @@ fn others_are_served_again_when_a_grant_ends_the_headroom() {
 }
 
 #[test]
+fn refilling_the_last_guarantee_costs_a_constant_number_of_visits() {
+    for agents in [20, 2_000] {
+        // Every CPU is used, and every agent has memory left.
+        let mut engine = cluster(&vec!["cpus:1;mem:4GiB"; agents]);
+        engine.quotas(&[("r", &format!("cpus:{agents}"), "", false)]);
+        for (n, role, count) in [(1, "r", agents + 10), (2, "s", 1)] {
+            engine.join(n, role);
+            engine.state(n, false, &[shape("cpus:1;mem:1GiB", count as u32)]);
+        }
+        let grants = engine.launch_all(0);
+        assert_eq!(grants.len(), agents);
+        for freed in &grants[..5] {
+            let before = engine.counters().visits;
+            engine.tell(0, Event::Returned(freed.clone()));
+            assert_eq!(cpus(&engine.launch_all(0), 1), 1);
+            assert!(engine.counters().visits - before <= 2, "{} visits", engine.counters().visits - before);
+        }
+    }
+}
+
+#[test]
 fn tv_7_reservations_count_against_the_limit() {
     let mut engine = cluster(&["cpus(r):6", "cpus:20"]);
     engine.quotas(&[("r", "cpus:8", "cpus:10", true)]);
