@@ -1,5 +1,6 @@
 //! Clusters with encryption and identities: from plaintext to there, and through changes of their keys.
 
+mod failover;
 mod restore;
 mod revocation;
 mod roles;

@@ -3,15 +3,19 @@
 
 #![allow(clippy::print_stdout, reason = "results are printed")]
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
 use proffer_client::{Expect, StateWrite};
-use proffer_tests::cluster::{Cluster, Daemon, Failure, Options, open_many_files};
-use proffer_tests::load::{Fleet, Job, Keys, Launcher, Usage, percentile, secure};
+use proffer_tests::cluster::{Cluster, Daemon, Failure, Handshakes, Options, open_many_files};
+use proffer_tests::load::{
+    Fleet, Job, Keys, Launcher, Shape, Usage, percentile, secure, serve_if_started_by_fleet,
+};
 use proffer_types::limits::{HEARTBEAT_MS, STATE_VALUE_BYTES_MAX};
 use serde_json::{Value, json};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 /// The load generator shares the CPUs with the masters, and glibc's allocator would take a fifth of its time.
@@ -36,8 +40,14 @@ const SNAPSHOT_STORED: &str = "snapshot stored";
 struct Args {
     #[arg(long, default_value_t = 1)]
     masters: usize,
-    #[arg(long, default_value_t = 1_000)]
+    #[arg(long, default_value_t = 1_000, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
     agents: usize,
+    /// The processes that run the agents [default: one per CPU, and at least one per 2,500 agents].
+    #[arg(long)]
+    processes: Option<usize>,
+    /// Agents that share their connections [default: as few as the limit of open files allows].
+    #[arg(long)]
+    per_connection: Option<usize>,
     #[arg(long, default_value_t = 20_000)]
     tasks: usize,
     #[arg(long, default_value_t = 1)]
@@ -51,7 +61,7 @@ struct Args {
     /// Tasks finish as soon as they run.
     #[arg(long)]
     finish: bool,
-    /// Secure the cluster. Each agent then has its own key and connection.
+    /// Secure the cluster. Each agent then has its own key.
     #[arg(long)]
     tls: bool,
     /// Measure the leader's CPU use while nothing is launched.
@@ -65,9 +75,13 @@ struct Args {
     failovers: usize,
 }
 
+fn main() -> Result<(), Failure> {
+    serve_if_started_by_fleet();
+    run(Args::parse())
+}
+
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Failure> {
-    let args = Args::parse();
+async fn run(args: Args) -> Result<(), Failure> {
     open_many_files()?;
     let mut cluster =
         Cluster::start(Options { masters: args.masters, agents: 0, ..Options::default() }).await;
@@ -79,11 +93,16 @@ async fn main() -> Result<(), Failure> {
     });
 
     let (empty, begun) = (usage(leader(&cluster)?), Instant::now());
-    let mut fleet = Fleet::start(&masters, args.agents, keys.as_ref()).await?;
+    let shape =
+        Shape { processes: args.processes, per_connection: args.per_connection, ..Shape::new(args.agents) };
+    let mut fleet = Fleet::start(&masters, shape, keys.as_ref()).await?;
     result["register_s"] = rounded(begun.elapsed().as_secs_f64());
+    result["agent_processes"] = fleet.cpu_s().len().into();
+    result["agents_per_connection"] = fleet.per_connection.into();
+    fleet.prepared().await?;
     let registered = usage(leader(&cluster)?);
     let mut retired = JoinSet::new();
-    result["launch"] = launch(&args, &cluster, keys.as_ref(), &mut retired).await?;
+    result["launch"] = launch(&args, &cluster, &fleet, keys.as_ref(), &mut retired).await?;
     let loaded = usage(leader(&cluster)?);
     let per = |after: Usage, before: Usage, count: usize| {
         rounded(after.rss_kib.saturating_sub(before.rss_kib) as f64 / count as f64)
@@ -100,7 +119,7 @@ async fn main() -> Result<(), Failure> {
         result["idle_cpus"] = rounded((usage(leader(&cluster)?).cpu_s - before.cpu_s) / period.as_secs_f64());
     }
     if args.snapshots + args.failovers > 0 {
-        let credentials = keys.map(|keys| keys.framework);
+        let credentials = keys.as_ref().map(|keys| keys.framework.clone());
         let mut probe = Launcher::connect(&masters, credentials, "probe", PROBE_OFFERS).await?;
         probe.idle(PROBE_TIME).await?;
         if args.snapshots > 0 {
@@ -108,7 +127,8 @@ async fn main() -> Result<(), Failure> {
         }
         result["memory"]["peak_mib"] = (usage(leader(&cluster)?).peak_kib >> 10).into();
         if args.failovers > 0 {
-            result["failover"] = failovers(args.failovers, &mut cluster, &mut fleet, &mut probe).await?;
+            result["failover"] =
+                failovers(args.failovers, &mut cluster, &mut fleet, keys.as_ref(), &mut probe).await?;
         }
     }
     if let Some(ended) = retired.try_join_next() {
@@ -123,15 +143,13 @@ async fn main() -> Result<(), Failure> {
 async fn launch(
     args: &Args,
     cluster: &Cluster,
+    fleet: &Fleet,
     keys: Option<&Keys>,
     retired: &mut JoinSet<Result<(), Failure>>,
 ) -> Result<Value, Failure> {
-    let own = i32::try_from(std::process::id())?;
     let leader = leader(cluster)?;
-    let cpu = || {
-        [usage(leader).cpu_s, cluster.masters.iter().map(|it| usage(it).cpu_s).sum(), Usage::of(own).cpu_s]
-    };
-    let (before, begun) = (cpu(), Instant::now());
+    let cpu = || [usage(leader).cpu_s, cluster.masters.iter().map(|it| usage(it).cpu_s).sum()];
+    let (before, load, begun) = (cpu(), load_cpu_s(fleet), Instant::now());
     let mut running = JoinSet::new();
     for n in 0..args.frameworks {
         let (masters, credentials) = (cluster.addresses(), keys.map(|keys| keys.framework.clone()));
@@ -158,13 +176,15 @@ async fn launch(
     // The last acknowledgements and declines belong to the cost.
     until_quiet(leader).await?;
     let after = cpu();
-    let [leader_s, masters_s, load_s] = [0, 1, 2].map(|n| after[n] - before[n]);
+    let [leader_s, masters_s] = [0, 1].map(|n| after[n] - before[n]);
+    let [load_s, busiest_s] = load_cpu_s_since(&load, fleet);
     Ok(json!({
         "per_s": (args.tasks as f64 / seconds).round(),
         "per_cpu_s": (args.tasks as f64 / leader_s).round(),
         "per_cpu_s_of_all_masters": (args.tasks as f64 / masters_s).round(),
         "leader_cpu_s": rounded(leader_s),
         "load_cpu_s": rounded(load_s),
+        "busiest_load_process_cpu_s": rounded(busiest_s),
         "latency_ms": percentiles(&mut times),
     }))
 }
@@ -211,42 +231,79 @@ async fn failovers(
     rounds: usize,
     cluster: &mut Cluster,
     fleet: &mut Fleet,
+    keys: Option<&Keys>,
     probe: &mut Launcher,
 ) -> Result<Value, Failure> {
-    let (mut offered, mut back) = (Vec::new(), Vec::new());
+    let mut results: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+    let is_alone = cluster.masters.len() == 1;
     for _ in 0..rounds {
-        let (old, sessions, begun) = (leader_index(cluster)?, fleet.sessions(), Instant::now());
-        let is_alone = cluster.masters.len() == 1;
+        let old = leader_index(cluster)?;
+        let mut counters = Vec::new();
+        for (_, master) in cluster.masters.iter().enumerate().filter(|(n, _)| *n != old) {
+            if let Some(keys) = keys {
+                counters.push(Handshakes::from_now(&master.address, &keys.token).await?);
+            }
+        }
+        let mut masters_s: Vec<f64> = cluster.masters.iter().map(|master| usage(master).cpu_s).collect();
+        let (term, load, begun) = (fleet.term(), load_cpu_s(fleet), Instant::now());
         cluster.masters[old].kill();
         if is_alone {
             cluster.masters[old].start();
+            masters_s[old] = 0.0;
         }
+        let (offered, first_offer) = oneshot::channel();
         let framework = async {
             probe.offered_again().await?;
-            offered.push(begun.elapsed().as_secs_f64() * 1e3);
+            let _ = offered.send(begun.elapsed());
             probe.idle(Duration::MAX).await
+        };
+        let measure = async {
+            fleet.welcomed_after(term).await?;
+            let (back, new) = (begun.elapsed(), leader_index(cluster)?);
+            let leader_s = usage(&cluster.masters[new]).cpu_s - masters_s[new];
+            let [load_s, busiest_s] = load_cpu_s_since(&load, fleet);
+            let mut note = |name, value| results.entry(name).or_default().push(value);
+            note("all_agents_back_ms", back.as_secs_f64() * 1e3);
+            note("leader_cpu_s", leader_s);
+            note("load_cpu_s", load_s);
+            note("busiest_load_process_cpu_s", busiest_s);
+            let offered = tokio::time::timeout(QUIET_LIMIT, first_offer).await;
+            note(
+                "first_offer_ms",
+                offered.map_err(|_| "all agents were back, but no offer was made")??.as_secs_f64() * 1e3,
+            );
+            until_quiet(&cluster.masters[new]).await?;
+            let mut handshakes = None;
+            for counter in counters {
+                *handshakes.get_or_insert(0) += counter.count().await?.iter().sum::<u64>();
+            }
+            handshakes.into_iter().for_each(|count| note("handshakes", count as f64));
+            if !is_alone {
+                cluster.masters[old].start();
+                // It replays its log and accepts every agent's connection, which would slow the next failover down.
+                fleet.prepared().await?;
+                until_quiet(&cluster.masters[old]).await?;
+            }
+            Ok::<(), Failure>(())
         };
         tokio::select! {
             ended = framework => ended?,
-            reconnected = async {
-                fleet.reconnected(sessions).await?;
-                back.push(begun.elapsed().as_secs_f64() * 1e3);
-                until_quiet(leader(cluster)?).await
-            } => reconnected?,
-        }
-        if !is_alone {
-            cluster.masters[old].start();
-            // It replays its log, which would slow the next failover down.
-            tokio::select! {
-                ended = probe.idle(Duration::MAX) => ended?,
-                quiet = until_quiet(&cluster.masters[old]) => quiet?,
-            }
+            measured = measure => measured?,
         }
     }
-    if offered.len() < rounds {
-        return Err("all agents were back, but no offer was made".into());
-    }
-    Ok(json!({ "first_offer_ms": percentiles(&mut offered), "all_agents_back_ms": percentiles(&mut back) }))
+    Ok(results.iter_mut().map(|(name, values)| (*name, percentiles(values))).collect())
+}
+
+/// The CPU time of each process of the load generator. This one runs the frameworks.
+fn load_cpu_s(fleet: &Fleet) -> Vec<f64> {
+    let own = Usage::of(nix::unistd::getpid().as_raw()).cpu_s;
+    fleet.cpu_s().into_iter().chain([own]).collect()
+}
+
+/// Of all processes together, and of the busiest.
+fn load_cpu_s_since(before: &[f64], fleet: &Fleet) -> [f64; 2] {
+    let used = load_cpu_s(fleet).into_iter().zip(before).map(|(after, before)| after - before);
+    used.fold([0.0; 2], |[sum, most], used| [sum + used, most.max(used)])
 }
 
 async fn until_quiet(master: &Daemon) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use proffer_tests::cluster::{Cluster, Failure, Options as ClusterOptions, open_many_files};
-use proffer_tests::load::{Fleet, Job, Launcher, Usage, percentile};
+use proffer_tests::load::{Fleet, Job, Launcher, Shape, Usage, percentile, serve_if_started_by_fleet};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -41,9 +41,13 @@ struct Args {
     dashboards: usize,
 }
 
+fn main() -> Result<(), Failure> {
+    serve_if_started_by_fleet();
+    run(Args::parse())
+}
+
 #[tokio::main]
-async fn main() -> Result<(), Failure> {
-    let args = Args::parse();
+async fn run(args: Args) -> Result<(), Failure> {
     // Each agent and each dashboard needs a stream, here and in the master.
     open_many_files()?;
     let mut cluster = Cluster::prepare(&ClusterOptions { agents: 0, ..ClusterOptions::default() });
@@ -56,7 +60,7 @@ async fn main() -> Result<(), Failure> {
 async fn measure(args: &Args, master: &str, pid: i32) -> Result<(), Failure> {
     let begun = Instant::now();
     let masters = [master.to_owned()];
-    let _fleet = Fleet::start(&masters, args.agents, None).await?;
+    let _fleet = Fleet::start(&masters, Shape::new(args.agents), None).await?;
     figure("agents", json!({ "agents": args.agents, "seconds": begun.elapsed().as_secs_f64() }));
 
     let mut framework = Launcher::connect(&masters, None, "scale", usize::MAX).await?;

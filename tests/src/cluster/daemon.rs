@@ -24,7 +24,9 @@ pub struct Daemon {
     pub log: PathBuf,
     /// The directory that it keeps: the data directory of a master, the work directory of an agent.
     pub dir: PathBuf,
-    pub(super) program: PathBuf,
+    pub(crate) program: PathBuf,
+    /// A command that executes its arguments, through which the program is started in its network.
+    pub(crate) wrapper: Vec<String>,
     pub(super) args: Vec<String>,
     pub(super) variables: Vec<(String, String)>,
     pub(super) namespace: Option<String>,
@@ -34,15 +36,12 @@ pub struct Daemon {
 impl Daemon {
     /// A command with these arguments, in the daemon's network, that sees nothing of our environment.
     pub fn command(&self, more: &[&str]) -> Command {
-        let mut command = match &self.namespace {
-            None => Command::new(&self.program),
-            // Not `ip netns exec`, which hides the cgroups behind a new /sys.
-            Some(namespace) => {
-                let mut command = Command::new("nsenter");
-                command.arg(format!("--net=/run/netns/{namespace}")).arg("--").arg(&self.program);
-                command
-            }
-        };
+        // Not `ip netns exec`, which hides the cgroups behind a new /sys.
+        let enter = |namespace| ["nsenter".into(), format!("--net=/run/netns/{namespace}"), "--".into()];
+        let before = self.namespace.iter().flat_map(enter).chain(self.wrapper.iter().cloned());
+        let mut words = before.map(PathBuf::from).chain([self.program.clone()]);
+        let mut command = Command::new(words.next().unwrap_or_default());
+        command.args(words);
         command.args(&self.args).args(more).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
         command.envs(self.variables.iter().map(|(name, value)| (name, value))).stdin(Stdio::null());
         command

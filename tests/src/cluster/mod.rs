@@ -8,6 +8,7 @@
 pub mod audit;
 mod daemon;
 mod framework;
+mod handshakes;
 pub mod mesos;
 pub mod net;
 mod played;
@@ -30,7 +31,8 @@ use tempfile::TempDir;
 
 pub use daemon::Daemon;
 pub use framework::{Framework, info, named, shell, spec};
-pub(crate) use played::{FINISHES, Refused};
+pub use handshakes::Handshakes;
+pub(crate) use played::{FINISHES, HABITS, Refused};
 pub use played::{Failure, Holdings, Identity, PlayedAgent};
 pub use programs::{Visible, copy_program, open_many_files, program};
 pub use wait::{until, until_true};
@@ -86,8 +88,8 @@ pub struct Cluster {
     /// Instances of `proffer-services`; see [`Cluster::add_services`].
     pub services: Vec<Daemon>,
     net: Option<net::Net>,
-    /// The mount points of [`Cluster::mount_tmpfs`].
-    mounts: Vec<PathBuf>,
+    /// Mount points that are unmounted with the cluster, such as those of [`Cluster::mount_tmpfs`].
+    pub(crate) mounts: Vec<PathBuf>,
     dir: Option<TempDir>,
 }
 
@@ -418,7 +420,8 @@ impl Cluster {
         let mut left = Vec::new();
         self.services.iter_mut().chain(&mut self.agents).for_each(Daemon::put_down);
         let instances: Vec<String> = self.agents.iter().map(|agent| audit::instance(&agent.dir)).collect();
-        for agent in self.agents.iter().filter(|agent| agent.dir.is_dir()) {
+        for agent in self.agents.iter_mut().filter(|agent| agent.dir.is_dir()) {
+            agent.wrapper.clear();
             match agent.command(&["--clean-up"]).output() {
                 Ok(output) if output.status.success() => {}
                 Ok(output) => left.push(format!(
@@ -491,6 +494,7 @@ fn daemon(
         log: home.join("log"),
         dir,
         program: program(program_name),
+        wrapper: Vec::new(),
         args,
         namespace,
         child: None,

@@ -21,14 +21,12 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
-use tonic::body::Body;
-use tonic::client::GrpcService;
 
 /// Why a session has ended, or was not opened.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// As real agents have them.
-const HABITS: Habits =
+pub(crate) const HABITS: Habits =
     Habits { ping_every: Duration::from_secs(10), ping_timeout: Duration::from_secs(5), stream_window: None };
 
 /// A task with this last argument finishes as soon as it runs. All others run until they are killed.
@@ -120,6 +118,8 @@ pub struct Identity {
     pub known: Option<(AgentId, ClusterId)>,
     pub epoch_seen: Epoch,
     pub holdings: Holdings,
+    /// Of its endpoint table; `None` if it wants none.
+    pub endpoints_digest: Option<u64>,
 }
 
 impl Identity {
@@ -137,7 +137,14 @@ impl Identity {
             ..AgentInfo::default()
         };
         let (epoch_seen, holdings) = Default::default();
-        Self { instance: RequestId(n as u128 + 1), info, known: None, epoch_seen, holdings }
+        Self {
+            instance: RequestId(n as u128 + 1),
+            info,
+            known: None,
+            epoch_seen,
+            holdings,
+            endpoints_digest: None,
+        }
     }
 
     fn hello(&self) -> pb::AgentMessage {
@@ -153,20 +160,25 @@ impl Identity {
             epoch_seen: self.epoch_seen,
             cluster,
         };
-        to_proto::agent_message(agent, None, &[AgentReport::Hello(Box::new(hello))])
+        let mut message = to_proto::agent_message(agent, None, &[AgentReport::Hello(Box::new(hello))]);
+        if let Some(pb::agent_item::Item::Hello(hello)) = &mut message.items[0].item {
+            hello.endpoints_digest = self.endpoints_digest;
+        }
+        message
     }
 }
 
 /// An open session.
 #[derive(Debug)]
-pub struct PlayedAgent<C = Channel> {
+pub struct PlayedAgent {
     pub id: AgentId,
     /// The same connection, for other calls.
-    pub channel: C,
+    pub channel: Channel,
     /// The time over which the master wants the next reconnect spread.
     pub(crate) spread_ms: u64,
-    epoch: Epoch,
+    pub(crate) epoch: Epoch,
     orders: VecDeque<AgentOrder>,
+    endpoints: Vec<pb::EndpointTable>,
     /// Boxed, because a channel allocates room for 32 items at once.
     to_master: mpsc::UnboundedSender<Box<pb::AgentMessage>>,
     inbound: Streaming<pb::MasterMessage>,
@@ -184,17 +196,16 @@ impl PlayedAgent {
     ) -> Result<Self, Failure> {
         Self::over(channel::connect(master, &HABITS, credentials.into()).await?, me).await
     }
-}
 
-impl<C: GrpcService<Body, ResponseBody = Body> + Clone> PlayedAgent<C> {
     /// Opens a session on a connection that exists.
-    pub(crate) async fn over(channel: C, me: &mut Identity) -> Result<Self, Failure> {
+    pub(crate) async fn over(channel: Channel, me: &mut Identity) -> Result<Self, Failure> {
         let (to_master, stream) = mpsc::unbounded_channel();
         to_master.send(Box::new(me.hello()))?;
         let stream = UnboundedReceiverStream::new(stream).map(|message| *message);
         let inbound = AgentServiceClient::new(channel.clone()).session(stream).await?.into_inner();
         let (id, epoch, orders) = (me.known.unzip().0.unwrap_or_default(), Epoch::default(), VecDeque::new());
-        let mut agent = Self { id, channel, spread_ms: 0, epoch, orders, to_master, inbound };
+        let mut agent =
+            Self { id, channel, spread_ms: 0, epoch, orders, endpoints: Vec::new(), to_master, inbound };
         loop {
             match agent.order().await? {
                 AgentOrder::Welcome { agent: id, cluster, .. } if me.known.is_none() => {
@@ -219,11 +230,24 @@ impl<C: GrpcService<Body, ResponseBody = Body> + Clone> PlayedAgent<C> {
         observe: impl Fn(&AgentOrder),
     ) -> Result<Infallible, Failure> {
         loop {
-            me.epoch_seen = self.epoch;
-            let orders = std::mem::take(&mut self.orders);
-            self.obey(me, orders.into_iter().inspect(&observe))?;
+            self.step(me, &observe).await?;
+        }
+    }
+
+    /// Obeys the orders that have arrived. Returns the parts of the endpoint table that came with them, or else waits for the
+    /// next message.
+    pub(crate) async fn step(
+        &mut self,
+        me: &mut Identity,
+        observe: impl Fn(&AgentOrder),
+    ) -> Result<Vec<pb::EndpointTable>, Failure> {
+        me.epoch_seen = self.epoch;
+        let orders = std::mem::take(&mut self.orders);
+        self.obey(me, orders.into_iter().inspect(observe))?;
+        if self.endpoints.is_empty() {
             self.receive().await?;
         }
+        Ok(std::mem::take(&mut self.endpoints))
     }
 
     /// Responds to all orders with one message.
@@ -254,8 +278,13 @@ impl<C: GrpcService<Body, ResponseBody = Body> + Clone> PlayedAgent<C> {
 
     async fn receive(&mut self) -> Result<(), Failure> {
         let mut message = self.inbound.message().await?.ok_or("the master has ended the session")?;
-        // The list of trusted CAs is not an order.
-        message.items.retain(|item| !matches!(item.item, Some(Item::Authorities(_))));
+        let is_no_order =
+            |it: &mut pb::MasterItem| matches!(it.item, Some(Item::Authorities(_) | Item::Endpoints(_)));
+        for item in message.items.extract_if(.., is_no_order) {
+            if let Some(Item::Endpoints(part)) = item.item {
+                self.endpoints.push(part);
+            }
+        }
         let (epoch, orders) = from_proto::master_message(message)?;
         (self.epoch, self.orders) = (epoch, orders.into());
         Ok(())

@@ -1,188 +1,270 @@
-//! Many simulated agents. They reconnect as real ones do, with the same spread and backoff.
+//! One process of simulated agents. They keep their connections, and reconnect, as real ones do.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
-use proffer_client::leader::{Leader, watch_leader_as};
-use proffer_identity::client::Client;
+use proffer_client::access;
+use proffer_client::credentials::Credentials;
+use proffer_client::leader::Connections;
+use proffer_identity::authority::Key;
+use proffer_identity::{Credentials as KeyPair, Trust};
+use proffer_types::event::AgentOrder;
 use proffer_types::{AttributeValue, Resources};
-use proffer_wire::http2::CONNECTION_WINDOW;
-use tokio::net::TcpSocket;
-use tokio::sync::{Semaphore, watch};
+use proffer_wire::agent::v1::EndpointTable;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tonic::transport::{Channel, Endpoint};
 
-use super::Keys;
-use crate::cluster::{Failure, Identity, PlayedAgent, Refused};
+use crate::cluster::{Failure, HABITS, Identity, PlayedAgent, Refused};
 
-/// Sessions that share a connection without TLS, which saves file descriptors. A master allows 256 streams.
-const SESSIONS_PER_CONNECTION: usize = 200;
 /// Agents that share a source address. A master allows 1,024 connections per address.
-const AGENTS_PER_ADDRESS: usize = 500;
-/// Agents that register, and that join, at once.
-const REGISTERING_MAX: usize = 500;
-const JOINING_MAX: usize = 16;
-/// Real agents perform their TLS handshakes in parallel. One thread that interleaves thousands finishes none in time.
-static HANDSHAKES: Semaphore = Semaphore::const_new(128);
+const AGENTS_PER_ADDRESS: usize = 250;
+/// Agents of one process that register, and that join, at once.
+const REGISTERING_MAX: usize = 64;
+const JOINING_MAX: usize = 4;
+/// A join is idempotent, and times out on a busy machine.
+const JOIN_ATTEMPTS: u32 = 5;
 const BACKOFF_MIN_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 2_000;
+/// The resolution of all times that are measured by the reports.
+const REPORT_EVERY: Duration = Duration::from_millis(10);
+/// Counting connections visits every agent, so only every so many reports do it.
+const COUNT_EVERY: u64 = 20;
 
-/// Simulated agents, which stop when this is dropped.
-#[derive(Debug)]
-pub struct Fleet {
-    size: usize,
-    /// How many sessions were opened so far.
-    opened: watch::Receiver<usize>,
-    agents: JoinSet<Result<(), Failure>>,
+/// The first line of a process's standard input.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Share {
+    pub(super) masters: Vec<String>,
+    pub(super) agents: std::ops::Range<usize>,
+    pub(super) per_connection: usize,
+    pub(super) resources: String,
+    pub(super) features: BTreeSet<String>,
+    pub(super) join_token: Option<String>,
 }
 
-impl Fleet {
-    /// Starts agents, and waits until each has a session. With `keys` each has a key and a TLS connection of its own.
-    ///
-    /// # Errors
-    /// One was refused.
-    pub async fn start(masters: &[String], size: usize, keys: Option<&Keys>) -> Result<Self, Failure> {
-        let (count, opened) = watch::channel(0);
-        let mut fleet = Self { size, opened, agents: JoinSet::new() };
-        let (masters, joining): (Arc<[String]>, _) = (masters.into(), Arc::new(Semaphore::new(JOINING_MAX)));
-        // Each real agent has such a watch, on a connection to a follower.
-        let credentials = keys.map(|keys| keys.framework.clone());
-        let elected = watch_leader_as(&masters, move || Ok(credentials.clone()));
-        let mut shared: Arc<[Channel]> = Arc::new([]);
-        for n in 0..size {
-            if keys.is_none() && n % SESSIONS_PER_CONNECTION == 0 {
-                let lazy = |master: &String| Ok(endpoint(master)?.connect_lazy());
-                shared = masters.iter().map(lazy).collect::<Result<_, Failure>>()?;
+/// A line of a process's standard output.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// The newest term in which an agent was welcomed, and how many were.
+    pub(super) term: u64,
+    pub(super) welcomed: usize,
+    /// Agents with a connection to every master.
+    pub(super) prepared: usize,
+    pub(super) launches: u64,
+    /// The tasks in the first agent's endpoint table, and the agents that have the same table.
+    pub(super) endpoints: usize,
+    pub(super) in_sync: usize,
+    /// What all agents together have received of that table.
+    pub(super) endpoint_bytes: u64,
+}
+
+#[derive(Default)]
+struct State {
+    report: Report,
+    /// Only the first agent keeps its table. The others keep its digest.
+    table: BTreeSet<u64>,
+    digest: u64,
+    agents_by_digest: BTreeMap<u64, usize>,
+    connections: Vec<Connections>,
+}
+
+struct Process {
+    share: Share,
+    state: Mutex<State>,
+    joining: Semaphore,
+}
+
+/// Runs agents until standard input is closed.
+pub(super) async fn serve() -> Result<(), Failure> {
+    let mut input = BufReader::new(tokio::io::stdin()).lines();
+    let share = serde_json::from_str(&input.next_line().await?.ok_or("no agents were described")?)?;
+    let process = Arc::new(Process { share, state: Mutex::default(), joining: Semaphore::new(JOINING_MAX) });
+    tokio::select! {
+        _ = input.next_line() => Ok(()),
+        failed = process.report() => failed,
+        failed = process.run() => failed,
+    }
+}
+
+impl Process {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn report(&self) -> Result<(), Failure> {
+        let (mut output, mut last) = (tokio::io::stdout(), Report::default());
+        for tick in 0.. {
+            tokio::time::sleep(REPORT_EVERY).await;
+            let report = {
+                let mut state = self.state();
+                if tick % COUNT_EVERY == 0 {
+                    let has_all = |it: &&Connections| it.count() == self.share.masters.len();
+                    state.report.prepared = state.connections.iter().filter(has_all).count();
+                }
+                let in_sync = state.agents_by_digest.get(&state.digest).copied().unwrap_or(0);
+                Report { in_sync, ..state.report.clone() }
+            };
+            if report != last {
+                output.write_all((serde_json::to_string(&report)? + "\n").as_bytes()).await?;
+                output.flush().await?;
+                last = report;
             }
-            let (masters, shared, count) = (masters.clone(), shared.clone(), count.clone());
-            let (keys, joining, elected) = (keys.cloned(), joining.clone(), elected.clone());
-            fleet.agents.spawn(async move {
-                let route = match keys {
-                    None => Route::Shared(shared),
-                    Some(keys) => {
-                        let _turn = joining.acquire().await?;
-                        Route::Own(keys.join(&masters).await?, source_address(n))
-                    }
-                };
-                stay_connected(identity(n)?, &masters, &route, &elected, &count).await
+        }
+        Ok(())
+    }
+
+    /// Returns only if an agent fails.
+    async fn run(self: &Arc<Self>) -> Result<(), Failure> {
+        let (mut agents, registering) = (JoinSet::new(), Arc::new(Semaphore::new(REGISTERING_MAX)));
+        let mut shared = None;
+        self.state().agents_by_digest.insert(0, self.share.agents.len());
+        for (place, n) in self.share.agents.clone().enumerate() {
+            let turn = tokio::select! {
+                turn = registering.clone().acquire_owned() => turn?,
+                Some(ended) = agents.join_next() => return ended?,
+            };
+            if self.share.per_connection > 1 && place % self.share.per_connection == 0 {
+                let connections = self.connections(n, None);
+                // Otherwise each of its agents would dial.
+                for master in &self.share.masters {
+                    connections.connect(master, None).await?;
+                }
+                shared = Some(connections);
+            }
+            let (process, shared) = (self.clone(), shared.clone());
+            agents.spawn(async move {
+                let credentials = Box::pin(process.join()).await?;
+                let connections = shared.unwrap_or_else(|| process.connections(n, credentials.clone()));
+                process.state().connections.push(connections.clone());
+                process.stay_connected(n, &connections, credentials.as_ref(), Some(turn)).await
             });
-            fleet.opened(n.saturating_sub(REGISTERING_MAX)).await?;
         }
-        fleet.opened(size).await?;
-        Ok(fleet)
+        agents.join_next().await.ok_or("there are no agents")??
     }
 
-    /// How many sessions were opened so far.
-    pub fn sessions(&self) -> usize {
-        *self.opened.borrow()
+    fn connections(&self, n: usize, credentials: Option<Credentials>) -> Connections {
+        Connections::watch(&self.share.masters, HABITS, Some(address(n)), move || Ok(credentials.clone()))
     }
 
-    /// Waits until every agent has opened a session since there were `before` of them.
-    ///
-    /// # Errors
-    /// One was refused.
-    pub async fn reconnected(&mut self, before: usize) -> Result<(), Failure> {
-        self.opened(before + self.size).await
-    }
-
-    async fn opened(&mut self, sessions: usize) -> Result<(), Failure> {
-        tokio::select! {
-            biased;
-            opened = self.opened.wait_for(|opened| *opened >= sessions) => Ok(opened.map(drop)?),
-            Some(ended) = self.agents.join_next() => ended?,
-        }
-    }
-}
-
-fn endpoint(master: &str) -> Result<Endpoint, Failure> {
-    let endpoint = Endpoint::from_shared(format!("http://{master}"))?;
-    Ok(endpoint.initial_connection_window_size(CONNECTION_WINDOW))
-}
-
-fn source_address(n: usize) -> Ipv4Addr {
-    Ipv4Addr::from_bits(Ipv4Addr::new(127, 0, 1, 1).to_bits() + (n / AGENTS_PER_ADDRESS) as u32)
-}
-
-/// How an agent reaches the masters.
-enum Route {
-    /// One connection to each, shared with other agents.
-    Shared(Arc<[Channel]>),
-    Own(Client, Ipv4Addr),
-}
-
-impl Route {
-    async fn connect(&self, masters: &[String], master: usize) -> Result<Channel, Failure> {
-        let (tls, from) = match self {
-            Self::Shared(channels) => return Ok(channels[master].clone()),
-            Self::Own(tls, from) => (tls.clone(), *from),
-        };
-        let _turn = HANDSHAKES.acquire().await?;
-        let to: SocketAddr = masters[master].parse()?;
-        let connector = tower::service_fn(move |_| {
-            let tls = tls.clone();
-            async move {
-                let socket = TcpSocket::new_v4()?;
-                socket.bind((from, 0).into())?;
-                let stream = socket.connect(to).await?;
-                stream.set_nodelay(true)?;
-                tls.connect(stream).await.map(TokioIo::new)
+    async fn join(&self) -> Result<Option<Credentials>, Failure> {
+        let Some(token) = &self.share.join_token else { return Ok(None) };
+        let _turn = self.joining.acquire().await?;
+        let key = KeyPair::node(&Key::generate());
+        let mut attempts = 0;
+        let joined = loop {
+            attempts += 1;
+            match access::join(&self.share.masters, token, &key, "node", None).await {
+                Err(_) if attempts < JOIN_ATTEMPTS => pause(BACKOFF_MAX_MS).await,
+                joined => break joined?,
             }
-        });
-        let endpoint = endpoint(&masters[master])?.http2_keep_alive_interval(Duration::from_secs(10));
-        Ok(endpoint.connect_with_connector(connector).await?)
-    }
-}
-
-fn identity(n: usize) -> Result<Identity, Failure> {
-    let mut me = Identity::new(n);
-    me.info.hostname = format!("r{}-node{n:04}", n % 40);
-    me.info.resources = Resources::parse("cpus:32;mem:128GiB;disk:1TiB;ports:[31000-32000]")?;
-    me.info.attributes.insert("rack".to_owned(), AttributeValue::Text(format!("r{}", n % 40)));
-    me.info.features.clear();
-    Ok(me)
-}
-
-/// Keeps a session with the leader. Returns only if that refuses the agent.
-async fn stay_connected(
-    mut me: Identity,
-    masters: &[String],
-    route: &Route,
-    elected: &watch::Receiver<Option<Leader>>,
-    opened: &watch::Sender<usize>,
-) -> Result<(), Failure> {
-    let (mut master, mut backoff_ms, mut failures) = (0, BACKOFF_MIN_MS, 0);
-    loop {
-        if let Some(leader) = elected.borrow().as_ref().filter(|leader| leader.epoch > me.epoch_seen) {
-            me.epoch_seen = leader.epoch;
-            master = masters.iter().position(|address| *address == leader.address).unwrap_or(master);
-        }
-        let mut spread_ms = None;
-        let session = async {
-            let mut agent = PlayedAgent::over(route.connect(masters, master).await?, &mut me).await?;
-            spread_ms = Some(agent.spread_ms);
-            opened.send_modify(|opened| *opened += 1);
-            agent.run(&mut me, |_| ()).await
         };
-        let Err(error) = session.await;
-        if error.is::<Refused>() {
-            return Err(format!("an agent was refused: {error}").into());
-        }
-        let status = error.downcast_ref::<tonic::Status>();
-        let leader = status.and_then(|status| status.metadata().get("proffer-leader")?.to_str().ok());
-        let leader = masters.iter().position(|address| Some(address.as_str()) == leader);
-        master = leader.unwrap_or((master + 1) % masters.len());
-        failures += 1;
-        if let Some(spread_ms) = spread_ms {
-            (backoff_ms, failures) = (BACKOFF_MIN_MS, 0);
-            pause(spread_ms).await;
-        } else if failures > masters.len() {
-            pause(backoff_ms).await;
-            (backoff_ms, failures) = ((backoff_ms * 2).min(BACKOFF_MAX_MS), 0);
+        Ok(Some(Credentials::node(Trust::authorities(joined.authorities).of_cluster(joined.cluster), &key)))
+    }
+
+    fn identity(&self, n: usize) -> Result<Identity, Failure> {
+        let mut me = Identity::new(n);
+        me.info.hostname = format!("r{}-node{n:04}", n % 40);
+        me.info.address = Some(address(n));
+        me.info.resources = Resources::parse(&self.share.resources)?;
+        me.info.attributes.insert("rack".to_owned(), AttributeValue::Text(format!("r{}", n % 40)));
+        me.info.features.clone_from(&self.share.features);
+        me.endpoints_digest = Some(0);
+        Ok(me)
+    }
+
+    /// Keeps a session with the leader. Returns only if that refuses the agent.
+    async fn stay_connected(
+        &self,
+        n: usize,
+        connections: &Connections,
+        credentials: Option<&Credentials>,
+        mut registering: Option<OwnedSemaphorePermit>,
+    ) -> Result<(), Failure> {
+        let (masters, mut me, elected) = (&self.share.masters, self.identity(n)?, connections.leader());
+        let (mut master, mut backoff_ms, mut failures, mut term) = (0, BACKOFF_MIN_MS, 0, 0);
+        loop {
+            if let Some(leader) = elected.borrow().as_ref().filter(|leader| leader.epoch > me.epoch_seen) {
+                me.epoch_seen = leader.epoch;
+                master = masters.iter().position(|address| *address == leader.address).unwrap_or(master);
+            }
+            let mut spread_ms = None;
+            let session = async {
+                let channel = connections.connect(&masters[master], credentials).await?;
+                let mut agent = Box::pin(PlayedAgent::over(channel, &mut me)).await?;
+                spread_ms = Some(agent.spread_ms);
+                drop(registering.take());
+                if std::mem::replace(&mut term, agent.epoch.term) != term {
+                    self.state().welcome(term);
+                }
+                loop {
+                    let count = |order: &AgentOrder| {
+                        self.state().report.launches += u64::from(matches!(order, AgentOrder::Launch(_)));
+                    };
+                    for part in agent.step(&mut me, count).await? {
+                        self.state().receive(&mut me, &part, n == self.share.agents.start);
+                    }
+                }
+            };
+            let Err(error): Result<std::convert::Infallible, Failure> = session.await;
+            if error.is::<Refused>() {
+                return Err(format!("an agent was refused: {error}").into());
+            }
+            let status = error.downcast_ref::<tonic::Status>();
+            if status.is_some_and(|status| std::error::Error::source(status).is_some()) {
+                connections.forget(&masters[master]);
+            }
+            let leader = status.and_then(|status| status.metadata().get("proffer-leader")?.to_str().ok());
+            let leader = masters.iter().position(|address| Some(address.as_str()) == leader);
+            master = leader.unwrap_or((master + 1) % masters.len());
+            failures += 1;
+            if let Some(spread_ms) = spread_ms {
+                (backoff_ms, failures) = (BACKOFF_MIN_MS, 0);
+                pause(spread_ms).await;
+            } else if failures > masters.len() {
+                let mut elected = elected.clone();
+                tokio::select! {
+                    () = pause(backoff_ms) => {}
+                    _ = elected.wait_for(|it| it.as_ref().is_some_and(|it| it.epoch > me.epoch_seen)) => {}
+                }
+                (backoff_ms, failures) = ((backoff_ms * 2).min(BACKOFF_MAX_MS), 0);
+            }
         }
     }
+}
+
+impl State {
+    fn welcome(&mut self, term: u64) {
+        if term > self.report.term {
+            (self.report.term, self.report.welcomed) = (term, 0);
+        }
+        self.report.welcomed += usize::from(term == self.report.term);
+    }
+
+    fn receive(&mut self, me: &mut Identity, part: &EndpointTable, keeps_table: bool) {
+        self.report.endpoint_bytes += part.encoded_len() as u64;
+        if keeps_table {
+            if part.reset {
+                self.table.clear();
+            }
+            part.removed.iter().for_each(|id| _ = self.table.remove(id));
+            self.table.extend(part.records.iter().filter(|it| !it.framework.is_empty()).map(|it| it.id));
+        }
+        let Some(digest) = part.digest else { return };
+        if keeps_table {
+            (self.digest, self.report.endpoints) = (digest, self.table.len());
+        }
+        *self.agents_by_digest.entry(me.endpoints_digest.replace(digest).unwrap_or(0)).or_default() -= 1;
+        *self.agents_by_digest.entry(digest).or_default() += 1;
+    }
+}
+
+fn address(n: usize) -> IpAddr {
+    Ipv4Addr::from_bits(Ipv4Addr::new(127, 0, 1, 1).to_bits() + (n / AGENTS_PER_ADDRESS) as u32).into()
 }
 
 /// Sleeps for a random time up to this.

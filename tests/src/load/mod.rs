@@ -2,11 +2,12 @@
 //! real protocol over loopback.
 
 mod agents;
+mod fleet;
 mod frameworks;
 mod secure;
 mod usage;
 
-pub use agents::Fleet;
+pub use fleet::{Fleet, Shape, serve_if_started_by_fleet};
 pub use frameworks::{Job, Launcher};
 pub use secure::{Keys, secure};
 pub use usage::Usage;

@@ -2,10 +2,9 @@
 
 use proffer_client::access;
 use proffer_client::credentials::Credentials;
+use proffer_identity::Credentials as KeyPair;
 use proffer_identity::authority::Key;
-use proffer_identity::client::Client;
 use proffer_identity::keyring::dir_of;
-use proffer_identity::{Credentials as KeyPair, Trust};
 use proffer_types::MasterId;
 use proffer_types::access::NodeKind;
 
@@ -18,17 +17,9 @@ const TOKEN_TTL_MS: u64 = 3_600_000;
 pub struct Keys {
     /// An account that may run frameworks in every role.
     pub framework: Credentials,
-    join_token: String,
-    trust: Trust,
-}
-
-impl Keys {
-    /// Joins a new node, and returns its TLS client.
-    pub(super) async fn join(&self, masters: &[String]) -> Result<Client, Failure> {
-        let key = KeyPair::node(&Key::generate());
-        access::join(masters, &self.join_token, &key, "node", None).await?;
-        Ok(Client::node(self.trust.clone(), &key))
-    }
+    /// Its token.
+    pub token: String,
+    pub(super) join_token: String,
 }
 
 /// Makes a running cluster require TLS, and lets this many agents join.
@@ -46,8 +37,9 @@ pub async fn secure(cluster: &mut Cluster, agents: usize) -> Result<Keys, Failur
         secure::master_keys(&keyring, joined, key)?.save(&dir_of(&master.dir))?;
         master.start();
     }
+    secure::agents_joined(&root, cluster.agents.len()).await;
     until("required TLS", READY_LIMIT, async || secure::require_tls(&root).await.ok()).await;
     let join_token = secure::join_token(&root, &keyring, NodeKind::Agent, agents.try_into()?).await?.text();
     let account = secure::account_token(&root, &keyring, "load", &["admin:/"], TOKEN_TTL_MS).await?;
-    Ok(Keys { framework: Credentials::token(&account.text())?, join_token, trust: keyring.trust() })
+    Ok(Keys { framework: Credentials::token(&account.text())?, token: account.text(), join_token })
 }

@@ -17,17 +17,20 @@ const PEER_PROGRAMS: [&str; 3] = ["etcd", "kube-apiserver", "kube-scheduler"];
 const PEER_SIZE: [&str; 2] = ["1000", "3000"];
 
 /// The name and the flags of each case. The defaults are one master, 1,000 agents, 20,000 tasks and one framework.
-const CASES: [(&str, &str); 12] = [
+const CASES: [(&str, &str); 15] = [
     ("1k", ""),
     ("1k-serial", "--in-flight=1"),
     ("1k-finish", "--finish"),
     ("1k-frameworks", "--frameworks=100"),
     ("1k-masters", "--masters=3"),
     ("1k-tls", "--tls"),
+    ("1k-tls-frameworks", "--tls --frameworks=100"),
+    ("10k-tls", "--agents=10000 --tasks=100000 --tls --idle"),
     ("5k", "--agents=5000 --tasks=100000"),
     ("10k-failover", "--agents=10000 --tasks=100000 --masters=3 --idle --failovers=3"),
     ("10k-tls-failover", "--agents=10000 --tasks=100000 --masters=3 --tls --idle --failovers=3"),
     ("50k", "--agents=50000 --tasks=500000"),
+    ("50k-shared", "--agents=50000 --tasks=500000 --per-connection=200"),
     ("50k-serial", "--agents=50000 --tasks=500000 --in-flight=1"),
     ("50k-snapshot", "--agents=50000 --tasks=500000 --idle --snapshots=3"),
 ];
@@ -81,10 +84,13 @@ pub(super) fn run(args: &Args) -> Result<bool> {
             medians.note(&format!("{name}: launches per CPU-second"), rate);
             rates.insert(name, rate);
         }
-        for suffix in ["", "-serial"] {
+        for suffix in ["", "-serial", "-tls"] {
             let Some(small) = rates.get(&*format!("1k{suffix}")) else { continue };
             if let Some(peer) = peer {
                 medians.note(&format!("1k{suffix}: relative to Kubernetes"), small / peer);
+            }
+            if let Some(many) = rates.get(&*format!("1k{suffix}-frameworks")) {
+                medians.note(&format!("1k{suffix}-frameworks: relative to 1k{suffix}"), many / small);
             }
             if let Some(large) = rates.get(&*format!("50k{suffix}")) {
                 medians

@@ -27,6 +27,10 @@ pub(super) struct Args {
     /// How often the active daemon is killed.
     #[arg(long, default_value_t = 3)]
     kills: u32,
+    /// Instead, scale one more service by this many instances on a secured cluster, and time their arrival in every agent's
+    /// DNS table and at the edge proxy. Needs root and HAProxy.
+    #[arg(long, value_name = "INSTANCES", conflicts_with = "kills")]
+    scale_by: Option<u32>,
     /// The Cargo profile of the binaries.
     #[arg(long, default_value = "dist")]
     profile: String,
@@ -61,5 +65,6 @@ pub(super) fn run(args: &Args) -> Result<bool> {
     ] {
         command.arg(format!("--{flag}={value}"));
     }
+    command.args(args.scale_by.map(|by| format!("--scale-by={by}")));
     Ok(process::show(command, LIMIT)?.ok())
 }

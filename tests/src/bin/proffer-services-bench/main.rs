@@ -3,26 +3,22 @@
 
 #![allow(clippy::print_stdout, reason = "results are printed")]
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+mod scale_out;
+
 use std::time::{Duration, Instant};
 
 use clap::Parser;
 use proffer_client::AdminClient;
 use proffer_client::api::Request;
-use proffer_tests::cluster::{
-    Cluster, Daemon, Failure, Identity, Options, PlayedAgent, open_many_files, until,
-};
-use proffer_types::event::AgentOrder;
-use proffer_types::{AttributeValue, Resources};
+use proffer_tests::cluster::{Cluster, Daemon, Failure, Options, open_many_files, until};
+use proffer_tests::load::{Fleet, Keys, Shape, serve_if_started_by_fleet};
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 
 const LIMIT: Duration = Duration::from_secs(300);
 /// The pause between requests that wait for something whose time is measured.
 const POLL: Duration = Duration::from_millis(5);
-/// How many simulated agents register at once.
-const OPENING_MAX: usize = 64;
+/// The first port that simulated agents offer.
+const FIRST_PORT: u32 = 2_000;
 
 #[derive(Debug, Parser)]
 struct Args {
@@ -36,6 +32,9 @@ struct Args {
     rounds: u32,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     kills: u32,
+    /// Instead, scale one service by this many instances on a secured cluster, and time DNS and the edge proxy.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=9_000))]
+    scale_by: Option<u32>,
 }
 
 impl Args {
@@ -48,15 +47,39 @@ impl Args {
         println!("{line}");
     }
 
+    /// The services for the simulated agents, which are those with a rack.
+    fn apps(&self) -> Value {
+        let app = |index| {
+            json!({
+                "id": name(index), "cmd": format!("serve {index}"), "instances": self.size(index), "cpus": 0.1, "mem": 64,
+                "constraints": [["rack", "LIKE", "r.*"]], "env": {"INDEX": index.to_string()}, "labels": {"tier": "web"},
+            })
+        };
+        (0..self.services).map(app).collect()
+    }
+
+    /// The instances that a simulated agent has room for: twice an even share.
+    fn share(&self) -> u32 {
+        2 * (self.instances + self.scale_by.unwrap_or(0)).div_ceil(self.agents) + 2
+    }
+
     /// The instances of one service.
     fn size(&self, service: u32) -> u32 {
         self.instances / self.services + u32::from(service < self.instances % self.services)
     }
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Failure> {
+fn main() -> Result<(), Failure> {
+    serve_if_started_by_fleet();
     let args = Args::parse();
+    if args.scale_by.is_some() {
+        scale_out::isolate()?;
+    }
+    run(args)
+}
+
+#[tokio::main]
+async fn run(args: Args) -> Result<(), Failure> {
     open_many_files()?;
     // Dropping the measurement stops its cluster and removes its files.
     tokio::select! {
@@ -66,6 +89,9 @@ async fn main() -> Result<(), Failure> {
 }
 
 async fn measure(args: Args) -> Result<(), Failure> {
+    if let Some(by) = args.scale_by {
+        return scale_out::measure(&args, by).await;
+    }
     let containerizer = if rustix::process::geteuid().is_root() { "linux" } else { "process" };
     let mut cluster = Cluster::start(Options { containerizer, ..Options::default() }).await;
     let api = Api(cluster.admin().with_deadline(LIMIT));
@@ -77,19 +103,13 @@ async fn measure(args: Args) -> Result<(), Failure> {
         json!({"ms": api.start_apps(&args).await?, "isolation": containerizer}),
     );
 
-    let launches = simulate(&args, &cluster).await?;
-    let app = |index| {
-        json!({
-            "id": name(index), "cmd": format!("serve {index}"), "instances": args.size(index), "cpus": 0.1, "mem": 64,
-            "constraints": [["simulated", "IS", "yes"]], "env": {"INDEX": index.to_string()}, "labels": {"tier": "web"},
-        })
-    };
+    let fleet = simulate(&args, &cluster, &api, None).await?;
     let (plans, begun) = (api.plans().await?, Instant::now());
-    api.call("POST", "/proffer/v1/services", (0..args.services).map(app).collect()).await?;
+    api.call("POST", "/proffer/v1/services", args.apps()).await?;
     let reply_ms = millis(begun);
     api.deployed(Duration::from_millis(250)).await?;
     let ms = millis(begun);
-    let launched = launches.load(Ordering::Relaxed);
+    let launched = fleet.launches();
     let plans = api.plans().await?.since(&plans);
     args.print("deploy_all", json!({"reply_ms": reply_ms, "ms": ms, "launches": launched, "plans": plans}));
 
@@ -120,7 +140,7 @@ async fn measure(args: Args) -> Result<(), Failure> {
         json!({"active": memory(&cluster.services[0])?, "standby": memory(&cluster.services[1])?}),
     );
 
-    let (launched, mut times) = (launches.load(Ordering::Relaxed), Vec::new());
+    let (launched, mut times) = (fleet.launches(), Vec::new());
     for kill in 0..args.kills as usize {
         let standby = &cluster.services[(kill + 1) % 2].address;
         until("the standby", LIMIT, async || tokio::net::TcpStream::connect(standby).await.ok()).await;
@@ -131,7 +151,7 @@ async fn measure(args: Args) -> Result<(), Failure> {
         times.push(millis(begun));
         active.start();
     }
-    let relaunched = launches.load(Ordering::Relaxed) - launched;
+    let relaunched = fleet.launches() - launched;
     args.print("takeover", json!({"ms": spread(times), "launches": relaunched}));
     if relaunched > 0 { Err("a standby launched instances that were running already".into()) } else { Ok(()) }
 }
@@ -158,37 +178,21 @@ fn memory(daemon: &Daemon) -> Result<Value, Failure> {
     Ok(json!({"mib": mib("VmRSS:"), "peak_mib": mib("VmHWM:")}))
 }
 
-/// Connects agents whose tasks run and stop at once. Returns the counter of their launches.
-async fn simulate(args: &Args, cluster: &Cluster) -> Result<Arc<AtomicU64>, Failure> {
-    let launches = Arc::new(AtomicU64::new(0));
-    let features = cluster.agent_rows().await.remove(0).features;
-    // Room for twice an even share.
-    let share = 2 * args.instances.div_ceil(args.agents) + 2;
+/// Connects agents whose tasks run and stop at once.
+async fn simulate(args: &Args, cluster: &Cluster, api: &Api, keys: Option<&Keys>) -> Result<Fleet, Failure> {
+    let features = api.0.agents().await?.remove(0).features;
+    let share = args.share();
     if share > 60_000 {
         return Err("an agent has too few ports for that many instances: raise --agents".into());
     }
-    let resources = format!("cpus:{};mem:{share}GiB;ports:[2000-{}]", share.div_ceil(10), 2000 + share);
-    let mut opening = JoinSet::new();
-    for index in 0..args.agents as usize {
-        let mut identity = Identity::new(index);
-        identity.info.resources = Resources::parse(&resources)?;
-        identity.info.features.clone_from(&features);
-        identity.info.attributes.insert("simulated".into(), AttributeValue::Text("yes".into()));
-        let (master, launches) = (cluster.masters[0].address.clone(), Arc::clone(&launches));
-        opening.spawn(async move {
-            let mut agent = PlayedAgent::open(&master, None, &mut identity).await?;
-            let count = move |order: &AgentOrder| {
-                launches.fetch_add(matches!(order, AgentOrder::Launch(_)).into(), Ordering::Relaxed);
-            };
-            tokio::spawn(async move { agent.run(&mut identity, count).await });
-            Ok::<(), Failure>(())
-        });
-        if opening.len() >= OPENING_MAX {
-            opening.join_next().await.expect("the set is not empty")??;
-        }
-    }
-    opening.join_all().await.into_iter().collect::<Result<(), Failure>>()?;
-    Ok(launches)
+    let resources =
+        format!("cpus:{};mem:{share}GiB;ports:[{FIRST_PORT}-{}]", share.div_ceil(10), FIRST_PORT + share);
+    Fleet::start(
+        &cluster.addresses(),
+        Shape { resources, features, ..Shape::new(args.agents as usize) },
+        keys,
+    )
+    .await
 }
 
 /// The daemon's histogram of planning times.
@@ -259,7 +263,7 @@ impl Api {
         for _ in 0..args.rounds {
             let app = json!({
                 "id": "/real", "cmd": "exec sleep 1000", "cpus": 0.1, "mem": 32, "portDefinitions": [],
-                "constraints": [["simulated", "UNLIKE", "yes"]],
+                "constraints": [["rack", "UNLIKE", "r.*"]],
             });
             let begun = Instant::now();
             self.call("POST", "/v2/apps", app).await?;
