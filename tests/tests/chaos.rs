@@ -1,4 +1,4 @@
-//! One minute of `cargo xtask chaos`.
+//! One minute of `cargo xtask chaos --no-hardware`.
 
 use std::time::Duration;
 
@@ -9,7 +9,16 @@ use super::{beside_others, ran_on};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_minute_of_faults_violates_nothing() {
     let _machine = beside_others().await;
-    match chaos::run(Config { seed: 1, duration: Duration::from_secs(60), masters: 3, agents: 2 }).await {
+    match chaos::run(Config {
+        seed: 1,
+        duration: Duration::from_secs(60),
+        masters: 3,
+        agents: 2,
+        hardware: false,
+        previous: None,
+    })
+    .await
+    {
         Ok(report) => {
             println!("{}", report.summary);
             assert_eq!(report.violations, [""; 0]);

@@ -2,6 +2,7 @@
 
 #![allow(clippy::print_stdout, reason = "the result is printed")]
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -24,6 +25,13 @@ struct Args {
     /// The number of agents.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=50))]
     agents: u8,
+    /// Leave out power loss, reboots, slow disks and clock jumps, which need loop devices.
+    #[arg(long)]
+    no_hardware: bool,
+    /// Run every other machine with the master, agent, supervisor and services daemon in this directory, which are of the
+    /// previous release.
+    #[arg(long, value_name = "DIR")]
+    previous: Option<PathBuf>,
 }
 
 fn masters(text: &str) -> Result<usize, &'static str> {
@@ -32,9 +40,15 @@ fn masters(text: &str) -> Result<usize, &'static str> {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> ExitCode {
-    let Args { minutes, seed, masters, agents } = Args::parse();
-    let config =
-        Config { seed, duration: Duration::from_mins(minutes.into()), masters, agents: agents.into() };
+    let Args { minutes, seed, masters, agents, no_hardware, previous } = Args::parse();
+    let config = Config {
+        seed,
+        duration: Duration::from_mins(minutes.into()),
+        masters,
+        agents: agents.into(),
+        hardware: !no_hardware,
+        previous,
+    };
     let [mut interrupt, mut terminate, mut hangup] =
         [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
             .map(|kind| signal(kind).expect("these signals can be caught"));

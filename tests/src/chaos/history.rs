@@ -76,6 +76,8 @@ pub(super) struct History {
     pub(super) rows_stored: Option<BTreeSet<u64>>,
     /// How often each fault was injected.
     pub(super) faults: BTreeMap<Kind, u64>,
+    /// The kinds that must have had an effect by the end.
+    pub(super) kinds: Vec<Kind>,
 }
 
 /// The events in [`History::journal`].

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Result;
+use super::host::{self, Host};
 use super::schedule::{Fault, Kind, Target};
 use super::testbed::{Testbed, WAIT_LIMIT, add_master, retry};
 use super::workload::Workload;
@@ -86,7 +87,7 @@ impl<'a> Round<'a> {
             }
             let machines: Vec<Machine> = faults[n].targets.iter().map(|it| self.resolve(*it)).collect();
             self.workload.note(&format!("inject {} {machines:?}", kind.name()));
-            if self.inject(kind, &machines)? {
+            if self.inject(kind, &machines, faults[n].amount).await? {
                 self.workload.record(|history| *history.faults.entry(kind).or_default() += 1);
             }
             active.insert(n, machines);
@@ -146,7 +147,7 @@ impl<'a> Round<'a> {
     }
 
     /// Returns whether the fault had an effect: another one may have killed its target.
-    fn inject(&mut self, kind: Kind, machines: &[Machine]) -> Result<bool> {
+    async fn inject(&mut self, kind: Kind, machines: &[Machine], amount: i64) -> Result<bool> {
         use Kind::*;
         Ok(match (kind, machines) {
             (KillMaster | KillAllMasters | KillAgent | KillServices, _) => {
@@ -166,7 +167,9 @@ impl<'a> Round<'a> {
             }
             (FillMasterDisk | FillAgentDisk, &[machine]) => {
                 self.filled.insert(machine);
-                fill(&self.daemon(machine).dir)?;
+                let dir = self.daemon(machine).dir.clone();
+                let is_own = !self.testbed.hosts.is_empty() && self.host(machine).0.disk.holds(&dir)?;
+                fill(&dir, is_own)?;
                 true
             }
             (ReplaceMaster, &[Machine::Master(master)]) => {
@@ -195,6 +198,19 @@ impl<'a> Round<'a> {
                 self.workload.fail_over();
                 true
             }
+            (PowerLossMaster | PowerLossAllMasters | PowerLossAgent | RebootAgent, _) => {
+                self.power_off(machines, kind == RebootAgent).await?
+            }
+            (SlowMasterDisk | SlowAgentDisk, &[machine]) => {
+                let (host, daemon) = self.host(machine);
+                host.disk.slow_down(Duration::from_millis(amount.unsigned_abs()));
+                daemon.is_running()
+            }
+            (MasterClockJump | AgentClockJump, &[machine]) => {
+                let (host, daemon) = self.host(machine);
+                host.set_clock(amount)?;
+                host.is_read_by(daemon)
+            }
             _ => unreachable!("the schedule never aims {kind:?} at {machines:?}"),
         })
     }
@@ -206,6 +222,11 @@ impl<'a> Round<'a> {
             (KillMaster | KillAllMasters | KillAgent, _) => {
                 machines.iter().for_each(|machine| restart(self.daemon(*machine)));
             }
+            (PowerLossMaster | PowerLossAllMasters | PowerLossAgent | RebootAgent, _) => {
+                machines.iter().for_each(|machine| self.on_machine(*machine).for_each(restart));
+            }
+            (SlowMasterDisk | SlowAgentDisk, &[machine]) => self.host(machine).0.disk.speed_up()?,
+            (MasterClockJump | AgentClockJump, &[machine]) => self.host(machine).0.set_clock(0)?,
             (PauseMaster | PauseAgent | PauseServices, _) => _ = self.signal(machines, Signal::SIGCONT),
             (FreezeLeader, _) => {
                 self.signal(machines, Signal::SIGCONT);
@@ -217,6 +238,8 @@ impl<'a> Round<'a> {
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     result => result?,
                 }
+                // Or a power loss would bring it back.
+                File::open(&self.daemon(machine).dir)?.sync_all()?;
             }
             (ReplaceMaster, &[Machine::Master(master)]) => {
                 restart(&mut self.testbed.cluster.masters[master]);
@@ -229,6 +252,56 @@ impl<'a> Round<'a> {
             self.apply_losses()?;
         }
         Ok(())
+    }
+
+    /// Kills all processes of the machines, and has their disks lose what was not synced. Returns whether a daemon was running
+    /// and, unless the shutdown `is_clean`, whether data was lost.
+    async fn power_off(&mut self, machines: &[Machine], is_clean: bool) -> Result<bool> {
+        // All at once: no master must see another one fail.
+        let was_running = self.signal(machines, Signal::SIGSTOP);
+        let mut has_lost = false;
+        for &machine in machines {
+            self.on_machine(machine).filter(|daemon| daemon.is_running()).for_each(Daemon::kill);
+            if let Machine::Agent(agent) = machine {
+                // First, so that they record no exit of a task.
+                kill_all(self.testbed.cluster.supervisors(agent));
+                let agent = &self.testbed.cluster.agents[agent];
+                retry("kill a machine's processes", async || match kill_all(host::processes(agent)) {
+                    true => Err("some still run".into()),
+                    false => Ok(()),
+                })
+                .await?;
+            }
+            let (host, daemon) = self.host(machine);
+            if is_clean {
+                host.disk.sync()?;
+            }
+            has_lost |= host.disk.lose_power()?;
+            if matches!(machine, Machine::Agent(_)) {
+                host.boot(daemon)?;
+            }
+        }
+        Ok(was_running && (is_clean || has_lost))
+    }
+
+    fn host(&mut self, machine: Machine) -> (&mut Host, &mut Daemon) {
+        let Testbed { hosts, cluster, .. } = &mut *self.testbed;
+        match machine {
+            Machine::Master(index) => (&mut hosts[index], &mut cluster.masters[index]),
+            Machine::Agent(index) => (&mut hosts[cluster.masters.len() + index], &mut cluster.agents[index]),
+            Machine::Clients => unreachable!("only network faults apply to the clients"),
+        }
+    }
+
+    /// A machine's master or agent, and its `proffer-services` if it has one.
+    fn on_machine(&mut self, machine: Machine) -> impl Iterator<Item = &mut Daemon> {
+        let cluster = &mut self.testbed.cluster;
+        let daemons = match machine {
+            Machine::Master(index) => [cluster.masters.get_mut(index), cluster.services.get_mut(index)],
+            Machine::Agent(index) => [cluster.agents.get_mut(index), None],
+            Machine::Clients => [None, None],
+        };
+        daemons.into_iter().flatten()
     }
 
     fn daemon(&mut self, machine: Machine) -> &mut Daemon {
@@ -315,12 +388,17 @@ fn kill_all(pids: impl IntoIterator<Item = audit::RawPid>) -> bool {
     pids.into_iter().filter(|pid| kill(Pid::from_raw(*pid), Signal::SIGKILL).is_ok()).count() > 0
 }
 
-/// Fills the tmpfs that is mounted at `dir`.
-fn fill(dir: &Path) -> Result<()> {
-    if nix::sys::statfs::statfs(dir)?.filesystem_type() != nix::sys::statfs::TMPFS_MAGIC {
-        return Err(format!("refusing to fill {}: it is not a tmpfs", dir.display()).into());
+/// Fills the file system at `dir`, which must be a tmpfs or a [`Host`]'s disk.
+fn fill(dir: &Path, is_hosts_disk: bool) -> Result<()> {
+    if !is_hosts_disk && nix::sys::statfs::statfs(dir)?.filesystem_type() != nix::sys::statfs::TMPFS_MAGIC {
+        return Err(format!("refusing to fill {}: it is not a disk of this test", dir.display()).into());
     }
     let (mut file, block) = (File::create(dir.join(FILLER))?, vec![0; 1 << 20]);
+    if is_hosts_disk {
+        // ext4 keeps the blocks that it could allocate, and they cost the image no memory.
+        let _ = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, 1 << 30);
+        file.seek(SeekFrom::End(0))?;
+    }
     loop {
         match file.write_all(&block) {
             Err(error) if error.kind() == ErrorKind::StorageFull => return Ok(()),
@@ -335,5 +413,7 @@ fn wipe(data_dir: &Path) -> Result<()> {
         let path = entry?.path();
         if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
     }
+    // Or a power loss would bring the data back.
+    File::open(data_dir)?.sync_all()?;
     Ok(fs::remove_dir_all(dir_of(data_dir))?)
 }

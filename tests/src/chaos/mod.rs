@@ -6,13 +6,16 @@
 
 mod check;
 mod converge;
+mod disk;
 mod history;
+mod host;
 mod inject;
 mod schedule;
 mod testbed;
 mod workload;
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -35,7 +38,7 @@ const LISTED_MAX: usize = 20;
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
 /// The parameters of a run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Config {
     pub seed: u64,
     /// Rounds of faults are started for at least this long.
@@ -43,6 +46,10 @@ pub struct Config {
     /// 3 or 5.
     pub masters: usize,
     pub agents: usize,
+    /// Whether machines also lose power, reboot, and have slow disks and wrong clocks. Otherwise a disk is a tmpfs.
+    pub hardware: bool,
+    /// A directory with the programs of the previous release, which every other machine then runs.
+    pub previous: Option<PathBuf>,
 }
 
 /// Why a run has no verdict.
@@ -69,26 +76,38 @@ pub struct Report {
 /// # Errors
 /// If there is no verdict.
 pub async fn run(config: Config) -> Result<Report, Error> {
-    check_machine().map_err(Error::Unsupported)?;
+    check_machine(config.hardware).map_err(Error::Unsupported)?;
     let cluster = Testbed::prepare(config.masters, config.agents).map_err(Error::Unsupported)?;
     // A kernel can have the namespaces and lack nftables.
     cluster.net().set_losses(&[]).map_err(Error::Unsupported)?;
-    Box::pin(run_on(cluster, config)).await.map_err(|error| Error::Failed(error.to_string()))
+    Box::pin(run_on(cluster, &config)).await.map_err(|error| Error::Failed(error.to_string()))
 }
 
-fn check_machine() -> Result<(), String> {
+fn check_machine(hardware: bool) -> Result<(), String> {
     if !nix::unistd::geteuid().is_root() {
         return Err("needs root".into());
     }
-    for (program, package) in [(testbed::REDIS, "redis-tools"), ("flock", "util-linux")] {
+    let more =
+        [("mkfs.ext4", "e2fsprogs"), ("xfs_io", "xfsprogs"), ("fsfreeze", "util-linux"), ("cc", "gcc")];
+    let tools = [(testbed::REDIS, "redis-tools"), ("flock", "util-linux")];
+    for (program, package) in tools.into_iter().chain(more.into_iter().filter(|_| hardware)) {
         let found = Command::new(program).arg("--version").output();
         found.map_err(|error| format!("{program} (Debian package {package}): {error}"))?;
     }
     Ok(())
 }
 
-async fn run_on(cluster: Cluster, config: Config) -> Result<Report> {
-    let mut testbed = Testbed::start(cluster).await?;
+fn run_tool(command: &mut Command) -> Result<()> {
+    // Ctrl-C must not keep a frozen disk from being thawed.
+    let output = command.process_group(0).output().map_err(|error| format!("{command:?}: {error}"))?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim()).into()),
+    }
+}
+
+async fn run_on(cluster: Cluster, config: &Config) -> Result<Report> {
+    let mut testbed = Testbed::start(cluster, config).await?;
     let mut workload = Workload::new(&testbed)?;
     let (start, mut recoveries) = (Instant::now(), Vec::new());
     if let Err(error) = exercise(&mut testbed, &mut workload, config, &mut recoveries).await {
@@ -96,6 +115,7 @@ async fn run_on(cluster: Cluster, config: Config) -> Result<Report> {
     }
     let seconds = start.elapsed().as_secs();
     let (history, notes, mut violations) = workload.finish().await?;
+    drop(testbed.hosts);
     let cluster = testbed.cluster;
     let daemons = cluster.masters.iter().chain(&cluster.agents).chain(&cluster.services);
     let logs: Vec<(String, String)> =
@@ -112,6 +132,7 @@ async fn run_on(cluster: Cluster, config: Config) -> Result<Report> {
     recoveries.sort_unstable();
     let summary = json!({
         "name": "chaos", "seed": config.seed, "masters": config.masters, "agents": config.agents,
+        "hardware": config.hardware, "previous": config.previous,
         "seconds": seconds, "rounds": recoveries.len(),
         "faults": serde_json::Map::from_iter(faults), "faults_total": history.faults.values().sum::<u64>(),
         "recovery_ms": {"p50": recoveries.get(recoveries.len() / 2), "max": recoveries.last()},
@@ -127,19 +148,22 @@ async fn run_on(cluster: Cluster, config: Config) -> Result<Report> {
 async fn exercise(
     testbed: &mut Testbed,
     workload: &mut Workload,
-    config: Config,
+    config: &Config,
     recoveries: &mut Vec<u64>,
 ) -> Result<()> {
     workload.start(testbed, config.seed).await?;
     converge::recover(&mut Round::new(testbed, workload), workload).await?;
-    let (start, mut schedule) = (Instant::now(), Schedule::new(config.seed, config.masters, config.agents));
+    let kinds = Kind::of_run(config.hardware);
+    workload.record(|history| history.kinds.clone_from(&kinds));
+    let (start, mut schedule) =
+        (Instant::now(), Schedule::new(config.seed, config.masters, config.agents, kinds.clone()));
     let mut extra_rounds = 0;
     for number in 1.. {
         let mut faults = schedule.round();
         if start.elapsed() >= config.duration {
             let injected = workload.record(|history| history.faults.clone());
             extra_rounds += 1;
-            if injected.len() == Kind::ALL.len() || extra_rounds > EXTRA_ROUNDS_MAX {
+            if injected.len() == kinds.len() || extra_rounds > EXTRA_ROUNDS_MAX {
                 break;
             }
             faults.retain(|fault| !injected.contains_key(&fault.kind));

@@ -10,6 +10,10 @@ const START_SPREAD_MS: u64 = 3_000;
 const LENGTH_MS: (u64, u64) = (500, 8_000);
 /// A frozen leader must stay frozen until its successor has committed writes.
 const FREEZE_MIN_MS: u64 = 5_000;
+/// A slow disk stalls for less than an election timeout, or for several.
+const STALL_MS: (u64, u64) = (100, 2_000);
+/// Past a heartbeat, past the lifetime of a join token, and past the renewal of a master's certificate.
+const JUMPS_S: [i64; 3] = [30, 2 * 3_600, 3 * 86_400];
 const FAULTS_PER_ROUND: (u64, u64) = (2, 5);
 
 /// A kind of fault.
@@ -43,11 +47,22 @@ pub(super) enum Kind {
     DrainAgent,
     /// Subscribes a new instance of the batch framework, which fences the old one.
     FrameworkFailover,
+    /// Kills a machine's processes, and discards what its disk has not synced.
+    PowerLossMaster,
+    PowerLossAllMasters,
+    PowerLossAgent,
+    /// Kills a machine's processes after a sync.
+    RebootAgent,
+    SlowMasterDisk,
+    SlowAgentDisk,
+    /// Sets a machine's wall clock forward or back, and corrects it when the fault heals.
+    MasterClockJump,
+    AgentClockJump,
 }
 
 impl Kind {
     /// Every kind, with its name in reports.
-    pub(super) const ALL: [(Self, &str); 20] = [
+    pub(super) const ALL: [(Self, &str); 28] = [
         (Self::KillMaster, "kill_master"),
         (Self::KillAllMasters, "kill_all_masters"),
         (Self::KillAgent, "kill_agent"),
@@ -68,7 +83,21 @@ impl Kind {
         (Self::ReplaceMaster, "replace_master"),
         (Self::DrainAgent, "drain_agent"),
         (Self::FrameworkFailover, "framework_failover"),
+        (Self::PowerLossMaster, "power_loss_master"),
+        (Self::PowerLossAllMasters, "power_loss_all_masters"),
+        (Self::PowerLossAgent, "power_loss_agent"),
+        (Self::RebootAgent, "reboot_agent"),
+        (Self::SlowMasterDisk, "slow_master_disk"),
+        (Self::SlowAgentDisk, "slow_agent_disk"),
+        (Self::MasterClockJump, "master_clock_jump"),
+        (Self::AgentClockJump, "agent_clock_jump"),
     ];
+
+    /// The kinds of a run. The last ones need a [`Host`](super::host::Host) for each machine.
+    pub(super) fn of_run(hardware: bool) -> Vec<Self> {
+        let all = Self::ALL.into_iter().map(|(kind, _)| kind);
+        all.filter(|kind| hardware || *kind < Self::PowerLossMaster).collect()
+    }
 
     pub(super) fn name(self) -> &'static str {
         Self::ALL.iter().find(|(kind, _)| *kind == self).expect("every kind is listed").1
@@ -95,11 +124,16 @@ pub(super) struct Fault {
     /// Milliseconds from the start of the round.
     pub(super) start_ms: u64,
     pub(super) end_ms: u64,
+    /// The milliseconds of a disk's stalls, or the seconds of a clock's jump.
+    pub(super) amount: i64,
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:>5}..{:<5} ms {}", self.start_ms, self.end_ms, self.kind.name())?;
+        if self.amount != 0 {
+            write!(f, " by {}", self.amount)?;
+        }
         self.targets.iter().try_for_each(|target| match target {
             Target::Leader => write!(f, " leader"),
             Target::Master(index) => write!(f, " master-{}", index + 1),
@@ -116,18 +150,19 @@ pub(super) struct Schedule {
     rng: Rng,
     masters: usize,
     agents: usize,
+    kinds: Vec<Kind>,
     deck: Vec<Kind>,
 }
 
 impl Schedule {
-    pub(super) fn new(seed: u64, masters: usize, agents: usize) -> Self {
-        Self { rng: Rng(seed), masters, agents, deck: Vec::new() }
+    pub(super) fn new(seed: u64, masters: usize, agents: usize, kinds: Vec<Kind>) -> Self {
+        Self { rng: Rng(seed), masters, agents, kinds, deck: Vec::new() }
     }
 
     /// The next round, sorted by start. No kind occurs twice in it, so at most one master loses its data.
     pub(super) fn round(&mut self) -> Vec<Fault> {
         if self.deck.is_empty() {
-            self.deck = Kind::ALL.map(|(kind, _)| kind).into();
+            self.deck.clone_from(&self.kinds);
             // A stale read needs a successor that commits writes, which overlapping faults often prevent.
             return vec![self.fault(Kind::FreezeLeader)];
         }
@@ -146,17 +181,26 @@ impl Schedule {
         let start_ms = self.rng.below(START_SPREAD_MS);
         let shortest = if kind == Kind::FreezeLeader { FREEZE_MIN_MS } else { LENGTH_MS.0 };
         let end_ms = start_ms + self.between((shortest, LENGTH_MS.1));
-        Fault { kind, targets: self.targets(kind), start_ms, end_ms }
+        let amount = match kind {
+            Kind::SlowMasterDisk | Kind::SlowAgentDisk => self.between(STALL_MS).cast_signed(),
+            Kind::MasterClockJump | Kind::AgentClockJump => {
+                JUMPS_S[self.index(JUMPS_S.len())] * if self.rng.percent(50) { 1 } else { -1 }
+            }
+            _ => 0,
+        };
+        Fault { kind, targets: self.targets(kind), start_ms, end_ms, amount }
     }
 
     fn targets(&mut self, kind: Kind) -> Vec<Target> {
         use Kind::*;
         match kind {
             KillServices | PauseServices | FrameworkFailover => Vec::new(),
-            KillAllMasters => (0..self.masters).map(Target::Master).collect(),
+            KillAllMasters | PowerLossAllMasters => (0..self.masters).map(Target::Master).collect(),
             FreezeLeader => vec![Target::Leader],
-            KillMaster | PauseMaster | FillMasterDisk | ReplaceMaster => vec![self.master()],
-            KillAgent | KillSupervisors | KillTasks | PauseAgent | FillAgentDisk | DrainAgent => {
+            KillMaster | PauseMaster | FillMasterDisk | ReplaceMaster | PowerLossMaster | SlowMasterDisk
+            | MasterClockJump => vec![self.master()],
+            KillAgent | KillSupervisors | KillTasks | PauseAgent | FillAgentDisk | DrainAgent
+            | PowerLossAgent | RebootAgent | SlowAgentDisk | AgentClockJump => {
                 vec![self.agent()]
             }
             OneWayInbound | OneWayOutbound | PacketLoss => vec![self.machine()],
@@ -200,7 +244,7 @@ mod tests {
     use super::*;
 
     fn rounds(seed: u64) -> Vec<Vec<Fault>> {
-        let mut schedule = Schedule::new(seed, 5, 5);
+        let mut schedule = Schedule::new(seed, 5, 5, Kind::of_run(true));
         (0..50).map(|_| schedule.round()).collect()
     }
 

@@ -15,8 +15,9 @@ use proffer_identity::keyring::{Keyring, dir_of, services_dir_of};
 use proffer_types::access::NodeKind;
 use proffer_types::{AgentId, MasterId};
 
-use super::Result;
-use crate::cluster::{Cluster, Options, secure};
+use super::host::{Host, clock_library};
+use super::{Config, Result};
+use crate::cluster::{Cluster, Daemon, Options, secure};
 
 /// The deadline of every wait. It only has to tell a stuck cluster from a slow one on a busy machine.
 pub(super) const WAIT_LIMIT: Duration = Duration::from_secs(180);
@@ -50,6 +51,9 @@ pub(super) async fn retry<T>(what: &str, mut attempt: impl AsyncFnMut() -> Resul
 
 /// The cluster under test.
 pub(super) struct Testbed {
+    /// The masters' machines, then the agents'; none without hardware faults. Dropped before the cluster, so that no disk
+    /// is frozen when that cleans up.
+    pub(super) hosts: Vec<Host>,
     pub(super) cluster: Cluster,
     /// A client with all permissions.
     pub(super) admin: AdminClient,
@@ -80,11 +84,10 @@ impl Testbed {
     }
 
     /// Bootstraps one secured master, and joins the other machines with tokens, as `proffer join` does.
-    pub(super) async fn start(mut cluster: Cluster) -> Result<Self> {
+    pub(super) async fn start(mut cluster: Cluster, config: &Config) -> Result<Self> {
         let shared = shared_dir(cluster.dir())?;
+        let hosts = mount_disks(&mut cluster, config.hardware)?;
         for index in 0..cluster.masters.len() {
-            let dir = cluster.masters[index].dir.clone();
-            cluster.mount_tmpfs(&dir, MASTER_DISK_MIB)?;
             cluster.masters[index].drop_switch("--insecure");
             cluster.masters[index].flag("--secure", "true");
             cluster.masters[index].flag("--join", "false");
@@ -93,6 +96,14 @@ impl Testbed {
             let dir = services_dir_of(&cluster.masters[index].dir);
             fs::create_dir(&dir)?;
             cluster.add_services().replace_flag("--token-file", &dir.join("token").to_string_lossy());
+            hosts.get(index).inspect(|host| host.share_clock(&mut cluster.services[index]));
+        }
+        if let Some(dir) = &config.previous {
+            // The first master is among them, so the cluster has the previous version.
+            let all = [&mut cluster.masters, &mut cluster.agents, &mut cluster.services];
+            all.into_iter()
+                .flat_map(|daemons| daemons.iter_mut().step_by(2))
+                .try_for_each(|it| run_from(it, dir))?;
         }
         let first = &mut cluster.masters[0];
         first.replace_flag("--peers", &format!("1={}", first.address));
@@ -103,7 +114,7 @@ impl Testbed {
         let admin = admin.with_deadline(CALL_LIMIT);
         let framework = account(&root, &keyring, "framework", ROLE).await?;
         let (master_ids, agent_ids) = (vec![keyring.master], Vec::new());
-        let mut testbed = Self { cluster, admin, framework, master_ids, agent_ids, shared, keyring };
+        let mut testbed = Self { hosts, cluster, admin, framework, master_ids, agent_ids, shared, keyring };
         for index in 1..testbed.cluster.masters.len() {
             let keys = testbed.new_master_keys().await?;
             testbed.master_ids.push(keys.master);
@@ -140,7 +151,6 @@ impl Testbed {
 
     async fn start_agent(&mut self, index: usize) -> Result<()> {
         let (dir, hostname) = (self.cluster.agents[index].dir.clone(), format!("agent-{}", index + 1));
-        self.cluster.mount_tmpfs(&dir, AGENT_DISK_MIB)?;
         let mut keys = NodeKeys::create(&dir)?;
         let joined = self.join(keys.key(), NodeKind::Agent).await?;
         keys.save_cluster(joined.cluster, &joined.authorities)?;
@@ -163,6 +173,33 @@ impl Testbed {
         let masters = self.cluster.addresses();
         retry("join", async || Ok(access::join(&masters, &token.text(), key, "chaos", None).await?)).await
     }
+}
+
+/// Gives each master and agent a disk. With `hardware` it belongs to a [`Host`].
+fn mount_disks(cluster: &mut Cluster, hardware: bool) -> Result<Vec<Host>> {
+    let sizes =
+        cluster.masters.iter().map(|_| MASTER_DISK_MIB).chain(cluster.agents.iter().map(|_| AGENT_DISK_MIB));
+    let dirs = cluster.masters.iter().chain(&cluster.agents).map(|daemon| daemon.dir.clone());
+    let disks: Vec<(PathBuf, u32)> = dirs.zip(sizes).collect();
+    if !hardware {
+        disks.iter().try_for_each(|(dir, size_mib)| cluster.mount_tmpfs(dir, *size_mib))?;
+        return Ok(Vec::new());
+    }
+    // In memory, so that the real disk gets no load. Each power loss copies an image, and the old one may stay in use.
+    let files = cluster.dir().join("hardware");
+    fs::create_dir(&files)?;
+    cluster.mount_tmpfs(&files, 8 * disks.iter().map(|(_, size_mib)| size_mib).sum::<u32>())?;
+    let library = clock_library(&files)?;
+    cluster.mounts.extend(disks.iter().map(|(dir, _)| dir.clone()));
+    let daemons = cluster.masters.iter_mut().chain(&mut cluster.agents);
+    daemons.zip(disks).map(|(daemon, (_, size_mib))| Host::new(daemon, size_mib, &library)).collect()
+}
+
+/// Has a daemon started from the program of the same name in `dir`.
+fn run_from(daemon: &mut Daemon, dir: &Path) -> Result<()> {
+    let program = dir.join(daemon.program.file_name().unwrap_or_default());
+    daemon.program = program.canonicalize().map_err(|error| format!("{}: {error}", program.display()))?;
+    Ok(())
 }
 
 /// Retries until the cluster lists the master.

@@ -28,6 +28,8 @@ const TOOLS: [Needed; 3] = [
     ("nft", "nftables", "to drop packets"),
     ("redis-check-rdb", "redis-tools", "as the database"),
 ];
+const HARDWARE_TOOLS: [Needed; 2] =
+    [("mkfs.ext4", "e2fsprogs", "to create disks"), ("xfs_io", "xfsprogs", "to cut their power")];
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, clap::Args)]
@@ -47,6 +49,13 @@ pub(crate) struct Args {
     /// The number of agents.
     #[arg(long, default_value_t = 3)]
     agents: u8,
+    /// Leave out power loss, reboots, slow disks and clock jumps, which need loop devices.
+    #[arg(long, conflicts_with = "operator")]
+    no_hardware: bool,
+    /// Run every other machine with the master, agent, supervisor and services daemon in this directory, which are of the
+    /// previous release.
+    #[arg(long, value_name = "DIR", conflicts_with = "operator")]
+    previous: Option<PathBuf>,
     /// Test the binaries in this directory instead of building them. It must also have `proffer-chaos`, or
     /// with `--operator`, `proffer`.
     #[arg(long, value_name = "DIR", conflicts_with = "plant")]
@@ -74,6 +83,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     }
     let plant = args.plant.as_deref().map(plant::Plant::named).transpose()?;
     install::need(&TOOLS)?;
+    if !args.no_hardware {
+        install::need(&HARDWARE_TOOLS)?;
+    }
     let source = match &args.programs {
         Some(dir) => dir.clone(),
         None => {
@@ -113,6 +125,10 @@ fn violations(programs: &Path, args: &Args) -> Result<Vec<String>> {
     let mut command = Command::new(programs.join(RUNNER));
     command.args([format!("--minutes={minutes}"), format!("--seed={seed}")]);
     command.args([format!("--masters={masters}"), format!("--agents={agents}")]);
+    command.args(args.no_hardware.then_some("--no-hardware"));
+    if let Some(dir) = &args.previous {
+        command.arg("--previous").arg(dir);
+    }
     command.env("PATH", install::path()).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().with_context(|| format!("start {RUNNER}"))?;
     let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines().map_while(Result::ok);

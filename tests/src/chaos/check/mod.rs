@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_types::TaskState;
 
 use super::history::{History, Operation, Outcome, event};
-use super::schedule::Kind;
 
 /// A run with less than this of any [count](counts) has shown nothing.
 const COUNT_MIN: usize = 5;
@@ -30,8 +29,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
     for (what, count) in counts(history).into_iter().filter(|(_, count)| *count < COUNT_MIN) {
         violations.push(format!("too little happened: {count} {what}"));
     }
-    for (_, name) in Kind::ALL.iter().filter(|(kind, _)| !history.faults.contains_key(kind)) {
-        violations.push(format!("too little happened: no {name}"));
+    for kind in history.kinds.iter().filter(|kind| !history.faults.contains_key(kind)) {
+        violations.push(format!("too little happened: no {}", kind.name()));
     }
     violations
 }

@@ -31,7 +31,11 @@ fn update(task: &str, seq: u32, state: TaskState) -> Update {
 
 /// A valid history in which enough has happened.
 fn valid() -> History {
-    let mut history = History { faults: Kind::ALL.map(|(kind, _)| (kind, 1)).into(), ..History::default() };
+    let mut history = History {
+        faults: Kind::ALL.map(|(kind, _)| (kind, 1)).into(),
+        kinds: Kind::of_run(true),
+        ..History::default()
+    };
     for n in 1..=COUNT_MIN as u64 {
         let (task, at) = (format!("t{n}"), n * 10);
         history.calls.extend([
@@ -143,7 +147,8 @@ fn a_lost_row_is_a_violation_and_an_unacknowledged_one_is_not() {
 
 #[test]
 fn a_run_in_which_too_little_happened_fails() {
-    let empty = History { rows_stored: Some(BTreeSet::new()), ..History::default() };
+    let empty =
+        History { rows_stored: Some(BTreeSet::new()), kinds: Kind::of_run(true), ..History::default() };
     assert_eq!(check(&empty).len(), counts(&empty).len() + Kind::ALL.len());
     assert_eq!(
         violations(|it| _ = it.faults.remove(&Kind::Partition)),
