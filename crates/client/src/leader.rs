@@ -247,7 +247,9 @@ impl Pool {
             }
             if matches!(watched, None | Some(Watched::Leads)) {
                 news.mark_unchanged();
-                let pause = self.random(LEADER_PAUSE.max(self.spread() * LEADER_SPREADS));
+                // Followers report changes of the list as well.
+                let spreads = if self.open().len() > 1 { 10 * LEADER_SPREADS } else { LEADER_SPREADS };
+                let pause = self.random(LEADER_PAUSE.max(self.spread() * spreads));
                 let _ = timeout(pause, news.changed()).await;
             }
             sleep(self.random(longest.max(self.spread() * PAUSE_SPREADS))).await;
