@@ -55,6 +55,7 @@ struct Guard {
     attempts: usize,
     /// Who has connected: a node by its key, or somebody in plaintext.
     connections: Vec<Option<[u8; 32]>>,
+    refusals: usize,
     joins: Vec<access::JoinRequest>,
     /// Sessions and joins are refused so.
     refuses: Option<Status>,
@@ -76,8 +77,8 @@ impl Secured {
 
     /// Whoever has this key and certificate.
     pub(crate) fn with(authority: Authority, credentials: Arc<Credentials>) -> Self {
-        let (attempts, connections, joins, refuses) = Default::default();
-        let guard = Guard { authority, credentials, attempts, connections, joins, refuses };
+        let (attempts, connections, refusals, joins, refuses) = Default::default();
+        let guard = Guard { authority, credentials, attempts, connections, refusals, joins, refuses };
         Self(Arc::new(Mutex::new(guard)))
     }
 
@@ -118,8 +119,14 @@ impl Secured {
         self.guard().refuses = status;
     }
 
+    pub(crate) fn refusals(&self) -> usize {
+        self.guard().refusals
+    }
+
     fn check(&self) -> Result<(), Status> {
-        self.guard().refuses.clone().map_or(Ok(()), Err)
+        let mut guard = self.guard();
+        guard.refusals += usize::from(guard.refuses.is_some());
+        guard.refuses.clone().map_or(Ok(()), Err)
     }
 
     /// Takes connections of both kinds from the same port.

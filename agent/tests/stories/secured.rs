@@ -154,8 +154,8 @@ async fn an_agent_whose_key_is_unknown_goes_on_trying() {
     let agent = Agent::start(dir.path(), &Node::new(), &[&master.address], 1);
     for code in [Code::Unauthenticated, Code::Unavailable] {
         secured.refuse(Some(status::status(code, "UNKNOWN_KEY", "who is that?".into(), &[])));
-        let before = secured.connections().len();
-        until("it tries again", || secured.connections().len() > before + 4).await;
+        let before = secured.refusals();
+        until("it tries again", || secured.refusals() > before + 4).await;
     }
     secured.refuse(None);
     master.hello().await;
