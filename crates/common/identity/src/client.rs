@@ -6,6 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::kx_group::X25519;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -13,7 +15,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::authority::{MASTER_NAME, NODE_NAME};
-use crate::{Credentials, Seen, TLS13, Trust, Why, provider_arc};
+use crate::{Credentials, Seen, TLS13, Trust, Why, provider};
 
 /// How a client connects to masters: the configuration, and the server name that belongs to it.
 #[derive(Clone, Debug)]
@@ -80,7 +82,9 @@ pub(crate) fn server_name(name: &'static str) -> ServerName<'static> {
 
 /// A configuration without resumption: a resumed session would skip the check of the master.
 pub(crate) fn config(trust: Trust, credentials: Option<&Arc<Credentials>>) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(provider_arc())
+    // Every master has X25519. A rustls server picks P-384 whenever it is offered, which is most of a handshake's CPU time.
+    let provider = CryptoProvider { kx_groups: vec![X25519], ..provider().clone() };
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_protocol_versions(&TLS13)
         .expect("the provider has TLS 1.3")
         .dangerous()

@@ -37,12 +37,8 @@ pub use trust::{Seen, Trust, Why};
 
 /// rustls wants providers with post-quantum key exchange, which ring does not have.
 #[expect(deprecated)]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    use rustls::crypto::ring::{default_provider, kx_group};
-    // The default starts with P-384, which would be most of a handshake's CPU time.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    Arc::new(CryptoProvider { kx_groups, ..default_provider() })
-});
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 static TLS13: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
 
 fn provider() -> &'static CryptoProvider {

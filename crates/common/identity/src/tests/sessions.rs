@@ -103,15 +103,13 @@ async fn no_session_is_resumed() {
 }
 
 #[tokio::test]
-async fn x25519_is_preferred_and_clients_that_prefer_p384_need_no_retry() {
+async fn our_clients_use_x25519_and_clients_that_prefer_p384_need_no_retry() {
     let authority = authority(1);
     let (server, ours) = (Server::new(&master(&authority)), Client::new(trust(&authority)));
-    let mut provider = crate::provider().clone();
-    provider.kx_groups.reverse();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(authority.certificate().clone()).expect("a CA");
-    let config =
-        rustls::ClientConfig::builder_with_provider(provider.into()).with_protocol_versions(&crate::TLS13);
+    let config = rustls::ClientConfig::builder_with_provider(crate::provider_arc())
+        .with_protocol_versions(&crate::TLS13);
     let config = config.expect("TLS 1.3").with_root_certificates(roots).with_no_client_auth();
     let older = Client { config: Arc::new(config), ..ours.clone() };
     for (client, group) in [(ours, NamedGroup::X25519), (older, NamedGroup::secp384r1)] {
