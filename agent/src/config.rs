@@ -18,6 +18,7 @@ use proffer_types::{AgentInfo, AttributeValue, BootId, Epoch, RequestId, Resourc
 use proffer_wire::{from_proto, to_proto};
 
 use crate::core::Oversubscription;
+use crate::networks::cni;
 use crate::volumes::{self, ExtraDisk};
 use crate::{advertise, make, oversubscribe};
 
@@ -145,6 +146,12 @@ pub struct Flags {
     /// Subnet for tasks in bridge networks, as in 10.200.0.0/20 [default: a private range that this node has no route to]
     #[arg(long, env = "PROFFER_BRIDGE_SUBNET", value_name = "ADDRESS/PREFIX")]
     bridge_subnet: Option<String>,
+    /// Directory with the configurations of CNI networks, such as /etc/cni/net.d [default: none]
+    #[arg(long, env = "PROFFER_CNI_CONFIG_DIR", value_name = "DIR")]
+    cni_config_dir: Option<String>,
+    /// Directory with the CNI plugins [default: /opt/cni/bin]
+    #[arg(long, env = "PROFFER_CNI_PLUGIN_DIR", value_name = "DIR")]
+    cni_plugin_dir: Option<String>,
     /// Serve DNS and VIPs to tasks with isolation linux; if false, they use the node's DNS servers [default: true]
     #[arg(long, env = "PROFFER_DNS", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     dns: Option<String>,
@@ -258,6 +265,7 @@ pub struct Config {
     pub volume_disks: Vec<ExtraDisk>,
     /// The addresses of tasks in bridge networks, if the operator has chosen them.
     pub bridge_subnet: Option<Ipv4Net>,
+    pub(crate) cni: cni::Settings,
     /// Whether tasks get DNS and VIPs from this agent.
     pub dns: bool,
     /// Where other names are resolved; empty for the node's DNS servers.
@@ -346,6 +354,12 @@ impl Config {
             role_shared_dirs: reader.get("role-shared-dirs", parse_role_dirs).unwrap_or_default(),
             volume_disks: reader.get("volume-disks", volumes::parse_disks).unwrap_or_default(),
             bridge_subnet: reader.get("bridge-subnet", parse_subnet),
+            cni: cni::Settings {
+                config_dir: reader.get("cni-config-dir", |text| Ok(PathBuf::from(text))),
+                plugin_dir: reader
+                    .get("cni-plugin-dir", |text| Ok(PathBuf::from(text)))
+                    .unwrap_or_else(|| cni::Settings::default().plugin_dir),
+            },
             dns: reader.get("dns", parse_bool).unwrap_or(true),
             dns_servers: reader.get("dns-servers", crate::discovery::parse_servers).unwrap_or_default(),
             oversubscribe: oversubscribe::read(reader),
@@ -481,6 +495,7 @@ impl Default for Config {
             role_shared_dirs: Vec::new(),
             volume_disks: Vec::new(),
             bridge_subnet: None,
+            cni: cni::Settings::default(),
             dns: true,
             dns_servers: Vec::new(),
             oversubscribe: None,
@@ -523,6 +538,8 @@ impl Flags {
             ("volume-dirs", &self.volume_dirs),
             ("volume-disks", &self.volume_disks),
             ("bridge-subnet", &self.bridge_subnet),
+            ("cni-config-dir", &self.cni_config_dir),
+            ("cni-plugin-dir", &self.cni_plugin_dir),
             ("dns", &self.dns),
             ("dns-servers", &self.dns_servers),
             ("executor-registration-timeout", &self.executor_registration_timeout),

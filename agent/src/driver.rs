@@ -208,6 +208,7 @@ impl Driver {
         loop {
             self.look_at_the_clock();
             self.effects.perform(&mut self.core)?;
+            self.effects.makers.networks.identify(self.core.identity().agent);
             for (answer, result) in self.answers.drain(..) {
                 let _ = answer.send(result);
             }
@@ -292,7 +293,11 @@ impl Driver {
         match news {
             News::Resolved { launch, digest } => self.core.on_image_resolved(launch, digest),
             News::Making { launch, message } => self.core.on_making(launch, message),
+            News::Networks(attributes) => self.core.on_networks(attributes),
             News::Made { launch, need, made } => {
+                if let crate::make::Made::Attachment(named) = &made {
+                    self.core.on_attached(launch, named.address);
+                }
                 if self.effects.makers.take_in(launch, need, made) {
                     let _span = self.effects.history.enter(&self.core, launch);
                     tracing::debug!(target: proffer_support::telemetry::launch::TARGET, "provisioned {need:?}");

@@ -313,6 +313,7 @@ impl Effects {
             wakers: self.wakers.clone(),
             images: self.makers.images(),
             volumes: self.makers.volumes.clone(),
+            networks: self.makers.networks.clone(),
             wishes: self.wishes.clone(),
         };
         let busy = || {

@@ -20,6 +20,7 @@ pub mod keys;
 pub mod make;
 pub mod mesos;
 mod metrics;
+mod networks;
 mod oversubscribe;
 mod public;
 pub mod recover;

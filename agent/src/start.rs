@@ -25,6 +25,8 @@ use crate::detect::{self, Totals};
 use crate::driver::{Driver, Handle, fresh_instance, wall_ms};
 use crate::keys::Keys;
 use crate::make::{Makers, holds};
+use crate::networks::Networks;
+use crate::networks::cni::Cni;
 use crate::recover::{self, Recovered, Store};
 use crate::{discovery, firewall, serve, volumes};
 
@@ -80,6 +82,10 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         address: config.advertise,
     };
     info.features.extend(config.oversubscribe.map(|_| features::REVOCABLE.to_owned()));
+    if dns.has_server() {
+        info.features.insert(features::NAMED_NETWORKS.to_owned());
+        info.features.extend(config.cni.names().map(|name| proffer_types::network::cni_feature(&name)));
+    }
     if config.public {
         crate::public::make_public(&mut info);
     }
@@ -106,6 +112,9 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         discovery,
     );
     makers.0.shared_dirs.clone_from(&config.role_shared_dirs);
+    let cni = Cni::new(config.cni.clone(), &options.agent_instance, work_dir, runtime_dir);
+    makers.0.networks =
+        Networks::start(options.clone(), makers.0.discovery.clone(), cni, makers.0.news.clone());
     let (driver, handle) = Driver::new(core, store, containerizer, container, masters, keys.clone(), makers);
     if let Some(settings) = config.oversubscribe {
         driver.oversubscribe(settings, handle.clone());
@@ -184,7 +193,12 @@ pub fn clean_up(config: &Config) -> Result<()> {
     let _ = std::fs::remove_file(state_socket(config));
     let _ = std::fs::remove_dir_all(holds(&config.runtime_dir));
     discovery::clean_up(&config.runtime_dir);
-    remove_all(&options(config)?, CLEAN_UP)?;
+    let options = options(config)?;
+    let cni = Cni::new(config.cni.clone(), &options.agent_instance, &config.work_dir, &config.runtime_dir);
+    // First, or the runtime directory would stay.
+    let disconnected = cni.remove_all().context("disconnect tasks from their CNI networks");
+    remove_all(&options, CLEAN_UP)?;
+    disconnected?;
     let Some(identity) = found.identity else { return Ok(()) };
     let registration_ms = config.executor_registration_ms;
     let core_config = core::Config { info: AgentInfo::default(), boot_id, registration_ms };
@@ -312,6 +326,7 @@ fn options(config: &Config) -> Result<Options> {
         volume_stores: disks().chain([volumes::Store::in_work_dir(&config.work_dir)]).collect(),
         bridge_subnet: config.bridge_subnet,
         bridge_redirects: Vec::new(),
+        maker: Default::default(),
         etc_dir: None,
         users: users(config, isolation)?,
         seccomp: seccomp_profiles(config)?,

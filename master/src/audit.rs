@@ -13,10 +13,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use proffer_records::AuditLine;
 use proffer_records::text::time;
 use proffer_registry::{Change, Registry};
+use proffer_types::access::Permission;
 use proffer_types::access::{AccessOrder, Action};
 use proffer_types::call::Call;
 use proffer_types::claim::ClaimOrder;
 use proffer_types::command::{Command, Entry};
+use proffer_types::network::NetworkOrder;
 use proffer_types::{AgentId, Caller, CallerKind, CellTag};
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -59,6 +61,7 @@ pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change])
             let changes: Vec<String> = order.changes.iter().map(ToString::to_string).collect();
             (Action::ChangeRoles, changes.join(", ") + if order.force { " (forced)" } else { "" })
         }
+        Command::ChangeNetwork { order, .. } => (Permission::ChangeNetworks.into(), network(order)),
         Command::Upgrade { level, .. } => (Action::ChangeMasters, format!("level {level}")),
         Command::AddMaster { master, address, .. } => {
             (Action::ChangeMasters, format!("add {} at {address}", master.0))
@@ -75,11 +78,36 @@ pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change])
         index,
         time: time(entry.wall_ms),
         caller: entry.caller.to_string(),
-        action: action.name().into(),
+        action: match entry.command {
+            Command::ChangeNetwork { .. } => Permission::ChangeNetworks.name().into(),
+            _ => action.name().into(),
+        },
         object,
         verdict: refused.unwrap_or_else(|| "done".into()),
         prev: String::new(),
     })
+}
+
+/// A change of networks in words. Existing networks are named by their ids.
+fn network(order: &NetworkOrder) -> String {
+    let list = |words: Vec<String>| if words.is_empty() { "all traffic".into() } else { words.join(",") };
+    match order {
+        NetworkOrder::Create { definition, .. } => {
+            format!(
+                "create {} for {}",
+                definition.name,
+                list(definition.roles.iter().map(ToString::to_string).collect())
+            )
+        }
+        NetworkOrder::Remove(network) => format!("remove network:{network}"),
+        NetworkOrder::Allow { network, from, ports } | NetworkOrder::Deny { network, from, ports } => {
+            let verb = if matches!(order, NetworkOrder::Allow { .. }) { "allow" } else { "deny" };
+            format!(
+                "{verb} {} from {from} to network:{network}",
+                list(ports.iter().map(ToString::to_string).collect())
+            )
+        }
+    }
 }
 
 /// An order in words. What is secret is not in it.

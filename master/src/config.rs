@@ -10,6 +10,7 @@ use proffer_identity::keyring;
 use proffer_support::settings::{Problems, Reader, parse_bool, parse_dir, parse_number};
 use proffer_support::telemetry::Format;
 use proffer_types::limits;
+use proffer_types::network;
 use proffer_types::text::{bare, parse_address, parse_listen};
 
 use crate::recovery::KeyOptions;
@@ -71,6 +72,16 @@ pub struct Flags {
     /// The longest grace period of a preempted task, in milliseconds [default: 30000]
     #[arg(long, env = "PROFFER_PREEMPTION_GRACE_MAX_MS", value_name = "MS")]
     preemption_grace_max_ms: Option<String>,
+    /// The range from which named networks get their subnets, such as 10.64.0.0/10. No node may have a route into it
+    /// [default: none]
+    #[arg(long, env = "PROFFER_NETWORK_POOL", value_name = "ADDRESS/PREFIX")]
+    network_pool: Option<String>,
+    /// The most named networks that a team can create for itself [default: 8]
+    #[arg(long, env = "PROFFER_NETWORKS_PER_TEAM", value_name = "N")]
+    networks_per_team: Option<String>,
+    /// The UDP port of the agents' tunnel. A change takes effect once no overlay network is left [default: 4789]
+    #[arg(long, env = "PROFFER_NETWORK_PORT", value_name = "PORT")]
+    network_port: Option<String>,
     /// Additional host names under which browsers reach this master, such as that of a reverse proxy. Browser
     /// requests for other names are refused, to prevent DNS rebinding
     #[arg(long, env = "PROFFER_WEB_HOSTS", value_name = "NAME,…")]
@@ -168,6 +179,8 @@ pub struct Config {
     pub offer_timeout_ms: u64,
     /// The notice period and the longest grace period of preempted tasks.
     pub preemption: preemption::Settings,
+    /// The pool, the cap and the port of named networks.
+    pub networks: network::Settings,
     /// Other names under which browsers reach this master.
     pub web_hosts: Vec<String>,
     /// The files with the certificate that browsers are shown, and with its key.
@@ -243,6 +256,14 @@ impl Config {
                 grace_max_ms: reader
                     .get("preemption-grace-max-ms", |text| parse_number(text, 0, 3_600_000))
                     .unwrap_or(preemption::GRACE_MAX_MS),
+            },
+            networks: network::Settings {
+                pool: reader.get("network-pool", network::parse_subnet),
+                per_team: (reader
+                    .get("networks-per-team", |text| parse_number(text, 0, network::NETWORKS_MAX as u64)))
+                .map_or_else(|| network::Settings::default().per_team, |count| count as u32),
+                port: (reader.get("network-port", |text| parse_number(text, 1, u16::MAX.into())))
+                    .map_or(network::TUNNEL_PORT, |port| port as u16),
             },
             web_hosts: reader.get("web-hosts", parse_names).unwrap_or_default(),
             browser_cert,
@@ -350,6 +371,9 @@ impl Flags {
             ("offer-timeout-ms", &self.offer_timeout_ms),
             ("preemption-notice-ms", &self.preemption_notice_ms),
             ("preemption-grace-max-ms", &self.preemption_grace_max_ms),
+            ("network-pool", &self.network_pool),
+            ("networks-per-team", &self.networks_per_team),
+            ("network-port", &self.network_port),
             ("web-hosts", &self.web_hosts),
             ("browser-cert", &self.browser_cert),
             ("browser-key", &self.browser_key),

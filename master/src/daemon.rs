@@ -61,6 +61,7 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
             heartbeat_ms: config.heartbeat_ms,
             offer_timeout_ms: config.offer_timeout_ms,
             preemption: config.preemption,
+            networks: config.networks,
             // Whoever hears the master less often finds out later that it is another.
             reconnect_grace_ms: limits::RECONNECT_GRACE_MS
                 .max(config.heartbeat_ms * u64::from(limits::PINGS_MISSED_MAX)),

@@ -11,7 +11,7 @@ import pkgutil
 import sys
 from typing import Any
 
-# The routes of roles, volumes and reservations in the order of their calls, with their bodies.
+# The routes of roles, volumes, reservations and networks in the order of their calls, with their bodies.
 STORAGE: dict[str, dict[str, Any]] = {
     "set_role": {"weight": 2.5, "limit": "gpus:0"},
     "add_reservation": {"role": "db", "resources": "cpus:0.5"},
@@ -23,6 +23,12 @@ STORAGE: dict[str, dict[str, Any]] = {
     "list_volumes": {},
     "adopt_volume": {},
     "destroy_volume": {},
+    "create_network": {"name": "shop", "roles": "db", "subnet": "10.64.0.0/24"},
+    "allow_network": {"from_": "nodes", "ports": "80"},
+    "get_network": {},
+    "check_network": {},
+    "deny_network": {"from_": "nodes"},
+    "remove_network": {},
 }
 
 
@@ -42,6 +48,7 @@ def main() -> None:
     names.sort(key=lambda name: (name.startswith("teardown"), name.startswith("kill"), name))
     names.sort(key=lambda name: order.index(name) if name in order else len(order))
     known = {"framework": framework, "task": task, "agent": agent, "volume": "db/one", "role": "eng/web"}
+    known["network"] = "shop"
     has_volumes = "persistent_volumes" in call("get_agent", client, agent=agent).parsed.features
     for name in names:
         module = importlib.import_module(f"proffer_rest.api.default.{name}")
@@ -96,6 +103,8 @@ def check(name: str, parsed: Any, task: str) -> None:
         assert (parsed.name, parsed.weight, parsed.limit.gpus) == ("eng/web", 2.5, 0), parsed
     elif name == "get_volume":
         assert parsed.name == "db/one" and parsed.size_bytes == 2 << 20, parsed
+    elif name == "get_network":
+        assert [(rule.from_, rule.ports) for rule in parsed.allow] == [("nodes", "80/tcp")], parsed
     elif name == "list_reservations":
         assert [(one.role, one.reserved.cpus) for one in parsed.reservations] == [("db", 0.5)], parsed
     elif name == "list_events":

@@ -174,7 +174,7 @@ async fn programs_show_their_token_on_every_route() {
     let paths = description["paths"].as_object().expect("paths");
     for (path, methods) in paths {
         let there = path.replace("{framework}", "none").replace("{task}", "none").replace("{agent}", "none");
-        let there = there.replace("{role}", "none");
+        let there = there.replace("{role}", "none").replace("{network}", "none");
         for method in methods.as_object().expect("methods").keys() {
             let method: Method = method.to_uppercase().parse().expect("a method");
             for master in [&follower, &leader] {
@@ -188,7 +188,8 @@ async fn programs_show_their_token_on_every_route() {
                 let expected =
                     answer.status == 200 || answer.status == 404 || answer.text.contains("NO_OFFER");
                 // A body is validated only after the permission is checked.
-                let expected = expected || (path.starts_with("/api/v1/volumes") && answer.status == 400);
+                let has_body = path.starts_with("/api/v1/volumes") || path.starts_with("/api/v1/networks");
+                let expected = expected || (has_body && answer.status == 400);
                 // Scaling creates join tokens, which an operator may not. The refusal names the account.
                 let expected = expected
                     || (path == "/api/v1/cluster/scale"

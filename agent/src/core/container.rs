@@ -73,6 +73,7 @@ pub struct Place<'a> {
 /// The container of a launch.
 pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_>) -> ContainerSpec {
     let spec = &order.spec;
+    let publishes = !spec.membership().is_some_and(|membership| membership.unpublished);
     ContainerSpec {
         launch: order.launch,
         framework: order.framework,
@@ -93,8 +94,9 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         node_files: Vec::new(),
         mounted: Mounted::default(),
         listeners: listeners(order),
+        named: None,
         files: None,
-        ports: ports(order).filter_map(|port| u16::try_from(port).ok()).collect(),
+        ports: ports(order).filter(|_| publishes).filter_map(|port| u16::try_from(port).ok()).collect(),
         logs: LogLimits::default(),
         supervision: Supervision {
             health: spec

@@ -175,6 +175,8 @@ pub struct Core {
     detects_address: bool,
     /// The firewall chains that drop container traffic, as an attribute's value.
     firewall: Option<AttributeValue>,
+    /// The attributes by which the masters learn what named networks need to know of the node.
+    networks: BTreeMap<String, AttributeValue>,
     /// What the last Hello said of the node.
     offered: AgentInfo,
     /// When a session was last ended only to change the offer.
@@ -219,6 +221,7 @@ impl Core {
             problem: None,
             detects_address: false,
             firewall: None,
+            networks: BTreeMap::new(),
             offered: AgentInfo::default(),
             renewed_ms: None,
             rests_until_ms: 0,
@@ -611,6 +614,10 @@ impl Core {
             status.wall_ms = self.wall_ms;
         }
         status.image = status.image.or(task.image);
+        let address = task
+            .address
+            .or_else(|| task.updates.newest()?.network_address())
+            .filter(|_| task.executor().is_none());
         if let Some(cause) = task.eviction
             && matches!(status.state, TaskState::Killing | TaskState::Killed)
         {
@@ -620,7 +627,7 @@ impl Core {
         if ends {
             task.phase = Phase::Ended;
         }
-        let (group, status) = (task.group().filter(|_| ends), task.updates.push(status));
+        let (group, status) = (task.group().filter(|_| ends), task.updates.push(status, address));
         self.look_at(group);
         self.effects.push(Effect::Checkpoint(Record::Status { launch, status: status.clone() }));
         if ends {
@@ -738,7 +745,7 @@ impl Core {
                 self.on_welcome(agent, cluster, ping_ms, last_seq);
                 self.lending.reported = None;
                 // It may have changed while the Hello was on its way.
-                self.report_firewall();
+                self.report_network();
             }
             AgentOrder::Refused(refusal) => self.on_refused(refusal),
         }

@@ -275,7 +275,7 @@ impl World {
     /// The containerizer gets a launch.
     fn deliver(&mut self, order: &LaunchOrder, instance: InstanceId) {
         let launch = order.launch;
-        for need in Need::of(&order.spec.container) {
+        for need in Need::of(&order.spec) {
             assert!(self.made.contains(&(launch, need)), "{launch:?} starts without its {need:?}");
         }
         let recorded = self.records.iter().rev().find_map(|r| match r {

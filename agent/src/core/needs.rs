@@ -73,6 +73,13 @@ impl Core {
         self.effects.push(Effect::Checkpoint(Record::Launch(Box::new(order.clone()))));
     }
 
+    /// It is known which address a launch has in its named network.
+    pub fn on_attached(&mut self, launch: LaunchId, address: core::net::Ipv4Addr) {
+        if let Some(task) = self.held.get_mut(&launch) {
+            task.address = Some(address);
+        }
+    }
+
     /// Something that takes long is being made for a launch.
     pub fn on_making(&mut self, launch: LaunchId, message: String) {
         if !self.is_making(launch) {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use proffer_types::agent::{TASKS_HOLD_MORE, firewall};
 use proffer_types::limits::NAME_BYTES_MAX;
+use proffer_types::network::{FAILURE_ATTRIBUTE, MTU_ATTRIBUTE, OVERLAP_ATTRIBUTE};
 use proffer_types::resources::{Attribution, Quantities, ScalarKind};
 use proffer_types::{AgentInfo, AttributeValue, Resources};
 
@@ -29,6 +30,7 @@ impl Core {
             info.attributes.insert(PROBLEM.to_owned(), AttributeValue::Text(one_line(problem)));
         }
         info.attributes.extend(self.firewall.clone().map(|chains| (firewall::ATTRIBUTE.to_owned(), chains)));
+        info.attributes.extend(self.networks.clone());
         let held = self.held.values().filter(|task| task.phase != Phase::Ended && !task.forget);
         let (total, over) =
             cover(&info.resources, held.filter_map(|task| Some(&task.order.as_ref()?.resources)));
@@ -66,11 +68,23 @@ impl Core {
     /// The firewall chains that drop container traffic have changed. `chains` is the value of [`firewall::ATTRIBUTE`].
     pub fn on_firewall(&mut self, chains: Option<String>) {
         self.firewall = chains.map(AttributeValue::Text);
-        self.report_firewall();
+        self.report_network();
     }
 
-    pub(super) fn report_firewall(&mut self) {
-        if self.offered.attributes.get(firewall::ATTRIBUTE) != self.firewall.as_ref() {
+    /// What named networks need to know of the node has changed.
+    pub fn on_networks(&mut self, attributes: BTreeMap<String, AttributeValue>) {
+        self.networks = attributes;
+        self.report_network();
+    }
+
+    pub(super) fn report_network(&mut self) {
+        let differs = |name: &str| {
+            self.offered.attributes.get(name)
+                != self.networks.get(name).or_else(|| self.info.attributes.get(name))
+        };
+        if self.offered.attributes.get(firewall::ATTRIBUTE) != self.firewall.as_ref()
+            || [MTU_ATTRIBUTE, OVERLAP_ATTRIBUTE, FAILURE_ATTRIBUTE].into_iter().any(differs)
+        {
             self.renew_offer();
         }
     }

@@ -88,14 +88,17 @@ pub(super) struct Task {
     pub(super) provision: Provision,
     /// The SHA-256 of its image's manifest, once it is known.
     pub(super) image: Option<[u8; 32]>,
+    /// Its address in a named network, once it is known.
+    pub(super) address: Option<core::net::Ipv4Addr>,
 }
 
 impl Task {
     pub(super) fn new(order: Option<LaunchOrder>, phase: Phase) -> Self {
-        let needs = order.as_ref().map(|order| Need::of(&order.spec.container));
+        let needs = order.as_ref().map(|order| Need::of(&order.spec));
         Self {
             provision: Provision::resumed(needs.unwrap_or_default()),
             image: order.as_ref().and_then(needs::pinned),
+            address: order.as_ref().and_then(|order| order.spec.assignment(&order.env)?.1),
             order,
             instance: None,
             phase,

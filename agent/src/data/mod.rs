@@ -94,6 +94,7 @@ pub(crate) struct Tools<L> {
     pub(crate) images: Arc<Images>,
     /// The node's persistent volumes.
     pub(crate) volumes: Volumes,
+    pub(crate) networks: crate::networks::Networks,
     /// The way to the driver.
     pub(crate) wishes: mpsc::Sender<Wish>,
 }
@@ -278,6 +279,12 @@ async fn act<L: Logs>(
         },
         (DataAction::ChangeImages, Some(Ask::PruneImages(prune))) => {
             images::prune(&tools.images, prune, outbound).await
+        }
+        (DataAction::ProbeNetwork, Some(Ask::ProbeNetwork(probe))) => {
+            match tools.networks.probe(probe.agent_ids).await {
+                Ok(results) => outbound.answer(pb::data_chunk::Answer::ProbeNetwork(results), true).await,
+                Err(why) => outbound.refuse(Refusal::new("NOT_NOW", why)).await,
+            }
         }
         (DataAction::BackupVolume, Some(Ask::BackupVolume(backup))) => tokio::select! {
             sent = volumes::back_up(&tools.volumes, backup, outbound) => sent,

@@ -74,6 +74,10 @@ impl Table {
         self.digest = change.digest.unwrap_or_default();
     }
 
+    pub(super) fn records(&self) -> impl Iterator<Item = &EndpointRecord> {
+        self.records.values()
+    }
+
     /// The content of a file with the whole table.
     pub(super) fn encode(&self) -> Vec<u8> {
         let records = self.records.values().cloned().collect();

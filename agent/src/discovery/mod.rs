@@ -13,6 +13,7 @@
 mod journal;
 mod process;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,8 +26,10 @@ use crate::dns::{Addresses, DNS_PORT};
 use proffer_client::leader::Leader;
 use proffer_containerizer::{Isolation, Options};
 use proffer_types::container::Network;
+use proffer_types::discovery::Record;
 use proffer_wal::{FsDisk, write_atomic};
 use proffer_wire::agent::v1 as pb;
+use proffer_wire::from_proto;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -125,6 +128,11 @@ impl Claim {
         Self { files, is_contained, server }
     }
 
+    /// Whether the agent will have a DNS server, and with it the endpoint table.
+    pub(crate) fn has_server(&self) -> bool {
+        self.server.is_some()
+    }
+
     /// Running tasks know the last address, so that comes first.
     fn choose(files: &Files, instance: &str) -> Option<(Ipv4Addr, Option<Sockets>)> {
         let last = Identity::read(files);
@@ -169,6 +177,7 @@ impl Claim {
         let table = Table::load(&files.table()).or_else(|| Table::load(&saved)).unwrap_or_default();
         let (leader, leaders) = watch::channel(Leader::default());
         let node = Arc::new(Node {
+            overlay: watch::Sender::new(overlay_records(table.records())),
             names: Mutex::new(Names { hostname, address, dns }),
             serving: server.map(|server| Mutex::new(Serving { server, table, masters: None })),
             files,
@@ -193,12 +202,19 @@ struct Node {
     names: Mutex<Names>,
     serving: Option<Mutex<Serving>>,
     leader: watch::Sender<Leader>,
+    /// The records of networks and tunnels in the table.
+    overlay: watch::Sender<BTreeMap<u64, Record>>,
 }
 
 struct Serving {
     server: Server,
     table: Table,
     masters: Option<Masters>,
+}
+
+fn overlay_records<'a>(all: impl IntoIterator<Item = &'a pb::EndpointRecord>) -> BTreeMap<u64, Record> {
+    let wanted = all.into_iter().filter(|record| record.network.is_some() || record.tunnel.is_some());
+    wanted.filter_map(|record| Some((record.id, from_proto::endpoint_record(record.clone()).ok()?))).collect()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -209,6 +225,11 @@ impl Discovery {
     /// What containers need to resolve names; `None` unless they have their own view of the files.
     pub(crate) fn names(&self) -> Option<Names> {
         Some(lock(&self.0.as_ref()?.names).clone())
+    }
+
+    /// The records of networks and tunnels; `None` without a table.
+    pub(crate) fn overlay(&self) -> Option<watch::Receiver<BTreeMap<u64, Record>>> {
+        Some(self.0.as_ref().filter(|node| node.serving.is_some())?.overlay.subscribe())
     }
 
     /// Adds the request for the table to a Hello, and notes the address that it advertises.
@@ -234,10 +255,21 @@ impl Discovery {
             else {
                 return;
             };
+            let (mut changed, reset, removed) =
+                (overlay_records(&change.records), change.reset, change.removed.clone());
             serving.table.apply(change);
             // The next tick tries again, and reports a failure.
             let _ = serving.table.sync(&node.files.table());
             serving.server.notify(&node.files);
+            node.overlay.send_if_modified(|records| {
+                let (count, has_news) = (records.len(), !changed.is_empty());
+                if reset {
+                    records.clear();
+                }
+                removed.iter().for_each(|id| drop(records.remove(id)));
+                records.append(&mut changed);
+                has_news || records.len() != count
+            });
         }
     }
 

@@ -234,8 +234,9 @@ impl Follower {
         // Without a readable file the last table stays in use.
         let changes = self.table.changes().unwrap_or_default();
         let records = || changes.iter().flat_map(|change| &change.records);
-        let brings_vips =
-            records().flat_map(|record| &record.discovery).flat_map(|d| &d.ports).any(|p| !p.vips.is_empty());
+        let described =
+            records().flat_map(|it| it.discovery.iter().chain(it.member.iter().flat_map(|it| &it.discovery)));
+        let brings_vips = described.flat_map(|d| &d.ports).any(|p| !p.vips.is_empty());
         // Before the names resolve, so that no client connects too early.
         if self.vips.is_none() && (brings_vips || self.state.read().zone.has_vips()) {
             match self.start_proxy().await {

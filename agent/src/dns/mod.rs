@@ -5,6 +5,7 @@
 
 mod addresses;
 mod forward;
+mod members;
 mod proxy;
 mod resolver;
 mod server;
@@ -17,9 +18,9 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub use addresses::{Addresses, DNS_PORT, PROXY_PORT, VIP_PREFIX};
 pub use proxy::serve_vips;
-pub use resolver::{name_servers, with_name_server};
+pub use resolver::{name_servers, with_name_server, with_search_domain};
 pub use server::serve_dns;
-pub use zone::Zone;
+pub use zone::{NETWORK_DOMAIN, Zone};
 
 /// What the servers respond from.
 #[derive(Debug, Default)]

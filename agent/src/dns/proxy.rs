@@ -1,11 +1,14 @@
 //! The proxy behind all VIPs. The node redirects their connections to it, and the kernel remembers each one's destination.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::sys::socket::{setsockopt, sockopt::Mark};
+use proffer_containerizer::overlay::EXEMPT_MARK;
 use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
@@ -19,6 +22,8 @@ const ATTEMPTS_MAX: usize = 5;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A peer that has vanished is noticed by keepalive probes, which start after this time.
 const KEEPALIVE: Duration = Duration::from_secs(60);
+/// How often a connection into a named network is checked against the policy again.
+const RECHECK: Duration = Duration::from_millis(500);
 /// After `accept` has failed, as it does while there are no file descriptors.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -26,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub async fn serve_vips(listener: TcpListener, state: Shared) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
-        let Ok((client, _)) = listener.accept().await else {
+        let Ok((client, from)) = listener.accept().await else {
             sleep(PAUSE).await;
             continue;
         };
@@ -35,19 +40,22 @@ pub async fn serve_vips(listener: TcpListener, state: Shared) {
             continue;
         };
         let vip = sockopt::ip_original_dst(&client).ok();
-        let backends =
-            vip.and_then(|vip| Some(state.read().zone.backends(Addresses::slot(*vip.ip())?, vip.port())));
+        let backends = vip.and_then(|vip| {
+            Some(state.read().zone.backends(from.ip(), Addresses::slot(*vip.ip())?, vip.port()))
+        });
+        let state = state.clone();
         tokio::spawn(async move {
-            relay(client, sample(backends.unwrap_or_default(), ATTEMPTS_MAX)).await;
+            relay(client, from.ip(), sample(backends.unwrap_or_default(), ATTEMPTS_MAX), &state).await;
             drop(permit);
         });
     }
 }
 
-/// Connects `client` to the first of `backends` that accepts.
-pub(crate) async fn relay(mut client: TcpStream, backends: Vec<SocketAddr>) {
+/// Connects `client` to the first of `backends` that accepts. The policy must let its address, `from`, reach them.
+pub(crate) async fn relay(mut client: TcpStream, from: IpAddr, backends: Vec<SocketAddr>, state: &Shared) {
     for backend in backends {
-        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(backend)).await else {
+        let is_member = state.read().zone.networks.of(backend.ip()).is_some();
+        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, connect(backend, is_member)).await else {
             continue;
         };
         for stream in [&client, &server] {
@@ -55,13 +63,28 @@ pub(crate) async fn relay(mut client: TcpStream, backends: Vec<SocketAddr>) {
             let _ = sockopt::set_socket_keepalive(stream, true);
             let _ = sockopt::set_tcp_keepidle(stream, KEEPALIVE);
         }
-        if tokio::io::copy_bidirectional(&mut client, &mut server).await.is_ok() {
-            return;
+        let revoked = async {
+            while state.read().zone.networks.permit(from, backend) {
+                sleep(RECHECK).await;
+            }
+        };
+        tokio::select! {
+            copied = tokio::io::copy_bidirectional(&mut client, &mut server) => if copied.is_ok() { return },
+            () = revoked, if is_member => {}
         }
         reset(&server);
         break;
     }
     reset(&client);
+}
+
+/// The node's rules would judge a connection into a named network by the proxy's address, and not by its client's.
+async fn connect(backend: SocketAddr, is_exempt: bool) -> io::Result<TcpStream> {
+    let socket = if backend.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if is_exempt {
+        setsockopt(&socket, Mark, &EXEMPT_MARK)?;
+    }
+    socket.connect(backend).await
 }
 
 /// Makes closing it send a reset, which the peer cannot mistake for the end of a complete response.

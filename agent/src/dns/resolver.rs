@@ -36,3 +36,13 @@ pub fn with_name_server(resolv_conf: &str, server: Ipv4Addr) -> String {
     let kept = resolv_conf.lines().map(str::trim).filter(is_setting);
     kept.fold(format!("nameserver {server}\n"), |text, line| text + line + "\n")
 }
+
+/// A `resolv.conf` that searches `domain` before its own domains.
+pub fn with_search_domain(resolv_conf: &str, domain: &str) -> String {
+    let is_search = |line: &&str| matches!(line.split_whitespace().next(), Some("search" | "domain"));
+    let (searches, kept): (Vec<&str>, Vec<&str>) = resolv_conf.lines().partition(is_search);
+    // The last such line counts.
+    let others = searches.last().into_iter().flat_map(|line| line.split_whitespace().skip(1));
+    let search = others.fold(format!("search {domain}"), |line, other| line + " " + other);
+    kept.into_iter().chain([search.as_str()]).fold(String::new(), |text, line| text + line + "\n")
+}

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use crate::dns::forward::Forwarder;
 use crate::dns::zone::Answer;
-use crate::dns::{Addresses, Shared, sample};
+use crate::dns::{Addresses, NETWORK_DOMAIN, Shared, sample};
 
 /// How long clients may cache a response, also a negative one (seconds).
 const TTL: u32 = 5;
@@ -111,7 +111,7 @@ impl Handler {
         let labels: Vec<String> = name.iter().map(text).collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let addresses = if client.ip().is_loopback() { self.addresses } else { Addresses::BRIDGE };
-        self.state.read().zone.lookup(&labels, addresses)
+        self.state.read().zone.lookup_for(client.ip(), &labels, addresses)
     }
 }
 
@@ -150,7 +150,8 @@ fn fill(response: &mut Message, question: &Query, answer: Answer, client: Socket
     if response.answers.is_empty() {
         // Without it a negative response cannot be cached (RFC 2308).
         let is_dcos = name.num_labels() > 1 && name.trim_to(1) == absolute("directory");
-        let apex = name.trim_to(if is_dcos { 2 } else { 1 });
+        let is_network = name.num_labels() > 1 && name.trim_to(1) == absolute(NETWORK_DOMAIN);
+        let apex = name.trim_to(if is_dcos || is_network { 2 } else { 1 });
         let soa = SOA::new(absolute("leader.mesos"), absolute("root.leader.mesos"), 1, 60, 60, 86_400, TTL);
         let is_asked = wanted == RecordType::SOA && apex == *name;
         let section = if is_asked { &mut response.answers } else { &mut response.authorities };

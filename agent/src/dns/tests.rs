@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use hickory_server::proto::op::{Message, Query, ResponseCode};
 use hickory_server::proto::rr::{Name, RData, Record as Rr, RecordType};
-use proffer_types::discovery::{NamedPort, Protocol, Record, TaskRecord, Vip, names_of_path};
+use proffer_types::discovery::{Member, NamedPort, Protocol, Record, TaskRecord, Vip, names_of_path};
+use proffer_types::network::{NetworkRecord, Peer, PortRange, Rule};
 use proffer_types::{AgentId, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
@@ -32,6 +33,7 @@ fn task(path: &str, role: &str, n: u64, good: bool) -> Record {
         good,
         names: names_of_path(path),
         ports: vec![(31_001, http), (31_000, stats)],
+        member: None,
     })
 }
 
@@ -59,7 +61,7 @@ fn ask(zone: &Zone, name: &str) -> String {
 
 fn backends(zone: &Zone, name: &str, port: u16) -> Vec<SocketAddr> {
     let vip = ask(zone, &format!("{name}.marathon.l4lb.thisdcos.directory"));
-    zone.backends(Addresses::slot(vip.parse().unwrap()).unwrap(), port)
+    zone.backends(ip(99), Addresses::slot(vip.parse().unwrap()).unwrap(), port)
 }
 
 #[test]
@@ -95,6 +97,67 @@ fn names_resolve() {
     ] {
         assert_eq!(ask(&zone, name), wanted, "{name}");
     }
+}
+
+/// The network `netN`, with the id `100 + N` and the subnet 10.N.0.0/16. Its task `/netN/db` listens on port 5432 of 10.N.0.2.
+fn put_network(zone: &mut Zone, n: u8, internal: bool, allow: Vec<Rule>) {
+    let (id, name, subnet) =
+        (100 + u64::from(n), format!("net{n}"), format!("10.{n}.0.0/16").parse().unwrap());
+    let Record::Task(mut task) = task(&format!("/{name}/db"), "eng", 1, true) else { unreachable!() };
+    let ports = std::mem::take(&mut task.ports).into_iter().map(|(_, named)| (5432, named)).take(1).collect();
+    task.member =
+        Some(Member { network: id, address: [10, n, 0, 2].into(), aliases: vec!["my_db".into()], ports });
+    zone.put(id, Record::Network(NetworkRecord { name, subnet, internal, port: 4789, allow }));
+    zone.put(id + 100, Record::Task(task));
+}
+
+#[test]
+fn aliases_resolve_only_in_their_network() {
+    let mut zone = zone();
+    put_network(&mut zone, 1, false, Vec::new());
+    put_network(&mut zone, 2, true, Vec::new());
+    for (client, name, wanted) in [
+        (1, "my_db", "Addresses([10.1.0.2])"),
+        (2, "my_db", "Addresses([10.2.0.2])"),
+        (0, "my_db", "Foreign"),
+        (1, "my_db.net1.internal", "Addresses([10.1.0.2])"),
+        (1, "other.net1.internal", "Missing"),
+        (1, "my_db.net2.internal", "Foreign"),
+        (1, "example.com", "Foreign"),
+        (2, "example.com", "Missing"),
+        (0, "db.net1.marathon.containerip.dcos.thisdcos.directory", "Addresses([10.1.0.2])"),
+        (0, "db.net1.marathon.agentip.dcos.thisdcos.directory", "Addresses([10.0.0.1])"),
+    ] {
+        let answer = zone.lookup_for(
+            [10, client, 0, 9].into(),
+            &name.split('.').collect::<Vec<_>>(),
+            Addresses::BRIDGE,
+        );
+        assert_eq!(format!("{answer:?}"), wanted, "{name} from network {client}");
+    }
+}
+
+#[test]
+fn a_vip_leads_only_where_its_client_may_connect() {
+    let mut zone = zone();
+    put_network(&mut zone, 2, true, Vec::new());
+    let reached = |zone: &Zone, name: &str| {
+        let vip = ask(zone, &format!("{name}.marathon.l4lb.thisdcos.directory"));
+        let slot = Addresses::slot(vip.parse().unwrap()).unwrap();
+        [0, 1, 2].map(|client| !zone.backends([10, client, 0, 9].into(), slot, 80).is_empty())
+    };
+    let rule = |from, ports| vec![Rule { from, ports: PortRange::parse_list(ports).unwrap().pop() }];
+    for (allow, wanted) in [
+        (Vec::new(), [false, true, false]),
+        (rule(Peer::Nodes, "5432"), [true, true, false]),
+        (rule(Peer::Network(102), "5000-6000"), [false, true, true]),
+        (rule(Peer::Network(102), "80"), [false, true, false]),
+        (rule(Peer::Network(102), "5432/udp"), [false, true, false]),
+    ] {
+        put_network(&mut zone, 1, false, allow);
+        assert_eq!(reached(&zone, "net1db"), wanted);
+    }
+    assert_eq!(reached(&zone, "shopweb"), [true, true, false]);
 }
 
 #[test]
@@ -352,7 +415,8 @@ async fn the_proxy_tries_another_backend_and_resets_if_there_is_none() {
             client.write_all(b"ping").await.unwrap();
             client.shutdown().await.unwrap();
         }
-        tokio::spawn(proxy::relay(front.accept().await.unwrap().0, backends));
+        let accepted = front.accept().await.unwrap().0;
+        tokio::spawn(async move { proxy::relay(accepted, ip(99), backends, &Shared::default()).await });
         let mut response = String::new();
         let read = client.read_to_string(&mut response).await;
         assert_eq!(read.ok().map(|_| response.as_str()), wanted);

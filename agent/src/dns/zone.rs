@@ -6,7 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use proffer_types::discovery::{NamedPort, Record, TaskRecord, is_label};
 
 use crate::dns::addresses::{Addresses, VIP_SLOTS, hash};
+use crate::dns::members::Networks;
 
+/// The domain that contains each named network's domain.
+pub const NETWORK_DOMAIN: &str = "internal";
 /// Slots that are kept for VIPs without tasks, as long as no more than this many are taken.
 const SLOTS_KEPT: usize = VIP_SLOTS as usize / 2;
 
@@ -38,6 +41,8 @@ enum Kind {
     /// The name of one task, which SRV records lead to.
     Target,
     Vip,
+    /// A bare name, under the id of its network.
+    Alias,
     /// The host name of an agent.
     Host,
     /// All agents, under the empty key.
@@ -51,6 +56,7 @@ pub struct Zone {
     pub leader: Vec<SocketAddr>,
     pub masters: Vec<SocketAddr>,
     records: BTreeMap<u64, Record>,
+    pub(crate) networks: Networks,
     /// The ids of records by [`key`].
     index: BTreeMap<(Kind, String), BTreeSet<u64>>,
     /// The key of the VIP in each slot. It outlives the VIP's tasks, because clients cache addresses.
@@ -70,6 +76,16 @@ fn target(id: u64, task: &TaskRecord) -> Option<String> {
     Some(format!("{name}-{id:x}-s{:x}", task.agent.0))
 }
 
+/// The ports on [`own_address`].
+fn own_ports(task: &TaskRecord) -> &[(u16, NamedPort)] {
+    task.member.as_ref().map_or(&task.ports, |member| &member.ports)
+}
+
+/// A task's address in its named network, or else its agent's.
+fn own_address(task: &TaskRecord) -> IpAddr {
+    task.member.as_ref().map_or(task.address, |member| member.address.into())
+}
+
 fn keys(id: u64, record: &Record) -> Vec<(Kind, String)> {
     match record {
         Record::Agent { hostname, .. } => {
@@ -80,10 +96,19 @@ fn keys(id: u64, record: &Record) -> Vec<(Kind, String)> {
         }
         Record::Task(task) => {
             let of = |kind, name: &str| (kind, key(&task.framework, name.split('.')));
-            let vips = task.ports.iter().flat_map(|(_, port)| &port.vips).map(|vip| of(Kind::Vip, &vip.name));
+            let vips =
+                own_ports(task).iter().flat_map(|(_, port)| &port.vips).map(|vip| of(Kind::Vip, &vip.name));
             let names = task.names.iter().map(|name| of(Kind::Name, name));
-            names.chain(vips).chain(target(id, task).map(|name| of(Kind::Target, &name))).collect()
+            let in_domain = names.chain(vips).chain(target(id, task).map(|name| of(Kind::Target, &name)));
+            let aliases = task.member.iter().flat_map(|member| {
+                member
+                    .aliases
+                    .iter()
+                    .map(|alias| (Kind::Alias, key(&member.network.to_string(), alias.split('.'))))
+            });
+            in_domain.filter(|_| !task.framework.is_empty()).chain(aliases).collect()
         }
+        Record::Network(_) | Record::Tunnel(_) => Vec::new(),
     }
 }
 
@@ -97,6 +122,10 @@ impl Zone {
     /// Adds or replaces a record.
     pub fn put(&mut self, id: u64, record: Record) {
         self.remove(id);
+        if let Record::Network(network) = record {
+            self.networks.0.insert(id, network);
+            return;
+        }
         for (kind, key) in keys(id, &record) {
             if kind == Kind::Vip {
                 self.assign(&key);
@@ -108,6 +137,7 @@ impl Zone {
 
     /// Removes a record, if there is one.
     pub fn remove(&mut self, id: u64) {
+        self.networks.0.remove(&id);
         let Some(record) = self.records.remove(&id) else { return };
         for key in keys(id, &record) {
             if self.index.get_mut(&key).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
@@ -119,6 +149,7 @@ impl Zone {
     /// Removes all records. VIPs get their addresses back when they return.
     pub fn clear(&mut self) {
         self.records.clear();
+        self.networks.0.clear();
         self.index.clear();
     }
 
@@ -168,6 +199,27 @@ impl Zone {
         }
     }
 
+    /// As [`lookup`](Self::lookup), and with the aliases of the named network that `client` is in.
+    pub(crate) fn lookup_for(&self, client: IpAddr, labels: &[&str], addresses: Addresses) -> Answer {
+        let Some((id, network)) = self.networks.of(client) else { return self.lookup(labels, addresses) };
+        let key = |alias: &[&str]| key(&id.to_string(), alias.iter().copied());
+        let aliased = |alias: &[&str]| {
+            let found = preferred(
+                self.tasks(Kind::Alias, &key(alias)).iter().map(|(_, it)| (it.good, own_address(it))),
+            );
+            (!found.is_empty()).then_some(Answer::Addresses(found))
+        };
+        match (labels, self.lookup(labels, addresses)) {
+            ([alias @ .., name, NETWORK_DOMAIN], _) if *name == network.name => {
+                aliased(alias).unwrap_or_else(|| self.empty(Kind::Alias, &key(alias)))
+            }
+            // Forwarding would be a way out.
+            (_, Answer::Foreign) if network.internal => aliased(labels).unwrap_or(Answer::Missing),
+            (_, answer @ Answer::Foreign) | ([_], answer) => aliased(labels).unwrap_or(answer),
+            (_, answer) => answer,
+        }
+    }
+
     /// What the name with these lower-case labels means to a client that reaches VIPs in `addresses`.
     pub(crate) fn lookup(&self, labels: &[&str], addresses: Addresses) -> Answer {
         const IP_KINDS: [&str; 3] = ["autoip", "agentip", "containerip"];
@@ -191,11 +243,14 @@ impl Zone {
             [framework, "mesos"] if self.has_tasks(framework) => ips(&self.leader),
             [name @ .., framework, "slave", "mesos"] | [name @ .., framework, "mesos"] => match name {
                 [service @ .., protocol @ ("_tcp" | "_udp")] => self.services(framework, service, protocol),
-                _ => self.addresses(framework, name),
+                _ => self.addresses(framework, name, |task| task.address),
             },
-            [name @ .., framework, kind, "dcos", "thisdcos", "directory"] if IP_KINDS.contains(kind) => {
-                self.addresses(framework, name)
-            }
+            [name @ .., framework, kind, "dcos", "thisdcos", "directory"] if IP_KINDS.contains(kind) => self
+                .addresses(
+                    framework,
+                    name,
+                    if *kind == "agentip" { |task| task.address } else { own_address },
+                ),
             [name @ .., framework, "l4lb", "thisdcos", "directory"] => {
                 let key = key(framework, name.iter().copied());
                 match self.find(Kind::Vip, &key).next().and_then(|_| self.slot_of.get(&key).copied()) {
@@ -230,13 +285,13 @@ impl Zone {
 
     fn agents(&self, kind: Kind, key: &str) -> Vec<IpAddr> {
         let address = |(_, record): (u64, &Record)| match record {
-            Record::Agent { address, .. } => *address,
-            Record::Task(task) => task.address,
+            Record::Agent { address, .. } => Some(*address),
+            _ => None,
         };
-        self.find(kind, key).map(address).collect()
+        self.find(kind, key).filter_map(address).collect()
     }
 
-    fn addresses(&self, framework: &str, name: &[&str]) -> Answer {
+    fn addresses(&self, framework: &str, name: &[&str], address: fn(&TaskRecord) -> IpAddr) -> Answer {
         let key = key(framework, name.iter().copied());
         // Targets first, or a task could claim another's as its name.
         match [Kind::Target, Kind::Name]
@@ -245,7 +300,7 @@ impl Zone {
             .find(|tasks| !tasks.is_empty())
         {
             Some(tasks) => {
-                Answer::Addresses(preferred(tasks.iter().map(|(_, task)| (task.good, task.address))))
+                Answer::Addresses(preferred(tasks.iter().map(|(_, task)| (task.good, address(task)))))
             }
             None => self.empty(Kind::Name, &key),
         }
@@ -280,8 +335,8 @@ impl Zone {
         }
     }
 
-    /// Where connections to a port of the VIP in a slot may go.
-    pub(crate) fn backends(&self, slot: u16, port: u16) -> Vec<SocketAddr> {
+    /// Where the connections of `client` to a port of the VIP in a slot may go.
+    pub(crate) fn backends(&self, client: IpAddr, slot: u16, port: u16) -> Vec<SocketAddr> {
         let Some(wanted) = self.slots.get(&slot) else { return Vec::new() };
         let mut found = Vec::new();
         for (_, task) in self.tasks(Kind::Vip, wanted) {
@@ -291,8 +346,14 @@ impl Zone {
                     .iter()
                     .any(|vip| vip.port == port && key(&task.framework, vip.name.split('.')) == *wanted)
             };
-            let ports = task.ports.iter().filter(|(_, named)| has_vip(named));
-            found.extend(ports.map(|(port, _)| (task.good, SocketAddr::new(task.address, *port))));
+            for (index, (own, _)) in
+                own_ports(task).iter().enumerate().filter(|(_, (_, named))| has_vip(named))
+            {
+                // Everybody reaches a published port.
+                let published = task.ports.get(index).map(|(port, _)| SocketAddr::new(task.address, *port));
+                let mut ways = [SocketAddr::new(own_address(task), *own)].into_iter().chain(published);
+                found.extend(ways.find(|way| self.networks.permit(client, *way)).map(|way| (task.good, way)));
+            }
         }
         preferred(found.into_iter())
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use proffer_containerizer::{ContainerSpec, ImageFiles, Mounted, Secret, Volume, VolumeFiles};
 use proffer_images::{Image, Overrides};
 use proffer_types::container::{Container, File, Network, UserNamespace, VolumeSource};
+use proffer_types::discovery;
 use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
 use proffer_types::volume::VolumeName;
@@ -26,6 +27,16 @@ pub struct OfImage {
     files: ImageFiles,
 }
 
+/// ` NAME` if the variable `HOST` has a DNS name of the task's own address. A server looks that up as it starts, before DNS has it.
+fn own_name(order: &LaunchOrder) -> String {
+    let is_own = |name: &&String| {
+        name.ends_with(discovery::CONTAINER_DOMAIN)
+            && name.split('.').all(discovery::is_label)
+            && order.spec.membership().is_some()
+    };
+    order.spec.env.get("HOST").filter(is_own).map(|name| format!(" {name}")).unwrap_or_default()
+}
+
 impl OfImage {
     /// Reads what the image says where the task is silent. Reads files, and blocks.
     pub(super) fn read(order: &LaunchOrder, image: &Image, names: &Names) -> Result<Self, Unmade> {
@@ -41,7 +52,7 @@ impl OfImage {
         let is_own = |path: &str| asked.files.iter().any(|file| file.path == path);
         let host = &host_name(&asked.hostname);
         let files =
-            system_files(asked, image, &user, names, host)?.into_iter().filter(|file| !is_own(&file.path));
+            system_files(order, image, &user, names, host)?.into_iter().filter(|file| !is_own(&file.path));
         let has_address = asked.network == Network::Bridge && !is_own(HOSTS);
         // With a name or an address of its own, a launch hardly has such a file like another's.
         let is_usual = |file: &File| asked.hostname.is_empty() && !(has_address && file.path == HOSTS);
@@ -67,7 +78,7 @@ impl OfImage {
                 dirs,
                 secrets: Vec::new(),
                 volumes: Vec::new(),
-                bridge_names: has_address.then(|| hosts::names(host)),
+                bridge_names: has_address.then(|| hosts::names(host) + &own_name(order)),
             },
         })
     }
@@ -225,16 +236,17 @@ fn environment(
 
 /// What programs look for in every root, and images do not have.
 fn system_files(
-    asked: &Container,
+    order: &LaunchOrder,
     image: &Image,
     user: &proffer_images::User,
     names: &Names,
     host: &str,
 ) -> Result<Vec<File>, Unmade> {
+    let asked = &order.spec.container;
     let mut files = vec![
         system_file(HOSTS, names.hosts(asked.network, &asked.hostname)),
         system_file("/etc/hostname", format!("{host}\n")),
-        system_file(RESOLVER, names.resolver(asked.network)),
+        system_file(RESOLVER, names.resolver_of(order)),
     ];
     // Java and Hadoop ask for the name of their user, and stop if there is none.
     let passwd = image.text(Path::new("/etc/passwd"))?;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_client::{access, admin};
-use proffer_containerizer::{ContainerSpec, DiskRule, RoleDir, Secret, Volume, VolumeFiles};
+use proffer_containerizer::{ContainerSpec, DiskRule, NamedAddress, RoleDir, Secret, Volume, VolumeFiles};
 use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
 use proffer_types::volume::VolumeName;
@@ -27,6 +27,7 @@ use tokio::task::AbortHandle;
 use crate::core::{Core, Need};
 use crate::discovery::Discovery;
 use crate::keys::Keys;
+use crate::networks::{self, Networks};
 use crate::session::chain;
 use crate::volumes::{self, Volumes};
 use compose::{DIRS_BYTES_MAX, OfImage};
@@ -59,6 +60,8 @@ pub enum News {
     NotMade { launch: LaunchId, reason: Reason, message: String },
     /// Of persistent volumes, which outlive launches.
     Volumes(volumes::Event),
+    /// What named networks need to know of the node, as attributes.
+    Networks(BTreeMap<String, proffer_types::AttributeValue>),
 }
 
 /// What was made.
@@ -70,6 +73,7 @@ pub enum Made {
     Secrets(Vec<Secret>),
     /// The directory with what was downloaded.
     Downloads(PathBuf),
+    Attachment(NamedAddress),
 }
 
 /// Why something cannot be made.
@@ -136,8 +140,9 @@ pub struct Makers {
     keys: Keys,
     pub(crate) discovery: Discovery,
     pub(crate) volumes: Volumes,
+    pub(crate) networks: Networks,
     pub(crate) shared_dirs: Vec<RoleDir>,
-    news: mpsc::UnboundedSender<News>,
+    pub(crate) news: mpsc::UnboundedSender<News>,
     launches: BTreeMap<LaunchId, Things>,
 }
 
@@ -148,6 +153,7 @@ struct Things {
     volumes: BTreeMap<usize, Vec<PathBuf>>,
     secrets: Vec<Secret>,
     files: Option<PathBuf>,
+    named: Option<NamedAddress>,
     making: Vec<AbortHandle>,
 }
 
@@ -181,6 +187,7 @@ impl Makers {
                 keys,
                 discovery,
                 volumes,
+                networks: Networks::default(),
                 shared_dirs: Vec::new(),
                 news,
                 launches: BTreeMap::new(),
@@ -196,6 +203,9 @@ impl Makers {
     /// Begins to make something for a launch.
     pub(crate) fn make(&mut self, order: &LaunchOrder, need: Need) {
         let launch = order.launch;
+        if need == Need::Attachment {
+            return self.attach(order);
+        }
         if need == Need::Image
             && order.spec.container.pull_secret.is_none()
             && let Some(made) = self.images.at_hand(order, &self.news)
@@ -241,6 +251,22 @@ impl Makers {
         self.launches.entry(launch).or_default().making.push(making.abort_handle());
     }
 
+    fn attach(&mut self, order: &LaunchOrder) {
+        let (launch, news) = (order.launch, self.news.clone());
+        let report = move |attached| {
+            let _ = news.send(match attached {
+                Ok(named) => News::Made { launch, need: Need::Attachment, made: Made::Attachment(named) },
+                Err((reason, message)) => News::NotMade { launch, reason, message },
+            });
+        };
+        let things = self.launches.entry(launch).or_default();
+        if let Some(named) = self.networks.at_hand(order) {
+            return report(Ok(named));
+        }
+        let attaching = self.networks.attach(order);
+        things.making.push(tokio::spawn(async move { report(attaching.await) }).abort_handle());
+    }
+
     /// Keeps what was made, if the launch still wants it.
     pub(crate) fn take_in(&mut self, launch: LaunchId, need: Need, made: Made) -> bool {
         let Some(things) = self.launches.get_mut(&launch) else { return false };
@@ -250,6 +276,7 @@ impl Makers {
             (_, Made::Volume(_)) => {}
             (_, Made::Secrets(secrets)) => things.secrets = secrets,
             (_, Made::Downloads(dir)) => things.files = Some(dir),
+            (_, Made::Attachment(named)) => things.named = Some(named),
         }
         true
     }
@@ -259,11 +286,13 @@ impl Makers {
         self.launches.remove(&launch);
         self.images.release(launch);
         self.files.release(launch);
+        self.networks.cni.iter().for_each(|cni| cni.release(launch));
     }
 
     /// Lets go of what earlier lives of the agent made for launches that have ended.
     pub(crate) fn keep(&self, living: BTreeSet<LaunchId>) {
         self.files.keep(&living);
+        self.networks.cni.iter().for_each(|cni| cni.keep(&living));
         self.images.keep(living);
     }
 
@@ -287,11 +316,17 @@ impl Makers {
     ) -> ContainerSpec {
         let asked = &order.spec.container;
         if let Some(names) = asked.image.is_empty().then(|| self.discovery.names()).flatten() {
-            spec.node_files = names.node_files(asked);
+            spec.node_files = names.node_files(order);
         }
         let nothing = Things::default();
         let things = self.launches.get(&order.launch).unwrap_or(&nothing);
         spec.files.clone_from(&things.files);
+        // A member without an address must fail to start, and not run on the bridge.
+        let unattached = || NamedAddress {
+            address: networks::assigned(order).unwrap_or(std::net::Ipv4Addr::UNSPECIFIED),
+            namespace: None,
+        };
+        spec.named = order.spec.membership().map(|_| things.named.clone().unwrap_or_else(unattached));
         let (files, variables) =
             things.secrets.split_at(order.spec.container.secrets.len().min(things.secrets.len()));
         let persistent = |name: &VolumeName| {

@@ -3,8 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Once;
 
-use crate::dns::{Addresses, with_name_server};
-use proffer_types::container::{Container, File, Network};
+use crate::dns::{Addresses, NETWORK_DOMAIN, with_name_server, with_search_domain};
+use proffer_types::container::{File, Network};
+use proffer_types::event::LaunchOrder;
 
 use super::hosts;
 
@@ -101,14 +102,29 @@ impl Names {
         }
     }
 
+    /// `/etc/resolv.conf` for a launch.
+    pub(super) fn resolver_of(&self, order: &LaunchOrder) -> String {
+        let network = order.spec.container.network;
+        match (order.spec.membership(), crate::networks::assigned(order)) {
+            (None, _) => self.resolver(network),
+            // Resolvers differ in whether they send a bare name as it is, but all of them append the search domain.
+            (Some(it), Some(_)) => {
+                with_search_domain(&self.resolver(network), &format!("{}.{NETWORK_DOMAIN}", it.network))
+            }
+            // The plugins' links do not lead to the node's loopback.
+            (Some(_), None) => Self { dns: None, ..self.clone() }.resolver(network),
+        }
+    }
+
     /// The files of a container without an image that differ from those which its supervisor has mounted for all. Usually there
     /// are none.
-    pub(super) fn node_files(&self, asked: &Container) -> Vec<File> {
+    pub(super) fn node_files(&self, order: &LaunchOrder) -> Vec<File> {
+        let asked = &order.spec.container;
         let hosts = (!asked.hostname.is_empty()).then(|| match asked.network {
             Network::Bridge => self.hosts(Network::Host, ""),
             network => self.hosts(network, &asked.hostname),
         });
-        let resolver = (asked.network == Network::Bridge).then(|| self.resolver(Network::Bridge));
+        let resolver = (asked.network == Network::Bridge).then(|| self.resolver_of(order));
         [(HOSTS, hosts), (RESOLVER, resolver)]
             .into_iter()
             .filter_map(|(path, text)| Some(system_file(path, text?)))

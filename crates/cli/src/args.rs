@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 mod dev;
 mod framework;
 pub(crate) mod job;
+pub(crate) mod network;
 pub(crate) mod package;
 mod read;
 pub(crate) mod reset;
@@ -174,6 +175,9 @@ pub(crate) enum Verb {
     /// List, add and remove reservations: resources of an agent that only one role may use.
     #[command(subcommand)]
     Reservation(volume::ReservationVerb),
+    /// Create, inspect and test named networks, in which tasks have addresses and names of their own.
+    #[command(subcommand)]
+    Network(network::NetworkVerb),
     /// List roles, and set their weights, guarantees and limits.
     #[command(subcommand)]
     Role(role::RoleVerb),

@@ -93,6 +93,7 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
         Verb::Offer(args::OfferVerb::List) => cmd::offers(&cluster, out).await?,
         Verb::Volume(verb) => cmd::volume::volume(&cluster, verb, out).await?,
         Verb::Reservation(verb) => cmd::volume::reservation(&cluster, verb, out).await?,
+        Verb::Network(verb) => return cmd::network::network(&cluster, verb, out).await,
         Verb::Role(verb) => cmd::role::role(&cluster, verb, out).await?,
         Verb::WhatIf(args) => Box::pin(cmd::what_if::what_if(&cluster, args, out)).await?,
         Verb::Image(verb) => cmd::image::image(&cluster, verb, out).await?,

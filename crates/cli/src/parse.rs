@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use proffer_records::run::parse::{
-    Mounted, Published, cpus, download, mounted, network, publish, role, secret_file, secret_variable,
-    signal, size,
+    Mounted, NetworkChoice, Published, alias, cpus, download, mounted, network, publish, role, secret_file,
+    secret_variable, signal, size,
 };
 use proffer_types::text::{parse_addresses, parse_duration_ms};
 

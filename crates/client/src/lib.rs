@@ -52,6 +52,7 @@ pub mod in_process;
 pub mod interactive;
 pub mod leader;
 pub mod logs;
+pub mod networks;
 pub mod node;
 pub mod roles;
 pub mod scaling;

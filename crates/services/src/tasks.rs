@@ -210,6 +210,7 @@ fn report(view: &TaskView, at_ms: u64) -> Option<Report> {
         message: cause(status),
         healthy: status.healthy,
         ready: status.ready,
+        address: status.network_address(),
         was_ready: status.ready == Some(false) && status.checks().iter().any(has_been_ready),
         ..Report::new(view.task.as_str().parse().ok()?, view.agent, status.state, at_ms)
     })

@@ -5,6 +5,7 @@ use crate::claim::ClaimOrder;
 use crate::command::{Ack, AdminId, CallId, Held, Operation};
 use crate::event::Hello;
 use crate::maintenance::ServiceOrder;
+use crate::network::NetworkOrder;
 use crate::roles::RoleOrder;
 use crate::store::StateWrite;
 use crate::volume::VolumeReport;
@@ -141,6 +142,8 @@ pub enum Call {
     Claim { call: AdminId, order: ClaimOrder },
     /// An operator changes the settings of roles.
     SetRoles { call: AdminId, order: RoleOrder },
+    /// An operator changes named networks.
+    ChangeNetwork { call: AdminId, order: NetworkOrder<String> },
     /// An agent lists all volumes that it holds.
     AgentVolumes { connection: ConnectionId, volumes: Vec<VolumeReport> },
     /// An agent estimates how much revocable tasks may hold in total. Not logged.
@@ -224,6 +227,7 @@ impl Call {
             | Self::ChangeAccess { .. }
             | Self::Claim { .. }
             | Self::SetRoles { .. }
+            | Self::ChangeNetwork { .. }
             | Self::AgentVolumes { .. }
             | Self::AgentRevocable { .. }
             | Self::AgentHello { .. }

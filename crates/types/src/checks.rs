@@ -1,7 +1,9 @@
-//! The result of each check of a task.
+//! The result of each check of a task, and its address in a named network.
 //!
 //! [`Status`] cannot gain fields, and only tasks with an executor use its `data`, while only other tasks have checks. So
 //! `data` carries the results in Rust, in the log and in snapshots. The protobuf API has a field for them.
+
+use core::net::Ipv4Addr;
 
 use crate::Status;
 
@@ -9,6 +11,8 @@ use crate::Status;
 pub const CAUSE_BYTES_MAX: usize = 120;
 /// Marks data as check results in this encoding.
 const MAGIC: &[u8] = b"\0proffer.checks.1\0";
+/// Precedes the four bytes of an address, which precede the check results.
+const ADDRESS_MAGIC: &[u8] = b"\0proffer.address.1\0";
 
 named_enum!(
     /// What a check is for.
@@ -47,12 +51,31 @@ impl Status {
     /// The result of each check that has had one. Empty if the agent lacks the feature
     /// [`CHECK_RESULTS`](crate::features::CHECK_RESULTS).
     pub fn checks(&self) -> Vec<CheckResult> {
-        decode(&self.data).unwrap_or_default()
+        decode(split(&self.data).1).unwrap_or_default()
+    }
+
+    /// The task's address in its named network. Statuses that the masters create have none, nor do those of an executor's tasks.
+    pub fn network_address(&self) -> Option<Ipv4Addr> {
+        split(&self.data).0
+    }
+
+    /// Adds the address to the status's data, which must be empty or check results.
+    #[doc(hidden)]
+    pub fn set_network_address(&mut self, address: Ipv4Addr) {
+        self.data = [ADDRESS_MAGIC, &address.octets(), split(&self.data).1].concat();
     }
 
     /// Replaces the status's data by these results.
     pub fn set_checks(&mut self, results: &[CheckResult]) {
         self.data = encode(results);
+    }
+}
+
+/// The address at the start of `data`, and the rest.
+fn split(data: &[u8]) -> (Option<Ipv4Addr>, &[u8]) {
+    match data.strip_prefix(ADDRESS_MAGIC).and_then(<[u8]>::split_first_chunk::<4>) {
+        Some((address, rest)) if rest.is_empty() || decode(rest).is_some() => (Some((*address).into()), rest),
+        _ => (None, data),
     }
 }
 

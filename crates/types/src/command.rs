@@ -10,6 +10,7 @@ use crate::access::AccessOrder;
 use crate::caller::Caller;
 use crate::claim::{ClaimOrder, Conversion};
 use crate::maintenance::ServiceOrder;
+use crate::network::NetworkOrder;
 use crate::preemption::PreemptionOrder;
 use crate::roles::RoleOrder;
 use crate::store::StateWrite;
@@ -174,11 +175,19 @@ pub enum Refusal {
     TooManyClaims = 21,
     /// There is no such dynamic reservation, or it is smaller.
     NotReserved = 22,
+    /// The role can join no network with this name.
+    UnknownNetwork = 23,
+    /// The agent's blocks are full, and the network has no other.
+    NetworkFull = 24,
+    /// The agent cannot take part in the network.
+    NetworkUnavailable = 25,
+    /// The team has a network with this name.
+    NetworkExists = 26,
 }
 
 impl Refusal {
     /// Every refusal.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 26] = [
         Self::InvalidTaskId,
         Self::TaskIdInUse,
         Self::InvalidSpec,
@@ -201,6 +210,10 @@ impl Refusal {
         Self::Recovering,
         Self::TooManyClaims,
         Self::NotReserved,
+        Self::UnknownNetwork,
+        Self::NetworkFull,
+        Self::NetworkUnavailable,
+        Self::NetworkExists,
     ];
 
     /// The number in the protocol and in the log; never reused.
@@ -247,6 +260,16 @@ impl Refusal {
             Self::TooManyClaims => {
                 "the agent has reached its limit of 256 volumes, 256 reservations, or 256 KiB of their names and labels"
             }
+            Self::UnknownNetwork => {
+                "the task's role can join no network with this name: see `proffer network list`, or create it with `proffer network create NAME --role ROLE`"
+            }
+            Self::NetworkFull => {
+                "the network has no address for this agent, because all its blocks are in use: see `proffer network show`"
+            }
+            Self::NetworkUnavailable => {
+                "the agent cannot take part in the task's network: `proffer agent explain` says why"
+            }
+            Self::NetworkExists => "a network with this name exists",
             Self::NotReserved => {
                 "there is no dynamic reservation with this role, these labels and these amounts: `proffer reservation list` shows them"
             }
@@ -457,6 +480,8 @@ pub enum Command {
     Claim { call: AdminId, order: ClaimOrder },
     /// An operator changes the settings of roles.
     SetRoles { call: AdminId, order: RoleOrder },
+    /// An operator changes named networks.
+    ChangeNetwork { call: AdminId, order: NetworkOrder },
     /// All volumes that an agent holds.
     ReportVolumes {
         agent: AgentId,
@@ -614,11 +639,13 @@ pub enum Rejection {
     ClaimRefused = 160,
     /// The settings of roles would not be satisfiable.
     RolesConflict = 230,
+    /// An operator's change of networks is no longer possible.
+    NetworkConflict = 240,
 }
 
 impl Rejection {
     /// Every rejection.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 61] = [
         Self::WrongTerm,
         Self::UnknownFramework,
         Self::FrameworkCompleted,
@@ -679,6 +706,7 @@ impl Rejection {
         Self::StateFull,
         Self::ClaimRefused,
         Self::RolesConflict,
+        Self::NetworkConflict,
     ];
 
     /// The number in snapshots; never reused.
@@ -784,6 +812,7 @@ impl std::fmt::Display for Rejection {
                 "a key does not have the expected revision, so nothing was written: read the state again"
             }
             Self::RolesConflict => "a concurrent change conflicts with these role settings: try again for details",
+            Self::NetworkConflict => "a concurrent change conflicts with this change of networks: try again for details",
             Self::ClaimRefused => "the change of reservations or volumes was refused",
             Self::StateFull => {
                 "the framework's state would exceed 200,000 keys or 256 MiB, so nothing was written: delete some keys"

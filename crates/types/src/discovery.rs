@@ -1,8 +1,9 @@
 //! Service discovery: the DNS names and named ports of a task, and the endpoints that follow from them.
 
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 
 use crate::canonical::{Canonical, Sink};
+use crate::network::{NetworkRecord, TunnelRecord};
 use crate::{AgentId, Role, Task, TaskState, ports};
 
 /// The most DNS names of a task.
@@ -17,6 +18,8 @@ pub const VIPS_MAX: usize = 8;
 pub const DOMAIN: &str = "mesos";
 /// The domain that contains each framework's VIPs.
 pub const VIP_DOMAIN: &str = "l4lb.thisdcos.directory";
+/// The domain in which the names of each framework lead to the tasks' own addresses.
+pub const CONTAINER_DOMAIN: &str = "containerip.dcos.thisdcos.directory";
 /// Names in [`DOMAIN`] that belong to the cluster, and so to no framework.
 const RESERVED: [&str; 3] = ["leader", "master", "slave"];
 /// The limit of RFC 1035.
@@ -199,11 +202,30 @@ fn named_ports(task: &Task) -> Vec<(u16, NamedPort)> {
     held.into_iter().take(PORTS_MAX).enumerate().filter_map(described).collect()
 }
 
-/// A task's endpoints, in the order of its ports. `address` is its agent's. `framework` is its framework's name, if that has a
+/// The host ports through which a task is reached, and what it has in its named network.
+fn ports_and_member(task: &Task) -> (Vec<(u16, NamedPort)>, Option<Member>) {
+    let mut held = named_ports(task);
+    let Some(membership) = task.spec.membership() else { return (held, None) };
+    let inside = |(place, (host, named)): (usize, &(u16, NamedPort))| {
+        (task.spec.container.ports.get(place).map_or(*host, |inside| inside.port), named.clone())
+    };
+    let mut described = task.spec.discovery.ports.iter().skip(held.len()).cloned();
+    let others = membership.ports.iter().map(|port| (*port, described.next().unwrap_or_default()));
+    let ports = held.iter().enumerate().map(inside).chain(others).take(PORTS_MAX).collect();
+    if membership.unpublished {
+        held.clear();
+    }
+    let member = task.network().and_then(|(network, address)| {
+        Some(Member { network, address: address?, aliases: membership.aliases, ports })
+    });
+    (held, member)
+}
+
+/// A task's endpoints, in the order of its ports. Those that are not published have its address in its named network. `address` is its agent's. `framework` is its framework's name, if that has a
 /// domain.
 pub fn endpoints(task: &Task, address: &str, framework: Option<&str>) -> Vec<Endpoint> {
     let main = task.spec.discovery.names.first().zip(framework);
-    let endpoint = |(port, named): (u16, NamedPort)| Endpoint {
+    let endpoint = |address: &str, (port, named): (u16, NamedPort)| Endpoint {
         name: named.name,
         address: address.to_owned(),
         port,
@@ -216,11 +238,17 @@ pub fn endpoints(task: &Task, address: &str, framework: Option<&str>) -> Vec<End
             .filter_map(|vip| Some(format!("{}:{}", vip.host(framework?), vip.port)))
             .collect(),
     };
-    named_ports(task).into_iter().map(endpoint).collect()
+    let (published, member) = ports_and_member(task);
+    let mut all: Vec<Endpoint> = published.into_iter().map(|port| endpoint(address, port)).collect();
+    if let Some(Member { address, ports, .. }) = member {
+        let others = ports.into_iter().skip(all.len());
+        all.extend(others.map(|port| endpoint(&address.to_string(), port)));
+    }
+    all
 }
 
-/// An entry of the table from which agents resolve names. Its key is the id of the launch or the agent, which come from one
-/// counter.
+/// An entry of the table from which agents resolve names. Its key is the id of the launch, the agent or the network, which come
+/// from one counter. That of a tunnel is the complement of its agent's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// A running task with names or VIPs.
@@ -231,12 +259,16 @@ pub enum Record {
         /// Its advertised address.
         address: IpAddr,
     },
+    /// A network on the overlay.
+    Network(NetworkRecord),
+    /// An agent that takes part in the overlay.
+    Tunnel(TunnelRecord),
 }
 
 /// A running task with names or VIPs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskRecord {
-    /// Its framework's name, which is a DNS label.
+    /// Its framework's name, which is a DNS label. Empty if the framework has no domain: the task then has only aliases.
     pub framework: String,
     /// Its role, or the tenant of that role.
     pub role: Role,
@@ -249,19 +281,35 @@ pub struct TaskRecord {
     pub names: Vec<String>,
     /// Its host ports, in order.
     pub ports: Vec<(u16, NamedPort)>,
+    pub member: Option<Member>,
+}
+
+/// What a task has in its named network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// The network's id.
+    pub network: u64,
+    pub address: Ipv4Addr,
+    pub aliases: Vec<String>,
+    /// Its container ports. The first are those that [`TaskRecord::ports`] lead to.
+    pub ports: Vec<(u16, NamedPort)>,
 }
 
 impl TaskRecord {
     /// The record of a task; `None` if agents are not to resolve it.
     pub fn of(task: &Task, address: IpAddr, framework: &str) -> Option<Self> {
-        (is_serving(task) && task.spec.discovery.is_published()).then(|| Self {
+        let (ports, member) = ports_and_member(task);
+        let has_names = !framework.is_empty() && task.spec.discovery.is_published();
+        let has_aliases = member.as_ref().is_some_and(|member| !member.aliases.is_empty());
+        (is_serving(task) && (has_names || has_aliases)).then(|| Self {
             framework: framework.to_owned(),
             role: task.role.tenant().unwrap_or_else(|| task.role.clone()),
             agent: task.agent,
             address,
             good: is_good(task),
             names: task.spec.discovery.names.clone(),
-            ports: named_ports(task),
+            ports,
+            member,
         })
     }
 }

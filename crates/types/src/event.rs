@@ -197,6 +197,8 @@ named_enum!(
         BackupVolume = 9 "backup_volume",
         /// A persistent volume is filled.
         RestoreVolume = 10 "restore_volume",
+        /// The agent sends test packets to other agents.
+        ProbeNetwork = 11 "probe_network",
     }
 );
 
@@ -426,7 +428,7 @@ pub enum Refused {
         /// How many others were.
         more: usize,
     },
-    /// An operator's change of reservations or volumes is not possible.
+    /// An operator's change of reservations, volumes or networks is not possible.
     #[error("{message}")]
     Claim { refusal: Refusal, message: String },
     /// The caller may not.

@@ -55,3 +55,5 @@ pub const REVOCABLE: &str = "revocable";
 /// A custom executor that speaks Mesos's executor API, through the agent's relay. No spec implies it: an executor names it
 /// in `needs`.
 pub const MESOS_EXECUTOR: &str = "mesos_executor";
+/// Named networks.
+pub const NAMED_NETWORKS: &str = "named_networks";

@@ -37,10 +37,9 @@ impl Command {
         match self {
             Self::Accept { parts, .. } => {
                 let operations = || parts.iter().flat_map(|part| &part.operations);
-                if operations().any(|operation| matches!(operation, Operation::Convert(_))) {
-                    return V0_3;
-                }
-                operations().flat_map(Operation::specs).map(|spec| spec.level()).max().unwrap_or(FIRST)
+                let converts = operations().any(|operation| matches!(operation, Operation::Convert(_)));
+                let specs = operations().flat_map(Operation::specs).map(|spec| spec.level());
+                specs.chain(converts.then_some(V0_3)).max().unwrap_or(FIRST)
             }
             Self::OpenSession { info, .. } | Self::UpdateFramework { info, .. } if info.revocable => V0_3,
             Self::RegisterAgent { info, .. } => info.level(),
@@ -74,6 +73,7 @@ impl Command {
             | Self::Claim { .. }
             | Self::SetRoles { .. }
             | Self::ReportVolumes { .. } => V0_3,
+            Self::ChangeNetwork { .. } => V0_4,
             // Proposed only when every master has said that it knows the new level.
             Self::Upgrade { .. }
             | Self::AddMaster { .. }

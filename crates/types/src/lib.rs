@@ -35,6 +35,7 @@ pub mod maintenance;
 #[doc(hidden)]
 pub mod master;
 pub mod names;
+pub mod network;
 #[doc(hidden)]
 pub mod offer;
 pub mod ports;

@@ -64,6 +64,8 @@ pub enum Segment {
     LostVolumes(Vec<PersistentVolume>),
     /// Roles whose settings are not the defaults, by name.
     Roles(Vec<(Role, crate::roles::RoleSettings)>),
+    /// Named networks, by id.
+    Networks(Vec<crate::network::NamedNetwork>),
 }
 
 /// What there is once.

@@ -84,6 +84,7 @@ impl TaskSpec {
     pub fn level(&self) -> u32 {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
+            _ if self.needs_named_network() => level::V0_4,
             container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
             _ if !self.discovery.is_empty() || self.resources.is_dynamic() => level::V0_3,
             _ if self.has_passive_checks() || self.has_https_checks() => level::V0_3,
@@ -163,6 +164,7 @@ impl TaskSpec {
             (!self.container.dual_ports.is_empty(), features::DUAL_PORTS),
             (self.container.pull_secret.is_some(), features::PULL_SECRET),
             (self.container.group_network, features::GROUP_NETWORK),
+            (self.names_network(), features::NAMED_NETWORKS),
             (!self.container.group_volumes.is_empty(), features::GROUP_VOLUMES),
             (!self.container.persistent.is_empty(), features::PERSISTENT_VOLUMES),
             (self.has_passive_checks(), features::CHECK_RESULTS),

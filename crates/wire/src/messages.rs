@@ -193,6 +193,10 @@ pub fn refusal_code(refusal: Refusal) -> &'static str {
         Refusal::Recovering => "RECOVERING",
         Refusal::TooManyClaims => "TOO_MANY_CLAIMS",
         Refusal::NotReserved => "NOT_RESERVED",
+        Refusal::UnknownNetwork => "UNKNOWN_NETWORK",
+        Refusal::NetworkFull => "NETWORK_FULL",
+        Refusal::NetworkUnavailable => "NETWORK_UNAVAILABLE",
+        Refusal::NetworkExists => "NETWORK_EXISTS",
     }
 }
 

@@ -72,8 +72,10 @@ pub fn refused(refused: &Refused) -> Status {
         Refused::Claim { refusal, .. } => {
             let code = match refusal {
                 Refusal::InvalidOperation => Code::InvalidArgument,
-                Refusal::UnknownVolume | Refusal::NotReserved => Code::NotFound,
-                Refusal::VolumeExists | Refusal::VolumeUnclaimed => Code::AlreadyExists,
+                Refusal::UnknownVolume | Refusal::NotReserved | Refusal::UnknownNetwork => Code::NotFound,
+                Refusal::VolumeExists | Refusal::VolumeUnclaimed | Refusal::NetworkExists => {
+                    Code::AlreadyExists
+                }
                 _ => Code::FailedPrecondition,
             };
             status(code, refusal_code(*refusal), text, &[])
@@ -155,6 +157,7 @@ pub fn rejected(rejection: Rejection) -> Status {
         Rejection::StateConflict => (Code::Aborted, "STATE_CONFLICT"),
         Rejection::StateFull => (Code::FailedPrecondition, "STATE_FULL"),
         Rejection::RolesConflict => (Code::FailedPrecondition, "ROLES_CONFLICT"),
+        Rejection::NetworkConflict => (Code::FailedPrecondition, "NETWORK_CONFLICT"),
         Rejection::ClaimRefused => (Code::FailedPrecondition, "CLAIM_REFUSED"),
     };
     status(code, reason, text, &[])
@@ -446,7 +449,7 @@ mod tests {
             Refused::Rejected(Rejection::UnknownTask),
             Refused::Denied(Denied {
                 caller: Caller::anonymous(),
-                action: Action::Maintain,
+                permission: Action::Maintain.into(),
                 object: "x".into(),
                 needed: None,
             }),

@@ -75,7 +75,7 @@ pub(crate) fn needed(action: DataAction) -> Action {
     match action {
         DataAction::ReadLogs | DataAction::ReadFiles => Action::ReadOutput,
         DataAction::Exec | DataAction::Attach | DataAction::WriteFiles => Action::EnterTask,
-        DataAction::WatchUsage | DataAction::ReadImages => Action::ViewAgents,
+        DataAction::WatchUsage | DataAction::ReadImages | DataAction::ProbeNetwork => Action::ViewAgents,
         DataAction::ChangeImages => Action::ChangeAgents,
         DataAction::BackupVolume => Action::ReadVolume,
         DataAction::RestoreVolume => Action::ChangeVolumes,

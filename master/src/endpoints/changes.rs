@@ -22,6 +22,8 @@ pub(super) struct Tracker {
     /// The ids of the table's records.
     tasks: BTreeSet<LaunchId>,
     agents: Vec<AgentId>,
+    /// The records of networks and tunnels.
+    overlay: BTreeMap<u64, Record>,
 }
 
 impl Tracker {
@@ -52,20 +54,29 @@ impl Tracker {
                 changes.insert(agent.0, Some(Entry::new(agent.0, &record)));
             }
         }
-        self.before = (!domains.is_empty()).then(|| (registry.clone(), domains));
+        let overlay = super::overlay::records(registry);
+        let removed = self.overlay.keys().filter(|key| !overlay.contains_key(key));
+        changes.extend(removed.map(|key| (*key, None)));
+        let changed = overlay.iter().filter(|(key, record)| self.overlay.get(key) != Some(record));
+        changes.extend(changed.map(|(key, record)| (*key, Some(Entry::new(*key, record)))));
+        self.overlay = overlay;
+        self.before = (!domains.is_empty() || has_networks(registry)).then(|| (registry.clone(), domains));
         changes
     }
 
     /// The launches whose records may have changed, and whether that of an agent may have.
     fn changed(&self, registry: &Registry, domains: &Domains) -> (BTreeSet<LaunchId>, bool) {
         let Some((before, domains_before)) = &self.before else {
-            let tasks = domains.keys().flat_map(|framework| registry.tasks_of_framework(*framework));
+            // Aliases in a network need no domain.
+            let frameworks = registry.frameworks().map(|framework| framework.id);
+            let listed = frameworks.filter(|id| domains.contains_key(id) || has_networks(registry));
+            let tasks = listed.flat_map(|framework| registry.launches_of_framework(framework));
             return (tasks.map(|task| task.launch_id).chain(self.tasks.iter().copied()).collect(), true);
         };
         let mut launches: BTreeSet<LaunchId> = registry.launches_changed_since(before).collect();
         let frameworks = domains.keys().chain(domains_before.keys());
         for framework in frameworks.filter(|id| domains.get(id) != domains_before.get(id)) {
-            launches.extend(registry.tasks_of_framework(*framework).map(|task| task.launch_id));
+            launches.extend(registry.launches_of_framework(*framework).map(|task| task.launch_id));
         }
         let mut have_agents_changed = false;
         for id in registry.agents_changed_since(before) {
@@ -80,9 +91,13 @@ impl Tracker {
 }
 
 fn task_record(registry: &Registry, domains: &Domains, launch: LaunchId) -> Option<Record> {
-    let task = registry.task(launch).filter(|task| !task.is_executor())?;
-    let domain = domains.get(&task.framework)?;
+    let task = registry.task(launch).filter(|task| !task.is_executor() || task.network().is_some())?;
+    let domain = domains.get(&task.framework).map_or("", String::as_str);
     TaskRecord::of(task, registry.agent(task.agent)?.info.address?, domain).map(Record::Task)
+}
+
+fn has_networks(registry: &Registry) -> bool {
+    registry.networks().next().is_some()
 }
 
 fn agent_record(agent: &Agent) -> Option<Record> {

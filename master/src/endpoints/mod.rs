@@ -1,6 +1,7 @@
 //! Endpoints of tasks, as operators read them and as agents receive them.
 
 mod changes;
+mod overlay;
 mod publish;
 mod table;
 

@@ -343,6 +343,49 @@ impl AdminService for Admin {
         Ok(Response::new(response.await?))
     }
 
+    async fn list_networks(
+        &self,
+        request: Request<pb::ListNetworksRequest>,
+    ) -> Result<Response<pb::ListNetworksResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let request = request.into_inner();
+        let page = parsed(from_proto::page(request.page))?;
+        let view = self.page_view(sight, from_proto::read_options(request.read), &page).await?;
+        let response = read(move || {
+            let (all, after) = (view.registry.network_rows(), page.after.map_or(0, |token| token.last));
+            let rows = all.iter().filter(|(id, _)| *id > after);
+            let (networks, next) = cut(&view, &page, rows, |(id, _)| *id, |(_, row)| row.clone());
+            pb::ListNetworksResponse { view: Some(stamp(&view)), networks, next }
+        });
+        Ok(Response::new(response.await?))
+    }
+
+    async fn get_network(
+        &self,
+        request: Request<pb::GetNetworkRequest>,
+    ) -> Result<Response<pb::GetNetworkResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let request = request.into_inner();
+        let view = self.view(sight, from_proto::read_options(request.read)).await?;
+        let stamp = Some(stamp(&view));
+        let details = read(move || view.registry.network_details(&request.name)).await?;
+        Ok(Response::new(pb::GetNetworkResponse {
+            view: stamp,
+            ..details.map_err(|it| status::refused(&it))?
+        }))
+    }
+
+    async fn check_network(
+        &self,
+        request: Request<pb::CheckNetworkRequest>,
+    ) -> Result<Response<pb::CheckNetworkResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let view = self.view(sight.clone(), ReadOptions { min_index: 0, linearizable: true }).await?;
+        Ok(Response::new(
+            super::networks::check(&self.relay, sight, &view.registry, &request.get_ref().name).await?,
+        ))
+    }
+
     async fn list_roles(
         &self,
         request: Request<pb::ListRolesRequest>,

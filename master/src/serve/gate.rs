@@ -81,7 +81,10 @@ impl Gate {
 
     /// Checks that the caller may make this call to something. Returns its place among those under way.
     pub(crate) fn admit(&self, rpc: Rpc, connection: &Connection) -> Result<Option<Place>, Status> {
-        connection.may(rpc.first_action(), rpc.object())?;
+        let checked = connection.sight().check(rpc.first_action(), rpc.object());
+        checked.map_err(|denied| {
+            connection.denied(&proffer_types::Denied { permission: rpc.permission(), ..denied })
+        })?;
         self.place(rpc, connection)
     }
 

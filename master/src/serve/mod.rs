@@ -11,6 +11,7 @@ mod body;
 mod gate;
 mod listing;
 mod mesos;
+mod networks;
 pub(crate) mod pack;
 pub(crate) mod proxy;
 mod relay;

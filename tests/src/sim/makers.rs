@@ -36,7 +36,7 @@ impl Things {
     /// Checks that a launch that is to start has all that it needs, and the image that is on record.
     pub(crate) fn check(&self, order: &LaunchOrder) {
         let launch = order.launch;
-        for need in Need::of(&order.spec.container) {
+        for need in Need::of(&order.spec) {
             assert!(self.made.contains(&(launch, need)), "{launch:?} starts without its {need:?}");
         }
         if let Some(image) = self.images.get(&launch) {

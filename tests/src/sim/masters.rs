@@ -87,6 +87,7 @@ pub(crate) fn settings() -> Settings {
         agent_expiry_ms: 30_000,
         policy: Policy::default(),
         preemption: super::sharing::PREEMPTION,
+        networks: Default::default(),
     }
 }
 

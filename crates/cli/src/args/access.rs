@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use proffer_types::Role;
-use proffer_types::access::{Action, Grant, Network};
+use proffer_types::access::{Grant, Network, Permission};
 
 use crate::parse::{self, Masters};
 
@@ -191,7 +191,7 @@ pub(crate) struct GrantArgs {
 pub(crate) struct CheckArgs {
     /// The action, such as task.kill.
     #[arg(value_parser = action)]
-    pub(crate) action: Action,
+    pub(crate) action: Permission,
     /// The role to check [default: the whole cluster].
     #[arg(value_parser = parse::role)]
     pub(crate) role: Option<Role>,
@@ -270,10 +270,10 @@ fn network(text: &str) -> Result<Network, String> {
         .ok_or_else(|| format!("`{text}` is neither an address nor a network such as 10.0.0.0/8"))
 }
 
-fn action(text: &str) -> Result<Action, String> {
-    let found = Action::ALL.iter().find(|action| action.name() == text);
+fn action(text: &str) -> Result<Permission, String> {
+    let found = Permission::ALL.iter().find(|action| action.name() == text);
     found.copied().ok_or_else(|| {
-        let names: Vec<&str> = Action::ALL.iter().map(|action| action.name()).collect();
+        let names: Vec<&str> = Permission::ALL.iter().map(|action| action.name()).collect();
         format!("`{text}` is not one of {}", names.join(" "))
     })
 }

@@ -126,7 +126,7 @@ const REFUSED: [&str; 9] =
     mut_args(|arg| if REFUSED.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg }),
     mut_arg("array", |arg| arg.value_name("N").value_parser(array)),
     mut_arg("retries", |arg| arg.help("Retry each index, or the whole gang, up to N times after a failure, with a growing delay")),
-    mut_arg("network", |arg| arg.value_name("host|bridge").help("`host`: the node's network; `bridge`: a private address [default: host]")),
+    mut_arg("network", |arg| arg.value_name("host|bridge|NAME").help("`host`: the node's network; `bridge`: a private address; or a named network [default: host]")),
     mut_arg("no_entrypoint", |arg| arg.help("Run the command through the image's /bin/sh, without its entrypoint")),
     mut_arg("file", |arg| arg.value_parser(parse::service_file)),
     mut_arg("volume", |arg| {

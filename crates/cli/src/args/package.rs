@@ -144,6 +144,10 @@ pub(crate) struct InstallArgs {
     /// The installation uses the role ROLE/NAME [default: services, or the only role that your grants cover].
     #[arg(long)]
     pub(crate) role: Option<String>,
+    /// Run its pods in this named network, where only the network's tasks reach them [default: host, or over kept volumes the
+    /// earlier one].
+    #[arg(long, value_name = "NAME", value_parser = crate::parse::id)]
+    pub(crate) network: Option<String>,
     /// Over kept volumes, start from the default options instead of the earlier ones.
     #[arg(long)]
     pub(crate) reset_options: bool,

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use proffer_types::Role;
-use proffer_types::container::{Download, Network, SecretFile, SecretVariable};
+use proffer_types::container::{Download, SecretFile, SecretVariable};
 
 use crate::parse;
 
@@ -77,9 +77,12 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "URL#sha256=…", value_parser = parse::download)]
     pub(crate) download: Vec<Download>,
     /// `host`: the node's network; `none`: loopback only; `bridge`: a private address, reachable through the ports of
-    /// --publish. [default: host]
-    #[arg(long, value_name = "host|none|bridge", value_parser = parse::network)]
-    pub(crate) network: Option<Network>,
+    /// --publish; or a network of `proffer network list`, whose other tasks reach every port. [default: host]
+    #[arg(long, value_name = "host|none|bridge|NAME", value_parser = parse::network)]
+    pub(crate) network: Option<parse::NetworkChoice>,
+    /// A bare name, as in db, under which the other tasks of its named network find it. May be repeated.
+    #[arg(long, value_name = "NAME", requires = "network", value_parser = parse::alias)]
+    pub(crate) alias: Vec<String>,
     /// Map a port of the node to a port of the container, as in 80, 53/udp or 31080:80. HOST must be a port that an agent
     /// offers; without it a free one is chosen. PORT0, PORT1 and so on hold the node's ports. Implies --network bridge.
     #[arg(short, long, value_name = "[HOST:]CONTAINER", value_delimiter = ',', value_parser = parse::publish, conflicts_with = "ports")]

@@ -278,6 +278,14 @@ async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
                 let rows = cluster.admin.roles().await.unwrap_or_default().into_iter();
                 rows.filter(|row| is_plain(&row.name)).map(|row| (row.name, String::new())).collect()
             }
+            "network" => {
+                let rows = cluster.admin.networks().await.unwrap_or_default().into_iter();
+                let modes =
+                    ["host", "none", "bridge"].into_iter().filter(|_| !place.verb.starts_with("network "));
+                rows.map(|row| (row.name, row.subnet))
+                    .chain(modes.map(|mode| (mode.to_owned(), String::new())))
+                    .collect()
+            }
             "deployment" => {
                 let deployments = super::service::api::deployments(&cluster).await.unwrap_or_default();
                 let first = |one: &proffer_marathon::status::Deployment| {

@@ -18,6 +18,7 @@ pub(crate) mod job;
 pub(crate) mod join;
 mod logs;
 pub(crate) mod master;
+pub(crate) mod network;
 pub(crate) mod package;
 pub(crate) mod reset;
 pub(crate) mod role;

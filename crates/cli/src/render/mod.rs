@@ -1,6 +1,7 @@
 //! The output of all commands: tables, JSON, notices.
 
 pub(crate) mod job;
+pub(crate) mod network;
 pub(crate) mod package;
 pub(crate) mod preview;
 mod record;

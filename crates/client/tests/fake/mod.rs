@@ -589,6 +589,24 @@ impl AdminService for Fake {
         Err(status::unsupported("GetVolume"))
     }
 
+    async fn list_networks(
+        &self,
+        _: Request<admin::ListNetworksRequest>,
+    ) -> Answer<admin::ListNetworksResponse> {
+        Err(status::unsupported("ListNetworks"))
+    }
+
+    async fn get_network(&self, _: Request<admin::GetNetworkRequest>) -> Answer<admin::GetNetworkResponse> {
+        Err(status::unsupported("GetNetwork"))
+    }
+
+    async fn check_network(
+        &self,
+        _: Request<admin::CheckNetworkRequest>,
+    ) -> Answer<admin::CheckNetworkResponse> {
+        Err(status::unsupported("CheckNetwork"))
+    }
+
     async fn list_roles(&self, _: Request<admin::ListRolesRequest>) -> Answer<admin::ListRolesResponse> {
         Err(status::unsupported("ListRoles"))
     }

@@ -162,6 +162,10 @@ impl Broker {
                 let result = self.set_roles(registry, sight, reply, call, order);
                 self.answer_refusal(reply, result);
             }
+            Call::ChangeNetwork { call, order } => {
+                let result = self.change_network(registry, sight, reply, call, order);
+                self.answer_refusal(reply, result);
+            }
             Call::Claim { call, order } => {
                 let result = self.order_claim(registry, sight, reply, call, order);
                 self.answer_refusal(reply, result);

@@ -16,6 +16,7 @@ mod executors;
 mod frameworks;
 mod maintenance;
 mod masters;
+mod networks;
 mod offers;
 pub mod preemption;
 mod quota;
@@ -48,6 +49,7 @@ use proffer_types::{
 use agents::AgentSession;
 use answers::AnswerBook;
 use frameworks::Subscriber;
+pub use networks::find_network;
 use roles::RoleCalls;
 use timers::{Retry, Timer};
 
@@ -66,6 +68,7 @@ pub struct Settings {
     pub agent_expiry_ms: u64,
     pub policy: Policy,
     pub preemption: preemption::Settings,
+    pub networks: proffer_types::network::Settings,
 }
 
 impl Default for Settings {
@@ -78,6 +81,7 @@ impl Default for Settings {
             agent_expiry_ms: limits::AGENT_EXPIRY_MS,
             policy: Policy::default(),
             preemption: preemption::Settings::default(),
+            networks: Default::default(),
         }
     }
 }

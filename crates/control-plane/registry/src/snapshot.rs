@@ -101,6 +101,9 @@ impl Registry {
         let roles = chunks(roles, SEGMENT_RECORDS, |(_, RoleSettings { quota, .. })| {
             1 + quota.guarantee.amounts().count() + quota.limit.iter().count()
         });
+        let networks = chunks(self.networks.values().cloned(), SEGMENT_RECORDS, |network| {
+            1 + network.overlay().map_or(0, |overlay| (overlay.allow.len() + overlay.leases.len()) / 8)
+        });
         std::iter::once(Segment::Meta(self.meta.clone()))
             .chain(agents)
             .chain(frameworks)
@@ -115,6 +118,7 @@ impl Registry {
             .chain(stored)
             .chain(lost)
             .chain(roles.map(Segment::Roles))
+            .chain(networks.map(Segment::Networks))
     }
 
     /// Restores the state from its segments, with the same hash.
@@ -203,6 +207,11 @@ impl Registry {
                     once("role", self.roles.len() as u64, self.roles.insert(role, settings))?;
                 }
             }
+            Segment::Networks(networks) => {
+                for network in networks {
+                    once("network", network.id, self.networks.insert(network.id, network))?;
+                }
+            }
             Segment::LostVolumes(volumes) => {
                 for volume in volumes {
                     once("lost volume", volume.info.uid, self.lost.insert(volume.info.name.clone(), volume))?;
@@ -274,6 +283,9 @@ impl Registry {
         }
         if self.roles.len() > 0 {
             list(out, "roles", self.roles.len(), self.roles.iter());
+        }
+        if self.networks.len() > 0 {
+            list(out, "networks", self.networks.len(), self.networks.values());
         }
         out.clone().finalize().into()
     }

@@ -49,6 +49,7 @@ pub struct Registry {
     pub(crate) lost: Table<VolumeName, PersistentVolume>,
     /// The settings of roles, except for defaults.
     pub(crate) roles: Table<proffer_types::Role, proffer_types::roles::RoleSettings>,
+    pub(crate) networks: Table<u64, proffer_types::network::NamedNetwork>,
     pub(crate) access: Access,
     pub(crate) index: Index,
 }
@@ -169,6 +170,7 @@ impl Default for Registry {
             gone: Table::default(),
             lost: Table::default(),
             roles: Table::default(),
+            networks: Table::default(),
             access: Access::default(),
             index: Index::default(),
         }

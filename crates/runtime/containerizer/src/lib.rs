@@ -38,12 +38,13 @@ pub use proffer_lifecycle::{
     Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Need, Oom, Provision,
 };
 pub use proffer_network::{
-    Blocker, Ipv4Net, LocalRedirects, Protocol, Redirect, Watch, parse_subnet, watch_firewall,
+    Blocker, Ipv4Net, LazyMaker, LocalRedirects, Protocol, Redirect, Watch, isolated as isolated_network,
+    overlay, parse_subnet, watch_firewall,
 };
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{
-    ContainerSpec, GcPolicy, ImageFiles, Isolation, LogLimits, Mounted, Options, Secret, Usage, Users,
-    Volume, VolumeFiles,
+    ContainerSpec, GcPolicy, ImageFiles, Isolation, LogLimits, Mounted, NamedAddress, Options, Secret, Usage,
+    Users, Volume, VolumeFiles,
 };
 pub use supervised::{
     DiskRule, RoleDir, Supervised, has_supervisors, linux_unavailable, open, remove_all,

@@ -81,6 +81,8 @@ pub struct Options {
     pub bridge_subnet: Option<crate::Ipv4Net>,
     /// How containers in bridge networks reach servers on the node's loopback.
     pub bridge_redirects: Vec<crate::Redirect>,
+    /// Connects containers. The caller installs named networks with it.
+    pub maker: crate::LazyMaker,
     /// A directory whose `hosts` and `resolv.conf` replace the node's for containers without an image. Supervisors mount them
     /// once, so they must be changed in place.
     pub etc_dir: Option<PathBuf>,
@@ -190,10 +192,20 @@ pub struct ContainerSpec {
     pub files: Option<PathBuf>,
     /// The host's ports that it holds, in the order in which the task asked for them.
     pub ports: Vec<u16>,
+    /// Its place in a named network, which replaces the bridge.
+    pub named: Option<NamedAddress>,
     /// How much of each log stream is kept.
     pub logs: LogLimits,
     /// What its supervisor does besides.
     pub supervision: Supervision,
+}
+
+/// A container's place in a named network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedAddress {
+    pub address: std::net::Ipv4Addr,
+    /// The network namespace that CNI plugins have connected; `None` on the overlay.
+    pub namespace: Option<PathBuf>,
 }
 
 impl ContainerSpec {

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use proffer_types::container::{Container, VolumeSource};
+use proffer_types::TaskSpec;
+use proffer_types::container::VolumeSource;
 
 /// Something that is provisioned for a launch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +19,8 @@ pub enum Need {
     Secrets,
     /// Its files by URL, downloaded to a staging directory.
     Fetch,
+    /// Its place in a named network: the installed overlay, or a namespace that CNI plugins have connected.
+    Attachment,
     /// Its cgroup and its user ids, which one record holds together.
     Cgroup,
     /// A limit on what it writes.
@@ -41,13 +44,15 @@ impl Need {
         [Self::Cgroup, Self::Disk, Self::Root, Self::Sandbox, Self::Downloads, Self::Network];
 
     /// What the agent provisions before it assigns a supervisor, because it may take minutes.
-    pub fn of(container: &Container) -> Needs {
+    pub fn of(spec: &TaskSpec) -> Needs {
+        let container = &spec.container;
         let volumes = container.volumes.iter().enumerate();
         let volumes = volumes.filter(|(_, volume)| matches!(volume.source, VolumeSource::Image(_)));
         let others = [
             (!container.image.is_empty(), Self::Image),
             (container.all_secrets().next().is_some(), Self::Secrets),
             (!container.downloads.is_empty(), Self::Fetch),
+            (spec.membership().is_some(), Self::Attachment),
         ];
         let others = others.into_iter().filter_map(|(needed, need)| needed.then_some(need));
         others.chain(volumes.map(|(at, _)| Self::Volume(at))).collect()
@@ -61,7 +66,9 @@ impl Need {
     /// What must be there before, as far as the launch needs it.
     fn follows(self) -> &'static [Self] {
         match self {
-            Self::Image | Self::Volume(_) | Self::Secrets | Self::Fetch | Self::Cgroup => &[],
+            Self::Image | Self::Volume(_) | Self::Secrets | Self::Fetch | Self::Attachment | Self::Cgroup => {
+                &[]
+            }
             Self::Disk => &[Self::Cgroup],
             // Their files belong to the user ids, and only empty directories can be given a limit.
             Self::Root | Self::Sandbox => &[Self::Cgroup, Self::Disk],

@@ -1,4 +1,4 @@
-//! Makes the kernel forget UDP conversations with a port.
+//! Makes the kernel forget UDP conversations with a port, and the connections of an address.
 //!
 //! The kernel decides where a conversation goes at its first packet, and remembers it as long as packets come. A
 //! program that sends to a port every few seconds would therefore never reach a container that was started later, and
@@ -7,10 +7,11 @@
 //! The numbers are those of `include/uapi/linux/netfilter/nfnetlink_conntrack.h` and `nf_internals.h`.
 
 use std::io;
+use std::net::Ipv4Addr;
 
 use libc::{NFNL_SUBSYS_CTNETLINK, NFPROTO_IPV4};
 
-use crate::netlink::{ACK, Attributes, Messages, Socket, attributes};
+use crate::netlink::{ACK, Attributes, Messages, Socket, attribute, attributes};
 
 const IPCTNL_MSG_CT_GET: i32 = 1;
 const IPCTNL_MSG_CT_DELETE: i32 = 2;
@@ -42,7 +43,28 @@ pub(crate) fn forget(socket: &mut Socket, port: u16) -> io::Result<()> {
 /// The same for kernels that only list by a filter, such as Linux 6.1. They take some milliseconds, whatever they find.
 fn forget_each(socket: &mut Socket, port: u16) -> io::Result<()> {
     let conversations = socket.dump(message(IPCTNL_MSG_CT_GET), &HEADER, |query| begun_with(query, port))?;
-    for conversation in &conversations {
+    delete(socket, conversations.iter())
+}
+
+/// Forgets every connection whose client or server has one of these addresses.
+pub(crate) fn forget_hosts(socket: &mut Socket, is_wanted: impl Fn(Ipv4Addr) -> bool) -> io::Result<()> {
+    const CTA_TUPLE_REPLY: u16 = 2;
+    const CTA_TUPLE_IP: u16 = 1;
+    const CTA_IP_V4_SRC: u16 = 1;
+    let source = |content: &[u8], direction| {
+        let tuple = attribute(content.get(HEADER.len()..)?, direction)?;
+        crate::route::address(attribute(attribute(tuple, CTA_TUPLE_IP)?, CTA_IP_V4_SRC)?)
+    };
+    let all = socket.dump(message(IPCTNL_MSG_CT_GET), &HEADER, |_| ())?;
+    let directions = [CTA_TUPLE_ORIG, CTA_TUPLE_REPLY];
+    delete(
+        socket,
+        all.iter().filter(|it| directions.iter().any(|way| source(it, *way).is_some_and(&is_wanted))),
+    )
+}
+
+fn delete<'a>(socket: &mut Socket, conversations: impl Iterator<Item = &'a Vec<u8>>) -> io::Result<()> {
+    for conversation in conversations {
         let mut messages = Messages::default();
         messages.add(message(IPCTNL_MSG_CT_DELETE), ACK, &HEADER, |name| {
             for (kind, value) in attributes(conversation.get(HEADER.len()..).unwrap_or_default()) {

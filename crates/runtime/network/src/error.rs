@@ -65,6 +65,18 @@ pub enum Error {
         "all {count} addresses of the containers' subnet {subnet} are in use: choose a larger subnet (--bridge-subnet)"
     )]
     Full { subnet: Ipv4Net, count: u32 },
+    /// Another program, or another VXLAN device, has the tunnel's port.
+    #[error(
+        "UDP port {port} of the tunnel is in use on the node: free it, or give the masters another --network-port"
+    )]
+    TunnelPort {
+        port: u16,
+        #[source]
+        source: io::Error,
+    },
+    /// The node has no block with this address.
+    #[error("the named network of {0} is not installed on this node: `proffer agent explain` says why")]
+    NotInstalled(std::net::Ipv4Addr),
     /// A file could not be read or written.
     #[error("{operation} {path}", path = path.display())]
     Path {

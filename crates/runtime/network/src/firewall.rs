@@ -89,7 +89,7 @@ fn packets(sockets: &mut Sockets, options: &Options) -> Result<[Packet; 4], Erro
     let subnet = match addresses.iter().find(|(link, _)| *link == index) {
         Some((_, address)) => address.trunc(),
         // If none can be chosen, that is reported with the first container.
-        None => (Gateway::new(options).choose(&mut sockets.route, options))
+        None => (Gateway::new(options).choose(&mut sockets.route, options, &[]))
             .map_or(gateway::TRIAL_SUBNET, |shared| shared.subnet),
     };
     let inside = Interface { index, name };

@@ -146,8 +146,13 @@ impl Gateway {
         &self.table
     }
 
-    /// Chooses subnet and MTU.
-    pub(crate) fn choose(&self, route: &mut Socket, options: &Options) -> Result<Shared, Error> {
+    /// Chooses subnet and MTU. `named` are the subnets of named networks.
+    pub(crate) fn choose(
+        &self,
+        route: &mut Socket,
+        options: &Options,
+        named: &[Ipv4Net],
+    ) -> Result<Shared, Error> {
         let listed = "list the node's addresses and routes";
         let links = route::links(route).map_err(Error::kernel(listed))?;
         let addresses = route::addresses(route).map_err(Error::kernel(listed))?;
@@ -160,7 +165,7 @@ impl Gateway {
             },
             None => {
                 let distant = routes.iter().map(|route| route.to).filter(|to| to.prefix_len() > 0);
-                let taken: Vec<Ipv4Net> = used.chain(distant).collect();
+                let taken: Vec<Ipv4Net> = used.chain(distant).chain(named.iter().copied()).collect();
                 choose_subnet(&taken, options.hash()).ok_or(Error::NoSubnet)?
             }
         };

@@ -28,17 +28,17 @@ use crate::options::PREFIX;
 use crate::route;
 
 // From `include/uapi/linux/fib_rules.h`.
-const FRA_DST: u16 = 1;
-const FRA_IIFNAME: u16 = 3;
-const FRA_PRIORITY: u16 = 6;
-const FRA_PROTOCOL: u16 = 21;
-const FR_ACT_TO_TBL: u8 = 1;
+pub(crate) const FRA_DST: u16 = 1;
+pub(crate) const FRA_IIFNAME: u16 = 3;
+pub(crate) const FRA_PRIORITY: u16 = 6;
+pub(crate) const FRA_PROTOCOL: u16 = 21;
+pub(crate) const FR_ACT_TO_TBL: u8 = 1;
 const FR_ACT_BLACKHOLE: u8 = 6;
 
 const PASS: u32 = 32_764;
 const DROP: u32 = 32_765;
 /// systemd-networkd deletes all rules that it does not know, except those of this protocol.
-const PROTOCOL: u8 = RTPROT_KERNEL;
+pub(crate) const PROTOCOL: u8 = RTPROT_KERNEL;
 
 /// Ordered as they must be added: no packet that should pass meets only the last.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +97,10 @@ fn compare(socket: &mut Socket, links: &[String]) -> io::Result<Option<(BTreeSet
         let mut gateways = route::links(socket)?;
         gateways.retain(|link| link.name.starts_with(PREFIX));
         let mut addresses = route::addresses(socket)?;
-        addresses.retain(|(index, _)| gateways.iter().any(|link| link.index == *index));
+        // The links of named networks have single addresses, and rules of their own.
+        addresses.retain(|(index, address)| {
+            address.prefix_len() < 32 && gateways.iter().any(|link| link.index == *index)
+        });
         wanted.extend(addresses.iter().map(|(_, address)| Rule::ToContainers(address.trunc())));
     }
     Ok(Some((found, wanted)))
@@ -142,6 +145,6 @@ impl Rule {
 }
 
 /// `struct fib_rule_hdr`.
-fn header(destination_prefix: u8, table: u8, action: u8) -> [u8; 12] {
+pub(crate) fn header(destination_prefix: u8, table: u8, action: u8) -> [u8; 12] {
     [libc::AF_INET as u8, destination_prefix, 0, 0, table, 0, 0, action, 0, 0, 0, 0]
 }

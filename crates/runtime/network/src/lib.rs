@@ -32,7 +32,8 @@
 //! | a container | the node's 127.0.0.1 and abstract sockets | no, except by [`Options::redirects`] |
 //! | a container | link-local addresses, such as a cloud's metadata service | only name servers, unless [`Options::link_local`] |
 //!
-//! A namespace from [`isolated`] reaches itself and nothing else.
+//! A namespace from [`isolated`] reaches itself and nothing else. Containers in named networks ([`Maker::apply`]) reach each other
+//! across nodes: see `overlay/mod.rs`.
 //!
 //! # What is written down
 //!
@@ -63,11 +64,13 @@ mod error;
 mod firewall;
 mod gateway;
 mod guard;
+mod lazy;
 mod maker;
 mod namespace;
 mod netlink;
 mod nftables;
 mod options;
+pub mod overlay;
 mod ports;
 mod record;
 mod redirect;
@@ -81,6 +84,7 @@ mod watch;
 pub use error::Error;
 pub use firewall::{Blocker, watch_firewall};
 pub use ipnet::Ipv4Net;
+pub use lazy::LazyMaker;
 pub use maker::{Made, Maker};
 pub use namespace::isolated;
 pub use options::{Options, parse_subnet};

@@ -13,27 +13,27 @@ use libc::{
 
 use crate::netlink::{ACK, CREATE, EXCLUSIVE, Messages, REPLACE, Socket, attribute, number, text};
 
-const IFLA_ADDRESS: u16 = 1;
-const IFLA_IFNAME: u16 = 3;
-const IFLA_MTU: u16 = 4;
+pub(crate) const IFLA_ADDRESS: u16 = 1;
+pub(crate) const IFLA_IFNAME: u16 = 3;
+pub(crate) const IFLA_MTU: u16 = 4;
 const IFLA_LINK: u16 = 5;
-const IFLA_LINKINFO: u16 = 18;
-const IFLA_IFALIAS: u16 = 20;
+pub(crate) const IFLA_LINKINFO: u16 = 18;
+pub(crate) const IFLA_IFALIAS: u16 = 20;
 const IFLA_NET_NS_FD: u16 = 28;
-const IFLA_INFO_KIND: u16 = 1;
-const IFLA_INFO_DATA: u16 = 2;
-const VETH_INFO_PEER: u16 = 1;
+pub(crate) const IFLA_INFO_KIND: u16 = 1;
+pub(crate) const IFLA_INFO_DATA: u16 = 2;
+pub(crate) const VETH_INFO_PEER: u16 = 1;
 const IFLA_MACVLAN_MODE: u16 = 1;
 /// Whatever a container sends goes to the node, also what is for another container.
 const MACVLAN_MODE_VEPA: u32 = 2;
-const RTA_DST: u16 = 1;
-const RTA_OIF: u16 = 4;
-const RTA_GATEWAY: u16 = 5;
-const RTNH_F_ONLINK: u32 = 4;
+pub(crate) const RTA_DST: u16 = 1;
+pub(crate) const RTA_OIF: u16 = 4;
+pub(crate) const RTA_GATEWAY: u16 = 5;
+pub(crate) const RTNH_F_ONLINK: u32 = 4;
 const IFA_ADDRESS: u16 = 1;
-const IFA_LOCAL: u16 = 2;
-const NDA_DST: u16 = 1;
-const NDA_LLADDR: u16 = 2;
+pub(crate) const IFA_LOCAL: u16 = 2;
+pub(crate) const NDA_DST: u16 = 1;
+pub(crate) const NDA_LLADDR: u16 = 2;
 /// In a new namespace.
 const LOOPBACK: u32 = 1;
 
@@ -46,6 +46,7 @@ pub(crate) struct Link {
     pub(crate) name: String,
     pub(crate) mtu: u32,
     pub(crate) alias: String,
+    pub(crate) is_up: bool,
 }
 
 pub(crate) fn links(socket: &mut Socket) -> io::Result<Vec<Link>> {
@@ -57,6 +58,7 @@ pub(crate) fn links(socket: &mut Socket) -> io::Result<Vec<Link>> {
             name: text(attribute(attributes, IFLA_IFNAME)?),
             mtu: number(attribute(attributes, IFLA_MTU)?)?,
             alias: attribute(attributes, IFLA_IFALIAS).map(text).unwrap_or_default(),
+            is_up: number(&header[8..12])? & libc::IFF_UP as u32 != 0,
         })
     };
     Ok(answers.iter().filter_map(read).collect())
@@ -241,7 +243,7 @@ pub(crate) fn index(name: &str) -> io::Result<u32> {
     Ok(nix::net::if_::if_nametoindex(name)?)
 }
 
-fn add_address(messages: &mut Messages, flags: u16, link: u32, address: Ipv4Net) {
+pub(crate) fn add_address(messages: &mut Messages, flags: u16, link: u32, address: Ipv4Net) {
     let header = address_header(address.prefix_len(), link);
     messages.add(RTM_NEWADDR, CREATE | REPLACE | flags, &header, |attributes| {
         attributes.bytes(IFA_LOCAL, &address.addr().octets());
@@ -249,7 +251,7 @@ fn add_address(messages: &mut Messages, flags: u16, link: u32, address: Ipv4Net)
     });
 }
 
-fn add_neighbour(messages: &mut Messages, flags: u16, link: u32, port: Port) {
+pub(crate) fn add_neighbour(messages: &mut Messages, flags: u16, link: u32, port: Port) {
     let header = neighbour_header(link, libc::NUD_PERMANENT);
     messages.add(RTM_NEWNEIGH, CREATE | REPLACE | flags, &header, |neighbour| {
         neighbour.bytes(NDA_DST, &port.address.octets());
@@ -257,12 +259,12 @@ fn add_neighbour(messages: &mut Messages, flags: u16, link: u32, port: Port) {
     });
 }
 
-fn address(value: &[u8]) -> Option<Ipv4Addr> {
+pub(crate) fn address(value: &[u8]) -> Option<Ipv4Addr> {
     Some(<[u8; 4]>::try_from(value).ok()?.into())
 }
 
 /// `struct ifinfomsg`.
-fn link_header(index: u32, up: bool) -> [u8; 16] {
+pub(crate) fn link_header(index: u32, up: bool) -> [u8; 16] {
     let flags = if up { libc::IFF_UP as u32 } else { 0 }.to_ne_bytes();
     let mut header = [0; 16];
     header[4..8].copy_from_slice(&index.to_ne_bytes());
@@ -272,14 +274,14 @@ fn link_header(index: u32, up: bool) -> [u8; 16] {
 }
 
 /// `struct ifaddrmsg`.
-fn address_header(prefix: u8, link: u32) -> [u8; 8] {
+pub(crate) fn address_header(prefix: u8, link: u32) -> [u8; 8] {
     let mut header = [libc::AF_INET as u8, prefix, 0, RT_SCOPE_UNIVERSE, 0, 0, 0, 0];
     header[4..].copy_from_slice(&link.to_ne_bytes());
     header
 }
 
 /// `struct rtmsg`.
-fn route_header(flags: u32, kind: u8) -> [u8; 12] {
+pub(crate) fn route_header(flags: u32, kind: u8) -> [u8; 12] {
     let table = if kind == RTN_UNICAST { RT_TABLE_MAIN } else { 0 };
     let mut header =
         [libc::AF_INET as u8, 0, 0, 0, table, RTPROT_STATIC, RT_SCOPE_UNIVERSE, kind, 0, 0, 0, 0];
@@ -288,7 +290,7 @@ fn route_header(flags: u32, kind: u8) -> [u8; 12] {
 }
 
 /// `struct ndmsg`.
-fn neighbour_header(link: u32, state: u16) -> [u8; 12] {
+pub(crate) fn neighbour_header(link: u32, state: u16) -> [u8; 12] {
     let mut header = [0; 12];
     header[0] = libc::AF_INET as u8;
     header[4..8].copy_from_slice(&link.to_ne_bytes());

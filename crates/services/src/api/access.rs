@@ -104,8 +104,8 @@ impl Access {
         let Some(denied) = denied else { return Ok(()) };
         Err(match self.only_role().filter(|own| group.is_root() && !own.contains('/')) {
             Some(own) => {
-                let Denied { caller, action, object, .. } = denied;
-                let lack = format!("{caller} lacks the permission {} {object}", action.name());
+                let Denied { caller, permission, object, .. } = denied;
+                let lack = format!("{caller} lacks the permission {} {object}", permission.name());
                 Fault::new(
                     403,
                     format!(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proffer_client::api::Response;
+use proffer_client::networks::{NamedNetwork, admits};
 use proffer_deployments::{Deployment, Desired, Request, can_ever_fit};
 use proffer_marathon::status::Changed;
 use proffer_marathon::{Edit, Options, PathId, Service, Spec, Tree, Warning};
@@ -177,6 +178,31 @@ pub(super) fn unfit(view: &View, spec: &Spec) -> Option<String> {
     (spec.instances() > 0).then(|| can_ever_fit(spec, &view.actual).err()).flatten()
 }
 
+/// Why a service cannot join the network that it newly names.
+fn missing_network(old: &Tree, new: &Tree, networks: &[NamedNetwork]) -> Option<String> {
+    new.changed_since(old).iter().filter_map(|id| new.get(id)).find_map(|service| {
+        let (name, role) = (service.spec.network()?, service.spec.role());
+        let is_new = old.get(service.id()).is_none_or(|old| old.spec.network() != Some(name));
+        require_network(networks, name, role, role).err().filter(|_| is_new)
+    })
+}
+
+/// Checks that tasks of `role` can join a network. The advice is to create it for `owner`.
+pub(super) fn require_network(
+    networks: &[NamedNetwork],
+    name: &str,
+    role: &str,
+    owner: &str,
+) -> Result<(), String> {
+    let parsed = proffer_types::Role::new(role).unwrap_or_default();
+    match networks.iter().any(|network| network.name == name && admits(network, &parsed)) {
+        true => Ok(()),
+        false => Err(format!(
+            "role {role} has no network `{name}`: create it with `proffer network create {name} --role {owner}`"
+        )),
+    }
+}
+
 impl Call {
     /// Edits the tree and deploys the result.
     pub(super) async fn deploy(
@@ -185,13 +211,35 @@ impl Call {
         edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault> + Send + 'static,
     ) -> Result<Outcome, Fault> {
         let access = self.access.clone();
+        // Without the list, a missing network is reported by the launches.
+        let mentions = |key: &[u8]| self.incoming.request.body.windows(key.len()).any(|part| part == key);
+        let may_join = mentions(b"\"networks\"") || mentions(b"\"ipAddress\"");
+        let (networks, is_dry_run) = (if may_join { self.networks().await } else { None }, self.is_dry_run());
         self.commit(force, move |view, now, force| {
-            let Target { tree, named, warnings } = target(view, now, &access, edit)?;
+            let Target { tree, named, mut warnings } = target(view, now, &access, edit)?;
+            match networks.and_then(|networks| missing_network(view.desired.tree(), &tree, &networks)) {
+                // A client may test its definitions before it creates their network.
+                Some(why) if is_dry_run => warnings.push(why),
+                Some(why) => return Err(Fault::rule("/networks(0)/name", why)),
+                None => {}
+            }
             let request = Request { now, author: access.author(), force, named };
             let (desired, deployment) = view.desired.submit(tree, &request)?;
             Ok((desired, deployment, request.named, warnings))
         })
         .await
+    }
+
+    /// The cluster's named networks; `None` if the masters do not respond in time.
+    pub(super) async fn networks(&self) -> Option<Vec<NamedNetwork>> {
+        self.services
+            .jobs
+            .admin
+            .clone()
+            .with_deadline(std::time::Duration::from_secs(5))
+            .networks()
+            .await
+            .ok()
     }
 
     /// Starts a deployment whose target the planner derives.

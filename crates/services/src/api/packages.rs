@@ -154,7 +154,7 @@ fn release(package: proffer_packages::Package, given: Value) -> Result<Release, 
 }
 
 async fn install(call: &Call) -> Reply {
-    let Install { name, role, package, options, replace_options } = body(call)?;
+    let Install { name, role, network, package, options, replace_options } = body(call)?;
     let name = name.unwrap_or_else(|| package.about().name.clone());
     let (access, view) = (call.access.clone(), call.view.clone());
     let default_role = view.desired.options().default_role.clone();
@@ -162,6 +162,14 @@ async fn install(call: &Call) -> Reply {
     let parent = role.or_else(own).unwrap_or_else(|| default_role.clone());
     let role = format!("{parent}/{}", name.split('.').next().unwrap_or_default());
     access.require(&role)?;
+    if let Some(network) = network.as_deref().filter(|network| *network != "host") {
+        let networks = call
+            .networks()
+            .await
+            .ok_or_else(|| Fault::new(503, "cannot list the cluster's networks; try again"))?;
+        super::change::require_network(&networks, network, &role, &parent)
+            .map_err(|why| Fault::rule("/network", why))?;
+    }
     let mut seed = [0; 32];
     getrandom::fill(&mut seed)
         .map_err(|error| Fault::new(500, format!("cannot generate a random number: {error}")))?;
@@ -175,7 +183,9 @@ async fn install(call: &Call) -> Reply {
             earlier.is_uninstalled() && earlier.release().package.about().name == package.about().name
         });
         let release = release(package, merged(kept.filter(|_| !replace_options), &options))?;
-        Ok(Installation::new((&name, &parent), release, earlier, seed, (&snapshot.actual, now))?)
+        let mut new = Installation::new((&name, &parent), release, earlier, seed, (&snapshot.actual, now))?;
+        new.network = network.or_else(|| new.network.take()).filter(|network| network != "host");
+        Ok(new)
     })
     .await
 }

@@ -103,14 +103,19 @@ pub(super) fn endpoints(view: &View, current: &Service) -> Vec<Endpoint> {
             let container =
                 containers.position(|it| Some(&it.name) == task.id.container.as_ref()).unwrap_or(0);
             let own = ports.iter().filter(|port| port.container == container);
-            endpoints.extend(own.zip(&task.ports).enumerate().map(|(index, (port, number))| Endpoint {
-                name: port.name.map_or_else(|| format!("port{index}"), str::to_owned),
-                address: host(view, instance).to_owned(),
-                port: *number,
-                dns: dns.clone(),
-                healthy: instance.serves(spec),
-                protocol: serde_json::json!(port.protocol).as_str().unwrap_or_default().to_owned(),
-                task: Some(task.id.to_string()),
+            endpoints.extend(own.zip(&task.ports).enumerate().map(|(index, (port, number))| {
+                Endpoint {
+                    name: port.name.map_or_else(|| format!("port{index}"), str::to_owned),
+                    address: task
+                        .address
+                        .filter(|_| !port.published)
+                        .map_or_else(|| host(view, instance).to_owned(), |ip| ip.to_string()),
+                    port: *number,
+                    dns: dns.clone(),
+                    healthy: instance.serves(spec),
+                    protocol: serde_json::json!(port.protocol).as_str().unwrap_or_default().to_owned(),
+                    task: Some(task.id.to_string()),
+                }
             }));
         }
     }

@@ -70,8 +70,11 @@ fn lines(view: &View, app: &Service) -> String {
     for (index, port) in ports.iter().enumerate() {
         let _ = write!(text, "{name}\t{}", port.service_port);
         for instance in running() {
-            if let Some(port) = instance.tasks.first().and_then(|task| task.ports.get(index)) {
-                let _ = write!(text, "\t{}:{port}", host(view, instance));
+            if let Some((task, number)) =
+                instance.tasks.first().and_then(|task| Some((task, task.ports.get(index)?)))
+            {
+                let own = task.address.filter(|_| !port.published).map(|ip| ip.to_string());
+                let _ = write!(text, "\t{}:{number}", own.as_deref().unwrap_or_else(|| host(view, instance)));
             }
         }
         text.push('\n');
@@ -145,15 +148,24 @@ pub(super) fn results<'a>(view: &'a View, task: &TaskId, kind: CheckKind) -> Vec
 pub(super) fn render(view: &View, app: &Service, instance: &Instance) -> Vec<Value> {
     let agent = view.actual.agent(instance.agent);
     let service_ports: Vec<u16> = app.spec.ports().iter().map(|port| port.service_port).collect();
+    let config = view.desired.configuration(app.id(), instance.id.config()).map_or(&app.spec, |it| &it.spec);
+    let defined = config.ports();
     let one = |task: &Task| {
+        let is_published = |(index, _): &(usize, &u16)| defined.get(*index).is_none_or(|port| port.published);
+        let ports: Vec<u16> =
+            task.ports.iter().enumerate().filter(is_published).map(|(_, port)| *port).collect();
+        let address = match config.network() {
+            Some(_) => task.address.map(|ip| ip.to_string()),
+            None => agent.map(|agent| agent.address.clone()),
+        };
         let mut value = json!({
             "id": task.id.to_string(),
             "appId": app.id(),
             "state": state_name(task.state),
             "host": host(view, instance),
             "slaveId": view.agent_text(instance.agent),
-            "ipAddresses": ip_addresses(agent.map_or("", |agent| &agent.address)),
-            "ports": task.ports,
+            "ipAddresses": ip_addresses(&address.unwrap_or_default()),
+            "ports": ports,
             "servicePorts": service_ports,
             "stagedAt": time(task.staged_ms),
             "version": instance.id.config(),
@@ -182,7 +194,7 @@ pub(super) fn render(view: &View, app: &Service, instance: &Instance) -> Vec<Val
     instance.tasks.iter().map(one).collect()
 }
 
-/// The agent's address: a task's host ports are reached there on every network.
+/// Marathon's list of a task's addresses; empty if `address` is none.
 pub(super) fn ip_addresses(address: &str) -> Value {
     let address = address.parse::<std::net::IpAddr>().into_iter();
     address

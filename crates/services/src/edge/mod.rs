@@ -381,16 +381,21 @@ fn server_id(instance: &InstanceId) -> String {
 
 /// Where an instance has the port with this index. The ports of a pod are counted across its containers.
 fn address(actual: &Actual, instance: &Instance, spec: &Spec, index: usize) -> Option<SocketAddr> {
-    let ip: IpAddr = actual.agent(instance.agent)?.address.parse().ok()?;
+    let ports = spec.ports();
+    let is_published = ports.get(index)?.published;
     let (task, index) = match spec {
         Spec::App(_) => (instance.tasks.first()?, index),
         Spec::Pod(pod) => {
-            let ports = spec.ports();
             let container = ports.get(index)?.container;
             let name = &pod.containers.get(container)?.name;
             let task = instance.tasks.iter().find(|task| task.id.container.as_ref() == Some(name))?;
             (task, ports[..index].iter().filter(|port| port.container == container).count())
         }
+    };
+    let ip: IpAddr = match is_published {
+        true => actual.agent(instance.agent)?.address.parse().ok()?,
+        // The network needs a rule for `nodes`.
+        false => task.address?.into(),
     };
     Some(SocketAddr::new(ip, *task.ports.get(index)?))
 }

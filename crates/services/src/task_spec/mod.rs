@@ -16,6 +16,7 @@ use proffer_types::container::{
     RlimitValue, SecretFile, SecretVariable, Volume, VolumeSource,
 };
 use proffer_types::discovery::{self, NamedPort, Vip};
+use proffer_types::network::{self, Membership};
 use proffer_types::volume::{Mount, VolumeName};
 use proffer_types::{
     Action, Caller, Denied, Object, Quantities, Ranges, Rights, Role, TaskSpec, authorise, features, names,
@@ -107,6 +108,12 @@ pub(crate) fn of_job(definition: &proffer_jobs::Definition, contained: bool) -> 
     let is_own = |name: &str| spec.as_app().is_some_and(|app| app.env.contains_key(name));
     task.env.retain(|name, _| !name.starts_with("MARATHON_APP_") || is_own(name));
     task.discovery = Default::default();
+    if let Some(mut membership) = task.membership() {
+        // Only the label's aliases: a job must not share the name of a service.
+        let given = spec.labels().get(marathon::ALIASES_LABEL).map_or("", String::as_str);
+        membership.aliases = network::parse_aliases(given).unwrap_or_default();
+        task.join_network(&membership);
+    }
     task.max_completion_ms = policy.timeout_ms.unwrap_or(0);
     Ok(task)
 }
@@ -127,7 +134,11 @@ fn sample(spec: &Spec) -> Result<Vec<TaskSpec>, Invalid> {
     let ports = spec.ports();
     let named: BTreeSet<u16> = ports.iter().flat_map(|port| [port.host_port, port.container_port]).collect();
     let mut free = (31_000..=u16::MAX).filter(|number| !named.contains(number));
-    let number = |port: &Port<'_>| if port.host_port > 0 { port.host_port } else { free.next().unwrap_or(0) };
+    let number = |port: &Port<'_>| match port.host_port {
+        _ if !port.published => port.container_port,
+        0 => free.next().unwrap_or(0),
+        fixed => fixed,
+    };
     instance(spec, Version(0), 0, &ports.iter().map(number).collect::<Vec<_>>(), true)
 }
 
@@ -150,6 +161,7 @@ fn instance(
         config,
         number,
         bridge,
+        membership: membership(spec)?,
         contained,
         ports: bound.collect(),
     };
@@ -157,6 +169,24 @@ fn instance(
         Spec::App(app) => Ok(vec![validated(app::task(&context, app)?)?]),
         Spec::Pod(pod) => pod::tasks(&context, pod),
     }
+}
+
+/// The service's named network. The last part of its id is always an alias.
+fn membership(spec: &Spec) -> Result<Option<Membership>, Invalid> {
+    let (given, path) =
+        (spec.labels().get(marathon::ALIASES_LABEL), format!("/labels/{}", marathon::ALIASES_LABEL));
+    let Some(name) = spec.network() else {
+        return given.map_or(Ok(None), |_| Err(Invalid::rule(path, "requires a named network in networks")));
+    };
+    network::check_name(name).map_err(|why| Invalid::rule("/networks(0)/name", why))?;
+    let own = spec.id().segments().next_back().map(discovery::label).unwrap_or_default();
+    let mut membership = Membership::new(name);
+    membership.aliases =
+        network::parse_aliases(given.map_or("", String::as_str)).map_err(|why| Invalid::rule(path, why))?;
+    if !membership.aliases.contains(&own) && membership.aliases.len() < network::ALIASES_MAX {
+        membership.aliases.push(own);
+    }
+    Ok(Some(membership))
 }
 
 fn validated(task: TaskSpec) -> Result<TaskSpec, Invalid> {
@@ -182,14 +212,21 @@ struct Context<'a> {
     config: Version,
     number: u16,
     bridge: bool,
+    membership: Option<Membership>,
     /// Whether the agent's isolation mounts the sandbox at [`SANDBOX`].
     contained: bool,
     ports: Vec<Bound<'a>>,
 }
 
 impl Context<'_> {
+    /// A container's ports. The published ones come first, because the cluster numbers the host ports from `PORT0`.
     fn ports_of(&self, container: usize) -> impl Iterator<Item = &Bound<'_>> {
-        self.ports.iter().filter(move |bound| bound.port.container == container)
+        let those = move |published| {
+            self.ports
+                .iter()
+                .filter(move |it| it.port.container == container && it.port.published == published)
+        };
+        those(true).chain(those(false))
     }
 
     /// A spec with a container's resources, ports and DNS names, and the variables that every task has.
@@ -201,7 +238,8 @@ impl Context<'_> {
         port_path: impl Fn(usize) -> String,
     ) -> Result<TaskSpec, Invalid> {
         let mut task = TaskSpec::default();
-        let numbers = self.ports_of(container).map(|bound| (u64::from(bound.host), u64::from(bound.host)));
+        let published = self.ports_of(container).filter(|bound| bound.port.published);
+        let numbers = published.map(|bound| (u64::from(bound.host), u64::from(bound.host)));
         let held = Ranges::new("ports", numbers).map_err(|error| Invalid::rule("/", error.to_string()))?;
         task.resources = Quantities::scalars(amounts.milli_cpus, amounts.mem_bytes, amounts.disk_bytes, 0)
             .with_ports(held)
@@ -214,13 +252,19 @@ impl Context<'_> {
             task.discovery
                 .ports
                 .push(named_port(&bound.port).map_err(|error| error.under(&port_path(index)))?);
-            if self.bridge {
+            if self.bridge && bound.port.published {
                 let protocol = bound.port.protocol;
                 task.container.ports.push(ContainerPort { port: bound.inside, udp: !protocol.tcp() });
                 if protocol.tcp() && protocol.udp() {
                     task.container.dual_ports.insert(index as u32);
                 }
             }
+        }
+        if let Some(mut membership) = self.membership.clone() {
+            membership.ports.extend(
+                self.ports_of(container).filter(|bound| !bound.port.published).map(|bound| bound.inside),
+            );
+            task.join_network(&membership);
         }
         let short = |(key, value): &(&String, &String)| key.len().max(value.len()) < LABEL_BYTES_MAX;
         let mut keys = Vec::new();

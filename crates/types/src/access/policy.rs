@@ -6,7 +6,10 @@ use super::{Grant, Policy, Subtree};
 use crate::{Caller, Role};
 
 macro_rules! actions {
-    ($($(#[$doc:meta])* $action:ident = $number:literal $name:literal,)*) => {
+    (
+        $($(#[$doc:meta])* $action:ident = $number:literal $name:literal,)*
+        ; $($(#[$new_doc:meta])* $new:ident = $new_number:literal $new_name:literal like $old:ident,)*
+    ) => {
         /// What is authorised. Every call maps to one action, by an exhaustive match where it is served.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Action { $($(#[$doc])* $action = $number,)* }
@@ -24,7 +27,7 @@ macro_rules! actions {
         named_enum!(
             /// What a grant can allow: the successor of [`Action`]. Access checks take its [name](Self::name).
             #[non_exhaustive]
-            Permission { $($(#[$doc])* $action = $number $name,)* }
+            Permission { $($(#[$doc])* $action = $number $name,)* $($(#[$new_doc])* $new = $new_number $new_name,)* }
         );
 
         impl From<Action> for Permission {
@@ -35,7 +38,7 @@ macro_rules! actions {
 
         impl From<Permission> for Action {
             fn from(permission: Permission) -> Self {
-                match permission { $(Permission::$action => Self::$action,)* }
+                match permission { $(Permission::$action => Self::$action,)* $(Permission::$new => Self::$old,)* }
             }
         }
     };
@@ -94,6 +97,10 @@ actions! {
     ReadVolume = 25 "volume.read",
     /// Set the weights and quotas of roles. They affect all roles, so this needs a grant on all of them.
     ChangeRoles = 26 "role.change",
+    // `Action` is frozen. A newer permission is granted by the same policies as the action that it is like.
+    ;
+    /// Create and remove named networks, and change their rules.
+    ChangeNetworks = 27 "network.change" like ChangeVolumes,
 }
 
 /// How far a policy goes with an action.
@@ -202,11 +209,11 @@ pub enum Verdict {
 
 /// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{caller} lacks the permission {} {object}{}", action.name(), needed_text(caller, needed.as_ref()))]
+#[error("{caller} lacks the permission {} {object}{}", permission.name(), needed_text(caller, needed.as_ref()))]
 pub struct Denied {
     /// Who asked.
     pub caller: Caller,
-    pub action: Action,
+    pub permission: Permission,
     /// Of which object.
     pub object: String,
     /// The smallest grant that would allow it.
@@ -284,7 +291,7 @@ pub fn authorise(
         Rights::Granted(held) => needed(held, action, object),
         _ => None,
     };
-    Err(Denied { caller: caller.clone(), action, object: object.text(), needed })
+    Err(Denied { caller: caller.clone(), permission: action.into(), object: object.text(), needed })
 }
 
 impl Grant {

@@ -1,7 +1,9 @@
 //! What somebody sees and may change, object by object.
 
+use super::Permission;
 use super::{Action, Denied, Grant, Object, Policy, Rights, Subtree, authorise};
 use crate::container::UserNamespace;
+use crate::network::NamedNetwork;
 use crate::{Caller, Framework, Resources, Role, Task, TaskSpec};
 
 /// Who asks, and with which rights. Whoever sees everything is asked nothing more.
@@ -55,6 +57,30 @@ impl Sight {
             return Ok(());
         }
         authorise(&self.caller, &self.rights, action, object).map(drop)
+    }
+
+    /// Checks that the caller may change a network of these roles. `*` needs a grant on the whole cluster.
+    ///
+    /// # Errors
+    /// One of them is out of reach.
+    pub fn check_network(&self, roles: &[Role]) -> Result<(), Denied> {
+        let permission = Permission::ChangeNetworks;
+        let result = match roles.contains(&Role::star()) {
+            true => self.check(permission.into(), Object::Cluster),
+            false => self.check_roles(permission.into(), roles, false),
+        };
+        result.map_err(|denied| Denied { permission, ..denied })
+    }
+
+    /// Whether this caller has a grant on a role that may join the network.
+    pub fn sees_network(&self, network: &NamedNetwork) -> bool {
+        let Rights::Granted(grants) = &self.rights else { return self.sees_all };
+        grants.iter().any(|grant| match &grant.roles {
+            Subtree::All => true,
+            Subtree::Below(own) => {
+                network.admits(own) || network.roles.iter().any(|role| grant.roles.covers(role))
+            }
+        })
     }
 
     /// Whether a framework is there for this caller: one of its roles is enough.
@@ -143,7 +169,7 @@ impl Sight {
         }
         let needed = Some(Grant { policy: Policy::Framework, roles: Subtree::All, users: Vec::new() });
         let object = format!("in all roles, which the name `{name}` requires");
-        Err(Denied { caller: self.caller.clone(), action, object, needed })
+        Err(Denied { caller: self.caller.clone(), permission: action.into(), object, needed })
     }
 
     /// Whether a task of this spec may be launched in a role. `default` is its framework's user.

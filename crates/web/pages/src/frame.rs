@@ -15,6 +15,7 @@ pub(crate) enum Place {
     Tasks,
     Frameworks,
     Volumes,
+    Networks,
     Secrets,
     Roles,
     Events,
@@ -45,7 +46,7 @@ pub(crate) struct Entry {
     pub(crate) warning: String,
 }
 
-const ENTRIES: [(Place, &str, &str, &str, &str); 14] = [
+const ENTRIES: [(Place, &str, &str, &str, &str); 15] = [
     (Place::Overview, "/ui", "Overview", "", r#"<path d="M2 12.5h12M3.5 9.5 6 6l3 2.5 4-5.5"/>"#),
     (
         Place::Services,
@@ -102,6 +103,13 @@ const ENTRIES: [(Place, &str, &str, &str, &str); 14] = [
         "Volumes",
         "",
         r#"<ellipse cx="8" cy="4" rx="5" ry="2"/><path d="M3 4v8c0 1.1 2.2 2 5 2s5-.9 5-2V4M3 8c0 1.1 2.2 2 5 2s5-.9 5-2"/>"#,
+    ),
+    (
+        Place::Networks,
+        "/ui/networks",
+        "Networks",
+        "",
+        r#"<path d="M6 2h4v3.5H6zM2 10.5h4V14H2zM10 10.5h4V14h-4zM8 5.5V8M4 10.5V8h8v2.5"/>"#,
     ),
     (
         Place::Secrets,

@@ -32,6 +32,10 @@ pub(crate) fn agent(id: &str) -> String {
     format!("/ui/agents/{}", segment(id))
 }
 
+pub(crate) fn network(team: &str, name: &str) -> String {
+    format!("/ui/networks/{}/{}", segment(team), segment(name))
+}
+
 pub(crate) fn framework(id: &str) -> String {
     format!("/ui/frameworks/{}", segment(id))
 }

@@ -21,7 +21,8 @@ pub fn of_task(registry: &Registry, task: &Task) -> Vec<Endpoint> {
     discovery::endpoints(task, &address, domain(registry, task.framework))
 }
 
-/// Whether a task holds any port.
+/// Whether a task holds any port, or declares one in its named network.
 pub fn has_ports(task: &Task) -> bool {
     task.resources.entries().iter().any(|entry| !entry.quantities.ports().is_empty())
+        || task.spec.membership().is_some_and(|membership| !membership.ports.is_empty())
 }

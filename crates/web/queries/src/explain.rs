@@ -489,6 +489,11 @@ fn advice(kind: Kind, wants: Option<&Resources>, view: &View) -> Option<String> 
 /// this agent.
 pub fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict)]) -> Explanation {
     let mut explanation = offers_of_agent(view, agent, verdicts);
+    for (network, obstacle) in view.registry.networks().filter_map(|it| Some((it, it.obstacle(&agent.info)?)))
+    {
+        let title = format!("It takes no tasks of the network {}", network.name);
+        explanation.causes.push(cause("network", None, &title, &format!("On this node, {obstacle}.")));
+    }
     let Some(AttributeValue::Text(chains)) = agent.info.attributes.get(firewall::ATTRIBUTE) else {
         return explanation;
     };

@@ -4,6 +4,7 @@
 pub mod endpoints;
 pub mod events;
 pub mod explain;
+mod networks;
 pub mod roles;
 pub mod rows;
 pub mod seen;

@@ -19,7 +19,7 @@ use proffer_types::{
 /// See the module's documentation. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    registry: Registry,
+    pub(crate) registry: Registry,
     sight: Sight,
 }
 
@@ -42,7 +42,7 @@ impl Seen {
         &self.sight
     }
 
-    fn sees(&self, task: &Task) -> bool {
+    pub(crate) fn sees(&self, task: &Task) -> bool {
         self.sight.sees_task(task, || self.registry.framework(task.framework))
     }
 

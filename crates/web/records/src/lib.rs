@@ -11,6 +11,7 @@ mod explain;
 mod file;
 mod framework;
 mod image;
+mod network;
 mod new_task;
 mod node;
 mod reason;
@@ -33,6 +34,9 @@ pub use explain::{Cause, Explanation};
 pub use file::{File, shown};
 pub use framework::{Framework, Offer, Wanted};
 pub use image::Image;
+pub use network::{
+    NamedNetwork, NetworkAgent, NetworkCheck, NetworkDetails, NetworkProblem, NetworkRule, NetworkTask,
+};
 pub use new_task::{Launched, LaunchedTask, NewFile, NewTask};
 pub use node::{Agent, Drain, Window};
 pub use reason::{meaning, outcome};

@@ -59,8 +59,10 @@ pub struct NewTask {
     /// Files to download into the sandbox: `URL#sha256=DIGEST` or `URL#unverified`, optionally followed by `,unpack`,
     /// `,executable` or `,path=PATH`.
     pub downloads: Vec<String>,
-    /// `host`, `none` or `bridge`. Default: `bridge` with `publish`, otherwise `host`.
+    /// `host`, `none`, `bridge`, or the name of a network. Default: `bridge` with `publish`, otherwise `host`.
     pub network: Option<String>,
+    /// Bare names of the task in its named network.
+    pub aliases: Vec<String>,
     /// Ports to publish: `80`, `53/udp` or `31080:80`.
     pub publish: Vec<String>,
     /// Number of ports per task, passed in `PORT0`, `PORT1` and so on. Cannot be combined with `publish`.
@@ -129,6 +131,7 @@ impl NewTask {
             disk_bytes: self.disk_bytes.unwrap_or(0),
             ports: self.ports,
             network: one("network", self.network.as_deref(), parse::network)?,
+            aliases: each("aliases", &self.aliases, |text| parse::alias(text))?,
             publish: each("publish", &self.publish, |text| parse::publish(text))?,
             constraints: each("constraints", &self.constraints, |text| parse::constraint(text))?,
             container,

@@ -16,6 +16,7 @@ mod job_pages;
 mod live;
 mod master;
 mod merged_logs;
+mod networks;
 mod new_volume;
 mod openapi;
 mod orders;

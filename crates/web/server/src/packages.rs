@@ -127,6 +127,7 @@ async fn request<T: serde::de::DeserializeOwned>(
     let install = Install {
         name: given(&form.name),
         role: given(&form.role),
+        network: None,
         package: package.clone(),
         options,
         replace_options: false,

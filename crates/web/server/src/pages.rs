@@ -275,6 +275,14 @@ pub(super) async fn render(
         ["secrets"] | ["secrets", "put" | "delete"] => {
             super::secrets::page(web, connection, fixed(frame)).await
         }
+        ["networks"] => {
+            let rows = view.registry.network_rows().into_iter().map(|(_, row)| row.into());
+            Ok(html::networks(&fixed(frame), &rows.collect::<Vec<_>>()))
+        }
+        ["networks", team, name, rest @ ..] if matches!(rest, [] | ["check"]) => {
+            let named = (format!("{team}/{name}"), gather::cell(&view));
+            Box::pin(super::networks::page(web, connection, fixed(frame), named, !rest.is_empty())).await
+        }
         ["new-volume"] | ["new-volume", "create"] => {
             Ok(super::new_volume::page(fixed(frame), connection, &Default::default()))
         }

@@ -116,6 +116,14 @@ fn rest() -> Api {
     let all = route("/api/v1/reservations", Rpc::ListReservations, "listReservations", summary);
     api.add(volumes::reservations, all.query(filters));
 
+    let all = route("/api/v1/networks", Rpc::ListNetworks, "listNetworks", "Named networks, oldest first");
+    api.add(super::networks::list, all.query([PAGE_SIZE, PAGE_TOKEN]));
+    let (path, summary) = ("/api/v1/networks/{network}", "A network with its agents and tasks");
+    api.add(super::networks::one, route(path, Rpc::GetNetwork, "getNetwork", summary));
+    let (path, summary) =
+        ("/api/v1/networks/{network}/check", "Which agents of a network cannot reach each other, tested now");
+    api.add(super::networks::check, route(path, Rpc::CheckNetwork, "checkNetwork", summary));
+
     let all = route("/api/v1/roles", Rpc::ListRoles, "listRoles", "Roles, each before its sub-roles");
     api.add(super::roles::list, all.query([PAGE_SIZE, PAGE_TOKEN]));
     api.add(super::roles::one, route("/api/v1/roles/{role}", Rpc::GetRole, "getRole", "A role"));

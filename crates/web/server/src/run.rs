@@ -340,7 +340,9 @@ impl Launcher {
             let problem = |status| Problem::new(status, refused.reason.as_str(), refused.to_string());
             match refused.reason.as_str() {
                 "DENIED" => return Err(problem(403)),
-                "INVALID_SPEC" | "INVALID_TASK_ID" | "OTHER_ROLE" => return Err(problem(400)),
+                "INVALID_SPEC" | "UNKNOWN_NETWORK" | "INVALID_TASK_ID" | "OTHER_ROLE" => {
+                    return Err(problem(400));
+                }
                 "VOLUME_UNAVAILABLE" => return Err(problem(409)),
                 "FEATURE_UNKNOWN" => {
                     self.refusal = Some(problem(400));

@@ -249,6 +249,7 @@ fn order(item: pb::MasterItem, at: &Path<'_>, problems: &mut Problems) -> Option
                     DataAction::WatchUsage
                     | DataAction::ReadImages
                     | DataAction::ChangeImages
+                    | DataAction::ProbeNetwork
                     | DataAction::BackupVolume
                     | DataAction::RestoreVolume => open.launch_id,
                     _ => id(open.launch_id, at.field("launch_id"), problems)?,

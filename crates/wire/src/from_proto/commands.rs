@@ -183,6 +183,10 @@ fn command(body: Body, problems: &mut Problems) -> Option<Command> {
                 force: given.force,
             },
         },
+        Body::ChangeNetwork(given) => Command::ChangeNetwork {
+            call: admin_id(given.call, ROOT.field("call"), problems)?,
+            order: super::networks::logged(given.order, problems)?,
+        },
         Body::Claim(given) => Command::Claim {
             call: admin_id(given.call, ROOT.field("call"), problems)?,
             order: volumes::claim_order(given.order, &ROOT.field("order"), problems)?,

@@ -1,8 +1,8 @@
 //! DNS names, named ports and endpoints.
 
 use proffer_types::discovery::{
-    Discovery, Endpoint, NAME_RULE, NAMES_MAX, NamedPort, PORTS_MAX, Protocol, Record, TaskRecord, VIPS_MAX,
-    Vip, is_label, is_name,
+    Discovery, Endpoint, Member, NAME_RULE, NAMES_MAX, NamedPort, PORTS_MAX, Protocol, Record, TaskRecord,
+    VIPS_MAX, Vip, is_label, is_name,
 };
 use proffer_types::{AgentId, FrameworkId};
 
@@ -89,14 +89,34 @@ pub fn endpoint_rows(task: admin::TaskEndpoints) -> Vec<EndpointRow> {
 pub fn endpoint_record(given: agent::EndpointRecord) -> Result<Record, Malformed> {
     parse(|problems| {
         let at = Path::Root;
+        if let Some(network) = given.network {
+            return super::networks::network_record(network, problems).map(Record::Network);
+        }
+        if let Some(tunnel) = given.tunnel {
+            return super::networks::tunnel_record(given.id, tunnel, problems).map(Record::Tunnel);
+        }
         let Ok(address) = given.address.parse() else {
             return problems.invalid(at.field("address"), "must be an IP address");
         };
-        if given.framework.is_empty() {
+        if given.framework.is_empty() && given.member.is_none() {
             return Some(Record::Agent { hostname: given.hostname, address });
         }
         let Discovery { names, ports } = discovery(given.discovery, &at.field("discovery"), problems)?;
-        let numbers = given.ports.into_iter().map(|port| port.try_into().unwrap_or_default());
+        let numbered = |numbers: Vec<u32>, ports: Vec<NamedPort>| {
+            numbers.into_iter().map(|port| port.try_into().unwrap_or_default()).zip(ports).collect()
+        };
+        let member = match given.member {
+            None => None,
+            Some(member) => Some(Member {
+                network: member.network_id,
+                address: member.address.into(),
+                aliases: member.aliases,
+                ports: numbered(
+                    member.ports,
+                    discovery(member.discovery, &at.field("member"), problems)?.ports,
+                ),
+            }),
+        };
         Some(Record::Task(TaskRecord {
             framework: given.framework,
             role: role(&given.role, at.field("role"), problems)?,
@@ -104,7 +124,8 @@ pub fn endpoint_record(given: agent::EndpointRecord) -> Result<Record, Malformed
             address,
             good: given.good,
             names,
-            ports: numbers.zip(ports).collect(),
+            ports: numbered(given.ports, ports),
+            member,
         }))
     })
 }
@@ -154,6 +175,12 @@ mod tests {
             good: true,
             names,
             ports: [31_001, 31_000].into_iter().zip(ports).collect(),
+            member: Some(Member {
+                network: 5,
+                address: [10, 64, 0, 2].into(),
+                aliases: vec!["my_db".into()],
+                ports: [80, 81].into_iter().zip(valid().ports).collect(),
+            }),
         };
         for record in [Record::Task(task), Record::Agent { hostname: "n1".into(), address }] {
             assert_eq!(endpoint_record(to_proto::endpoint_record(7, &record)).unwrap(), record);

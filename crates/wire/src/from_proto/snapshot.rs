@@ -90,6 +90,9 @@ fn records(body: Body, problems: &mut Problems) -> Option<Segment> {
         Body::Roles(given) => {
             Segment::Roles(each(given.records, &ROOT, NAME, problems, super::roles::stored)?)
         }
+        Body::Networks(given) => {
+            Segment::Networks(each(given.records, &ROOT, NAME, problems, super::networks::stored)?)
+        }
         Body::LostVolumes(given) => {
             Segment::LostVolumes(each(given.records, &ROOT, NAME, problems, volumes::stored)?)
         }

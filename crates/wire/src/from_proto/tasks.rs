@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proffer_types::checks::{CheckKind, CheckResult};
 use proffer_types::container::{Burst, Container, ExecutorSpec};
 use proffer_types::features::MESOS_EXECUTOR;
+use proffer_types::features::NAMED_NETWORKS;
 use proffer_types::limits::{
     CHECKS_MAX, KILL_GRACE_MAX_MS, KILL_GRACE_MS, MESOS_STATUS_DATA_BYTES_MAX, MESOS_TASK_DATA_BYTES_MAX,
     MESSAGE_BYTES_MAX, NAME_BYTES_MAX, REPORT_CHECKS_MAX, SPEC_BYTES_MAX, TASK_DATA_BYTES_MAX,
@@ -106,6 +107,11 @@ pub(crate) fn task_spec(
         more_health: more_health?,
         report_checks: container::report_checks(spec.report_checks, at, problems)?,
     };
+    // What a master sends on may be from before these labels had a meaning.
+    let is_new = allowed == Attributions::Refused;
+    if is_new {
+        super::networks::membership(&mut parsed, at, problems)?;
+    }
     container::permitted(&parsed, at, problems)?;
     if allowed == Attributions::Refused {
         container::nothing_hidden(&parsed.container, &at.field("container"), problems)?;
@@ -114,7 +120,7 @@ pub(crate) fn task_spec(
     }
     only_for_an_executor(&parsed, at, problems)?;
     let mut needs = needs?;
-    needs.extend(parsed.implied_needs().map(str::to_owned));
+    needs.extend(parsed.implied_needs().filter(|need| is_new || *need != NAMED_NETWORKS).map(str::to_owned));
     parsed.needs = needs.into_iter().collect();
     Some(Arc::new(parsed))
 }
@@ -361,6 +367,9 @@ pub(crate) fn status_or_unknown(
     };
     if !checks.is_empty() {
         parsed.set_checks(&checks);
+    }
+    if let Ok(address) = status.network_address.parse() {
+        parsed.set_network_address(address);
     }
     Some(Some(parsed))
 }

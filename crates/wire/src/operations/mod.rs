@@ -8,6 +8,7 @@ mod table;
 #[cfg(feature = "rpc")]
 mod transport;
 
+use proffer_types::access::Permission;
 use proffer_types::call::Call;
 use proffer_types::{Action, Object};
 
@@ -61,6 +62,16 @@ impl Rpc {
     /// The permission that its caller needs.
     pub fn action(self) -> Action {
         self.row().action
+    }
+
+    /// The name of [`action`](Self::action) in refusals.
+    pub fn permission(self) -> Permission {
+        match self {
+            Self::CreateNetwork | Self::RemoveNetwork | Self::AllowNetwork | Self::DenyNetwork => {
+                Permission::ChangeNetworks
+            }
+            other => other.first_action().into(),
+        }
     }
 
     /// The permission that is checked before the message is read. Secrets need another one than the rest of their methods.

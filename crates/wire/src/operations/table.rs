@@ -1,6 +1,6 @@
 //! The table. A method without a row does not exist for clients.
 
-use proffer_types::level::{FIRST, V0_3};
+use proffer_types::level::{FIRST, V0_3, V0_4};
 
 use super::Kind::{Agent, Boolean, Integer, Labels, Number, Text, Time};
 use super::rpcs;
@@ -63,6 +63,9 @@ rpcs! {
             ListReservations: ViewVolumes, Read;
             ListRoles: ViewFrameworks, Read;
             GetRole: ViewFrameworks, Read;
+            ListNetworks: ViewVolumes, Read;
+            GetNetwork: ViewVolumes, Read;
+            CheckNetwork: ViewAgents, Read;
             WhatIf: ViewCluster, Read;
             ListMasters: ViewCluster, Read;
             // An operator may need it most when the cluster is overloaded.
@@ -169,6 +172,41 @@ rpcs! {
             }],
             force: given.or_default("force"),
         }
+
+        CreateNetwork(CreateNetworkRequest, CreateNetworkResponse) = create_network:
+            ChangeVolumes, Write, V0_4, "create a network";
+        "/api/v1/networks" "createNetwork" "Create a named network" {
+            name: Text "A DNS label. Required",
+            roles: Text "The roles whose tasks may join, separated by commas; `*` for all. Required",
+            subnet: Text "Its addresses, such as 10.64.0.0/16 [default: the next free /18 of the masters' pool]",
+            block: Integer "The prefix length of the blocks that agents lease [default: 26]",
+            internal: Boolean "Let its tasks reach nothing outside named networks",
+            cni_config: Text "Use the agents' CNI configuration with this name instead of the overlay",
+        } => |given| {
+            name: given.need("name")?,
+            roles: given.need::<String>("roles")?.split(',').map(|role| role.trim().to_owned()).collect(),
+            subnet: given.or_default("subnet"), block: given.or_default::<u64>("block").try_into().unwrap_or(u32::MAX),
+            internal: given.or_default("internal"), cni_config: given.or_default("cni_config"),
+        }
+
+        RemoveNetwork(RemoveNetworkRequest, RemoveNetworkResponse) = remove_network:
+            ChangeVolumes, Write, V0_4, "remove a network";
+        "/api/v1/networks/{network}/remove" "removeNetwork" "Remove a network that has no tasks" {
+        } => |given| { name: given.need("network")?, }
+
+        AllowNetwork(AllowNetworkRequest, AllowNetworkResponse) = allow_network:
+            ChangeVolumes, Write, V0_4, "add a rule to a network";
+        "/api/v1/networks/{network}/allow" "allowNetwork" "Let another network, or the nodes, connect to a network" {
+            from: Text "`nodes` or `network:NAME`. Required",
+            ports: Text "Such as `80,8000-8100/tcp,53/udp` [default: all traffic]",
+        } => |given| { name: given.need("network")?, from: given.need("from")?, ports: given.or_default("ports"), }
+
+        DenyNetwork(DenyNetworkRequest, DenyNetworkResponse) = deny_network:
+            ChangeVolumes, Write, V0_4, "remove a rule of a network";
+        "/api/v1/networks/{network}/deny" "denyNetwork" "Remove rules of a network" {
+            from: Text "`nodes` or `network:NAME`. Required",
+            ports: Text "As in the rules [default: all rules with this source]",
+        } => |given| { name: given.need("network")?, from: given.need("from")?, ports: given.or_default("ports"), }
 
         CreateVolume(CreateVolumeRequest, CreateVolumeResponse) = create_volume:
             ChangeVolumes, Write, V0_3, "create a volume";

@@ -177,6 +177,7 @@ fn data_action(action: DataAction) -> pb::DataAction {
         DataAction::WatchUsage => pb::DataAction::WatchUsage,
         DataAction::ReadImages => pb::DataAction::ReadImages,
         DataAction::ChangeImages => pb::DataAction::ChangeImages,
+        DataAction::ProbeNetwork => pb::DataAction::ProbeNetwork,
         DataAction::BackupVolume => pb::DataAction::BackupVolume,
         DataAction::RestoreVolume => pb::DataAction::RestoreVolume,
     }

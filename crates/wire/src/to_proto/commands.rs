@@ -74,6 +74,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::Claim(_) => 160,
         Body::ReportVolumes(_) => 161,
         Body::SetRoles(_) => 230,
+        Body::ChangeNetwork(_) => 240,
     }
 }
 
@@ -85,7 +86,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         ATTACH_AGENT => Some(4),
         STATUSES => Some(3),
         REGISTER_AGENT | CHANGE_ACCESS => Some(2),
-        16..=39 | 45..=46 | 100..=101 | 160..=161 | 230 => Some(1),
+        16..=39 | 45..=46 | 100..=101 | 160..=161 | 230 | 240 => Some(1),
         _ => None,
     }
 }
@@ -244,6 +245,10 @@ fn body(command: &Command) -> Body {
             call: Some(admin_id(call)),
             changes: order.changes.iter().map(super::roles::logged).collect(),
             force: order.force,
+        }),
+        Command::ChangeNetwork { call, order } => Body::ChangeNetwork(pb::ChangeNetwork {
+            call: Some(admin_id(call)),
+            order: Some(super::networks::order(order)),
         }),
         Command::Claim { call, order } => {
             Body::Claim(pb::Claim { call: Some(admin_id(call)), order: Some(volumes::claim_order(order)) })

@@ -42,6 +42,25 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
             hostname: hostname.clone(),
             ..agent::EndpointRecord::default()
         },
+        Record::Network(network) => {
+            let network = agent::NetworkRecord {
+                name: network.name.clone(),
+                subnet: network.subnet.to_string(),
+                internal: network.internal,
+                port: network.port.into(),
+                allow: network.allow.iter().map(super::networks::rule).collect(),
+            };
+            agent::EndpointRecord { id, network: Some(network), ..agent::EndpointRecord::default() }
+        }
+        Record::Tunnel(tunnel) => {
+            let tunnel = agent::TunnelRecord {
+                address: tunnel.address.to_bits(),
+                inner: tunnel.inner.to_bits(),
+                mtu: tunnel.mtu,
+                blocks: tunnel.blocks.iter().map(ToString::to_string).collect(),
+            };
+            agent::EndpointRecord { id, tunnel: Some(tunnel), ..agent::EndpointRecord::default() }
+        }
         Record::Task(task) => agent::EndpointRecord {
             id,
             address: task.address.to_string(),
@@ -55,6 +74,18 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
                 ports: task.ports.iter().map(|(_, port)| named_port(port)).collect(),
             }),
             ports: task.ports.iter().map(|(port, _)| u32::from(*port)).collect(),
+            member: task.member.as_ref().map(|member| agent::MemberRecord {
+                network_id: member.network,
+                address: member.address.to_bits(),
+                aliases: member.aliases.clone(),
+                ports: member.ports.iter().map(|(port, _)| u32::from(*port)).collect(),
+                discovery: Some(pb::Discovery {
+                    names: Vec::new(),
+                    ports: member.ports.iter().map(|(_, port)| named_port(port)).collect(),
+                }),
+            }),
+            network: None,
+            tunnel: None,
         },
     }
 }

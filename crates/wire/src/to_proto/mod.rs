@@ -11,6 +11,7 @@ pub(crate) mod discovery;
 mod events;
 mod executors;
 mod frameworks;
+mod networks;
 mod offers;
 mod preemption;
 pub(crate) mod records;

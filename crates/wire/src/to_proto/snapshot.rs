@@ -56,6 +56,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::StateEntries(_) => 100,
         Body::LostVolumes(_) => 160,
         Body::Roles(_) => 230,
+        Body::Networks(_) => 240,
     }
 }
 
@@ -67,7 +68,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         AGENTS => Some(4),
         META | FRAMEWORKS => Some(3),
         GONE_AGENTS | ACCESS => Some(2),
-        16..=24 | 51..=55 | 100 | 160 | 230 => Some(1),
+        16..=24 | 51..=55 | 100 | 160 | 230 | 240 => Some(1),
         _ => None,
     }
 }
@@ -193,6 +194,9 @@ fn body(segment: &Segment) -> Body {
         Segment::Roles(roles) => {
             let changes = roles.iter().cloned().map(|(role, settings)| RoleChange::to(role, settings));
             Body::Roles(pb::Roles { records: changes.map(|change| super::roles::logged(&change)).collect() })
+        }
+        Segment::Networks(networks) => {
+            Body::Networks(pb::Networks { records: networks.iter().map(super::networks::stored).collect() })
         }
         Segment::LostVolumes(lost) => {
             Body::LostVolumes(pb::LostVolumes { records: lost.iter().map(volumes::stored).collect() })

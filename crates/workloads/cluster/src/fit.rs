@@ -95,8 +95,12 @@ impl<'a> Fit<'a> {
 
     /// The same for an app or pod.
     pub fn of(spec: &'a Spec, features: &'a [String]) -> Self {
-        let (dynamic, fixed_ports): (Vec<_>, _) =
-            spec.ports().iter().map(|port| port.host_port).partition(|port| *port == 0);
+        let (dynamic, fixed_ports): (Vec<_>, _) = spec
+            .ports()
+            .iter()
+            .filter(|port| port.published)
+            .map(|port| port.host_port)
+            .partition(|port| *port == 0);
         let fit = Self::new(scalars(spec.resources()), dynamic.len() as u64, spec.constraints(), features);
         Self { accepts: spec.into(), fixed_ports, ..fit }
     }

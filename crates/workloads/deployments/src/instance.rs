@@ -29,6 +29,8 @@ pub struct Report {
     pub at_ms: u64,
     /// Its host ports, in the order of the definition. `None` keeps what is known.
     pub ports: Option<Vec<u16>>,
+    /// Its address in a named network. `None` keeps what is known.
+    pub address: Option<core::net::Ipv4Addr>,
     /// When it was launched. `None` keeps what is known.
     pub staged_ms: Option<u64>,
     /// When it started. `None` keeps what is known.
@@ -49,6 +51,7 @@ impl Report {
             was_ready: false,
             at_ms,
             ports: None,
+            address: None,
             staged_ms: None,
             started_ms: None,
         }
@@ -72,6 +75,8 @@ pub struct Task {
     pub was_ready: bool,
     /// Its host ports, in the order of the definition.
     pub ports: Vec<u16>,
+    /// Its address in a named network, once its agent has reported it.
+    pub address: Option<core::net::Ipv4Addr>,
     /// When it was launched.
     pub staged_ms: u64,
     /// When it started.
@@ -101,6 +106,7 @@ impl Task {
             since_ms: now,
             healthy_ms: None,
             changed_ms: now,
+            address: None,
             bystander: false,
         }
     }
@@ -122,6 +128,7 @@ impl Task {
         if let Some(ports) = report.ports {
             self.ports = ports;
         }
+        self.address = report.address.or(self.address);
         self.staged_ms = report.staged_ms.unwrap_or(self.staged_ms);
         let running = (self.state == State::Running).then_some(report.at_ms);
         self.started_ms = report.started_ms.or(self.started_ms).or(running);

@@ -274,7 +274,7 @@ fn launch(
     for port in ports.iter().filter(|port| port.host_port != 0) {
         accepts.take_port(&mut slot.free, port.host_port, &mut held);
     }
-    for _ in ports.iter().filter(|port| port.host_port == 0) {
+    for _ in ports.iter().filter(|port| port.published && port.host_port == 0) {
         let usable = Usable(accepts, &slot.free);
         let number = (former.iter().copied().find(|port| usable.has_port(*port)))
             .or_else(|| usable.pick_port(actual.next_entropy() as u64))
@@ -284,6 +284,10 @@ fn launch(
     }
     // In ascending order, so that each container of a resident pod gets the same ports again.
     for port in ports {
+        if !port.published {
+            tasks[port.container].ports.push(port.container_port);
+            continue;
+        }
         let number = if port.host_port == 0 { dynamic.pop_first().unwrap_or(0) } else { port.host_port };
         let task = &mut tasks[port.container];
         accepts.take_port(&mut held, number, &mut task.resources);
@@ -299,14 +303,20 @@ fn launch(
     Launch { offer: slot.index, instance, service: service.clone(), tasks, binding }
 }
 
-/// The host ports that a task holds, in the order of its definition: fixed ones in their places, the others ascending.
+/// The host ports that a task holds, in the order of its definition: fixed ones in their places, the others ascending. A port that
+/// is not published has its container port in its place.
 pub fn ports_in_order(spec: &Spec, container: Option<&str>, held: &[u16]) -> Vec<u16> {
     let index = spec
         .as_pod()
         .and_then(|pod| pod.containers.iter().position(|it| Some(it.name.as_str()) == container));
     let ports = spec.ports();
-    let own: Vec<u16> =
-        ports.iter().filter(|it| it.container == index.unwrap_or(0)).map(|it| it.host_port).collect();
-    let mut dynamic: BTreeSet<u16> = held.iter().copied().filter(|port| !own.contains(port)).collect();
-    own.iter().filter_map(|&port| if port == 0 { dynamic.pop_first() } else { Some(port) }).collect()
+    let own = || ports.iter().filter(|it| it.container == index.unwrap_or(0));
+    let mut dynamic: BTreeSet<u16> =
+        held.iter().copied().filter(|port| own().all(|it| it.host_port != *port)).collect();
+    let number = |port: &proffer_marathon::Port<'_>| match port.host_port {
+        _ if !port.published => Some(port.container_port),
+        0 => dynamic.pop_first(),
+        fixed => Some(fixed),
+    };
+    own().filter_map(number).collect()
 }

@@ -321,7 +321,9 @@ impl Job {
         let (kind, docker) = run.docker.as_ref().map_or(("MESOS", ucr), |it| ("DOCKER", Some(json!(it))));
         let constraints =
             run.placement.constraints.iter().map(|it| json!([it.attribute, it.operator, it.value]));
-        let is_file = |(key, _): &(&String, &String)| key.starts_with(proffer_marathon::FILE_LABEL);
+        let is_of_task = |(key, _): &(&String, &String)| {
+            key.starts_with(proffer_marathon::FILE_LABEL) || *key == proffer_marathon::ALIASES_LABEL
+        };
         let app = json!({
             "id": format!("/{}", self.id.replace('.', "/")), "role": role.as_str(),
             "cpus": run.cpus, "mem": run.mem, "disk": run.disk, "gpus": run.gpus,
@@ -330,7 +332,7 @@ impl Job {
             "container": {"type": kind, "docker": docker, "volumes": run.volumes},
             "fetch": run.artifacts, "networks": run.networks, "portDefinitions": [],
             "constraints": Value::from_iter(constraints),
-            "labels": Value::from_iter(self.labels.iter().filter(is_file).map(|(key, text)| (key, text.as_str()))),
+            "labels": Value::from_iter(self.labels.iter().filter(is_of_task).map(|(key, text)| (key, text.as_str()))),
         });
         let (app, warnings) = parse_app(&app, &PathId::root()).map_err(|invalid| self.relocate(invalid))?;
         Ok((app.into(), warnings.into_iter().map(|warning| self.relocated(warning)).collect()))

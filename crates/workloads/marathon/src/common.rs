@@ -89,7 +89,7 @@ impl Default for Artifact {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NetworkMode {
-    /// A named network. Never in a valid definition.
+    /// A named network.
     #[default]
     Container,
     /// The agent's network.
@@ -111,6 +111,14 @@ pub struct Network {
     /// Kept, without effect.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
+}
+
+/// The label with a service's bare names in its named network, separated by commas.
+pub const ALIASES_LABEL: &str = "PROFFER_ALIASES";
+
+/// The name of the named network among `networks`.
+pub(crate) fn named(networks: &[Network]) -> Option<&str> {
+    networks.iter().find(|network| network.mode == NetworkMode::Container)?.name.as_deref()
 }
 
 /// The transport protocols of a port.

@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+use crate::common::named;
 use crate::lenient::{self, Warnings, mismatch};
 use crate::{
     App, Artifact, Container, ContainerType, Decimal, HealthProtocol, Invalid, InvalidKind, Labels, Mode,
@@ -30,7 +31,7 @@ const IGNORED: [&str; 15] = [
     "tasksUnknown",
 ];
 const ARCHIVES: [&str; 6] = [".tar", ".gz", ".tgz", ".tbz2", ".txz", ".zip"];
-pub(crate) const NAMED_NETWORK: &str = r#"named container networks are not supported; use "networks": [{"mode": "container/bridge"}] or the host's network"#;
+pub(crate) const NETWORK_NAME: &str = "must name a network that `proffer network list` shows";
 
 /// Parses an app, also inside `{"app": …}`. A relative id is resolved in the group `base`.
 pub fn parse_app(value: &Value, base: &PathId) -> Result<(App, Vec<Warning>), Invalid> {
@@ -320,23 +321,27 @@ fn translate_network(app: &mut App, legacy: &Legacy, input: &Input) -> Result<()
     let (mode, pointer) = match (legacy.network, ip_address) {
         (Some(DockerNetwork::Host), _) => (NetworkMode::Host, NETWORK),
         (Some(DockerNetwork::Bridge), _) => (NetworkMode::Bridge, NETWORK),
-        (Some(DockerNetwork::User), _) => return input.refuse(NETWORK, NAMED_NETWORK),
         (Some(DockerNetwork::None), _) => {
             return input.refuse(NETWORK, "NONE is not supported; use HOST or BRIDGE");
         }
-        (None, Some(ip)) if ip.network_name.as_deref() == Some("mesos-bridge") => {
+        (None | Some(DockerNetwork::User), Some(ip))
+            if ip.network_name.as_deref() == Some("mesos-bridge") =>
+        {
             (NetworkMode::Bridge, "/ipAddress")
         }
-        (None, Some(_)) => return input.refuse("/ipAddress", NAMED_NETWORK),
+        (Some(DockerNetwork::User), _) => (NetworkMode::Container, NETWORK),
+        (None, Some(_)) => (NetworkMode::Container, "/ipAddress"),
         (None, None) if app.networks.is_empty() => (NetworkMode::Host, "/networks"),
         (None, None) => return Ok(()),
     };
     if is_empty(&input.value["networks"]) {
-        app.networks = vec![Network {
-            mode,
-            name: None,
-            labels: ip_address.map(|ip| ip.labels.clone()).unwrap_or_default(),
-        }];
+        let name =
+            ip_address.and_then(|ip| ip.network_name.clone()).filter(|_| mode == NetworkMode::Container);
+        if mode == NetworkMode::Container && name.is_none() {
+            return input.refuse("/ipAddress/networkName", NETWORK_NAME);
+        }
+        app.networks =
+            vec![Network { mode, name, labels: ip_address.map(|ip| ip.labels.clone()).unwrap_or_default() }];
     } else if app.networks.iter().any(|network| network.mode != mode) {
         return input.refuse(pointer, "contradicts networks; remove one of them");
     }
@@ -399,13 +404,18 @@ fn translate_ports(app: &mut App, legacy: Legacy, input: &Input, moves: &mut Mov
         return Ok(());
     }
     let definitions = definitions.unwrap_or_default();
-    let default =
-        || Vec::from_iter(definitions.is_empty().then(|| PortMapping { name, ..Default::default() }));
+    let is_named = named(&app.networks).is_some();
+    let default = || {
+        Vec::from_iter(
+            (definitions.is_empty() && !is_named).then(|| PortMapping { name, ..Default::default() }),
+        )
+    };
     let mut mappings = mappings.unwrap_or_else(default);
     for PortDefinition { port, name, protocol, labels } in definitions.into_iter().skip(mappings.len()) {
         mappings.push(PortMapping { service_port: port, name, protocol, labels, ..Default::default() });
     }
-    for mapping in &mut mappings {
+    // Without a container port, the host port provides the number.
+    for mapping in mappings.iter_mut().filter(|mapping| !is_named || mapping.container_port == 0) {
         mapping.host_port.get_or_insert(0);
     }
     let container =
@@ -492,12 +502,16 @@ pub(crate) fn pod(value: &Value, path: &str, base: &PathId, warnings: &Warnings)
         );
     }
     let on_host = pod.networks[0].mode == NetworkMode::Host;
+    let is_named = named(&pod.networks).is_some();
     for (index, container) in pod.containers.iter_mut().enumerate() {
         unset_if_empty(&mut container.user);
         container.artifacts.iter_mut().for_each(|artifact| unset_if_empty(&mut artifact.dest_path));
         for (number, endpoint) in container.endpoints.iter_mut().enumerate() {
             if endpoint.protocol.is_empty() {
                 endpoint.protocol.push("tcp".into());
+            }
+            if is_named && endpoint.container_port.is_some_and(|port| port > 0) {
+                continue;
             }
             let host_port = *endpoint.host_port.get_or_insert(0);
             if on_host && endpoint.container_port.take().is_some_and(|port| port != host_port) {

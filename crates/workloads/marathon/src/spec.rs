@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::common::named;
 use crate::invalid::quote;
 use crate::{
     App, Backoff, Constraint, Decimal, KillSelection, Labels, NetworkMode, PathId, Pod, Problem, Protocol,
@@ -37,9 +38,11 @@ impl Resources {
     }
 }
 
-/// A port of an instance. Each one takes one host port.
+/// A port of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Port<'a> {
+    /// Whether it takes a host port. Only in a named network can it do without.
+    pub published: bool,
     /// The host port that it requires; 0 for any.
     pub host_port: u16,
     /// On a bridge, the port in the container. 0 means the number of the host port.
@@ -190,9 +193,14 @@ impl Spec {
         }
     }
 
-    /// Whether instances run in a bridge network.
+    /// Whether instances have a network namespace of their own, on the bridge or in a named network.
     pub fn is_bridge(&self) -> bool {
-        either!(self, it => &it.networks).iter().any(|network| network.mode == NetworkMode::Bridge)
+        either!(self, it => &it.networks).iter().any(|network| network.mode != NetworkMode::Host)
+    }
+
+    /// The name of the named network that instances join.
+    pub fn network(&self) -> Option<&str> {
+        named(either!(self, it => &it.networks))
     }
 
     /// The ports in the order of `PORT0`, `PORT1` and `portIndex`. For a pod, container by container.
@@ -331,6 +339,7 @@ impl App {
     /// See [`Spec::ports`].
     pub fn ports(&self) -> Vec<Port<'_>> {
         let defined = self.port_definitions.iter().flatten().map(|port| Port {
+            published: true,
             host_port: if self.require_ports { port.port } else { 0 },
             container_port: 0,
             service_port: port.port,
@@ -340,6 +349,7 @@ impl App {
             container: 0,
         });
         let mapped = self.port_mappings().iter().map(|port| Port {
+            published: port.host_port.is_some() || named(&self.networks).is_none(),
             host_port: port.host_port.unwrap_or(0),
             container_port: port.container_port,
             service_port: port.service_port,
@@ -359,6 +369,7 @@ impl Pod {
         for (container, definition) in self.containers.iter().enumerate() {
             ports.extend(definition.endpoints.iter().map(|endpoint| {
                 Port {
+                    published: endpoint.host_port.is_some() || named(&self.networks).is_none(),
                     host_port: endpoint.host_port.unwrap_or(0),
                     container_port: endpoint.container_port.unwrap_or(0),
                     service_port: 0,

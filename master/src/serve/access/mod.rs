@@ -9,6 +9,7 @@ use std::time::Duration;
 use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::{Kind, Token};
 use proffer_registry::Registry;
+use proffer_types::access::Permission;
 use proffer_types::access::{AccessOrder, Grant, KeyId, NodeKind, NodeRole, Protection, Subtree};
 use proffer_types::call::Call;
 use proffer_types::command::{AdminId, Rejection};
@@ -311,9 +312,9 @@ impl AccessService for Access {
     ) -> Result<Response<pb::CheckAccessResponse>, Status> {
         let connection = connection(&request)?;
         let request = request.into_inner();
-        let action = Action::ALL.iter().copied().find(|action| action.name() == request.action);
+        let action = Permission::ALL.iter().copied().find(|it| it.name() == request.action).map(Action::from);
         let action = action.ok_or_else(|| {
-            let names: Vec<&str> = Action::ALL.iter().map(|action| action.name()).collect();
+            let names: Vec<&str> = Permission::ALL.iter().map(|action| action.name()).collect();
             invalid("action", format!("must be one of {}", names.join(", ")))
         })?;
         let role = Some(&request.role).filter(|role| !role.is_empty() && *role != "/");

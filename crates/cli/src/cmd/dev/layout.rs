@@ -299,6 +299,8 @@ impl Layout {
         args.extend(["--advertise".into(), listen]);
         args.extend(["--data-dir".into(), text(&self.data_dir(n))]);
         args.extend(["--provider".into(), text(&machines::program(&self.machines_dir()))]);
+        // The clusters of one machine share its routing table, so they get different pools if their ports differ.
+        args.extend(["--network-pool".into(), format!("10.{}.0.0/14", 64 + self.master_port(1) % 15 * 4)]);
         if self.secure {
             args.push("--secure".into());
             // It begins with one master, and the others join.

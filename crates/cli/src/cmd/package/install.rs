@@ -65,8 +65,14 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
         words(&required.set, &options)?
             .iter()
             .try_for_each(|assignment| package.set(&mut given, assignment))?;
-        let mut install =
-            Install { name: None, role: args.role.clone(), package, options: given, replace_options: false };
+        let mut install = Install {
+            name: None,
+            role: args.role.clone(),
+            network: args.network.clone(),
+            package,
+            options: given,
+            replace_options: false,
+        };
         let free = free_name(cluster, required, &names, install.clone()).await?;
         if free != required.package && !out.is_quiet() {
             tell!("The name {} is in use, so that package gets the name {free}.", clean(&required.package));
@@ -78,6 +84,7 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     let mut own = Install {
         name: Some(name.clone()),
         role: args.role.clone(),
+        network: args.network.clone(),
         package,
         options: given.clone(),
         replace_options: true,
@@ -259,6 +266,17 @@ async fn install_app(
         if let Some(value) = value {
             app[field] = json!(value);
         }
+    }
+    if let Some(network) = args.network.as_ref().filter(|network| *network != "host") {
+        if app["container"]["docker"]["network"].is_string()
+            || app["networks"][0]["mode"] == "host"
+            || app["portDefinitions"].get(0).is_some()
+        {
+            let what = "this package's definition chooses its own network or host ports, so --network cannot isolate it";
+            return Err(Failure::new(Code::Usage, what)
+                .next("print the definition with --dry-run, edit it, and use `proffer service add`"));
+        }
+        app["networks"] = json!([{"mode": "container", "name": network}]);
     }
     let mut id = format!("/{}", app["id"].as_str().unwrap_or_default().trim_matches('/'));
     // A service can have a role other than the default only in the group of that name.

@@ -272,6 +272,9 @@ impl Call {
             let value = render(template, &self.context, Escape::None)?;
             flags.extend((!value.is_empty()).then(|| format!("--{flag}={value}")));
         }
+        flags.extend(
+            self.context["package"]["network"].as_str().map(|network| format!("--network={network}")),
+        );
         flags.extend((spec.ports > 0).then(|| format!("--ports={}", spec.ports)));
         flags.push("--".into());
         flags.extend(

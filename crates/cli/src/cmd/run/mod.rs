@@ -111,7 +111,10 @@ struct Run<'a> {
 }
 
 pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u8, Failure> {
-    let request = spec::request(&args)?;
+    let mut request = spec::request(&args)?;
+    if let Some(crate::parse::NetworkChoice::Named(name)) = &request.network {
+        request.role = super::network::role_in(cluster, name, &request.role).await?;
+    }
     let name = request.name()?;
     // With `--detach` somebody else types, later.
     let interactive = args.interactive && !args.detach;
@@ -431,11 +434,19 @@ impl Run<'_> {
                                     | "DENIED"
                                     | "VOLUME_UNAVAILABLE"
                                     | "OTHER_ROLE"
+                                    | "UNKNOWN_NETWORK"
                             );
                             self.plan.refused(copy, refused.reason == "TASK_ID_IN_USE");
                             if refused.reason == "FEATURE_UNKNOWN" {
                                 self.refused_for = Some(agent);
                                 self.unfit.insert(agent);
+                            }
+                            if matches!(
+                                refused.reason.as_str(),
+                                "NETWORK_FULL" | "NETWORK_UNAVAILABLE" | "RECOVERING"
+                            ) {
+                                self.unfit.insert(agent);
+                                self.explain(format!("waiting: {refused} (Ctrl-C to give up)"));
                             }
                             if hopeless {
                                 self.fail(Failure::new(

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::args::RunArgs;
 use crate::args::service::ServiceRunArgs;
 use crate::fail::{Code, Failure};
+use crate::parse::NetworkChoice;
 use crate::render::text::clean;
 
 fn mib(bytes: u64) -> f64 {
@@ -25,7 +26,16 @@ pub(in crate::cmd) fn refuse(what: &str, run: &RunArgs, own: &[Refusal]) -> Resu
     let in_memory = || volumes.iter().filter(|volume| matches!(volume.source, VolumeSource::Memory(_)));
     let refusals = [
         (run.interactive, "--interactive", "use `proffer exec -it TASK` once it runs"),
-        (run.network == Some(Network::None), "--network none", "use host or bridge"),
+        (
+            run.network == Some(NetworkChoice::Mode(Network::None)),
+            "--network none",
+            "use host, bridge or a named network",
+        ),
+        (
+            !run.alias.is_empty() && !matches!(run.network, Some(NetworkChoice::Named(_))),
+            "--alias without a named network",
+            "add --network NAME",
+        ),
         (
             run.download.iter().any(|file| file.sha256.is_some()),
             "--download with sha256",
@@ -52,7 +62,7 @@ pub(in crate::cmd) fn refuse(what: &str, run: &RunArgs, own: &[Refusal]) -> Resu
             "add the command after --",
         ),
         (
-            run.network == Some(Network::Host) && !run.publish.is_empty(),
+            run.network == Some(NetworkChoice::Mode(Network::Host)) && !run.publish.is_empty(),
             "--publish with --network host",
             "use --ports",
         ),
@@ -190,13 +200,21 @@ pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Re
         app["container"]["linuxInfo"] = json!({"ipcInfo": {"shmSize": bytes.div_ceil(1 << 20)}});
     }
     let any_ports = vec![json!({}); run.ports.unwrap_or(0).into()];
-    if run.publish.is_empty() && run.network != Some(Network::Bridge) {
+    if run.publish.is_empty()
+        && run.network.as_ref().is_none_or(|it| *it == NetworkChoice::Mode(Network::Host))
+    {
         app["portDefinitions"] = json!(any_ports);
     } else {
         let published = run.publish.iter().map(|port| {
-            json!({"containerPort": port.inside.port, "hostPort": port.host, "protocol": if port.inside.udp { "udp" } else { "tcp" }})
+            json!({"containerPort": port.inside.port, "hostPort": port.host.unwrap_or(0), "protocol": if port.inside.udp { "udp" } else { "tcp" }})
         });
-        app["networks"] = json!([{"mode": "container/bridge"}]);
+        app["networks"] = match &run.network {
+            Some(NetworkChoice::Named(name)) => json!([{"mode": "container", "name": name}]),
+            _ => json!([{"mode": "container/bridge"}]),
+        };
+        if !run.alias.is_empty() {
+            app["labels"][proffer_marathon::ALIASES_LABEL] = run.alias.join(",").into();
+        }
         app["container"]["portMappings"] = published.chain(any_ports).collect();
     }
     Ok(app)

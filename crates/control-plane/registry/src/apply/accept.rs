@@ -14,6 +14,7 @@ use super::calls::Reply;
 use super::plan::{Batch, Made, Measured, Placed, Plan, Runner};
 use crate::Change;
 use crate::claims::Draft;
+use crate::networks::Assignment;
 use crate::state::SpecUse;
 
 /// What all tasks of one batch share.
@@ -70,7 +71,8 @@ impl Step<'_> {
             for batch in batches {
                 let common = Common { framework, agent: part.agent, role: &part.role, spec: &batch.spec };
                 for task in batch.tasks {
-                    let (Some(Ok(Placed { runner, resources })), Ok(task)) = (placed.next(), task) else {
+                    let (Some(Ok(Placed { runner, resources, network })), Ok(task)) = (placed.next(), task)
+                    else {
                         continue;
                     };
                     let kind = match runner {
@@ -78,7 +80,7 @@ impl Step<'_> {
                         Runner::Executor(launch) => LaunchKind::TaskOf(launch),
                         Runner::Made(number) => LaunchKind::TaskOf(made[number].unwrap_or_default()),
                     };
-                    let launch = self.launch(&common, task, resources, group, kind);
+                    let launch = self.launch(&common, task, resources, network, group, kind);
                     if first_launch == LaunchId(0) {
                         first_launch = launch.unwrap_or_default();
                     }
@@ -93,7 +95,14 @@ impl Step<'_> {
             TaskId::new(made.id.as_str()).expect("names of tasks and executors have the same rules");
         let task = TaskLaunch { task_id, name: String::new(), env: Default::default(), array: None };
         let common = Common { framework, agent: made.agent, role: made.role, spec: &made.spec };
-        self.launch(&common, &task, made.resources.clone(), None, LaunchKind::Executor(made.id.clone()))
+        self.launch(
+            &common,
+            &task,
+            made.resources.clone(),
+            made.network,
+            None,
+            LaunchKind::Executor(made.id.clone()),
+        )
     }
 
     /// Creates the record of a task or executor for which the plan has found room.
@@ -102,6 +111,7 @@ impl Step<'_> {
         common: &Common<'_>,
         task: &TaskLaunch,
         resources: Resources,
+        network: Option<Assignment>,
         group: Option<Group>,
         kind: LaunchKind,
     ) -> Option<LaunchId> {
@@ -111,6 +121,10 @@ impl Step<'_> {
         record.used.add(&resources.without_revocable()).expect("the plan has done this sum");
         let launch_id = LaunchId(self.mint());
         let (spec, digest) = self.use_spec(framework, spec);
+        let mut env = task.env.clone();
+        if let Some(network) = network {
+            self.join_network(agent, network, &mut env);
+        }
         let record = Task {
             launch_id,
             task_id: task.task_id.clone(),
@@ -120,7 +134,7 @@ impl Step<'_> {
             role: role.clone(),
             digest,
             spec,
-            env: task.env.clone(),
+            env,
             array: task.array,
             resources: resources.clone(),
             agent_seq,

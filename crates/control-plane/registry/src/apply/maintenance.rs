@@ -178,6 +178,7 @@ impl Step<'_> {
             self.lose_volumes(&record.claims);
         }
         self.state.index.instances.remove(&instance);
+        self.return_blocks(agent);
         self.tell(Change::AgentRemoved { agent });
         self.unbind_agent(agent);
     }

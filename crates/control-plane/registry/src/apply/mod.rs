@@ -9,6 +9,7 @@ mod claims;
 mod frameworks;
 mod maintenance;
 mod masters;
+mod networks;
 mod plan;
 mod preemption;
 mod roles;
@@ -117,6 +118,9 @@ impl Step<'_> {
                 self.admin_call(call, |step| step.change_access(order));
             }
             Command::SetRoles { call, order } => self.admin_call(call, |step| step.set_roles(order)),
+            Command::ChangeNetwork { call, order } => {
+                self.admin_call(call, |step| step.change_network(order))
+            }
             Command::Claim { call, order } => self.admin_call(call, |step| step.order_claim(order)),
             Command::ReportVolumes { agent, attachment, volumes } => {
                 self.report_volumes(*agent, *attachment, volumes)?

@@ -14,6 +14,7 @@ use proffer_types::{
 
 use crate::Registry;
 use crate::claims::Draft;
+use crate::networks::{Addresses, Assignment};
 use crate::state::SpecUse;
 
 /// A spec with its digest and encoded size.
@@ -79,6 +80,7 @@ pub(super) struct Placed {
     /// What it gets of the offer: the amounts of its spec, with the reservations that they come from, and its
     /// exclusive volumes.
     pub(super) resources: Resources,
+    pub(super) network: Option<Assignment>,
 }
 
 /// An executor that the call creates.
@@ -89,6 +91,7 @@ pub(super) struct Made<'a> {
     pub(super) spec: Measured<'a>,
     /// What it gets of the offer.
     pub(super) resources: Resources,
+    pub(super) network: Option<Assignment>,
 }
 
 /// The state as it would be after the tasks that were placed so far.
@@ -108,6 +111,7 @@ pub(super) struct Plan<'s, 'a> {
     pub(super) draft: Draft<'s>,
     /// The volumes of the tasks that were placed.
     mounted: BTreeSet<VolumeName>,
+    addresses: Addresses<'s>,
 }
 
 impl<'s, 'a> Plan<'s, 'a> {
@@ -134,6 +138,7 @@ impl<'s, 'a> Plan<'s, 'a> {
             made: Vec::new(),
             draft,
             mounted: BTreeSet::new(),
+            addresses: Addresses::new(state),
         }
     }
 
@@ -175,7 +180,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         for batch in batches {
             for task in batch.tasks {
                 outcomes.push(match task {
-                    Ok(task) => self.place(part, remaining, batch, task),
+                    Ok(task) => self.place(part, remaining, batch, task, None),
                     Err(refusal) => Err(*refusal),
                 });
             }
@@ -197,15 +202,22 @@ impl<'s, 'a> Plan<'s, 'a> {
             self.state.agent(part.agent).is_none_or(|agent| knows(agent, features::TASK_GROUP));
         let mut group: Vec<Result<Placed, Refusal>> = Vec::with_capacity(batches.len());
         let mut new_specs = Vec::new();
+        let name = |batch: &Batch<'_>| batch.spec.spec.membership().map(|membership| membership.network);
+        let first_sharing = batches.iter().position(|batch| batch.spec.spec.container.group_network);
         for batch in batches {
             let new_spec = !self.specs.contains(&batch.spec.digest);
+            let shares_with = first_sharing.filter(|_| batch.spec.spec.container.group_network);
+            let shared = shares_with.and_then(|first| group.get(first)?.as_ref().ok()?.network);
             for task in batch.tasks {
                 group.push(match task {
                     Err(refusal) => Err(*refusal),
                     Ok(_) if !knows_groups => Err(Refusal::FeatureUnknown),
                     // Members can start together only if the same executor, or the agent itself, runs all of them.
                     Ok(_) if batch.executor_name() != batches[0].executor_name() => Err(Refusal::InvalidSpec),
-                    Ok(task) => self.place(part, remaining, batch, task),
+                    Ok(_) if shares_with.is_some_and(|first| name(&batches[first]) != name(batch)) => {
+                        Err(Refusal::InvalidSpec)
+                    }
+                    Ok(task) => self.place(part, remaining, batch, task, shared),
                 });
             }
             if new_spec {
@@ -236,13 +248,15 @@ impl<'s, 'a> Plan<'s, 'a> {
         outcomes.extend(group);
     }
 
-    /// Counts the task in, with the executor that it needs if that is not there, or says why not.
+    /// Counts the task in, with the executor that it needs if that is not there, or says why not. `shared` is the
+    /// address that it shares with its group.
     fn place(
         &mut self,
         part: &'a AcceptPart,
         remaining: &mut Resources,
         batch: &Batch<'a>,
         task: &'a TaskLaunch,
+        shared: Option<Assignment>,
     ) -> Result<Placed, Refusal> {
         let spec = &batch.spec;
         // An executor's tasks run in its container, so they cannot mount anything.
@@ -285,6 +299,9 @@ impl<'s, 'a> Plan<'s, 'a> {
         {
             return Err(Refusal::LimitReached);
         }
+        let mut assign = |spec: &Measured<'_>| self.addresses.assign(agent, &part.role, spec.spec);
+        let network = if shared.is_some() { shared } else { assign(spec)? };
+        let executor_network = new.as_ref().map(|made| assign(&made.spec)).transpose()?.flatten();
         self.specs.extend(specs().map(|measured| measured.digest));
         let mounts = specs().flat_map(|measured| &measured.spec.container.persistent);
         self.mounted.extend(mounts.map(|mount| mount.volume.clone()));
@@ -294,9 +311,9 @@ impl<'s, 'a> Plan<'s, 'a> {
         (self.tasks, self.spec_bytes) = (tasks, spec_bytes);
         if let Some((made, resources)) = new.zip(of_executor) {
             self.executors.insert((made.agent, made.id), self.made.len());
-            self.made.push(Made { resources, ..made });
+            self.made.push(Made { resources, network: executor_network, ..made });
         }
-        Ok(Placed { runner, resources })
+        Ok(Placed { runner, resources, network })
     }
 
     /// Checks the volumes that a spec mounts, and returns the exclusive ones. Shared ones are not used up.
@@ -353,7 +370,14 @@ impl<'s, 'a> Plan<'s, 'a> {
         {
             return Err(Refusal::InvalidSpec);
         }
-        let made = Made { agent: part.agent, role: &part.role, id, spec, resources: Resources::new() };
+        let made = Made {
+            agent: part.agent,
+            role: &part.role,
+            id,
+            spec,
+            resources: Resources::new(),
+            network: None,
+        };
         Ok((Runner::Made(self.made.len()), Some(made)))
     }
 

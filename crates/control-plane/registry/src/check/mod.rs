@@ -3,6 +3,7 @@
 
 mod access;
 mod claims;
+mod networks;
 mod state;
 mod step;
 

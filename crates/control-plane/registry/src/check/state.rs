@@ -48,6 +48,7 @@ impl Registry {
         ensure("role settings are satisfiable", tree.is_ok(), || format!("{tree:?}"))?;
         self.check_access()?;
         self.check_claims()?;
+        self.check_networks()?;
         self.check_history()?;
         self.check_index()
     }

@@ -83,7 +83,7 @@ impl Registry {
 
     /// Whether an agent may hold a volume that the masters forgot in a disaster recovery. An empty one must not take its
     /// name then.
-    fn is_recovering(&self, now: ClusterTime) -> bool {
+    pub(crate) fn is_recovering(&self, now: ClusterTime) -> bool {
         self.meta.recovered_at.is_some_and(|at| now < at.plus_ms(RECOVERY_VOLUMES_MS))
             || self.access.unknown_agents().is_some_and(|agents| !agents.is_empty())
             || self.unreported_agents().next().is_some()

@@ -10,6 +10,7 @@ mod executors;
 mod frameworks;
 mod groups;
 mod maintenance;
+mod networks;
 mod nodes;
 mod random;
 mod random_claims;

@@ -12,7 +12,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
 use proffer_launcher::{RootDir, RootFile, RootMount, RootSpec, RootUpper, Roots, Step, loopback_network};
-use proffer_network::{Maker, Port, Protocol, Watch};
+use proffer_network::{LazyMaker, Maker, Port, Protocol};
 use proffer_types::LaunchId;
 use proffer_types::container::{Container, File, Network};
 use proffer_types::ports::{PortMapping, mappings};
@@ -24,7 +24,7 @@ use super::role_dirs::{HostDirs, RoleDir};
 use super::volumes::{self, Own};
 use crate::cgroup::{name, parse};
 use crate::error::chain;
-use crate::{ContainerSpec, Error, ImageFiles, Options, Secret, Volume};
+use crate::{ContainerSpec, Error, ImageFiles, NamedAddress, Options, Secret, Volume};
 
 /// Makers of what containers have of their own. Most nodes never need one of them, so each is opened when it is first needed.
 pub(super) struct Attachments {
@@ -44,9 +44,7 @@ pub(super) struct Attachments {
     networks: proffer_network::Options,
     pub(super) disk: DiskLimits,
     roots: Option<Roots>,
-    network: Option<Arc<Maker>>,
-    /// Restores the rules of networks when a firewall changes them.
-    watch: Option<Watch>,
+    network: LazyMaker,
     /// Removes directories, which may have many files.
     remover: Sender<PathBuf>,
     removing: Option<JoinHandle<()>>,
@@ -74,8 +72,7 @@ impl Attachments {
             networks: options.networks(),
             disk: DiskLimits::new(options),
             roots: None,
-            network: None,
-            watch: None,
+            network: options.maker.clone(),
             remover,
             removing: removing.ok(),
         }
@@ -203,14 +200,23 @@ impl Attachments {
             Network::Host => Ok(None),
             Network::None => loopback_network().map(|network| Some((network, None))).map_err(root_error),
             Network::Bridge => {
+                if let Some(NamedAddress { address, namespace: Some(path) }) = &spec.named {
+                    let failed = |source| Error::Path {
+                        operation: "open network namespace",
+                        path: path.clone(),
+                        source,
+                    };
+                    return Ok(Some((fs::File::open(path).map_err(failed)?.into(), Some(*address))));
+                }
                 let maker = self.maker()?;
                 // Releasing that of an earlier attempt may have failed.
                 maker.release(spec.launch.0).map_err(network_error)?;
                 let ports = ports(&spec.ports, &spec.container);
-                let made = match spec.container.group_network {
+                let made = match (&spec.named, spec.container.group_network) {
+                    (Some(named), _) => maker.make_at(named.address, spec.launch.0, &ports),
                     // Not kept as a spare when this member exits: others may still run in it.
-                    true => maker.make(spec.launch.0, &ports),
-                    false => maker.make_for(spec.framework.0, spec.launch.0, &ports),
+                    (None, true) => maker.make(spec.launch.0, &ports),
+                    (None, false) => maker.make_for(spec.framework.0, spec.launch.0, &ports),
                 };
                 made.map(|made| Some((made.namespace, Some(made.address)))).map_err(network_error)
             }
@@ -219,22 +225,20 @@ impl Attachments {
 
     /// Publishes a container's ports in the network that another member of its group has at `address`.
     pub(super) fn join_network(&mut self, spec: &ContainerSpec, address: Ipv4Addr) -> Result<(), Error> {
+        if spec.named.as_ref().is_some_and(|named| named.namespace.is_some()) {
+            return Ok(());
+        }
         let maker = self.maker()?;
         maker.release(spec.launch.0).map_err(network_error)?;
         maker.join(address, spec.launch.0, &ports(&spec.ports, &spec.container)).map_err(network_error)
     }
 
-    fn maker(&mut self) -> Result<&Maker, Error> {
-        if self.network.is_none() {
-            let maker = Arc::new(Maker::open(self.networks.clone()).map_err(network_error)?);
-            self.watch = Some(maker.watch().map_err(network_error)?);
-            self.network = Some(maker);
-        }
-        Ok(self.network.as_deref().expect("it was opened above"))
+    fn maker(&self) -> Result<Arc<Maker>, Error> {
+        self.network.open(&self.networks).map_err(network_error)
     }
 
     pub(super) fn release_network(&self, launch: LaunchId) {
-        if let Some(Err(error)) = self.network.as_ref().map(|maker| maker.release(launch.0)) {
+        if let Some(Err(error)) = self.network.get().map(|maker| maker.release(launch.0)) {
             tracing::warn!(launch.id = launch.0, error = chain(&error), "release a network");
         }
     }
@@ -280,7 +284,7 @@ impl Attachments {
         self.remove_shared_files();
         self.disk.list().into_iter().for_each(|launch| self.disk.release(launch));
         self.list_networks().into_iter().for_each(|launch| self.release_network(launch));
-        if let Some(Err(error)) = self.network.as_deref().map(Maker::close) {
+        if let Some(Err(error)) = self.network.get().as_deref().map(Maker::close) {
             tracing::warn!(error = chain(&error), "restore the node's network configuration");
         }
         // It stays if it still has records.
@@ -291,12 +295,12 @@ impl Attachments {
 
     /// Whether networks wait for their next containers, and go in time if none comes.
     pub(super) fn has_spares(&self) -> bool {
-        self.network.as_deref().is_some_and(Maker::has_spares)
+        self.network.get().as_deref().is_some_and(Maker::has_spares)
     }
 
     /// Repairs the rules of networks if others have removed them, and removes those that have waited too long.
     pub(super) fn refresh(&self) {
-        if let Some(Err(error)) = self.network.as_deref().map(Maker::refresh) {
+        if let Some(Err(error)) = self.network.get().as_deref().map(Maker::refresh) {
             tracing::warn!(error = chain(&error), "repair the rules of networks");
         }
     }

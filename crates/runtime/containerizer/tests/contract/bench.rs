@@ -116,6 +116,7 @@ impl Bench {
             volume_stores: Vec::new(),
             bridge_subnet: None,
             bridge_redirects: Vec::new(),
+            maker: Default::default(),
             etc_dir: None,
             seccomp: Default::default(),
         };
@@ -197,6 +198,7 @@ impl Bench {
             image: None,
             node_files: Vec::new(),
             mounted: Default::default(),
+            named: None,
             listeners: Vec::new(),
             disk_bytes: 0,
             files: None,

@@ -16,6 +16,13 @@ const NFTA_EXPR_DATA: u16 = 2;
 const NFTA_DATA_VALUE: u16 = 1;
 const NFTA_DATA_VERDICT: u16 = 2;
 const NFTA_VERDICT_CODE: u16 = 1;
+const NFTA_LOOKUP_SET: u16 = 1;
+const NFTA_LOOKUP_SREG: u16 = 2;
+const NFTA_META_KEY: u16 = 2;
+const NFTA_CT_KEY: u16 = 2;
+/// `IP_CT_DIR_ORIGINAL`: as the first packet had it.
+const ORIGINAL: u8 = 0;
+const REPLY: u8 = 1;
 /// The second register of 4 bytes. What is loaded there follows what is in register 1.
 const REGISTER_1_NEXT: u32 = 9;
 const RTN_LOCAL: u32 = 2;
@@ -44,8 +51,12 @@ pub(super) enum Way {
 /// Which address of a packet.
 #[derive(Clone, Copy)]
 pub(super) enum End {
-    Source = 12,
-    Destination = 16,
+    Source,
+    Destination,
+    /// Who opened its connection.
+    Client,
+    /// Who accepted its connection, after any redirection.
+    Server,
 }
 
 /// The expressions of one rule.
@@ -64,6 +75,11 @@ impl Rule<'_, '_> {
         self.link_bytes(way, false, prefix.as_bytes())
     }
 
+    /// The link's name begins so.
+    pub(super) fn link_inside(&mut self, way: Way, prefix: &str) -> &mut Self {
+        self.link_bytes(way, true, prefix.as_bytes())
+    }
+
     fn link_bytes(&mut self, way: Way, is: bool, name: &[u8]) -> &mut Self {
         self.meta(match way {
             Way::In => libc::NFT_META_IIFNAME,
@@ -74,10 +90,96 @@ impl Rule<'_, '_> {
 
     /// It is an IPv4 packet with this address in, or not in, a network.
     pub(super) fn address(&mut self, end: End, is: bool, network: Ipv4Net) -> &mut Self {
-        self.ipv4();
-        self.payload(NETWORK_HEADER, end as u32, 4, NFT_REG_1 as u32);
+        self.load_address(end);
         self.mask(network.netmask().octets());
         self.compare(is, &network.network().octets())
+    }
+
+    /// It is an IPv4 packet with this address in, or not in, a set.
+    pub(super) fn listed(&mut self, end: End, is: bool, set: &str) -> &mut Self {
+        const NFTA_LOOKUP_FLAGS: u16 = 5;
+        self.load_address(end);
+        self.expression("lookup", |data| {
+            data.text(NFTA_LOOKUP_SET, set);
+            data.network_number(NFTA_LOOKUP_SREG, NFT_REG_1 as u32);
+            data.network_number(NFTA_LOOKUP_FLAGS, if is { 0 } else { libc::NFT_LOOKUP_F_INV as u32 });
+        });
+        self
+    }
+
+    fn load_address(&mut self, end: End) {
+        self.ipv4();
+        match end {
+            End::Source => self.payload(NETWORK_HEADER, 12, 4, NFT_REG_1 as u32),
+            End::Destination => self.payload(NETWORK_HEADER, 16, 4, NFT_REG_1 as u32),
+            End::Client => self.load_connection(libc::NFT_CT_SRC_IP, Some(ORIGINAL)),
+            End::Server => self.load_connection(libc::NFT_CT_SRC_IP, Some(REPLY)),
+        }
+    }
+
+    /// The server of its connection has one of these ports.
+    pub(super) fn server_ports(&mut self, protocol: Protocol, first: u16, last: u16) -> &mut Self {
+        // With the connection's protocol in place of the packet's, `nft` could not load a saved ruleset again.
+        self.protocol(number(protocol));
+        self.load_connection(libc::NFT_CT_PROTO_SRC, Some(REPLY));
+        self.compare_by(libc::NFT_CMP_GTE, &first.to_be_bytes())
+            .compare_by(libc::NFT_CMP_LTE, &last.to_be_bytes())
+    }
+
+    /// It is an ICMP error about a connection.
+    pub(super) fn icmp_error(&mut self) -> &mut Self {
+        const RELATED: u32 = 4;
+        self.protocol(libc::IPPROTO_ICMP as u8).connection(libc::NFT_CT_STATE, RELATED, true)
+    }
+
+    /// It comes from the client of its connection.
+    pub(super) fn towards_server(&mut self) -> &mut Self {
+        self.load_connection(libc::NFT_CT_DIRECTION, None);
+        self.compare(true, &[ORIGINAL])
+    }
+
+    /// Its mark has this bit, or lacks it.
+    pub(super) fn marked(&mut self, is: bool, bit: u32) -> &mut Self {
+        self.meta(libc::NFT_META_MARK);
+        self.mask(bit.to_ne_bytes());
+        self.compare(!is, &[0; 4])
+    }
+
+    pub(super) fn connection_marked(&mut self, bit: u32) -> &mut Self {
+        self.connection(libc::NFT_CT_MARK, bit, true)
+    }
+
+    /// Sets a bit of its mark.
+    pub(super) fn mark(&mut self, bit: u32) {
+        const NFTA_META_SREG: u16 = 3;
+        self.meta(libc::NFT_META_MARK);
+        self.bitwise((!bit).to_ne_bytes(), bit.to_ne_bytes());
+        self.expression("meta", |data| {
+            data.network_number(NFTA_META_KEY, libc::NFT_META_MARK as u32);
+            data.network_number(NFTA_META_SREG, NFT_REG_1 as u32);
+        });
+    }
+
+    /// Sets a bit of its connection's mark.
+    pub(super) fn mark_connection(&mut self, bit: u32) {
+        const NFTA_CT_SREG: u16 = 4;
+        self.load_connection(libc::NFT_CT_MARK, None);
+        self.bitwise((!bit).to_ne_bytes(), bit.to_ne_bytes());
+        self.expression("ct", |data| {
+            data.network_number(NFTA_CT_KEY, libc::NFT_CT_MARK as u32);
+            data.network_number(NFTA_CT_SREG, NFT_REG_1 as u32);
+        });
+    }
+
+    /// Another chain decides.
+    pub(super) fn go_to(&mut self, chain: &str) {
+        const NFTA_VERDICT_CHAIN: u16 = 2;
+        self.immediate(NFT_REG_VERDICT as u32, |data| {
+            data.nest(NFTA_DATA_VERDICT, |data| {
+                data.network_number(NFTA_VERDICT_CODE, libc::NFT_GOTO as u32);
+                data.text(NFTA_VERDICT_CHAIN, chain);
+            });
+        });
     }
 
     /// It is an IPv4 packet.
@@ -135,8 +237,6 @@ impl Rule<'_, '_> {
 
     /// Its protocol and port lead, by a map, to another address and port.
     pub(super) fn redirect_by(&mut self, map: &str) {
-        const NFTA_LOOKUP_SET: u16 = 1;
-        const NFTA_LOOKUP_SREG: u16 = 2;
         const NFTA_LOOKUP_DREG: u16 = 3;
         self.meta(libc::NFT_META_L4PROTO);
         self.payload(TRANSPORT_HEADER, 2, 2, REGISTER_1_NEXT);
@@ -150,8 +250,7 @@ impl Rule<'_, '_> {
 
     /// If `redirect` applies to it, it goes to that server.
     pub(super) fn redirect(&mut self, redirect: &Redirect) {
-        let protocol = if redirect.protocol == Protocol::Tcp { libc::IPPROTO_TCP } else { libc::IPPROTO_UDP };
-        self.address(End::Destination, true, redirect.from).protocol(protocol as u8);
+        self.address(End::Destination, true, redirect.from).protocol(number(redirect.protocol));
         if let Some(port) = redirect.port {
             self.destination_port(port);
         }
@@ -169,8 +268,6 @@ impl Rule<'_, '_> {
 
     /// It comes from now on from the address to which it was sent before it was redirected.
     pub(super) fn come_from_first_destination(&mut self) {
-        /// `IP_CT_DIR_ORIGINAL`: as the first packet had it.
-        const ORIGINAL: u8 = 0;
         self.load_connection(libc::NFT_CT_DST_IP, Some(ORIGINAL));
         self.translate(libc::NFT_NAT_SNAT as u32, None);
     }
@@ -198,7 +295,6 @@ impl Rule<'_, '_> {
 
     fn meta(&mut self, key: i32) {
         const NFTA_META_DREG: u16 = 1;
-        const NFTA_META_KEY: u16 = 2;
         self.expression("meta", |data| {
             data.network_number(NFTA_META_KEY, key as u32);
             data.network_number(NFTA_META_DREG, NFT_REG_1 as u32);
@@ -220,7 +316,6 @@ impl Rule<'_, '_> {
 
     fn load_connection(&mut self, key: i32, direction: Option<u8>) {
         const NFTA_CT_DREG: u16 = 1;
-        const NFTA_CT_KEY: u16 = 2;
         const NFTA_CT_DIRECTION: u16 = 3;
         self.expression("ct", |data| {
             data.network_number(NFTA_CT_KEY, key as u32);
@@ -232,6 +327,10 @@ impl Rule<'_, '_> {
     }
 
     fn mask(&mut self, mask: [u8; 4]) {
+        self.bitwise(mask, [0; 4]);
+    }
+
+    fn bitwise(&mut self, mask: [u8; 4], xor: [u8; 4]) {
         const NFTA_BITWISE_SREG: u16 = 1;
         const NFTA_BITWISE_DREG: u16 = 2;
         const NFTA_BITWISE_LEN: u16 = 3;
@@ -242,17 +341,21 @@ impl Rule<'_, '_> {
             data.network_number(NFTA_BITWISE_DREG, NFT_REG_1 as u32);
             data.network_number(NFTA_BITWISE_LEN, 4);
             data.nest(NFTA_BITWISE_MASK, |data| data.bytes(NFTA_DATA_VALUE, &mask));
-            data.nest(NFTA_BITWISE_XOR, |data| data.bytes(NFTA_DATA_VALUE, &[0; 4]));
+            data.nest(NFTA_BITWISE_XOR, |data| data.bytes(NFTA_DATA_VALUE, &xor));
         });
     }
 
     fn compare(&mut self, equal: bool, value: &[u8]) -> &mut Self {
+        self.compare_by(if equal { NFT_CMP_EQ } else { NFT_CMP_NEQ }, value)
+    }
+
+    fn compare_by(&mut self, operator: i32, value: &[u8]) -> &mut Self {
         const NFTA_CMP_SREG: u16 = 1;
         const NFTA_CMP_OP: u16 = 2;
         const NFTA_CMP_DATA: u16 = 3;
         self.expression("cmp", |data| {
             data.network_number(NFTA_CMP_SREG, NFT_REG_1 as u32);
-            data.network_number(NFTA_CMP_OP, if equal { NFT_CMP_EQ } else { NFT_CMP_NEQ } as u32);
+            data.network_number(NFTA_CMP_OP, operator as u32);
             data.nest(NFTA_CMP_DATA, |data| data.bytes(NFTA_DATA_VALUE, value));
         });
         self
@@ -273,4 +376,8 @@ impl Rule<'_, '_> {
             expression.nest(NFTA_EXPR_DATA, data);
         });
     }
+}
+
+fn number(protocol: Protocol) -> u8 {
+    (if protocol == Protocol::Tcp { libc::IPPROTO_TCP } else { libc::IPPROTO_UDP }) as u8
 }

@@ -5,6 +5,7 @@
 
 mod expression;
 pub(crate) mod foreign;
+pub(crate) mod overlay;
 pub(crate) mod trace;
 
 use std::io;
@@ -39,6 +40,17 @@ const NFTA_RULE_EXPRESSIONS: u16 = 4;
 const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
 const NFTA_SET_ELEM_LIST_SET: u16 = 2;
 const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const NFTA_SET_TABLE: u16 = 1;
+const NFTA_SET_NAME: u16 = 2;
+const NFTA_SET_FLAGS: u16 = 3;
+const NFTA_SET_KEY_TYPE: u16 = 4;
+const NFTA_SET_KEY_LEN: u16 = 5;
+const NFTA_SET_ID: u16 = 10;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_SET_ELEM_KEY: u16 = 1;
+const NFTA_DATA_VALUE: u16 = 1;
+/// The kernel does not read the types of a set; `nft` prints the elements by them.
+const IPV4_ADDRESS: u32 = 7;
 const NLM_F_APPEND: u16 = libc::NLM_F_APPEND as u16;
 
 /// The map from a protocol and a port of the node to a container's address and port.
@@ -256,16 +268,9 @@ fn add_table(batch: &mut Messages, name: &str) {
 }
 
 fn add_map(batch: &mut Messages, table: &str) {
-    const NFTA_SET_TABLE: u16 = 1;
-    const NFTA_SET_NAME: u16 = 2;
-    const NFTA_SET_FLAGS: u16 = 3;
-    const NFTA_SET_KEY_TYPE: u16 = 4;
-    const NFTA_SET_KEY_LEN: u16 = 5;
     const NFTA_SET_DATA_TYPE: u16 = 6;
     const NFTA_SET_DATA_LEN: u16 = 7;
-    const NFTA_SET_ID: u16 = 10;
-    // The kernel does not read the types; `nft` prints the elements by them. Each takes 6 bits.
-    const IPV4_ADDRESS: u32 = 7;
+    // In a concatenation, each type takes 6 bits.
     const PROTOCOL: u32 = 12;
     const PORT: u32 = 13;
     batch.add(message(NFT_MSG_NEWSET), CREATE, &HEADER, |set| {
@@ -281,10 +286,7 @@ fn add_map(batch: &mut Messages, table: &str) {
 }
 
 fn change_ports(batch: &mut Messages, table: &str, container: &Container, add: bool) {
-    const NFTA_LIST_ELEM: u16 = 1;
-    const NFTA_SET_ELEM_KEY: u16 = 1;
     const NFTA_SET_ELEM_DATA: u16 = 2;
-    const NFTA_DATA_VALUE: u16 = 1;
     let (kind, flags) = if add { (NFT_MSG_NEWSETELEM, CREATE) } else { (NFT_MSG_DELSETELEM, 0) };
     let element = |port: &Port, element: &mut Attributes<'_>| {
         let protocol = match port.protocol {

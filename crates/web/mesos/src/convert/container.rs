@@ -1,6 +1,8 @@
 //! ContainerInfo, URIs and secrets.
 
 use proffer_mesos_wire::v1::{self, container_info, docker_info, sandbox_path, volume_source};
+use proffer_types::TaskSpec;
+use proffer_types::network::{self, Membership, PUBLISH_LABEL};
 use proffer_types::{Resources, Role};
 use proffer_wire::common::v1 as pb;
 
@@ -63,13 +65,16 @@ impl Builder<'_> {
         self.container.terminal = given.tty_info.is_some();
         let named = given.network_infos.iter().find(|network| network.name.is_some());
         let is_bridge = |network: &v1::NetworkInfo| matches!(network.name(), "mesos-bridge" | "bridge");
-        if given.network_infos.len() > 1 || named.is_some_and(|network| !is_bridge(network)) {
-            return Err(bad("container.network_infos", "the only supported named network is `mesos-bridge`"));
+        if given.network_infos.len() > 1 {
+            return Err(bad("container.network_infos", "a task can join only one network"));
         }
         let mut addresses = given.network_infos.iter().flat_map(|network| &network.ip_addresses);
         unsupported([(addresses.any(|of| of.ip_address.is_some()), "container.network_infos.ip_addresses")])?;
         if let Some(network) = named {
             self.bridge(&network.port_mappings)?;
+            if !is_bridge(network) {
+                self.join(network)?;
+            }
         }
         match (given.r#type(), &given.docker) {
             (container_info::Type::Docker, Some(docker)) => self.docker(docker)?,
@@ -132,9 +137,16 @@ impl Builder<'_> {
             }
         }
         match docker.network() {
-            docker_info::Network::Bridge => return self.bridge(&docker.port_mappings),
-            docker_info::Network::User => {
-                return Err(bad("container.docker.network", "USER is not supported"));
+            docker_info::Network::User if self.container.network() != pb::Network::Bridge => {
+                return Err(bad(
+                    "container.docker.network",
+                    "USER requires a named network in container.network_infos",
+                ));
+            }
+            docker_info::Network::User if docker.port_mappings.is_empty() => {}
+            docker_info::Network::Bridge | docker_info::Network::User => {
+                self.spec.labels.remove(PUBLISH_LABEL);
+                return self.bridge(&docker.port_mappings);
             }
             docker_info::Network::None => self.container.set_network(pb::Network::None),
             docker_info::Network::Host => {}
@@ -143,6 +155,22 @@ impl Builder<'_> {
             true => Ok(()),
             false => Err(bad("container.docker.port_mappings", "requires the network BRIDGE")),
         }
+    }
+
+    /// As in Mesos, only port mappings publish ports. Aliases are the network's label `aliases`.
+    fn join(&mut self, network: &v1::NetworkInfo) -> Result<(), BadField> {
+        const PATH: &str = "container.network_infos";
+        network::check_name(network.name()).map_err(|why| bad(PATH, format!("the name {why}")))?;
+        let mut membership = Membership::new(network.name());
+        let labels = network.labels.iter().flat_map(|labels| &labels.labels);
+        for label in labels.filter(|label| label.key == "aliases") {
+            membership.aliases.extend(network::parse_aliases(label.value()).map_err(|why| bad(PATH, why))?);
+        }
+        membership.unpublished = network.port_mappings.is_empty();
+        let mut joined = TaskSpec::default();
+        joined.join_network(&membership);
+        self.spec.labels.extend(joined.labels);
+        Ok(())
     }
 
     /// proffer maps the task's ports in the order of the variables `PORTn`, so the mappings are put in that order.

@@ -68,7 +68,8 @@ fn label_map(labels: Option<&v1::Labels>) -> BTreeMap<String, String> {
 }
 
 fn label_list(labels: &BTreeMap<String, String>) -> Option<v1::Labels> {
-    let own = labels.iter().filter(|(key, _)| !key.starts_with("mesos."));
+    let own =
+        labels.iter().filter(|(key, _)| !key.starts_with("mesos.") && !key.starts_with("proffer.network"));
     let labels: Vec<_> =
         own.map(|(key, value)| v1::Label { key: key.clone(), value: Some(value.clone()) }).collect();
     (!labels.is_empty()).then_some(v1::Labels { labels })

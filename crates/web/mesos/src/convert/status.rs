@@ -144,11 +144,14 @@ pub(crate) fn of_launch(
     // Mesos runs a command in an executor that has the task's id.
     let default_executor =
         spec.and_then(|spec| spec.labels.get(task::DEFAULT_EXECUTOR)).map_or(task_id, String::as_str);
-    let address = seen.agent(agent).and_then(|agent| agent.info.address).map(|ip| {
-        let protocol = if ip.is_ipv4() { v1::Protocol::IPv4 } else { v1::Protocol::IPv6 };
-        let address = v1::IpAddress { protocol: Some(protocol.into()), ip_address: Some(ip.to_string()) };
-        v1::NetworkInfo { ip_addresses: vec![address], ..Default::default() }
-    });
+    let own = status.network_address().or_else(|| seen.network_address(record?));
+    let address =
+        own.map(Into::into).or_else(|| seen.agent(agent)?.info.address).map(|ip: std::net::IpAddr| {
+            let protocol = if ip.is_ipv4() { v1::Protocol::IPv4 } else { v1::Protocol::IPv6 };
+            let address = v1::IpAddress { protocol: Some(protocol.into()), ip_address: Some(ip.to_string()) };
+            let name = spec.and_then(|spec| spec.membership()).filter(|_| own.is_some()).map(|it| it.network);
+            v1::NetworkInfo { ip_addresses: vec![address], name, ..Default::default() }
+        });
     let limitation = record.filter(|_| status.reason == Reason::OutOfMemory).map(|task| {
         let memory = Quantities::scalars(0, task.resources.memory_bytes(), 0, 0);
         v1::task_status::Limitation { resources: resources::to_mesos(&memory.into(), Format::default()) }

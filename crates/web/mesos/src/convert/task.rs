@@ -100,18 +100,37 @@ impl Context<'_> {
         parent: Option<&v1::ExecutorInfo>,
         held: &Resources,
     ) -> Result<pb::TaskSpec, BadField> {
+        // The task's container in the network of its group.
+        let mut shared = None;
         if let Some(container) = parent.and_then(|parent| parent.container.as_ref()) {
             let bare = v1::ContainerInfo { r#type: container_info::Type::Mesos.into(), ..Default::default() };
-            if *container != bare {
+            let maps_ports = container.network_infos.iter().any(|network| !network.port_mappings.is_empty());
+            if maps_ports
+                || *container
+                    != (v1::ContainerInfo { network_infos: container.network_infos.clone(), ..bare.clone() })
+            {
                 return Err(bad(
                     "executor.container",
-                    "not supported for the DEFAULT executor: set it on the tasks",
+                    "the DEFAULT executor supports only network_infos without port_mappings: set the rest on the tasks",
                 ));
             }
+            if container.network_infos.iter().any(|network| network.name.is_some()) {
+                let own = task.container.clone().unwrap_or(bare);
+                if own.network_infos.iter().any(|network| network.name.is_some()) {
+                    return Err(bad(
+                        "container.network_infos",
+                        "the task is in its executor's network already",
+                    ));
+                }
+                shared = Some(v1::ContainerInfo { network_infos: container.network_infos.clone(), ..own });
+            }
         }
-        let (command, container) = (task.command.as_ref(), task.container.as_ref());
+        let (command, container) = (task.command.as_ref(), shared.as_ref().or(task.container.as_ref()));
         let mut spec =
             self.process(&Process { command, container, resources: &task.resources, parent }, held)?;
+        if shared.is_some() {
+            spec.container.get_or_insert_default().group_network = true;
+        }
         spec.env.entry("MESOS_ALLOCATION_ROLE".into()).or_insert_with(|| self.role.to_string());
         spec.labels
             .extend(parent.map(|parent| (DEFAULT_EXECUTOR.to_owned(), parent.executor_id.value.clone())));

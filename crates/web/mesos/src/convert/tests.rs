@@ -98,7 +98,7 @@ fn refusals_name_the_mesos_field() {
             "container.docker.privileged",
         ),
         (r#""container":{"type":"DOCKER","docker":{"image":"UPPER"}}"#, "container.image"),
-        (r#""container":{"type":"MESOS","network_infos":{"name":"calico"}}"#, "container.network_infos"),
+        (r#""container":{"type":"MESOS","network_infos":{"name":"Not_A_Name"}}"#, "container.network_infos"),
         (
             r#""container":{"type":"MESOS","rlimit_info":{"rlimits":{"type":"RLMT_NICE"}}}"#,
             "container.rlimit_info",

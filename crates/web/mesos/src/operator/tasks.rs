@@ -90,12 +90,21 @@ pub(super) struct Names {
     frameworks: BTreeMap<FrameworkId, String>,
     /// The id, and the network of the agent's address.
     agents: BTreeMap<AgentId, (String, Vec<Value>)>,
+    /// The networks of the tasks that have addresses of their own.
+    members: BTreeMap<proffer_types::LaunchId, Vec<Value>>,
 }
 
 impl Names {
     pub(super) fn new<'a>(snapshot: &Snapshot, tasks: impl Iterator<Item = &'a Task>) -> Self {
-        let mut names = Self { cell: snapshot.cell, frameworks: BTreeMap::new(), agents: BTreeMap::new() };
+        let mut names = Self {
+            cell: snapshot.cell,
+            frameworks: BTreeMap::new(),
+            agents: BTreeMap::new(),
+            members: BTreeMap::new(),
+        };
         for task in tasks {
+            let own = snapshot.view.registry.network_address(task);
+            names.members.extend(own.map(|address| (task.launch_id, vec![network(address.into())])));
             names.frameworks.entry(task.framework).or_insert_with(|| snapshot.framework_id(task.framework));
             names.agents.entry(task.agent).or_insert_with(|| {
                 let address = snapshot.view.registry.agent(task.agent).and_then(|agent| agent.info.address);
@@ -108,6 +117,7 @@ impl Names {
     /// Of one of the tasks that [`Self::new`] was given.
     pub(super) fn task<'a>(&'a self, task: &'a Task) -> TaskJson<'a> {
         let (slave_id, network_infos) = &self.agents[&task.agent];
+        let network_infos = self.members.get(&task.launch_id).unwrap_or(network_infos);
         let status = |state: v1::TaskState, wall_ms, healthy| StatusJson {
             state: state.as_str_name(),
             timestamp: seconds(wall_ms),

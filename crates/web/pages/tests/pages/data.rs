@@ -25,6 +25,7 @@ pub(crate) struct Data {
     pub(crate) package: (pages::InstallForm, proffer_packages::plan::records::Detail),
     pub(crate) roles: Roles,
     pub(crate) volumes: Volumes,
+    pub(crate) network: (proffer_records::NetworkDetails, proffer_records::NetworkCheck),
     pub(crate) events: Events,
     pub(crate) masters: Masters,
     pub(crate) problem: Problem,
@@ -221,6 +222,7 @@ impl Default for Data {
                 why: cluster::why(),
             },
             volumes: volumes::list(None),
+            network: crate::networks::sample(None),
             package: crate::packages::sample(None),
             roles: Roles {
                 edited: Some(proffer_records::Role::unused("prod")),
@@ -352,6 +354,7 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
     all.extend(crate::services::all(frame, &data.service));
     all.extend(crate::jobs::all(frame, &data.job));
     all.extend(volumes::all(frame, &data.volumes));
+    all.extend(crate::networks::all(frame, &data.network));
     all.extend(crate::packages::all(frame, &data.package));
     all.extend(crate::tools::all(data));
     all

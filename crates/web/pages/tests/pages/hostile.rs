@@ -98,6 +98,7 @@ fn filled(text: &str) -> Data {
         (data.volumes.volumes.clone(), data.volumes.volumes.clone());
     data.agent.reservations = crate::volumes::reservations(Some(text));
     data.task.mounts = crate::volumes::mounts(Some(text));
+    data.network = crate::networks::sample(Some(text));
     data.package = crate::packages::sample(Some(text));
     (data.problem.title, data.problem.text, data.problem.links) = (own(), own(), vec![(own(), own())]);
     data.no_leader.masters = vec![(own(), own())];

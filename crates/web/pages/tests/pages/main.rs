@@ -6,6 +6,7 @@ mod data;
 mod hostile;
 mod jobs;
 mod markup;
+mod networks;
 mod packages;
 mod services;
 mod structure;

@@ -87,10 +87,26 @@ pub fn download(text: &str) -> Result<Download, String> {
     }
 }
 
-/// `host`, `none` or `bridge`.
-pub fn network(text: &str) -> Result<Network, String> {
-    let known = Network::ALL.iter().copied().find(|network| network.name() == text);
-    known.ok_or_else(|| format!("`{text}` is none of host, none, bridge"))
+/// The network that a task asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NetworkChoice {
+    Mode(Network),
+    Named(String),
+}
+
+/// `host`, `none`, `bridge`, or the name of a network.
+pub fn network(text: &str) -> Result<NetworkChoice, String> {
+    if let Some(mode) = Network::ALL.iter().find(|network| network.name() == text) {
+        return Ok(NetworkChoice::Mode(*mode));
+    }
+    let named = proffer_types::network::check_name(text).map(|()| NetworkChoice::Named(text.to_owned()));
+    named.map_err(|_| format!("`{text}` is none of host, none, bridge, nor the name of a network"))
+}
+
+/// A bare name in a named network.
+pub fn alias(text: &str) -> Result<String, String> {
+    let aliases: Result<[String; 1], _> = proffer_types::network::parse_aliases(text)?.try_into();
+    aliases.map(|[alias]| alias).map_err(|_| "must be one name".to_owned())
 }
 
 /// `[HOST:]CONTAINER[/PROTOCOL]`, as in `80`, `8080:80` or `53/udp`.

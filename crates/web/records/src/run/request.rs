@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use proffer_types::constraint::Constraint;
 use proffer_types::container::{Container, Network};
+use proffer_types::network::Membership;
 use proffer_types::{FrameworkInfo, Quantities, Ranges, Role, TaskSpec, limits, names};
 
-use super::parse::Published;
+use super::parse::{NetworkChoice, Published};
 use crate::text;
 
 /// Room in a task's ID for its number and attempt.
@@ -30,7 +31,9 @@ pub struct Request {
     /// The number of ports, if none are published.
     pub ports: Option<u16>,
     /// `None` for the bridge if ports are published, and otherwise the node's network.
-    pub network: Option<Network>,
+    pub network: Option<NetworkChoice>,
+    /// Its bare names in a named network.
+    pub aliases: Vec<String>,
     pub publish: Vec<Published>,
     /// What the agent must meet.
     pub constraints: Vec<Constraint>,
@@ -99,7 +102,16 @@ impl Request {
     /// # Errors
     /// Options contradict each other.
     pub fn spec(&self) -> Result<TaskSpec, Invalid> {
-        let network = match self.network {
+        let (mode, named) = match &self.network {
+            Some(NetworkChoice::Named(name)) => (Some(Network::Bridge), Some(name)),
+            Some(NetworkChoice::Mode(mode)) => (Some(*mode), None),
+            None => (None, None),
+        };
+        if named.is_none() && !self.aliases.is_empty() {
+            let advice = "name a network that `proffer network list` shows";
+            return Err(Invalid { option: "alias", why: "requires a named network".into(), advice });
+        }
+        let network = match mode {
             Some(network) if network != Network::Bridge && !self.publish.is_empty() => {
                 let why = format!("requires a bridge network, but the network is {network}");
                 let advice = "use the bridge network, or ask for a number of ports on the node's network";
@@ -114,14 +126,20 @@ impl Request {
         }
         let amounts = Quantities::scalars(self.cpus_milli, self.memory_bytes, self.disk_bytes, 0);
         let ports = self.publish.iter().map(|published| published.inside).collect();
-        Ok(TaskSpec {
+        let mut spec = TaskSpec {
             argv: self.command.clone(),
             env,
             user: self.user.clone(),
             resources: amounts.with_ports(self.host_ports()?).into(),
             container: Container { network, ports, ..self.container.clone() },
             ..TaskSpec::default()
-        })
+        };
+        if let Some(name) = named {
+            let mut membership = Membership::new(name);
+            membership.aliases.clone_from(&self.aliases);
+            spec.join_network(&membership);
+        }
+        Ok(spec)
     }
 
     /// How many ports each task takes from its offer, besides those that the spec names.

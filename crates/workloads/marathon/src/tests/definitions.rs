@@ -182,9 +182,10 @@ fn broken_rules_and_unsupported_features_are_refused_with_the_path() {
         (json!({"healthChecks": [{"protocol": "COMMAND"}]}), "/healthChecks(0)/command"),
         (json!({"readinessChecks": [{}]}), "/readinessChecks(0)/portName"),
         (json!({"check": {}}), "/check"),
-        (json!({"networks": [{"name": "dcos"}]}), "/networks(0)/mode"),
-        (json!({"ipAddress": {}}), "/ipAddress"),
-        (docker(json!({"network": "USER"})), "/container/docker/network"),
+        (json!({"networks": [{"mode": "container"}]}), "/networks(0)/name"),
+        (json!({"networks": [{"name": "a"}, {"name": "b"}]}), "/networks"),
+        (json!({"ipAddress": {}}), "/ipAddress/networkName"),
+        (docker(json!({"network": "USER"})), "/ipAddress/networkName"),
         (docker(json!({"privileged": true})), "/container/docker/privileged"),
         (docker(json!({"pullConfig": {"secret": "s"}})), "/container/docker/pullConfig/secret"),
         (

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::{DAY, NAMED_NETWORK, Rules, Warnings};
+use super::{DAY, Rules, Warnings};
 use crate::resident::parts;
 use crate::{
-    App, Backoff, Claim, ContainerResources, DockerOptions, HealthProtocol, Invalid, NetworkMode, PortCheck,
-    Volume, limits,
+    App, Backoff, Claim, ContainerResources, DockerOptions, HealthProtocol, Invalid, PortCheck, Volume,
+    limits,
 };
 
 /// Paths are relative to the app. `prefix` is its place in the document, for warnings.
@@ -103,14 +103,12 @@ impl Rules<'_> {
             self.source(&format!("{at}/hostPath"), volume.host_path.as_deref());
             self.secret(&format!("{at}/secret"), volume.secret.as_deref());
         }
-        if app.networks.iter().all(|network| network.mode != NetworkMode::Container) {
-            for (index, mapping) in app.port_mappings().iter().enumerate() {
-                self.require(
-                    mapping.network_names.is_empty(),
-                    &format!("/container/portMappings({index})/networkNames"),
-                    NAMED_NETWORK,
-                );
-            }
+        for (index, mapping) in app.port_mappings().iter().enumerate() {
+            self.network_names(
+                &format!("/container/portMappings({index})/networkNames"),
+                &mapping.network_names,
+                &app.networks,
+            );
         }
     }
 

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::id::is_label;
 use crate::invalid::{printable, quote};
 use crate::lenient::{Warnings, nearest};
-use crate::parse::NAMED_NETWORK;
+use crate::parse::NETWORK_NAME;
 use crate::{
     Artifact, Backoff, Command, CommandCheck, Constraint, ContainerResources, Decimal, DeployPolicy, Env,
     EnvValue, Invalid, InvalidKind, Labels, Limit, LinuxInfo, Network, NetworkMode, Operator, PathId, Port,
@@ -166,18 +166,23 @@ impl<'a> Rules<'a> {
                 "must not be empty",
             );
         }
-        let named = networks.iter().position(|network| network.mode == NetworkMode::Container);
-        match named {
-            Some(index) => self.refuse(&format!("/networks({index})/mode"), NAMED_NETWORK),
-            None if networks.len() > 1 => {
-                self.refuse("/networks", "must have one entry: host or container/bridge")
+        match networks {
+            [_, _, ..] => self.refuse("/networks", "must have one entry: a task joins one network"),
+            [Network { mode: NetworkMode::Container, name, .. }] => {
+                self.require(name.as_deref().is_some_and(is_label), "/networks(0)/name", NETWORK_NAME);
             }
-            None => self.require(
+            _ => self.require(
                 networks.iter().all(|n| n.name.is_none()),
                 "/networks(0)/name",
                 "host and container/bridge networks have no name",
             ),
         }
+    }
+
+    /// A port can name only the network that the service joins.
+    fn network_names(&mut self, path: &str, names: &[String], networks: &[Network]) {
+        let is_joined = names.iter().all(|name| Some(name.as_str()) == crate::common::named(networks));
+        self.require(is_joined, path, "can list only the name in networks");
     }
 
     fn instances(&mut self, path: &str, instances: u32, labels: &Labels) {

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{DAY, NAMED_NETWORK, Rules, Warnings};
-use crate::{
-    Claim, CommandCheck, Decimal, EndpointCheck, Invalid, IpcMode, NetworkMode, Pod, PodContainer, limits,
-};
+use super::{DAY, Rules, Warnings};
+use crate::{Claim, CommandCheck, Decimal, EndpointCheck, Invalid, IpcMode, Pod, PodContainer, limits};
 
 /// As [`app`](super::app()).
 pub(crate) fn pod(pod: &Pod, prefix: &str, warnings: &Warnings) -> Result<(), Invalid> {
@@ -126,16 +124,12 @@ impl Rules<'_> {
                 Decimal::whole(DAY),
             );
         }
-        if pod.networks.iter().all(|network| network.mode != NetworkMode::Container) {
-            for (index, endpoint) in container.endpoints.iter().enumerate() {
-                self.require(
-                    endpoint.network_names.is_empty(),
-                    &format!("{at}/endpoints({index})/networkNames"),
-                    NAMED_NETWORK,
-                );
-            }
-        }
         for (index, endpoint) in container.endpoints.iter().enumerate() {
+            self.network_names(
+                &format!("{at}/endpoints({index})/networkNames"),
+                &endpoint.network_names,
+                &pod.networks,
+            );
             let sctp = endpoint.protocol.iter().any(|name| name.eq_ignore_ascii_case("sctp"));
             self.require(!sctp, &format!("{at}/endpoints({index})/protocol"), "SCTP is not supported");
         }

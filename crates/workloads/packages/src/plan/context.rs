@@ -22,10 +22,13 @@ impl Installation {
         context["resource"] = release.package.resource().clone();
         context["package"] = json!({
             "name": self.short_name(),
-            "domain": format!("{}.marathon.mesos", self.name),
+            "domain": self.domain(),
             "role": self.role,
             "version": release.package.about().version,
         });
+        if let Some(network) = &self.network {
+            context["package"]["network"] = network.as_str().into();
+        }
         context["generated"] = self.generate("", &release.plan.generate, false);
         for kind in release.plan.pod.keys() {
             let mut pods = Vec::new();
@@ -56,13 +59,13 @@ impl Installation {
             "type": id.kind,
             "index": id.index,
             "first": id.index == 0,
-            "host": place.address,
+            "host": self.host(id, place),
             "ports": place.ports,
             "dns": self.dns(id),
             "generated": self.generate(&self.origin(&self.claim(id, pod.incarnation)).scope, &definition.generate, false),
             "volume": definition.volume.as_ref().map(|it| absolute(&it.path).to_string_lossy().into_owned()),
             "leads": leads,
-            "replaces": pod.replaces.as_ref().map(|old| json!({"host": old.address, "ports": old.ports})),
+            "replaces": pod.replaces.as_ref().map(|old| json!({"host": self.host(id, old), "ports": old.ports})),
         }))
     }
 
@@ -74,7 +77,7 @@ impl Installation {
         };
         other.name != self.name
             && !other.is_uninstalled()
-            && (options.contains(&format!(".{}.marathon.mesos", self.name))
+            && (options.contains(&format!(".{}", self.domain()))
                 || self.present().filter_map(|(_, pod)| pod.place.as_ref()).any(names))
     }
 

@@ -137,7 +137,7 @@ impl Survey<'_> {
             for (id, pod) in installation.of_kind(&endpoint.pod).filter(|(_, pod)| pod.runs()) {
                 let Some(place) = &pod.place else { continue };
                 let Some(&port) = place.ports.get(&endpoint.port) else { continue };
-                let address = place.address.clone();
+                let address = installation.host(id, place);
                 let host = if address.contains(':') { format!("[{address}]") } else { address.clone() };
                 endpoints.push(Endpoint {
                     name: name.clone(),

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use proffer_types::Role;
+use proffer_types::discovery::{CONTAINER_DOMAIN, DOMAIN};
 use proffer_types::discovery::{is_label, label};
 use serde::{Deserialize, Serialize};
 
@@ -144,6 +145,9 @@ pub struct Installation {
     pub name: String,
     /// Has all its tasks, reservations and volumes, and nothing else.
     pub role: String,
+    /// The named network that its pods join. They then publish no port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
     /// Generated values are derived from it, so they need no records of their own.
     pub(crate) seed: [u8; 32],
     /// The first names of volumes that were restored under another one. Their pods' generated ids depend on those.
@@ -218,6 +222,8 @@ impl Installation {
             version: crate::plan::stored::VERSION,
             name: name.to_owned(),
             role,
+            // Kept data must not become reachable because a flag was left out.
+            network: earlier.and_then(|earlier| earlier.network.clone()),
             seed: earlier.map_or(seed, |earlier| earlier.seed),
             scopes: earlier.map(|earlier| earlier.scopes.clone()).unwrap_or_default(),
             releases: [(1, Arc::new(release))].into(),
@@ -379,6 +385,16 @@ impl Installation {
     }
 
     pub(crate) fn dns(&self, id: &PodId) -> String {
-        format!("{id}.{}.marathon.mesos", self.name)
+        format!("{id}.{}", self.domain())
+    }
+
+    /// The domain of its pods' DNS names.
+    pub(crate) fn domain(&self) -> String {
+        format!("{}.marathon.{}", self.name, if self.network.is_some() { CONTAINER_DOMAIN } else { DOMAIN })
+    }
+
+    /// Where a pod is reached. In a named network each of its tasks has another address, so this is its DNS name.
+    pub(crate) fn host(&self, id: &PodId, place: &Place) -> String {
+        if self.network.is_some() { self.dns(id) } else { place.address.clone() }
     }
 }

@@ -15,6 +15,9 @@ pub struct Install {
     pub name: Option<String>,
     /// The role above the installation's own; by default `services`.
     pub role: Option<String>,
+    /// The named network that its pods join, or `host`. By default the nodes' network, or over kept volumes the earlier one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
     /// The package's files.
     pub package: Package,
     /// The options that differ from the defaults. Over kept volumes, they are merged over the earlier ones.

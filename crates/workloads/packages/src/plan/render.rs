@@ -8,6 +8,7 @@ use proffer_types::container::{
     Check, Download, File, HealthCheck, Probe, ProbePort, Rlimit, RlimitValue, Volume, VolumeSource, absolute,
 };
 use proffer_types::discovery::NamedPort;
+use proffer_types::network::Membership;
 use proffer_types::text::unhex;
 use proffer_types::volume::Mount;
 use proffer_types::{Quantities, TaskSpec};
@@ -157,6 +158,15 @@ impl<'a> Renderer<'a> {
             spec.env.entry(variable.to_owned()).or_insert(value);
         }
         spec.discovery.names = vec![format!("{id}.{name}"), format!("{}.{name}", id.kind)];
+        if let Some(network) = &self.installation.network {
+            // The reserved ports keep numbering its own, so that templates need no second form.
+            let mut membership = Membership::new(network);
+            (membership.aliases, membership.unpublished) = (spec.discovery.names.clone(), true);
+            spec.join_network(&membership);
+            spec.container.hostname = Some(format!("{id}.{name}"))
+                .filter(|it| it.len() < 64 && !it.contains('_'))
+                .unwrap_or_default();
+        }
         let held = port_ranges(ports.values().copied());
         spec.resources = Quantities::scalars(shape.cpus_milli, shape.mem_bytes, 0, 0).with_ports(held).into();
         spec.argv = arguments("argv", &definition.argv, context)?;

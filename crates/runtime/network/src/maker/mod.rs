@@ -1,5 +1,7 @@
 //! Makes, lists and releases the networks of one agent's containers.
 
+mod named;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ipnet::Ipv4Net;
 
 use crate::gateway::{self, Gateway, Ready, Sockets};
+use crate::overlay::Overlay;
 use crate::record::{Container, Records, Shared};
 use crate::spare::{Connected, Spares};
 use crate::{Error, Options, Port, Protocol, Watch, conntrack, namespace, nftables, ports, route};
@@ -49,6 +52,9 @@ struct State {
     /// The address that was given last. The next is searched from there, so that addresses rest before they return. Only the
     /// owner of a spare namespace may get its address back at once, if it has no other.
     last: u32,
+    overlay: Overlay,
+    /// The addresses of named networks that may have connections of earlier containers; `None` for all.
+    released: Option<BTreeSet<Ipv4Addr>>,
 }
 
 impl Maker {
@@ -78,6 +84,8 @@ impl Maker {
             spares: Spares::default(),
             held: BTreeMap::new(),
             last,
+            overlay: Overlay::new(&options),
+            released: None,
         };
         found.containers.into_iter().for_each(|(key, container)| state.insert(key, container));
         let maker = Self { options, gateway, records, state: Mutex::new(state) };
@@ -148,6 +156,9 @@ impl Maker {
         let state = &mut *self.lock();
         let Some(container) = state.containers.get(&key).cloned() else { return Ok(()) };
         state.remove(key, &container);
+        if state.overlay.pair(container.address).is_some() {
+            state.released.iter_mut().for_each(|released| released.extend([container.address]));
+        }
         let result = self.disconnect(state, key, &container);
         match (&result, state.spares.end(key)) {
             (Err(_), _) => state.insert(key, container),
@@ -201,7 +212,12 @@ impl Maker {
             let state = &mut *maker.lock();
             let own = state.sockets.netfilter.port().map_err(Error::kernel("get a netlink socket's port"))?;
             let is_tampered = changes.touch(maker.gateway.table(), own);
-            if is_tampered || changes.touch_routing() { maker.repair(state, is_tampered) } else { Ok(()) }
+            if is_tampered || changes.touch_routing() {
+                maker.repair(state, is_tampered)?;
+            }
+            let is_tampered = changes.touch(&state.overlay.table(), own);
+            let is_due = state.overlay.plan.own.is_some() && (is_tampered || changes.touch_routing());
+            if is_due { state.sync_overlay(is_tampered) } else { Ok(()) }
         })
     }
 
@@ -222,10 +238,12 @@ impl Maker {
     /// If the kernel refuses.
     pub fn close(&self) -> Result<(), Error> {
         let state = &mut *self.lock();
-        if state.ready.is_none() || !state.containers.is_empty() {
+        if !state.containers.is_empty() {
             return Ok(());
         }
-        self.tear_down(state)
+        state.overlay.plan = Default::default();
+        let had_overlay = state.overlay.remove(&mut state.sockets)?;
+        if had_overlay || state.ready.is_some() { self.tear_down(state) } else { Ok(()) }
     }
 
     /// Goes on with the containers of an earlier agent, or removes what they have left.
@@ -298,12 +316,13 @@ impl Maker {
 
     /// Makes what the containers share.
     fn prepare(&self, state: &mut State) -> Result<Ready, Error> {
+        let named: Vec<Ipv4Net> = state.overlay.plan.networks.iter().map(|network| network.subnet).collect();
         for _ in 0..SUBNET_ATTEMPTS {
             if self.gateway.exists(&mut state.sockets.route)? {
                 // It could not be removed the last time.
                 self.tear_down(state)?;
             }
-            let shared = self.gateway.choose(&mut state.sockets.route, &self.options)?;
+            let shared = self.gateway.choose(&mut state.sockets.route, &self.options, &named)?;
             self.records.write_shared(&shared)?;
             let ready = self.gateway.set_up(&mut state.sockets, &shared, state.containers.values());
             match ready {

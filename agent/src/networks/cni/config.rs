@@ -1,0 +1,132 @@
+//! CNI's configuration files, and what its plugins read and print.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+const VERSIONS: [&str; 4] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0"];
+
+/// A chain of plugins.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Config {
+    name: String,
+    #[serde(rename = "cniVersion")]
+    version: String,
+    plugins: Vec<Map<String, Value>>,
+}
+
+impl Config {
+    /// Parses a list of plugins, or the configuration of a single one.
+    fn parse(text: &[u8]) -> Result<Self, String> {
+        let mut fields: Map<String, Value> =
+            serde_json::from_slice(text).map_err(|error| error.to_string())?;
+        if !fields.contains_key("plugins") {
+            fields.insert("plugins".into(), vec![Value::Object(fields.clone())].into());
+        }
+        let config: Self = serde_json::from_value(fields.into()).map_err(|error| error.to_string())?;
+        if !VERSIONS.contains(&config.version.as_str()) {
+            return Err(format!(
+                "cniVersion {} is not supported: use one of {}",
+                config.version,
+                VERSIONS.join(", ")
+            ));
+        }
+        if config.plugins.is_empty() || config.programs().any(|name| name.is_empty() || name.contains('/')) {
+            return Err("every plugin needs a `type`, which is the name of a file in --cni-plugin-dir".into());
+        }
+        proffer_types::names::check_name(&proffer_types::network::cni_feature(&config.name))
+            .map_err(|error| format!("the name {error}"))?;
+        Ok(config)
+    }
+
+    /// The names of its plugins, in order.
+    pub(super) fn programs(&self) -> impl DoubleEndedIterator<Item = &str> + ExactSizeIterator {
+        self.plugins.iter().map(|plugin| plugin.get("type").and_then(Value::as_str).unwrap_or_default())
+    }
+
+    /// What a plugin reads. `previous` is the result of the one before it, or for `DEL` that of the whole chain.
+    pub(super) fn input(&self, plugin: usize, previous: Option<&Value>) -> Vec<u8> {
+        let mut input = self.plugins[plugin].clone();
+        input.insert("name".into(), self.name.as_str().into());
+        input.insert("cniVersion".into(), self.version.as_str().into());
+        input.extend(previous.map(|result| ("prevResult".into(), result.clone())));
+        Value::Object(input).to_string().into_bytes()
+    }
+}
+
+/// The valid configurations in a directory, by name. Of two with the same name, the first file counts.
+pub(super) fn load(dir: &Path) -> BTreeMap<String, Config> {
+    let entries = fs::read_dir(dir)
+        .inspect_err(|error| tracing::warn!(dir = %dir.display(), %error, "cannot read cni-config-dir"));
+    let mut paths: Vec<_> = entries.into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+    paths.retain(|path| {
+        path.extension().is_some_and(|it| ["conf", "conflist", "json"].iter().any(|known| it == *known))
+    });
+    paths.sort();
+    let mut configs = BTreeMap::new();
+    for path in paths {
+        match fs::read(&path).map_err(|error| error.to_string()).and_then(|text| Config::parse(&text)) {
+            Ok(config) => _ = configs.entry(config.name.clone()).or_insert(config),
+            Err(error) => tracing::warn!(path = %path.display(), error, "ignoring a CNI configuration"),
+        }
+    }
+    configs
+}
+
+/// The container's IPv4 address in a result. Addresses of the node's own interfaces are skipped.
+pub(super) fn address(result: &Value) -> Option<Ipv4Addr> {
+    let is_inside = |ip: &&Value| {
+        let interface =
+            ip["interface"].as_u64().and_then(|index| result["interfaces"].get(usize::try_from(index).ok()?));
+        interface
+            .is_none_or(|interface| interface["sandbox"].as_str().is_some_and(|sandbox| !sandbox.is_empty()))
+    };
+    result["ips"]
+        .as_array()?
+        .iter()
+        .filter(is_inside)
+        .find_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok())
+}
+
+/// The cause in what a failed plugin has printed.
+pub(super) fn cause(output: &[u8]) -> Option<String> {
+    let error: Value = serde_json::from_slice(output).ok()?;
+    let details = error["details"].as_str().map(|details| format!(": {details}")).unwrap_or_default();
+    Some(format!("{}{details} (code {})", error["msg"].as_str()?, error["code"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_plugin_gets_the_name_the_version_and_the_previous_result() {
+        let parse = |value: Value| Config::parse(value.to_string().as_bytes());
+        let list = parse(
+            json!({"name": "n", "cniVersion": "1.0.0", "plugins": [{"type": "a"}, {"type": "b", "mtu": 9}]}),
+        );
+        let input: Value =
+            serde_json::from_slice(&list.unwrap().input(1, Some(&json!({"ips": []})))).unwrap();
+        assert_eq!(
+            input,
+            json!({"name": "n", "cniVersion": "1.0.0", "type": "b", "mtu": 9, "prevResult": {"ips": []}})
+        );
+        let single = |version, program| parse(json!({"name": "n", "cniVersion": version, "type": program}));
+        assert!(single("0.3.1", "ptp").unwrap().programs().eq(["ptp"]));
+        assert!(single("1.1.0", "ptp").unwrap_err().contains("not supported"));
+        assert!(single("1.0.0", "../sh").unwrap_err().contains("`type`"));
+    }
+
+    #[test]
+    fn the_address_is_the_containers_first_ipv4_one() {
+        let ips = json!([{"interface": 0, "address": "10.0.0.1/24"}, {"address": "fd00::2/64"}, {"interface": 1, "address": "10.0.0.2/24"}]);
+        let result = json!({"interfaces": [{"name": "cni0"}, {"name": "eth0", "sandbox": "/n"}], "ips": ips});
+        assert_eq!(address(&result), Some(Ipv4Addr::new(10, 0, 0, 2)));
+    }
+}

@@ -1,0 +1,189 @@
+//! Named networks on the node: installs the overlay from the endpoint table, and makes launches wait for their network.
+
+pub(crate) mod cni;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use proffer_containerizer::overlay::{Findings, Plan, Reach, probe};
+use proffer_containerizer::{NamedAddress, Options, chain};
+use proffer_types::event::LaunchOrder;
+use proffer_types::limits::NAME_BYTES_MAX;
+use proffer_types::network::{
+    CNI_VARIABLE, FAILURE_ATTRIBUTE, MTU_ATTRIBUTE, OVERLAP_ATTRIBUTE, UNDERLAY_MTU,
+};
+use proffer_types::{AgentId, AttributeValue, Reason};
+use proffer_wire::agent::v1 as pb;
+use tokio::sync::{mpsc, watch};
+
+use crate::discovery::Discovery;
+use crate::make::News;
+use cni::Cni;
+
+/// How often routes and neighbours are repaired, whose changes the kernel is not asked to report, and a failure is retried.
+const REPAIR_PERIOD: Duration = Duration::from_secs(5);
+
+/// What the node was last made to fit.
+#[derive(Default)]
+struct Installed {
+    plan: Plan,
+    failure: Option<String>,
+}
+
+/// The agent's handle on named networks. The default has none. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Networks {
+    agent: watch::Sender<Option<AgentId>>,
+    installed: watch::Sender<Installed>,
+    pub(crate) cni: Option<Arc<Cni>>,
+}
+
+impl Networks {
+    /// Follows the table of `discovery` while the agent runs.
+    pub(crate) fn start(
+        options: Options,
+        discovery: Discovery,
+        cni: Cni,
+        news: mpsc::UnboundedSender<News>,
+    ) -> Self {
+        let networks = Self { cni: Some(Arc::new(cni)), ..Self::default() };
+        tokio::spawn(networks.clone().follow(Arc::new(options), discovery, news));
+        networks
+    }
+
+    /// Notes the id under which the table lists this agent.
+    pub(crate) fn identify(&self, agent: Option<AgentId>) {
+        self.agent.send_if_modified(|known| std::mem::replace(known, agent) != agent);
+    }
+
+    async fn follow(self, options: Arc<Options>, discovery: Discovery, news: mpsc::UnboundedSender<News>) {
+        let Some(mut records) = discovery.overlay() else { return };
+        let (mut agent, mut reported, mut is_clear) = (self.agent.subscribe(), BTreeMap::new(), false);
+        loop {
+            let (id, address) =
+                (*agent.borrow_and_update(), discovery.names().and_then(|names| names.address));
+            let plan = plan::of(&records.borrow_and_update(), id, address);
+            let is_empty = plan.networks.is_empty();
+            // A node that has never had a network stays untouched.
+            let is_idle = is_empty && (is_clear || !options.networks().directory.exists());
+            if id.is_some() && !is_idle {
+                let options = options.clone();
+                let applying = tokio::task::spawn_blocking(move || {
+                    let applied =
+                        options.maker.open(&options.networks()).and_then(|maker| maker.apply(&plan));
+                    (plan, applied.map_err(|error| chain(&error)))
+                });
+                let Ok((plan, applied)) = applying.await else { return };
+                is_clear = is_empty && !applied.as_ref().is_ok_and(|found| found.is_installed);
+                let attributes = if is_empty { BTreeMap::new() } else { attributes(&applied) };
+                if attributes != reported {
+                    if let Err(error) = &applied {
+                        tracing::warn!(error, "cannot set up named networks; trying again");
+                    }
+                    reported.clone_from(&attributes);
+                    let _ = news.send(News::Networks(attributes));
+                }
+                self.installed.send_replace(Installed { plan, failure: applied.err() });
+            }
+            tokio::select! {
+                changed = records.changed() => if changed.is_err() { return },
+                _ = agent.changed() => {}
+                () = tokio::time::sleep(REPAIR_PERIOD), if !is_idle => {}
+            }
+        }
+    }
+
+    /// A launch's address on the overlay, if its block and the policy are installed already.
+    pub(crate) fn at_hand(&self, order: &LaunchOrder) -> Option<NamedAddress> {
+        let (network, address) = order.spec.assignment(&order.env)?;
+        let installed = self.installed.borrow();
+        let address = address
+            .filter(|address| installed.failure.is_none() && installed.plan.hosts(network, *address))?;
+        Some(NamedAddress { address, namespace: None })
+    }
+
+    /// Waits until a launch's network is ready for it.
+    pub(crate) fn attach(
+        &self,
+        order: &LaunchOrder,
+    ) -> impl Future<Output = Result<NamedAddress, (Reason, String)>> + use<> {
+        let assignment = order.spec.assignment(&order.env);
+        // Before the future runs, so that the launch's end always finds the attachment.
+        let by_plugins = match (assignment, &self.cni, order.env.get(CNI_VARIABLE)) {
+            (Some((_, None)), Some(cni), Some(config)) => Some(cni.attach(order, config)),
+            _ => None,
+        };
+        let mut installed = self.installed.subscribe();
+        async move {
+            if let Some(attaching) = by_plugins {
+                return attaching.await;
+            }
+            let unassigned =
+                || (Reason::ContainerRefused, "the masters have assigned the task no network".to_owned());
+            let Some((network, Some(address))) = assignment else { return Err(unassigned()) };
+            let installed = installed.wait_for(|installed| installed.plan.hosts(network, address)).await;
+            match &installed.map_err(|_| unassigned())?.failure {
+                None => Ok(NamedAddress { address, namespace: None }),
+                Some(failure) => Err((Reason::LaunchFailed, format!("set up the task's network: {failure}"))),
+            }
+        }
+    }
+
+    /// Sends test packets to other agents.
+    pub(crate) async fn probe(&self, agents: Vec<u64>) -> Result<pb::ProbeResults, String> {
+        const TABLE_TIMEOUT: Duration = Duration::from_secs(5);
+        let mut installed = self.installed.subscribe();
+        let own = self.agent.borrow().map(|agent| agent.0);
+        let agents: Vec<u64> = agents.into_iter().filter(|agent| Some(*agent) != own).collect();
+        let knows_all = |it: &Installed| {
+            it.plan.own.is_some() && agents.iter().all(|agent| it.plan.peers.contains_key(agent))
+        };
+        let (peers, mtu) = match tokio::time::timeout(TABLE_TIMEOUT, installed.wait_for(knows_all)).await {
+            Ok(Ok(it)) => {
+                (agents.iter().map(|agent| it.plan.peers[agent].clone()).collect::<Vec<_>>(), it.plan.mtu())
+            }
+            _ => return Err("the agent has not received the current table of networks: try again".into()),
+        };
+        let reached =
+            tokio::task::spawn_blocking(move || probe(&peers, mtu).map_err(|error| chain(&error))).await;
+        let reached = reached.map_err(|error| error.to_string())??;
+        let with = |wanted| {
+            agents.iter().zip(&reached).filter(|(_, reach)| **reach == wanted).map(|(id, _)| *id).collect()
+        };
+        Ok(pb::ProbeResults {
+            mtu,
+            packets_too_large: with(Reach::OnlySmall),
+            tunnel_blocked: with(Reach::OnlyOutside),
+            unreachable: with(Reach::None),
+        })
+    }
+}
+
+/// The address that the masters have assigned to a launch.
+pub(crate) fn assigned(order: &LaunchOrder) -> Option<Ipv4Addr> {
+    order.spec.assignment(&order.env)?.1
+}
+
+/// What the masters need to know. A usual node has no attribute, because each change makes the agent reconnect.
+fn attributes(applied: &Result<Findings, String>) -> BTreeMap<String, AttributeValue> {
+    let findings = match applied {
+        Ok(findings) => findings,
+        Err(failure) => {
+            let text = failure[..failure.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, " ");
+            return [(FAILURE_ATTRIBUTE.to_owned(), AttributeValue::Text(text))].into();
+        }
+    };
+    let mtu = findings
+        .mtu
+        .filter(|mtu| *mtu != UNDERLAY_MTU)
+        .map(|mtu| AttributeValue::Milli(i64::from(mtu) * 1_000));
+    // A subnet takes at most 19 bytes. Where one is left out, launches fail on the agent instead of at Accept.
+    let overlaps: Vec<String> =
+        findings.overlaps.iter().take(NAME_BYTES_MAX / 19).map(ToString::to_string).collect();
+    let overlaps = (!overlaps.is_empty()).then(|| AttributeValue::Text(overlaps.join(" ")));
+    let all = [(MTU_ATTRIBUTE, mtu), (OVERLAP_ATTRIBUTE, overlaps)];
+    all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+}

@@ -1,0 +1,37 @@
+//! The [`Maker`] of an agent, which is opened when it is first needed.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::{Error, Maker, Options, Watch};
+
+/// Shared by whoever connects containers and whoever follows the cluster's named networks. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct LazyMaker(Arc<Mutex<Option<(Arc<Maker>, Watch)>>>);
+
+impl LazyMaker {
+    /// The maker. The first call opens it, and starts to repair what other programs change.
+    ///
+    /// # Errors
+    /// See [`Maker::open`].
+    pub fn open(&self, options: &Options) -> Result<Arc<Maker>, Error> {
+        let mut opened = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((maker, _)) = &*opened {
+            return Ok(maker.clone());
+        }
+        let maker = Arc::new(Maker::open(options.clone())?);
+        *opened = Some((maker.clone(), maker.watch()?));
+        Ok(maker)
+    }
+
+    /// The maker, if it is open.
+    pub fn get(&self) -> Option<Arc<Maker>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|(maker, _)| maker.clone())
+    }
+}
+
+impl fmt::Debug for LazyMaker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LazyMaker")
+    }
+}

@@ -1,0 +1,284 @@
+//! The table that enforces the policy of named networks.
+//!
+//! Every packet is judged by the client and the server of its connection, and none passes for being established. So a connection
+//! stops in both directions as soon as its rule is removed.
+
+use std::io;
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use libc::{
+    NF_INET_LOCAL_OUT, NF_INET_POST_ROUTING, NF_INET_PRE_ROUTING, NF_IP_PRI_FILTER, NF_IP_PRI_NAT_SRC,
+    NF_IP_PRI_RAW, NFT_MSG_DELTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWSET, NFT_MSG_NEWSETELEM,
+};
+
+use super::expression::End::{Client, Destination, Server, Source};
+use super::expression::Verdict::{Accept, Drop};
+use super::expression::{Rule, Way};
+use super::*;
+use crate::overlay::{EXEMPT_MARK, NamedNetwork, ROUTE_MARK, TUNNEL_RANGE};
+
+const NETWORKS: &str = "networks";
+const PEERS: &str = "peers";
+/// Not `policy`, which is a keyword of `nft`: a saved ruleset could not be loaded again.
+const POLICY: &str = "access";
+const UDP: u8 = libc::IPPROTO_UDP as u8;
+/// A list of elements is one attribute, which has at most 64 KiB.
+const ELEMENTS_PER_MESSAGE: usize = 1_000;
+
+/// What the table is made of.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Table {
+    pub(crate) name: String,
+    pub(crate) networks: Vec<NamedNetwork>,
+    /// The subnets that have containers on this node, with their links.
+    pub(crate) links: Vec<(Ipv4Net, String)>,
+    /// The tunnel's link, its port, and the nodes at its other ends.
+    pub(crate) tunnel: Option<(String, u16, Vec<Ipv4Addr>)>,
+    /// This node's address inside the tunnel.
+    pub(crate) inner: Ipv4Addr,
+    pub(crate) link_local: bool,
+    pub(crate) redirects: Vec<Redirect>,
+}
+
+/// Adds rules to one chain.
+struct Chain<'a> {
+    batch: &'a mut Messages,
+    table: &'a str,
+    name: &'a str,
+}
+
+impl Chain<'_> {
+    fn add(&mut self, expressions: impl FnOnce(&mut Rule<'_, '_>)) {
+        add_rule(self.batch, self.table, self.name, |mut rule| expressions(&mut rule));
+    }
+}
+
+impl Table {
+    /// Replaces the table. No packet sees anything in between.
+    pub(crate) fn install(&self, socket: &mut Socket) -> io::Result<()> {
+        let mut batch = begin();
+        add_table(&mut batch, &self.name);
+        batch.add(message(NFT_MSG_DELTABLE), 0, &HEADER, |content| content.text(NFTA_TABLE_NAME, &self.name));
+        add_table(&mut batch, &self.name);
+        let peers = self.tunnel.iter().flat_map(|(_, _, peers)| peers).map(|peer| Ipv4Net::from(*peer));
+        self.add_set(&mut batch, 1, NETWORKS, self.networks.iter().map(|network| network.subnet));
+        self.add_set(&mut batch, 2, PEERS, peers);
+        batch.add(message(NFT_MSG_NEWCHAIN), CREATE, &HEADER, |chain| {
+            chain.text(NFTA_CHAIN_TABLE, &self.name);
+            chain.text(NFTA_CHAIN_NAME, POLICY);
+        });
+        self.policy(&mut Chain { batch: &mut batch, table: &self.name, name: POLICY });
+        self.check_sources(&mut batch);
+        self.enter_policy(&mut batch);
+        self.translate(&mut batch);
+        commit(socket, batch)
+    }
+
+    fn chain<'a>(
+        &'a self,
+        batch: &'a mut Messages,
+        name: &'a str,
+        kind: &'static str,
+        number: i32,
+        priority: i32,
+    ) -> Chain<'a> {
+        add_chain(batch, &self.name, name, &Hook { kind, number, priority }, None);
+        Chain { batch, table: &self.name, name }
+    }
+
+    /// Drops forged packets before they create a connection.
+    fn check_sources(&self, batch: &mut Messages) {
+        let mut chain = self.chain(batch, "sources", "filter", NF_INET_PRE_ROUTING, NF_IP_PRI_RAW);
+        for (subnet, link) in &self.links {
+            chain.add(|it| it.link(Way::In, true, link).address(Source, false, *subnet).verdict(Drop));
+        }
+        chain.add(|it| from_outside(it).listed(Source, true, NETWORKS).verdict(Drop));
+        chain.add(|it| from_outside(it).address(Source, true, TUNNEL_RANGE).verdict(Drop));
+        if let Some((link, port, _)) = &self.tunnel {
+            for end in [Source, Destination] {
+                chain.add(|it| {
+                    it.link(Way::In, true, link)
+                        .listed(end, false, NETWORKS)
+                        .address(end, false, TUNNEL_RANGE)
+                        .verdict(Drop);
+                });
+            }
+            // VXLAN is not authenticated, and a container's packets would leave with the node's address.
+            chain.add(|it| {
+                it.protocol(UDP).destination_port(*port).link_inside(Way::In, PREFIX).verdict(Drop)
+            });
+            chain.add(|it| {
+                it.protocol(UDP)
+                    .destination_port(*port)
+                    .listed(Source, false, PEERS)
+                    .for_this_machine()
+                    .verdict(Drop)
+            });
+        }
+        chain.add(|it| it.listed(Source, false, NETWORKS).verdict(Accept));
+        chain.add(|it| it.address(Destination, true, LOOPBACK).verdict(Drop));
+        if !self.link_local {
+            for protocol in [UDP, libc::IPPROTO_TCP as u8] {
+                chain.add(|it| {
+                    it.address(Destination, true, LINK_LOCAL)
+                        .protocol(protocol)
+                        .destination_port(DNS)
+                        .verdict(Accept)
+                });
+            }
+            chain.add(|it| it.address(Destination, true, LINK_LOCAL).verdict(Drop));
+        }
+        if let Some((_, port, _)) = &self.tunnel {
+            // The tunnel's own packets inherit the mark of what they carry. A program needs a capability to set one.
+            let mut chain = self.chain(batch, "local-sources", "filter", NF_INET_LOCAL_OUT, NF_IP_PRI_RAW);
+            chain.add(|it| {
+                it.ipv4().protocol(UDP).destination_port(*port).marked(false, ROUTE_MARK).verdict(Drop)
+            });
+        }
+    }
+
+    /// Sends the overlay's packets to the policy, after their destinations are translated.
+    fn enter_policy(&self, batch: &mut Messages) {
+        let enter = |chain: &mut Chain<'_>| {
+            chain.add(|it| it.listed(Destination, true, NETWORKS).go_to(POLICY));
+            chain.add(|it| it.listed(Source, true, NETWORKS).go_to(POLICY));
+            chain.add(|it| it.address(Destination, true, TUNNEL_RANGE).go_to(POLICY));
+        };
+        let mut chain = self.chain(batch, "in", "filter", NF_INET_PRE_ROUTING, NF_IP_PRI_FILTER);
+        // Another machine that routes through this node is not one of the `nodes`.
+        chain.add(|it| {
+            from_outside(it)
+                .listed(Destination, true, NETWORKS)
+                .towards_server()
+                .redirected(false)
+                .verdict(Drop)
+        });
+        enter(&mut chain);
+        // A chain of the type `route` has the packet routed again once it is marked.
+        let mut chain = self.chain(batch, "in-local", "route", NF_INET_LOCAL_OUT, NF_IP_PRI_FILTER);
+        chain.add(|it| {
+            it.marked(true, EXEMPT_MARK).listed(Destination, true, NETWORKS).mark_connection(EXEMPT_MARK)
+        });
+        enter(&mut chain);
+    }
+
+    fn policy(&self, chain: &mut Chain<'_>) {
+        chain.add(|it| it.mark(ROUTE_MARK));
+        for (subnet, _) in &self.links {
+            chain.add(|it| {
+                it.address(Source, true, *subnet).address(Destination, true, *subnet).verdict(Accept)
+            });
+        }
+        for network in self.networks.iter().filter(|network| network.internal) {
+            // The loopback has the DNS server and the VIP proxy, which apply the policy themselves.
+            chain.add(|it| {
+                it.address(Client, true, network.subnet)
+                    .listed(Server, false, NETWORKS)
+                    .address(Server, false, LOOPBACK)
+                    .verdict(Drop);
+            });
+        }
+        chain.add(|it| it.listed(Server, false, NETWORKS).verdict(Accept));
+        // To a published port.
+        chain.add(|it| it.redirected(true).verdict(Accept));
+        chain.add(|it| it.icmp_error().verdict(Accept));
+        chain.add(|it| it.connection_marked(EXEMPT_MARK).verdict(Accept));
+        // Only another node can tell its VIP proxy from its other programs, so it has decided.
+        chain.add(|it| {
+            it.address(Client, true, TUNNEL_RANGE).address(Client, false, self.inner.into()).verdict(Accept)
+        });
+        for network in &self.networks {
+            chain.add(|it| {
+                it.address(Server, true, network.subnet).address(Client, true, network.subnet).verdict(Accept)
+            });
+            for allow in &network.allow {
+                chain.add(|it| {
+                    it.address(Server, true, network.subnet);
+                    match allow.from {
+                        Some(subnet) => it.address(Client, true, subnet),
+                        None => it.listed(Client, false, NETWORKS),
+                    };
+                    if let Some((protocol, first, last)) = allow.ports {
+                        it.server_ports(protocol, first, last);
+                    }
+                    it.verdict(Accept);
+                });
+            }
+        }
+        chain.add(|it| it.verdict(Drop));
+    }
+
+    /// As for the bridge: see [`super::Table`], whose map also has the published ports of these containers.
+    fn translate(&self, batch: &mut Messages) {
+        let mut chain = self.chain(batch, "redirects", "nat", NF_INET_PRE_ROUTING, REDIRECT_PRIORITY);
+        for (_, link) in &self.links {
+            self.redirects
+                .iter()
+                .for_each(|redirect| chain.add(|it| it.link(Way::In, true, link).redirect(redirect)));
+        }
+        let mut chain = self.chain(batch, "out", "nat", NF_INET_POST_ROUTING, NF_IP_PRI_NAT_SRC);
+        chain.add(|it| {
+            it.listed(Destination, true, NETWORKS).address(Source, true, LOOPBACK).come_from(self.inner)
+        });
+        chain.add(|it| {
+            it.listed(Source, true, NETWORKS)
+                .listed(Destination, true, NETWORKS)
+                .redirected(true)
+                .come_from_first_destination();
+        });
+        chain.add(|it| {
+            it.listed(Source, true, NETWORKS)
+                .listed(Destination, false, NETWORKS)
+                .address(Destination, false, TUNNEL_RANGE)
+                .masquerade();
+        });
+    }
+
+    /// Adds a set of address ranges.
+    fn add_set(&self, batch: &mut Messages, id: u32, name: &str, subnets: impl Iterator<Item = Ipv4Net>) {
+        const NFTA_SET_ELEM_FLAGS: u16 = 3;
+        batch.add(message(NFT_MSG_NEWSET), CREATE, &HEADER, |set| {
+            set.text(NFTA_SET_TABLE, &self.name);
+            set.text(NFTA_SET_NAME, name);
+            set.network_number(NFTA_SET_FLAGS, libc::NFT_SET_INTERVAL as u32);
+            set.network_number(NFTA_SET_KEY_TYPE, IPV4_ADDRESS);
+            set.network_number(NFTA_SET_KEY_LEN, 4);
+            set.network_number(NFTA_SET_ID, id);
+        });
+        // Each range is its first address and the one after its last. Adjacent ranges are merged.
+        let mut bounds: Vec<u32> = Vec::new();
+        for subnet in Ipv4Net::aggregate(&subnets.collect()) {
+            if bounds.pop_if(|end| *end == subnet.network().to_bits()).is_none() {
+                bounds.push(subnet.network().to_bits());
+            }
+            bounds.push(subnet.broadcast().to_bits().saturating_add(1));
+        }
+        for part in bounds.chunks(ELEMENTS_PER_MESSAGE) {
+            batch.add(message(NFT_MSG_NEWSETELEM), CREATE, &HEADER, |list| {
+                list.text(NFTA_SET_ELEM_LIST_TABLE, &self.name);
+                list.text(NFTA_SET_ELEM_LIST_SET, name);
+                list.nest(NFTA_SET_ELEM_LIST_ELEMENTS, |elements| {
+                    for (bound, is_end) in part.iter().zip([false, true].into_iter().cycle()) {
+                        elements.nest(NFTA_LIST_ELEM, |element| {
+                            element.nest(NFTA_SET_ELEM_KEY, |key| {
+                                key.bytes(NFTA_DATA_VALUE, &bound.to_be_bytes())
+                            });
+                            if is_end {
+                                element.network_number(
+                                    NFTA_SET_ELEM_FLAGS,
+                                    libc::NFT_SET_ELEM_INTERVAL_END as u32,
+                                );
+                            }
+                        });
+                    }
+                });
+            });
+        }
+    }
+}
+
+/// The packet comes from neither a container, the tunnel, nor the node itself.
+fn from_outside<'r, 'a, 'b>(rule: &'r mut Rule<'a, 'b>) -> &'r mut Rule<'a, 'b> {
+    rule.link_outside(Way::In, PREFIX).link(Way::In, false, "lo")
+}

@@ -1,0 +1,378 @@
+//! Named networks: one pair of links for each, one VXLAN tunnel for all, and the routes between them.
+//!
+//! ```text
+//!  containers of A ─ macvlan ─ pair of A ─┐
+//!  containers of B ─ macvlan ─ pair of B ─┼─ the agent's routing table ─ tunnel ═ UDP ═ other nodes
+//!  the main routing table ─ sink          ┘
+//! ```
+//!
+//! **The policy fails closed.** The main table leads every network to the sink, a link on which nobody listens. The real routes
+//! are in a table of the agent's own, which a packet reaches only if it stays within its network, or if nftables has seen and
+//! marked it (`nftables/overlay.rs`). So after `nft flush ruleset` each network keeps working, and nothing enters it.
+//!
+//! A network has a pair of its own so that the link on which a packet arrives proves its sender's network.
+
+mod kernel;
+mod probe;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{Ipv4Addr, UdpSocket};
+
+use ipnet::Ipv4Net;
+
+use crate::gateway::{self, Pair, Sockets};
+use crate::netlink::Socket;
+use crate::options::{PREFIX, overlap};
+use crate::route::{self, Link, Mac};
+use crate::{Error, Options, Protocol, nftables, sysctl};
+use kernel::{Route, Rule};
+pub use probe::{Reach, probe};
+
+/// The addresses that nodes have inside the tunnel. The first is every container's gateway.
+pub const TUNNEL_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 128, 0, 0), 9);
+/// The bit of a socket's mark (`SO_MARK`) that exempts its connections from the policy.
+pub const EXEMPT_MARK: u32 = 0x40_0000;
+/// The bit of a packet's mark that admits it to the agent's routing table.
+pub(crate) const ROUTE_MARK: u32 = 0x80_0000;
+/// The outer IPv4, UDP and VXLAN headers, and the inner Ethernet header.
+const OVERHEAD: u32 = 50;
+
+/// The named networks of a cluster, as one node sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    pub networks: Vec<NamedNetwork>,
+    /// This node's advertised address.
+    pub address: Option<Ipv4Addr>,
+    /// This node, if it takes part.
+    pub own: Option<Peer>,
+    /// The others that take part, by any key.
+    pub peers: BTreeMap<u64, Peer>,
+    /// The tunnel's UDP port.
+    pub port: u16,
+}
+
+/// A network and its policy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedNetwork {
+    pub id: u64,
+    pub subnet: Ipv4Net,
+    /// Its containers reach nothing outside named networks.
+    pub internal: bool,
+    pub allow: Vec<Allow>,
+}
+
+/// Lets connections into a network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Allow {
+    /// Another network's subnet; `None` for the nodes.
+    pub from: Option<Ipv4Net>,
+    /// The first and the last port; `None` for all traffic.
+    pub ports: Option<(Protocol, u16, u16)>,
+}
+
+/// A node that takes part in the overlay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub address: Ipv4Addr,
+    /// Its address in [`TUNNEL_RANGE`].
+    pub inner: Ipv4Addr,
+    /// Of its underlay.
+    pub mtu: u32,
+    pub blocks: Vec<Ipv4Net>,
+}
+
+/// What the cluster needs to know of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// The MTU of the link with its advertised address, or else of its default route.
+    pub mtu: Option<u32>,
+    /// Its own routes and subnets that overlap a network.
+    pub overlaps: BTreeSet<Ipv4Net>,
+    /// Whether it has links of the overlay.
+    pub is_installed: bool,
+}
+
+impl Plan {
+    /// The largest packet that passes between all nodes.
+    pub fn mtu(&self) -> u32 {
+        let smallest = self.own.iter().chain(self.peers.values()).map(|peer| peer.mtu).min();
+        smallest.unwrap_or(gateway::MTU_DEFAULT).saturating_sub(OVERHEAD)
+    }
+
+    /// Whether `address` is in this network, and in one of this node's blocks.
+    pub fn hosts(&self, network: u64, address: Ipv4Addr) -> bool {
+        self.networks.iter().any(|it| it.id == network && it.subnet.contains(&address))
+            && self.own.iter().flat_map(|own| &own.blocks).any(|block| block.contains(&address))
+    }
+}
+
+/// The overlay of one agent.
+pub(crate) struct Overlay {
+    options: Options,
+    /// The alias of its links.
+    owner: String,
+    pub(crate) plan: Plan,
+    /// The links of the networks that have blocks here, by their subnets.
+    pairs: BTreeMap<Ipv4Net, Pair>,
+    /// What the table of nftables was last written from.
+    installed: Option<nftables::overlay::Table>,
+}
+
+impl Overlay {
+    pub(crate) fn new(options: &Options) -> Self {
+        let owner = format!("named networks of the proffer agent with {}", options.directory.display());
+        Self {
+            options: options.clone(),
+            owner,
+            plan: Plan::default(),
+            pairs: BTreeMap::new(),
+            installed: None,
+        }
+    }
+
+    pub(crate) fn table(&self) -> String {
+        format!("{}-networks", self.options.table())
+    }
+
+    /// The number of its routing table, and the metric of its sinks. The agents of a machine have different ones.
+    fn number(&self) -> u32 {
+        0x7000_0000 | (self.options.hash() as u32 & 0x0fff_ffff)
+    }
+
+    /// The names of both ends of a pair that serves `purpose`.
+    fn names(&self, purpose: &str) -> (String, String) {
+        let named =
+            Options { name: format!("{} overlay {purpose}", self.options.name), ..self.options.clone() };
+        (named.gateway_link(), named.lower_link())
+    }
+
+    /// The links for a container with this address.
+    pub(crate) fn pair(&self, address: Ipv4Addr) -> Option<Pair> {
+        self.pairs.iter().find(|(subnet, _)| subnet.contains(&address)).map(|(_, pair)| *pair)
+    }
+
+    pub(crate) fn inspect(&self, socket: &mut Socket) -> Result<Findings, Error> {
+        let listed = "list the node's addresses and routes";
+        let links = route::links(socket).map_err(Error::kernel(listed))?;
+        let addresses = route::addresses(socket).map_err(Error::kernel(listed))?;
+        let routes = route::routes(socket).map_err(Error::kernel(listed))?;
+        let link = |index: u32| links.iter().find(|link| link.index == index);
+        let advertised =
+            addresses.iter().find(|(_, it)| Some(it.addr()) == self.plan.address && !it.addr().is_loopback());
+        let default = || routes.iter().find(|route| route.to.prefix_len() == 0)?.link;
+        // A VPN replaces the default route by two halves, which are no more of a claim than that.
+        let foreign = routes.iter().filter(|route| {
+            route.to.prefix_len() >= 8
+                && !route.link.and_then(link).is_some_and(|link| link.name.starts_with(PREFIX))
+        });
+        let own = foreign.map(|route| route.to).chain(addresses.iter().map(|(_, address)| address.trunc()));
+        Ok(Findings {
+            is_installed: links.iter().any(|link| link.alias == self.owner),
+            mtu: advertised.map(|(index, _)| *index).or_else(default).and_then(link).map(|link| link.mtu),
+            overlaps: own
+                .filter(|own| self.plan.networks.iter().any(|it| overlap(own, &it.subnet)))
+                .collect(),
+        })
+    }
+
+    /// Makes the node fit the plan, whatever it has. A network that overlaps the node's own routes is left out, unless it
+    /// `has_containers` here already.
+    pub(crate) fn sync(
+        &mut self,
+        sockets: &mut Sockets,
+        is_tampered: bool,
+        has_containers: impl Fn(Ipv4Net) -> bool,
+    ) -> Result<(), Error> {
+        let Some(own) = self.plan.own.clone() else { return self.remove(sockets).map(drop) };
+        let overlaps = self.inspect(&mut sockets.route)?.overlaps;
+        let mut networks = self.plan.networks.clone();
+        networks
+            .retain(|it| has_containers(it.subnet) || !overlaps.iter().any(|own| overlap(own, &it.subnet)));
+        let network_of = |block: &Ipv4Net| networks.iter().find(|network| network.subnet.contains(block));
+        let local: BTreeMap<Ipv4Net, (String, String)> = own
+            .blocks
+            .iter()
+            .filter_map(network_of)
+            .map(|it| (it.subnet, self.names(&it.id.to_string())))
+            .collect();
+
+        // Agents on one machine, as in `proffer dev`, reach each other's blocks through each other's routes.
+        let addresses =
+            route::addresses(&mut sockets.route).map_err(Error::kernel("list the node's addresses"))?;
+        let is_here =
+            |address: Ipv4Addr| address.is_loopback() || addresses.iter().any(|(_, it)| it.addr() == address);
+        let remote: Vec<Peer> =
+            self.plan.peers.values().filter(|peer| !is_here(peer.address)).cloned().collect();
+        let has_tunnel = !own.address.is_loopback() && (!remote.is_empty() || self.plan.peers.is_empty());
+        let port = self.plan.port;
+        // Its settings cannot change, so other settings make another link.
+        let tunnel =
+            has_tunnel.then(|| self.names(&format!("tunnel {} {} {port}", own.address, own.inner)).0);
+        let sink = self.names("sink");
+
+        let socket = &mut sockets.route;
+        let links = route::links(socket).map_err(Error::kernel("list the node's links"))?;
+        let wanted: Vec<&String> =
+            local.values().chain([&sink]).map(|(name, _)| name).chain(&tunnel).collect();
+        for link in links.iter().filter(|link| link.alias == self.owner && !wanted.contains(&&link.name)) {
+            route::remove(socket, &link.name).map_err(Error::kernel("remove a link of a named network"))?;
+        }
+        let exists = |name: &str| links.iter().any(|link| link.name == name);
+        if let Some(name) = tunnel.as_deref().filter(|name| !exists(name)) {
+            // The kernel would share the port with another VXLAN device, whose traffic the rules for this port would then drop.
+            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))
+                .map_err(|source| Error::TunnelPort { port, source })?;
+            let source = Some(own.address).filter(|address| is_here(*address));
+            kernel::add_tunnel(socket, name, mac(own.inner), source, port).map_err(|source| match source
+                .raw_os_error()
+            {
+                Some(libc::EOPNOTSUPP) => Error::Missing {
+                    missing: "the kernel has no VXLAN",
+                    remedy: "load the module vxlan, or install the distribution's full kernel package",
+                    source,
+                },
+                _ => Error::Kernel { operation: "create the tunnel", source },
+            })?;
+        }
+        for (name, lower) in local.values().chain([&sink]).filter(|(name, _)| !exists(name)) {
+            kernel::add_pair(socket, name, lower, gateway::port(TUNNEL_RANGE).mac, *name == sink.0)
+                .map_err(Error::kernel("create the links of a named network"))?;
+        }
+
+        // Before any link is up, and before any route leads to it.
+        let table = nftables::overlay::Table {
+            name: self.table(),
+            links: local.iter().map(|(subnet, (name, _))| (*subnet, name.clone())).collect(),
+            tunnel: tunnel.clone().map(|name| (name, port, remote.iter().map(|peer| peer.address).collect())),
+            networks: networks.clone(),
+            inner: own.inner,
+            link_local: self.options.link_local,
+            redirects: self.options.redirects.clone(),
+        };
+        let is_there = nftables::exists(&mut sockets.netfilter, &table.name)
+            .map_err(Error::kernel("list the tables of nftables"))?;
+        if is_tampered || !is_there || self.installed.as_ref() != Some(&table) {
+            self.installed = None;
+            table
+                .install(&mut sockets.netfilter)
+                .map_err(Error::kernel("write the rules of named networks"))?;
+            self.installed = Some(table);
+        }
+
+        let links = route::links(socket).map_err(Error::kernel("list the node's links"))?;
+        let mut start = |name: &str, is_lower: bool| {
+            self.start(socket, &links, &addresses, name, (!is_lower).then_some(own.inner))
+        };
+        let mut pairs = BTreeMap::new();
+        for (subnet, (name, lower)) in &local {
+            pairs.insert(*subnet, Pair { lower: start(lower, true)?, gateway: start(name, false)? });
+        }
+        start(&sink.1, true)?;
+        let sink = start(&sink.0, false)?;
+        let tunnel_link = tunnel.as_deref().map(|name| start(name, false)).transpose()?;
+
+        let (number, mut routes) = (self.number(), BTreeSet::new());
+        let sunk = networks.iter().map(|network| network.subnet).chain([TUNNEL_RANGE]);
+        routes.extend(sunk.map(|to| Route { is_sink: true, to, link: sink, via: None }));
+        for block in &own.blocks {
+            let link = network_of(block).map(|network| pairs[&network.subnet].gateway);
+            routes.extend(link.map(|link| Route { is_sink: false, to: *block, link, via: None }));
+        }
+        let mut rules = BTreeSet::from([Rule::Marked]);
+        for (subnet, (name, _)) in &local {
+            rules.extend([name].into_iter().chain(&tunnel).map(|link| Rule::Within(link.clone(), *subnet)));
+        }
+        if let Some(link) = tunnel_link {
+            for peer in &remote {
+                kernel::add_peer(socket, link, peer.inner, mac(peer.inner), peer.address)
+                    .map_err(Error::kernel("add a peer of the tunnel"))?;
+                let blocks = peer.blocks.iter().copied().filter(|block| network_of(block).is_some());
+                let all = blocks.chain([peer.inner.into()]);
+                routes.extend(all.map(|to| Route { is_sink: false, to, link, via: Some(peer.inner) }));
+            }
+        }
+        let removed = kernel::set_routes(socket, number, own.inner, &routes)
+            .map_err(Error::kernel("write the routes of named networks"))?;
+        for (link, inner) in removed.iter().filter_map(|route| Some((route.link, route.via?))) {
+            if !remote.iter().any(|peer| peer.inner == inner) {
+                kernel::remove_peer(socket, link, inner, mac(inner))
+                    .map_err(Error::kernel("remove a peer of the tunnel"))?;
+            }
+        }
+        kernel::set_rules(socket, number, &rules)
+            .map_err(Error::kernel("write the routing rules of named networks"))?;
+        self.pairs = pairs;
+        Ok(())
+    }
+
+    /// Gives a link what it lacks and returns its index. Only changes are written, because each one wakes the watcher.
+    fn start(
+        &self,
+        socket: &mut Socket,
+        links: &[Link],
+        addresses: &[(u32, Ipv4Net)],
+        name: &str,
+        address: Option<Ipv4Addr>,
+    ) -> Result<u32, Error> {
+        let failed = || Error::kernel("set up a link of a named network");
+        let link = links
+            .iter()
+            .find(|link| link.name == name)
+            .ok_or_else(|| failed()(io::ErrorKind::NotFound.into()))?;
+        let alias = if address.is_some() { self.owner.as_str() } else { "" };
+        if !link.is_up {
+            sysctl::write_ipv6(&format!("conf/{name}/disable_ipv6"), "1")?;
+        }
+        if let Some(address) = address {
+            // The reverse path of most packets is the sink, so the filter must be loose. nftables checks their sources.
+            // Without the mark, the rules of `guard.rs` would hide the reverse path of packets that leave the node.
+            for (setting, value) in
+                [("rp_filter", 2), ("src_valid_mark", 1), ("forwarding", 1), ("route_localnet", 1)]
+            {
+                let setting = format!("conf/{name}/{setting}");
+                if sysctl::read_ipv4(&setting)? != value {
+                    sysctl::write_ipv4(&setting, &value.to_string())?;
+                }
+            }
+            let found: Vec<Ipv4Net> =
+                addresses.iter().filter(|(at, _)| *at == link.index).map(|(_, it)| *it).collect();
+            kernel::set_address(socket, link.index, &found, address).map_err(failed())?;
+        }
+        if !link.is_up || link.mtu != self.plan.mtu() || link.alias != alias {
+            kernel::start_link(socket, link.index, self.plan.mtu(), alias).map_err(failed())?;
+        }
+        Ok(link.index)
+    }
+
+    /// Removes everything, and returns whether there was anything.
+    pub(crate) fn remove(&mut self, sockets: &mut Sockets) -> Result<bool, Error> {
+        let failed = || Error::kernel("remove the links and rules of named networks");
+        let mut links = route::links(&mut sockets.route).map_err(failed())?;
+        links.retain(|link| link.alias == self.owner);
+        if links.is_empty() && !nftables::exists(&mut sockets.netfilter, &self.table()).map_err(failed())? {
+            return Ok(false);
+        }
+        (self.pairs, self.installed) = (BTreeMap::new(), None);
+        kernel::set_rules(&mut sockets.route, self.number(), &BTreeSet::new()).map_err(failed())?;
+        links.iter().try_for_each(|link| route::remove(&mut sockets.route, &link.name)).map_err(failed())?;
+        nftables::remove(&mut sockets.netfilter, &self.table()).map_err(failed())?;
+        Ok(true)
+    }
+}
+
+/// Prepares the namespace of a new container, in which the caller is, before it gets its link.
+pub(crate) fn prepare_container(tunnel_port: u16) -> io::Result<()> {
+    // Traffic within a node leaves by the link on which it came, so the node suggests a direct path that does not exist.
+    for links in ["all", "default"] {
+        sysctl::write_ipv4(&format!("conf/{links}/accept_redirects"), "0").map_err(io::Error::other)?;
+    }
+    // Here no flush of the node's ruleset removes it.
+    kernel::prohibit_udp_port(&mut Socket::route()?, tunnel_port)
+}
+
+/// The Ethernet address of a node's tunnel.
+fn mac(inner: Ipv4Addr) -> Mac {
+    let [a, b, c, d] = inner.octets();
+    [0x02, b't', a, b, c, d]
+}
