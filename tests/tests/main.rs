@@ -34,6 +34,7 @@ mod mesos;
 mod mesos_operator;
 mod messages;
 mod metrics;
+mod networks;
 mod nodes;
 mod offers;
 mod oversubscription;

@@ -1,0 +1,9 @@
+//! Named networks, on machines that are network namespaces.
+//!
+//! Most tasks only sleep. The test opens its sockets inside their namespaces, which also works while no daemon runs.
+
+mod cni;
+mod overlay;
+mod site;
+mod speed;
+mod workloads;
