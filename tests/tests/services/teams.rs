@@ -19,6 +19,8 @@ const RESOURCES: &str = "--agent-flag=--resources=cpus:2;mem:2GiB;disk:2GiB;port
 /// The manual's limit: thousandths of a CPU, and MiB of disk.
 const TEAM_LIMIT: (u64, u64) = (1_500, 1_024);
 const STEPS: usize = 45;
+/// The default of `--networks-per-team`.
+const NETWORKS_MAX: usize = 8;
 const PLAN: &str = r#"
 [pod.main]
 count = "{{n}}"
@@ -190,6 +192,22 @@ fn command(rng: &mut Rng) -> String {
     }
 }
 
+/// The same for networks, of which `ads` has one named `shop`.
+fn network_command(rng: &mut Rng) -> String {
+    let (n, role) = (rng.below(3), rng.one_of(&["eng", "eng/x", "ads", "'*'"]));
+    let network = rng.one_of(&["shop", "ads/shop"]);
+    match rng.below(5) {
+        0 | 1 => {
+            format!("for name in shop a{n} b{n} c{n} d{n}; do proffer network create $name --role eng; done")
+        }
+        2 => format!("proffer network create big --role {role} --subnet 10.0.0.0/8"),
+        3 => {
+            format!("proffer network allow {network} --from network:a{n} || proffer network remove {network}")
+        }
+        _ => format!("proffer network create other{n} --role eng,{role}"),
+    }
+}
+
 #[tokio::test]
 async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
     let _machine = beside_others().await;
@@ -201,6 +219,8 @@ async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
     for seed in first.parse().expect("a seed")..last.parse().expect("a seed") {
         let (teams, mut rng) = (Teams::start().await, Rng(seed));
         let (mut history, mut most) = (format!("seed {seed}"), 0);
+        let show = "proffer -o json network show shop";
+        let shop = teams.ok("ads", &format!("proffer network create shop --role ads >&2; {show}")).await;
         for _ in 0..STEPS {
             let command = command(&mut rng);
             let ran = teams.sh("eng", &command).await;
@@ -217,6 +237,17 @@ async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
         }
         assert!(most > TEAM_LIMIT.0 / 2, "eng never came near its limit: {history}");
         println!("{history}");
+        for _ in 0..STEPS / 3 {
+            let command = network_command(&mut rng);
+            history += &format!("\n{:?} {command}", teams.sh("eng", &command).await.code);
+        }
+        assert_eq!(teams.ok("ads", show).await, shop, "{history}");
+        let networks = teams.list("network list", "networks").await;
+        assert!(
+            networks.iter().all(|it| it["name"] != "big") && networks.len() <= 1 + NETWORKS_MAX,
+            "{history}"
+        );
+        teams.ok("ads", "proffer network create second --role ads").await;
         teams
             .ok("ads", "proffer service run ads/api --cpus 0.05 --mem 32MiB --ports 1 --wait -- sleep 3600")
             .await;
@@ -270,6 +301,10 @@ async fn one_grant_does_a_teams_work_and_reaches_nothing_else() {
         "run --role slave_public/proffer -- true",
         "run --role eng --user root -- true",
         "service run outside -- true",
+        "network create shop --role ads",
+        "network create shop --role eng,ads",
+        "network create shop --role '*'",
+        "network create site --role eng --driver cni",
         "reservation add slave_public/eng 'ports:[443]' --agent public-1",
         "framework teardown $(proffer -o json service show eng/front | grep -om1 'fw_[0-9a-f_]*')",
     ] {

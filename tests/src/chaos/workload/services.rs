@@ -1,4 +1,5 @@
 //! Two services: a stateless one that is redeployed all the time, and Redis on a persistent volume with its client.
+//! Both are in a named network.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use proffer_client::AdminClient;
 use proffer_client::api::Request;
+use proffer_client::networks::NewNetwork;
 use proffer_client::volumes::VolumeFilter;
 use proffer_simulate::Rng;
 use serde_json::{Value, json};
@@ -27,29 +29,40 @@ const DATABASE_TIMEOUT: Duration = Duration::from_secs(10);
 const ROW_BYTES: usize = 200;
 /// The file in which the database's task publishes its address.
 const ADDRESS: &str = "database";
+const NETWORK: &str = "chaos";
+/// Few enough addresses that they are reused often.
+const SUBNET: &str = "10.64.0.0/25";
+const BLOCK: u8 = 29;
 
 fn app(shared: &Path, script: &str, instances: u64) -> Value {
     json!({
         "cmd": script, "instances": instances, "cpus": 0.5, "mem": 128,
         "backoffSeconds": 1, "backoffFactor": 1, "taskKillGracePeriodSeconds": 1,
         "container": {"volumes": [{"containerPath": SHARED, "hostPath": shared, "mode": "RW"}]},
+        "networks": [{"mode": "container", "name": NETWORK}],
     })
 }
 
-/// The stateless service. A new `version` replaces all instances.
+/// The stateless service. A new `version` replaces all instances. Each creates a file once it has reached the database by name.
 fn web(shared: &Path, version: u64, instances: u64) -> Value {
-    app(shared, &format!("{} VERSION={version} exec sleep infinity", script_prefix(false)), instances)
+    let script = format!(
+        "{} until timeout 2 redis-cli -h db ping; do sleep 1; done; touch {SHARED}/reached-$PROFFER_TASK_ID; \
+         VERSION={version} exec sleep infinity",
+        script_prefix(false)
+    );
+    app(shared, &script, instances)
 }
 
 fn database(shared: &Path) -> Value {
     let script = format!(
-        "{} echo $HOST:$PORT0 > {SHARED}/{ADDRESS}; exec {SHARED}/redis-server --bind $HOST --port $PORT0 \
+        "{} echo $HOST:$PORT0 > {SHARED}/{ADDRESS}; exec {SHARED}/redis-server --bind 0.0.0.0 \
          --protected-mode no --dir {DATA} --save '' --appendonly yes --appendfsync always",
         script_prefix(true)
     );
     let mut app = app(shared, &script, 1);
     let volume = json!({"containerPath": DATA, "mode": "RW", "persistent": {"size": 64}});
     app["container"]["volumes"].as_array_mut().expect("it is an array").push(volume);
+    app["container"]["portMappings"] = json!([{"containerPort": 6379, "hostPort": 0}]);
     app
 }
 
@@ -67,6 +80,9 @@ async fn put(admin: &AdminClient, id: &str, app: &Value) -> Result<Value> {
 
 /// Deploys both services. Returns the index of the database's agent.
 pub(super) async fn deploy(testbed: &Testbed) -> Result<usize> {
+    let mut network = NewNetwork::new(NETWORK, proffer_types::Role::star());
+    (network.subnet, network.block) = (Some(SUBNET.into()), Some(BLOCK));
+    retry("create the network", async || Ok(testbed.admin.ensure_network(&network).await?)).await?;
     for (id, app) in [("db", database(&testbed.shared)), ("web", web(&testbed.shared, 0, INSTANCES))] {
         retry(&format!("deploy {id}"), async || put(&testbed.admin, id, &app).await).await?;
     }
@@ -97,9 +113,24 @@ pub(super) async fn deploy_last(testbed: &Testbed) -> Result<usize> {
         put(admin, "web", &last).await?;
     }
     match call(admin, Request::new("GET", "/v2/deployments")).await? {
-        running if running == json!([]) => Ok(INSTANCES as usize + 1),
+        running if running == json!([]) => network_is_healthy(testbed).await.map(|()| INSTANCES as usize + 1),
         running => Err(format!("deployments are running: {running}").into()),
     }
+}
+
+/// Whether the tasks have distinct addresses and have reached the database, and their agents reach each other.
+async fn network_is_healthy(testbed: &Testbed) -> Result<()> {
+    let tasks = testbed.admin.network(NETWORK).await?.tasks;
+    let addresses = BTreeSet::from_iter(tasks.iter().map(|task| &task.address));
+    let reached =
+        tasks.iter().filter(|task| testbed.shared.join(format!("reached-{}", task.task_id)).exists());
+    if addresses.len() != tasks.len() || reached.count() != INSTANCES as usize {
+        return Err(
+            format!("not all tasks have an address of their own and reach the database: {tasks:?}").into()
+        );
+    }
+    let problems = testbed.admin.check_network(NETWORK).await?.problems;
+    problems.first().map_or(Ok(()), |problem| Err(format!("the network has the problem {problem:?}").into()))
 }
 
 /// A connection to Redis, which takes commands as lines of text.
