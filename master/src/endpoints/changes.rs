@@ -83,7 +83,7 @@ impl Tracker {
             let [old, new] = [before, registry].map(|registry| registry.agent(id));
             have_agents_changed |= old.and_then(agent_record) != new.and_then(agent_record);
             if old.and_then(|agent| agent.info.address) != new.and_then(|agent| agent.info.address) {
-                launches.extend(registry.tasks_on_agent(id).map(|task| task.launch_id));
+                launches.extend(registry.launches_on_agent(id).map(|task| task.launch_id));
             }
         }
         (launches, have_agents_changed)
