@@ -215,7 +215,7 @@ fn operation(
         let task = TaskLaunch {
             task_id: TaskId::new(&id).map_err(|error| format!("invalid task id: {error}"))?,
             name: placed.id.container.as_deref().into_iter().chain(segments).collect::<Vec<_>>().join("."),
-            env: task_spec::launch_env(&spec, &id, host),
+            env: task_spec::launch_env(&spec, launch.service.spec.labels(), &id, host),
             array: None,
         };
         members.push(Member { spec: Arc::new(spec), task });

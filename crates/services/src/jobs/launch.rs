@@ -144,8 +144,12 @@ impl Builder<'_> {
         };
         self.specs.insert(key, Arc::clone(&spec));
         let id = launch.name.to_string();
-        let mut env =
-            task_spec::launch_env(&spec, &id, agent.map_or(&offer.hostname, |agent| &agent.address));
+        let mut env = task_spec::launch_env(
+            &spec,
+            &want.definition.job.labels,
+            &id,
+            agent.map_or(&offer.hostname, |agent| &agent.address),
+        );
         env.extend(launch.env.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
         let task = TaskLaunch {
             task_id: TaskId::new(&id).map_err(|error| format!("invalid task id: {error}"))?,

@@ -32,7 +32,9 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
     }
 
     set_resources(&mut task, "MARATHON_APP", [app.cpus, app.mem, app.disk]);
-    port_variables(context, &mut task);
+    if !marathon::has_plain_env(&app.labels) {
+        port_variables(context, &mut task);
+    }
     let is_docker = app.container.as_ref().is_some_and(|container| container.kind == ContainerType::Docker);
     if let Some(docker) = app.docker() {
         context.image(&mut task.container, &docker.image, docker.pull_config.as_ref())?;
@@ -68,6 +70,12 @@ fn port_variables(context: &Context<'_>, task: &mut TaskSpec) {
 fn parameters(task: &mut TaskSpec, docker: &Docker) -> Result<(), Invalid> {
     let invalid = |why: String| Invalid::rule("/container/docker/parameters", why);
     let options = docker.options();
+    if let Some(program) = options.entrypoint {
+        task.container.no_entrypoint = true;
+        if !program.is_empty() {
+            task.argv.insert(0, program);
+        }
+    }
     task.env.extend(options.env);
     task.labels.extend(options.labels);
     if let Some(user) = options.user {

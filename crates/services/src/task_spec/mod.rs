@@ -502,10 +502,16 @@ fn expose_sandbox(task: &mut TaskSpec, starts_there: bool) {
 }
 
 /// The variables that differ between the tasks of one spec. The definition's own take precedence.
-pub(crate) fn launch_env(task: &TaskSpec, task_id: &str, host: &str) -> BTreeMap<String, String> {
+pub(crate) fn launch_env(
+    task: &TaskSpec,
+    labels: &Labels,
+    task_id: &str,
+    host: &str,
+) -> BTreeMap<String, String> {
     let is_set = |name: &str| {
         task.env.contains_key(name) || task.container.secret_env.iter().any(|secret| secret.variable == name)
     };
-    let unset = [("HOST", host), ("MESOS_TASK_ID", task_id)].into_iter().filter(|(name, _)| !is_set(name));
+    let host = (!marathon::has_plain_env(labels)).then_some(("HOST", host));
+    let unset = host.into_iter().chain([("MESOS_TASK_ID", task_id)]).filter(|(name, _)| !is_set(name));
     unset.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

@@ -48,7 +48,10 @@ fn a_command_gets_marathons_variables_and_its_ports_in_order() {
     );
     assert_env(task, &[("MARATHON_APP_LABELS", "A_B"), ("MARATHON_APP_LABEL_A_B", "c")]);
     assert_env(task, &[("MARATHON_APP_RESOURCE_MEM", "32.5"), ("MARATHON_APP_RESOURCE_DISK", "0.0")]);
-    assert_eq!(launch_env(task, "id", "10.0.0.4"), [("MESOS_TASK_ID".to_owned(), "id".to_owned())].into());
+    assert_eq!(
+        launch_env(task, &Labels::new(), "id", "10.0.0.4"),
+        [("MESOS_TASK_ID".to_owned(), "id".to_owned())].into()
+    );
     assert_eq!(task.discovery.names, ["web-shop", "web.shop"]);
     assert_eq!(task.discovery.ports[0].name, "http-api");
     assert_eq!(task.discovery.ports[1].vips, [Vip { name: "shopweb".into(), port: 80 }]);
@@ -179,4 +182,27 @@ fn what_the_cluster_would_refuse_is_refused_with_a_path() {
     assert_eq!(refusal(secret).path, "/secrets/s/source");
     let large = refusal(json!({"cmd": "x", "env": {"A": "a".repeat(40_000), "B": "b".repeat(40_000)}}));
     assert!(large.message.contains("65536"), "{large}");
+}
+
+#[test]
+fn the_entrypoint_parameter_replaces_the_images_without_a_shell() {
+    let app = |program: &str, args: &[&str]| {
+        let docker = json!({"image": "a", "parameters": [{"key": "entrypoint", "value": program}]});
+        json!({"id": "a", "args": args, "container": {"docker": docker}})
+    };
+    for (program, args) in [("/app", &["-v"][..]), ("", &["/app", "-v"])] {
+        let task = &tasks(app(program, args), &[31_000])[0];
+        assert_eq!(task.argv, ["/app", "-v"]);
+        assert!(task.container.no_entrypoint);
+    }
+    assert_eq!(parse_app(&app("", &[]), &PathId::root()).unwrap_err().problems[0].path, "/args");
+}
+
+#[test]
+fn a_plain_environment_has_neither_host_nor_port() {
+    let app = json!({"cmd": "serve", "labels": {"PROFFER_PLAIN_ENV": "true"}});
+    let task = &tasks(app.clone(), &[31_000])[0];
+    assert_eq!(Vec::from_iter(task.env.keys().filter(|name| name.starts_with("PORT"))), ["PORT0"]);
+    assert!(!launch_env(task, spec(app).labels(), "id", "10.0.0.4").contains_key("HOST"));
+    assert!(launch_env(task, &Labels::new(), "id", "10.0.0.4").contains_key("HOST"));
 }

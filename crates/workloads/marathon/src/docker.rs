@@ -3,8 +3,7 @@
 use crate::invalid::quote;
 use crate::{Docker, Parameter};
 
-const SUPPORTED: &str =
-    "env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs and shm-size";
+const SUPPORTED: &str = "entrypoint, env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs and shm-size";
 const ULIMITS: [&str; 8] = ["core", "cpu", "data", "fsize", "memlock", "nofile", "nproc", "stack"];
 const SIGNALS: [(&str, u32); 9] = [
     ("HUP", 1),
@@ -21,6 +20,8 @@ const SIGNALS: [(&str, u32); 9] = [
 /// The parsed `parameters` of an app. Of a repeated single flag, the last one applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DockerOptions {
+    /// `entrypoint`: the program that replaces the image's entrypoint and command. Empty leaves only the app's `args`.
+    pub entrypoint: Option<String>,
     /// `env`: names and values.
     pub env: Vec<(String, String)>,
     /// `label`: keys and values.
@@ -67,6 +68,13 @@ impl Docker {
     }
 }
 
+impl Parameter {
+    /// Applies the rules for the parameters of a service.
+    pub fn check(&self) -> Result<(), String> {
+        DockerOptions::default().add(self)
+    }
+}
+
 impl DockerOptions {
     pub(crate) fn add(&mut self, Parameter { key, value }: &Parameter) -> Result<(), String> {
         let expected = |form: &str| format!("got {} for {key}, expected {form}", quote(value));
@@ -79,6 +87,7 @@ impl DockerOptions {
             "hostname" | "user" | "workdir" | "cpuset-cpus" if value.is_empty() => {
                 return Err(expected("a value"));
             }
+            "entrypoint" => self.entrypoint = Some(value.clone()),
             "hostname" => self.hostname = Some(value.clone()),
             "user" => self.user = Some(value.clone()),
             "workdir" => self.workdir = Some(value.clone()),
@@ -95,7 +104,9 @@ impl DockerOptions {
                 self.pids_limit = Some(limit.ok_or_else(|| expected("a positive number"))?);
             }
             "tmpfs" => self.tmpfs.push(tmpfs(value).ok_or_else(|| expected("/PATH or /PATH:size=64m"))?),
-            "shm-size" => self.shm_bytes = Some(bytes(value).ok_or_else(|| expected("a size such as 64m"))?),
+            "shm-size" => {
+                self.shm_bytes = Some(size_bytes(value).ok_or_else(|| expected("a size such as 64m"))?)
+            }
             _ => {
                 return Err(format!("the Docker parameter {} is not supported; {SUPPORTED} are", quote(key)));
             }
@@ -124,7 +135,7 @@ fn tmpfs(text: &str) -> Option<(String, Option<u64>)> {
     let mut size = None;
     for option in options.split(',') {
         match option.strip_prefix("size=") {
-            Some(text) => size = Some(bytes(text)?),
+            Some(text) => size = Some(size_bytes(text)?),
             // Every memory volume is mounted like this.
             None if matches!(option, "" | "rw" | "nosuid" | "nodev") => {}
             None => return None,
@@ -134,7 +145,7 @@ fn tmpfs(text: &str) -> Option<(String, Option<u64>)> {
 }
 
 /// Docker's sizes are binary, whether written `64m`, `64MB` or `64MiB`.
-fn bytes(text: &str) -> Option<u64> {
+pub fn size_bytes(text: &str) -> Option<u64> {
     let lower = text.to_ascii_lowercase();
     let (number, unit) = lower.split_at(lower.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(lower.len()));
     let power = ["", "k", "m", "g", "t"]

@@ -118,7 +118,8 @@ impl<'de> Visitor<'de> for Walk<'_> {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<String, String> {
+/// Text in UTF-8 or UTF-16. A byte order mark is kept.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,

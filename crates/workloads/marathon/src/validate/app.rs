@@ -71,6 +71,15 @@ impl Rules<'_> {
                 "/container/docker/privileged",
                 "privileged containers are not supported",
             );
+            if let Some(program) = docker.options().entrypoint {
+                let (has_cmd, is_empty) = (app.cmd.is_some(), program.is_empty() && app.args.is_empty());
+                self.require(!has_cmd, "/cmd", "cannot be combined with the parameter entrypoint; use args");
+                self.require(
+                    has_cmd || !is_empty,
+                    "/args",
+                    "are required if the parameter entrypoint is empty",
+                );
+            }
             for (index, parameter) in docker.parameters.iter().enumerate() {
                 let path = format!("/container/docker/parameters({index})");
                 let mut options = DockerOptions::default();
