@@ -108,7 +108,10 @@ impl<'a> JobCall<'a> {
         let (access, id) = (self.call.access.clone(), job.id.clone());
         // A job keeps its role, so one from before the cluster was secured stays in the default role.
         let known = self.job(&id).map(|entry| entry.role().clone());
-        let role = match (known, id.split_once('.').filter(|_| self.call.view.secured)) {
+        // As a service can, a job may ask for the role that it would have on a secured cluster, to join that role's network.
+        let is_own =
+            |(team, _): &(&str, &str)| self.call.view.secured || self.call.parameter("role") == Some(team);
+        let role = match (known, id.split_once('.').filter(is_own)) {
             (Ok(role), _) => role,
             (Err(missing), _) if mode == Mode::Replace => return Err(missing),
             (Err(_), team) => Role::new(team.map_or(DEFAULT_ROLE, |(team, _)| team))
