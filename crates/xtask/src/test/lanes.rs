@@ -7,6 +7,7 @@ use crate::workspace::Built;
 const COMPUTING: [&str; 17] = [
     "allocator",
     "broker",
+    "compose",
     "deployments",
     "jobs",
     "lifecycle",

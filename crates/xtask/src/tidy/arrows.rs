@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-deployments", "types marathon cluster"),
     ("proffer-packages", "types marathon cluster"),
     ("proffer-jobs", "types marathon cluster"),
+    ("proffer-compose", "marathon jobs"),
     ("proffer-images", "support launcher"),
     ("proffer-raft", "wal"),
     ("proffer-wire", "types"),
@@ -36,7 +37,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-web", "types packages support wire identity broker client records pages marathon jobs queries"),
     ("proffer-mesos", "types wire mesos-wire registry queries web"),
     ("proffer-services", "types wire client marathon cluster deployments packages jobs support"),
-    ("proffer-cli", "types support identity client records marathon packages jobs"),
+    ("proffer-cli", "types support identity client records marathon packages jobs compose"),
     ("proffer-executor", "wire launcher"),
     ("proffer-agent", "types wire wal containerizer images mesos-wire client disks support"),
     (

@@ -7,13 +7,14 @@ use anyhow::Result;
 use crate::workspace;
 
 /// Crates with a `clippy.toml` that bans the same by name.
-const CRATES: [&str; 9] = [
+const CRATES: [&str; 10] = [
     "crates/types",
     "crates/control-plane/registry",
     "crates/control-plane/allocator",
     "crates/control-plane/broker",
     "crates/runtime/lifecycle",
     "crates/workloads/cluster",
+    "crates/workloads/compose",
     "crates/workloads/deployments",
     "crates/workloads/jobs",
     "crates/workloads/packages",

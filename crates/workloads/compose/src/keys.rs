@@ -1,0 +1,191 @@
+//! The keys of the Compose specification, and what happens to each.
+
+use proffer_marathon::nearest;
+
+use crate::field::Field;
+
+/// The keys of one kind of mapping. Each list has keys between spaces.
+pub(crate) struct Keys {
+    /// Those that the translation reads, or that need nothing here.
+    known: &'static str,
+    /// Those that have no effect, with a warning that gives the reason.
+    ignored: &'static [(&'static str, &'static str)],
+    /// Those that are refused, with the remedy.
+    refused: &'static [(&'static str, &'static str)],
+}
+
+const REMOVE: &str = "remove it";
+const RESOLVE: &str = "let Compose resolve it: `docker compose config | proffer service add -`";
+
+const fn only(known: &'static str) -> Keys {
+    Keys { known, ignored: &[], refused: &[] }
+}
+
+pub(crate) const PROJECT: Keys = Keys {
+    known: "version name services networks volumes secrets configs",
+    ignored: &[],
+    refused: &[("include", RESOLVE), ("models", REMOVE)],
+};
+
+pub(crate) const SERVICE: Keys = Keys {
+    known: "image build pull_policy command entrypoint environment env_file deploy scale cpus mem_limit mem_reservation \
+            ports expose networks network_mode container_name links volumes tmpfs configs secrets healthcheck \
+            depends_on restart user working_dir hostname labels ulimits shm_size pids_limit stop_signal \
+            stop_grace_period init cpuset cap_add profiles",
+    ignored: &[
+        ("logging", "the agent keeps the output for `proffer service logs`"),
+        ("stdin_open tty", "use `proffer service exec -it` for a terminal"),
+        ("develop", "files are not watched"),
+    ],
+    refused: &[
+        ("extends", RESOLVE),
+        ("privileged devices device_cgroup_rules gpus", "remove it, or run this service outside the cluster"),
+        ("cap_drop", "remove it: the container's root has no privileges on the node"),
+        ("security_opt", "remove it, or choose a seccomp profile in x-proffer.container.linuxInfo"),
+        ("volumes_from", "give the data to one service, and let the others reach it over the network"),
+        ("pid ipc", "remove it, or define the containers as a pod in Marathon's JSON"),
+        ("sysctls", "remove it, or change the setting on the agents"),
+        ("runtime isolation platform", "remove it, and use a Linux image for the agents' CPU architecture"),
+        ("extra_hosts external_links", "use a name that DNS resolves, or a network alias"),
+        ("dns dns_opt dns_search domainname", "remove it: tasks use their agent's DNS settings"),
+        ("label_file", "list the labels under labels"),
+        (
+            "post_start pre_start pre_stop",
+            "run the command in the entrypoint, or as a service that others wait for",
+        ),
+        ("group_add", "add the user to the group in the image, or set user to UID:GID"),
+        (
+            "cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares mem_swappiness \
+             memswap_limit oom_kill_disable oom_score_adj blkio_config storage_opt",
+            "remove it, and set CPUs and memory in deploy.resources",
+        ),
+        (
+            "annotations attach cgroup cgroup_parent credential_spec mac_address models provider pull_refresh_after \
+             read_only use_api_socket userns_mode uts",
+            REMOVE,
+        ),
+    ],
+};
+
+pub(crate) const DEPLOY: Keys = Keys {
+    known: "mode replicas resources labels",
+    ignored: &[("restart_policy", "a service is always restarted, and a job follows restart")],
+    refused: &[
+        ("placement", "use x-proffer.constraints"),
+        ("update_config rollback_config", "use x-proffer.upgradeStrategy"),
+        ("endpoint_mode", REMOVE),
+    ],
+};
+
+pub(crate) const RESOURCES: Keys = only("limits reservations");
+pub(crate) const AMOUNTS: Keys = Keys {
+    known: "cpus memory pids",
+    ignored: &[],
+    refused: &[("devices generic_resources", "remove it, or run this service outside the cluster")],
+};
+pub(crate) const ULIMIT: Keys = only("soft hard");
+pub(crate) const HEALTHCHECK: Keys =
+    only("test interval timeout retries start_period start_interval disable");
+pub(crate) const DEPENDENCY: Keys = only("condition required restart");
+pub(crate) const ENV_FILE: Keys = only("path required format");
+pub(crate) const PORT: Keys = only("target published host_ip protocol mode name app_protocol");
+
+pub(crate) const ATTACHMENT: Keys = Keys {
+    known: "aliases priority gw_priority",
+    ignored: &[],
+    refused: &[
+        (
+            "ipv4_address ipv6_address link_local_ips mac_address",
+            "remove it, and reach the service by its name",
+        ),
+        ("driver_opts interface_name", REMOVE),
+    ],
+};
+
+pub(crate) const NETWORK: Keys = Keys {
+    known: "name driver attachable enable_ipv4",
+    ignored: &[("labels", "networks have no labels")],
+    refused: &[
+        ("internal", "remove it if the services may connect to other hosts"),
+        ("external", "remove it, or name the network in each service's x-proffer.networks"),
+        ("ipam", "remove it: the subnet comes from the cluster's pool"),
+        ("driver_opts enable_ipv6", REMOVE),
+    ],
+};
+
+pub(crate) const MOUNT: Keys = Keys {
+    known: "type source target read_only consistency bind volume tmpfs",
+    ignored: &[],
+    refused: &[("image", "add the files to the service's image")],
+};
+pub(crate) const BIND_OPTIONS: Keys = only("create_host_path selinux propagation recursive");
+pub(crate) const VOLUME_OPTIONS: Keys = Keys {
+    known: "nocopy",
+    ignored: &[("labels", "volumes have no labels")],
+    refused: &[("subpath", "mount the whole volume")],
+};
+pub(crate) const TMPFS_OPTIONS: Keys =
+    Keys { known: "size", ignored: &[("mode", "a tmpfs has a fixed mode")], refused: &[] };
+
+pub(crate) const VOLUME: Keys = Keys {
+    known: "name driver",
+    ignored: &[("labels", "volumes have no labels")],
+    refused: &[
+        ("external", "remove it, and load the data with `proffer volume restore`"),
+        ("driver_opts", "remove it, or mount the storage on the agents and use its absolute path"),
+    ],
+};
+pub(crate) const VOLUME_EXTENSION: Keys = only("size");
+
+/// A service's reference to a secret or a config.
+pub(crate) const GRANT: Keys = Keys {
+    known: "source target",
+    ignored: &[("uid gid mode", "the container's user can read the file")],
+    refused: &[],
+};
+
+pub(crate) const SECRET: Keys = Keys {
+    known: "name file environment external",
+    ignored: &[("labels", "secrets have no labels")],
+    refused: &[("driver driver_opts template_driver", "use file or environment")],
+};
+
+pub(crate) const CONFIG: Keys = Keys {
+    known: "name file environment content",
+    ignored: &[("labels", "configs have no labels")],
+    refused: &[("external template_driver", "use file, content or environment")],
+};
+
+impl Keys {
+    /// Refuses the keys of a mapping that are unknown or not supported.
+    pub(crate) fn check(&self, mapping: &Field<'_>) {
+        for (key, field) in mapping.entries() {
+            let has = |list: &str| list.split(' ').any(|listed| listed == key);
+            let find = |table: &[(&str, &'static str)]| table.iter().find(|row| has(row.0)).map(|row| row.1);
+            match (find(self.ignored), find(self.refused)) {
+                _ if has(self.known) || (key.starts_with("x-") && !is_misspelled_extension(key)) => {}
+                (Some(reason), _) if field.is_set() => field.warn(format!("is ignored: {reason}")),
+                (_, Some(remedy)) if field.is_set() => field.refuse("is not supported", remedy),
+                (None, None) if key.starts_with("x-") => field.warn("is ignored: did you mean x-proffer?"),
+                (None, None) => field.refuse("is not a key of Compose here", self.remedy(key)),
+                _ => {}
+            }
+        }
+    }
+
+    fn remedy(&self, key: &str) -> String {
+        if key.contains('\u{a0}') {
+            return "replace the no-break spaces by spaces".into();
+        }
+        let others = self.ignored.iter().chain(self.refused).map(|row| row.0);
+        let all = Vec::from_iter(others.chain([self.known]).flat_map(|list| list.split(' ')));
+        match nearest(&crate::field::short(key), &all) {
+            Some(meant) => format!("did you mean {meant}?"),
+            None => "check its indentation, or remove it".into(),
+        }
+    }
+}
+
+fn is_misspelled_extension(key: &str) -> bool {
+    key != "x-proffer" && key.len() < 16 && nearest(key, &["x-proffer"]).is_some()
+}

@@ -1,0 +1,157 @@
+//! Docker Compose files, translated into the definitions of services and jobs. No I/O: the caller supplies a [`Host`].
+//!
+//! Each file is parsed (`yaml`), its variables are replaced (`variables`), and it is merged into the earlier ones (`merge`).
+//! The result is then translated key by key. A refusal does not stop that, so one run reports all of them.
+
+mod command;
+mod dotenv;
+mod field;
+mod keys;
+mod merge;
+mod network;
+mod order;
+mod project;
+mod resources;
+mod service;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod variables;
+mod yaml;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use proffer_marathon::{PathId, Problem, Warning};
+use serde_json::{Value, json};
+
+pub use project::translate;
+
+/// The label that marks a service or job as part of a project. Its value is [`Project::name`].
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// The largest Compose file or file of variables.
+pub const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// The machine that has the files.
+pub trait Host {
+    /// The value of an environment variable.
+    fn variable(&self, name: &str) -> Option<String>;
+
+    /// What is at an absolute path. Of a file, at most one byte more than [`FILE_BYTES_MAX`] is needed.
+    ///
+    /// # Errors
+    /// Why it cannot be read.
+    fn open(&self, path: &Path) -> Result<Entry, String>;
+
+    /// Whether the path itself is a symbolic link.
+    fn is_link(&self, path: &Path) -> bool;
+}
+
+/// What a path names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Entry {
+    Missing,
+    File(Vec<u8>),
+    /// The names in it, in any order.
+    Directory(Vec<String>),
+}
+
+/// A file that the user named.
+#[derive(Clone, Debug, Default)]
+pub struct Source {
+    /// What messages call it.
+    pub name: String,
+    pub bytes: Vec<u8>,
+}
+
+/// What to translate.
+#[derive(Clone, Debug, Default)]
+pub struct Input {
+    /// Each overrides those before it.
+    pub files: Vec<Source>,
+    /// The absolute path that relative ones start from.
+    pub directory: PathBuf,
+    /// Takes precedence over the name in the files.
+    pub project: Option<String>,
+    pub profiles: Vec<String>,
+    /// Read instead of `.env`.
+    pub env_files: Vec<Source>,
+}
+
+/// A translated project.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Project {
+    pub group: PathId,
+    /// The network that its services join, unless all have a `network_mode`.
+    pub network: Option<String>,
+    /// The values to upload, by their names in the project's role.
+    pub secrets: BTreeMap<String, SecretValue>,
+    /// Each must be complete before the next starts. The last one deploys.
+    pub steps: Vec<Step>,
+    pub ports: Vec<Published>,
+    /// Services that are in the files, but in no active profile.
+    pub inactive: BTreeSet<PathId>,
+    pub warnings: Vec<Warning>,
+}
+
+/// The value of a secret, which `Debug` omits.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SecretValue(pub Vec<u8>);
+
+impl std::fmt::Debug for SecretValue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SecretValue(..)")
+    }
+}
+
+/// A part of a project's deployment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Apps in Marathon's JSON.
+    Deploy(Vec<Value>),
+    /// A job in Metronome's JSON, which must succeed.
+    Run(Value),
+}
+
+/// A port on the edge proxy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Published {
+    pub service: PathId,
+    /// Its index among the app's port mappings.
+    pub index: usize,
+    pub container_port: u16,
+}
+
+/// Why a project cannot be deployed: at least one problem. Each message ends with a remedy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusals(pub Vec<Problem>);
+
+impl Project {
+    /// The group's path without its first slash.
+    pub fn name(&self) -> &str {
+        &self.group.as_str()[1..]
+    }
+
+    /// The role of its services, secrets and network.
+    pub fn role(&self) -> &str {
+        self.group.segments().next().unwrap_or_default()
+    }
+
+    pub fn apps(&self) -> impl Iterator<Item = &Value> {
+        self.steps.iter().flat_map(|step| if let Step::Deploy(apps) = step { &apps[..] } else { &[] })
+    }
+
+    pub fn jobs(&self) -> impl Iterator<Item = &Value> {
+        self.steps.iter().filter_map(|step| if let Step::Run(job) = step { Some(job) } else { None })
+    }
+
+    /// The group with all its apps.
+    pub fn definition(&self) -> Value {
+        json!({"id": self.group, "apps": Vec::from_iter(self.apps())})
+    }
+}
+
+/// The id of the job that a service becomes: `shop.migrate` for `/shop/migrate`.
+pub fn job_id(service: &PathId) -> String {
+    Vec::from_iter(service.segments()).join(".")
+}

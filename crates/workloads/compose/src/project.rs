@@ -1,0 +1,261 @@
+//! From the files to the project: its name, its active services, and their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use proffer_marathon::PathId;
+use serde_json::{Value, json};
+
+use crate::field::{Field, Notes, quote, scalar};
+use crate::order::{Graph, Services, Stage};
+use crate::service::Service;
+use crate::storage::resolve;
+use crate::variables::{Values, Variables};
+use crate::{Entry, Host, Input, Project, Refusals, Source, Step, dotenv, keys, merge, network, yaml};
+
+const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
+const SERVICES_MAX: usize = 500;
+
+/// What the services of a project share while they are translated.
+pub(crate) struct Context<'a> {
+    pub(crate) root: Field<'a>,
+    pub(crate) host: &'a dyn Host,
+    pub(crate) variables: &'a Variables<'a>,
+    pub(crate) directory: &'a Path,
+    /// The project's name within its role: that of its network, and the prefix of its secrets.
+    pub(crate) short_name: String,
+    /// The files that hold secrets or variables.
+    pub(crate) private: BTreeSet<PathBuf>,
+    /// The path of the field that has each named volume, and each published port.
+    pub(crate) volume_users: BTreeMap<String, String>,
+    pub(crate) port_users: BTreeMap<u16, String>,
+    pub(crate) project: Project,
+}
+
+impl Context<'_> {
+    /// Where a path of the Compose file is on the host.
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        match path.strip_prefix('~') {
+            Some(rest) => {
+                let home = self.host.variable("HOME").unwrap_or_default();
+                resolve(Path::new("/"), &format!("{home}/{rest}"))
+            }
+            None => resolve(self.directory, path),
+        }
+    }
+
+    /// A path for a message.
+    pub(crate) fn shown(&self, path: &Path) -> String {
+        let relative = path.strip_prefix(self.directory).map(|rest| Path::new(".").join(rest));
+        relative.as_deref().unwrap_or(path).to_string_lossy().into_owned()
+    }
+
+    pub(crate) fn open(&self, field: &Field<'_>, path: &str) -> Option<Entry> {
+        let refuse = |why: String| {
+            field.refuse(
+                format!("{} cannot be read: {why}", quote(path)),
+                "correct the path or its permissions",
+            );
+        };
+        self.host.open(&self.path(path)).map_err(refuse).ok()
+    }
+
+    /// Whether the field at `path`, or one below it, was refused.
+    pub(crate) fn has_refused(&self, path: &str) -> bool {
+        let is_below =
+            |other: &str| other.strip_prefix(path).is_some_and(|it| it.is_empty() || it.starts_with('.'));
+        self.variables.notes.refusals.borrow().iter().any(|problem| is_below(&problem.path))
+    }
+}
+
+/// Translates a project.
+///
+/// # Errors
+/// Everything that cannot be honoured. If a file cannot be parsed, only that.
+pub fn translate(input: &Input, host: &dyn Host) -> Result<Project, Refusals> {
+    let notes = Notes::default();
+    let project = read(input, host, &notes);
+    let (mut refusals, mut warnings) = (notes.refusals.into_inner(), notes.warnings.into_inner());
+    for list in [&mut refusals, &mut warnings] {
+        list.sort_by(|a, b| a.path.cmp(&b.path));
+    }
+    match project {
+        Some(project) if refusals.is_empty() => Ok(Project { warnings, ..project }),
+        _ => Err(Refusals(refusals)),
+    }
+}
+
+fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
+    let documents = Vec::from_iter(input.files.iter().flat_map(|file| documents(file, notes)));
+    let mut variables = Variables::new(host, notes);
+    variables.defaults = defaults(input, &variables);
+    if notes.has_refusals() {
+        return None;
+    }
+    let name = name(input, &documents, &variables);
+    variables.defaults.insert(NAME_VARIABLE.into(), name.clone());
+    let mut merged = json!({});
+    documents.into_iter().for_each(|document| merge::add(&mut merged, document, &variables));
+
+    let root = Field::root(&merged, notes);
+    keys::PROJECT.check(&root);
+    let group = id(&name, &PathId::root()).unwrap_or_else(|| {
+        let remedy = "choose a name of letters, digits and '-' with --project";
+        root.get("name").refuse(format!("{} cannot be the name of a group", quote(&name)), remedy);
+        PathId::root()
+    });
+    let inside_role = Vec::from_iter(group.segments().skip(usize::from(!group.parent().is_root())));
+    let mut context = Context {
+        root,
+        host,
+        variables: &variables,
+        directory: &input.directory,
+        short_name: inside_role.join("-"),
+        private: BTreeSet::new(),
+        volume_users: BTreeMap::new(),
+        port_users: BTreeMap::new(),
+        project: Project { group, ..Project::default() },
+    };
+    context.private = private_files(&merged).map(|path| context.path(path)).collect();
+    let profiles = match variables.get("COMPOSE_PROFILES") {
+        Some(listed) if input.profiles.is_empty() => {
+            listed.split(',').map(|name| name.trim().into()).collect()
+        }
+        _ => input.profiles.clone(),
+    };
+    let services = active(&mut context, &profiles);
+    translate_services(&mut context, &services);
+    Some(context.project)
+}
+
+fn documents(file: &Source, notes: &Notes) -> Vec<Value> {
+    let Some(text) = dotenv::decode(file, notes) else { return Vec::new() };
+    let mut documents = yaml::documents(&text).unwrap_or_else(|error| {
+        notes.refuse(&format!("{}:{}", file.name, error.line), error.cause, error.remedy);
+        Vec::new()
+    });
+    documents.retain(|document| !document.is_null());
+    if !documents.iter().all(Value::is_object) {
+        let remedy = "start it with `services:`, and remove any Markdown code fence";
+        notes.refuse(&file.name, "is not a Compose file", remedy);
+    }
+    documents
+}
+
+/// The variables of `--env-file`, or else of `.env`.
+fn defaults(input: &Input, variables: &Variables<'_>) -> Values {
+    let mut values = Values::new();
+    input.env_files.iter().for_each(|file| dotenv::read(file, false, variables, &mut values));
+    if input.env_files.is_empty() {
+        match variables.host.open(&input.directory.join(".env")) {
+            Ok(Entry::File(bytes)) => {
+                dotenv::read(&Source { name: ".env".into(), bytes }, false, variables, &mut values)
+            }
+            // A directory of this name is a Python environment.
+            Ok(Entry::Missing | Entry::Directory(_)) => {}
+            Err(why) => variables.notes.refuse(
+                ".env",
+                format!("cannot be read: {why}"),
+                "name another with --env-file",
+            ),
+        }
+    }
+    values
+}
+
+fn name(input: &Input, documents: &[Value], variables: &Variables<'_>) -> String {
+    let written = || documents.iter().rev().find_map(|document| scalar(&document["name"]));
+    let written = || written().map(|name| variables.expand(&name, "name", &Values::new()));
+    let of_directory = || {
+        let name = input.directory.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        name.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c), "")
+            .trim_matches(['-', '_'])
+            .into()
+    };
+    let given =
+        input.project.clone().or_else(|| variables.get(NAME_VARIABLE).filter(|name| !name.is_empty()));
+    given.or_else(|| written().filter(|name| !name.is_empty())).unwrap_or_else(of_directory)
+}
+
+/// A dot is replaced too, because it separates the groups in a job's id.
+fn id(name: &str, group: &PathId) -> Option<PathId> {
+    PathId::parse(&name.to_lowercase().replace(['_', '.'], "-"), group).ok().filter(|id| id != group)
+}
+
+fn private_files(project: &Value) -> impl Iterator<Item = &str> {
+    let values = |key: &str| project[key].as_object().into_iter().flat_map(|entries| entries.values());
+    let env_files = values("services").filter_map(|service| service["env_file"].as_array()).flatten();
+    let env_files = env_files.map(|file| file.get("path").unwrap_or(file));
+    values("secrets").map(|secret| &secret["file"]).chain(env_files).filter_map(Value::as_str)
+}
+
+/// The services without profiles, and those in one of `profiles`.
+fn active<'a>(context: &mut Context<'a>, profiles: &[String]) -> Services<'a> {
+    let (all, mut active) = (context.root.get("services"), Services::new());
+    let entries = all.entries();
+    if entries.len() > SERVICES_MAX {
+        all.refuse(format!("has more than {SERVICES_MAX} entries"), "split the project");
+        return active;
+    }
+    let mut known = BTreeSet::from(["*".to_owned(), String::new()]);
+    for (name, service) in entries {
+        let own = Vec::from_iter(service.get("profiles").items().iter().filter_map(Field::text));
+        if own.is_empty() || profiles.iter().any(|profile| profile == "*" || own.contains(profile)) {
+            active.insert(name, service);
+        } else {
+            context.project.inactive.extend(id(name, &context.project.group));
+        }
+        known.extend(own);
+    }
+    for profile in profiles.iter().filter(|profile| !known.contains(*profile)) {
+        all.warn(format!("no service has the profile {}", quote(profile)));
+    }
+    if active.is_empty() && !context.has_refused("services") && !context.has_refused("include") {
+        let remedy =
+            if context.project.inactive.is_empty() { "add one with an image" } else { "add --profile" };
+        all.refuse("there is no service to deploy", remedy);
+    }
+    active
+}
+
+fn ids<'a>(group: &PathId, services: &Services<'a>) -> BTreeMap<&'a str, PathId> {
+    let (mut ids, mut names) = (BTreeMap::new(), BTreeMap::new());
+    for (&name, service) in services {
+        let own = id(name, group).filter(|_| !name.contains('/'));
+        match own.as_ref().map(|own| (own, names.insert(own.clone(), name))) {
+            None => {
+                service.refuse("is not a valid name", "use letters and digits, with '-' or '_' between them")
+            }
+            Some((own, Some(other))) => {
+                service.refuse(format!("has the id {own}, as {} does", quote(other)), "rename one of them");
+            }
+            Some((_, None)) => {}
+        }
+        ids.insert(name, own.unwrap_or_default());
+    }
+    ids
+}
+
+fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
+    let all = context.root.get("services");
+    let (ids, graph) = (ids(&context.project.group, services), Graph::new(services, &all));
+    let aliases = network::aliases(services);
+    context.project.network = network::of_project(context, services);
+    let service = |name: &str| {
+        let (id, apps) = (&ids[name], graph.needs[name].difference(&graph.jobs));
+        let aliases = aliases.get(name).into_iter().flatten().map(String::as_str);
+        Service {
+            field: &services[name],
+            id,
+            aliases: aliases.filter(|alias| *alias != id.name() || graph.jobs.contains(name)).collect(),
+            dependencies: apps.map(|name| &ids[name]).collect(),
+        }
+    };
+    for stage in graph.stages(&all) {
+        let step = match stage {
+            Stage::Apps(names) => Step::Deploy(names.iter().map(|name| service(name).app(context)).collect()),
+            Stage::Job(name) => Step::Run(service(name).job(context)),
+        };
+        context.project.steps.push(step);
+    }
+}

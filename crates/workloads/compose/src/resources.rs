@@ -1,0 +1,135 @@
+//! CPUs, memory, and the limits that become Docker parameters.
+
+use serde_json::{Value, json};
+
+use crate::field::{Field, quote};
+use crate::keys;
+
+/// Thousandths of a CPU and MiB of a service that states none. It has no limit.
+const SERVICE_DEFAULT: [u64; 2] = [100, 128];
+/// The same for a job, whose request is also its limit.
+const JOB_DEFAULT: [u64; 2] = [500, 512];
+/// The least that a job may request.
+const JOB_MIN: [u64; 2] = [10, 32];
+
+/// What an image's root user has anyway.
+const CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL NET_BIND_SERVICE SETFCAP SETGID SETPCAP SETUID SYS_CHROOT";
+
+/// The value that a service gives under either of two keys.
+pub(crate) fn either<T: PartialEq>(
+    [first, second]: [Field<'_>; 2],
+    read: impl Fn(&Field<'_>) -> Option<T>,
+) -> Option<T> {
+    let (one, other) = (read(&first), read(&second));
+    if one.is_some() && other.is_some() && one != other {
+        first.refuse(format!("differs from {}", second.path), "remove one of them");
+    }
+    one.or(other)
+}
+
+/// The keys `cpus` and `mem` of a definition, and for an app `resourceLimits`.
+pub(crate) fn amounts(service: &Field<'_>, is_job: bool) -> Value {
+    let resources = service.get("deploy").get("resources");
+    let (limits, reservations) = (resources.get("limits"), resources.get("reservations"));
+    keys::RESOURCES.check(&resources);
+    keys::AMOUNTS.check(&limits);
+    keys::AMOUNTS.check(&reservations);
+    let mib = |field: &Field<'_>| field.bytes().map(|bytes| bytes.div_ceil(1 << 20));
+    let limit = [
+        either([service.get("cpus"), limits.get("cpus")], |field| field.milli_cpus()),
+        either([service.get("mem_limit"), limits.get("memory")], mib),
+    ];
+    let reserved = [
+        reservations.get("cpus").milli_cpus(),
+        either([service.get("mem_reservation"), reservations.get("memory")], mib),
+    ];
+    if limit[1].or(reserved[1]).is_none() {
+        service.warn(match (is_job, limit[0].or(reserved[0])) {
+            (false, None) => "states no resources, so 0.1 CPUs and 128 MiB are reserved, without a limit",
+            (false, Some(_)) => "states no memory, so 128 MiB are reserved, without a limit",
+            (true, _) => {
+                "is a job that states no memory, so it is limited to 512 MiB; set mem_limit for more"
+            }
+        });
+    }
+    let mut definition = json!({});
+    for (at, (key, unit)) in [("cpus", 1_000), ("mem", 1)].into_iter().enumerate() {
+        let number = |amount: u64| match amount % unit {
+            0 => json!(amount / unit),
+            _ => json!(amount as f64 / unit as f64),
+        };
+        if limit[at].is_some() && reserved[at] > limit[at] {
+            service.refuse(format!("reserves more {key} than its limit"), "raise the limit");
+        } else if is_job {
+            definition[key] = number(limit[at].or(reserved[at]).unwrap_or(JOB_DEFAULT[at]).max(JOB_MIN[at]));
+        } else {
+            definition[key] = number(reserved[at].or(limit[at]).unwrap_or(SERVICE_DEFAULT[at]));
+            definition["resourceLimits"][key] = limit[at].map_or_else(|| "unlimited".into(), number);
+        }
+    }
+    definition
+}
+
+/// The flags of `docker run` that a service's keys stand for.
+#[derive(Default)]
+pub(crate) struct Parameters(pub(crate) Vec<proffer_marathon::Parameter>);
+
+impl Parameters {
+    /// Adds a flag, or refuses `field` if services do not accept it.
+    pub(crate) fn add(&mut self, field: &Field<'_>, key: &str, value: String) {
+        let parameter = proffer_marathon::Parameter { key: key.into(), value };
+        match parameter.check() {
+            Ok(()) => self.0.push(parameter),
+            Err(message) => field.refuse(message, "change or remove it"),
+        }
+    }
+
+    pub(crate) fn of(service: &Field<'_>) -> Self {
+        let mut parameters = Self::default();
+        for (key, flag) in [
+            ("working_dir", "workdir"),
+            ("hostname", "hostname"),
+            ("stop_signal", "stop-signal"),
+            ("cpuset", "cpuset-cpus"),
+        ] {
+            let field = service.get(key);
+            if let Some(text) = field.text().filter(|text| !text.is_empty()) {
+                parameters.add(&field, flag, text);
+            }
+        }
+        if let Some(bytes) = service.get("shm_size").bytes() {
+            parameters.add(&service.get("shm_size"), "shm-size", bytes.to_string());
+        }
+        let pids =
+            [service.get("pids_limit"), service.get("deploy").get("resources").get("limits").get("pids")];
+        let number = |field: &Field<'_>| field.parse("a whole number", |text| text.parse::<i64>().ok());
+        if let Some(most) = either(pids, |field| number(field).filter(|most| *most > 0)) {
+            parameters.add(&service.get("pids_limit"), "pids-limit", most.to_string());
+        }
+        for (name, limit) in service.get("ulimits").entries() {
+            let both = if limit.value.is_object() {
+                keys::ULIMIT.check(&limit);
+                [limit.get("soft"), limit.get("hard")]
+            } else {
+                [limit.clone(), limit.clone()]
+            };
+            // `docker compose config` omits a limit of 0.
+            let [soft, hard] = both.map(|field| number(&field).unwrap_or(0));
+            parameters.add(&limit, "ulimit", format!("{name}={soft}:{hard}"));
+        }
+        parameters
+    }
+}
+
+/// Refuses the capabilities that a container cannot get.
+pub(crate) fn check_capabilities(service: &Field<'_>) {
+    for item in service.get("cap_add").items() {
+        let name = item.text().unwrap_or_default().to_uppercase();
+        let remedy = match name.trim_start_matches("CAP_") {
+            name if CAPABILITIES.split(' ').any(|has| has == name) => continue,
+            "IPC_LOCK" | "SYS_RESOURCE" => "remove it, and raise the limit under ulimits",
+            _ => "remove it, or run this service outside the cluster",
+        };
+        item.refuse(format!("the capability {} cannot be added", quote(&name)), remedy);
+    }
+}

@@ -1,0 +1,273 @@
+//! One service of a project, as an app or as a job.
+
+use std::collections::BTreeMap;
+
+use proffer_jobs::{Zones, parse_job};
+use proffer_marathon::{FILE_LABEL, Invalid, PER_AGENT_LABEL, PLAIN_ENV_LABEL, PathId, Warning, parse_app};
+use serde_json::{Value, json};
+
+use crate::field::{Field, quote};
+use crate::merge::overlay;
+use crate::network::{self, ALIASES_LABEL, Mode};
+use crate::project::Context;
+use crate::resources::{self, Parameters};
+use crate::storage::Storage;
+use crate::variables::Values;
+use crate::{Entry, PROJECT_LABEL, Published, Source, command, dotenv, job_id, keys};
+
+const STOP_SECONDS: u64 = 10;
+
+/// A service with what the rest of the project decides about it.
+pub(crate) struct Service<'a> {
+    pub(crate) field: &'a Field<'a>,
+    pub(crate) id: &'a PathId,
+    /// Its names in the project's network, except the one that its id gives it.
+    pub(crate) aliases: Vec<&'a str>,
+    /// The apps that it depends on.
+    pub(crate) dependencies: Vec<&'a PathId>,
+}
+
+/// What apps and jobs have in common.
+struct Task {
+    /// The keys that an app and a job's `run` share.
+    fields: Value,
+    docker: Value,
+    volumes: Vec<Value>,
+    labels: BTreeMap<String, String>,
+}
+
+impl Service<'_> {
+    pub(crate) fn app(&self, context: &mut Context<'_>) -> Value {
+        let (field, instances) = (self.field, self.instances());
+        let Task { fields: mut app, docker, volumes, mut labels } =
+            self.task(context, false, instances.is_some_and(|count| count <= 1));
+        if instances.is_none() {
+            labels.insert(PER_AGENT_LABEL.into(), "true".into());
+        }
+        if !matches!(self.restart().as_str(), "always" | "unless-stopped") {
+            field
+                .get("restart")
+                .warn("a service is restarted whenever it exits; write restart: always to confirm that");
+        }
+        let is_on_host = network::mode(field) == Mode::Host;
+        if is_on_host && field.get("ports").is_set() {
+            field.get("ports").warn("is ignored: with network_mode: host, the service listens on its agent");
+        }
+        let ports = if is_on_host { Vec::new() } else { network::ports(context, field) };
+        if !ports.is_empty() {
+            labels.entry("HAPROXY_GROUP".into()).or_insert_with(|| "external".into());
+        }
+        let published = ports.iter().enumerate().map(|(index, &(container_port, _))| Published {
+            service: self.id.clone(),
+            index,
+            container_port,
+        });
+        context.project.ports.extend(published);
+        let mappings = ports
+            .iter()
+            .map(|(inside, edge)| json!({"containerPort": inside, "hostPort": 0, "servicePort": edge}));
+        // Only the Mesos containerizer runs an init process.
+        let kind = if field.get("init").flag() == Some(true) { "MESOS" } else { "DOCKER" };
+        let own = json!({
+            "id": self.id, "role": context.project.role(), "instances": instances.unwrap_or(1), "labels": labels,
+            "dependencies": self.dependencies, "healthChecks": Vec::from_iter(command::health_check(field)),
+            "container": {
+                "type": kind, "docker": docker, "volumes": volumes,
+                "portMappings": (!is_on_host).then(|| Value::from_iter(mappings)),
+            },
+            "portDefinitions": is_on_host.then(|| json!([])),
+        });
+        overlay(&mut app, &own);
+        self.finish(context, app, "", |app| Ok(parse_app(app, &PathId::root())?.1))
+    }
+
+    pub(crate) fn job(&self, context: &mut Context<'_>) -> Value {
+        let field = self.field;
+        let Task { fields: mut run, docker, volumes, mut labels } = self.task(context, true, false);
+        if self.instances() != Some(1) {
+            field.refuse("is a job, which runs once", "remove its replicas, scale or deploy.mode");
+        }
+        for key in ["ports", "healthcheck", "init"].into_iter().filter(|key| field.get(key).is_set()) {
+            field.get(key).warn("is ignored, because this service is a job");
+        }
+        let restart = self.restart();
+        if let Some(retries) = restart.strip_prefix("on-failure:") {
+            labels.insert("PROFFER_RETRIES".into(), retries.into());
+        }
+        let policy = if restart == "no" { "NEVER" } else { "ON_FAILURE" };
+        overlay(&mut run, &json!({"docker": docker, "volumes": volumes, "restart": {"policy": policy}}));
+        let job = json!({"id": job_id(self.id), "labels": labels, "run": run});
+        self.finish(context, job, "/run", |job| Ok(parse_job(job, None, &Zones::none())?.warnings))
+    }
+
+    /// Applies `x-proffer`, checks the result as the cluster will, and adds the network to the object at `pointer`.
+    fn finish(
+        &self,
+        context: &Context<'_>,
+        mut definition: Value,
+        pointer: &str,
+        check: impl Fn(&Value) -> Result<Vec<Warning>, Invalid>,
+    ) -> Value {
+        let mode = network::mode(self.field);
+        let set_network = |definition: &mut Value, network: Value| {
+            if let Some(Value::Object(task)) = definition.pointer_mut(pointer) {
+                task.insert("networks".into(), json!([network]));
+            }
+        };
+        // Only the cluster knows its named networks, so the check sees a bridge.
+        set_network(
+            &mut definition,
+            json!({"mode": if mode == Mode::Host { "host" } else { "container/bridge" }}),
+        );
+        let extension = self.field.get("x-proffer");
+        if extension.has("id") {
+            extension.get("id").refuse("cannot be set", "rename the service, or use --project");
+        }
+        if !extension.entries().is_empty() {
+            overlay(&mut definition, extension.value);
+        }
+        // A definition with refused parts is incomplete, and would only be refused again.
+        if !context.has_refused(&self.field.path) {
+            match check(&definition) {
+                Ok(warnings) => warnings.iter().for_each(|warning| extension.warn(warning.to_string())),
+                Err(invalid) => invalid.problems.iter().for_each(|problem| {
+                    let cause = format!("its definition is not valid: {problem}");
+                    self.field.refuse(cause, "change the key that this comes from");
+                }),
+            }
+        }
+        if mode == Mode::Project && extension.value.pointer(&format!("{pointer}/networks")).is_none() {
+            set_network(&mut definition, json!({"mode": "container", "name": context.short_name}));
+        }
+        let is_named = definition.pointer(&format!("{pointer}/networks/0/name")).is_some();
+        if let (true, Some(Value::Object(labels))) =
+            (is_named && !self.aliases.is_empty(), definition.get_mut("labels"))
+        {
+            labels.entry(ALIASES_LABEL).or_insert_with(|| self.aliases.join(",").into());
+        }
+        definition
+    }
+
+    /// `None` for one on every agent.
+    fn instances(&self) -> Option<u32> {
+        let deploy = self.field.get("deploy");
+        let count =
+            resources::either([self.field.get("scale"), deploy.get("replicas")], |field| field.count());
+        let is_global = |mode: &str| ["replicated", "global"].contains(&mode).then_some(mode == "global");
+        if deploy.get("mode").parse("replicated or global", is_global) != Some(true) {
+            return Some(count.unwrap_or(1));
+        }
+        if count.is_some() {
+            deploy.get("mode").refuse("global runs one instance on every agent", "remove replicas and scale");
+        }
+        None
+    }
+
+    fn restart(&self) -> String {
+        let known = |text: &str| match text {
+            "no" | "false" | "" => Some("no".to_owned()),
+            "always" | "unless-stopped" | "on-failure" => Some(text.into()),
+            _ => text.strip_prefix("on-failure:")?.parse::<u16>().ok().map(|_| text.into()),
+        };
+        let policy = self.field.get("restart").parse("no, always, on-failure or unless-stopped", known);
+        policy.unwrap_or_else(|| "no".into())
+    }
+
+    fn task(&self, context: &mut Context<'_>, is_job: bool, is_single: bool) -> Task {
+        let field = self.field;
+        keys::SERVICE.check(field);
+        keys::DEPLOY.check(&field.get("deploy"));
+        resources::check_capabilities(field);
+        if field.get("links").is_set() {
+            field
+                .get("links")
+                .warn("only sets the order and the aliases: all services of a project reach each other");
+        }
+        let mut parameters = Parameters::of(field);
+        let Storage { volumes, files, secrets, .. } = Storage::of(context, field, is_single, &mut parameters);
+        let mut args = command::arguments(&field.get("command")).unwrap_or_default();
+        if let Some(entrypoint) = command::arguments(&field.get("entrypoint")) {
+            let mut words = entrypoint.into_iter();
+            let program = words.next().unwrap_or_default();
+            args = words.chain(args).collect();
+            if program.is_empty() && args.is_empty() {
+                field
+                    .get("entrypoint")
+                    .refuse("is empty, which also drops the image's command", "add command");
+            }
+            parameters.add(&field.get("entrypoint"), "entrypoint", program);
+        }
+        let mut fields = resources::amounts(field, is_job);
+        let shared = json!({
+            "args": args, "user": field.get("user").text(), "env": environment(context, field), "secrets": secrets,
+            "taskKillGracePeriodSeconds": field.get("stop_grace_period").seconds().unwrap_or(STOP_SECONDS),
+        });
+        overlay(&mut fields, &shared);
+
+        let given = [field.get("deploy").get("labels"), field.get("labels")].map(|labels| labels.entries());
+        let given =
+            given.into_iter().flatten().map(|(key, value)| (key.into(), value.text().unwrap_or_default()));
+        let mut labels = BTreeMap::from([(PLAIN_ENV_LABEL.to_owned(), "true".to_owned())]);
+        labels
+            .extend(given.chain(files.into_iter().map(|(path, text)| (format!("{FILE_LABEL}{path}"), text))));
+        labels.insert(PROJECT_LABEL.into(), context.project.name().into());
+        let mut docker = image(field);
+        docker["parameters"] = json!(parameters.0);
+        Task { fields, docker, volumes, labels }
+    }
+}
+
+fn image(service: &Field<'_>) -> Value {
+    let (image, build) = (service.get("image").text().unwrap_or_default(), service.get("build"));
+    match (image.is_empty(), build.value.is_null()) {
+        (true, true) => service.refuse("has no image", "add image: NAME"),
+        (true, false) => build.refuse(
+            "the cluster does not build images",
+            "add image: REGISTRY/NAME, and run `docker compose build --push`",
+        ),
+        (false, false) => build.warn("is ignored: agents pull the image from its registry"),
+        (false, true) => {}
+    }
+    let policy = service.get("pull_policy");
+    let text = policy.text().unwrap_or_default();
+    if !matches!(text.as_str(), "" | "always" | "missing" | "if_not_present") {
+        policy.refuse(format!("{} is not supported", quote(&text)), "write always or missing");
+    }
+    json!({"image": image, "forcePullImage": text == "always"})
+}
+
+fn environment(context: &Context<'_>, service: &Field<'_>) -> Values {
+    let mut values = Values::new();
+    for item in service.get("env_file").items() {
+        let is_long = item.value.is_object();
+        if is_long {
+            keys::ENV_FILE.check(&item);
+        }
+        let Some(path) = if is_long { item.get("path") } else { item.clone() }.required("a path") else {
+            continue;
+        };
+        let is_raw = item.get("format").parse("raw", |format| (format == "raw").then_some(())).is_some();
+        match context.open(&item, &path) {
+            Some(Entry::File(bytes)) if context.variables.admits(&item.path, bytes.len()) => {
+                dotenv::read(&Source { name: path, bytes }, is_raw, context.variables, &mut values);
+            }
+            Some(Entry::Missing) if item.get("required").flag() == Some(false) => {}
+            Some(Entry::Missing | Entry::Directory(_)) => {
+                item.refuse(
+                    format!("there is no file {}", quote(&path)),
+                    "create it, or write required: false",
+                );
+            }
+            _ => {}
+        }
+    }
+    for (name, field) in service.get("environment").entries() {
+        let own =
+            || context.variables.get(name).filter(|value| context.variables.admits(&field.path, value.len()));
+        match field.text().or_else(own) {
+            Some(value) => values.insert(name.into(), value),
+            None => values.remove(name),
+        };
+    }
+    values
+}

@@ -1,0 +1,93 @@
+//! Copies of the project's files, which become part of a definition.
+
+use std::path::Path;
+
+use super::Storage;
+use crate::Entry;
+use crate::field::{Field, quote};
+use crate::project::Context;
+
+/// What the files of one task may hold together.
+const BYTES_MAX: usize = 64 << 10;
+/// The files and directories that one mount may have.
+const ENTRIES_MAX: usize = 512;
+const INTO_IMAGE: &str = "add the files to the image, or use a named volume for data";
+
+/// A cause and its remedy.
+type Failure = (String, &'static str);
+
+impl Storage {
+    /// Adds a file, or all files below a directory. Returns whether it did.
+    pub(super) fn copy(
+        &mut self,
+        context: &Context<'_>,
+        field: &Field<'_>,
+        path: &Path,
+        target: &str,
+    ) -> bool {
+        let files = collect(context, path, target).unwrap_or_else(|(cause, remedy)| {
+            field.refuse(cause, remedy);
+            Vec::new()
+        });
+        !files.is_empty() && files.into_iter().all(|(target, text)| self.add_file(field, target, text))
+    }
+
+    pub(super) fn add_file(&mut self, field: &Field<'_>, target: String, text: String) -> bool {
+        let others = self.files.iter().filter(|(path, _)| **path != target);
+        if others.map(|(_, text)| text.len()).sum::<usize>() + text.len() > BYTES_MAX {
+            field.refuse(format!("the service's files exceed {} KiB together", BYTES_MAX >> 10), INTO_IMAGE);
+            return false;
+        }
+        self.place(field, &target, true);
+        self.files.insert(target, text);
+        true
+    }
+}
+
+/// The path in the container and the text of each file.
+fn collect(context: &Context<'_>, top: &Path, target: &str) -> Result<Vec<(String, String)>, Failure> {
+    let fail =
+        |path: &Path, what: &str, remedy| Err((format!("{} {what}", quote(&context.shown(path))), remedy));
+    let (mut files, mut pending) = (Vec::new(), vec![(top.to_owned(), target.to_owned())]);
+    let (mut entries, mut bytes) = (0, 0);
+    while let Some((path, target)) = pending.pop() {
+        // Everyone who can see the service can read a copy, so it must hold nothing that the user did not name.
+        if path != top && context.host.is_link(&path) {
+            return fail(&path, "is a symbolic link", "mount its target separately");
+        }
+        if path != top && (path.ends_with(".env") || context.private.contains(&path)) {
+            let what = "holds variables or a secret, which a copy would reveal";
+            return fail(&path, what, "move it, or mount only the files that the service needs");
+        }
+        match context.host.open(&path) {
+            Err(why) => {
+                return fail(&path, &format!("cannot be read: {why}"), "correct the path or its permissions");
+            }
+            Ok(Entry::Missing) => {
+                return fail(&path, "does not exist", "create it, or use a named volume for data");
+            }
+            Ok(Entry::Directory(mut names)) => {
+                entries += names.len();
+                if entries > ENTRIES_MAX {
+                    return fail(top, &format!("has more than {ENTRIES_MAX} files"), INTO_IMAGE);
+                }
+                names.sort_unstable_by(|a, b| b.cmp(a));
+                pending.extend(names.iter().map(|name| (path.join(name), format!("{target}/{name}"))));
+            }
+            Ok(Entry::File(content)) => {
+                bytes += content.len();
+                if bytes > BYTES_MAX {
+                    return fail(top, &format!("is larger than {} KiB", BYTES_MAX >> 10), INTO_IMAGE);
+                }
+                let Ok(text) = String::from_utf8(content) else {
+                    return fail(&path, "is not UTF-8 text", INTO_IMAGE);
+                };
+                files.push((target, text));
+            }
+        }
+    }
+    if files.is_empty() {
+        return fail(top, "has no files to copy", "use a named volume for data");
+    }
+    Ok(files)
+}

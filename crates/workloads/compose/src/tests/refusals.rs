@@ -1,0 +1,135 @@
+//! What cannot be honoured is refused all at once, with its path and a remedy.
+
+use super::{compose, web};
+
+#[test]
+fn a_build_and_the_docker_socket_are_two_refusals() {
+    compose("services: {web: {build: ., volumes: ['/var/run/docker.sock:/var/run/docker.sock']}}")
+        .assert_refused(&[
+            ("services.web.build", "docker compose build --push"),
+            ("services.web.volumes[0]", "remove the mount"),
+        ]);
+    web("build: .").assert_warns("services.web.build: is ignored");
+}
+
+#[test]
+fn a_misspelled_key_a_cycle_and_an_undeclared_volume_are_refused_together() {
+    compose(
+        "services:\n  a: {imgae: x, depends_on: [b]}\n  b: {image: x, depends_on: [a, c], volumes: ['data:/v']}\nvolume: {}",
+    )
+    .assert_refused(&[
+        ("services.a", "add image"),
+        ("services.a.imgae", "did you mean image?"),
+        ("services.b.depends_on", "a -> b -> a"),
+        ("services.b.depends_on.c", "there is no service 'c'"),
+        ("services.b.volumes[0]", "top-level volumes"),
+        ("volume", "did you mean volumes?"),
+    ]);
+}
+
+#[test]
+fn each_unsupported_setting_of_a_service_has_its_path() {
+    for (keys, path, part) in [
+        ("extends: {service: a}", "extends", "docker compose config"),
+        ("volumes_from: [a]", "volumes_from", "over the network"),
+        ("network_mode: 'service:db'", "network_mode", "by name"),
+        ("networks: {default: {ipv4_address: 10.0.0.2}}", "networks.default.ipv4_address", "by its name"),
+        ("networks: [back]", "networks.back", "top-level networks"),
+        ("container_name: a b", "container_name", "DNS name"),
+        ("pid: host", "pid", "pod"),
+        ("ipc: host", "ipc", "pod"),
+        ("sysctls: [a=1]", "sysctls", "on the agents"),
+        ("security_opt: [x]", "security_opt", "seccomp"),
+        ("runtime: runsc", "runtime", "remove it"),
+        ("extra_hosts: ['a:10.0.0.1']", "extra_hosts", "alias"),
+        ("dns: 10.0.0.1", "dns", "DNS settings"),
+        ("privileged: true", "privileged", "remove it"),
+        ("read_only: true", "read_only", "remove it"),
+        ("gpus: all", "gpus", "remove it"),
+        ("cap_add: [NET_ADMIN]", "cap_add[0]", "remove it"),
+        ("cap_add: [IPC_LOCK]", "cap_add[0]", "ulimits"),
+        ("pull_policy: never", "pull_policy", "always or missing"),
+        ("ports: ['53:53/udp']", "ports[0]", "only TCP"),
+        ("ports: ['10.0.0.1:8080:80']", "ports[0]", "remove the address"),
+        ("ports: ['localhost:8080:80']", "ports[0]", "remove the address"),
+        ("ports: ['70000:80']", "ports[0]", "8080:80"),
+        ("ports: ['1-3:1-2']", "ports[0]", "8080:80"),
+        ("ports: ['1-65535']", "ports[0]", "128 ports"),
+        ("ports: 8080:80", "ports", "a list"),
+        ("mem_limit: lots", "mem_limit", "512m"),
+        ("cpus: 1, deploy: {resources: {limits: {cpus: 2}}}", "cpus", "remove one"),
+        ("deploy: {mode: global, replicas: 2}", "deploy.mode", "remove replicas"),
+        ("deploy: {placement: {constraints: [a]}}", "deploy.placement", "x-proffer.constraints"),
+        ("ulimits: {rtprio: 1}", "ulimits.rtprio", "nofile"),
+        ("entrypoint: []", "entrypoint", "add command"),
+        ("healthcheck: {test: [curl, x]}", "healthcheck.test", "CMD-SHELL"),
+        ("restart: sometimes", "restart", "unless-stopped"),
+        ("secrets: [a]", "secrets[0]", "top-level secrets"),
+        ("volumes: [':/media']", "volumes[0]", "check its variables"),
+        ("volumes: ['/a:b']", "volumes[0]", "not absolute"),
+        ("volumes: ['/a:/b:shared']", "volumes[0]", "'shared'"),
+        ("volumes: [/a, /a/b]", "volumes[1]", "inside the volume at /a"),
+        ("x-proffer: {id: /other/web}", "x-proffer.id", "--project"),
+    ] {
+        web(keys).assert_refused(&[(&format!("services.web.{path}"), part)]);
+    }
+}
+
+#[test]
+fn what_services_would_share_is_refused() {
+    compose(
+        "services:\n  a_b: {image: x, volumes: ['v:/v'], ports: ['8080:80'], networks: [front]}\n  \
+         a-b: {image: x, volumes: ['v:/v'], ports: ['8080:81']}\n  c: {image: x, volumes: ['w:/w'], scale: 2}\n\
+         volumes: {v: {external: true}, w: {driver: nfs, driver_opts: {a: b}}}\nnetworks: {front: {internal: true}}",
+    )
+    .assert_refused(&[
+        ("networks", "default, front"),
+        ("networks.front.internal", "remove it"),
+        ("services.a_b", "the id /shop/a-b"),
+        ("services.a_b.ports[0]", "also published by services.a-b.ports[0]"),
+        ("services.a_b.volumes[0]", "also mounted by services.a-b.volumes[0]"),
+        ("services.c.volumes[0]", "replicas"),
+        ("volumes.v.external", "volume restore"),
+        ("volumes.w.driver", "remove it"),
+        ("volumes.w.driver_opts", "remove it"),
+    ]);
+}
+
+#[test]
+fn a_job_has_one_task_and_no_named_volume() {
+    web("depends_on: {init: {condition: service_completed_successfully}}")
+        .then("services: {init: {image: x, scale: 2, volumes: ['v:/v']}}\nvolumes: {v: }")
+        .assert_refused(&[("services.init", "runs once"), ("services.init.volumes[0]", "by a job")]);
+}
+
+#[test]
+fn files_that_cannot_or_must_not_be_copied_are_refused() {
+    let mount = |path: &str| {
+        let mut machine = web(&format!("volumes: ['{path}:/x'], secrets: [s]"))
+            .then("secrets: {s: {file: keys/s}}")
+            .file("keys/s", "secret")
+            .file("app/.env", "A=secret")
+            .file("large", vec![b'a'; 65_537])
+            .file("img/a.png", b"\x89PNG")
+            .file("site/link", "secret");
+        machine.links.push("site/link");
+        machine
+    };
+    for (path, part) in [
+        ("./missing", "'./missing' does not exist"),
+        ("./large", "larger than 64 KiB"),
+        ("./img", "'./img/a.png' is not UTF-8"),
+        ("./keys", "'./keys/s' holds variables or a secret"),
+        ("./app", "'./app/.env' holds variables or a secret"),
+        ("./site", "symbolic link"),
+    ] {
+        mount(path).assert_refused(&[("services.web.volumes[0]", part)]);
+    }
+    web("volumes: ['./a:/a', './a:/b', '/srv:/c', './b:/c/b']")
+        .file("a", vec![b'a'; 40_000])
+        .file("b", "b")
+        .assert_refused(&[
+            ("services.web.volumes[1]", "64 KiB together"),
+            ("services.web.volumes[3]", "inside"),
+        ]);
+}

@@ -1,0 +1,222 @@
+//! YAML documents as JSON values, with the scalars that Compose reads and a limit on what anchors expand to.
+
+use std::collections::BTreeMap;
+
+use granit_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
+use serde_json::{Map, Value, json};
+
+use crate::field::{quote, scalar};
+
+/// A value with one of these tags becomes an object with the tag as its only key.
+pub(crate) const RESET: &str = "!reset";
+pub(crate) const OVERRIDE: &str = "!override";
+
+/// The memory that the values of a file may take, with all copies that aliases make.
+const BYTES_MAX: usize = 8 << 20;
+const VALUE_BYTES: usize = size_of::<Value>();
+const DEPTH_MAX: usize = 64;
+
+/// Why a file is not valid.
+pub(crate) struct Error {
+    pub(crate) line: usize,
+    pub(crate) cause: String,
+    pub(crate) remedy: &'static str,
+}
+
+/// A value with what a copy of it costs.
+#[derive(Clone)]
+struct Node {
+    value: Value,
+    bytes: usize,
+    depth: usize,
+}
+
+struct Reader<'a> {
+    text: &'a str,
+    events: Parser<'a, granit_parser::StrInput<'a>>,
+    anchors: BTreeMap<usize, Node>,
+    bytes: usize,
+    line: usize,
+}
+
+/// The documents of a file.
+pub(crate) fn documents(text: &str) -> Result<Vec<Value>, Error> {
+    let mut reader =
+        Reader { text, events: Parser::new_from_str(text), anchors: BTreeMap::new(), bytes: 0, line: 1 };
+    let mut documents = Vec::new();
+    loop {
+        match reader.next()? {
+            Event::StreamEnd { .. } => return Ok(documents),
+            event if event.is_node() => documents.push(reader.node(event, 0)?.value),
+            _ => {}
+        }
+    }
+}
+
+impl<'a> Reader<'a> {
+    fn fail<T>(&self, cause: impl Into<String>, remedy: &'static str) -> Result<T, Error> {
+        Err(Error { line: self.line, cause: cause.into(), remedy })
+    }
+
+    fn next(&mut self) -> Result<Event<'a>, Error> {
+        match self.events.next_event() {
+            Some(Ok((event, span))) => {
+                self.line = span.start.line();
+                Ok(event)
+            }
+            Some(Err(error)) => Err(syntax(self.text, &error)),
+            None => self.fail("the file ends too early", "check that it is complete"),
+        }
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes += bytes;
+        if self.bytes > BYTES_MAX {
+            let cause =
+                format!("with its aliases expanded, the file takes more than {} MiB", BYTES_MAX >> 20);
+            return self.fail(cause, "use fewer aliases inside anchors, or split the project");
+        }
+        Ok(())
+    }
+
+    fn within_depth(&self, depth: usize) -> Result<(), Error> {
+        if depth > DEPTH_MAX {
+            return self.fail(format!("values are nested more than {DEPTH_MAX} deep"), "nest them less");
+        }
+        Ok(())
+    }
+
+    fn node(&mut self, event: Event<'a>, level: usize) -> Result<Node, Error> {
+        self.within_depth(level)?;
+        let (anchor, before) = (event.anchor_id(), self.bytes);
+        let tag = event.tag().cloned();
+        let (value, depth) = match event {
+            Event::Alias { anchor_id, .. } => {
+                let Some(&Node { bytes, depth, .. }) = self.anchors.get(&anchor_id) else {
+                    return self.fail("an alias is inside its own anchor", "remove the alias");
+                };
+                self.within_depth(level + depth)?;
+                self.charge(bytes)?;
+                return Ok(self.anchors[&anchor_id].clone());
+            }
+            Event::Scalar { value, style, .. } => {
+                self.charge(value.len())?;
+                let is_text = !matches!(style, ScalarStyle::Plain { .. })
+                    || tag.as_ref().and_then(Tag::core_suffix) == Some("str");
+                (if is_text { value.into() } else { plain(&value) }, 0)
+            }
+            Event::SequenceStart { .. } => self.sequence(level + 1)?,
+            Event::MappingStart { .. } => self.mapping(level + 1)?,
+            _ => return self.fail("a value is missing", "check the indentation"),
+        };
+        self.charge(VALUE_BYTES)?;
+        let value = match tag.filter(|tag| !tag.is_yaml_core_schema()).map(|tag| tag.original()).as_deref() {
+            None => value,
+            Some(tag @ (RESET | OVERRIDE)) => json!({tag: value}),
+            Some(tag) => {
+                let cause = format!("the tag {} is unknown", quote(tag));
+                return self.fail(cause, "put a value that starts with '!' in quotes");
+            }
+        };
+        let node = Node { value, bytes: self.bytes - before, depth };
+        if let Some(anchor) = anchor {
+            self.charge(node.bytes)?;
+            self.anchors.insert(anchor, node.clone());
+        }
+        Ok(node)
+    }
+
+    fn sequence(&mut self, level: usize) -> Result<(Value, usize), Error> {
+        let (mut items, mut depth) = (Vec::new(), 0);
+        loop {
+            let item = match self.next()? {
+                Event::SequenceEnd { .. } => return Ok((items.into(), depth + 1)),
+                event => self.node(event, level)?,
+            };
+            depth = depth.max(item.depth);
+            items.push(item.value);
+        }
+    }
+
+    fn mapping(&mut self, level: usize) -> Result<(Value, usize), Error> {
+        let (mut entries, mut merged, mut depth) = (Map::new(), Vec::new(), 0);
+        loop {
+            let event = match self.next()? {
+                Event::MappingEnd { .. } => break,
+                event => event,
+            };
+            let is_merge = matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. })));
+            // As written, so that `010` and `8` are different keys.
+            let written = event.scalar().map(|(text, _)| text.to_owned());
+            let key = self.node(event, level)?;
+            let Some(key) = written.or_else(|| scalar(&key.value)) else {
+                return self
+                    .fail("a key is a list or a mapping", "put a value that starts with '{' in quotes");
+            };
+            if entries.contains_key(&key) {
+                return self.fail(format!("the key {} occurs twice", quote(&key)), "remove one of them");
+            }
+            let event = self.next()?;
+            let node = self.node(event, level)?;
+            depth = depth.max(node.depth);
+            match node.value {
+                Value::Array(several) if is_merge => merged.extend(several),
+                one if is_merge => merged.push(one),
+                value => drop(entries.insert(key, value)),
+            }
+        }
+        for other in merged {
+            let Value::Object(other) = other else {
+                return self.fail("'<<' is not followed by a mapping", "write `<<: *NAME`");
+            };
+            for (key, value) in other {
+                entries.entry(key).or_insert(value);
+            }
+        }
+        Ok((entries.into(), depth + 1))
+    }
+}
+
+/// A scalar without quotes. As in Compose, `no` and `22:22` are text, and `010` is octal.
+fn plain(text: &str) -> Value {
+    match text {
+        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+        "true" | "True" | "TRUE" => true.into(),
+        "false" | "False" | "FALSE" => false.into(),
+        _ => number(text).unwrap_or_else(|| text.into()),
+    }
+}
+
+fn number(text: &str) -> Option<Value> {
+    if !text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) {
+        return None;
+    }
+    let text = text.replace('_', "").to_ascii_lowercase();
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(&text);
+    let prefixed = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)].into_iter();
+    let mut prefixed = prefixed.filter_map(|(prefix, radix)| Some((unsigned.strip_prefix(prefix)?, radix)));
+    let whole = prefixed.find_map(|(digits, radix)| {
+        u64::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with('+'))
+    });
+    match whole {
+        Some(whole) if text.starts_with('-') => Some(0_i64.checked_sub_unsigned(whole)?.into()),
+        Some(whole) => Some(whole.into()),
+        None => text.parse::<f64>().ok().filter(|number| number.is_finite()).map(Value::from),
+    }
+}
+
+fn syntax(text: &str, error: &ScanError) -> Error {
+    let line = error.marker().line();
+    let near = || text.lines().skip(line.saturating_sub(2)).take(3);
+    let is_tabbed = |line: &str| line.trim_start_matches(' ').starts_with('\t');
+    let remedy = if text.lines().any(|line| line.starts_with("```")) {
+        "remove the Markdown code fence"
+    } else if near().any(is_tabbed) {
+        "indent with spaces, not tabs"
+    } else if near().any(|line| line.contains('\u{a0}')) {
+        "replace the no-break spaces by spaces"
+    } else {
+        "check the indentation and the quotes"
+    };
+    Error { line, cause: format!("{} (column {})", error.info(), error.marker().col() + 1), remedy }
+}
