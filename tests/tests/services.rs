@@ -3,6 +3,7 @@
 mod actions;
 mod catalog;
 mod cli;
+mod compose;
 mod edge;
 mod exposure;
 mod images;

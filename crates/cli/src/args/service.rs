@@ -11,14 +11,22 @@ use crate::parse;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceVerb {
-    /// Create or update services from a file in Marathon's JSON.
+    /// Create or update services from Marathon's JSON or from a Compose file.
     ///
-    /// The file holds an app, a pod, a group, a list of them, or the output of Marathon's /v2/groups. It is applied
+    /// A JSON file holds an app, a pod, a group, a list of them, or the output of Marathon's /v2/groups. It is applied
     /// entirely or not at all. Services that it does not name are not changed.
+    ///
+    /// A Compose project becomes the group /PROJECT, with one service for each of its own. If any of it is not
+    /// supported, nothing is created. If services wait for others to complete, the command runs those as jobs and
+    /// waits for them, also without --wait.
     #[command(after_help = "Examples:\n  proffer service add web.json --wait\n  \
                             proffer service add web.json --dry-run\n  \
+                            proffer service add compose.yaml --project shop --wait\n  \
                             curl -s http://marathon:8080/v2/groups | proffer service add -")]
     Add(AddArgs),
+    /// Print the definitions that a Compose file becomes. Needs no cluster.
+    #[command(after_help = "Example:\n  proffer service convert compose.yaml compose.prod.yaml")]
+    Convert(FileArgs),
     /// Create or update a service from a command line.
     #[command(
         after_help = "Examples:\n  proffer service run web --instances 3 --image nginx:1.27 -p 80 --wait\n  \
@@ -186,10 +194,31 @@ pub(crate) struct ChangeArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct AddArgs {
+pub(crate) struct FileArgs {
     /// The file, or - for standard input.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
+    /// Compose files that override it, in order [default: the compose.override.yaml beside a compose.yaml].
+    #[arg(value_name = "FILE")]
+    pub(crate) more: Vec<PathBuf>,
+    /// The group of a Compose project, as in shop or eng/shop [default: the file's `name`, or its directory's].
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) project: Option<String>,
+    /// Include the Compose services with this profile. May be repeated.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) profile: Vec<String>,
+    /// Read a Compose project's variables from this file instead of .env. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) env_file: Vec<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddArgs {
+    #[command(flatten)]
+    pub(crate) files: FileArgs,
+    /// Remove the services and jobs that have left a Compose project. Their volumes are kept.
+    #[arg(long)]
+    pub(crate) prune: bool,
     /// Print what would change, field by field, and change nothing.
     #[arg(long, conflicts_with = "wait")]
     pub(crate) dry_run: bool,

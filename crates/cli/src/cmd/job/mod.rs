@@ -2,6 +2,7 @@
 
 mod create;
 mod logs;
+mod once;
 mod wait;
 
 use std::path::Path;
@@ -11,6 +12,7 @@ use proffer_jobs::status::{Explanation, Job, JobDetail, Run, Runs, Saved};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+pub(super) use self::once::run_once;
 use super::Cluster;
 use super::service::api::{self, request};
 use crate::args::Format;

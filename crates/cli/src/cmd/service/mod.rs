@@ -1,6 +1,7 @@
 //! `proffer service` and `proffer deployment`
 
 pub(crate) mod api;
+mod compose;
 mod exec;
 mod logs;
 pub(super) mod run;
@@ -19,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use self::api::request;
+use self::compose::files::{self, Definition};
 use super::Cluster;
 use crate::args::Format;
 use crate::args::service::{ChangeArgs, DeploymentId, DeploymentVerb, ServiceVerb, WaitArgs};
@@ -31,10 +33,15 @@ const LISTED_MAX: usize = 20;
 
 pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> Result<u8, Failure> {
     match verb {
-        ServiceVerb::Add(args) if args.dry_run => {
-            dry_run(cluster, read_file(&args.file)?, args.change, out).await?
-        }
-        ServiceVerb::Add(args) => return add(cluster, read_file(&args.file)?, args.change, out).await,
+        ServiceVerb::Add(args) => match files::read(&args.files)? {
+            Definition::Compose(project) => {
+                return Box::pin(compose::add(cluster, &project, &args, out)).await;
+            }
+            Definition::Marathon(_) if args.prune => return Err(files::not_compose("--prune")),
+            Definition::Marathon(json) if args.dry_run => dry_run(cluster, json, args.change, out).await?,
+            Definition::Marathon(json) => return add(cluster, json, args.change, out).await,
+        },
+        ServiceVerb::Convert(args) => compose::convert(&args, out)?,
         ServiceVerb::Run(args) => {
             return add(cluster, run::definition(&args)?.to_string().into_bytes(), args.change, out).await;
         }
@@ -177,6 +184,12 @@ async fn wipe(
 
 /// Checks only the syntax. The daemon decides what is valid, since it may be newer than this command.
 pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
+    let (name, bytes) = read_bytes(path)?;
+    check_json(&name, &bytes).map(|()| bytes)
+}
+
+/// What messages call the file, and its content.
+fn read_bytes(path: &Path) -> Result<(String, Vec<u8>), Failure> {
     let is_stdin = path == Path::new("-");
     let name = if is_stdin { "standard input".into() } else { clean(&path.to_string_lossy()) };
     let unreadable =
@@ -188,8 +201,12 @@ pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
     };
     let mut bytes = Vec::new();
     reader.take(limits::DOCUMENT_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    match proffer_marathon::read_json(&bytes) {
-        Ok(_) => Ok(bytes),
+    Ok((name, bytes))
+}
+
+fn check_json(name: &str, bytes: &[u8]) -> Result<(), Failure> {
+    match proffer_marathon::read_json(bytes) {
+        Ok(_) => Ok(()),
         Err(invalid) => Err(Failure::new(
             Code::Usage,
             format!("{name} is not valid JSON: {}", clean(&invalid.to_string())),
@@ -203,8 +220,23 @@ pub(super) async fn add(
     change: ChangeArgs,
     out: &Out,
 ) -> Result<u8, Failure> {
-    let request = request("POST", &format!("services?force={}", change.force)).with_json(definition);
-    report(cluster, api::call(cluster, request).await?, "applied", change.wait, out).await
+    report(cluster, apply(cluster, definition, change).await?, "applied", change.wait, out).await
+}
+
+async fn apply(cluster: &Cluster, definition: Vec<u8>, change: ChangeArgs) -> Result<Changed, Failure> {
+    api::call(cluster, request("POST", &format!("services?force={}", change.force)).with_json(definition))
+        .await
+}
+
+async fn preview(cluster: &Cluster, definition: Vec<u8>, change: ChangeArgs) -> Result<Preview, Failure> {
+    let request = request("POST", &format!("dry-run/POST/services?force={}", change.force));
+    api::call(cluster, request.with_json(definition)).await.map_err(|failure| {
+        if failure.code == Code::NotFound {
+            failure.next("upgrade proffer-services, which has no dry runs")
+        } else {
+            failure
+        }
+    })
 }
 
 async fn dry_run(
@@ -213,14 +245,7 @@ async fn dry_run(
     change: ChangeArgs,
     out: &Out,
 ) -> Result<(), Failure> {
-    let request = request("POST", &format!("dry-run/POST/services?force={}", change.force));
-    let result: Preview = api::call(cluster, request.with_json(definition)).await.map_err(|failure| {
-        if failure.code == Code::NotFound {
-            failure.next("upgrade proffer-services, which has no dry runs")
-        } else {
-            failure
-        }
-    })?;
+    let result = preview(cluster, definition, change).await?;
     for warning in &result.warnings {
         tell!("proffer: warning: {}", clean(warning));
     }
@@ -235,6 +260,18 @@ async fn report(
     wait: WaitArgs,
     out: &Out,
 ) -> Result<u8, Failure> {
+    announce(&changed, &changed, done, Vec::new(), out)?;
+    if wait.wait { wait::wait(cluster, &changed, wait.timeout).await } else { Ok(0) }
+}
+
+/// Prints a change with `more` lines for people, or `record` for programs.
+fn announce(
+    changed: &Changed,
+    record: &impl serde::Serialize,
+    done: &str,
+    more: Vec<String>,
+    out: &Out,
+) -> Result<(), Failure> {
     for warning in &changed.warnings {
         tell!("proffer: warning: {}", clean(warning));
     }
@@ -255,6 +292,7 @@ async fn report(
         if changed.services.len() > LISTED_MAX {
             lines.push(format!("and {} more services", changed.services.len() - LISTED_MAX));
         }
+        lines.extend(more);
         let kept = &changed.kept_volumes;
         lines.extend(kept.iter().take(LISTED_MAX).map(|name| format!("volume {} is kept", clean(name))));
         if !kept.is_empty() {
@@ -268,7 +306,7 @@ async fn report(
             ));
         }
         lines.extend(changed.deployment.iter().map(|id| format!("deployment {} started", clean(id))));
-        out.said(&changed, &if lines.is_empty() { "no service changed".into() } else { lines.join("\n") })?;
+        out.said(record, &if lines.is_empty() { "no service changed".into() } else { lines.join("\n") })?;
     }
-    if wait.wait { wait::wait(cluster, &changed, wait.timeout).await } else { Ok(0) }
+    Ok(())
 }

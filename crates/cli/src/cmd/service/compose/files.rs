@@ -1,0 +1,163 @@
+//! Reads the files of `service add`, and translates them if they are a Compose project.
+
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use proffer_compose::{Entry, FILE_BYTES_MAX, Host, Input, Project, Source};
+use proffer_marathon::Problem;
+
+use crate::args::service::FileArgs;
+use crate::cmd::service::{check_json, read_bytes};
+use crate::fail::{Code, Failure};
+use crate::render::tell;
+use crate::render::text::clean;
+
+/// Most names that are read of one directory, which is more than can be copied.
+const NAMES_MAX: usize = 1_024;
+
+/// What the files hold.
+pub(in crate::cmd::service) enum Definition {
+    Marathon(Vec<u8>),
+    Compose(Box<Project>),
+}
+
+struct ThisMachine;
+
+impl Host for ThisMachine {
+    fn variable(&self, name: &str) -> Option<String> {
+        std::env::var(name).ok()
+    }
+
+    fn open(&self, path: &Path) -> Result<Entry, String> {
+        let open = || match std::fs::metadata(path)? {
+            found if found.is_dir() => {
+                let names = std::fs::read_dir(path)?.take(NAMES_MAX);
+                let names = names.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+                names.collect::<std::io::Result<_>>().map(Entry::Directory)
+            }
+            found if found.is_file() => {
+                let mut bytes = Vec::new();
+                std::fs::File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+                Ok(Entry::File(bytes))
+            }
+            // Opening a FIFO would block.
+            _ => Err(std::io::Error::other("it is neither a file nor a directory")),
+        };
+        match open() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Entry::Missing),
+            other => other.map_err(|error| error.to_string()),
+        }
+    }
+
+    fn is_link(&self, path: &Path) -> bool {
+        path.is_symlink()
+    }
+}
+
+fn source(path: &Path) -> Result<Source, Failure> {
+    read_bytes(path).map(|(name, bytes)| Source { name, bytes })
+}
+
+fn is_compose(path: &Path, bytes: &[u8]) -> bool {
+    if let Ok(json) = proffer_marathon::read_json(bytes) {
+        return json["services"].is_object() && json.get("id").is_none();
+    }
+    let text = proffer_marathon::decode(bytes).unwrap_or_default();
+    path.extension().is_some_and(|it| it.eq_ignore_ascii_case("yaml") || it.eq_ignore_ascii_case("yml"))
+        || text.trim_start_matches('\u{feff}').lines().any(|line| line.starts_with("services:"))
+}
+
+/// The file that Compose merges into one with a standard name.
+fn override_of(path: &Path) -> Option<PathBuf> {
+    let stem = path.file_stem()?.to_str().filter(|stem| matches!(*stem, "compose" | "docker-compose"))?;
+    path.extension().filter(|it| *it == "yaml" || *it == "yml")?;
+    ["yaml", "yml"]
+        .map(|it| path.with_file_name(format!("{stem}.override.{it}")))
+        .into_iter()
+        .find(|it| it.is_file())
+}
+
+/// Prints the warnings about a Compose project.
+pub(in crate::cmd::service) fn read(args: &FileArgs) -> Result<Definition, Failure> {
+    let first = source(&args.file)?;
+    if !is_compose(&args.file, &first.bytes) {
+        check_json(&first.name, &first.bytes)?;
+        if args.project.is_some() || args.more.len() + args.profile.len() + args.env_file.len() > 0 {
+            return Err(not_compose("several files, --project, --profile and --env-file"));
+        }
+        return Ok(Definition::Marathon(first.bytes));
+    }
+    let automatic = override_of(&args.file).filter(|_| args.more.is_empty());
+    if let Some(path) = &automatic {
+        tell!("proffer: also reading {}", clean(&path.to_string_lossy()));
+    }
+    let later = args.more.iter().chain(&automatic).map(|path| source(path));
+    // A pipe, as in `<(…)`, has no directory of its own.
+    let beside = args.file.parent().filter(|_| args.file.is_file() && !args.file.starts_with("/dev"));
+    let directory = Path::new(".").join(beside.unwrap_or_else(|| Path::new("."))).canonicalize();
+    let input = Input {
+        files: [Ok(first)].into_iter().chain(later).collect::<Result<_, _>>()?,
+        directory: directory.map_err(|error| {
+            Failure::new(Code::Usage, format!("cannot find the project's directory: {error}"))
+        })?,
+        project: args.project.clone(),
+        profiles: args.profile.clone(),
+        env_files: args.env_file.iter().map(|path| source(path)).collect::<Result<_, _>>()?,
+    };
+    let project = proffer_compose::translate(&input, &ThisMachine).map_err(|refusals| {
+        let lines = String::from_iter(refusals.0.iter().map(|it| format!("\n  {}", clean(&it.to_string()))));
+        Failure::new(
+            Code::Usage,
+            format!("the Compose project cannot be deployed, and nothing was changed{lines}"),
+        )
+    })?;
+    for line in grouped(&project.warnings) {
+        tell!("proffer: warning: {}", clean(&line));
+    }
+    Ok(Definition::Compose(Box::new(project)))
+}
+
+pub(in crate::cmd::service) fn not_compose(what: &str) -> Failure {
+    Failure::new(
+        Code::Usage,
+        format!("the file is in Marathon's JSON, and only Compose files can have {what}"),
+    )
+}
+
+/// One line for each message, with all the paths that have it.
+fn grouped(warnings: &[Problem]) -> Vec<String> {
+    let mut paths: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    warnings.iter().for_each(|warning| paths.entry(&warning.message).or_default().push(&warning.path));
+    let mut lines =
+        Vec::from_iter(paths.iter().map(|(message, paths)| format!("{}: {message}", paths.join(", "))));
+    lines.sort_unstable();
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compose_is_recognized_by_its_content_or_its_extension() {
+        for (name, text, expected) in [
+            ("-", "\u{feff}services:\r\n  web: {}", true),
+            ("-", r#"{"name": "shop", "services": {}}"#, true),
+            ("shop.YML", "servces:", true),
+            ("web.yaml", r#"{"id": "web"}"#, false),
+            ("web.json", "id: web", false),
+        ] {
+            assert_eq!(is_compose(Path::new(name), text.as_bytes()), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_fifo_is_refused_without_opening_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("fifo");
+        nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        assert!(ThisMachine.open(&path).is_err());
+        assert_eq!(ThisMachine.open(dir.path()), Ok(Entry::Directory(vec!["fifo".into()])));
+    }
+}

@@ -1,0 +1,192 @@
+//! `proffer service add` and `convert` for a Compose project.
+
+pub(super) mod files;
+mod orphans;
+
+use proffer_client::access::{self, Order, PutSecret};
+use proffer_compose::{Project, Step};
+use proffer_marathon::preview::Preview;
+use proffer_marathon::status::{Changed, ServiceDetail};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use self::files::Definition;
+use self::orphans::Orphans;
+use super::{announce, apply, get, preview, wait};
+use crate::args::service::{AddArgs, FileArgs};
+use crate::cmd::{Cluster, job};
+use crate::fail::{Code, Failure};
+use crate::render::text::clean;
+use crate::render::{self, Out, tell};
+
+/// The result of adding a project.
+#[derive(Serialize)]
+struct Added<'a> {
+    #[serde(flatten)]
+    changed: &'a Changed,
+    /// The jobs that have run.
+    jobs: Vec<&'a Value>,
+    ports: Vec<Port>,
+    /// The services and jobs that `--prune` has removed.
+    removed: Vec<String>,
+}
+
+/// Where a published port is reached.
+#[derive(Serialize)]
+struct Port {
+    service: String,
+    container_port: u16,
+    edge_port: u64,
+}
+
+/// Prints the definitions. Secrets appear only by name.
+pub(super) fn convert(args: &FileArgs, out: &Out) -> Result<(), Failure> {
+    let Definition::Compose(project) = files::read(args)? else {
+        return Err(Failure::new(Code::Usage, "the file is already in Marathon's JSON")
+            .next("use `proffer service add`"));
+    };
+    let mut group = project.definition();
+    if project.jobs().next().is_some() {
+        group["jobs"] = project.jobs().cloned().collect();
+    }
+    out.document(&group)
+}
+
+pub(super) async fn add(
+    cluster: &Cluster,
+    project: &Project,
+    args: &AddArgs,
+    out: &Out,
+) -> Result<u8, Failure> {
+    let AddArgs { change, prune, .. } = *args;
+    // Whatever the cluster refuses must be known before the first step.
+    let planned = preview(cluster, project.definition().to_string().into_bytes(), change).await;
+    let planned = planned.map_err(|failure| match failure.code {
+        Code::Denied if project.group.parent().is_root() => failure.next(format!(
+            "the project's name is its role; to use another, add --project ROLE/{}",
+            project.name()
+        )),
+        _ => failure,
+    })?;
+    require_secured(cluster, project).await?;
+    let orphans = Orphans::find(cluster, project).await?;
+    if !prune {
+        orphans.warn();
+    }
+    if args.dry_run {
+        return dry_run(project, planned, &if prune { orphans.ids() } else { Vec::new() }, out).map(|()| 0);
+    }
+    if let Some(id) = planned.replaces.first().filter(|_| planned.needs_force) {
+        return Err(Failure::new(Code::Conflict, "a deployment is still changing the project's services")
+            .next(format!(
+                "`proffer deployment show {}` shows its progress; --force replaces it",
+                clean(id)
+            )));
+    }
+    for (name, value) in &project.secrets {
+        let order =
+            PutSecret { role: project.role().into(), name: name.clone(), value: value.0.clone().into() };
+        access::change(&cluster.admin, Order::PutSecret(order)).await?;
+    }
+
+    let mut all = Changed::default();
+    for (index, step) in project.steps.iter().enumerate() {
+        let apps = match step {
+            Step::Deploy(apps) => apps,
+            Step::Run(definition) => {
+                let ran =
+                    Box::pin(job::run_once(cluster, definition, project.role(), change.wait.timeout)).await;
+                ran.map_err(|failure| Failure {
+                    what: format!("{}\n  {INCOMPLETE}", failure.what),
+                    ..failure
+                })?;
+                continue;
+            }
+        };
+        let group = json!({"id": project.group, "apps": apps});
+        let changed = apply(cluster, group.to_string().into_bytes(), change).await?;
+        if index + 1 < project.steps.len() {
+            let code = wait::wait(cluster, &changed, change.wait.timeout).await?;
+            if code != 0 {
+                tell!("  {INCOMPLETE}");
+                return Ok(code);
+            }
+        }
+        all.version = changed.version;
+        all.deployment = changed.deployment.or(all.deployment);
+        all.services.extend(changed.services);
+        all.created.extend(changed.created);
+        all.warnings.extend(changed.warnings);
+    }
+
+    let mut removed = Vec::new();
+    if prune {
+        all.kept_volumes = orphans.remove(cluster).await?;
+        removed = orphans.ids();
+    }
+    let ports = ports(cluster, project, &mut all.warnings).await?;
+    let added = Added { changed: &all, jobs: project.jobs().map(|job| &job["id"]).collect(), ports, removed };
+    let ports = added.ports.iter().map(|Port { service, container_port, edge_port }| {
+        format!("{service} port {container_port} is port {edge_port} of the edge proxy")
+    });
+    let lines = added.removed.iter().map(|id| format!("{} removed", clean(id))).chain(ports);
+    announce(&all, &added, "applied", lines.collect(), out)?;
+    if change.wait.wait { wait::wait(cluster, &all, change.wait.timeout).await } else { Ok(0) }
+}
+
+const INCOMPLETE: &str = "the rest of the project was not deployed; adding it again continues";
+
+async fn require_secured(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
+    if project.secrets.is_empty() {
+        return Ok(());
+    }
+    // Only a secured cluster denies the request.
+    if access::get(&cluster.admin).await.is_ok_and(|access| access.encryption == "off") {
+        return Err(Failure::new(Code::Usage, "the project has secrets, which need a secured cluster")
+            .next("use one, such as `proffer dev --secure`, or pass the values in environment"));
+    }
+    Ok(())
+}
+
+fn dry_run(project: &Project, planned: Preview, removed: &[String], out: &Out) -> Result<(), Failure> {
+    for warning in &planned.warnings {
+        tell!("proffer: warning: {}", clean(warning));
+    }
+    let secrets = Vec::from_iter(project.secrets.keys().map(|name| format!("{}/{name}", project.role())));
+    let jobs = Vec::from_iter(project.jobs().filter_map(|job| job["id"].as_str()));
+    let lines = (secrets.iter().map(|name| format!("secret {name} is stored\n")))
+        .chain(jobs.iter().map(|id| format!("job {id} is run\n")))
+        .chain(removed.iter().map(|id| format!("{} is removed\n", clean(id))));
+    let (more, mut text) = (String::from_iter(lines), render::preview::text(&planned));
+    if !more.is_empty() {
+        // The last line would say that nothing changes.
+        text.truncate(text.trim_end().rfind('\n').map_or(0, |end| end + 1));
+        text = format!("{text}{more}dry run: nothing was applied");
+    }
+    let mut record = json!(planned);
+    (record["secrets"], record["jobs"], record["removed"]) = (json!(secrets), json!(jobs), json!(removed));
+    out.said(&record, &text)
+}
+
+/// Reads the numbers from the cluster, which assigns those that the project leaves open. Adds what keeps them from working.
+async fn ports(
+    cluster: &Cluster,
+    project: &Project,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Port>, Failure> {
+    let mut ports = Vec::new();
+    for own in project.ports.chunk_by(|a, b| a.service == b.service) {
+        let detail: ServiceDetail = get(cluster, &own[0].service, "").await?;
+        let mappings = &detail.definition["container"]["portMappings"];
+        ports.extend(own.iter().filter_map(|port| {
+            let edge_port = mappings[port.index]["servicePort"].as_u64()?;
+            Some(Port { service: port.service.to_string(), container_port: port.container_port, edge_port })
+        }));
+        for warning in detail.warnings {
+            if !warnings.iter().any(|known| known.ends_with(&warning)) {
+                warnings.push(warning);
+            }
+        }
+    }
+    Ok(ports)
+}

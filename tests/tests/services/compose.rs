@@ -1,0 +1,182 @@
+//! `proffer service add compose.yaml`.
+
+use std::fs;
+
+use proffer_tests::cluster::{Cluster, Options, ran, until};
+use serde_json::{Value, json};
+
+use super::cli::Cli;
+use super::{Services, add_with_account};
+use crate::images::busybox;
+use crate::images::registry::{Parts, Registry, layer};
+use crate::secured::{secure_with_agents, tokens};
+use crate::{LIMIT, beside_others, good, ran_on};
+
+/// `db` prints a letter for each of its starts, and `web` what it was given.
+const PROJECT: &str = r#"
+x-base: &base {image: "lib/box:${TAG}", network_mode: host, stop_grace_period: 1s}
+services:
+  db:
+    <<: *base
+    command: sh -c 'echo -n x >> /data/log; echo $$(cat /data/log); touch /ready; exec sleep 3600'
+    volumes: [data:/data]
+    healthcheck: {test: [CMD, ls, /ready], interval: 1s}
+  migrate:
+    <<: *base
+    command: [sh, -c, "exit ${CODE}"]
+    depends_on: {db: {condition: service_healthy}}
+  web:
+    <<: *base
+    network_mode: bridge
+    entrypoint: [sh, -c]
+    command: ["echo $$(cat /srv/site/a.txt) $$PORT $${HOST-none} $${WRAPPED-direct}; touch /cache/a && exec sleep 3600"]
+    ports: ["18080:80"]
+    volumes: [./site:/srv/site:ro, /cache]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  logs:
+    <<: *base
+    deploy: {mode: global}
+volumes:
+  data: {x-proffer: {size: 8m}}
+"#;
+
+/// Agents that pull every image from a registry with `lib/box`. `None` if containers cannot run here.
+async fn cluster(test: &str, agents: usize, resources: &'static str) -> Option<(Cluster, Registry)> {
+    let config = json!({
+        "Env": ["PATH=/bin", "PORT=3000"], "Cmd": ["sleep", "3600"],
+        "Entrypoint": ["/bin/sh", "-c", "export WRAPPED=wrapped; exec \"$@\"", "-"],
+    });
+    let registry = Registry::serving(&[Parts::new("box", vec![layer(busybox(test)?)], config)]).await;
+    let options = Options { masters: 1, agents, containerizer: "linux", resources, ..Options::default() };
+    let mut cluster = Cluster::prepare(&options);
+    let mirror = format!("docker.io=http://{}", registry.image("").trim_end_matches('/'));
+    cluster.agents.iter_mut().for_each(|agent| _ = agent.flag("--image-mirrors", &mirror));
+    Some((cluster.started().await, registry))
+}
+
+/// Writes a file of the project `shop`, and returns its path.
+fn write(cluster: &Cluster, name: &str, text: &str) -> String {
+    let path = cluster.dir().join("shop").join(name);
+    fs::create_dir_all(path.parent().expect("a parent")).expect("a directory of ours");
+    fs::write(&path, text).expect("a file of ours");
+    path.display().to_string()
+}
+
+async fn prints(cli: &Cli<'_>, service: &str, expected: &str) {
+    until(&format!("'{expected}' from {service}"), LIMIT, async || {
+        let logs = cli.0.run(LIMIT, &["service", "logs", service, "--stream", "stdout"]).await.stdout;
+        (logs.trim_end() == expected).then_some(())
+    })
+    .await;
+}
+
+async fn ids(cli: &Cli<'_>, noun: &str) -> String {
+    cli.exits(0, &format!("-q {noun} list")).await.0.trim_end().replace('\n', " ")
+}
+
+#[tokio::test]
+async fn a_compose_project_is_deployed_in_order_updated_and_pruned() {
+    let _machine = beside_others().await;
+    let test = "a_compose_project_is_deployed_in_order_updated_and_pruned";
+    let resources = "cpus:2;mem:2GiB;disk:1GiB;ports:[31880-31889]";
+    let Some((cluster, _registry)) = cluster(test, 2, resources).await else { return };
+    let services = Services::on(cluster, 1).await;
+    let (cli, cluster) = (Cli(&services.cluster), &services.cluster);
+    let add = format!("service add {}", write(cluster, "compose.yaml", PROJECT));
+    write(cluster, "site/a.txt", "hello");
+    write(cluster, ".env", "TAG=1\nCODE=3");
+
+    // Neither the translation's refusals nor the cluster's leave anything behind, although `db` comes first.
+    let overrides = "compose.override.yaml";
+    write(cluster, overrides, "services: {new: {build: ., volumes: [/run/docker.sock:/s]}}");
+    let err = cli.exits(2, &add).await.1;
+    assert!(
+        err.contains("\n  services.new.build: ") && err.contains("\n  services.new.volumes[0]: "),
+        "{err}"
+    );
+    write(cluster, overrides, "services: {web: {x-proffer: {role: other}}}");
+    assert!(cli.exits(2, &add).await.1.contains("role"));
+    write(cluster, overrides, "services: {web: {secrets: [s]}}\nsecrets: {s: {environment: TAG}}");
+    assert!(cli.exits(2, &add).await.1.contains("need a secured cluster"));
+    write(cluster, overrides, "");
+    let planned = cli.exits(0, &format!("{add} --dry-run")).await.0;
+    assert!(
+        planned.contains("/shop/web is created") && planned.contains("job shop.migrate is run"),
+        "{planned}"
+    );
+    assert_eq!([ids(&cli, "service").await, ids(&cli, "job").await], ["", ""]);
+
+    let err = cli.exits(1, &add).await.1;
+    assert!(err.contains("of shop.migrate failed") && err.contains("proffer job logs"), "{err}");
+    assert_eq!(ids(&cli, "service").await, "/shop/db");
+    assert_eq!(cli.json("service show shop/db").await["healthy"], 1);
+    assert_eq!(cli.json("job show shop.migrate").await["role"], "shop");
+
+    write(cluster, ".env", "TAG=1\nCODE=0");
+    let out = cli.exits(0, &format!("{add} --wait")).await.0;
+    assert!(out.contains("/shop/web created\n") && out.contains("/shop/web port 80 is port 18080"), "{out}");
+    prints(&cli, "shop/web", "hello 3000 none direct").await;
+    until("an instance on each agent", LIMIT, async || {
+        (services.api.running("/shop/logs").await.len() == 2).then_some(())
+    })
+    .await;
+    let again = cli.json(&format!("{add} --wait")).await;
+    assert_eq!(json!([again["deployment"], again["jobs"]]), json!([null, ["shop.migrate"]]));
+    prints(&cli, "shop/db", "x").await;
+
+    // Only what the project itself created is pruned.
+    cli.exits(0, "service run shop/other --instances 0 -- true").await;
+    cli.exits(0, "job create shop.backup -- true").await;
+    write(cluster, overrides, "services: {web: !reset null, migrate: !reset null, logs: {profiles: [ops]}}");
+    assert!(cli.exits(0, &add).await.1.contains("/shop/web is no longer in the project"));
+    assert_eq!(cli.json(&format!("{add} --prune")).await["removed"], json!(["/shop/web", "shop.migrate"]));
+    services.api.deployed().await;
+    assert_eq!(
+        [ids(&cli, "service").await, ids(&cli, "job").await],
+        ["/shop/db /shop/logs /shop/other", "shop.backup"]
+    );
+
+    cli.exits(0, "service remove --recursive shop --wait").await;
+    cli.exits(0, &format!("{add} --wait")).await;
+    prints(&cli, "shop/db", "xx").await;
+    ran_on();
+}
+
+#[tokio::test]
+async fn a_team_deploys_a_compose_project_with_a_secret_in_its_role() {
+    let _machine = beside_others().await;
+    let test = "a_team_deploys_a_compose_project_with_a_secret_in_its_role";
+    let Some((mut cluster, _registry)) = cluster(test, 1, "cpus:2;mem:2GiB").await else { return };
+    let (admin_token, admin) = secure_with_agents(&cluster).await;
+    add_with_account(&mut cluster, &admin_token, 1).await;
+    let services = Services::launch(cluster, 0, admin, None).await;
+    let run = async |token: &str, line: &str| {
+        let mut command =
+            services.cluster.proffer(&services.cluster.addresses(), &Vec::from_iter(line.split(' ')));
+        command.env("PROFFER_TOKEN", token).env("PASSWORD", "hunter2");
+        ran(command, LIMIT).await
+    };
+    let team = tokens(&good(run(&admin_token, "auth token create eng --grant operator:eng").await), "pft_")
+        .remove(0);
+    let file = write(
+        &services.cluster,
+        "compose.yaml",
+        "services:\n  web: {image: 'lib/box:1', network_mode: host, secrets: [db], \
+         command: sh -c 'cat /run/secrets/db; echo; exec sleep 3600'}\nsecrets: {db: {environment: PASSWORD}}",
+    );
+
+    let denied = run(&team, &format!("service add {file}")).await;
+    assert!(denied.code == Some(4) && denied.stderr.contains("--project"), "{denied:?}");
+    assert!(!good(run(&admin_token, "secret list").await).contains("shop"));
+    let converted = good(run(&team, &format!("service convert {file} --project eng/shop")).await);
+    assert_eq!(serde_json::from_str::<Value>(&converted).expect("JSON")["apps"][0]["id"], "/eng/shop/web");
+    assert!(!converted.contains("hunter2"));
+
+    good(run(&team, &format!("service add {file} --project eng/shop --wait")).await);
+    assert!(good(run(&team, "secret list").await).contains("eng/shop-db"));
+    until("the secret in the output", LIMIT, async || {
+        run(&team, "service logs eng/shop/web").await.stdout.contains("hunter2").then_some(())
+    })
+    .await;
+    ran_on();
+}
