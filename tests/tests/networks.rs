@@ -3,6 +3,7 @@
 //! Most tasks only sleep. The test opens its sockets inside their namespaces, which also works while no daemon runs.
 
 mod cni;
+mod compose;
 mod overlay;
 mod site;
 mod speed;

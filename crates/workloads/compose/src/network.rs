@@ -11,8 +11,6 @@ use crate::keys;
 use crate::order::{Services, links};
 use crate::project::Context;
 
-/// The label with a service's further names in its network.
-pub(crate) const ALIASES_LABEL: &str = "PROFFER_ALIASES";
 const ALIASES_MAX: usize = 15;
 const RESERVED_NAMES: [&str; 4] = ["host", "bridge", "none", "mesos-bridge"];
 const PORT_FORM: &str = "[ADDRESS:]PUBLISHED:PORT, as in 8080:80";

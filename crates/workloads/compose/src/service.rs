@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use proffer_jobs::{Zones, parse_job};
-use proffer_marathon::{FILE_LABEL, Invalid, PER_AGENT_LABEL, PLAIN_ENV_LABEL, PathId, Warning, parse_app};
+use proffer_marathon::{
+    ALIASES_LABEL, FILE_LABEL, Invalid, PER_AGENT_LABEL, PLAIN_ENV_LABEL, PathId, Warning, parse_app,
+};
 use serde_json::{Value, json};
 
 use crate::field::{Field, quote};
 use crate::merge::overlay;
-use crate::network::{self, ALIASES_LABEL, Mode};
+use crate::network::{self, Mode};
 use crate::project::Context;
 use crate::resources::{self, Parameters};
 use crate::storage::Storage;

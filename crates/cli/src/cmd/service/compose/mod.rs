@@ -4,6 +4,7 @@ pub(super) mod files;
 mod orphans;
 
 use proffer_client::access::{self, Order, PutSecret};
+use proffer_client::networks::NewNetwork;
 use proffer_compose::{Project, Step};
 use proffer_marathon::preview::Preview;
 use proffer_marathon::status::{Changed, ServiceDetail};
@@ -61,13 +62,20 @@ pub(super) async fn add(
     let AddArgs { change, prune, .. } = *args;
     // Whatever the cluster refuses must be known before the first step.
     let planned = preview(cluster, project.definition().to_string().into_bytes(), change).await;
-    let planned = planned.map_err(|failure| match failure.code {
+    let mut planned = planned.map_err(|failure| match failure.code {
         Code::Denied if project.group.parent().is_root() => failure.next(format!(
             "the project's name is its role; to use another, add --project ROLE/{}",
             project.name()
         )),
         _ => failure,
     })?;
+    // The command creates the project's network itself.
+    let advice = project.network.as_ref().map(|name| format!("proffer network create {name} "));
+    for warning in
+        planned.warnings.iter_mut().filter(|it| advice.as_ref().is_some_and(|advice| it.contains(advice)))
+    {
+        *warning = "the project's network does not exist yet, and would be created".into();
+    }
     require_secured(cluster, project).await?;
     let orphans = Orphans::find(cluster, project).await?;
     if !prune {
@@ -82,6 +90,15 @@ pub(super) async fn add(
                 "`proffer deployment show {}` shows its progress; --force replaces it",
                 clean(id)
             )));
+    }
+    if let Some(name) = &project.network {
+        let role = proffer_types::Role::new(project.role());
+        let role = role.map_err(|error| {
+            Failure::new(Code::Usage, format!("the project's name is not a role: {error}"))
+        })?;
+        if cluster.admin.ensure_network(&NewNetwork::new(name, role)).await? && !cluster.quiet {
+            tell!("network {name} created");
+        }
     }
     for (name, value) in &project.secrets {
         let order =
