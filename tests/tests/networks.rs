@@ -6,5 +6,6 @@ mod cni;
 mod compose;
 mod overlay;
 mod site;
+mod software;
 mod speed;
 mod workloads;

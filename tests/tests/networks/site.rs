@@ -40,7 +40,7 @@ pub(super) fn prepare(test: &str, agents: usize) -> Option<Cluster> {
     Some(cluster)
 }
 
-fn node_path(cluster: &Cluster, agent: usize) -> String {
+pub(super) fn node_path(cluster: &Cluster, agent: usize) -> String {
     format!("/run/netns/{}", cluster.net().namespace(cluster.agent_node(agent)))
 }
 

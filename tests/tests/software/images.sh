@@ -72,8 +72,9 @@ if [ "$1" = postgres ] && [ "$(id -u)" = 0 ]; then
     exec gosu postgres "$0" "$@"
 fi
 if [ "$1" = postgres ] && [ ! -s "$PGDATA/PG_VERSION" ]; then
-    initdb --username=postgres --pwfile=<(printf '%s\n' "$POSTGRES_PASSWORD") --auth=scram-sha-256
-    echo 'host all all all scram-sha-256' >> "$PGDATA/pg_hba.conf"
+    method=${POSTGRES_HOST_AUTH_METHOD:-scram-sha-256}
+    initdb --username=postgres --pwfile=<(printf '%s\n' "${POSTGRES_PASSWORD:-unused}") --auth="$method"
+    echo "host all all all $method" >> "$PGDATA/pg_hba.conf"
 fi
 exec "$@"
 END
@@ -131,4 +132,5 @@ image tomcat --config.user tomcat --config.workingdir /srv/tomcat --config.env "
     --config.env CATALINA_BASE=/srv/tomcat --config.entrypoint /usr/share/tomcat10/bin/catalina.sh --config.cmd run
 image gunicorn --config.user app --config.workingdir /srv/app --config.env "PATH=$path" \
     --config.entrypoint gunicorn --config.cmd app:app
+umoci config --image "$dir/layout:gunicorn" --tag python --clear config.entrypoint --config.user root --config.cmd python3
 umoci rm --image "$dir/layout:base"

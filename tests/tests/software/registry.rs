@@ -20,8 +20,18 @@ const PROGRAMS: [&str; 4] = ["mmdebstrap", "umoci", "skopeo", "docker-registry"]
 const RECIPE: &str = "tests/tests/software/images.sh";
 /// What is said where Debian's packages cannot be had. Any other failure is the recipe's.
 const NO_PACKAGES: [&str; 2] = ["apt has no lists of Debian", "Failed to fetch"];
-/// The package `redis` names a version.
-const IMAGES: [&str; 6] = ["redis", "redis:7.2", "nginx", "postgres", "tomcat", "gunicorn"];
+/// The package `redis` and the examples name versions. All are Debian's builds.
+const IMAGES: [&str; 9] = [
+    "redis",
+    "redis:7.2",
+    "nginx",
+    "nginx:1.27",
+    "postgres",
+    "postgres:17",
+    "python:3.13-slim",
+    "tomcat",
+    "gunicorn",
+];
 
 /// A running registry; ends when dropped.
 pub(crate) struct Registry {

@@ -54,7 +54,8 @@ fn the_tutorial_works_as_printed() {
     assert_eq!(you.on(LAPTOP, "ls /var/lib/dev"), "", "Ctrl-C deletes the cluster");
 
     three_machines(you);
-    assert_eq!(Vec::from_iter(you.not_followed()), ["Install"]);
+    // The cluster tests, which have the images, run the section about Compose.
+    assert_eq!(Vec::from_iter(you.not_followed()), ["Deploy a Compose file", "Install"]);
 }
 
 fn local_cluster(you: &mut Operator<'_>) {

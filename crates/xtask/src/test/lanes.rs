@@ -4,7 +4,7 @@ use super::STORIES;
 use crate::workspace::Built;
 
 /// Packages whose tests use neither a real clock nor another process, without their prefix `proffer-`.
-const COMPUTING: [&str; 17] = [
+const COMPUTING: [&str; 18] = [
     "allocator",
     "broker",
     "compose",
