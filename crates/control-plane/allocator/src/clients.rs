@@ -222,7 +222,8 @@ impl Allocator {
 
     /// How much a part is depends on how many agents there are and how many want offers.
     pub(crate) fn parts_changed(&mut self) {
-        if !self.limited.is_empty() || self.answering() == 0 {
+        // Without clients, registering agents would otherwise take quadratic time.
+        if !self.limited.is_empty() || (self.answering() == 0 && !self.last.is_empty()) {
             self.dirty.add_all(&self.open);
         }
     }
