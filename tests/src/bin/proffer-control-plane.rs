@@ -28,8 +28,10 @@ const PROBE_OFFERS: usize = 500;
 const PROBE_PAUSE: Duration = Duration::from_millis(2);
 /// How long it measures when nothing else happens.
 const PROBE_TIME: Duration = Duration::from_secs(3);
-/// A master has finished a phase when it uses less than this part of a CPU for this long.
+/// A master has finished a phase when it uses less than this part of a CPU for this long, beyond what its connections cost.
 const QUIET_CPUS: f64 = 0.25;
+/// An upper bound for the pings of one idle connection.
+const CPUS_PER_CONNECTION: f64 = 0.000_03;
 const QUIET_TIME: Duration = Duration::from_millis(400);
 const QUIET_LIMIT: Duration = Duration::from_secs(120);
 /// Lines of the master's log.
@@ -308,10 +310,12 @@ fn load_cpu_s_since(before: &[f64], fleet: &Fleet) -> [f64; 2] {
 
 async fn until_quiet(master: &Daemon) -> Result<(), Failure> {
     let deadline = Instant::now() + QUIET_LIMIT;
+    let connections = std::fs::read_dir(format!("/proc/{}/fd", master.pid()))?.count();
+    let quiet_cpus = QUIET_CPUS + CPUS_PER_CONNECTION * connections as f64;
     while Instant::now() < deadline {
         let before = usage(master).cpu_s;
         tokio::time::sleep(QUIET_TIME).await;
-        if usage(master).cpu_s - before < QUIET_CPUS * QUIET_TIME.as_secs_f64() {
+        if usage(master).cpu_s - before < quiet_cpus * QUIET_TIME.as_secs_f64() {
             return Ok(());
         }
     }
