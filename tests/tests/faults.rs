@@ -269,3 +269,22 @@ async fn ctrl_c_ends_what_run_has_started() {
     ran_on();
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
+
+#[tokio::test]
+async fn run_prints_all_output_after_the_only_master_that_it_was_given_is_killed() {
+    let _machine = beside_others().await;
+    let mut cluster = Cluster::start(Options { masters: 3, ..Options::default() }).await;
+    let (leader, go) = (cluster.leader().await, cluster.dir().join("go"));
+    let script = format!("echo one; until [ -e {} ]; do sleep 0.1; done; echo two", go.display());
+    let mut run = cluster.proffer(&cluster.addresses()[leader..=leader], &["run", "--", "sh", "-c", &script]);
+    let mut run = run.spawn().expect("it starts");
+    let output = tokio::io::BufReader::new(run.stdout.take().expect("a pipe"));
+    let mut lines = tokio::io::AsyncBufReadExt::lines(output);
+    let mut next =
+        async || tokio::time::timeout(LIMIT, lines.next_line()).await.expect("in time").expect("text");
+    assert_eq!(next().await.as_deref(), Some("one"));
+    cluster.masters[leader].kill();
+    std::fs::write(go, "").expect("a file of ours");
+    assert_eq!(next().await.as_deref(), Some("two"));
+    assert!(run.wait().await.expect("it ends").success());
+}

@@ -21,6 +21,7 @@ use proffer_wire::rows::{
     TaskRow, ViewStamp,
 };
 use proffer_wire::{from_proto, to_proto};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -29,6 +30,7 @@ use crate::core::{Failure, Refused, RefusedKind};
 use crate::credentials::Credentials;
 use crate::explain::{ExplainSubject, Explanation};
 use crate::failure::failure;
+use crate::leader::Leader;
 
 /// The default deadline of a call, including the search for the leader.
 pub const DEADLINE: Duration = Duration::from_secs(10);
@@ -100,6 +102,8 @@ pub struct AdminClient {
     /// If not this process's.
     credentials: Option<Credentials>,
     known: Arc<Mutex<Known>>,
+    /// Tells of masters beyond those that were given.
+    elected: Option<watch::Receiver<Option<Leader>>>,
 }
 
 /// What the clones of a client share.
@@ -134,7 +138,13 @@ impl AdminClient {
     /// Creates a client. `masters` are addresses as `host:port`. Connects with the first call.
     pub fn new(masters: &[String]) -> Self {
         let credentials = Credentials::simulated(masters);
-        Self { masters: masters.into(), deadline: DEADLINE, credentials, known: Arc::default() }
+        Self {
+            masters: masters.into(),
+            deadline: DEADLINE,
+            credentials,
+            known: Arc::default(),
+            elected: None,
+        }
     }
 
     /// Changes the deadline of each call.
@@ -150,6 +160,22 @@ impl AdminClient {
         let credentials = Credentials::simulated(&self.masters).unwrap_or(credentials);
         // The connections so far are shared with clones that go on with the former ones.
         Self { credentials: Some(credentials), known: Arc::default(), ..self }
+    }
+
+    /// Also tries the masters that a framework has learned of, so that it outlasts those that it was given.
+    #[must_use]
+    pub fn following(self, framework: &crate::Handle) -> Self {
+        self.following_leader(framework.leader.clone())
+    }
+
+    pub(crate) fn following_leader(self, elected: watch::Receiver<Option<Leader>>) -> Self {
+        Self { elected: Some(elected), ..self }
+    }
+
+    fn all_masters(&self) -> Vec<String> {
+        let listed = self.elected.as_ref().and_then(|it| Some(it.borrow().as_ref()?.masters.clone()));
+        let learned = listed.into_iter().flatten().filter(|master| !self.masters.contains(master));
+        self.masters.iter().cloned().chain(learned).collect()
     }
 
     /// The tag that ids of this cluster contain when they are printed. Known after the first answer.
@@ -570,7 +596,8 @@ impl AdminClient {
     {
         let waited = self.deadline + work;
         let until = Instant::now() + waited;
-        let mut search = self.known(|known| known.search(&self.masters));
+        let masters = self.all_masters();
+        let mut search = self.known(|known| known.search(&masters));
         search.patience += work;
         loop {
             let master = search.next(until).await;

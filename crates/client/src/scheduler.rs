@@ -178,6 +178,7 @@ impl Scheduler {
         };
         let driver = Driver::new(core, commands_in, events_out, identity_out, masters, given);
         let leader = driver.leader.clone();
+        let admin = admin.following_leader(leader.clone());
         let (addresses, generation) = (driver.addresses.clone(), Arc::clone(&driver.generation));
         tokio::spawn(driver.run());
 

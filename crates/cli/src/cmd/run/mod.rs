@@ -592,7 +592,7 @@ impl Run<'_> {
             return self.plan.gathered();
         }
         let framework = self.handle.identity().framework;
-        let admin = self.cluster.admin.clone();
+        let admin = self.cluster.admin.clone().following(&self.handle);
         let (printer, readers) = (self.printer.clone(), self.readers.clone());
         let cut = match self.plan.total() {
             1 if self.interactive => Cut::Keys,
