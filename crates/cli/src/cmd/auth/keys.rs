@@ -54,7 +54,7 @@ pub(super) async fn retire(cluster: &Cluster, out: &Out) -> Result<(), Failure> 
     let offline = agents.iter().filter(|agent| !agent.connected);
     let offline: Vec<String> = offline.map(|agent| agent.id.text(cluster.cell())).collect();
     let mut lines = vec![
-        "only the newest CA is trusted. Tokens and CA files from before the last rotation no longer work"
+        "only the newest CA is trusted. Tokens and CA files from before the last rotation can no longer connect"
             .to_owned(),
     ];
     lines.extend(tokens.iter().map(|(id, owner)| format!("  token {id} ({owner})")));
