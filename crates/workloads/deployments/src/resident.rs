@@ -32,9 +32,13 @@ impl Residency {
         volume.state == VolumeState::Destroying || self.wiping.contains(&volume.uid)
     }
 
-    /// The numbers that nothing has, lowest first.
+    /// The numbers that nothing has, lowest first. A volume that is about to be deleted does not keep its number: users
+    /// restore backups by it.
     fn unused(&self, actual: &Actual, id: &PathId) -> impl Iterator<Item = u16> + use<> {
-        let mut taken: BTreeSet<u16> = actual.volumes(id).map(|(owner, _)| owner.number).collect();
+        let is_leaving =
+            |it: &Volume| it.state == VolumeState::Destroying && actual.cluster.takes_tasks(it.agent);
+        let staying = actual.volumes(id).filter(|(_, volume)| !is_leaving(volume));
+        let mut taken: BTreeSet<u16> = staying.map(|(owner, _)| owner.number).collect();
         taken.extend(actual.instances(id).filter_map(|it| it.id.number()).chain(self.order.iter().copied()));
         (0..=u16::MAX).filter(move |number| !taken.contains(number))
     }

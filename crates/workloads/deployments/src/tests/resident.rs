@@ -348,3 +348,14 @@ pub(super) fn history(seed: u64) {
         "exactly the wiped ones are gone"
     );
 }
+
+#[test]
+fn a_service_that_is_added_while_its_old_volume_is_destroyed_keeps_its_number() {
+    let mut cluster = running(1);
+    cluster.try_edit(true, |edit| _ = edit.remove(&path("/db"))).unwrap();
+    cluster.wait(1 << 40);
+    cluster.masters.volumes.get_mut("services/db.0.data").unwrap().state = VolumeState::Destroying;
+    cluster.cycle();
+    cluster.deploy(db("v2", 1, json!({})));
+    assert_eq!((cluster.volume_states("/db"), cluster.masters.created), ("0 ATTACHED".into(), 2));
+}
