@@ -60,6 +60,9 @@ async fn each_compose_project_reaches_its_own_database_by_name() {
         .expect("a file of ours");
 
     let services = Services::on(cluster.started().await, 1).await;
+    good(cli(&services.cluster, "network create common --role *").await);
+    let refused = cli(&services.cluster, &format!("service add {} --project common", file.display())).await;
+    assert!(refused.code == Some(6) && refused.stderr.contains("shared with other teams"), "{refused:?}");
     for project in ["shop", "blog"] {
         good(
             cli(&services.cluster, &format!("service add {} --project {project} --wait", file.display()))

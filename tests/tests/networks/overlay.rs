@@ -174,9 +174,11 @@ async fn the_smallest_mtu_applies_and_check_names_what_drops_packets() {
     Host::node(&cluster, 0).connect(outside).await;
     assert!(!tasks[0].reaches(outside) && !tasks[1].reaches(outside));
 
-    let explained = async || {
-        good(cli(&cluster, "agent explain n2").await).contains("10.64.0.0/20 overlaps").then_some(())
-    };
+    let agents = json(cli(&cluster, "-o json agent list").await)["agents"].take();
+    let agent = agents.as_array().expect("a list").iter().find(|it| it["hostname"] == "n2").expect("n2");
+    let explain = format!("agent explain {}", agent["agent_id"].as_str().expect("an id"));
+    let explained =
+        async || good(cli(&cluster, &explain).await).contains("10.64.0.0/20 overlaps").then_some(());
     until("the overlap is explained", LIMIT, explained).await;
     assert!(!on_node(&cluster, 2, "ip route").contains("proffer"));
 

@@ -5,10 +5,10 @@ use std::io::copy;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
 
-use proffer_tests::cluster::{Cluster, ran, until};
+use proffer_tests::cluster::{Cluster, ran, until, until_true};
 use tokio::process::Command;
 
-use super::site::{Host, cli, node_path, prepare, show};
+use super::site::{Host, cli, node_path, on_node, prepare, show};
 use crate::python::{kept, repository};
 use crate::services::Services;
 use crate::software::Registry;
@@ -87,8 +87,11 @@ async fn the_tutorials_compose_project_serves_through_the_edge_and_keeps_its_row
         network["tasks"].as_array().expect("tasks").iter().map(|it| it["hostname"].as_str()),
     );
     assert_eq!(agents.len(), 2, "{network}");
+    good(cli(cluster, "service restart guestbook/app --wait").await);
+    let page = "curl --noproxy '*' -sm 2 http://127.0.0.1:10080/ || true";
+    until_true("nginx finds the new task", LIMIT, || on_node(cluster, 0, page).ends_with("hello\n")).await;
     let printed = follow().await;
-    assert!(printed.ends_with("visit 1\nhello from Ada\n"), "{printed}");
+    assert!(printed.ends_with("visit 1\nhello\n"), "{printed}");
     ran_on();
 }
 

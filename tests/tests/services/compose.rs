@@ -174,6 +174,15 @@ async fn a_team_deploys_a_compose_project_with_a_secret_in_its_role() {
 
     good(run(&team, &format!("service add {file} --project eng/shop --wait")).await);
     assert!(good(run(&team, "secret list").await).contains("eng/shop-db"));
+    let other = "services: {kv: {image: 'lib/box:1', network_mode: host, secrets: [NAME]}}\nsecrets: {NAME: {environment: PASSWORD}}";
+    for (project, secret, code) in [("a-b", "c", 0), ("a", "b-c", 6), ("a", "b-d", 0), ("a-b", "c", 0)] {
+        let file = write(&services.cluster, "other.yaml", &other.replace("NAME", secret));
+        let added = run(&team, &format!("service add {file} --project eng/{project} --force")).await;
+        assert!(
+            added.code == Some(code) && added.stderr.contains("belongs to /eng/a-b/kv") == (code != 0),
+            "{added:?}"
+        );
+    }
     until("the secret in the output", LIMIT, async || {
         run(&team, "service logs eng/shop/web").await.stdout.contains("hunter2").then_some(())
     })

@@ -92,7 +92,7 @@ pub(crate) fn aliases(services: &Services<'_>) -> BTreeMap<String, BTreeSet<Stri
         add(service, name, name);
         let listed =
             service.get("networks").entries().into_iter().flat_map(|(_, it)| it.get("aliases").items());
-        for field in listed.chain([service.get("container_name")]) {
+        for field in listed.chain(["container_name", "hostname"].map(|key| service.get(key))) {
             if let Some(alias) = field.text().filter(|alias| !alias.is_empty()) {
                 add(&field, name, &alias);
             }

@@ -104,13 +104,17 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
         root.get("name").refuse(format!("{} cannot be the name of a group", quote(&name)), remedy);
         PathId::root()
     });
-    let inside_role = Vec::from_iter(group.segments().skip(usize::from(!group.parent().is_root())));
+    // Deeper projects would share the names of their networks and secrets with others.
+    if group.segments().count() > 2 {
+        root.get("name").refuse(format!("{} has more than two parts", quote(&name)), "use NAME or ROLE/NAME");
+    }
+    let short_name = group.segments().last().unwrap_or_default().to_owned();
     let mut context = Context {
         root,
         host,
         variables: &variables,
         directory: &input.directory,
-        short_name: inside_role.join("-"),
+        short_name,
         private: BTreeSet::new(),
         volume_users: BTreeMap::new(),
         port_users: BTreeMap::new(),

@@ -55,9 +55,9 @@ fn collect(context: &Context<'_>, top: &Path, target: &str) -> Result<Vec<(Strin
         if path != top && context.host.is_link(&path) {
             return fail(&path, "is a symbolic link", "mount its target separately");
         }
-        if path != top && (path.ends_with(".env") || context.private.contains(&path)) {
+        if path.ends_with(".env") || context.private.contains(&path) {
             let what = "holds variables or a secret, which a copy would reveal";
-            return fail(&path, what, "move it, or mount only the files that the service needs");
+            return fail(&path, what, "mount only the other files, and this one as a secret with a target");
         }
         match context.host.open(&path) {
             Err(why) => {

@@ -103,6 +103,11 @@ fn a_job_has_one_task_and_no_named_volume() {
 }
 
 #[test]
+fn a_project_name_has_at_most_a_role_and_a_name() {
+    web("").then("name: eng/prod/app").assert_refused(&[("name", "use NAME or ROLE/NAME")]);
+}
+
+#[test]
 fn files_that_cannot_or_must_not_be_copied_are_refused() {
     let mount = |path: &str| {
         let mut machine = web(&format!("volumes: ['{path}:/x'], secrets: [s]"))
@@ -121,6 +126,7 @@ fn files_that_cannot_or_must_not_be_copied_are_refused() {
         ("./img", "'./img/a.png' is not UTF-8"),
         ("./keys", "'./keys/s' holds variables or a secret"),
         ("./app", "'./app/.env' holds variables or a secret"),
+        ("./app/.env", "holds variables or a secret"),
         ("./site", "symbolic link"),
     ] {
         mount(path).assert_refused(&[("services.web.volumes[0]", part)]);

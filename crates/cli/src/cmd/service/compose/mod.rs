@@ -2,6 +2,7 @@
 
 pub(super) mod files;
 mod orphans;
+mod shared;
 
 use proffer_client::access::{self, Order, PutSecret};
 use proffer_client::networks::NewNetwork;
@@ -77,6 +78,7 @@ pub(super) async fn add(
         *warning = "the project's network does not exist yet, and would be created".into();
     }
     require_secured(cluster, project).await?;
+    shared::check(cluster, project).await?;
     let orphans = Orphans::find(cluster, project).await?;
     if !prune {
         orphans.warn();
