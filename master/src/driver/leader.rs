@@ -59,6 +59,19 @@ impl Driver {
         });
     }
 
+    /// Keeps the published spread within a factor of two of the cluster's size. Clients pace their polls of the leader by it, and
+    /// each update is sent to all of them.
+    pub(super) fn publish_spread(&self) {
+        let spread_ms = reattach_spread_ms(self.replica.registry());
+        self.inbox.leader.send_if_modified(|known| {
+            let is_stale = spread_ms > 2 * known.spread_ms || 2 * spread_ms < known.spread_ms;
+            if is_stale {
+                known.spread_ms = spread_ms;
+            }
+            is_stale
+        });
+    }
+
     /// Whether this master was elected and has not applied yet what was committed before. That takes a commit. Clients
     /// that were refused meanwhile would try other masters, and pause.
     fn is_elected(&self) -> bool {
@@ -115,6 +128,30 @@ mod tests {
             let state = early.try_recv().expect("an answer");
             assert_eq!(state.is_ok_and(|state| state.epoch.term == 3), leads);
         }
+    }
+
+    #[test]
+    fn watchers_hear_of_a_growing_cluster_a_few_times() {
+        use proffer_types::command::{Command, Entry};
+        use proffer_types::{AgentInfo, BootId, Caller, ClusterTime, RequestId};
+
+        let (handle, mut driver) = leader();
+        let (mut watch, mut heard) = (handle.leader(), Vec::new());
+        watch.mark_unchanged();
+        for index in 2..130 {
+            let (instance, info) = (RequestId(index.into()), AgentInfo::default());
+            let command = Command::RegisterAgent { instance, info, boot_id: BootId(1) };
+            let entry =
+                Entry { term: 2, time: ClusterTime(0), wall_ms: 0, caller: Caller::master(), command };
+            let data = proffer_wire::log::encode_entry(&entry);
+            let (entry, now) = (proffer_raft::Entry { index, term: 2, data, change: false }, driver.now());
+            driver.on_raft(RaftEvent::Committed(vec![entry]), now);
+            driver.perform();
+            if watch.has_changed().expect("the driver runs") {
+                heard.push(watch.borrow_and_update().spread_ms);
+            }
+        }
+        assert_eq!(heard, [1, 3, 7, 15]);
     }
 
     /// Clients that a stopped leader does not send away ask the others.

@@ -670,6 +670,7 @@ impl Driver {
         let outputs = self.replica.take_outputs();
         if !outputs.is_empty() {
             self.glance = None;
+            self.publish_spread();
         }
         for output in outputs {
             match output {
