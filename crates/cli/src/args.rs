@@ -130,7 +130,7 @@ pub(crate) enum Verb {
     #[command(subcommand)]
     Secret(SecretVerb),
     /// Run a command in the cluster and return its exit code.
-    Run(RunArgs),
+    Run(Box<RunArgs>),
     /// Deploy, scale and inspect services: apps and pods that are kept running.
     #[command(subcommand)]
     Service(service::ServiceVerb),

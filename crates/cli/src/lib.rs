@@ -69,7 +69,7 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
         Verb::Init(args) => cmd::init::init(args, out).await?,
         Verb::Join(args) => cmd::join::join(args, out).await?,
         Verb::Reset(args) => cmd::reset::reset(args, named, out).await?,
-        Verb::Run(args) => return cmd::run::run(&cluster, args, out).await,
+        Verb::Run(args) => return cmd::run::run(&cluster, *args, out).await,
         Verb::Service(verb) => return Box::pin(cmd::service::service(&cluster, verb, out)).await,
         Verb::Marathon(verb) => return Box::pin(cmd::service::service(&cluster, verb.into(), out)).await,
         Verb::Deployment(verb) => return Box::pin(cmd::service::deployment(&cluster, verb, out)).await,

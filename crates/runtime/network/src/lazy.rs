@@ -7,7 +7,9 @@ use crate::{Error, Maker, Options, Watch};
 
 /// Shared by whoever connects containers and whoever follows the cluster's named networks. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct LazyMaker(Arc<Mutex<Option<(Arc<Maker>, Watch)>>>);
+pub struct LazyMaker(Arc<Mutex<Option<Opened>>>);
+
+type Opened = (Arc<Maker>, Watch);
 
 impl LazyMaker {
     /// The maker. The first call opens it, and starts to repair what other programs change.

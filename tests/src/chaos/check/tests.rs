@@ -3,6 +3,7 @@
 use proffer_types::Reason;
 
 use super::*;
+use crate::chaos::Kind;
 use crate::chaos::history::{ABSENT, Call, Record, Update};
 
 fn call(object: &str, operation: Operation, start_us: u64, end_us: u64) -> Call {

@@ -94,7 +94,7 @@ mod tests {
     fn args(line: &[&str]) -> RunArgs {
         let cli = crate::args::Cli::try_parse_from(["proffer", "run"].iter().chain(line)).unwrap();
         let crate::args::Verb::Run(args) = cli.verb else { panic!() };
-        args
+        *args
     }
 
     #[test]

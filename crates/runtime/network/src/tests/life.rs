@@ -311,12 +311,12 @@ fn two_agents_that_chose_the_same_subnet_notice() {
         let directory = tempfile::tempdir().unwrap();
         let gateway = Gateway::new(&options(&directory));
         let mut sockets = Sockets::open().unwrap();
-        let shared = gateway.choose(&mut sockets.route, &options(&directory)).unwrap();
+        let shared = gateway.choose(&mut sockets.route, &options(&directory), &[]).unwrap();
         let ready = gateway.set_up(&mut sockets, &shared, std::iter::empty()).unwrap();
         assert!(!gateway.is_contested(&mut sockets, &ready).unwrap());
         let _other = machine(1);
         run("ip", &["address", "add", &shared.subnet.to_string(), "dev", "lan1"]);
         assert!(gateway.is_contested(&mut sockets, &ready).unwrap());
-        assert_ne!(gateway.choose(&mut sockets.route, &options(&directory)).unwrap(), shared);
+        assert_ne!(gateway.choose(&mut sockets.route, &options(&directory), &[]).unwrap(), shared);
     });
 }
