@@ -54,7 +54,7 @@ async fn each_compose_project_reaches_its_own_database_by_name() {
         .current_dir(&dir)
         .status();
     assert!(packed.expect("tar").success());
-    cluster.agents.iter_mut().for_each(|agent| _ = agent.flag("--image-dirs", &dir.to_string_lossy()));
+    cluster.agents.iter_mut().for_each(|agent| agent.flag("--image-dirs", &dir.to_string_lossy()));
     let file = dir.join("compose.yaml");
     fs::write(&file, PROJECT.replace("ARCHIVE", &dir.join("box.tar").to_string_lossy()))
         .expect("a file of ours");

@@ -173,7 +173,10 @@ impl Host {
 
 /// Whether so many bytes come back through a connection within `limit` of silence.
 pub(super) fn echoes(mut stream: &TcpStream, bytes: usize, limit: Duration) -> bool {
-    stream.set_read_timeout(Some(limit)).and(stream.set_write_timeout(Some(limit))).expect("a socket");
+    stream
+        .set_read_timeout(Some(limit))
+        .and_then(|()| stream.set_write_timeout(Some(limit)))
+        .expect("a socket");
     std::thread::scope(|scope| {
         scope.spawn(move || stream.write_all(&vec![7; bytes]));
         stream.read_exact(&mut vec![0; bytes]).is_ok()

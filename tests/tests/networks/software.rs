@@ -35,7 +35,7 @@ async fn prepare_with_images(test: &str) -> Option<(Cluster, Registry)> {
             loop {
                 let (client, server) = (listener.accept()?.0, TcpStream::connect(&address)?);
                 for (mut from, mut to) in [(client.try_clone()?, server.try_clone()?), (server, client)] {
-                    std::thread::spawn(move || copy(&mut from, &mut to).and(to.shutdown(Shutdown::Write)));
+                    std::thread::spawn(move || (copy(&mut from, &mut to), to.shutdown(Shutdown::Write)));
                 }
             }
         });

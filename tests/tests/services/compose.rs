@@ -50,7 +50,7 @@ async fn cluster(test: &str, agents: usize, resources: &'static str) -> Option<(
     let options = Options { masters: 1, agents, containerizer: "linux", resources, ..Options::default() };
     let mut cluster = Cluster::prepare(&options);
     let mirror = format!("docker.io=http://{}", registry.image("").trim_end_matches('/'));
-    cluster.agents.iter_mut().for_each(|agent| _ = agent.flag("--image-mirrors", &mirror));
+    cluster.agents.iter_mut().for_each(|agent| agent.flag("--image-mirrors", &mirror));
     Some((cluster.started().await, registry))
 }
 
