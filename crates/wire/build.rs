@@ -2,6 +2,21 @@
 
 use std::path::{Path, PathBuf};
 
+/// Messages of the admin API that the SDK exposes, and that can still gain fields.
+const OPEN: [&str; 11] = [
+    "AllowNetworkRequest",
+    "CheckNetworkResponse",
+    "CreateNetworkRequest",
+    "DenyNetworkRequest",
+    "GetNetworkResponse",
+    "NamedNetwork",
+    "NetworkAgent",
+    "NetworkProblem",
+    "NetworkRule",
+    "NetworkTask",
+    "RemoveNetworkRequest",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
     println!("cargo::rerun-if-changed={}", root.display());
@@ -15,7 +30,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
 
     let rpc = std::env::var_os("CARGO_FEATURE_RPC").is_some();
-    tonic_prost_build::configure()
+    OPEN.iter()
+        .fold(tonic_prost_build::configure(), |builder, name| {
+            builder.type_attribute(format!(".proffer.admin.v1.{name}"), "#[non_exhaustive]")
+        })
         .build_client(rpc)
         .build_server(rpc)
         .build_transport(rpc)

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use proffer_types::{Role, network};
 use proffer_wire::admin::v1 as pb;
+use proffer_wire::message;
 
 use crate::admin::{AdminClient, Error, admin_service, fresh};
 
@@ -91,7 +92,7 @@ impl AdminClient {
 
     /// Creates a network. Fails with the reason `NETWORK_EXISTS` if the team has one with this name.
     pub async fn create_network(&self, network: &NewNetwork) -> Result<(), Error> {
-        self.order(pb::CreateNetworkRequest {
+        self.order(message!(pb::CreateNetworkRequest {
             call: None,
             name: network.name.clone(),
             roles: network.roles.iter().map(ToString::to_string).collect(),
@@ -99,7 +100,7 @@ impl AdminClient {
             block: network.block.unwrap_or(0).into(),
             internal: network.internal,
             cni_config: network.cni_config.clone().unwrap_or_default(),
-        })
+        }))
         .await
     }
 
@@ -120,29 +121,29 @@ impl AdminClient {
 
     /// Removes a network that has no tasks.
     pub async fn remove_network(&self, name: &str) -> Result<(), Error> {
-        self.order(pb::RemoveNetworkRequest { call: None, name: name.into() }).await
+        self.order(message!(pb::RemoveNetworkRequest { call: None, name: name.into() })).await
     }
 
     /// Lets `from`, which is `nodes` or `network:NAME`, connect to a network. `ports` is a list such as `80,53/udp`, or empty
     /// for all traffic.
     pub async fn allow_network(&self, name: &str, from: &str, ports: &str) -> Result<(), Error> {
-        self.order(pb::AllowNetworkRequest {
+        self.order(message!(pb::AllowNetworkRequest {
             call: None,
             name: name.into(),
             from: from.into(),
             ports: ports.into(),
-        })
+        }))
         .await
     }
 
     /// Removes rules that [`allow_network`](Self::allow_network) has added; without `ports`, all for `from`.
     pub async fn deny_network(&self, name: &str, from: &str, ports: &str) -> Result<(), Error> {
-        self.order(pb::DenyNetworkRequest {
+        self.order(message!(pb::DenyNetworkRequest {
             call: None,
             name: name.into(),
             from: from.into(),
             ports: ports.into(),
-        })
+        }))
         .await
     }
 

@@ -32,6 +32,22 @@ pub mod to_proto;
 pub use malformed::{InvalidField, Malformed};
 pub use record::RecordError;
 
+/// A struct literal for a `#[non_exhaustive]` message. Fields that are left out have their defaults.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! message {
+    ($kind:path { $($field:ident $(: $value:expr)?),+ , ..$rest:expr }) => {{
+        let mut message: $kind = $rest;
+        $(message.$field = $crate::message!(@value $field $($value)?);)+
+        message
+    }};
+    ($kind:path { $($field:ident $(: $value:expr)?),+ $(,)? }) => {
+        $crate::message!($kind { $($field $(: $value)?),+ , ..Default::default() })
+    };
+    (@value $field:ident) => { $field };
+    (@value $field:ident $value:expr) => { $value };
+}
+
 /// The descriptor set of everything in `/proto`, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 

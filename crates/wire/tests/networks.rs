@@ -8,7 +8,7 @@ use proffer_types::network::{
 use proffer_types::snapshot::Segment;
 use proffer_types::{AgentId, Caller, ClusterTime, Role};
 use proffer_wire::admin::v1 as pb;
-use proffer_wire::{from_proto, to_proto};
+use proffer_wire::{from_proto, message, to_proto};
 
 fn admin_call() -> Option<pb::AdminCall> {
     Some(pb::AdminCall { request_id: vec![1; 16].into(), cluster_time_ms: 1 })
@@ -16,15 +16,7 @@ fn admin_call() -> Option<pb::AdminCall> {
 
 fn shop() -> pb::CreateNetworkRequest {
     let (name, roles, subnet) = ("shop".into(), vec!["eng".into()], "10.64.0.0/16".into());
-    pb::CreateNetworkRequest {
-        call: admin_call(),
-        name,
-        roles,
-        subnet,
-        block: 24,
-        internal: true,
-        ..Default::default()
-    }
+    message!(pb::CreateNetworkRequest { call: admin_call(), name, roles, subnet, block: 24, internal: true })
 }
 
 #[test]
@@ -66,7 +58,8 @@ fn orders_and_networks_round_trip() {
 fn invalid_requests_are_refused_with_their_field() {
     let long = "n".repeat(64);
     let names = ["", "host", "Shop", "a.b", "a_b", "-a", "a\n", &long];
-    let names = names.map(|name| (pb::CreateNetworkRequest { name: name.into(), ..shop() }, "name"));
+    let names =
+        names.map(|name| (message!(pb::CreateNetworkRequest { name: name.into(), ..shop() }), "name"));
     let subnets = [
         "10.64.0.0",
         "10.64.0.1/16",
@@ -76,11 +69,11 @@ fn invalid_requests_are_refused_with_their_field() {
         "240.0.0.0/16",
         "fd00::/64",
     ];
-    let subnets =
-        subnets.map(|subnet| (pb::CreateNetworkRequest { subnet: subnet.into(), ..shop() }, "subnet"));
+    let subnets = subnets
+        .map(|subnet| (message!(pb::CreateNetworkRequest { subnet: subnet.into(), ..shop() }), "subnet"));
     let roles = [vec![], vec!["a//b".into()], vec!["a".into(); 17]];
-    let roles = roles.map(|roles| (pb::CreateNetworkRequest { roles, ..shop() }, "roles"));
-    let cni = (pb::CreateNetworkRequest { cni_config: "site".into(), ..shop() }, "subnet");
+    let roles = roles.map(|roles| (message!(pb::CreateNetworkRequest { roles, ..shop() }), "roles"));
+    let cni = (message!(pb::CreateNetworkRequest { cni_config: "site".into(), ..shop() }), "subnet");
     for (request, field) in names.into_iter().chain(subnets).chain(roles).chain([cni]) {
         let refusal = from_proto::create_network(request.clone()).expect_err(field).to_string();
         assert!(refusal.starts_with(field), "{request:?}: {refusal}");
@@ -88,12 +81,12 @@ fn invalid_requests_are_refused_with_their_field() {
     let sources = ["", "shop", "network:"].map(|from| (from, "80", "from"));
     let ports = ["0", "65536", "90-80", "80/sctp", "http"].map(|ports| ("nodes", ports, "ports"));
     for (from, ports, field) in sources.into_iter().chain(ports) {
-        let request = pb::AllowNetworkRequest {
+        let request = message!(pb::AllowNetworkRequest {
             call: admin_call(),
             name: "shop".into(),
             from: from.into(),
             ports: ports.into(),
-        };
+        });
         let refusal = from_proto::allow_network(request).expect_err(ports).to_string();
         assert!(refusal.starts_with(field), "{from} {ports}: {refusal}");
     }

@@ -11,6 +11,7 @@ use proffer_wire::admin::v1::admin_service_server::AdminService;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use proffer_wire::agent::v1::data_request::Ask;
 use proffer_wire::malformed::{InvalidField, Malformed};
+use proffer_wire::message;
 use proffer_wire::operations::Order;
 use proffer_wire::rows::{PageRequest, PageToken, ReadOptions, ViewStamp};
 use proffer_wire::{from_proto, status, to_proto};
@@ -369,10 +370,10 @@ impl AdminService for Admin {
         let view = self.view(sight, from_proto::read_options(request.read)).await?;
         let stamp = Some(stamp(&view));
         let details = read(move || view.registry.network_details(&request.name)).await?;
-        Ok(Response::new(pb::GetNetworkResponse {
+        Ok(Response::new(message!(pb::GetNetworkResponse {
             view: stamp,
             ..details.map_err(|it| status::refused(&it))?
-        }))
+        })))
     }
 
     async fn check_network(

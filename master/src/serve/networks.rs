@@ -11,6 +11,7 @@ use proffer_wire::admin::v1 as pb;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use proffer_wire::agent::v1::data_request::Ask;
 use proffer_wire::agent::v1::{ProbeNetwork, ProbeResults};
+use proffer_wire::message;
 use proffer_wire::status;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -51,7 +52,7 @@ pub(super) async fn check(
         leases.chain(nodes.take(AGENTS_MAX)).map(|agent| (agent.id.0, agent)).collect();
     let agents: BTreeMap<u64, &Agent> = agents.into_iter().take(AGENTS_MAX).collect();
 
-    let mut response = pb::CheckNetworkResponse { agents: agents.len() as u32, ..Default::default() };
+    let mut response = message!(pb::CheckNetworkResponse { agents: agents.len() as u32 });
     let (turns, mut probes) = (Arc::new(Semaphore::new(PARALLEL)), JoinSet::new());
     let has_tunnel = |agent: &Agent| agent.info.address.is_some_and(|address| address.is_ipv4());
     let agent_ids: Vec<u64> =
@@ -105,7 +106,7 @@ async fn probe(relay: &Relay, sight: Sight, agent: u64, agent_ids: Vec<u64>) -> 
 
 fn problem(from: &Agent, to: Option<&Agent>, kind: &str, message: String) -> pb::NetworkProblem {
     let to = to.map(|to| to.info.hostname.clone()).unwrap_or_default();
-    pb::NetworkProblem { from: from.info.hostname.clone(), to, kind: kind.into(), message }
+    message!(pb::NetworkProblem { from: from.info.hostname.clone(), to, kind: kind.into(), message })
 }
 
 fn explain<'a>(

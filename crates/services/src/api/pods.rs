@@ -150,10 +150,10 @@ fn container_status(pod: &Pod, task: &Task) -> Value {
         pod.containers.iter().find(|container| Some(&container.name) == task.id.container.as_ref());
     let endpoints = container.iter().flat_map(|container| &container.endpoints).zip(&task.ports);
     let endpoints = endpoints.map(|(endpoint, port)| {
-        let mut value = json!({"name": endpoint.name});
-        if endpoint.host_port.is_some() {
-            value["allocatedHostPort"] = (*port).into();
-        }
+        let mut value = match endpoint.host_port {
+            Some(_) => json!({"name": endpoint.name, "allocatedHostPort": port}),
+            None => json!({"name": endpoint.name}),
+        };
         if let Some(healthy) = task.healthy {
             value["healthy"] = healthy.into();
         }

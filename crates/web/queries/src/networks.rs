@@ -7,6 +7,7 @@ use proffer_types::event::{LaunchKind, Refused};
 use proffer_types::network::{Driver, NamedNetwork, Overlay, Peer, Rule};
 use proffer_types::{Action, Agent, Object, Task};
 use proffer_wire::admin::v1 as pb;
+use proffer_wire::message;
 
 use crate::seen::Seen;
 
@@ -62,13 +63,12 @@ impl Seen {
 
     fn network_row(&self, network: &NamedNetwork, (tasks, addresses): Usage) -> pb::NamedNetwork {
         let roles = network.roles.iter().map(ToString::to_string).collect();
-        let row = pb::NamedNetwork {
+        let row = message!(pb::NamedNetwork {
             name: network.name.clone(),
             team: network.team().into(),
             roles,
-            tasks,
-            ..Default::default()
-        };
+            tasks
+        });
         let rule = |rule: &Rule| {
             let from = match rule.from {
                 Peer::Nodes => Peer::Nodes,
@@ -76,16 +76,16 @@ impl Seen {
                     Peer::Network(self.registry.network(id).map(NamedNetwork::full_name).unwrap_or_default())
                 }
             };
-            pb::NetworkRule {
+            message!(pb::NetworkRule {
                 from: from.to_string(),
                 ports: rule.ports.map(|ports| ports.to_string()).unwrap_or_default(),
-            }
+            })
         };
         match &network.driver {
             Driver::Cni(config) => {
-                pb::NamedNetwork { driver: "cni".into(), cni_config: config.clone(), ..row }
+                message!(pb::NamedNetwork { driver: "cni".into(), cni_config: config.clone(), ..row })
             }
-            Driver::Overlay(overlay) => pb::NamedNetwork {
+            Driver::Overlay(overlay) => message!(pb::NamedNetwork {
                 driver: "overlay".into(),
                 subnet: overlay.subnet.to_string(),
                 block: overlay.block.into(),
@@ -98,7 +98,7 @@ impl Seen {
                     .collect::<BTreeSet<_>>()
                     .len() as u32,
                 ..row
-            },
+            }),
         }
     }
 
@@ -122,11 +122,16 @@ impl Seen {
                 (blocks.remove(&agent.id).unwrap_or_default(), network.obstacle(&agent.info));
             let is_listed = !blocks.is_empty() || problem.is_some() || hosts.contains(&agent.id);
             let (hostname, problem) = (agent.info.hostname.clone(), problem.unwrap_or_default());
-            is_listed.then_some(pb::NetworkAgent { agent_id: agent.id.0, hostname, blocks, problem })
+            is_listed.then_some(message!(pb::NetworkAgent {
+                agent_id: agent.id.0,
+                hostname,
+                blocks,
+                problem
+            }))
         };
         let sees_agents = self.sight().may(Action::ViewAgents, Object::Any);
-        let tasks =
-            members.iter().filter(|task| self.sees(task)).take(ROWS_MAX).map(|task| pb::NetworkTask {
+        let tasks = members.iter().filter(|task| self.sees(task)).take(ROWS_MAX).map(|task| {
+            message!(pb::NetworkTask {
                 task_id: task.task_id.to_string(),
                 framework_id: task.framework.0,
                 hostname: self.agent(task.agent).map(|agent| agent.info.hostname.clone()).unwrap_or_default(),
@@ -136,12 +141,13 @@ impl Seen {
                     .map(|it| it.to_string())
                     .unwrap_or_default(),
                 aliases: task.spec.membership().map(|membership| membership.aliases).unwrap_or_default(),
-            });
-        Ok(pb::GetNetworkResponse {
+            })
+        });
+        Ok(message!(pb::GetNetworkResponse {
             view: None,
             network: Some(self.network_row(network, usage)),
             agents: self.agents().filter(|_| sees_agents).filter_map(agent).take(ROWS_MAX).collect(),
             tasks: tasks.collect(),
-        })
+        }))
     }
 }
