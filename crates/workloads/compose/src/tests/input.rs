@@ -81,21 +81,21 @@ fn a_value_of_any_type_is_accepted_or_refused_without_a_panic() {
         "secrets": {"s": {"file": "f"}}, "configs": {"c": {"content": "c"}},
         "services": {"init": {"image": "a", "x-proffer": {"run": {}}}, "web": {
             "image": "a", "command": ["a"], "environment": ["A=1"], "env_file": [{"path": "f"}], "links": ["init"],
-            "ports": ["1:1", {"target": 2}], "volumes": ["v:/v", {"type": "bind", "source": "f", "target": "/f"}],
+            "ports": ["1:1", {"target": 2}], "volumes": ["v:/v", {"type": "bind", "source": "g", "target": "/f"}],
             "secrets": [{"source": "s"}], "configs": ["c"], "networks": {"default": {"aliases": ["a"]}},
             "healthcheck": {"test": ["CMD", "a"]}, "ulimits": {"nofile": {"soft": 1, "hard": 1}}, "profiles": [],
             "deploy": {"resources": {"limits": {"cpus": 1, "memory": "1g"}}}, "x-proffer": {"labels": {}},
             "depends_on": {"init": {"condition": "service_completed_successfully"}},
         }},
     });
-    compose(project.to_string()).file("f", "A=1").project();
+    compose(project.to_string()).file("f", "A=1").file("g", "text").project();
     for pointer in pointers(&project, "") {
         for other in
             [json!(null), json!(true), json!(-1e30), json!(""), json!("é:/"), json!([[]]), json!({"é": []})]
         {
             let mut changed = project.clone();
             *changed.pointer_mut(&pointer).unwrap() = other;
-            let machine = compose(changed.to_string()).file("f", "A=1");
+            let machine = compose(changed.to_string()).file("f", "A=1").file("g", "text");
             if let Err(refusals) = translate(&machine.input, &machine) {
                 assert!(!refusals.0.is_empty(), "{changed}");
             }
