@@ -44,4 +44,4 @@ with Cluster() as cluster:
     until("the rule", lambda: all(reaches("ops", "data", agent, address, port) for agent in agents))
     assert not reaches("ops", "host", agents[0], address, port)
     cluster.env["PROFFER_TOKEN"] = admin
-    cluster.run("package", "uninstall", name, "--yes", "--delete-data")
+    cluster.run("package", "uninstall", "kafka.eng", "--yes", "--delete-data")
