@@ -9,6 +9,7 @@ import importlib
 import inspect
 import pkgutil
 import sys
+import time
 from typing import Any
 
 # The routes of roles, volumes, reservations and networks in the order of their calls, with their bodies.
@@ -33,7 +34,11 @@ STORAGE: dict[str, dict[str, Any]] = {
 
 
 def call(name: str, client: Any, **given: Any) -> Any:
-    return importlib.import_module(f"proffer_rest.api.default.{name}").sync_detailed(client=client, **given)
+    route = importlib.import_module(f"proffer_rest.api.default.{name}").sync_detailed
+    # A master is busy while the agent reconnects, as it may after a change of the networks.
+    while (answer := route(client=client, **given)).status_code == 429:
+        time.sleep(0.1)
+    return answer
 
 
 def main() -> None:

@@ -50,9 +50,9 @@ async fn the_tutorials_compose_project_serves_through_the_edge_and_keeps_its_row
     let test = "the_tutorials_compose_project_serves_through_the_edge_and_keeps_its_rows";
     let Some((mut cluster, _registry)) = prepare_with_images(test).await else { return };
     cluster.agents[0].flag("--public", "true");
-    // Each has room for two of the four services.
+    // Each has room for three of the four services.
     for agent in &mut cluster.agents[1..] {
-        agent.replace_flag("--resources", "cpus:0.25;mem:4GiB;disk:4GiB;ports:[31000-32000]");
+        agent.replace_flag("--resources", "cpus:0.35;mem:4GiB;disk:4GiB;ports:[31000-32000]");
     }
     cluster.agents[0].replace_flag("--resources", "cpus:2;mem:4GiB;disk:4GiB;ports:[80,443,10000-20000]");
     let services = Services::on(cluster.started().await, 1).await;
