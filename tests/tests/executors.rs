@@ -159,8 +159,7 @@ async fn an_executors_container_is_as_large_as_its_tasks() {
     let (cluster, mut framework) = cluster(Options::default()).await;
     // 100 MB at once, of which the executor alone may hold 64.
     let executor = Visible::program("proffer-test-executor");
-    // The container grows while the task is handed over, and not before.
-    let holds = "sleep 1; dd if=/dev/zero of=/dev/null bs=100000000 count=1";
+    let holds = "dd if=/dev/zero of=/dev/null bs=100000000 count=1";
     let large = task_of(&[executor.path()], "cpus:0.5;mem:160MiB", holds);
     framework.launch(LIMIT, "large", &large, None).await;
     let ended = framework.end_of(LIMIT, "large").await;
