@@ -36,11 +36,11 @@ async fn networks_are_closed_to_each_other_until_a_rule_opens_them() {
     let outside = nodes[1].serve(9000);
     assert_eq!(a0.connect(outside).await.1, nodes[0].address);
     b1.serve(8080);
-    let strangers = [&a0, &a1, &bridged, &nodes[0], &nodes[1]];
-    for client in strangers.into_iter().chain([&b1]) {
+    let outsiders = [&a0, &a1, &bridged, &nodes[0], &nodes[1]];
+    for client in outsiders.into_iter().chain([&b1]) {
         client.connect(SocketAddr::new(nodes[1].address, 31_080)).await;
     }
-    assert_eq!(strangers.map(|client| client.reaches(web)), [false; 5]);
+    assert_eq!(outsiders.map(|client| client.reaches(web)), [false; 5]);
 
     for (task, name, wanted) in
         [("a0", "db", &a1), ("a0", "my_db", &a1), ("b1", "db", &b1), ("a0", "db.a.internal", &a1)]
@@ -92,7 +92,7 @@ async fn networks_are_closed_to_each_other_until_a_rule_opens_them() {
     }
     assert!(echoes(&kept, 1 << 20, LIMIT));
     a2.connect(in_a).await;
-    assert_eq!(strangers.map(|client| client.reaches(web)), [false; 5]);
+    assert_eq!(outsiders.map(|client| client.reaches(web)), [false; 5]);
 
     let cluster = cluster.started().await;
     nodes[0].connect(private).await;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::{Error, Maker, Options, Watch};
 
-/// Shared by whoever connects containers and whoever follows the cluster's named networks. Cheap to clone.
+/// Shared by the containerizer and the agent's task that installs named networks. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct LazyMaker(Arc<Mutex<Option<Opened>>>);
 
