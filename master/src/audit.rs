@@ -17,9 +17,9 @@ use proffer_types::access::Permission;
 use proffer_types::access::{AccessOrder, Action};
 use proffer_types::call::Call;
 use proffer_types::claim::ClaimOrder;
-use proffer_types::command::{Command, Entry};
+use proffer_types::command::{Command, Entry, Operation};
 use proffer_types::network::NetworkOrder;
-use proffer_types::{AgentId, Caller, CallerKind, CellTag};
+use proffer_types::{AgentId, Caller, CallerKind, CellTag, TaskSpec};
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -33,7 +33,7 @@ const WAITING_MAX: usize = 4_096;
 const LOCAL_PER_SECOND: u32 = 10;
 
 /// What an entry did that has to be known afterwards; `None` for what masters and nodes do by themselves, and for what
-/// frameworks do in their sessions, which the tasks' records tell.
+/// frameworks do in their sessions, which the tasks' records tell. [`privileged`] is the exception.
 pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change]) -> Option<AuditLine> {
     let by_somebody = !matches!(entry.caller.kind, CallerKind::Master | CallerKind::Agent);
     let (action, object) = match &entry.command {
@@ -84,6 +84,44 @@ pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change])
         },
         object,
         verdict: refused.unwrap_or_else(|| "done".into()),
+        prev: String::new(),
+    })
+}
+
+/// The privileged launches of an entry, which has just been applied to `registry`. An entry has at most one line.
+pub(crate) fn privileged(
+    index: u64,
+    entry: &Entry,
+    changes: &[Change],
+    registry: &Registry,
+) -> Option<AuditLine> {
+    let Command::Accept { parts, .. } = &entry.command else { return None };
+    // A task with an executor has that executor's privileges.
+    let access =
+        |spec: &TaskSpec| spec.executor.as_ref().map_or(spec, |executor| &*executor.spec).host_access();
+    let mut specs = parts.iter().flat_map(|part| &part.operations).flat_map(Operation::specs);
+    if !specs.any(|spec| access(spec).is_elevated()) {
+        return None;
+    }
+    let cell = registry.cluster().unwrap_or_default().tag();
+    let launched = changes.iter().filter_map(|change| match change {
+        Change::TaskLaunched { launch, .. } => registry.task(*launch),
+        _ => None,
+    });
+    let launches: Vec<String> = launched
+        .filter_map(|task| {
+            let flags = Some(access(&task.spec)).filter(|access| access.is_elevated())?.flags();
+            let (framework, agent) = (task.framework.text(cell), task.agent.text(cell));
+            Some(format!("{framework}/{} in role {} on {agent} with {flags}", task.task_id, task.role))
+        })
+        .collect();
+    (!launches.is_empty()).then(|| AuditLine {
+        index,
+        time: time(entry.wall_ms),
+        caller: entry.caller.to_string(),
+        action: Permission::LaunchPrivileged.name().into(),
+        object: launches.join("; "),
+        verdict: "done".into(),
         prev: String::new(),
     })
 }

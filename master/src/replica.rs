@@ -284,6 +284,7 @@ impl Replica {
             let changes = self.registry.apply(entry.index, entry.term, &decoded);
             let cell = self.registry.cluster().unwrap_or_default().tag();
             audited.extend(audit::line(entry.index, cell, &decoded, &changes));
+            audited.extend(audit::privileged(entry.index, &decoded, &changes, &self.registry));
             masters_changed |= changes.iter().any(|change| matches!(change, Change::Masters(_)));
             access_changed |=
                 changes.iter().any(|change| matches!(change, Change::Access(_) | Change::Formed));

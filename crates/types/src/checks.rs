@@ -1,4 +1,4 @@
-//! The result of each check of a task, and its address in a named network.
+//! The result of each check of a task, its address in a named network, and its exclusive devices.
 //!
 //! [`Status`] cannot gain fields, and only tasks with an executor use its `data`, while only other tasks have checks. So
 //! `data` carries the results in Rust, in the log and in snapshots. The protobuf API has a field for them.
@@ -11,8 +11,12 @@ use crate::Status;
 pub const CAUSE_BYTES_MAX: usize = 120;
 /// Marks data as check results in this encoding.
 const MAGIC: &[u8] = b"\0proffer.checks.1\0";
-/// Precedes the four bytes of an address, which precede the check results.
+/// Precedes the four bytes of an address, which come first.
 const ADDRESS_MAGIC: &[u8] = b"\0proffer.address.1\0";
+/// Precedes the devices, which are separated by commas and end with a NUL. They come before the check results.
+const DEVICES_MAGIC: &[u8] = b"\0proffer.devices.1\0";
+/// Devices beyond this are not listed.
+const DEVICES_BYTES_MAX: usize = 2 << 10;
 
 named_enum!(
     /// What a check is for.
@@ -51,7 +55,7 @@ impl Status {
     /// The result of each check that has had one. Empty if the agent lacks the feature
     /// [`CHECK_RESULTS`](crate::features::CHECK_RESULTS).
     pub fn checks(&self) -> Vec<CheckResult> {
-        decode(split(&self.data).1).unwrap_or_default()
+        decode(split(&self.data).2).unwrap_or_default()
     }
 
     /// The task's address in its named network. Statuses that the masters create have none, nor do those of an executor's tasks.
@@ -62,7 +66,30 @@ impl Status {
     /// Adds the address to the status's data, which must be empty or check results.
     #[doc(hidden)]
     pub fn set_network_address(&mut self, address: Ipv4Addr) {
-        self.data = [ADDRESS_MAGIC, &address.octets(), split(&self.data).1].concat();
+        let (_, devices, rest) = split(&self.data);
+        self.data = join(Some(address), devices, rest);
+    }
+
+    /// The exclusive devices that the agent has assigned, each as `RESOURCE=NAME`. Statuses that the masters create have none.
+    pub fn devices(&self) -> Vec<String> {
+        split(&self.data).1.split(',').filter(|device| !device.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Replaces the devices in the status's data, which must be empty or check results.
+    #[doc(hidden)]
+    pub fn set_devices(&mut self, devices: &[String]) {
+        let (address, before, rest) = split(&self.data);
+        if devices.is_empty() && before.is_empty() {
+            return;
+        }
+        let mut bytes = 0;
+        let names =
+            devices.iter().map(String::as_str).filter(|name| !name.is_empty() && !name.contains('\0'));
+        let fitting = names.take_while(|name| {
+            bytes += name.len() + 1;
+            bytes <= DEVICES_BYTES_MAX
+        });
+        self.data = join(address, &fitting.collect::<Vec<_>>().join(","), rest);
     }
 
     /// Replaces the status's data by these results.
@@ -71,12 +98,42 @@ impl Status {
     }
 }
 
-/// The address at the start of `data`, and the rest.
-fn split(data: &[u8]) -> (Option<Ipv4Addr>, &[u8]) {
-    match data.strip_prefix(ADDRESS_MAGIC).and_then(<[u8]>::split_first_chunk::<4>) {
-        Some((address, rest)) if rest.is_empty() || decode(rest).is_some() => (Some((*address).into()), rest),
-        _ => (None, data),
+/// The address and the devices at the start of `data`, and the rest.
+fn split(data: &[u8]) -> (Option<Ipv4Addr>, &str, &[u8]) {
+    let (address, rest) = match data.strip_prefix(ADDRESS_MAGIC).and_then(<[u8]>::split_first_chunk::<4>) {
+        Some((address, rest)) => (Some(Ipv4Addr::from(*address)), rest),
+        None => (None, data),
+    };
+    let (devices, rest) = split_devices(rest).unwrap_or(("", rest));
+    let is_plain = address.is_none() && devices.is_empty();
+    if is_plain || rest.is_empty() || decode(rest).is_some() {
+        (address, devices, rest)
+    } else {
+        (None, "", data)
     }
+}
+
+fn split_devices(data: &[u8]) -> Option<(&str, &[u8])> {
+    let rest = data.strip_prefix(DEVICES_MAGIC)?;
+    let end = rest.iter().position(|byte| *byte == 0).filter(|end| *end < DEVICES_BYTES_MAX)?;
+    let devices = std::str::from_utf8(&rest[..end]).ok()?;
+    // An executor's data must pass through the API unchanged, so only what `set_devices` writes is recognised.
+    (!devices.split(',').any(str::is_empty)).then_some((devices, &rest[end + 1..]))
+}
+
+fn join(address: Option<Ipv4Addr>, devices: &str, rest: &[u8]) -> Vec<u8> {
+    let mut data = Vec::new();
+    if let Some(address) = address {
+        data.extend(ADDRESS_MAGIC);
+        data.extend(address.octets());
+    }
+    if !devices.is_empty() {
+        data.extend(DEVICES_MAGIC);
+        data.extend(devices.as_bytes());
+        data.push(0);
+    }
+    data.extend(rest);
+    data
 }
 
 /// An optional number is stored as its successor, or 0.
@@ -135,6 +192,19 @@ mod tests {
     use super::*;
     use crate::limits::{CHECKS_MAX, REPORT_CHECKS_MAX, STATUS_DATA_BYTES_MAX};
     use crate::{Reason, Source, TaskState};
+
+    #[test]
+    fn devices_share_the_data_with_an_address_and_checks() {
+        let mut status = Status::new(TaskState::Running, Reason::None, Source::Agent);
+        let (devices, address) = (["gpus=a".to_owned(), "fpga=0:1".to_owned()], Ipv4Addr::new(10, 0, 0, 9));
+        status.set_checks(&[CheckResult::default()]);
+        status.set_devices(&devices);
+        status.set_network_address(address);
+        assert_eq!(status.devices(), devices);
+        assert_eq!((status.network_address(), status.checks().len()), (Some(address), 1));
+        status.set_devices(&[]);
+        assert_eq!((status.devices().len(), status.network_address()), (0, Some(address)));
+    }
 
     #[test]
     fn the_results_of_all_checks_fit_into_a_status() {

@@ -242,7 +242,7 @@ impl Refusal {
                 "the framework already has an executor with this name and a different spec on the agent"
             }
             Self::Denied => {
-                "the framework's account may not launch it in this role, as this Unix user, or with these secrets"
+                "the framework's account may not launch it in this role, as this Unix user, or with these secrets or privileges"
             }
             Self::InvalidOperation => "the amounts, size, labels or role are not valid for this operation",
             Self::VolumeExists => "a volume with this name exists, or is still being destroyed",

@@ -57,3 +57,5 @@ pub const REVOCABLE: &str = "revocable";
 pub const MESOS_EXECUTOR: &str = "mesos_executor";
 /// Named networks.
 pub const NAMED_NETWORKS: &str = "named_networks";
+/// Shared devices, capabilities and privileged tasks.
+pub const HOST_ACCESS: &str = "host_access";

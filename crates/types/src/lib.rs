@@ -27,6 +27,7 @@ pub mod executor;
 pub mod extensible;
 pub mod features;
 pub mod framework;
+pub mod host_access;
 pub mod ids;
 #[doc(hidden)]
 pub mod level;

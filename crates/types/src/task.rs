@@ -84,7 +84,7 @@ impl TaskSpec {
     pub fn level(&self) -> u32 {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
-            _ if self.needs_named_network() => level::V0_4,
+            _ if self.needs_named_network() || self.needs_host_access() => level::V0_4,
             container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
             _ if !self.discovery.is_empty() || self.resources.is_dynamic() => level::V0_3,
             _ if self.has_passive_checks() || self.has_https_checks() => level::V0_3,
@@ -165,6 +165,7 @@ impl TaskSpec {
             (self.container.pull_secret.is_some(), features::PULL_SECRET),
             (self.container.group_network, features::GROUP_NETWORK),
             (self.names_network(), features::NAMED_NETWORKS),
+            (self.names_host_access(), features::HOST_ACCESS),
             (!self.container.group_volumes.is_empty(), features::GROUP_VOLUMES),
             (!self.container.persistent.is_empty(), features::PERSISTENT_VOLUMES),
             (self.has_passive_checks(), features::CHECK_RESULTS),

@@ -114,8 +114,11 @@ pub(crate) fn hold_back_agent(level: u32, info: &mut AgentInfo) -> bool {
 
 /// Leaves out of statuses what not all masters know yet.
 pub(crate) fn hold_back_images<'a>(level: u32, statuses: impl Iterator<Item = &'a mut Status>) {
-    if level < level::VOLUMES {
-        statuses.for_each(|status| status.image = None);
+    for status in statuses.filter(|_| level < level::V0_4) {
+        status.set_devices(&[]);
+        if level < level::VOLUMES {
+            status.image = None;
+        }
     }
 }
 

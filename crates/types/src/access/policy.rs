@@ -101,6 +101,8 @@ actions! {
     ;
     /// Create and remove named networks, and change their rules.
     ChangeNetworks = 27 "network.change" like ChangeVolumes,
+    /// Launch a task that is root on its node. That includes every Unix user, so only grants for any user have it.
+    LaunchPrivileged = 28 "task.privileged" like Launch,
 }
 
 /// How far a policy goes with an action.
@@ -225,8 +227,11 @@ const ROLE_UNKNOWN: &str = "ROLE";
 
 fn needed_text(caller: &Caller, needed: Option<&Grant>) -> String {
     let Some(grant) = needed else { return String::new() };
-    let users =
-        if grant.users.is_empty() { String::new() } else { format!(" --as-user {}", grant.users.join(",")) };
+    let users = match grant.users.join(",") {
+        users if users.is_empty() => users,
+        users if users == Grant::ANY_USER => format!(" --as-user '{users}'"),
+        users => format!(" --as-user {users}"),
+    };
     let is_open = matches!(&grant.roles, Subtree::Below(role) if role.as_str() == ROLE_UNKNOWN);
     let role = if is_open { ", where ROLE is the role to work in" } else { "" };
     format!(
@@ -291,7 +296,13 @@ pub fn authorise(
         Rights::Granted(held) => needed(held, action, object),
         _ => None,
     };
-    Err(Denied { caller: caller.clone(), permission: action.into(), object: object.text(), needed })
+    let (permission, object) = match object {
+        Object::Role { role, own, user: Some(Grant::ANY_USER) } if action == Action::Launch => {
+            (Permission::LaunchPrivileged, Object::Role { role, own, user: None })
+        }
+        _ => (action.into(), object),
+    };
+    Err(Denied { caller: caller.clone(), permission, object: object.text(), needed })
 }
 
 impl Grant {

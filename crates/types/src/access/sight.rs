@@ -200,6 +200,9 @@ impl Sight {
 fn user_of<'a>(spec: &'a TaskSpec, default: &'a str) -> Option<&'a str> {
     // An executor runs its tasks as itself.
     let spec = spec.executor.as_ref().map_or(spec, |executor| &*executor.spec);
+    if spec.host_access().is_elevated() {
+        return Some(Grant::ANY_USER);
+    }
     // An image has user ids of its own unless it says otherwise.
     let has_own = match spec.container.users {
         UserNamespace::Private => true,
@@ -252,6 +255,34 @@ mod tests {
                 && !sees(&framework, &eng, false)
                 && !sees(&framework, &longer, true)
         );
+    }
+
+    #[test]
+    fn privileges_need_a_grant_for_any_user() {
+        let (eng, mut spec) = (role("eng"), TaskSpec::default());
+        let mut access =
+            crate::host_access::HostAccess { cap_drop: vec!["ALL".into()], ..Default::default() };
+        let with = |users: &[&str]| {
+            let users = users.iter().map(|user| (*user).to_owned()).collect();
+            let grant = Grant { users, ..Grant::parse("admin:eng").expect("a grant") };
+            Sight::new(Caller::anonymous(), Rights::Granted([grant].into()))
+        };
+        spec.set_host_access(&access);
+        assert!(with(&[]).may_launch(&eng, &spec, ""));
+        access.cap_add.push("NET_ADMIN".into());
+        spec.set_host_access(&access);
+        assert!(!with(&["nobody", "root"]).may_launch(&eng, &spec, ""));
+        let any = with(&[Grant::ANY_USER]);
+        assert!(any.may_launch(&eng, &spec, "") && !any.may_launch(&role("ads"), &spec, ""));
+        let executor = crate::container::ExecutorSpec {
+            id: crate::ExecutorId::new("e").expect("an id"),
+            spec: spec.into(),
+        };
+        assert!(!with(&[]).may_launch(
+            &eng,
+            &TaskSpec { executor: Some(executor), ..TaskSpec::default() },
+            ""
+        ));
     }
 
     #[test]

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_types::checks::{CheckKind, CheckResult};
-use proffer_types::container::{Burst, Container, ExecutorSpec};
-use proffer_types::features::MESOS_EXECUTOR;
-use proffer_types::features::NAMED_NETWORKS;
+use proffer_types::container::{Burst, Container, ExecutorSpec, UserNamespace};
+use proffer_types::features::{HOST_ACCESS, MESOS_EXECUTOR, NAMED_NETWORKS};
+use proffer_types::host_access::HostAccess;
 use proffer_types::limits::{
     CHECKS_MAX, KILL_GRACE_MAX_MS, KILL_GRACE_MS, MESOS_STATUS_DATA_BYTES_MAX, MESOS_TASK_DATA_BYTES_MAX,
     MESSAGE_BYTES_MAX, NAME_BYTES_MAX, REPORT_CHECKS_MAX, SPEC_BYTES_MAX, TASK_DATA_BYTES_MAX,
@@ -111,6 +111,7 @@ pub(crate) fn task_spec(
     let is_new = allowed == Attributions::Refused;
     if is_new {
         super::networks::membership(&mut parsed, at, problems)?;
+        host_access(&mut parsed, at, problems)?;
     }
     container::permitted(&parsed, at, problems)?;
     if allowed == Attributions::Refused {
@@ -120,9 +121,30 @@ pub(crate) fn task_spec(
     }
     only_for_an_executor(&parsed, at, problems)?;
     let mut needs = needs?;
-    needs.extend(parsed.implied_needs().filter(|need| is_new || *need != NAMED_NETWORKS).map(str::to_owned));
+    let implied =
+        parsed.implied_needs().filter(|need| is_new || ![NAMED_NETWORKS, HOST_ACCESS].contains(need));
+    needs.extend(implied.map(str::to_owned));
     parsed.needs = needs.into_iter().collect();
     Some(Arc::new(parsed))
+}
+
+/// Checks the labels that ask for shared devices, capabilities and privileges.
+fn host_access(spec: &mut TaskSpec, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
+    let why = match HostAccess::parse(&spec.labels) {
+        Err((label, why)) => return problems.invalid(at.key("labels", label), why),
+        Ok(access) if spec.executor.is_some() && access != HostAccess::default() => {
+            "a task with an executor has that executor's devices and capabilities: ask for them there"
+        }
+        Ok(access) if !access.is_elevated() => return Some(()),
+        Ok(_) if spec.container.users == UserNamespace::Private => {
+            "privileges have no effect in a user namespace: do not set `container.users` to PRIVATE"
+        }
+        Ok(_) => {
+            spec.container.users = UserNamespace::Host;
+            return Some(());
+        }
+    };
+    problems.invalid(at.field("labels"), why)
 }
 
 /// Checks that evicting the task would affect nothing that must not be evicted.
@@ -370,6 +392,9 @@ pub(crate) fn status_or_unknown(
     }
     if let Ok(address) = status.network_address.parse() {
         parsed.set_network_address(address);
+    }
+    if !status.devices.is_empty() {
+        parsed.set_devices(&status.devices);
     }
     Some(Some(parsed))
 }

@@ -56,7 +56,7 @@ pub fn task_state(state: TaskState) -> i32 {
 
 /// A status.
 pub fn status(status: &Status) -> pb::Status {
-    let (checks, address) = (status.checks(), status.network_address());
+    let (checks, address, devices) = (status.checks(), status.network_address(), status.devices());
     let (preempted_for, preemption_notice_ms) = match status.reclaim() {
         Some(Reclaim::Notice { role, kill_in_ms }) => (role.to_string(), Some(kill_in_ms)),
         Some(Reclaim::Preempted { role }) => (role.to_string(), None),
@@ -80,11 +80,12 @@ pub fn status(status: &Status) -> pb::Status {
         ready: status.ready,
         output_dropped_bytes: status.output_dropped_bytes,
         network_address: address.map(|address| address.to_string()).unwrap_or_default(),
-        data: if checks.is_empty() && address.is_none() {
+        data: if checks.is_empty() && address.is_none() && devices.is_empty() {
             Bytes::copy_from_slice(&status.data)
         } else {
             Bytes::new()
         },
+        devices,
         checks: checks.into_iter().map(check_result).collect(),
         image_digest: status
             .image

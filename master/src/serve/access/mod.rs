@@ -312,8 +312,9 @@ impl AccessService for Access {
     ) -> Result<Response<pb::CheckAccessResponse>, Status> {
         let connection = connection(&request)?;
         let request = request.into_inner();
-        let action = Permission::ALL.iter().copied().find(|it| it.name() == request.action).map(Action::from);
-        let action = action.ok_or_else(|| {
+        let action = Permission::ALL.iter().copied().find(|it| it.name() == request.action);
+        let is_privileged = action == Some(Permission::LaunchPrivileged);
+        let action = action.map(Action::from).ok_or_else(|| {
             let names: Vec<&str> = Permission::ALL.iter().map(|action| action.name()).collect();
             invalid("action", format!("must be one of {}", names.join(", ")))
         })?;
@@ -323,6 +324,9 @@ impl AccessService for Access {
             .transpose()
             .map_err(|error| invalid("role", error.to_string()))?;
         let user = Some(request.user.as_str()).filter(|user| !user.is_empty());
+        let user = if is_privileged { Some(proffer_types::access::Grant::ANY_USER) } else { user };
+        // Without a role the object would have no user. A grant that covers `*` and any user is the nearest question.
+        let role = role.or_else(|| is_privileged.then(Role::star));
         let object = match &role {
             // Whether it may be done to one's own: what is somebody else's has no name here.
             Some(role) => Object::Role { role, own: true, user },

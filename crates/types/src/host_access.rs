@@ -1,0 +1,367 @@
+//! What a task may have of its node beyond the default container: shared devices, capabilities and privileges.
+//!
+//! [`TaskSpec`] cannot gain fields, so a spec asks in labels, which every SDK can set. Exclusive devices such as GPUs are
+//! resources instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::access::Subtree;
+use crate::container::UserNamespace;
+use crate::{Role, TaskSpec, features};
+
+const DEVICES_LABEL: &str = "proffer.devices";
+const CAP_ADD_LABEL: &str = "proffer.cap-add";
+const CAP_DROP_LABEL: &str = "proffer.cap-drop";
+const PRIVILEGED_LABEL: &str = "proffer.privileged";
+const PID_LABEL: &str = "proffer.pid";
+const LABELS: [&str; 5] = [DEVICES_LABEL, CAP_ADD_LABEL, CAP_DROP_LABEL, PRIVILEGED_LABEL, PID_LABEL];
+const DEVICES_MAX: usize = 16;
+const DEVICE_BYTES_MAX: usize = 128;
+/// The prefix of the attributes in which an agent reports why it does not offer a device.
+pub const PROBLEM_ATTRIBUTE: &str = "device_problem.";
+
+/// In the order of their numbers in <linux/capability.h>.
+const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP \
+    LINUX_IMMUTABLE NET_BIND_SERVICE NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO \
+    SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE \
+    AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON \
+    BPF CHECKPOINT_RESTORE";
+/// What an image's root user has anyway.
+const DEFAULT_CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP \
+    NET_BIND_SERVICE SYS_CHROOT AUDIT_WRITE SETFCAP";
+const ALL: &str = "ALL";
+
+/// The shared devices, capabilities and privileges that a task asks for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HostAccess {
+    /// Paths or CDI names, as [`parse_device`] returns them.
+    pub devices: Vec<String>,
+    /// As [`parse_cap_add`] returns them. They take precedence over `cap_drop`.
+    pub cap_add: Vec<String>,
+    /// As [`parse_cap_drop`] returns them.
+    pub cap_drop: Vec<String>,
+    /// All capabilities and devices, without a seccomp filter or masks.
+    pub privileged: bool,
+    /// The node's PID namespace.
+    pub host_pid: bool,
+}
+
+impl HostAccess {
+    /// Reads a spec's labels.
+    ///
+    /// # Errors
+    /// The label that is wrong, and why.
+    #[doc(hidden)]
+    pub fn parse(labels: &BTreeMap<String, String>) -> Result<Self, (&'static str, String)> {
+        let text = |label: &str| labels.get(label).map_or("", String::as_str);
+        let list = |label: &'static str, parse: fn(&str) -> Result<String, String>| {
+            let words = text(label).split(',').map(str::trim).filter(|word| !word.is_empty());
+            words.map(parse).collect::<Result<Vec<String>, String>>().map_err(|why| (label, why))
+        };
+        let switch = |label: &'static str, on: &str, off: &str| match text(label) {
+            given if given == on => Ok(true),
+            given if given == off || given.is_empty() => Ok(false),
+            _ => Err((label, format!("must be `{on}` or `{off}`"))),
+        };
+        let devices = list(DEVICES_LABEL, parse_device)?;
+        if devices.len() > DEVICES_MAX {
+            return Err((DEVICES_LABEL, format!("a task can have at most {DEVICES_MAX} shared devices")));
+        }
+        Ok(Self {
+            devices,
+            cap_add: list(CAP_ADD_LABEL, parse_cap_add)?,
+            cap_drop: list(CAP_DROP_LABEL, parse_cap_drop)?,
+            privileged: switch(PRIVILEGED_LABEL, "true", "false")?,
+            host_pid: switch(PID_LABEL, "host", "private")?,
+        })
+    }
+
+    /// Whether it needs the permission `task.privileged` and an agent that allows its role.
+    pub fn is_elevated(&self) -> bool {
+        self.privileged || self.host_pid || self.added() != 0
+    }
+
+    /// The added capabilities that an image's root user does not have anyway, as the kernel's bit set.
+    #[doc(hidden)]
+    pub fn added(&self) -> u64 {
+        bits(self.cap_add.iter().map(String::as_str)) & !bits(DEFAULT_CAPABILITIES.split(' '))
+    }
+
+    /// The dropped capabilities, as the kernel's bit set.
+    #[doc(hidden)]
+    pub fn dropped(&self) -> u64 {
+        bits(self.cap_drop.iter().map(String::as_str)) & !bits(self.cap_add.iter().map(String::as_str))
+    }
+
+    /// What an agent must allow for a task in `role`.
+    #[doc(hidden)]
+    pub fn consents(&self, role: &Role) -> Vec<Consent> {
+        let devices = self.devices.iter().cloned().map(Some);
+        let all = self.is_elevated().then_some(None).into_iter().chain(devices);
+        all.map(|device| Consent { device, roles: Subtree::Below(role.clone()) }).collect()
+    }
+
+    /// The flags of `proffer run` that ask for it.
+    #[doc(hidden)]
+    pub fn flags(&self) -> String {
+        let lists =
+            [("--device", &self.devices), ("--cap-add", &self.cap_add), ("--cap-drop", &self.cap_drop)];
+        let mut flags: Vec<String> = Vec::new();
+        flags.extend(self.privileged.then(|| "--privileged".to_owned()));
+        flags.extend(self.host_pid.then(|| "--pid host".to_owned()));
+        for (flag, values) in lists {
+            flags.extend(values.iter().map(|value| format!("{flag} {value}")));
+        }
+        flags.join(" ")
+    }
+}
+
+fn bit(name: &str) -> Option<u64> {
+    if name == ALL {
+        return Some(u64::MAX);
+    }
+    CAPABILITIES.split(' ').position(|known| known == name).map(|number| 1 << number)
+}
+
+fn bits<'a>(names: impl Iterator<Item = &'a str>) -> u64 {
+    names.filter_map(bit).fold(0, |set, one| set | one)
+}
+
+/// Parses a capability to drop, such as `NET_RAW`, `cap_net_raw` or `ALL`, and returns its canonical name.
+///
+/// # Errors
+/// Linux has no such capability.
+pub fn parse_cap_drop(text: &str) -> Result<String, String> {
+    let upper = text.to_ascii_uppercase();
+    let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
+    match bit(name) {
+        Some(_) => Ok(name.to_owned()),
+        None => Err(format!("`{}` is not a capability; see capabilities(7)", text.escape_debug())),
+    }
+}
+
+/// Parses a capability to add, and returns its canonical name.
+///
+/// # Errors
+/// Linux has no such capability, or there is a better way to get its effect.
+pub fn parse_cap_add(text: &str) -> Result<String, String> {
+    let name = parse_cap_drop(text)?;
+    let instead = match name.as_str() {
+        "IPC_LOCK" => "raise `memlock` in the task's rlimits (ulimit)",
+        "SYS_RESOURCE" => "set the task's rlimits (ulimit)",
+        "MKNOD" => "ask for the device",
+        ALL => "name the capabilities, or make the task privileged",
+        _ => return Ok(name),
+    };
+    Err(format!("{name} cannot be added: {instead} instead"))
+}
+
+/// Parses a shared device: a path below `/dev`, or a CDI name such as `vendor.com/class=name`. Docker's `PATH:PATH` and
+/// `PATH:PATH:rwm` are accepted if both paths are equal.
+///
+/// # Errors
+/// It is neither.
+pub fn parse_device(text: &str) -> Result<String, String> {
+    let parts: Vec<&str> = if text.starts_with('/') { text.split(':').collect() } else { vec![text] };
+    let name = match parts[..] {
+        [name] | [name, "rw" | "rwm"] => name,
+        [name, inside] | [name, inside, "rw" | "rwm"] if name == inside => name,
+        _ => {
+            let text = text.escape_debug();
+            return Err(format!("`{text}`: a device cannot be renamed or read-only; give only its path"));
+        }
+    };
+    let is_word = |word: &str| {
+        !matches!(word, "" | "." | "..")
+            && word.bytes().all(|c| c.is_ascii_alphanumeric() || b"._-:+".contains(&c))
+    };
+    let is_valid = match (name.strip_prefix("/dev/"), name.split_once('=')) {
+        (Some(path), _) => path.split('/').all(is_word),
+        (None, Some((kind, device))) => {
+            is_word(device)
+                && kind.split_once('/').is_some_and(|(vendor, class)| is_word(vendor) && is_word(class))
+        }
+        (None, None) => false,
+    };
+    if !is_valid || name.len() > DEVICE_BYTES_MAX {
+        let text = text.escape_debug();
+        return Err(format!(
+            "`{text}` is neither a path such as /dev/fuse nor a CDI name such as vendor.com/class=name"
+        ));
+    }
+    Ok(name.to_owned())
+}
+
+/// Something that an agent allows only to some roles. Agents list their consents among their features.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Consent {
+    /// A shared device; `None` for elevated tasks.
+    pub device: Option<String>,
+    pub roles: Subtree,
+}
+
+impl Consent {
+    /// `privileged` or `device:NAME`, followed by `@ROLE` unless it is for all roles. A feature cannot contain `/`.
+    pub fn feature(&self) -> String {
+        let escape = |text: &str| text.replace('%', "%25").replace('/', "%2F");
+        let what =
+            self.device.as_ref().map_or_else(|| "privileged".to_owned(), |name| format!("device:{name}"));
+        match &self.roles {
+            Subtree::All => escape(&what),
+            Subtree::Below(role) => escape(&format!("{what}@{role}")),
+        }
+    }
+
+    /// The inverse of [`feature`](Self::feature); `None` for other features.
+    pub fn from_feature(feature: &str) -> Option<Self> {
+        if !feature.starts_with("privileged") && !feature.starts_with("device:") {
+            return None;
+        }
+        let text = feature.replace("%2F", "/").replace("%25", "%");
+        let (what, roles) = match text.split_once('@') {
+            Some((what, role)) => (what, Subtree::Below(Role::new(role).ok()?)),
+            None => (text.as_str(), Subtree::All),
+        };
+        let device = if what == "privileged" { None } else { Some(what.strip_prefix("device:")?.to_owned()) };
+        Some(Self { device, roles })
+    }
+
+    /// Whether an agent with these features gives it.
+    pub fn is_given(&self, features: &BTreeSet<String>) -> bool {
+        // A team's tasks on public agents have a role of their own.
+        let tenant = match &self.roles {
+            Subtree::Below(role) => role.tenant(),
+            Subtree::All => None,
+        };
+        let covers = |roles: &Subtree| {
+            roles.contains(&self.roles) || tenant.as_ref().is_some_and(|role| roles.covers(role))
+        };
+        let mut given = features.iter().filter_map(|feature| Self::from_feature(feature));
+        given.any(|given| given.device == self.device && covers(&given.roles))
+    }
+
+    /// What an agent that does not give it lacks, to follow "does not".
+    pub fn lack(&self) -> String {
+        match &self.device {
+            None => format!("allow privileged tasks in role {} (--privileged-roles)", self.roles),
+            Some(name) => format!("share the device {name} with role {} (--shared-devices)", self.roles),
+        }
+    }
+}
+
+/// Whether an agent with these features has `wanted`, which may be a [`Consent`].
+#[doc(hidden)]
+pub fn has_feature(features: &BTreeSet<String>, wanted: &str) -> bool {
+    features.contains(wanted)
+        || Consent::from_feature(wanted).is_some_and(|consent| consent.is_given(features))
+}
+
+impl TaskSpec {
+    /// Replaces the task's shared devices, capabilities and privileges. An elevated task has the node's user ids.
+    pub fn set_host_access(&mut self, access: &HostAccess) {
+        let switch = |is_on: bool, word: &str| if is_on { word.to_owned() } else { String::new() };
+        let values = [
+            access.devices.join(","),
+            access.cap_add.join(","),
+            access.cap_drop.join(","),
+            switch(access.privileged, "true"),
+            switch(access.host_pid, "host"),
+        ];
+        for (label, value) in LABELS.into_iter().zip(values) {
+            if value.is_empty() {
+                self.labels.remove(label);
+            } else {
+                self.labels.insert(label.to_owned(), value);
+            }
+        }
+        if access.is_elevated() {
+            self.container.users = UserNamespace::Host;
+        }
+        // Masters that do not know the labels must not run the task on an agent that ignores them.
+        self.needs.retain(|need| need != features::HOST_ACCESS);
+        if self.names_host_access() {
+            self.needs.push(features::HOST_ACCESS.to_owned());
+            self.needs.sort();
+        }
+    }
+
+    /// Its shared devices, capabilities and privileges.
+    pub fn host_access(&self) -> HostAccess {
+        // Specs from before these labels had a meaning may have them, but never this need.
+        if !self.needs_host_access() {
+            return HostAccess::default();
+        }
+        HostAccess::parse(&self.labels).unwrap_or_default()
+    }
+
+    pub(crate) fn needs_host_access(&self) -> bool {
+        self.needs.iter().any(|need| need == features::HOST_ACCESS)
+    }
+
+    pub(crate) fn names_host_access(&self) -> bool {
+        LABELS.iter().any(|label| self.labels.contains_key(*label))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn access(labels: &[(&str, &str)]) -> Result<HostAccess, String> {
+        let labels = labels.iter().map(|(name, value)| (format!("proffer.{name}"), (*value).to_owned()));
+        HostAccess::parse(&labels.collect()).map_err(|(_, why)| why)
+    }
+
+    #[test]
+    fn access_survives_the_labels_and_needs_the_new_cluster_version() {
+        let asked = access(&[("devices", "/dev/fuse:/dev/fuse:rwm, a.b/c=0:1"), ("pid", "host")]).unwrap();
+        assert_eq!(asked.flags(), "--pid host --device /dev/fuse --device a.b/c=0:1");
+        let mut spec = TaskSpec::default();
+        spec.set_host_access(&asked);
+        assert_eq!((spec.host_access(), spec.level()), (asked, crate::level::V0_4));
+        assert_eq!(spec.container.users, UserNamespace::Host);
+        assert_eq!(TaskSpec { needs: Vec::new(), ..spec.clone() }.host_access(), HostAccess::default());
+        spec.set_host_access(&HostAccess::default());
+        assert!(spec.labels.is_empty() && spec.needs.is_empty());
+    }
+
+    #[test]
+    fn only_capabilities_beyond_the_default_ones_elevate() {
+        let usual = access(&[("cap-drop", "all"), ("cap-add", "cap_chown,SETFCAP")]).unwrap();
+        assert_eq!((usual.is_elevated(), usual.dropped()), (false, !0x8000_0001));
+        let more = access(&[("cap-add", "NET_ADMIN,SYS_ADMIN,CHECKPOINT_RESTORE")]).unwrap();
+        assert_eq!((more.is_elevated(), more.added()), (true, 0x100_0020_1000));
+    }
+
+    #[test]
+    fn bad_requests_name_the_remedy() {
+        for (label, value, why) in [
+            ("cap-add", "IPC_LOCK", "rlimits"),
+            ("cap-add", "SYS_RESOURCE", "rlimits"),
+            ("cap-add", "ALL", "privileged"),
+            ("cap-drop", "FLY", "not a capability"),
+            ("devices", "/dev/../etc/shadow", "neither a path"),
+            ("devices", "/etc/shadow", "neither a path"),
+            ("devices", "/dev/sda:/dev/xvda", "cannot be renamed"),
+            ("privileged", "yes", "`true` or `false`"),
+        ] {
+            let error = access(&[(label, value)]).unwrap_err();
+            assert!(error.contains(why), "{value}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_consent_covers_a_subtree_of_roles_and_one_thing() {
+        let consent = |device: Option<&str>, roles: &str| {
+            Consent { device: device.map(str::to_owned), roles: Subtree::parse(roles).unwrap() }.feature()
+        };
+        let features = BTreeSet::from([consent(None, "eng/ml"), consent(Some("/dev/fuse"), "/")]);
+        assert!(features.iter().all(|feature| crate::names::check_name(feature).is_ok()));
+        let has = |device: Option<&str>, role: &str| has_feature(&features, &consent(device, role));
+        assert!(has(None, "eng/ml") && has(None, "eng/ml/a") && has(None, "slave_public/eng/ml"));
+        assert!(!has(None, "eng") && !has(None, "eng/mlx") && !has(None, "*"));
+        assert!(has(Some("/dev/fuse"), "ops") && !has(Some("/dev/kvm"), "eng/ml"));
+    }
+}
