@@ -20,7 +20,7 @@ use proffer_wire::{from_proto, to_proto};
 use crate::core::Oversubscription;
 use crate::networks::cni;
 use crate::volumes::{self, ExtraDisk};
-use crate::{advertise, make, oversubscribe};
+use crate::{advertise, devices, make, oversubscribe};
 
 /// Read if `--config` does not name another file and this one is there.
 const CONFIG_FILE: &str = "/etc/proffer/agent.toml";
@@ -152,6 +152,24 @@ pub struct Flags {
     /// Directory with the CNI plugins [default: /opt/cni/bin]
     #[arg(long, env = "PROFFER_CNI_PLUGIN_DIR", value_name = "DIR")]
     cni_plugin_dir: Option<String>,
+    /// Directories with CDI specs of devices; a later one takes precedence [default: /etc/cdi,/var/run/cdi]
+    #[arg(long, env = "PROFFER_CDI_DIRS", value_name = "DIR,…")]
+    cdi_dirs: Option<String>,
+    /// Hooks of CDI specs that devices work without. No hook is executed
+    #[arg(long, env = "PROFFER_CDI_SKIP_HOOKS", value_name = "HOOK,…")]
+    cdi_skip_hooks: Option<String>,
+    /// Offer the devices of a CDI kind as a resource, or `none` [default: gpus=nvidia.com/gpu]
+    #[arg(long, env = "PROFFER_DEVICES", value_name = "NAME=KIND[:PATTERN],…")]
+    devices: Option<String>,
+    /// Device paths or CDI names that any number of tasks may ask for, each optionally only in one role and those below it
+    #[arg(long, env = "PROFFER_SHARED_DEVICES", value_name = "DEVICE[@ROLE],…")]
+    shared_devices: Option<String>,
+    /// A shell command that prints the health and the model of each device as JSON, run every 30 s
+    #[arg(long, env = "PROFFER_DEVICE_CHECK", value_name = "COMMAND")]
+    device_check: Option<String>,
+    /// Roles, with those below them, whose tasks may be privileged and so root on this node; `/` for all
+    #[arg(long, env = "PROFFER_PRIVILEGED_ROLES", value_name = "ROLE,…")]
+    privileged_roles: Option<String>,
     /// Serve DNS and VIPs to tasks with isolation linux; if false, they use the node's DNS servers [default: true]
     #[arg(long, env = "PROFFER_DNS", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     dns: Option<String>,
@@ -266,6 +284,7 @@ pub struct Config {
     /// The addresses of tasks in bridge networks, if the operator has chosen them.
     pub bridge_subnet: Option<Ipv4Net>,
     pub(crate) cni: cni::Settings,
+    pub(crate) devices: devices::Settings,
     /// Whether tasks get DNS and VIPs from this agent.
     pub dns: bool,
     /// Where other names are resolved; empty for the node's DNS servers.
@@ -306,7 +325,7 @@ impl Config {
     }
 
     fn read(reader: &mut Reader<'_>) -> Self {
-        let defaults = Self::default();
+        let (defaults, mut declared) = (Self::default(), BTreeSet::new());
         Self {
             masters: reader
                 .get("masters", |text| text::parse_addresses(text, MASTER_PORT))
@@ -316,8 +335,7 @@ impl Config {
                 .unwrap_or(defaults.listen),
             work_dir: reader.get("work-dir", parse_dir).unwrap_or(defaults.work_dir),
             runtime_dir: reader.get("runtime-dir", parse_dir).unwrap_or(defaults.runtime_dir),
-            resources: reader
-                .get_list("resources", ";", |text| Resources::parse(text).map_err(|e| e.to_string())),
+            resources: devices::read_resources(reader, &mut declared),
             public: reader.get("public", parse_bool).unwrap_or(false),
             advertise: reader.get("advertise", advertise::parse),
             attributes: reader.get_list("attributes", ";", parse_attributes).unwrap_or_default(),
@@ -360,6 +378,7 @@ impl Config {
                     .get("cni-plugin-dir", |text| Ok(PathBuf::from(text)))
                     .unwrap_or_else(|| cni::Settings::default().plugin_dir),
             },
+            devices: devices::Settings::read(reader, declared),
             dns: reader.get("dns", parse_bool).unwrap_or(true),
             dns_servers: reader.get("dns-servers", crate::discovery::parse_servers).unwrap_or_default(),
             oversubscribe: oversubscribe::read(reader),
@@ -420,6 +439,7 @@ impl Config {
                 "oversubscribe: needs --containerizer linux or cgroup; without cgroups, use is not measured",
             );
         }
+        self.devices.check(self.containerizer, reader);
         if self.work_dir == self.runtime_dir {
             reader.problem("runtime-dir: must differ from work-dir");
         }
@@ -496,6 +516,7 @@ impl Default for Config {
             volume_disks: Vec::new(),
             bridge_subnet: None,
             cni: cni::Settings::default(),
+            devices: devices::Settings::default(),
             dns: true,
             dns_servers: Vec::new(),
             oversubscribe: None,
@@ -540,6 +561,12 @@ impl Flags {
             ("bridge-subnet", &self.bridge_subnet),
             ("cni-config-dir", &self.cni_config_dir),
             ("cni-plugin-dir", &self.cni_plugin_dir),
+            ("cdi-dirs", &self.cdi_dirs),
+            ("cdi-skip-hooks", &self.cdi_skip_hooks),
+            ("devices", &self.devices),
+            ("shared-devices", &self.shared_devices),
+            ("device-check", &self.device_check),
+            ("privileged-roles", &self.privileged_roles),
             ("dns", &self.dns),
             ("dns-servers", &self.dns_servers),
             ("executor-registration-timeout", &self.executor_registration_timeout),

@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use crate::core::{Core, ExecutorRefusal, NodeMemory, Oversubscription, Sample};
+use crate::core::{Core, ExecutorRefusal, Inventory, NodeMemory, Oversubscription, Sample};
 use crate::data::Wish;
 use crate::effects::{Effects, Error, Stream};
 use crate::executors::{Answer, Ears, Refusal, Said, Served};
@@ -38,6 +38,7 @@ enum Question {
     Figures(oneshot::Sender<Figures>),
     Alive(oneshot::Sender<()>),
     Firewall(Option<String>),
+    Devices(Box<Inventory>),
     Usage(Oversubscription, Vec<Sample>, NodeMemory),
     Stop,
 }
@@ -73,6 +74,11 @@ impl Handle {
     /// Passes on which firewall chains drop container traffic. Blocks, so it must not be called from async code.
     pub(crate) fn report_firewall(&self, chains: Option<String>) {
         let _ = self.questions.blocking_send(Question::Firewall(chains));
+    }
+
+    /// Passes on that the node's devices have changed.
+    pub(crate) async fn report_devices(&self, inventory: Inventory) {
+        let _ = self.questions.send(Question::Devices(Box::new(inventory))).await;
     }
 
     /// Passes on a measurement for oversubscription.
@@ -267,6 +273,10 @@ impl Driver {
                     Question::Firewall(chains) => {
                         self.look_at_the_clock();
                         self.core.on_firewall(chains);
+                    }
+                    Question::Devices(inventory) => {
+                        self.look_at_the_clock();
+                        self.core.on_devices(*inventory);
                     }
                     Question::Usage(settings, samples, memory) => {
                         self.look_at_the_clock();
@@ -470,7 +480,7 @@ impl Driver {
             term: self.core.session_epoch().map(|epoch| epoch.term),
             hostname: info.hostname.clone(),
             isolation: info.isolation.clone(),
-            resources: info.resources.to_string(),
+            resources: self.core.resources().to_string(),
             problem: self.core.problem().map(str::to_owned),
             last_seq: self.core.last_seq(),
             launches: launches.collect(),

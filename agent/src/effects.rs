@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::batching::Batching;
 use crate::core::{Core, Disconnect, Effect, Fatal, Place, Record, container_spec, executor_task};
 use crate::data::{self, Ticket, Wakers, Wish};
+use crate::devices::with_devices;
 use crate::executors::Served;
 use crate::history::History;
 use crate::keys::Keys;
@@ -243,7 +244,8 @@ impl Effects {
 
     fn spec(&self, core: &Core, order: &LaunchOrder, instance: InstanceId) -> ContainerSpec {
         let spec = self.in_place(core, order, Some(instance), |place| container_spec(order, instance, place));
-        crate::mesos::with_relay(core, order, self.makers.complete(core, order, spec))
+        let spec = with_devices(core, order, self.makers.complete(core, order, spec));
+        crate::mesos::with_relay(core, order, spec)
     }
 
     fn hand(&mut self, core: &Core, executor: LaunchId, orders: &[LaunchOrder]) {
@@ -347,7 +349,7 @@ impl Effects {
             .and_then(|held| held.order)
             .map(|order| {
                 self.in_place(core, order, Some(InstanceId(0)), |place| {
-                    container_spec(order, InstanceId(0), place).env
+                    with_devices(core, order, container_spec(order, InstanceId(0), place)).env
                 })
             });
         data::grant(wish, core, self.containerizer.as_mut(), environment);

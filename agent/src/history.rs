@@ -74,7 +74,7 @@ impl History {
                     debug!(target: TARGET, state, reason, detail = status.message, "status checkpointed");
                     return None;
                 }
-                Record::Seen(_) | Record::Heard { .. } => return None,
+                Record::Seen(_) | Record::Heard { .. } | Record::Devices(_) => return None,
             },
             _ => return None,
         };

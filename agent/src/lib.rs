@@ -9,6 +9,7 @@ pub mod config;
 pub mod core;
 mod data;
 pub mod detect;
+mod devices;
 pub mod discovery;
 pub mod dns;
 pub mod driver;

@@ -60,6 +60,7 @@ mod kind {
     pub(super) const HANDED: u8 = 10;
     pub(super) const HEARD: u8 = 11;
     pub(super) const CONDEMNED: u8 = 12;
+    pub(super) const DEVICES: u8 = 13;
 }
 
 const KINDS: &[(u8, u8)] = &[
@@ -75,6 +76,7 @@ const KINDS: &[(u8, u8)] = &[
     (kind::HANDED, 1),
     (kind::HEARD, 1),
     (kind::CONDEMNED, 1),
+    (kind::DEVICES, 1),
 ];
 
 /// Why the work directory cannot be used.
@@ -331,6 +333,10 @@ fn encode(record: &Record) -> (u8, Vec<u8>) {
         Record::Forget(launch) => (kind::FORGET, numbers(&[launch.0])),
         Record::Forgotten(launch) => (kind::FORGOTTEN, numbers(&[launch.0])),
         Record::Assigned { launch, instance } => (kind::ASSIGNED, numbers(&[launch.0, instance.0])),
+        Record::Devices(grants) => {
+            let grants: Vec<_> = grants.iter().map(|(launch, devices)| (launch.0, devices)).collect();
+            (kind::DEVICES, serde_json::to_vec(&grants).expect("numbers and strings"))
+        }
         Record::Handed(launch) => (kind::HANDED, numbers(&[launch.0])),
         Record::Heard { launch, seq } => (kind::HEARD, numbers(&[launch.0, (*seq).into()])),
         Record::Condemned { launch, reason } => {
@@ -373,6 +379,13 @@ fn decode(kind: u8, payload: &[u8]) -> Result<Record, String> {
             launch: LaunchId(launch),
             instance: InstanceId(instance),
         }),
+        kind::DEVICES => {
+            let grants: Vec<(u64, Vec<crate::core::DeviceGrant>)> =
+                serde_json::from_slice(payload).map_err(|e| e.to_string())?;
+            Ok(Record::Devices(
+                grants.into_iter().map(|(launch, devices)| (LaunchId(launch), devices)).collect(),
+            ))
+        }
         kind::HANDED => numbers(payload).map(|[launch]| Record::Handed(LaunchId(launch))),
         kind::HEARD => {
             let [launch, seq] = numbers(payload)?;

@@ -75,6 +75,18 @@ fn what_the_first_release_wrote_is_found_again() {
 }
 
 #[test]
+fn granted_devices_are_found_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let grant = crate::core::DeviceGrant { resource: "gpus".into(), name: "0".into(), key: "/dev/a".into() };
+    let written = [Record::Devices(vec![(LaunchId(100), vec![grant])])];
+    let (mut store, _) = open(dir.path(), BOOT).unwrap();
+    store.write_identity(&identity()).unwrap();
+    store.append(&written).unwrap();
+    drop(store);
+    assert_eq!(open(dir.path(), BOOT).unwrap().1.records, written);
+}
+
+#[test]
 fn an_agent_whose_records_were_deleted_has_seen_everything() {
     let dir = tempfile::tempdir().unwrap();
     let (store, _) = open(dir.path(), BOOT).unwrap();

@@ -28,7 +28,7 @@ use crate::make::{Makers, holds};
 use crate::networks::Networks;
 use crate::networks::cni::Cni;
 use crate::recover::{self, Recovered, Store};
-use crate::{discovery, firewall, serve, volumes};
+use crate::{devices, discovery, firewall, serve, volumes};
 
 /// The supervisor's program, beside the agent's own.
 const EXECUTOR: &str = "proffer-executor";
@@ -92,9 +92,15 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let volume_store = volumes::Store::new(&config.work_dir, &config.volume_disks);
     let disks = volumes::offered(&config.volume_disks, &volume_store)?;
     info.resources.add(&if config.public { disks.reserved_for(&Role::public()) } else { disks })?;
-    tracing::info!(resources = %info.resources, isolation = info.isolation, "offering");
+    info.features.extend(config.devices.features());
+    let mut scanner = (options.isolation == Isolation::Linux)
+        .then(|| devices::Scanner::new(config.devices.clone(), config.public.then(Role::public)));
+    let inventory = scanner.as_mut().map(devices::Scanner::scan).unwrap_or_default();
+    devices::check_counts(&inventory, &info.resources)?;
     let core_config = core::Config { info, boot_id, registration_ms: config.executor_registration_ms };
     let mut core = Core::recover(core_config, found.identity, found.records, fresh_instance());
+    core.on_devices(inventory.clone());
+    tracing::info!(resources = %core.resources(), isolation = core.info().isolation, "offering");
     if config.advertise.is_none() {
         // Recovered launches may start before there is a session.
         core.detect_address(crate::advertise::detect(&config.masters).await);
@@ -118,6 +124,9 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let (driver, handle) = Driver::new(core, store, containerizer, container, masters, keys.clone(), makers);
     if let Some(settings) = config.oversubscribe {
         driver.oversubscribe(settings, handle.clone());
+    }
+    if let Some(scanner) = scanner {
+        tokio::spawn(devices::watch(scanner, inventory, handle.clone()));
     }
     let _firewall = firewall::watch(&options, handle.clone());
     let socket = state_socket(&config);
@@ -223,7 +232,7 @@ pub fn clean_up(config: &Config) -> Result<()> {
     // Everything else is for a containerizer or for a master.
     for effect in core.take_effects(&mut |_| InstanceId(0)) {
         match effect {
-            Effect::Checkpoint(Record::Assigned { .. }) => {}
+            Effect::Checkpoint(Record::Assigned { .. } | Record::Devices(_)) => {}
             Effect::Checkpoint(record) => store.append(&[record])?,
             Effect::PersistIdentity(identity) => store.write_identity(&identity)?,
             _ => {}
@@ -275,7 +284,7 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
         .chain([features::NO_INIT, features::SECRET_ENV, features::USER_GROUP])
         .chain([features::MOUNTS, features::SHM_SIZE, features::DUAL_PORTS, features::PULL_SECRET])
         .chain([features::GROUP_NETWORK, features::GROUP_VOLUMES, features::LOW_PORTS])
-        .chain([features::PERSISTENT_VOLUMES])
+        .chain([features::PERSISTENT_VOLUMES, features::HOST_ACCESS])
         .chain(limits_disk.then_some(features::DISK_LIMITS))
         .filter(|_| contained);
     always.into_iter().chain(contained).map(str::to_owned).collect()

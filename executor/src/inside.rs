@@ -86,6 +86,7 @@ impl Supervisor {
             sandbox: kept.sandbox.as_ref().map(|dir| Sandbox::Dir(dir.as_fd())),
             user_namespace: kept.user_namespace.as_ref(),
             seccomp: &kept.seccomp,
+            privileges: kept.privileges,
             cgroup_dir: program.cgroups.and_then(Cgroups::dir),
             cgroup_procs: &program.cgroups.map(Cgroups::procs).unwrap_or_default(),
             terminal: program.terminal,

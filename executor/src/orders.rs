@@ -173,6 +173,8 @@ impl Supervisor {
             tmp,
             root: checked.root(),
             network: checked.network(),
+            dev: checked.dev(),
+            privileges: kept.privileges,
             stop_signal: checked.stop_signal,
             no_init: checked.no_init,
             oom_first: checked.revocable,

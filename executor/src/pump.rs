@@ -50,6 +50,10 @@ const CONTROL_TOKEN: u64 = 0;
 pub fn main() -> ExitCode {
     // SAFETY: the supervisor passes it, and nothing else in this process knows of it.
     let control = unsafe { OwnedFd::from_raw_fd(CONTROL) };
+    // The supervisor keeps its bounding set for privileged tasks, so this process starts with root's capabilities.
+    if proffer_launcher::drop_capabilities().is_err() {
+        return ExitCode::FAILURE;
+    }
     match run(control) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,

@@ -8,7 +8,8 @@ use nix::sys::stat::{Mode, fchmod};
 use nix::unistd::fchown;
 use proffer_launcher::seccomp::Program;
 use proffer_launcher::{
-    self as launcher, Graft, Limit as RawLimit, Missing, Mount, Sandbox, UserNamespace, WindowSize,
+    self as launcher, Graft, Limit as RawLimit, Missing, Mount, Privileges, Sandbox, UserNamespace,
+    WindowSize,
 };
 use proffer_wire::supervisor::v1::{
     Descriptor, Group, Isolation, Launch as Request, LimitKind, LogSettings, graft,
@@ -45,6 +46,7 @@ pub(crate) struct Checked {
     mounts: Vec<(OwnedFd, String, bool)>,
     root: Option<OwnedFd>,
     network: Option<OwnedFd>,
+    dev: Option<OwnedFd>,
     pub(crate) stop_signal: Option<i32>,
     pub(crate) no_init: bool,
     pub(crate) revocable: bool,
@@ -65,6 +67,7 @@ pub(crate) struct Kept {
     pub(crate) limits: Vec<RawLimit>,
     pub(crate) seccomp: Rc<[Program]>,
     pub(crate) user_namespace: Option<UserNamespace>,
+    pub(crate) privileges: Privileges,
     /// Nothing but that task was ever in it, and the default filter let it make no keys there.
     pub(crate) leaves_namespace_clean: bool,
     /// Of a plain process, which reaches it by descriptor.
@@ -185,6 +188,7 @@ impl Checked {
         if group.is_none() && request.group.is_some() {
             return Err(format!("a group has a first member and 2 to {GROUP_MAX} of them"));
         }
+        let privileges = request.privileges.unwrap_or_default();
         let kept = Kept {
             linux,
             uid: request.uid,
@@ -192,6 +196,12 @@ impl Checked {
             limits: limits(&request)?,
             seccomp: seccomp(&request, linux)?,
             user_namespace,
+            privileges: Privileges {
+                added: privileges.added,
+                dropped: privileges.dropped,
+                unconfined: privileges.unconfined,
+                host_pids: privileges.host_pids,
+            },
             leaves_namespace_clean,
             sandbox: None,
             cgroups: None,
@@ -223,6 +233,7 @@ impl Checked {
             mounts: sorted.mounts,
             root: sorted.root,
             network: sorted.network,
+            dev: sorted.dev,
             stop_signal: i32::try_from(request.stop_signal).ok().filter(|signal| *signal > 0),
             no_init: request.no_init,
             revocable: request.revocable,
@@ -250,6 +261,10 @@ impl Checked {
 
     pub(crate) fn network(&self) -> Option<BorrowedFd<'_>> {
         self.network.as_ref().map(AsFd::as_fd)
+    }
+
+    pub(crate) fn dev(&self) -> Option<BorrowedFd<'_>> {
+        self.dev.as_ref().map(AsFd::as_fd)
     }
 
     pub(crate) fn cgroups(&self) -> &Cgroups {
@@ -302,6 +317,7 @@ struct Sorted {
     user_namespace: Option<OwnedFd>,
     root: Option<OwnedFd>,
     network: Option<OwnedFd>,
+    dev: Option<OwnedFd>,
     grafts: Vec<(OwnedFd, Missing)>,
     inherited: Vec<OwnedFd>,
 }
@@ -334,6 +350,7 @@ impl Sorted {
                     | Descriptor::UserNamespace
                     | Descriptor::Root
                     | Descriptor::Network
+                    | Descriptor::Dev
                     | Descriptor::Graft
             );
             if only_linux && !linux {
@@ -366,6 +383,7 @@ impl Sorted {
                 Descriptor::Inherited => self.inherited.push(fd),
                 Descriptor::Root => self.root = Some(fd),
                 Descriptor::Network => self.network = Some(fd),
+                Descriptor::Dev => self.dev = Some(fd),
                 Descriptor::CgroupDir | Descriptor::CgroupProcs => {}
             }
         }

@@ -77,12 +77,7 @@ impl Supervisor {
         };
         let (null_in, null_out) = (null(false)?.into(), null(true)?.into());
         let template = match config.isolation {
-            Isolation::Linux => {
-                let template = Template::build_with(&config.cover, config.etc_dir.as_deref())?;
-                // Programs executed from here on get no capabilities. The pump needs none.
-                launcher::drop_bounding_set()?;
-                Some(template)
-            }
+            Isolation::Linux => Some(Template::build_with(&config.cover, config.etc_dir.as_deref())?),
             Isolation::Process => None,
         };
         let pid = std::process::id();

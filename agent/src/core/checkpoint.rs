@@ -10,6 +10,8 @@ impl Core {
         let mut records = Vec::new();
         for (&launch, task) in &self.held {
             task.records(launch, &mut records);
+            let devices = self.devices.granted.get(&launch).cloned();
+            records.extend(devices.map(|devices| Record::Devices(vec![(launch, devices)])));
         }
         // Last, because the records of launches and kills count their own numbers.
         records.push(Record::Seen(self.last_seq));
@@ -33,6 +35,7 @@ impl Core {
                     task.phase = Phase::Recovering;
                 }
             }
+            Record::Devices(grants) => self.devices.granted.extend(grants),
             Record::Kill { launch, order } => {
                 self.last_seq = self.last_seq.max(order.agent_seq);
                 if let Some(task) = self.held.get_mut(&launch) {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use proffer_containerizer::{
-    Check, ContainerSpec, HealthCheck, InstanceId, LogLimits, Mounted, Probe, Supervision, TerminalSize,
+    Check, ContainerSpec, Devices, HealthCheck, InstanceId, LogLimits, Mounted, Privileges, Probe,
+    Supervision, TerminalSize,
 };
 use proffer_types::container::{Check as CheckAsked, Network, Probe as ProbeAsked, ProbePort};
 use proffer_types::event::{LaunchKind, LaunchOrder};
@@ -74,6 +75,14 @@ pub struct Place<'a> {
 pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_>) -> ContainerSpec {
     let spec = &order.spec;
     let publishes = !spec.membership().is_some_and(|membership| membership.unpublished);
+    let access = spec.host_access();
+    let privileges = Privileges {
+        added: access.added(),
+        dropped: access.dropped(),
+        unconfined: access.privileged,
+        host_pids: access.host_pid,
+    };
+    let default_user = if privileges.has_capabilities() { "root" } else { order.framework_user.as_str() };
     ContainerSpec {
         launch: order.launch,
         framework: order.framework,
@@ -81,7 +90,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         instance,
         argv: spec.argv.clone(),
         env: environment(order, place).into_iter().collect(),
-        user: if spec.user.is_empty() { order.framework_user.clone() } else { spec.user.clone() },
+        user: if spec.user.is_empty() { default_user.to_owned() } else { spec.user.clone() },
         cpus_milli: cpus_promised(order),
         memory_bytes: memory_promised(order),
         pids_max: if spec.pids_max == 0 { TASK_PIDS_MAX } else { spec.pids_max },
@@ -95,6 +104,8 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         mounted: Mounted::default(),
         listeners: listeners(order),
         named: None,
+        devices: Devices::default(),
+        privileges,
         files: None,
         ports: ports(order).filter(|_| publishes).filter_map(|port| u16::try_from(port).ok()).collect(),
         logs: LogLimits::default(),

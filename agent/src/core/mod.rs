@@ -10,13 +10,14 @@
 //!
 //! ```text
 //! launch order ─► staged ─► launching ─► running ─► ended ─(terminal status confirmed)─► forgotten
-//!                   │ ▲ needs: images, files, secrets, persistent volumes
+//!                   │ ▲ needs: images, files, secrets, persistent volumes, devices
 //!                   │ crash     │ crash    │ crash
 //!                   └───────────┴──────────┴─► recovering ─► launching (only if it never started), running, ended
 //! ```
 
 mod checkpoint;
 mod container;
+mod devices;
 mod executors;
 mod groups;
 mod idle;
@@ -34,8 +35,11 @@ mod model;
 pub(crate) mod stories;
 
 pub use container::{Place, container_spec, executor_task, is_mesos_executor};
+pub(crate) use devices::amount as device_amount;
+pub use devices::{Device, DeviceGrant, DeviceMount, Edits, Inventory, Pool};
 pub use executors::ExecutorRefusal;
 pub use idle::{NodeMemory, Oversubscription, Sample};
+pub(crate) use offer::one_line;
 pub use proffer_containerizer::Need;
 pub use session::{Disconnect, Fatal, Identity};
 pub use task::{HeldView, Phase};
@@ -78,6 +82,9 @@ pub enum Record {
     Launch(Box<LaunchOrder>),
     /// Only this supervisor may start the launch, unless the containerizer reports that it never did.
     Assigned { launch: LaunchId, instance: InstanceId },
+    /// These launches have these exclusive devices until they have ended. One record has a whole group, so that a crash cannot
+    /// leave it with a part.
+    Devices(Vec<(LaunchId, Vec<DeviceGrant>)>),
     /// A kill was ordered. Its order number counts as seen. Of several orders, the shortest grace and the first reason
     /// hold.
     Kill { launch: LaunchId, order: KillOrder },
@@ -154,6 +161,7 @@ pub struct Core {
     /// The held tasks of each executor. The executor itself may be gone.
     tasks_of: BTreeMap<LaunchId, BTreeSet<LaunchId>>,
     volumes: Volumes,
+    devices: devices::Devices,
     lending: revocable::Lending,
     /// How long an executor may be without a stream (milliseconds).
     registration_ms: u64,
@@ -209,6 +217,7 @@ impl Core {
             links: BTreeMap::new(),
             tasks_of: BTreeMap::new(),
             volumes: Volumes::default(),
+            devices: devices::Devices::default(),
             lending: revocable::Lending::default(),
             registration_ms: config.registration_ms,
             last_seq: 0,
@@ -437,6 +446,7 @@ impl Core {
         if event == Event::Recovered {
             self.recovered = true;
             self.retry_mounting();
+            self.retry_devices();
             let unheard = self.held.iter().filter(|(_, task)| task.phase == Phase::Recovering);
             let unheard = unheard.map(|(launch, task)| (*launch, task.condemned.is_some()));
             for (launch, condemned) in unheard.collect::<Vec<_>>() {
@@ -609,6 +619,9 @@ impl Core {
 
     /// Checkpoints a new status, then sends it.
     fn say(&mut self, launch: LaunchId, mut status: Status) {
+        let devices =
+            self.devices_of(launch).iter().map(|grant| format!("{}={}", grant.resource, grant.name));
+        let devices: Vec<String> = devices.collect();
         let Some(task) = self.held.get_mut(&launch) else { return };
         if status.wall_ms == 0 {
             status.wall_ms = self.wall_ms;
@@ -627,12 +640,13 @@ impl Core {
         if ends {
             task.phase = Phase::Ended;
         }
-        let (group, status) = (task.group().filter(|_| ends), task.updates.push(status, address));
+        let (group, status) = (task.group().filter(|_| ends), task.updates.push(status, address, &devices));
         self.look_at(group);
         self.effects.push(Effect::Checkpoint(Record::Status { launch, status: status.clone() }));
         if ends {
             self.unmake(launch);
             self.free_volumes(launch);
+            self.retry_devices();
         }
         if ends && self.offers_otherwise() {
             self.renew_offer();
@@ -655,6 +669,9 @@ impl Core {
         let task = self.held.remove(&launch)?;
         self.look_at(task.group());
         self.free_volumes(launch);
+        if self.devices.granted.remove(&launch).is_some() {
+            self.retry_devices();
+        }
         let executor = task.executor()?;
         if let Some(tasks) = self.tasks_of.get_mut(&executor) {
             tasks.remove(&launch);

@@ -9,6 +9,7 @@ use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
 use proffer_types::{LaunchId, RequestId, Source, Status, TaskState};
 use proptest::prelude::*;
 
+use super::stories::devices::{gpus, with_gpus};
 use super::stories::{config, end, epoch, kill, needy, order, welcome};
 use super::*;
 
@@ -19,6 +20,10 @@ enum Step {
     Launch,
     /// The master launches a task with an image and another one as a volume.
     Needy,
+    /// The master launches a task with one or two devices, or a group with one each, whether or not they are free.
+    Devices(u8),
+    /// The devices whose bits are set are unusable from now on.
+    Broken(u8),
     /// Something that a launch needs is there, or cannot be had.
     Making(u8, u8),
     /// The master launches a group of two or three tasks, which an executor runs if the flag is set.
@@ -88,6 +93,19 @@ fn executing() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Inputs that are mostly about devices.
+fn with_devices() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        5 => any::<u8>().prop_map(Step::Devices),
+        1 => (any::<u8>(), any::<u8>()).prop_map(|(a, b)| Step::Broken(a & b)),
+        1 => Just(Step::Time(500)),
+        20 => step(),
+    ]
+}
+
+/// How many devices the node has.
+const DEVICES: u8 = 3;
+
 /// The containerizer's state of a launch.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Container {
@@ -147,6 +165,10 @@ struct World {
     calling: Option<LaunchId>,
     streams: u64,
     now: u64,
+    /// The bits of the unusable devices; `None` on a node without devices.
+    broken: Option<u8>,
+    /// The devices that each launch was last delivered with.
+    devices: BTreeMap<LaunchId, Vec<DeviceGrant>>,
 }
 
 impl World {
@@ -287,7 +309,35 @@ impl World {
         *allowed -= 1;
         assert!(*allowed >= 0, "{launch:?} delivered again though it was never said not to have started");
         assert!(!self.forgotten.contains(&launch), "{launch:?} launched after it was forgotten");
+        self.check_devices(order);
         self.containers.insert(launch, Container::Delivered);
+    }
+
+    fn check_devices(&mut self, order: &LaunchOrder) {
+        let launch = order.launch;
+        let recorded = self.records.iter().rev().find_map(|record| match record {
+            Record::Devices(grants) => grants.iter().find(|(of, _)| *of == launch),
+            _ => None,
+        });
+        let own = recorded.map(|(_, devices)| devices.clone()).unwrap_or_default();
+        let distinct: BTreeSet<&String> = own.iter().map(|grant| &grant.key).collect();
+        assert_eq!(distinct.len() as u64 * 1_000, device_amount(&order.resources, "gpus"), "{launch:?}");
+        for (other, devices) in self.devices.iter().filter(|(other, _)| **other != launch) {
+            let runs = matches!(self.containers.get(other), Some(Container::Delivered | Container::Running));
+            let shared = devices.iter().find(|grant| runs && distinct.contains(&grant.key));
+            assert_eq!(shared, None, "a device has two users: {launch:?} and {other:?}");
+        }
+        let before = self.devices.insert(launch, own.clone());
+        assert!(
+            before.is_none_or(|before| before == own),
+            "{launch:?} was delivered with other devices before"
+        );
+    }
+
+    fn tell_devices(&self, core: &mut Core) {
+        if let Some(broken) = self.broken {
+            core.on_devices(gpus(DEVICES, broken));
+        }
     }
 
     /// A running container ends.
@@ -420,6 +470,30 @@ impl World {
                 self.next_launch += 1;
                 let order = needy(self.next_seq, self.next_launch);
                 self.send(core, AgentOrder::Launch(Box::new(order)));
+            }
+            Step::Devices(n) => {
+                let first = LaunchId(self.next_launch + 1);
+                let group = n.is_multiple_of(4).then_some(Group { first, size: 2 });
+                let mut orders = Vec::new();
+                for _ in 0..group.map_or(1, |group| group.size) {
+                    self.next_seq += 1;
+                    self.next_launch += 1;
+                    self.groups.extend(group.map(|group| (LaunchId(self.next_launch), group)));
+                    let amount = if n % 4 == 1 { "2" } else { "1" };
+                    orders.push(LaunchOrder {
+                        group,
+                        ..with_gpus(order(self.next_seq, self.next_launch), amount)
+                    });
+                }
+                let order = match group {
+                    Some(_) => AgentOrder::LaunchGroup(orders),
+                    None => AgentOrder::Launch(Box::new(orders.remove(0))),
+                };
+                self.send(core, order);
+            }
+            Step::Broken(bits) => {
+                self.broken = Some(bits);
+                self.tell_devices(core);
             }
             Step::Making(n, how) => self.make(core, n, how),
             Step::Group(of_executor, n) => {
@@ -580,8 +654,16 @@ fn ended(launch: LaunchId, killed: bool) -> Event {
 }
 
 fn run(steps: Vec<Step>) {
-    let mut world = World { term: 1, ..World::default() };
+    run_in(World { term: 1, ..World::default() }, steps);
+}
+
+fn run_with_devices(steps: Vec<Step>) {
+    run_in(World { term: 1, broken: Some(0), ..World::default() }, steps);
+}
+
+fn run_in(mut world: World, steps: Vec<Step>) {
     let mut core = Core::recover(config(1), None, [], RequestId(1));
+    world.tell_devices(&mut core);
     let mut crash_count = 0u128;
     let mut steps = steps.into_iter();
     loop {
@@ -593,6 +675,7 @@ fn run(steps: Vec<Step>) {
                 world.records.clone(),
                 RequestId(crash_count),
             );
+            world.tell_devices(&mut core);
         }
         world.connect(&mut core);
         if core.session_epoch().is_none() && core.wants_session() {
@@ -607,8 +690,12 @@ fn run(steps: Vec<Step>) {
 /// Lets all launches end and confirms all statuses: then the agent must hold nothing.
 fn finish(world: &mut World, core: &mut Core) {
     world.crash_after = None;
-    for _ in 0..100 {
+    for _ in 0..400 {
         assert!(world.perform(core));
+        // The agent pauses between sessions that it opens because its offer has changed.
+        if world.broken.is_some() && core.session_epoch().is_none() {
+            world.step(core, Step::Time(500));
+        }
         world.connect(core);
         while !world.making.is_empty() {
             world.make(core, 0, 7);
@@ -626,6 +713,7 @@ fn finish(world: &mut World, core: &mut Core) {
         }
         if core.held().count() == 0 && world.containers.is_empty() {
             assert!(world.made.is_empty(), "{:?} is left", world.made);
+            assert!(core.devices.granted.is_empty(), "{:?} has leaked", core.devices.granted);
             for group in world.groups.values() {
                 let begun = group.launches().filter(|launch| world.begun.contains_key(launch)).count();
                 assert!(begun == 0 || begun == group.size as usize, "half of {group:?}");
@@ -651,6 +739,30 @@ proptest! {
     #[test]
     fn no_history_of_executors_does_either(steps in prop::collection::vec(executing(), 1..160)) {
         run_of_executors(steps);
+    }
+
+    /// No device has two users, and every launch that waits for one gets it or ends.
+    #[test]
+    fn no_history_shares_or_leaks_a_device(steps in prop::collection::vec(with_devices(), 1..120)) {
+        run_with_devices(steps);
+    }
+}
+
+#[test]
+fn a_crash_at_any_effect_of_a_launch_neither_shares_nor_leaks_a_device() {
+    use Step::*;
+    for effect in 0..60 {
+        run_with_devices(vec![
+            Crash(effect),
+            Devices(1),
+            Progress(0, 1),
+            Devices(0),
+            Devices(2),
+            Progress(1, 1),
+            Devices(1),
+            Progress(0, 1),
+            Progress(2, 1),
+        ]);
     }
 }
 

@@ -28,6 +28,9 @@ impl Core {
         if !can_start {
             return self.end_unstarted(&members);
         }
+        if self.refuse_access(&members) {
+            return;
+        }
         if let Some(executor) = executor {
             return self.hand(executor, &members);
         }
@@ -40,6 +43,9 @@ impl Core {
         }
         // Asked each time, and not recorded as made: the answer holds only for this step.
         if !self.can_mount(&members, is_provisioned) || !is_provisioned {
+            return;
+        }
+        if !self.grant_devices(&members) {
             return;
         }
         let instance = assign(framework);

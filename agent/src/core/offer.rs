@@ -24,7 +24,10 @@ const PAUSE_MS: u64 = 500;
 impl Core {
     /// What the next Hello says of the node.
     pub(super) fn offer(&self) -> AgentInfo {
-        let mut info = self.info.clone();
+        let mut info = AgentInfo { resources: self.resources_to_offer(), ..self.info.clone() };
+        for (name, value) in &self.devices.inventory.attributes {
+            info.attributes.entry(name.clone()).or_insert_with(|| value.clone());
+        }
         if let Some(problem) = &self.problem {
             info.resources = Resources::new();
             info.attributes.insert(PROBLEM.to_owned(), AttributeValue::Text(one_line(problem)));
@@ -91,7 +94,7 @@ impl Core {
 
     /// Whether the masters were told something else than what the agent was configured to offer.
     pub(super) fn offers_otherwise(&self) -> bool {
-        self.problem.is_some() || self.offered.resources != self.info.resources
+        self.problem.is_some() || self.offered.resources != self.resources()
     }
 }
 
@@ -125,7 +128,7 @@ fn cover<'a>(own: &Resources, tasks: impl Iterator<Item = &'a Resources>) -> (Re
 }
 
 /// A text that masters take for an attribute's value.
-fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     let mut line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     line.truncate(line.floor_char_boundary(NAME_BYTES_MAX));
     line

@@ -13,6 +13,8 @@ use proffer_types::{
 
 use super::*;
 
+#[path = "device_stories.rs"]
+pub(super) mod devices;
 #[path = "executor_stories.rs"]
 mod executors;
 #[path = "group_stories.rs"]
@@ -188,6 +190,7 @@ fn short(effect: &Effect) -> String {
         Effect::PersistIdentity(id) => format!("identity {:?} term {}", id.agent.map(|a| a.0), id.epoch.term),
         Effect::Checkpoint(record) => match record {
             Record::Launch(order) => format!("write launch {}", order.launch.0),
+            Record::Devices(grants) => format!("write devices of {}", grants.len()),
             Record::Assigned { launch, .. } => format!("write assigned {}", launch.0),
             Record::Kill { launch, order } => format!("write kill {} {}", launch.0, order.grace_ms),
             Record::Seen(seq) => format!("write seen {seq}"),

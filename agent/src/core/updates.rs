@@ -39,8 +39,14 @@ impl Updates {
         self.newest.clone().unwrap_or_else(|| Status::new(TaskState::Staging, Reason::None, Source::Agent))
     }
 
-    /// Numbers a new status and keeps it. Nothing may follow a final one. `address` is the task's in a named network.
-    pub(super) fn push(&mut self, mut status: Status, address: Option<core::net::Ipv4Addr>) -> Status {
+    /// Numbers a new status and keeps it. Nothing may follow a final one. `address` is the task's in a named network, and
+    /// `devices` are its exclusive ones.
+    pub(super) fn push(
+        &mut self,
+        mut status: Status,
+        address: Option<core::net::Ipv4Addr>,
+        devices: &[String],
+    ) -> Status {
         assert!(
             self.state().is_none_or(|state| state.may_become(status.state)),
             "{} cannot follow {:?}: the caller looks at the phase first",
@@ -62,6 +68,9 @@ impl Updates {
         }
         if let Some(address) = address {
             status.set_network_address(address);
+        }
+        if !devices.is_empty() {
+            status.set_devices(devices);
         }
         truncate(&mut status.message);
         // Only the last of many results of a check is worth telling.
@@ -128,7 +137,7 @@ mod tests {
         let mut updates = Updates::default();
         let mut status = Status::new(TaskState::Failed, Reason::ExitCode, Source::Task);
         status.message = "ä".repeat(MESSAGE_BYTES_MAX);
-        let said = updates.push(status, None);
+        let said = updates.push(status, None, &[]);
         assert!(said.message.len() <= MESSAGE_BYTES_MAX && said.message.ends_with("ä…"));
     }
 
@@ -138,7 +147,7 @@ mod tests {
         let mut checked = |healthy, reason| {
             let mut status = Status::new(TaskState::Running, reason, Source::Agent);
             status.healthy = healthy;
-            updates.push(status, None);
+            updates.push(status, None, &[]);
             updates.unconfirmed().map(|s| s.task_seq).collect::<Vec<_>>()
         };
         checked(None, Reason::None);
@@ -147,7 +156,7 @@ mod tests {
         for _ in 0..PENDING_STATUSES_MAX {
             checked(None, Reason::None);
         }
-        let ended = updates.push(Status::new(TaskState::Failed, Reason::Unhealthy, Source::Agent), None);
+        let ended = updates.push(Status::new(TaskState::Failed, Reason::Unhealthy, Source::Agent), None, &[]);
         assert_eq!(ended.healthy, Some(false), "what was known stays known");
         let waiting: Vec<_> = updates.unconfirmed().collect();
         assert_eq!((waiting.len(), waiting.last().copied()), (PENDING_STATUSES_MAX, Some(&ended)));
@@ -158,8 +167,8 @@ mod tests {
         let mut updates = Updates::default();
         let mut running = Status::new(TaskState::Running, Reason::None, Source::Agent);
         running.isolation = Some("linux".into());
-        updates.push(running, None);
-        let ended = updates.push(Status::new(TaskState::Finished, Reason::None, Source::Task), None);
+        updates.push(running, None, &[]);
+        let ended = updates.push(Status::new(TaskState::Finished, Reason::None, Source::Task), None, &[]);
         assert_eq!(ended.isolation.as_deref(), Some("linux"));
     }
 
@@ -167,7 +176,7 @@ mod tests {
     fn confirmations_are_cumulative_and_repeatable() {
         let mut updates = Updates::default();
         for state in [TaskState::Running, TaskState::Killing, TaskState::Killed] {
-            updates.push(Status::new(state, Reason::None, Source::Agent), None);
+            updates.push(Status::new(state, Reason::None, Source::Agent), None, &[]);
         }
         updates.confirm(2);
         updates.confirm(1);

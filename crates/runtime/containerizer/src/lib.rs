@@ -34,6 +34,7 @@ use proffer_types::{FrameworkId, LaunchId};
 pub use error::{Error, LogError, chain};
 pub use gc::{lack_of_room, make_room};
 pub use logs::{Chunk, LogReader, Stream};
+pub use proffer_launcher::{Privileges, RootLink};
 pub use proffer_lifecycle::{
     Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Need, Oom, Provision,
 };
@@ -43,8 +44,8 @@ pub use proffer_network::{
 };
 pub use seccomp::{ProfilesError, SeccompProfiles};
 pub use spec::{
-    ContainerSpec, GcPolicy, ImageFiles, Isolation, LogLimits, Mounted, NamedAddress, Options, Secret, Usage,
-    Users, Volume, VolumeFiles,
+    ContainerSpec, Devices, GcPolicy, HostNode, ImageFiles, Isolation, LogLimits, Mounted, NamedAddress,
+    Options, Secret, Usage, Users, Volume, VolumeFiles,
 };
 pub use supervised::{
     DiskRule, RoleDir, Supervised, has_supervisors, linux_unavailable, open, remove_all,

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use proffer_launcher::{Privileges, RootLink};
 use proffer_types::container::{Burst, Container, File};
 use proffer_types::{FrameworkId, LaunchId, Role};
 
@@ -194,10 +195,34 @@ pub struct ContainerSpec {
     pub ports: Vec<u16>,
     /// Its place in a named network, which replaces the bridge.
     pub named: Option<NamedAddress>,
+    /// Its devices besides the harmless ones; with isolation `linux` only.
+    pub devices: Devices,
+    /// The caller has checked that it may have them. An elevated container may run as any user of the node.
+    pub privileges: Privileges,
     /// How much of each log stream is kept.
     pub logs: LogLimits,
     /// What its supervisor does besides.
     pub supervision: Supervision,
+}
+
+/// The devices of a container, which the agent chose. Their drivers' files are among its volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Devices {
+    pub nodes: Vec<HostNode>,
+    /// Symbolic links: below /dev, or with an image anywhere.
+    pub links: Vec<RootLink>,
+    /// More supplementary groups.
+    pub groups: Vec<u32>,
+}
+
+/// A device node of the host that a container gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostNode {
+    /// Its type and numbers are read at each launch, because they may change when a driver is loaded.
+    pub host_path: PathBuf,
+    /// Where the container has it, below /dev.
+    pub path: PathBuf,
+    pub writable: bool,
 }
 
 /// A container's place in a named network.
@@ -271,7 +296,7 @@ pub enum VolumeFiles {
     Host(PathBuf),
     /// One of [`Options::role_volume_dirs`] that the operator gives to every task of the role. It may be on NFS.
     Shared(PathBuf),
-    /// A file of the node that the agent chose, never a task. It keeps its owner, so everybody must be allowed to read it.
+    /// A file or directory of the node that the agent chose, never a task. It keeps its owner, so everybody must be allowed to read it.
     Trusted(PathBuf),
     /// None at first. They are in memory, at most so many bytes.
     Memory(u64),

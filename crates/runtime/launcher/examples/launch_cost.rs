@@ -23,7 +23,7 @@ use nix::unistd::Pid;
 use proffer_launcher::seccomp::{Profile, Program};
 use proffer_launcher::{
     Event, IdRange, Isolation, Request, RootFile, RootSpec, RootUpper, Roots, Sandbox, Template,
-    UserNamespace, drop_bounding_set, heap, seqpacket, spawn,
+    UserNamespace, heap, seqpacket, spawn,
 };
 
 const ROUNDS: usize = 5;
@@ -63,7 +63,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::create_dir(&dir)?;
     let maker = Maker::start(&dir, &program)?;
     let template = Template::build(&[])?;
-    drop_bounding_set()?;
     let namespace = UserNamespace::new(IDS)?;
     let bare = [Profile::parse(r#"{"defaultAction":"SCMP_ACT_ALLOW"}"#)?.compile()?];
     let sandbox = File::open(&dir)?;
@@ -195,6 +194,7 @@ fn make_roots(dir: &Path) -> Result<(), Box<dyn Error>> {
             usual: Vec::new(),
             files: names.iter().map(file).collect(),
             mounts: Vec::new(),
+            links: Vec::new(),
         })?;
         seqpacket::send(stdin.as_fd(), b"root", &[root.as_fd()])?;
     }

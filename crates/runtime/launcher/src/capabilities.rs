@@ -46,6 +46,40 @@ pub(crate) const OF_ROOT: Set = CHOWN
 /// What init needs of these: processes that have changed their user must still get its signals.
 pub(crate) const OF_INIT: Set = KILL;
 
+/// How a container's privileges differ from the default ones. Only `dropped` has an effect in a user namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Privileges {
+    /// Capabilities that the host's root has besides those of an image's root, 1 << number each. With any, there is no
+    /// default seccomp filter, which would deny most of what they allow.
+    pub added: u64,
+    /// Capabilities that root does not have.
+    pub dropped: u64,
+    /// Root has all capabilities of this process. There is no default seccomp filter, /proc has no masks, and /sys is writable.
+    pub unconfined: bool,
+    /// The container has no PID namespace, so its init is a subreaper. Cannot be combined with `no_init`.
+    pub host_pids: bool,
+}
+
+impl Privileges {
+    /// Whether they give the host's root any capability.
+    pub fn has_capabilities(self) -> bool {
+        self.unconfined || self.added != 0
+    }
+
+    /// Whether they give the container anything that others do not have.
+    pub fn is_elevated(self) -> bool {
+        self.has_capabilities() || self.host_pids
+    }
+}
+
+#[repr(C)]
+struct Header {
+    version: u32,
+    pid: i32,
+}
+
+const VERSION_3: u32 = 0x2008_0522;
+
 /// The highest capability number to try. The kernel answers EINVAL above its own highest.
 const LAST: u32 = 63;
 
@@ -63,12 +97,6 @@ pub(crate) fn bound(keep: Set) -> Result<(), Errno> {
 
 /// Makes `set` the effective and permitted capabilities of this thread, and leaves none inheritable.
 pub(crate) fn limit_to(set: Set) -> Result<(), Errno> {
-    #[repr(C)]
-    struct Header {
-        version: u32,
-        pid: i32,
-    }
-    const VERSION_3: u32 = 0x2008_0522;
     let header = Header { version: VERSION_3, pid: 0 };
     let (low, high) = (set as u32, (set >> 32) as u32);
     // Effective, permitted and inheritable: the lower halves, then the upper ones.
@@ -76,4 +104,13 @@ pub(crate) fn limit_to(set: Set) -> Result<(), Errno> {
     // SAFETY: version 3 takes two triples of 32-bit words.
     sys::check(unsafe { libc::syscall(libc::SYS_capset, std::ptr::from_ref(&header), sets.as_ptr()) })
         .map(drop)
+}
+
+/// The permitted capabilities of this thread.
+pub(crate) fn permitted() -> Set {
+    let mut header = Header { version: VERSION_3, pid: 0 };
+    let mut sets = [0u32; 6];
+    // SAFETY: version 3 writes two triples of 32-bit words. After a failure they are still zero.
+    unsafe { libc::syscall(libc::SYS_capget, std::ptr::from_mut(&mut header), sets.as_mut_ptr()) };
+    Set::from(sets[1]) | (Set::from(sets[4]) << 32)
 }

@@ -47,8 +47,10 @@ pub(crate) const RECORD_EXECUTING: u32 = 7;
 pub(crate) unsafe fn run(plan: *mut Plan) -> ! {
     // SAFETY: the plan was written before the clone, and this process has one thread. Copied, because the plan is
     // written to below.
-    let (linux, parent, status, stop_signal) =
-        unsafe { ((*plan).linux, (*plan).parent_pid, (*plan).status, (*plan).stop_signal) };
+    let (parent, status, stop_signal) = unsafe { ((*plan).parent_pid, (*plan).status, (*plan).stop_signal) };
+    // PID 1 signals all processes that it sees. Any other init must not, so this is asked of the kernel and not of the plan.
+    // SAFETY: getpid cannot fail.
+    let is_pid_1 = unsafe { libc::getpid() } == 1;
     // SAFETY: as above.
     let has_capabilities = unsafe { (*plan).capabilities } != capabilities::NONE;
     // SAFETY: as above; nothing writes to the plan meanwhile.
@@ -78,7 +80,7 @@ pub(crate) unsafe fn run(plan: *mut Plan) -> ! {
     let _ = sys::close_range(0, status as u32 - 1);
     let _ = sys::close_range(status as u32 + 1, u32::MAX);
     report(status, Record { kind: RECORD_STARTED, step: 0, value: 0 });
-    init::wait(linux, parent, payload, status, stop_signal)
+    init::wait(is_pid_1, parent, payload, status, stop_signal)
 }
 
 /// Executes the program as PID 1. Returns only if that fails.
@@ -278,7 +280,7 @@ fn set_up(plan: &Plan) -> Result<(), Failed> {
     }
     drop_privileges(plan)?;
     step(Step::NoNewPrivs, sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1))?;
-    if plan.linux && plan.join >= 0 {
+    if plan.has_pid_namespace && plan.join >= 0 {
         // It ends with the container's init, which ends with its parent.
         return Ok(());
     }
@@ -346,17 +348,20 @@ fn drop_privileges(plan: &Plan) -> Result<(), Failed> {
     }
     // The inheritable set is emptied always (CVE-2022-29162). What execve(2) gives user 0 is what it has here, for that is all
     // that the bounding set leaves and no_new_privs adds nothing.
-    step(Step::Capset, capabilities::limit_to(plan.capabilities))?;
+    // So init keeps what it needs even if the task has dropped that.
+    let of_init =
+        if plan.capabilities == capabilities::NONE { capabilities::NONE } else { capabilities::OF_INIT };
+    step(Step::Capset, capabilities::limit_to(plan.capabilities | of_init))?;
     // Changing the user has reset the dumpable flag to the system's default.
     step(Step::Dumpable, sys::prctl(libc::PR_SET_DUMPABLE, 0)).map(drop)
 }
 
 fn die_with_parent(plan: &Plan) -> Result<(), Failed> {
-    // After the last change of user, which clears this setting. The init of a plain container gets a signal that it handles,
+    // After the last change of user, which clears this setting. An init that is not PID 1 gets a signal that it handles,
     // because it has to kill its descendants.
-    let signal = if plan.linux || plan.join >= 0 { libc::SIGKILL } else { libc::SIGUSR1 };
+    let signal = if plan.has_pid_namespace || plan.join >= 0 { libc::SIGKILL } else { libc::SIGUSR1 };
     step(Step::Pdeathsig, sys::prctl(libc::PR_SET_PDEATHSIG, signal as c_ulong))?;
-    if !plan.linux && plan.join < 0 {
+    if !plan.has_pid_namespace && plan.join < 0 {
         step(Step::Subreaper, sys::prctl(libc::PR_SET_CHILD_SUBREAPER, 1))?;
     }
     // If the parent died before the line above, there will be no signal. getppid(2) does not help, since it returns 0 in a

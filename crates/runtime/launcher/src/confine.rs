@@ -14,6 +14,16 @@ pub fn close_descriptors() -> Result<(), Error> {
     step(Step::CloseRange, sys::close_range(3, u32::MAX))
 }
 
+/// Drops all capabilities of this process, and those that it could regain by executing a program. It keeps its user.
+pub fn drop_capabilities() -> Result<(), Error> {
+    if capabilities::permitted() == capabilities::NONE {
+        return Ok(());
+    }
+    // Root in a container may lack CAP_SETPCAP, which this takes.
+    let _ = capabilities::bound(capabilities::NONE);
+    step(Step::Capset, capabilities::limit_to(capabilities::NONE))
+}
+
 /// Makes this process one without rights, which the kernel kills when its parent ends. `parent` is that one's pid.
 ///
 /// With `user`, which only root can give, it becomes that user and group. To be called before there is a second thread:

@@ -58,7 +58,8 @@ pub struct Container {
     pidfd: OwnedFd,
     status: OwnedFd,
     linux: bool,
-    /// What user 0 of its user namespace has.
+    has_pid_namespace: bool,
+    /// What its user 0 has.
     root_capabilities: capabilities::Set,
     /// Whether /proc is masked as the host's user 0 needs it.
     admits_host_root: bool,
@@ -81,6 +82,7 @@ impl Container {
             pidfd,
             status,
             linux: matches!(request.isolation, Isolation::Linux(_)),
+            has_pid_namespace: request.has_pid_namespace(),
             root_capabilities: root_capabilities(request),
             admits_host_root: request.uid == 0 && request.user_namespace.is_none(),
             direct_signal: request.no_init.then(|| request.stop_signal.unwrap_or(libc::SIGTERM)),
@@ -92,7 +94,7 @@ impl Container {
         }
     }
 
-    /// The capabilities of user 0 of its user namespace, whichever user its program was started as.
+    /// The capabilities of its user 0, whichever user its program was started as.
     pub(crate) fn root_capabilities(&self) -> capabilities::Set {
         self.root_capabilities
     }
@@ -173,7 +175,7 @@ impl Container {
     /// descendants and end.
     pub fn kill(&self) -> Signalled {
         // Before its program is released, init handles no other signal. The program ends with it.
-        self.signal(if self.linux || self.held.get() { libc::SIGKILL } else { libc::SIGUSR1 })
+        self.signal(if self.has_pid_namespace || self.held.get() { libc::SIGKILL } else { libc::SIGUSR1 })
     }
 
     /// Init's own wait status once it has ended. Never waits, and succeeds once.

@@ -164,6 +164,8 @@ steps! {
     RootMount = 69, "place mount";
     /// A graft. Its error number needs [`graft_failure`](crate::graft_failure).
     Graft = 70, "mount";
+    /// A /dev of the container's own.
+    MountDev = 71, "mount /dev";
 }
 
 impl fmt::Display for Step {

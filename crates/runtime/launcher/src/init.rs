@@ -10,12 +10,12 @@ use crate::tree;
 /// Rounds of killing what is left of a plain process tree: new children may appear between two looks.
 const KILL_ROUNDS: usize = 200;
 
-/// Waits until the payload has ended, reports its wait status, and ends. With `linux` the kernel then kills
-/// the pid namespace; without, this process kills its descendants first. A SIGTERM from the supervisor goes to everyone, or
+/// Waits until the payload has ended, reports its wait status, and ends. If it is PID 1, the kernel then kills
+/// the pid namespace; otherwise this process kills its descendants first. A SIGTERM from the supervisor goes to everyone, or
 /// as `stop_signal`, if that is not 0, to the payload.
-pub(crate) fn wait(linux: bool, parent: i32, payload: i32, status: c_int, stop_signal: c_int) -> ! {
+pub(crate) fn wait(is_pid_1: bool, parent: i32, payload: i32, status: c_int, stop_signal: c_int) -> ! {
     // Signals from outside the pid namespace show no sender; without one the sender is the supervisor.
-    let outside = if linux { 0 } else { parent };
+    let outside = if is_pid_1 { 0 } else { parent };
     // SAFETY: an owned set and owned signal information throughout.
     unsafe {
         let mut set = std::mem::zeroed::<libc::sigset_t>();
@@ -26,16 +26,16 @@ pub(crate) fn wait(linux: bool, parent: i32, payload: i32, status: c_int, stop_s
         loop {
             let mut info = std::mem::zeroed::<libc::siginfo_t>();
             match libc::sigwaitinfo(&set, &mut info) {
-                libc::SIGTERM if info.si_pid() == outside && stop_signal == 0 => terminate(linux),
+                libc::SIGTERM if info.si_pid() == outside && stop_signal == 0 => terminate(is_pid_1),
                 libc::SIGTERM if info.si_pid() == outside => {
                     libc::kill(payload, stop_signal);
                 }
-                libc::SIGUSR1 if !linux && info.si_pid() == outside => {
-                    finish(linux, status, kill_tree(payload));
+                libc::SIGUSR1 if !is_pid_1 && info.si_pid() == outside => {
+                    finish(is_pid_1, status, kill_tree(payload));
                 }
                 libc::SIGCHLD => {
                     if let Some(ended) = reap(payload) {
-                        finish(linux, status, Some(ended));
+                        finish(is_pid_1, status, Some(ended));
                     }
                 }
                 _ => {}
@@ -44,8 +44,8 @@ pub(crate) fn wait(linux: bool, parent: i32, payload: i32, status: c_int, stop_s
     }
 }
 
-fn finish(linux: bool, status: c_int, ended: Option<c_int>) -> ! {
-    if !linux {
+fn finish(is_pid_1: bool, status: c_int, ended: Option<c_int>) -> ! {
+    if !is_pid_1 {
         kill_tree(0);
     }
     if let Some(value) = ended {
@@ -54,8 +54,8 @@ fn finish(linux: bool, status: c_int, ended: Option<c_int>) -> ! {
     sys::exit(0)
 }
 
-fn terminate(linux: bool) {
-    if linux {
+fn terminate(is_pid_1: bool) {
+    if is_pid_1 {
         // Pid 1 reaches every other process of its namespace and nothing else.
         // SAFETY: integers only.
         unsafe { libc::kill(-1, libc::SIGTERM) };

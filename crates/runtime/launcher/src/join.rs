@@ -39,11 +39,10 @@ pub fn join(container: &Container, request: &Request<'_>, call: Option<Call<'_>>
     let join = Some(container.pidfd().as_raw_fd());
     let status = childs.as_raw_fd();
     // Only needed without a pid namespace, with which the program ends by itself.
-    let own_pidfd = if linux { None } else { Some(own_pidfd()?) };
+    let own_pidfd = if request.has_pid_namespace() { None } else { Some(own_pidfd()?) };
     let parent = own_pidfd.as_ref().map(AsRawFd::as_raw_fd);
     // Never more than a launch as this user would get.
-    let is_root = request.user_namespace.is_some() && request.uid == 0;
-    let capabilities = if is_root { container.root_capabilities() } else { capabilities::NONE };
+    let capabilities = if request.uid == 0 { container.root_capabilities() } else { capabilities::NONE };
     let extra = Extra { status, parent, sandbox, join, call, capabilities, ..Extra::default() };
     let prepared = prepare(request, &extra)?;
     let (pid, pidfd) = if linux {

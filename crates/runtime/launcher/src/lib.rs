@@ -44,6 +44,7 @@ mod cgroups;
 mod child;
 mod confine;
 mod container;
+mod dev;
 mod error;
 mod graft;
 pub mod heap;
@@ -70,8 +71,10 @@ mod user_namespace;
 mod view;
 
 pub use build_id::build_id;
-pub use confine::{close_descriptors, give_up_rights};
+pub use capabilities::Privileges;
+pub use confine::{close_descriptors, drop_capabilities, give_up_rights};
 pub use container::{Container, Event, Signalled};
+pub use dev::{DeviceNode, device_tree};
 pub use error::{Error, Step};
 pub use graft::{GRAFTS_MAX, Graft, Missing, SHADOW_ENTRIES_MAX, graft_failure, is_graft_target};
 pub use image_user::{User, UserError};
@@ -82,7 +85,7 @@ pub use request::{
     Call, EXECUTOR_PATH, GROUP_PATH, INHERITED_MAX, Isolation, Limit, MOUNTS_MAX, Mount, Request,
     SANDBOX_PATH, Sandbox, WindowSize,
 };
-pub use root::{LAYERS_MAX, RootDir, RootFile, RootMount, RootSource, RootSpec, RootUpper, Roots};
-pub use spawn::{drop_bounding_set, spawn};
+pub use root::{LAYERS_MAX, RootDir, RootFile, RootLink, RootMount, RootSource, RootSpec, RootUpper, Roots};
+pub use spawn::spawn;
 pub use template::{ETC_FILES, Template, socket_places};
 pub use user_namespace::{IdRange, UserNamespace, detached_mount};

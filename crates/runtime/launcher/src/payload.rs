@@ -28,7 +28,7 @@ fn start(plan: &Plan) -> Result<(), Failed> {
     }
     // SAFETY: no arguments.
     step(Step::Setsid, check_int(unsafe { libc::setsid() }))?;
-    if !plan.linux {
+    if !plan.has_pid_namespace {
         // Without a pid namespace this process would survive if init were killed.
         step(Step::Pdeathsig, sys::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as c_ulong))?;
         // No signal comes if init was killed before that.

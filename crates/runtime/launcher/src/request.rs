@@ -6,7 +6,7 @@ use std::ptr;
 use std::sync::OnceLock;
 
 use crate::arena::Arena;
-use crate::capabilities;
+use crate::capabilities::{self, Privileges};
 use crate::cgroups::CgroupMount;
 use crate::container::Container;
 use crate::error::{Error, Step};
@@ -46,7 +46,8 @@ const PAYLOAD_STACK: usize = 64 * 1024;
 #[derive(Clone, Copy)]
 pub enum Isolation<'a> {
     /// Namespaces over the given template. Needs root. User 0 of a container with a root and a user namespace of its own has
-    /// the few capabilities that programs need to give files to other users and become them. Nobody else has any.
+    /// the few capabilities that programs need to give files to other users and become them. Nobody else has any, except
+    /// through [`Request::privileges`].
     Linux(&'a Template),
     /// A plain process tree under a subreaper.
     Process,
@@ -176,6 +177,11 @@ pub struct Request<'a> {
     pub shm_bytes: u64,
     /// The program has these as descriptors 3, 4 and so on. Not for one that joins a container.
     pub inherited: &'a [BorrowedFd<'a>],
+    /// The container's /dev instead of the template's: a mount of [`device_tree`](crate::device_tree). It is moved: a second
+    /// container needs another. [`Isolation::Linux`] only.
+    pub dev: Option<BorrowedFd<'a>>,
+    /// [`Isolation::Linux`] only.
+    pub privileges: Privileges,
 }
 
 impl<'a> Request<'a> {
@@ -212,7 +218,13 @@ impl<'a> Request<'a> {
             grafts: &[],
             shm_bytes: 0,
             inherited: &[],
+            dev: None,
+            privileges: Privileges::default(),
         }
+    }
+
+    pub(crate) fn has_pid_namespace(&self) -> bool {
+        matches!(self.isolation, Isolation::Linux(_)) && !self.privileges.host_pids
     }
 }
 
@@ -250,6 +262,9 @@ pub(crate) struct CgroupPlaced {
 /// Everything the child reads. Its pointers lead into the same arena; it is the child's only heap.
 pub(crate) struct Plan {
     pub(crate) linux: bool,
+    pub(crate) has_pid_namespace: bool,
+    /// Whether /proc and /sys are left without masks.
+    pub(crate) unconfined: bool,
     pub(crate) parent_pid: i32,
     /// Readable once the parent has ended.
     pub(crate) parent: i32,
@@ -289,6 +304,7 @@ pub(crate) struct Plan {
     pub(crate) inherited_count: usize,
     pub(crate) root: i32,
     pub(crate) network: i32,
+    pub(crate) dev: i32,
     pub(crate) user_namespace: i32,
     /// The pidfd of a container that shares with this one.
     pub(crate) share: i32,
@@ -363,7 +379,7 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
     let limits = limits(request.limits)?;
     let linux = matches!(request.isolation, Isolation::Linux(_));
     let filters = match request.seccomp {
-        [] if linux => std::slice::from_ref(default_filter()?),
+        [] if linux && !request.privileges.has_capabilities() => std::slice::from_ref(default_filter()?),
         filters => filters,
     };
     let template = match request.isolation {
@@ -378,8 +394,9 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
     let parent = extra.parent.unwrap_or(-1);
     let of_container =
         |fd: Option<BorrowedFd<'_>>| fd.filter(|_| template >= 0).map_or(-1, |fd| fd.as_raw_fd());
-    let [tmp, root, network] = [request.tmp, request.root, request.network].map(of_container);
-    let own = [extra.status, parent, template, sandbox, tmp, root, network, user_namespace, share, join];
+    let [tmp, root, network, dev] =
+        [request.tmp, request.root, request.network, request.dev].map(of_container);
+    let own = [extra.status, parent, template, sandbox, tmp, root, network, dev, user_namespace, share, join];
     let grafted = request.grafts.iter().map(|graft| graft.mount.as_raw_fd());
     let given = extra.mounts.iter().chain(&extra.inherited).copied().chain(grafted);
     let keep = kept(own.into_iter().chain(given).chain(stdio));
@@ -447,6 +464,8 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
     let privileged = unsafe { libc::geteuid() } == 0;
     let value = Plan {
         linux,
+        has_pid_namespace: request.has_pid_namespace(),
+        unconfined: request.privileges.unconfined,
         // SAFETY: getpid cannot fail.
         parent_pid: unsafe { libc::getpid() },
         parent,
@@ -475,6 +494,7 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
         inherited_count: extra.inherited.len(),
         root,
         network,
+        dev,
         user_namespace,
         share,
         join,
@@ -547,9 +567,17 @@ fn check(request: &Request<'_>, extra: &Extra<'_>) -> Result<(), Error> {
         request.network.is_some(),
         request.no_init,
         !request.grafts.is_empty(),
+        request.dev.is_some(),
+        request.privileges.is_elevated(),
     ];
     if plain && of_linux.contains(&true) {
         return Err(invalid("a plain process has no namespaces"));
+    }
+    if request.privileges.is_elevated() && request.user_namespace.is_some() {
+        return Err(invalid("privileges have no effect in a user namespace"));
+    }
+    if request.privileges.host_pids && request.no_init {
+        return Err(invalid("a container without a PID namespace needs an init"));
     }
     if extra.join.is_some() && (!request.mounts.is_empty() || request.share.is_some()) {
         return Err(invalid("what joins a container takes it as it is"));
@@ -712,7 +740,7 @@ fn arena_size(
         + limits * size_of::<(u32, libc::rlimit64)>()
         + size_of::<libc::winsize>()
         // Of `keep` without the mounts, and the rounding of every array.
-        + 13 * size_of::<i32>()
+        + 14 * size_of::<i32>()
         + (request.cgroup_procs.len() + request.groups.len()) * size_of::<i32>()
         + 15 * 16
         + 2 * OPEN_TO_ALL_MAX;

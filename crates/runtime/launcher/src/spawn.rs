@@ -14,12 +14,6 @@ use crate::request::{Extra, INHERITED_MAX, Isolation, Plan, Prepared, Request, S
 use crate::sys::{self, CloneArgs, Errno};
 use crate::user_namespace::{UserNamespace, detached_mount};
 
-/// Empties this process's capability bounding set, once for all containers. The process keeps its own capabilities, but
-/// programs that it executes get none.
-pub fn drop_bounding_set() -> Result<(), Error> {
-    capabilities::bound(capabilities::NONE).map_err(|errno| Error::new(Step::BoundingSet, errno))
-}
-
 /// Clones the container's init and returns without waiting for it. [`Container::event`] reports whether the set-up and the
 /// execve succeed.
 ///
@@ -65,7 +59,8 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
     if linux {
         // The cgroup namespace is made later, or its root would be this process's group. The mount namespace is the
         // template's.
-        flags |= libc::CLONE_NEWPID | libc::CLONE_NEWUTS;
+        flags |= libc::CLONE_NEWUTS;
+        flags |= if request.has_pid_namespace() { libc::CLONE_NEWPID } else { 0 };
         flags |= if request.share.is_some() { 0 } else { libc::CLONE_NEWIPC };
     }
     let (pid, pidfd) = clone(request, flags, child::run, &prepared)?;
@@ -78,13 +73,16 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
     Ok(container)
 }
 
-/// Those of root in a container that has files and users of its own. On the host's files no process has any.
+/// Those of root in a container that has files and users of its own, or privileges. In others no process has any.
 pub(crate) fn root_capabilities(request: &Request<'_>) -> capabilities::Set {
-    if request.root.is_some() && request.user_namespace.is_some() {
-        capabilities::OF_ROOT
-    } else {
-        capabilities::NONE
-    }
+    let privileges = request.privileges;
+    let set = match request.user_namespace {
+        Some(_) if request.root.is_some() => capabilities::OF_ROOT,
+        None if privileges.unconfined => capabilities::permitted(),
+        None if privileges.added != 0 => capabilities::OF_ROOT | privileges.added,
+        Some(_) | None => capabilities::NONE,
+    };
+    set & !privileges.dropped
 }
 
 /// Makes a detached mount of a directory for a container. With a user namespace it is an idmapped mount, so that files

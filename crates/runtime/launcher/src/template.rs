@@ -16,6 +16,7 @@ use nix::sys::stat::Mode;
 
 use crate::bare;
 use crate::cgroups::Hierarchies;
+use crate::dev;
 use crate::error::{Error, Step};
 use crate::request::{EXECUTOR_PATH, GROUP_PATH, SANDBOX_PATH};
 use crate::seqpacket;
@@ -306,9 +307,7 @@ fn own_dev() -> Result<(), Error> {
     let flags = libc::MS_NOSUID | libc::MS_NOEXEC;
     let tmpfs = Some(c"tmpfs");
     sys::mount(tmpfs, c"/dev", tmpfs, flags, Some(c"mode=0755,size=64k")).map_err(|errno| at("", errno))?;
-    let nodes =
-        [("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)];
-    for (name, major, minor) in nodes {
+    for (name, major, minor) in dev::NODES {
         let path = c_path(&Path::new("/dev").join(name));
         let device = libc::makedev(major, minor);
         // SAFETY: a C string.
@@ -318,18 +317,11 @@ fn own_dev() -> Result<(), Error> {
         fs::set_permissions(Path::new("/dev").join(name), fs::Permissions::from_mode(0o666))
             .map_err(|error| at(name, errno_of(&error)))?;
     }
-    let links = [
-        ("fd", "/proc/self/fd"),
-        ("stdin", "/proc/self/fd/0"),
-        ("stdout", "/proc/self/fd/1"),
-        ("stderr", "/proc/self/fd/2"),
-        ("ptmx", "pts/ptmx"),
-    ];
-    for (name, target) in links {
+    for (name, target) in dev::LINKS {
         std::os::unix::fs::symlink(target, Path::new("/dev").join(name))
             .map_err(|error| at(name, errno_of(&error)))?;
     }
-    for name in ["pts", "shm"] {
+    for name in dev::DIRS {
         fs::create_dir(Path::new("/dev").join(name)).map_err(|error| at(name, errno_of(&error)))?;
     }
     sys::mount(None, c"/dev", None, libc::MS_REMOUNT | libc::MS_RDONLY | flags, None)

@@ -36,15 +36,23 @@ pub(crate) fn enter(plan: &Plan) -> Result<(), Failed> {
 
     if plan.network >= 0 {
         step(Step::EnterNetwork, sys::setns(plan.network, libc::CLONE_NEWNET))?;
-        step(Step::MountSys, own_sys())?;
+    }
+    if plan.network >= 0 || plan.unconfined {
+        step(Step::MountSys, own_sys(plan.unconfined))?;
+    }
+    if plan.dev >= 0 {
+        // Before /dev/shm and /dev/pts, which it would hide.
+        step(Step::MountDev, sys::move_mount(plan.dev, c"/dev"))?;
     }
 
     let quiet = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
     // A new instance, mounted on a directory of the template, which no image or volume can have replaced
     // (CVE-2019-16884, CVE-2019-19921, CVE-2023-27561, CVE-2023-28642).
-    let proc = sys::mount(Some(c"proc"), c"/proc", Some(c"proc"), quiet, Some(c"hidepid=invisible"));
-    step(Step::MountProc, proc)?;
-    step(Step::MaskProc, mask_proc(plan))?;
+    let hidden = (plan.has_pid_namespace && !plan.unconfined).then_some(c"hidepid=invisible");
+    step(Step::MountProc, sys::mount(Some(c"proc"), c"/proc", Some(c"proc"), quiet, hidden))?;
+    if !plan.unconfined {
+        step(Step::MaskProc, mask_proc(plan))?;
+    }
     let open = libc::MS_NOSUID | libc::MS_NODEV;
     let tmpfs = |path, flags, options| {
         // SAFETY: a C string of the arena.
@@ -124,11 +132,12 @@ fn enter_root(root: RawFd, own_tmp: bool) -> Result<(), Failed> {
 /// Mounts a sysfs that shows the devices of this process's network namespace; the template's shows the host's, whose
 /// names a cover could not hide, for they are in the directory of each device. It costs 30 µs, a tenth of what making a
 /// network namespace does.
-fn own_sys() -> Result<(), Errno> {
+fn own_sys(unconfined: bool) -> Result<(), Errno> {
     let quiet = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
     // On /tmp first, where nothing is mounted yet, because the template's is still needed.
-    sys::mount(Some(c"sysfs"), c"/tmp", Some(c"sysfs"), quiet | libc::MS_RDONLY, None)?;
-    for place in [c"/tmp/firmware", c"/tmp/devices/virtual/powercap"] {
+    let flags = if unconfined { quiet } else { quiet | libc::MS_RDONLY };
+    sys::mount(Some(c"sysfs"), c"/tmp", Some(c"sysfs"), flags, None)?;
+    for place in [c"/tmp/firmware", c"/tmp/devices/virtual/powercap"].into_iter().filter(|_| !unconfined) {
         present(sys::mount(Some(c"/run"), place, None, libc::MS_BIND, None))?;
     }
     // With cgroup v2 nothing is mounted there yet.

@@ -494,6 +494,18 @@ pub fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict)]) ->
         let title = format!("It takes no tasks of the network {}", network.name);
         explanation.causes.push(cause("network", None, &title, &format!("On this node, {obstacle}.")));
     }
+    for (name, value) in &agent.info.attributes {
+        if let AttributeValue::Text(problem) = value
+            && name.starts_with(proffer_types::host_access::PROBLEM_ATTRIBUTE)
+        {
+            explanation.causes.push(cause(
+                "device",
+                None,
+                "It has a problem with devices",
+                &format!("{problem}."),
+            ));
+        }
+    }
     let Some(AttributeValue::Text(chains)) = agent.info.attributes.get(firewall::ATTRIBUTE) else {
         return explanation;
     };

@@ -326,6 +326,10 @@ impl Layout {
         args.extend(["--runtime-dir".into(), text(&self.runtime_dir(n))]);
         args.extend(["--resources".into(), self.shares[usize::from(n) - 1].clone()]);
         args.extend(["--containerizer".into(), self.containerizer.name().into()]);
+        if n > 1 {
+            // The agents share one machine, and each device must have one owner.
+            args.extend(["--devices".into(), "none".into()]);
+        }
         let (name, public) = (self.agent_name(n), self.public_number(n));
         // All of 127.0.0.0/8 is local. Debian gives 127.0.1.1 to the host's name.
         let advertised = match public {

@@ -1,5 +1,5 @@
-//! Limits the devices that containers may open to harmless ones: null, zero, full, random, urandom, tty, ptmx and terminals.
-//! No container may create a device node.
+//! Limits the devices that a container may open to its own and the harmless ones: null, zero, full, random, urandom, tty, ptmx
+//! and terminals. No container with these rules may create a device node.
 //!
 //! This is a second line of defence. Containers have no capability to create nodes, and every mount that they can write to
 //! has `nodev`.
@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
+
+use proffer_launcher::DeviceNode;
 
 use super::{read, write};
 use crate::Error;
@@ -36,12 +38,16 @@ const ALLOWED: [(u32, Option<u32>); 15] = [
 
 /// v1: sets the rules of a group. A group that has them already is left alone, because while they are being set containers
 /// can open no device.
-pub(super) fn set_v1(dir: &Path) -> Result<(), Error> {
+pub(super) fn set_v1(dir: &Path, own: &[DeviceNode]) -> Result<(), Error> {
     let wanted = ALLOWED.iter().map(|(major, minor)| match minor {
         Some(minor) => format!("c {major}:{minor} rw"),
         None => format!("c {major}:* rw"),
     });
-    let wanted: BTreeSet<String> = wanted.collect();
+    let own = own.iter().map(|node| {
+        let (kind, access) = (if node.is_block { 'b' } else { 'c' }, if node.writable { "rw" } else { "r" });
+        format!("{kind} {}:{} {access}", node.major, node.minor)
+    });
+    let wanted: BTreeSet<String> = wanted.chain(own).collect();
     let present: BTreeSet<String> = read(dir.join("devices.list"))?.lines().map(str::to_owned).collect();
     if present == wanted {
         return Ok(());
@@ -88,8 +94,8 @@ struct Attach {
 
 impl Program {
     /// Loads the program into the kernel.
-    pub(super) fn load() -> Result<Self, Error> {
-        let program = program();
+    pub(super) fn load(own: &[DeviceNode]) -> Result<Self, Error> {
+        let program = program(own);
         let mut name = [0; 16];
         name[..15].copy_from_slice(b"proffer_devices");
         let attr = Load {
@@ -158,11 +164,13 @@ const SET: u8 = 0xb7;
 const EXIT: u8 = 0x95;
 
 /// `access_type` of `struct bpf_cgroup_dev_ctx` has the type of device in its lower 16 bits, and the access in its upper.
+const BLOCK_TYPE: i32 = 1;
 const CHARACTER: i32 = 2;
 const MAKE_NODE: i32 = 1;
+const WRITE_ACCESS: i32 = 4;
 
 /// The program's instructions. It returns 1 to allow an access, 0 to deny it.
-fn program() -> Vec<Instruction> {
+fn program(own: &[DeviceNode]) -> Vec<Instruction> {
     let mut program = vec![
         instruction(LOAD_WORD, 2, 1, 0, 0),
         instruction(COPY_32, 3, 2, 0, 0),
@@ -172,10 +180,20 @@ fn program() -> Vec<Instruction> {
         instruction(LOAD_WORD, 5, 1, 8, 0),
     ];
     // Jumps whose offsets are filled in at the end, when the targets are known.
-    let mut to_deny = vec![program.len(), program.len() + 1];
-    program.push(instruction(JUMP_UNLESS_EQUAL, 2, 0, 0, CHARACTER));
+    let (mut to_deny, mut to_allow) = (vec![program.len()], Vec::new());
     program.push(instruction(JUMP_IF_ANY_BIT, 3, 0, 0, MAKE_NODE));
-    let mut to_allow = Vec::new();
+    for node in own {
+        // Each of the first three skips to the next node.
+        program.extend([
+            instruction(JUMP_UNLESS_EQUAL, 2, 0, 3, if node.is_block { BLOCK_TYPE } else { CHARACTER }),
+            instruction(JUMP_IF_ANY_BIT, 3, 0, 2, if node.writable { MAKE_NODE } else { WRITE_ACCESS }),
+            instruction(JUMP_UNLESS_EQUAL, 4, 0, 1, node.major as i32),
+        ]);
+        to_allow.push(program.len());
+        program.push(instruction(JUMP_IF_EQUAL, 5, 0, 0, node.minor as i32));
+    }
+    to_deny.push(program.len());
+    program.push(instruction(JUMP_UNLESS_EQUAL, 2, 0, 0, CHARACTER));
     for (major, minor) in ALLOWED {
         if let Some(minor) = minor {
             program.push(instruction(JUMP_UNLESS_EQUAL, 4, 0, 1, major as i32));
@@ -207,7 +225,14 @@ mod tests {
     /// What the program says of an access: kind, what is wanted, major, minor.
     fn allows(kind: u32, access: u32, major: u32, minor: u32) -> bool {
         let context = [access << 16 | kind, major, minor];
-        let program = program();
+        let node = |is_block, major, minor, writable| DeviceNode {
+            path: PathBuf::new(),
+            is_block,
+            major,
+            minor,
+            writable,
+        };
+        let program = program(&[node(true, 7, 3, true), node(false, 195, 1, false)]);
         let mut registers = [0u32; 6];
         let mut at = 0;
         loop {
@@ -259,6 +284,9 @@ mod tests {
             assert!(!allows(CHAR, 1, major, minor) && !allows(CHAR, 1 | READ, major, minor), "mknod");
             assert!(!allows(BLOCK, READ, major, minor));
         }
+        assert!(allows(BLOCK, READ | WRITE, 7, 3) && !allows(BLOCK, 1, 7, 3), "its own, but no mknod");
+        assert!(!allows(BLOCK, READ, 7, 4) && !allows(CHAR, READ, 7, 3) && !allows(BLOCK, READ, 8, 3));
+        assert!(allows(CHAR, READ, 195, 1) && !allows(CHAR, READ | WRITE, 195, 1), "read-only");
         // mem, port, kmsg, console, the first tty, fuse, kvm's neighbour, vda as a character device
         for (major, minor) in [(1, 1), (1, 4), (1, 11), (5, 1), (4, 0), (10, 229), (144, 3), (254, 0), (3, 3)]
         {
@@ -279,7 +307,7 @@ mod tests {
         }
         let dir = root.join(format!("proffer-test-devices-{}", std::process::id()));
         std::fs::create_dir(&dir).expect("made");
-        let outcome = Program::load().and_then(|program| program.attach(&dir));
+        let outcome = Program::load(&[]).and_then(|program| program.attach(&dir));
         let script = "echo 0 >$0/cgroup.procs && true </dev/null && echo x >/dev/zero && ! true </dev/kmsg && \
                       ! true </dev/mem && ! mknod $1 c 1 3";
         let node = std::env::temp_dir().join(format!("proffer-test-node-{}", std::process::id()));

@@ -8,12 +8,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use proffer_launcher::DeviceNode;
 use proffer_types::Ranges;
 use proffer_types::container::Io;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::files::{Dir, Open};
-use super::{Counters, Layout, cpu, cpuset, freezer, hugetlb, io as disks, make, memory, pids, write};
+use super::{
+    Counters, Layout, cpu, cpuset, devices, freezer, hugetlb, io as disks, make, memory, pids, write,
+};
 use crate::{Error, Usage};
 
 /// What every container has limits of.
@@ -63,11 +66,20 @@ pub(crate) struct Extras<'a> {
     pub(crate) cpuset: &'a Ranges,
     pub(crate) io: &'a Io,
     pub(crate) hugetlb: &'a BTreeMap<u64, u64>,
+    /// What it may open besides the harmless devices; `None` for all devices.
+    pub(crate) devices: Option<&'a [DeviceNode]>,
 }
 
 impl Extras<'_> {
     pub(crate) fn is_empty(&self) -> bool {
-        self.cpuset.is_empty() && *self.io == Io::default() && !self.asks_for_huge_pages()
+        self.cpuset.is_empty()
+            && *self.io == Io::default()
+            && !self.asks_for_huge_pages()
+            && !self.has_devices()
+    }
+
+    fn has_devices(&self) -> bool {
+        self.devices.is_none_or(|devices| !devices.is_empty())
     }
 
     fn asks_for_huge_pages(&self) -> bool {
@@ -198,6 +210,11 @@ impl Group {
         if *extras.io != Io::default() {
             let dir = further("io", "io")?;
             disks::set(&dir, self.layout.root_of("io").unwrap_or(&dir), extras.io, v2)?;
+        }
+        // On v1 those without devices share a group; see `Tree`, which also has the programs of v2.
+        if !v2 && extras.has_devices() && self.layout.root_of("devices").is_some() {
+            let dir = further("devices", "devices")?;
+            extras.devices.map_or(Ok(()), |nodes| devices::set_v1(&dir, nodes))?;
         }
         hugetlb::check(huge_page_sizes, extras.hugetlb)?;
         let asks = extras.asks_for_huge_pages();

@@ -9,7 +9,7 @@
 //! ```
 //! On v2 that is one tree, at its root or below a [`unit`] of systemd. On v1 it is repeated in each hierarchy we use: cpu,
 //! memory and pids (which limits need), cpuacct (usage) and freezer (an orderly end) where they are mounted; devices and
-//! hugetlb, where all containers share a group; cpuset, blkio and hugetlb for those that ask for something there.
+//! hugetlb, where containers share a group; those two, cpuset and blkio for containers that ask for something there.
 //!
 //! cgroups-rs writes the limits. Its deletion sleeps and stops at the first failing hierarchy, its readers take a
 //! group that has vanished for one that uses nothing, and its builder makes a directory in every hierarchy of the

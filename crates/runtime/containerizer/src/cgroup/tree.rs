@@ -45,7 +45,7 @@ pub(crate) struct Tree {
 /// What applies to all containers.
 #[derive(Debug, Default)]
 struct Rules {
-    /// v2: attached to each container's group.
+    /// v2: attached to the group of each container that has only the harmless devices.
     devices: Option<devices::Program>,
     /// v1: groups that all containers share.
     common: Vec<Common>,
@@ -148,7 +148,7 @@ impl Tree {
         let mut rules = Rules { huge_page_sizes: hugetlb::sizes(), peak_resets: true, ..Rules::default() };
         let Layout::V1 { unified, .. } = &*self.layout else {
             rules.peak_resets = self.supervisors().reset_peak(None).is_ok();
-            match devices::Program::load() {
+            match devices::Program::load(&[]) {
                 Ok(program) => rules.devices = Some(program),
                 Err(error) => {
                     rules.lacks.push(format!("access to devices is not limited: {}", chain(&error)))
@@ -172,7 +172,7 @@ impl Tree {
         match own_of("devices") {
             Some(own) => {
                 let all = own.join(CONTAINERS);
-                match make(&all).and_then(|()| devices::set_v1(&all)) {
+                match make(&all).and_then(|()| devices::set_v1(&all, &[])) {
                     Ok(()) => rules.common.push(Common::open(all)?),
                     Err(error) => {
                         rules.lacks.push(format!("access to devices is not limited: {}", chain(&error)));
@@ -295,8 +295,10 @@ impl Tree {
             }
             None => {
                 group.create()?;
-                if let Some(program) = &self.rules.devices {
-                    program.attach(&group.directory())?;
+                match (&self.rules.devices, extras.devices) {
+                    (Some(program), Some([])) => program.attach(&group.directory())?,
+                    (Some(_), Some(nodes)) => devices::Program::load(nodes)?.attach(&group.directory())?,
+                    (None, _) | (_, None) => {}
                 }
                 group.limit(limits, None, true)?;
                 group.set_extras(extras, &self.rules.huge_page_sizes)?;

@@ -69,7 +69,8 @@ impl TestTree {
     }
 
     fn take_with(&self, launch: u64, limits: &Limits, asked: &Asked) -> Result<Entry, Error> {
-        let extras = Extras { cpuset: &asked.cpuset, io: &asked.io, hugetlb: &asked.hugetlb };
+        let extras =
+            Extras { cpuset: &asked.cpuset, io: &asked.io, hugetlb: &asked.hugetlb, devices: Some(&[]) };
         self.tree.take((LaunchId(launch), FRAMEWORK), limits, &extras, None)
     }
 
@@ -460,7 +461,7 @@ fn no_framework_gets_a_group_of_another() {
     let first = tree.slot(1);
     tree.release(1);
     let asked = Asked::default();
-    let extras = Extras { cpuset: &asked.cpuset, io: &asked.io, hugetlb: &asked.hugetlb };
+    let extras = Extras { cpuset: &asked.cpuset, io: &asked.io, hugetlb: &asked.hugetlb, devices: Some(&[]) };
     tree.tree.take((LaunchId(2), FrameworkId(6)), &LIMITS, &extras, None).expect("a group");
     assert_ne!(tree.slot(2), first);
     if tree.tree.can_recycle() {
@@ -612,6 +613,56 @@ fn containers_reach_only_harmless_devices() {
     assert_eq!(outcomes, [true, true]);
 }
 
+/// A loop device over a file of the test's.
+struct Loop(String);
+
+impl Drop for Loop {
+    fn drop(&mut self) {
+        let _ = Command::new("losetup").args(["--detach", &self.0]).status();
+    }
+}
+
+#[test]
+fn a_device_is_out_of_reach_of_the_next_container() {
+    use std::os::unix::fs::MetadataExt;
+    let Some(tree) = tree("own-devices") else { return };
+    if tree.lacks().iter().any(|lacking| lacking.contains("devices")) {
+        eprintln!("SKIPPED: {:?}", tree.lacks());
+        return;
+    }
+    let file = tempfile::Builder::new().prefix("proffer-loop").tempfile().expect("a file");
+    file.as_file().set_len(4_096).expect("grown");
+    let made = Command::new("losetup").args(["--find", "--show"]).arg(file.path()).output().expect("losetup");
+    assert!(made.status.success(), "{made:?}");
+    let device = Loop(String::from_utf8_lossy(&made.stdout).trim().to_owned());
+    let number = fs::metadata(&device.0).expect("its node").rdev();
+    let (major, minor) = (rustix::fs::major(number), rustix::fs::minor(number));
+    let node = |writable| {
+        [proffer_launcher::DeviceNode { path: PathBuf::new(), is_block: true, major, minor, writable }]
+    };
+    let (own, read_only) = (node(true), node(false));
+
+    let path = &device.0;
+    let denied =
+        |redirect: &str| format!("LC_ALL=C sh -c 'true {redirect}{path}' 2>&1 | grep -q 'not permitted'");
+    let cases: [(Option<&[proffer_launcher::DeviceNode]>, String); 5] = [
+        (Some(&own[..]), format!("true <>{path} && true </dev/null")),
+        (Some(&[][..]), denied("<")),
+        (Some(&read_only[..]), format!("true <{path} && {}", denied("<>"))),
+        (None, format!("true <>{path}")),
+        (Some(&[][..]), denied("<")),
+    ];
+    let (cpuset, io, hugetlb) = (Ranges::default(), Io::default(), BTreeMap::new());
+    for (launch, (devices, script)) in (1..).zip(cases) {
+        let extras = Extras { cpuset: &cpuset, io: &io, hugetlb: &hugetlb, devices };
+        let entry = tree.tree.take((LaunchId(launch), FRAMEWORK), &LIMITS, &extras, None).expect("a group");
+        let status = tree.run(entry, &script).wait().expect("waited");
+        until("empty", || tree.group(LaunchId(launch)).population().expect("population") == 0);
+        tree.release(launch);
+        assert!(status.success(), "{devices:?}: {script}");
+    }
+}
+
 /// A block device that limits can be set on, as `MAJOR:MINOR`.
 fn block_device() -> Option<String> {
     let disks = fs::read_dir("/sys/block").ok()?.flatten();
@@ -645,7 +696,8 @@ fn groups_below_an_earlier_root_are_kept_until_they_end() {
     assert_eq!(later.launches(), [LaunchId(1)]);
     assert_eq!(later.group(LaunchId(1)).population().expect("population"), 1);
     let extras = Asked::default();
-    let extras = Extras { cpuset: &extras.cpuset, io: &extras.io, hugetlb: &extras.hugetlb };
+    let extras =
+        Extras { cpuset: &extras.cpuset, io: &extras.io, hugetlb: &extras.hugetlb, devices: Some(&[]) };
     later.take((LaunchId(2), FRAMEWORK), &LIMITS, &extras, None).expect("a group");
     assert!(later.group(LaunchId(2)).directory().starts_with(&unit.0), "new ones are below the unit");
 

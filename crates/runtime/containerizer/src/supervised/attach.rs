@@ -19,6 +19,7 @@ use proffer_types::ports::{PortMapping, mappings};
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
+use super::devices::is_in_dev;
 use super::disk::DiskLimits;
 use super::role_dirs::{HostDirs, RoleDir};
 use super::volumes::{self, Own};
@@ -163,11 +164,11 @@ impl Attachments {
     /// What the root of a container is made of, and who makes it.
     pub(super) fn plan_root(
         &mut self,
-        launch: LaunchId,
+        spec: &ContainerSpec,
         image: &ImageFiles,
         own: &Own<'_>,
     ) -> Result<(&Roots, RootSpec), Error> {
-        let upper = self.layer(launch);
+        let upper = self.layer(spec.launch);
         let file = |file: &File| RootFile {
             path: PathBuf::from(&file.path),
             bytes: file.content.clone(),
@@ -187,6 +188,7 @@ impl Attachments {
                 .map(|path| RootDir { path: path.clone(), uid: image.uid, gid: image.gid })
                 .collect(),
             mounts: self.mounts(&image.secrets, &image.volumes, own)?,
+            links: spec.devices.links.iter().filter(|link| !is_in_dev(link)).cloned().collect(),
         };
         Ok((self.roots()?, root))
     }

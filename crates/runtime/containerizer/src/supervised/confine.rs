@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
+use proffer_launcher::DeviceNode;
 use proffer_types::container::UserNamespace;
 use proffer_types::{FrameworkId, LaunchId};
 use proffer_wire::supervisor::v1::Descriptor;
@@ -32,9 +33,12 @@ impl Confinement {
         &self,
         spec: &ContainerSpec,
         ids: Option<u32>,
+        devices: &[DeviceNode],
     ) -> Result<Vec<(Descriptor, Arc<OwnedFd>)>, Error> {
         let container = &spec.container;
-        let extras = Extras { cpuset: &container.cpuset, io: &container.io, hugetlb: &container.hugetlb };
+        let devices = (!spec.privileges.unconfined).then_some(devices);
+        let extras =
+            Extras { cpuset: &container.cpuset, io: &container.io, hugetlb: &container.hugetlb, devices };
         let Self::Cgroups(tree) = self else {
             let plain = || not_contained("container", Isolation::Process);
             return if extras.is_empty() { Ok(Vec::new()) } else { Err(plain()) };

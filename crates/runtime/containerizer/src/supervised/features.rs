@@ -33,6 +33,8 @@ pub(super) fn check(spec: &ContainerSpec, options: &Options, sandbox: &Path) -> 
             (spec.mounted != Default::default(), "container.files, secrets or volumes"),
             (container.shm_bytes > 0, "container.shm_bytes"),
             (container.no_init, "container.no_init"),
+            (spec.devices != Default::default(), "devices"),
+            (spec.privileges != Default::default(), "capabilities or privileges"),
             (container.network != Network::Host, "container.network"),
             (spec.burst != Default::default() && unlimited, "burst"),
         ];

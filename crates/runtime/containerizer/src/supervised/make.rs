@@ -12,12 +12,13 @@ use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::{Descriptor, Graft};
 
 use super::attach::{add_host, root_error};
+use super::devices;
 use super::features::{self, Features};
 use super::grafts::{self, Sandbox};
 use super::listeners;
 use super::machine::Machine;
 use super::moved::Moving;
-use super::user::{Account, Refused};
+use super::user::{Account, Refused, any_account};
 use super::volumes::Own;
 use crate::cgroup::Room;
 use crate::error::chain;
@@ -140,6 +141,8 @@ impl Machine {
         let account = match &spec.image {
             // An image has users of its own.
             Some(image) if ids.is_some() => Account::private(image.uid, image.gid),
+            Some(image) if spec.privileges.is_elevated() => Ok(Account { uid: image.uid, gid: image.gid }),
+            None if spec.privileges.is_elevated() => any_account(&spec.user),
             _ => {
                 let mut found = self.accounts.find(&spec.user, ids.is_some(), &self.options.task_users);
                 // Mesos clients send the user of their scheduler's host. In a user namespace a name grants nothing.
@@ -158,7 +161,17 @@ impl Machine {
             message: why.to_string(),
             no_room: false,
         })?;
-        parts.descriptors = self.confinement.make(spec, ids)?;
+        if spec.privileges.has_capabilities() && account.uid != 0 {
+            let message = format!(
+                "only root has capabilities, but the task would run as user {}: set its user to root",
+                account.uid
+            );
+            return Err(Unfit { reason: Reason::UserRefused, message, no_room: false });
+        }
+        let nodes = devices::nodes(spec)?;
+        parts.descriptors = self.confinement.make(spec, ids, &nodes)?;
+        let dev = devices::tree(spec, nodes, account, ids)?;
+        parts.descriptors.extend(dev.map(|dev| (Descriptor::Dev, Arc::new(dev))));
         if let Some(image) = &mut parts.spec.image {
             // Its files belong to the user that it runs as. With the node's ids, that is not the image's user.
             (image.uid, image.gid) = (account.uid, account.gid);
@@ -174,7 +187,7 @@ impl Machine {
             return Ok(());
         }
         let sandbox = self.sandbox_of(parts);
-        let (roots, root) = self.attachments.plan_root(launch, image, &own(parts, &sandbox, None))?;
+        let (roots, root) = self.attachments.plan_root(&parts.spec, image, &own(parts, &sandbox, None))?;
         let reply = self.replies.expect(launch, Need::Root);
         roots.make_then(root, move |made| reply.send(made.map(Some).map_err(root_error)));
         Ok(())
@@ -242,7 +255,7 @@ impl Machine {
             }
         }
         if let Some(image) = parts.spec.image.as_ref().filter(|_| parts.has_late_root()) {
-            let (roots, root) = self.attachments.plan_root(launch, image, &own)?;
+            let (roots, root) = self.attachments.plan_root(&parts.spec, image, &own)?;
             made.push((Descriptor::Root, roots.make(root).map_err(root_error)?));
         }
         let sockets = listeners::open(&parts.spec.listeners)?;

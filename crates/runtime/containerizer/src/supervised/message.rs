@@ -9,7 +9,7 @@ use proffer_wire::supervisor::v1::{self as pb, Descriptor, LogSettings};
 
 use super::make::{Granted, Parts};
 use super::user;
-use crate::{ContainerSpec, Isolation, Options, Probe, Supervision, Users};
+use crate::{ContainerSpec, Isolation, Options, Privileges, Probe, Supervision, Users};
 
 pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
     let Parts { spec, group, descriptors: fds, .. } = parts;
@@ -18,7 +18,12 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         Isolation::Linux => pb::Isolation::Linux,
         Isolation::Cgroup | Isolation::Process => pb::Isolation::Process,
     };
-    let groups = spec.image.iter().filter(|_| ids.is_some()).flat_map(|image| &image.groups);
+    let has_own_users = ids.is_some() || spec.privileges.is_elevated();
+    let groups = spec.image.iter().filter(|_| has_own_users).flat_map(|image| &image.groups);
+    // An image may name groups that no user namespace has.
+    let groups =
+        groups.chain(&spec.devices.groups).copied().filter(|gid| ids.is_none() || *gid < Users::RANGE);
+    let Privileges { added, dropped, unconfined, host_pids } = spec.privileges;
     let Supervision { max_completion_ms, kill_grace_ms, executor, terminal, .. } = spec.supervision;
     let own_address = match spec.container.network {
         Network::Host => spec.supervision.node_address,
@@ -32,8 +37,7 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         env: environment(spec),
         uid: account.uid,
         gid: account.gid,
-        // An image may name groups that no container can have.
-        groups: groups.copied().filter(|gid| *gid < Users::RANGE).collect(),
+        groups: groups.collect(),
         user_namespace: ids.map(|first| pb::IdRange { first, count: Users::RANGE }),
         limits: features.limits.clone(),
         seccomp: features.seccomp.clone(),
@@ -59,10 +63,17 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         rows: size.rows.into(),
         cols: size.cols.into(),
         stop_signal: spec.container.stop_signal.into(),
-        no_init: spec.container.no_init,
+        // In the host's PID namespace the command cannot be PID 1.
+        no_init: spec.container.no_init && !host_pids,
         shm_bytes: spec.container.shm_bytes,
         grafts: parts.grafts.clone(),
         revocable: spec.revocable,
+        privileges: (spec.privileges != Privileges::default()).then_some(pb::Privileges {
+            added,
+            dropped,
+            unconfined,
+            host_pids,
+        }),
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod attach;
 mod confine;
+mod devices;
 mod dirs;
 mod disk;
 mod engine;

@@ -91,6 +91,12 @@ fn account(name: &str, allowed: &BTreeSet<String>) -> Result<Account, Refused> {
     Ok(account)
 }
 
+/// The account of an elevated task without an image, to which `--task-users` does not apply. It is never cached, or other
+/// tasks would get it too.
+pub(crate) fn any_account(name: &str) -> Result<Account, Refused> {
+    account(name, &BTreeSet::from([name.to_owned()]))
+}
+
 /// What a task that runs as `name` calls its user.
 pub(crate) fn login(name: &str) -> String {
     static DEFAULT: OnceLock<String> = OnceLock::new();

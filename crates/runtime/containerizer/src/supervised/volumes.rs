@@ -74,9 +74,12 @@ pub(super) fn mounts(
             }
             VolumeFiles::Trusted(path) => {
                 let opened = openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-                let opened = opened.map_err(path_error("executor", &path.to_string_lossy()))?;
+                let opened = opened.map_err(|errno| Error::Refused {
+                    field: "container.volumes".into(),
+                    why: format!("{}, which the agent provides: {errno}", path.display()),
+                })?;
                 // Without an id mapping, which the node's root file system may not support.
-                RootSource::Mount(detached_mount(opened.as_fd(), true, None).map_err(root_error)?)
+                RootSource::Mount(detached_mount(opened.as_fd(), !volume.writable, None).map_err(root_error)?)
             }
             VolumeFiles::Memory(bytes) => {
                 RootSource::Memory { bytes: *bytes, mode: 0o1777, files: Vec::new() }

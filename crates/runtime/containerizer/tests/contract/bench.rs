@@ -199,6 +199,8 @@ impl Bench {
             node_files: Vec::new(),
             mounted: Default::default(),
             named: None,
+            devices: Default::default(),
+            privileges: Default::default(),
             listeners: Vec::new(),
             disk_bytes: 0,
             files: None,

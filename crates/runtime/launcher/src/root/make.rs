@@ -3,13 +3,13 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 
-use rustix::fs::{Mode, OFlags, mkdirat, openat};
+use rustix::fs::{Mode, OFlags, mkdirat, openat, symlinkat};
 use rustix::io::Errno;
 
 use super::image::{End, Image, Images};
 use super::stage::Stage;
 use super::usual::Usual;
-use super::{Job, RootDir, RootFile, RootMount, Upper, at, overlay, place, volumes};
+use super::{Job, RootDir, RootFile, RootLink, RootMount, Upper, at, overlay, place, volumes};
 use crate::error::{Error, Step};
 use crate::user_namespace::IdRange;
 
@@ -38,7 +38,7 @@ impl Maker {
     }
 
     pub(super) fn make(&mut self, job: Job) -> Result<OwnedFd, Error> {
-        let Job { mut layers, upper, ids, usual, mut files, mounts, dirs, .. } = job;
+        let Job { mut layers, upper, ids, usual, mut files, mounts, dirs, links } = job;
         if !self.usual.add(&mut self.stage, &mut self.images, &mut layers, &usual)? {
             files.extend(usual);
         }
@@ -54,6 +54,9 @@ impl Maker {
         let mut targets = Vec::with_capacity(mounts.len());
         for mount in &mounts {
             targets.push(target(&mut self.stage, image, written.as_ref(), mount)?);
+        }
+        for link in &links {
+            symlink(&mut self.stage, image, written.as_ref(), link)?;
         }
         let root = image.join(&mut self.stage, ids, upper.as_ref())?;
         match mounts.is_empty() {
@@ -98,6 +101,23 @@ fn write(
     place::enter(written.as_fd(), way)
         .and_then(|dir| place::write(dir.as_fd(), name, file, file.uid, file.gid))
         .map_err(failed)
+}
+
+/// Makes a symbolic link where it will appear, unless a file or a mount point was made there.
+fn symlink(
+    stage: &mut Stage,
+    image: &mut Image,
+    written: Option<&OwnedFd>,
+    link: &RootLink,
+) -> Result<(), Error> {
+    let failed = at(Step::RootFile, &link.path);
+    let written = written.ok_or_else(|| failed(Errno::ROFS))?;
+    let way = image.way(stage, Step::RootFile, &link.path, End::File)?;
+    let name = link.path.file_name().ok_or_else(|| failed(Errno::INVAL))?;
+    match place::enter(written.as_fd(), way).and_then(|dir| symlinkat(&link.target, &dir, name)) {
+        Ok(()) | Err(Errno::EXIST) => Ok(()),
+        Err(errno) => Err(failed(errno)),
+    }
 }
 
 /// Where a volume goes. What is missing there is made, if anything can be written.

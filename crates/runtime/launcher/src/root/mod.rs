@@ -53,6 +53,17 @@ pub struct RootSpec {
     pub mounts: Vec<RootMount>,
     /// Directories that are made if the layers have nothing at their paths.
     pub dirs: Vec<RootDir>,
+    /// Symbolic links, which need an `upper`.
+    pub links: Vec<RootLink>,
+}
+
+/// A symbolic link.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RootLink {
+    /// Where it appears, found as the path of a [`RootFile`].
+    pub path: PathBuf,
+    /// What it contains. This is never resolved here.
+    pub target: PathBuf,
 }
 
 /// An empty directory, with its owner as the container numbers users.
@@ -150,6 +161,7 @@ struct Job {
     files: Vec<RootFile>,
     mounts: Vec<RootMount>,
     dirs: Vec<RootDir>,
+    links: Vec<RootLink>,
 }
 
 /// What the thread is asked to do.
@@ -236,10 +248,10 @@ impl Roots {
     }
 
     fn job(&self, spec: RootSpec) -> Result<Job, Error> {
-        let RootSpec { layers, upper, ids, usual, files, mut mounts, dirs } = spec;
+        let RootSpec { layers, upper, ids, usual, files, mut mounts, dirs, links } = spec;
         let upper = upper.map(|upper| self.open_upper(upper)).transpose()?;
         clone_sources(&mut mounts)?;
-        Ok(Job { layers, upper, ids, usual, files, mounts, dirs })
+        Ok(Job { layers, upper, ids, usual, files, mounts, dirs, links })
     }
 
     fn open_upper(&self, RootUpper { dir: path, prefix }: RootUpper) -> Result<Upper, Error> {
