@@ -67,7 +67,7 @@ impl Stock {
         );
         let from =
             from.ok_or_else(|| format!("no single reservation has room for the volume {}", volume.name))?;
-        let space = Resources::of(from.clone(), quantities([0, 0, bytes]));
+        let space = Resources::of(from.clone(), quantities([0, 0, bytes, 0]));
         self.free.sub(&space).map_err(|error| error.to_string())?;
         let name = volume.name.parse().map_err(|error| format!("invalid volume name: {error}"))?;
         Ok(Conversion::Create {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use proffer_types::Role;
 use proffer_types::container::{Download, SecretFile, SecretVariable};
+use proffer_types::host_access;
 
 use crate::parse;
 
@@ -24,6 +25,25 @@ pub(crate) struct RunArgs {
     /// Disk per task.
     #[arg(long, value_name = "SIZE", value_parser = parse::size)]
     pub(crate) disk: Option<u64>,
+    /// Whole GPUs per task. The agent chooses them, and the task can open no others.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=1_024))]
+    pub(crate) gpus: Option<u32>,
+    /// A device that the agent shares (--shared-devices), as in /dev/fuse or vendor.com/class=name. May be repeated.
+    #[arg(long, value_name = "PATH", value_parser = host_access::parse_device)]
+    pub(crate) device: Vec<String>,
+    /// Add a capability, as in NET_ADMIN. One that an image's root user lacks needs what --privileged needs. May be repeated.
+    #[arg(long, value_name = "CAP", value_delimiter = ',', value_parser = host_access::parse_cap_add)]
+    pub(crate) cap_add: Vec<String>,
+    /// Drop a capability, or ALL. May be repeated.
+    #[arg(long, value_name = "CAP", value_delimiter = ',', value_parser = host_access::parse_cap_drop)]
+    pub(crate) cap_drop: Vec<String>,
+    /// Run as root of the node, with all capabilities and devices. Needs the permission task.privileged, and an agent that
+    /// lists the role in --privileged-roles.
+    #[arg(long)]
+    pub(crate) privileged: bool,
+    /// Use the node's PID namespace. Needs what --privileged needs.
+    #[arg(long, value_name = "host", value_parser = ["host"], hide_possible_values = true)]
+    pub(crate) pid: Option<String>,
     /// Number of ports per task; the variables PORT0, PORT1 and so on hold their numbers.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) ports: Option<u16>,

@@ -77,7 +77,9 @@ fn usage_errors_are_code_2() {
     for line in [
         "proffer run",
         "proffer run --cpus x -- a",
-        "proffer run --gpus 1 -- a",
+        "proffer run --gpus 0.5 -- a",
+        "proffer run --cap-add IPC_LOCK -- a",
+        "proffer run --device /etc/passwd -- a",
         "proffer task list --state RUNING",
         "proffer --master no/where status",
         "proffer --json -o table status",

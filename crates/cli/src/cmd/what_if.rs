@@ -81,7 +81,7 @@ fn workload(spec: &Spec, agents: &[AgentRow], warnings: &mut Vec<String>) -> Res
         role: Role::new(spec.role())
             .and_then(|role| if is_public { role.on_public() } else { Ok(role) })
             .map_err(|why| invalid(why.to_string()))?,
-        resources: Quantities::scalars(need.milli_cpus, need.mem_bytes, need.disk_bytes, 0)
+        resources: Quantities::scalars(need.milli_cpus, need.mem_bytes, need.disk_bytes, need.milli_gpus)
             .with_ports(fixed)
             .into(),
         ports: ports.iter().filter(|port| port.host_port == 0).count() as u32,

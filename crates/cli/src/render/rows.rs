@@ -91,6 +91,7 @@ impl Record for Task {
         lines.extend(
             self.terminal.then(|| ("terminal", "yes (attach with `proffer task attach`)".to_owned())),
         );
+        lines.extend((!self.devices.is_empty()).then(|| ("devices", text::clean(&self.devices.join(", ")))));
         lines.extend([
             ("isolation", text::clean(&optional(&self.isolation))),
             ("agent", format!("{} ({})", self.agent_id, text::clean(&self.hostname))),

@@ -129,7 +129,7 @@ impl<'a> JobCall<'a> {
         }
         let mut definition = Definition::new(job, role);
         require_launch(&access, &definition)?;
-        let needs = task_spec::of_job(&definition, true)?.implied_needs().map(str::to_owned).collect();
+        let needs = task_spec::features_of(&task_spec::of_job(&definition, true)?, &definition.role);
         definition.features = needs;
         let change = move |jobs: &Jobs, now| {
             let (id, old) = (&definition.job.id, jobs.get(&definition.job.id));

@@ -134,7 +134,7 @@ fn instance_status(view: &View, current: &Service, instance: &Instance) -> Value
             "cpus": total.milli_cpus as f64 / 1e3,
             "mem": mib(total.mem_bytes),
             "disk": mib(total.disk_bytes),
-            "gpus": 0,
+            "gpus": total.milli_gpus / 1_000,
         },
         "networks": [{"addresses": Vec::from_iter(address)}],
         "containers": Value::from_iter(containers),

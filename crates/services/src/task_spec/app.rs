@@ -2,6 +2,7 @@
 
 use proffer_marathon::{self as marathon, App, ContainerType, Docker, HealthProtocol, Invalid, Mode};
 use proffer_types::container::{Check, HealthCheck, Probe, Rlimit, RlimitValue, Volume, VolumeSource};
+use proffer_types::host_access::{HostAccess, parse_cap_add, parse_cap_drop, parse_device};
 use proffer_types::{Ranges, TaskSpec};
 
 use super::{
@@ -10,7 +11,7 @@ use super::{
 
 pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid> {
     let list = if context.bridge { "/container/portMappings" } else { "/portDefinitions" };
-    let amounts = marathon::Resources::new(app.cpus, app.mem, app.disk);
+    let amounts = marathon::Resources::new(app.cpus, app.mem, app.disk, app.gpus);
     let mut task = context.task(0, amounts, &app.labels, |index| format!("{list}({index})"))?;
     task.argv = app.cmd.as_deref().map_or_else(|| app.args.clone(), shell);
     task.user = app.user.clone().unwrap_or_default();
@@ -31,7 +32,7 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
         }
     }
 
-    set_resources(&mut task, "MARATHON_APP", [app.cpus, app.mem, app.disk]);
+    set_resources(&mut task, "MARATHON_APP", [app.cpus, app.mem, app.disk], app.gpus);
     if !marathon::has_plain_env(&app.labels) {
         port_variables(context, &mut task);
     }
@@ -78,6 +79,16 @@ fn parameters(task: &mut TaskSpec, docker: &Docker) -> Result<(), Invalid> {
     }
     task.env.extend(options.env);
     task.labels.extend(options.labels);
+    let each = |texts: &[String], parse: fn(&str) -> Result<String, String>| {
+        texts.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>().map_err(invalid)
+    };
+    let mut access = HostAccess::default();
+    access.devices = each(&options.devices, parse_device)?;
+    access.cap_add = each(&options.cap_add, parse_cap_add)?;
+    access.cap_drop = each(&options.cap_drop, parse_cap_drop)?;
+    (access.privileged, access.host_pid) = (docker.privileged, options.host_pid);
+    // After the labels, which must not ask for privileges: definitions with such labels were stored without that check.
+    task.set_host_access(&access);
     if let Some(user) = options.user {
         task.user = user;
     }

@@ -11,11 +11,13 @@ use proffer_marathon::{
     self as marathon, Artifact, Claim, Command, Env, EnvValue, Invalid, Labels, Limit, LinuxInfo, PathId,
     Port, PullConfig, ResourceLimits, Scheme, Secrets, Service, Spec, Version,
 };
+use proffer_types::access::Grant;
 use proffer_types::container::{
     Burst, Check, Container, ContainerPort, Download, File, Network, Probe, ProbePort, PullSecret, Rlimit,
     RlimitValue, SecretFile, SecretVariable, Volume, VolumeSource,
 };
 use proffer_types::discovery::{self, NamedPort, Vip};
+use proffer_types::host_access::HostAccess;
 use proffer_types::network::{self, Membership};
 use proffer_types::volume::{Mount, VolumeName};
 use proffer_types::{
@@ -49,7 +51,11 @@ impl Needs {
     /// Adds the user and the secrets of a task.
     pub(crate) fn add(&mut self, task: &TaskSpec) {
         let user = if task.user.is_empty() { "nobody" } else { task.user.as_str() };
-        self.users.insert(task.container.image.is_empty().then(|| user.to_owned()));
+        // By the labels alone, as the masters will read them.
+        let is_elevated = HostAccess::parse(&task.labels).is_ok_and(|access| access.is_elevated());
+        let user =
+            if is_elevated { Some(Grant::ANY_USER) } else { task.container.image.is_empty().then_some(user) };
+        self.users.insert(user.map(str::to_owned));
         self.secrets.extend(task.container.all_secrets().map(|(role, name)| (role.clone(), name.into())));
     }
 
@@ -85,8 +91,16 @@ pub fn needs(spec: &Spec) -> Result<Needs, Invalid> {
 pub(crate) fn features(spec: &Spec) -> Vec<String> {
     let tasks = sample(spec).unwrap_or_default();
     let group = spec.as_pod().map(|_| features::TASK_GROUP);
-    let all: BTreeSet<&str> = tasks.iter().flat_map(TaskSpec::implied_needs).chain(group).collect();
-    all.into_iter().map(str::to_owned).collect()
+    let role = Role::new(spec.role()).unwrap_or_default();
+    let all: BTreeSet<String> =
+        tasks.iter().flat_map(|task| features_of(task, &role)).chain(group.map(str::to_owned)).collect();
+    all.into_iter().collect()
+}
+
+/// The features that an agent must have to run a task in `role`, with its consent to the task's devices and privileges.
+pub(crate) fn features_of(task: &TaskSpec, role: &Role) -> Vec<String> {
+    let consents = task.host_access().consents(role).into_iter().map(|consent| consent.feature());
+    task.implied_needs().map(str::to_owned).chain(consents).collect()
 }
 
 /// One validated spec for each container. `ports` are the instance's host ports, in the order of [`Spec::ports`].
@@ -241,9 +255,14 @@ impl Context<'_> {
         let published = self.ports_of(container).filter(|bound| bound.port.published);
         let numbers = published.map(|bound| (u64::from(bound.host), u64::from(bound.host)));
         let held = Ranges::new("ports", numbers).map_err(|error| Invalid::rule("/", error.to_string()))?;
-        task.resources = Quantities::scalars(amounts.milli_cpus, amounts.mem_bytes, amounts.disk_bytes, 0)
-            .with_ports(held)
-            .into();
+        task.resources = Quantities::scalars(
+            amounts.milli_cpus,
+            amounts.mem_bytes,
+            amounts.disk_bytes,
+            amounts.milli_gpus,
+        )
+        .with_ports(held)
+        .into();
         task.discovery.names = discovery::names_of_path(self.id.as_str());
         if self.bridge {
             task.container.network = Network::Bridge;
@@ -366,12 +385,12 @@ fn set_named(task: &mut TaskSpec, prefix: &str, name: &str, port: u16) {
     task.env.entry(format!("{prefix}_{}", variable_name(name))).or_insert_with(|| port.to_string());
 }
 
-fn set_resources(task: &mut TaskSpec, prefix: &str, [cpus, mem, disk]: [marathon::Decimal; 3]) {
+fn set_resources(task: &mut TaskSpec, prefix: &str, [cpus, mem, disk]: [marathon::Decimal; 3], gpus: u32) {
     for (name, amount) in [("CPUS", cpus), ("MEM", mem), ("DISK", disk)] {
         // Marathon prints doubles, so that 128 is `128.0`.
         set(task, &format!("{prefix}_RESOURCE_{name}"), format!("{:?}", amount.to_f64()));
     }
-    set(task, &format!("{prefix}_RESOURCE_GPUS"), 0);
+    set(task, &format!("{prefix}_RESOURCE_GPUS"), gpus);
 }
 
 fn variable_name(text: &str) -> String {

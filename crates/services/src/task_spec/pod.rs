@@ -34,8 +34,8 @@ pub(super) fn tasks(context: &Context<'_>, pod: &Pod) -> Result<Vec<TaskSpec>, I
 }
 
 fn task(context: &Context<'_>, pod: &Pod, index: usize, member: &PodContainer) -> Result<TaskSpec, Invalid> {
-    let marathon::ContainerResources { cpus, mem, disk, .. } = member.resources;
-    let amounts = marathon::Resources::new(cpus, mem, disk);
+    let marathon::ContainerResources { cpus, mem, disk, gpus } = member.resources;
+    let amounts = marathon::Resources::new(cpus, mem, disk, gpus);
     let mut task = context.task(index, amounts, &pod.labels, |port| format!("/endpoints({port})"))?;
     task.argv = member.exec.as_ref().map(|exec| argv(&exec.command)).unwrap_or_default();
     task.user = member.user.clone().or_else(|| pod.user.clone()).unwrap_or_default();
@@ -58,7 +58,7 @@ fn task(context: &Context<'_>, pod: &Pod, index: usize, member: &PodContainer) -
     super::add_files(&mut task.container, &member.labels);
 
     set(&mut task, "MARATHON_CONTAINER_ID", &member.name);
-    set_resources(&mut task, "MARATHON_CONTAINER", [cpus, mem, disk]);
+    set_resources(&mut task, "MARATHON_CONTAINER", [cpus, mem, disk], gpus);
     for bound in &context.ports {
         let name = bound.port.name.unwrap_or_default();
         set_named(&mut task, "ENDPOINT", name, bound.inside);

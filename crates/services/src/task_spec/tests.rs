@@ -206,3 +206,29 @@ fn a_plain_environment_has_neither_host_nor_port() {
     assert!(!launch_env(task, spec(app).labels(), "id", "10.0.0.4").contains_key("HOST"));
     assert!(launch_env(task, &Labels::new(), "id", "10.0.0.4").contains_key("HOST"));
 }
+
+#[test]
+fn privileges_come_only_from_fields_and_need_a_permission_and_a_consent() {
+    let app = |privileged: bool, key: &str, value: &str| {
+        let docker =
+            json!({"image": "a", "privileged": privileged, "parameters": [{"key": key, "value": value}]});
+        spec(json!({"gpus": 2, "container": {"type": "DOCKER", "docker": docker}}))
+    };
+    let caller = Caller { principal: "ann".into(), kind: CallerKind::Account, revision: 1 };
+    let rights = Rights::Granted([Grant::parse("admin:shop").unwrap()].into());
+    let refusal =
+        |spec: &Spec| needs(spec).unwrap().authorise(&caller, &rights).err().map(|it| it.to_string());
+
+    for elevated in [app(true, "env", "A=b"), app(false, "cap-add", "net_admin"), app(false, "pid", "host")] {
+        let why = refusal(&elevated).unwrap();
+        assert!(why.contains("task.privileged in role shop") && why.contains("--as-user '(any)'"), "{why}");
+        assert!(super::features(&elevated).contains(&"privileged@shop".to_owned()));
+    }
+    assert_eq!(refusal(&app(false, "device", "/dev/fuse:/dev/fuse")), None);
+    assert_eq!(needs(&app(false, "cap-add", "IPC_LOCK")).unwrap_err().problems.len(), 1);
+
+    let task = sample(&app(false, "label", "proffer.privileged=true")).unwrap().remove(0);
+    assert!(task.labels.is_empty(), "{:?}", task.labels);
+    assert_eq!(task.resources.scalar(proffer_types::resources::ScalarKind::Gpus), 2_000);
+    assert_env(&task, &[("MARATHON_APP_RESOURCE_GPUS", "2")]);
+}

@@ -49,6 +49,8 @@ struct View<'a> {
     why: Why,
     facts: Vec<Fact>,
     attributes: Vec<Fact>,
+    /// Each exclusive device that is in use, with its task.
+    devices: Vec<Fact>,
     features: String,
     reservations: Vec<ReservationRow>,
     volumes: Vec<VolumeRow>,
@@ -59,6 +61,16 @@ struct View<'a> {
     when_gone: Vec<String>,
     connected: bool,
     live_tasks: u64,
+}
+
+fn devices(tasks: &[proffer_records::Task]) -> Vec<Fact> {
+    let mut used: Vec<_> =
+        tasks.iter().flat_map(|task| task.devices.iter().map(move |device| (device, task))).collect();
+    used.sort_by_key(|(device, _)| *device);
+    let user = |task: &proffer_records::Task| {
+        Word::link(task.task_id.clone(), url::task(&task.framework_id, &task.task_id))
+    };
+    used.into_iter().map(|(device, task)| Fact::new(device.clone(), user(task))).collect()
 }
 
 /// What one role holds, or nobody.
@@ -116,6 +128,7 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
         here: url::agent(&agent.agent_id),
         why: Why::new("Offer status", &data.why, now),
         facts: facts(agent, now),
+        devices: devices(&data.tasks),
         attributes: Fact::said(attributes(agent).into_iter().map(attribute).collect()),
         features: agent.features.join(", "),
         reservations: data.reservations.iter().map(|one| ReservationRow::new(one, false, frame)).collect(),

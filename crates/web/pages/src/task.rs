@@ -271,6 +271,7 @@ fn facts(task: &Task, role: &Role) -> Vec<Fact> {
         Fact::text("Isolation", some(task.isolation.clone())),
         Fact::text("CPUs", cpus(task.row.resources.cpus_milli())),
         Fact::text("Memory", size(task.row.resources.memory_bytes())),
+        Fact::text("Devices", task.devices.join(", ")),
         Fact::text(
             "Revocable",
             some(task.row.resources.has_revocable().then(|| "Yes: it can be evicted".to_owned())),

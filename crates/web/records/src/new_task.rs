@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use proffer_types::container::{Container, File};
+use proffer_types::host_access::{HostAccess, parse_cap_add, parse_cap_drop, parse_device};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -31,6 +32,16 @@ pub struct NewTask {
     pub memory_bytes: Option<u64>,
     /// Disk per task.
     pub disk_bytes: Option<u64>,
+    /// Whole GPUs per task.
+    pub gpus: Option<u32>,
+    /// Shared devices that the agent allows: `/dev/fuse` or `vendor.com/class=name`.
+    pub devices: Vec<String>,
+    /// Capabilities to add. Any that an image's root user lacks needs what `privileged` needs.
+    pub cap_add: Vec<String>,
+    /// Capabilities to drop, or `ALL`.
+    pub cap_drop: Vec<String>,
+    /// Makes the task root on its node. Needs the permission `task.privileged`, and an agent that allows its role.
+    pub privileged: bool,
     /// The role whose resources are used. Default: that of its persistent volumes, or `*`.
     pub role: Option<String>,
     /// The Unix user; with an image also `UID:GID`. Default: the image's, or `nobody`.
@@ -120,6 +131,11 @@ impl NewTask {
         };
         // Rounded first, because a computed number such as 0.1 + 0.2 is not exact.
         let cpus = (self.cpus.unwrap_or(CPUS) * 1_000.0).round() / 1_000.0;
+        let mut host_access = HostAccess::default();
+        host_access.devices = each("devices", &self.devices, |text| parse_device(text))?;
+        host_access.cap_add = each("cap_add", &self.cap_add, |text| parse_cap_add(text))?;
+        host_access.cap_drop = each("cap_drop", &self.cap_drop, |text| parse_cap_drop(text))?;
+        host_access.privileged = self.privileged;
         let request = Request {
             name: self.name.clone(),
             role: parse::role(self.role.as_deref().unwrap_or("*")).map_err(|why| format!("role: {why}"))?,
@@ -129,6 +145,8 @@ impl NewTask {
             cpus_milli: parse::cpus(&cpus.to_string()).map_err(|why| format!("cpus: {why}"))?,
             memory_bytes: self.memory_bytes.unwrap_or(MEMORY_BYTES),
             disk_bytes: self.disk_bytes.unwrap_or(0),
+            gpus: self.gpus.unwrap_or(0),
+            host_access,
             ports: self.ports,
             network: one("network", self.network.as_deref(), parse::network)?,
             aliases: each("aliases", &self.aliases, |text| parse::alias(text))?,

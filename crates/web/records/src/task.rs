@@ -48,6 +48,9 @@ pub struct Task {
     pub executor_id: Option<String>,
     pub terminal: bool,
     pub isolation: Option<String>,
+    /// Its exclusive devices, each as `RESOURCE=NAME`; absent if it has none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
     pub created_at: String,
     pub started_at: Option<String>,
     pub finished_at: Option<String>,
@@ -157,6 +160,7 @@ impl Task {
             executor_id: optional(&row.executor),
             terminal: row.terminal,
             isolation: status.isolation.clone(),
+            devices: status.devices(),
             created_at: text::time(row.created_ms),
             started_at: row.started_ms.map(text::time),
             finished_at: row.finished_ms.map(text::time),

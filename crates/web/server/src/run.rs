@@ -47,7 +47,8 @@ pub(super) async fn run(
     let (request, info, spec) = checked(&task)?;
     authorize(connection, &request, &spec)?;
     check_volumes(web, connection, &spec).await?;
-    check_features(&web.seen(connection).await?, &spec)?;
+    let seen = web.seen(connection).await?;
+    check_features(&seen, &spec)?;
     let place = task.array.map(|_| ARRAYS.try_acquire()).transpose().map_err(|_| {
         let problem = Problem::new(429, "BUSY", "too many arrays are waiting for resources");
         problem.advice("retry later, or use `proffer run --array`")
@@ -56,6 +57,11 @@ pub(super) async fn run(
     let masters: Vec<String> = web.masters.iter().map(|(_, address)| address.clone()).collect();
     let volumes = !spec.container.persistent.is_empty();
     let mut placement = Placement::new(&request, &spec);
+    let agents = seen.agents().map(|agent| (agent.id, &agent.info.features));
+    placement
+        .require_consent(&spec, &request.role, agents)
+        .map_err(|why| Problem::new(400, "FEATURE_UNKNOWN", why))?;
+    drop(seen);
     let demand = placement.update(&plan).map(|demand| (request.role.clone(), demand)).into_iter().collect();
     let options = Options { connect_timeout: PATIENCE, volumes, demand, ..Options::default() };
     let connected = Scheduler::connect_as(credentials(web, connection, parts), &masters, info, options).await;
@@ -155,7 +161,11 @@ fn authorize(connection: &Connection, request: &Request, spec: &TaskSpec) -> Res
         connection.may(Action::UseSecret, Object::Role { role, own: true, user: None })?;
     }
     if !connection.sight().may_launch(role, spec, "") {
-        let user = if spec.user.is_empty() { "nobody" } else { spec.user.as_str() };
+        let user = match spec.user.as_str() {
+            _ if spec.host_access().is_elevated() => proffer_types::access::Grant::ANY_USER,
+            "" => "nobody",
+            user => user,
+        };
         connection.may(Action::Launch, Object::Role { role, own: true, user: Some(user) })?;
     }
     Ok(())

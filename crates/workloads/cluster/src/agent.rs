@@ -48,6 +48,10 @@ pub enum AgentState {
 }
 
 impl Agent {
+    pub fn has_gpus(&self) -> bool {
+        self.total.values().any(|amounts| amounts.scalar_array()[crate::resources::GPUS] > 0)
+    }
+
     pub fn state(&self) -> AgentState {
         match () {
             () if self.disconnected || self.unreachable => AgentState::Away,

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_marathon::{Claim, Constraint, Operator, Spec};
 use proffer_types::demand::Shape;
+use proffer_types::host_access::has_feature;
 
+use crate::resources::GPUS;
 use crate::{
-    Accepts, Agent, AgentId, Cluster, Pools, Scalars, Usable, allot, port_ranges, quantities, scalars,
+    Accepts, Agent, AgentId, AgentState, Cluster, Pools, Scalars, Usable, allot, port_ranges, quantities,
+    scalars,
 };
 
 /// Something that keeps an instance off an agent.
@@ -151,6 +154,24 @@ impl<'a> Fit<'a> {
         Shape { ports: self.dynamic_ports as u32, one_per_agent, avoid, ..Shape::new(amounts.into(), count) }
     }
 
+    /// Whether an instance on `agent` would take CPUs and memory that its GPUs need, without using any of them.
+    pub fn wastes_gpus(&self, agent: &Agent) -> bool {
+        self.wanted[GPUS] == 0 && agent.has_gpus()
+    }
+
+    /// For how many instances the agents without GPUs have enough free now.
+    pub fn room_without_gpus(&self, cluster: &Cluster) -> u64 {
+        let agents = cluster.agents().filter(|agent| !agent.has_gpus() && agent.state() == AgentState::Open);
+        let room = |agent: &Agent| {
+            let amounts = Usable(self.accepts, &agent.free).scalars().into_iter().zip(self.wanted);
+            amounts.filter_map(|(free, each)| free.checked_div(each)).min().unwrap_or(0)
+        };
+        agents
+            .filter(|agent| self.lacks(agent, &agent.free).is_empty())
+            .map(room)
+            .fold(0, u64::saturating_add)
+    }
+
     /// The constraints and features that keep the next instance off `agent`, whatever is free there.
     pub fn violations(&self, agent: &Agent) -> Vec<Short<'a>> {
         let mut shorts = Vec::new();
@@ -162,8 +183,9 @@ impl<'a> Fit<'a> {
             }
         }
         if let Some(known) = &agent.features {
-            shorts
-                .extend(self.features.iter().filter(|it| !known.contains(*it)).map(|it| Short::Feature(it)));
+            shorts.extend(
+                self.features.iter().filter(|it| !has_feature(known, it)).map(|it| Short::Feature(it)),
+            );
         }
         shorts
     }

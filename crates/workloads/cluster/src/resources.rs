@@ -11,17 +11,19 @@ const UNPRIVILEGED: u16 = 1024;
 /// Resources by the role that they are reserved for; `*` is unreserved.
 pub type Pools = BTreeMap<Role, Quantities>;
 
-/// Thousandths of a CPU, and bytes of memory and disk.
-pub type Scalars = [u64; 3];
+/// Thousandths of a CPU, bytes of memory and disk, and thousandths of a GPU.
+pub type Scalars = [u64; 4];
+/// The index of GPUs in [`Scalars`].
+pub(crate) const GPUS: usize = 3;
 
 /// The amounts of a definition.
 pub fn scalars(resources: proffer_marathon::Resources) -> Scalars {
-    [resources.milli_cpus, resources.mem_bytes, resources.disk_bytes]
+    [resources.milli_cpus, resources.mem_bytes, resources.disk_bytes, resources.milli_gpus]
 }
 
 /// Amounts in the masters' form.
-pub fn quantities([cpus, memory, disk]: Scalars) -> Quantities {
-    Quantities::scalars(cpus, memory, disk, 0)
+pub fn quantities([cpus, memory, disk, gpus]: Scalars) -> Quantities {
+    Quantities::scalars(cpus, memory, disk, gpus)
 }
 
 /// Ports in the masters' form. They may repeat.
@@ -98,8 +100,8 @@ impl<'a> Usable<'a> {
     }
 
     pub fn scalars(self) -> Scalars {
-        let add = |sum: Scalars, part: [u64; 4]| [0, 1, 2].map(|kind| sum[kind].saturating_add(part[kind]));
-        self.parts().map(Quantities::scalar_array).fold([0; 3], add)
+        let add = |sum: Scalars, part: Scalars| [0, 1, 2, 3].map(|kind| sum[kind].saturating_add(part[kind]));
+        self.parts().map(Quantities::scalar_array).fold([0; 4], add)
     }
 
     pub fn has_port(self, port: u16) -> bool {

@@ -4,19 +4,24 @@ use std::collections::BTreeMap;
 
 use proffer_marathon::status::Shortfall;
 use proffer_marathon::{Claim, Constraint, DiskType, Operator};
+use proffer_types::host_access::Consent;
 
 use crate::fit::counts_instances;
+use crate::resources::GPUS;
 use crate::{Agent, Cluster, Fit, Short, Usable};
 
 /// How many agents an explanation lists.
 const LISTED_MAX: usize = 20;
 
-const SCALARS: [&str; 3] = ["cpus", "mem", "disk"];
+const SCALARS: [&str; 4] = ["cpus", "mem", "disk", "gpus"];
 
 /// An amount in the unit of definitions, rounded down.
 fn amount(kind: usize, value: u64) -> String {
-    let (milli, unit) =
-        if kind == 0 { (u128::from(value), "") } else { ((u128::from(value) * 1000) >> 20, " MiB") };
+    let (milli, unit) = if matches!(kind, 0 | GPUS) {
+        (u128::from(value), "")
+    } else {
+        ((u128::from(value) * 1000) >> 20, " MiB")
+    };
     let text = format!("{}.{:03}", milli / 1000, milli % 1000);
     format!("{}{unit}", text.trim_end_matches('0').trim_end_matches('.'))
 }
@@ -121,7 +126,10 @@ impl<'a> Misses<'a> {
                 format!("constraint {it}: the other instances are not on {}", value(it))
             }
             Short::Spread(it) => format!("constraint {it}: no further instance on {}", value(it)),
-            Short::Feature(name) => format!("the agent lacks the feature {name}"),
+            Short::Feature(name) => match Consent::from_feature(name) {
+                Some(consent) => format!("the agent does not {}", consent.lack()),
+                None => format!("the agent lacks the feature {name}"),
+            },
             Short::Unreachable => "the agent is unreachable".into(),
             Short::Maintenance if agent.draining => "the agent is being drained".into(),
             Short::Maintenance => "the agent takes no new tasks".into(),
@@ -167,7 +175,10 @@ impl<'a> Misses<'a> {
             Short::Spread(it) => {
                 format!("an agent with another {}, or fewer instances", it.field().trim_start_matches('@'))
             }
-            Short::Feature(name) => format!("an agent with the feature {name}"),
+            Short::Feature(name) => match Consent::from_feature(name) {
+                Some(consent) => format!("an agent that is set up to {}", consent.lack()),
+                None => format!("an agent with the feature {name}"),
+            },
             Short::Unreachable => format!("the return of {host}"),
             Short::Maintenance => format!("the reactivation of {host}"),
             Short::Unable => format!("a fix for what keeps {host} from starting tasks"),

@@ -155,6 +155,6 @@ pub fn allot(
     let usable = parts.filter(|(_, pool, part)| accepts.has(pool) && part.scalar(Disk) >= claim.bytes());
     let (disk, pool, part) =
         usable.max_by_key(|(_, pool, part)| (pool.as_str() != "*", part.scalar(Disk)))?;
-    *part = part.without(&quantities([0, 0, claim.bytes()]));
+    *part = part.without(&quantities([0, 0, claim.bytes(), 0]));
     Some((disk.map(Into::into), pool.clone()))
 }

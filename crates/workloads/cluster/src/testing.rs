@@ -83,7 +83,7 @@ impl Masters {
         for volume in self.volumes.values() {
             let Some(Agent { free, storage, .. }) = rest.agents.get_mut(&volume.agent) else { continue };
             let disk = volume.disk.clone().map_or(free, |disk| storage.disks.entry(disk).or_default());
-            subtract(disk, &unreserved(quantities([0, 0, volume.bytes])));
+            subtract(disk, &unreserved(quantities([0, 0, volume.bytes, 0])));
         }
         for (id, holder, used) in tasks {
             let Agent { free, storage, .. } = rest.agent(id);

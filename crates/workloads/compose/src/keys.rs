@@ -31,7 +31,7 @@ pub(crate) const SERVICE: Keys = Keys {
     known: "image build pull_policy command entrypoint environment env_file deploy scale cpus mem_limit mem_reservation \
             ports expose networks network_mode container_name links volumes tmpfs configs secrets healthcheck \
             depends_on restart user working_dir hostname labels ulimits shm_size pids_limit stop_signal \
-            stop_grace_period init cpuset cap_add profiles",
+            stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles",
     ignored: &[
         ("logging", "the agent keeps the output for `proffer service logs`"),
         ("stdin_open tty", "use `proffer service exec -it` for a terminal"),
@@ -39,11 +39,10 @@ pub(crate) const SERVICE: Keys = Keys {
     ],
     refused: &[
         ("extends", RESOLVE),
-        ("privileged devices device_cgroup_rules gpus", "remove it, or run this service outside the cluster"),
-        ("cap_drop", "remove it: the container's root has no privileges on the node"),
+        ("device_cgroup_rules", "remove it, and list the devices under devices"),
         ("security_opt", "remove it, or choose a seccomp profile in x-proffer.container.linuxInfo"),
         ("volumes_from", "give the data to one service, and let the others reach it over the network"),
-        ("pid ipc", "remove it, or define the containers as a pod in Marathon's JSON"),
+        ("ipc", "remove it, or define the containers as a pod in Marathon's JSON"),
         ("sysctls", "remove it, or change the setting on the agents"),
         ("runtime isolation platform", "remove it, and use a Linux image for the agents' CPU architecture"),
         ("extra_hosts external_links", "use a name that DNS resolves, or a network alias"),
@@ -78,11 +77,18 @@ pub(crate) const DEPLOY: Keys = Keys {
 };
 
 pub(crate) const RESOURCES: Keys = only("limits reservations");
-pub(crate) const AMOUNTS: Keys = Keys {
-    known: "cpus memory pids",
+pub(crate) const LIMITS: Keys = only("cpus memory pids");
+pub(crate) const RESERVATIONS: Keys = Keys {
+    known: "cpus memory pids devices",
     ignored: &[],
-    refused: &[("devices generic_resources", "remove it, or run this service outside the cluster")],
+    refused: &[("generic_resources", "remove it, and ask for GPUs under devices")],
 };
+pub(crate) const GPUS: Keys = Keys {
+    known: "count capabilities driver",
+    ignored: &[],
+    refused: &[("device_ids", "write a count instead: the agent chooses the GPUs"), ("options", REMOVE)],
+};
+pub(crate) const DEVICE: Keys = only("source target permissions");
 pub(crate) const ULIMIT: Keys = only("soft hard");
 pub(crate) const HEALTHCHECK: Keys =
     only("test interval timeout retries start_period start_interval disable");

@@ -1,4 +1,4 @@
-//! CPUs, memory, and the limits that become Docker parameters.
+//! CPUs, memory, GPUs, and the limits that become Docker parameters.
 
 use serde_json::{Value, json};
 
@@ -12,9 +12,6 @@ const JOB_DEFAULT: [u64; 2] = [500, 512];
 /// The least that a job may request.
 const JOB_MIN: [u64; 2] = [10, 32];
 
-/// What an image's root user has anyway.
-const CAPABILITIES: &str = "AUDIT_WRITE CHOWN DAC_OVERRIDE FOWNER FSETID KILL NET_BIND_SERVICE SETFCAP SETGID SETPCAP SETUID SYS_CHROOT";
-
 /// The value that a service gives under either of two keys.
 pub(crate) fn either<T: PartialEq>(
     [first, second]: [Field<'_>; 2],
@@ -27,13 +24,13 @@ pub(crate) fn either<T: PartialEq>(
     one.or(other)
 }
 
-/// The keys `cpus` and `mem` of a definition, and for an app `resourceLimits`.
+/// The keys `cpus`, `mem` and `gpus` of a definition, and for an app `resourceLimits`.
 pub(crate) fn amounts(service: &Field<'_>, is_job: bool) -> Value {
     let resources = service.get("deploy").get("resources");
     let (limits, reservations) = (resources.get("limits"), resources.get("reservations"));
     keys::RESOURCES.check(&resources);
-    keys::AMOUNTS.check(&limits);
-    keys::AMOUNTS.check(&reservations);
+    keys::LIMITS.check(&limits);
+    keys::RESERVATIONS.check(&reservations);
     let mib = |field: &Field<'_>| field.bytes().map(|bytes| bytes.div_ceil(1 << 20));
     let limit = [
         either([service.get("cpus"), limits.get("cpus")], |field| field.milli_cpus()),
@@ -67,7 +64,35 @@ pub(crate) fn amounts(service: &Field<'_>, is_job: bool) -> Value {
             definition["resourceLimits"][key] = limit[at].map_or_else(|| "unlimited".into(), number);
         }
     }
+    let gpus = gpus(&service.get("gpus")).saturating_add(gpus(&reservations.get("devices")));
+    if gpus > 0 {
+        definition["gpus"] = gpus.into();
+    }
     definition
+}
+
+/// The GPUs of a number, or of a list of device requests.
+fn gpus(field: &Field<'_>) -> u32 {
+    let number = |count: &Field<'_>| {
+        // Compose takes all GPUs of the machine if there is no count.
+        if count.value.is_null() || count.value == "all" || count.value == -1 {
+            count.refuse("asks for all GPUs", "write a number: agents differ in how many they have");
+            return 0;
+        }
+        count.count().unwrap_or(0)
+    };
+    if !field.value.is_array() {
+        return if field.value.is_null() { 0 } else { number(field) };
+    }
+    let request = |item: &Field<'_>| {
+        keys::GPUS.check(item);
+        if item.get("driver").text().is_some_and(|driver| driver != "nvidia") {
+            item.get("driver")
+                .refuse("is not supported", "remove it: the agents decide which devices are their GPUs");
+        }
+        if item.has("device_ids") { 0 } else { number(&item.get("count")) }
+    };
+    field.items().iter().map(request).fold(0, u32::saturating_add)
 }
 
 /// The flags of `docker run` that a service's keys stand for.
@@ -117,19 +142,45 @@ impl Parameters {
             let [soft, hard] = both.map(|field| number(&field).unwrap_or(0));
             parameters.add(&limit, "ulimit", format!("{name}={soft}:{hard}"));
         }
+        parameters.add_host_access(service);
         parameters
     }
-}
 
-/// Refuses the capabilities that a container cannot get.
-pub(crate) fn check_capabilities(service: &Field<'_>) {
-    for item in service.get("cap_add").items() {
-        let name = item.text().unwrap_or_default().to_uppercase();
-        let remedy = match name.trim_start_matches("CAP_") {
-            name if CAPABILITIES.split(' ').any(|has| has == name) => continue,
-            "IPC_LOCK" | "SYS_RESOURCE" => "remove it, and raise the limit under ulimits",
-            _ => "remove it, or run this service outside the cluster",
-        };
-        item.refuse(format!("the capability {} cannot be added", quote(&name)), remedy);
+    fn add_host_access(&mut self, service: &Field<'_>) {
+        for item in service.get("devices").items() {
+            let text = if item.value.is_object() {
+                keys::DEVICE.check(&item);
+                let parts = ["source", "target", "permissions"].map(|key| item.get(key).text());
+                Vec::from_iter(parts.into_iter().flatten()).join(":")
+            } else {
+                item.text().unwrap_or_default()
+            };
+            self.add(&item, "device", text);
+        }
+        for item in service.get("cap_add").items() {
+            let name = item.text().unwrap_or_default().to_uppercase();
+            let remedy = match name.trim_start_matches("CAP_") {
+                "IPC_LOCK" | "SYS_RESOURCE" => "remove it, and raise the limit under ulimits",
+                "MKNOD" => "remove it, and list the device under devices",
+                "ALL" => "list the capabilities, or write `privileged: true`",
+                name => {
+                    self.add(&item, "cap-add", name.to_owned());
+                    continue;
+                }
+            };
+            item.refuse(format!("the capability {} cannot be added", quote(&name)), remedy);
+        }
+        for item in service.get("cap_drop").items() {
+            self.add(&item, "cap-drop", item.text().unwrap_or_default());
+        }
+        let pid = service.get("pid");
+        match pid.text().as_deref() {
+            None | Some("") => {}
+            Some("host") => self.add(&pid, "pid", "host".into()),
+            Some(_) => pid.refuse(
+                "is supported only as `host`",
+                "remove it, or define the containers as a pod in Marathon's JSON",
+            ),
+        }
     }
 }

@@ -179,7 +179,6 @@ impl Service<'_> {
         let field = self.field;
         keys::SERVICE.check(field);
         keys::DEPLOY.check(&field.get("deploy"));
-        resources::check_capabilities(field);
         if field.get("links").is_set() {
             field
                 .get("links")
@@ -215,6 +214,9 @@ impl Service<'_> {
         labels.insert(PROJECT_LABEL.into(), context.project.name().into());
         let mut docker = image(field);
         docker["parameters"] = json!(parameters.0);
+        if field.get("privileged").flag() == Some(true) {
+            docker["privileged"] = true.into();
+        }
         Task { fields, docker, volumes, labels }
     }
 }

@@ -75,8 +75,10 @@ pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) ->
         let (free, storage) = (offer.resources.clone(), offer.storage.clone());
         Some(Slot { index, offer: Arc::new(offer.clone()), agent, free, storage })
     };
-    let mut placer =
-        Placer { slots: offers.iter().enumerate().filter_map(slot).collect(), next: 0, launches: Vec::new() };
+    let slots: Vec<Slot> = offers.iter().enumerate().filter_map(slot).collect();
+    let offered = slots.iter().map(|slot| slot.agent.id).collect();
+    let has_gpus = slots.iter().any(|slot| slot.agent.has_gpus());
+    let mut placer = Placer { slots, offered, has_gpus, next: 0, launches: Vec::new() };
     if !placer.slots.is_empty() {
         wants.iter().for_each(|want| placer.place(want, &cluster, actual, now));
     }
@@ -124,6 +126,9 @@ impl Slot<'_> {
 
 struct Placer<'a> {
     slots: Vec<Slot<'a>>,
+    /// The agents of `slots`, and whether one of them has GPUs.
+    offered: BTreeSet<AgentId>,
+    has_gpus: bool,
     /// Where the next service begins, so that services spread over the agents too.
     next: usize,
     launches: Vec<Launch>,
@@ -140,9 +145,16 @@ impl<'a> Placer<'a> {
         want.placed.iter().for_each(|agent| *loads.entry(*agent).or_default() += 1);
         let mut waiting = actual.waiting.remove(&want.key());
         let is_patient = waiting.as_ref().is_some_and(|waiting| now < waiting.since_ms + AVOID_MS);
-        let failures = |agent: &Agent| want.avoided.get(&agent.id).copied().unwrap_or(0);
-        let offered = self.slots.iter().map(|slot| slot.agent.id);
-        let offered: BTreeSet<AgentId> = offered.take_while(|_| !want.avoided.is_empty()).collect();
+        // A resident instance with volumes has no choice of agent.
+        let spares_gpus = spec.resources().milli_gpus == 0
+            && want.only.is_none()
+            && want.vacancies.iter().all(|vacancy| vacancy.home.is_none())
+            && self.has_gpus;
+        // A failure on an agent counts for more than its GPUs.
+        let penalty = |agent: &Agent| {
+            let failures = want.avoided.get(&agent.id).copied().unwrap_or(0);
+            failures.saturating_mul(2).saturating_add((spares_gpus && agent.has_gpus()).into())
+        };
         let mut stats = waiting.as_mut().map(|waiting| &mut Arc::make_mut(waiting).offers);
         // Offers are ranked only as far as needed: one on an agent without instances is as good as any.
         let (first, count) = (self.next, self.slots.len());
@@ -165,14 +177,14 @@ impl<'a> Placer<'a> {
             if !want.allows(slot.agent.id) || (want.only.is_some() && load > 0) {
                 continue;
             }
-            let actual_rank = (failures(slot.agent), others.contains(&slot.agent.id), load);
+            let actual_rank = (penalty(slot.agent), others.contains(&slot.agent.id), load);
             if actual_rank != rank {
                 ranked.push(Reverse((actual_rank, turn)));
                 continue;
             }
             let is_better = |agent: &Agent| {
-                failures(agent) < rank.0
-                    && !offered.contains(&agent.id)
+                penalty(agent) < rank.0
+                    && !self.offered.contains(&agent.id)
                     && fit.lacks(agent, &agent.free).is_empty()
             };
             if rank.0 > 0 && is_patient && cluster.agents().any(is_better) {
@@ -252,14 +264,9 @@ fn launch(
     }
     let containers: Vec<(Option<String>, Resources)> = match spec {
         Spec::App(_) => vec![(None, spec.resources())],
-        Spec::Pod(pod) => (pod.containers.iter())
-            .map(|it| {
-                (
-                    Some(it.name.clone()),
-                    Resources::new(it.resources.cpus, it.resources.mem, it.resources.disk),
-                )
-            })
-            .collect(),
+        Spec::Pod(pod) => {
+            (pod.containers.iter()).map(|it| (Some(it.name.clone()), it.resources.into())).collect()
+        }
     };
     let mut tasks = Vec::new();
     for (container, wanted) in containers {

@@ -63,6 +63,7 @@ impl Rejection {
             Short::Unreachable | Short::Maintenance | Short::Unable => Self::AgentMaintenance,
             Short::Scalar(0) => Self::InsufficientCpus,
             Short::Scalar(1) => Self::InsufficientMemory,
+            Short::Scalar(3) => Self::InsufficientGpus,
             Short::Scalar(_) | Short::Volume(_) => Self::InsufficientDisk,
             Short::Port(_) | Short::DynamicPorts => Self::InsufficientPorts,
         };

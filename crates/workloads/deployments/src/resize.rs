@@ -19,8 +19,8 @@ impl Assessment<'_> {
             let old = self.desired.configuration(self.id, instance.id.config());
             let (old, new) =
                 (scalars(old.map_or(spec, |it| &it.spec).resources()), scalars(spec.resources()));
-            let more = [0, 1].map(|kind| new[kind].saturating_sub(old[kind]));
-            if more == [0, 0] {
+            let more = [0, 1, 3].map(|kind| new[kind].saturating_sub(old[kind]));
+            if more == [0; 3] {
                 victims.push(instance.id.uuid);
                 continue;
             }
@@ -31,6 +31,7 @@ impl Assessment<'_> {
             let agent = self.actual.agent(instance.agent);
             let free = agent.map(|agent| Usable(spec.into(), &agent.free).scalars()).unwrap_or_default();
             let lacks = match [0, 1].map(|kind| more[kind].saturating_sub(free[kind])) {
+                _ if more[2] > free[3] => format!("{} GPUs", (more[2] - free[3]).div_ceil(1_000)),
                 [0, 0] => {
                     victims.push(instance.id.uuid);
                     continue;

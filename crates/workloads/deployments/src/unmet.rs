@@ -87,7 +87,7 @@ fn residents(
         let mut rest = Fit::of(spec, &[]);
         if let Some(held) = agent.storage.reserved.get(&Owner::new(spec, vacancy.number).holder()) {
             let held = Usable(fit.accepts, held);
-            rest.wanted = [0, 1, 2].map(|kind| fit.wanted[kind].saturating_sub(held.scalars()[kind]));
+            rest.wanted = [0, 1, 2, 3].map(|kind| fit.wanted[kind].saturating_sub(held.scalars()[kind]));
             rest.dynamic_ports = fit.dynamic_ports.saturating_sub(held.dynamic_ports(&fit.fixed_ports));
             rest.fixed_ports.retain(|port| !held.has_port(*port));
         }
@@ -106,7 +106,9 @@ fn residents(
         new.avoid.extend(actual.agents().filter(is_useless).map(|agent| agent.id));
         let has_extra_disks = actual.agents().any(|agent| !agent.storage.disks.is_empty());
         let on_work_disk = spec.claims().filter(|claim| claim.allows(None) && !has_extra_disks);
-        new.resources.add(&quantities([0, 0, on_work_disk.map(|claim| claim.bytes()).sum()]).into()).ok()?;
+        new.resources
+            .add(&quantities([0, 0, on_work_disk.map(|claim| claim.bytes()).sum(), 0]).into())
+            .ok()?;
         all.push(Shape { count: homeless().count() as u32, ..new });
     }
     Some(all)

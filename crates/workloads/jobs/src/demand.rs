@@ -81,6 +81,14 @@ fn shapes(wants: &[&Want], cluster: &Cluster) -> Vec<Shape> {
             }
         }
     }
+    for (definition, shape) in &mut kinds {
+        let Some(fit) = definition.fit() else { continue };
+        let with_gpus =
+            Vec::from_iter(cluster.agents().filter(|agent| fit.wastes_gpus(agent)).map(|agent| agent.id));
+        if !with_gpus.is_empty() && fit.room_without_gpus(cluster) >= u64::from(shape.count) {
+            shape.avoid.extend(with_gpus);
+        }
+    }
     kinds.into_iter().map(|(_, shape)| shape).collect()
 }
 

@@ -104,7 +104,19 @@ pub fn place(wants: &[Want], offers: &[Offer], cluster: &Cluster, first: &[TaskN
         let is_gang = want.run.layout.is_gang();
         let before = is_gang.then(|| stock.clone());
         let (mut placed, mut port) = (Vec::new(), None);
-        let is_own = |(offer, ..): &&mut (usize, &Agent, Pools)| offers[*offer].role == want.definition.role;
+        // Agents with GPUs come last, and get only the attempts for which the others have no room.
+        let mut spill = want.indexes.len();
+        if stock.iter().any(|(_, agent, _)| fit.wastes_gpus(agent)) {
+            stock.sort_by_key(|(_, agent, _)| agent.has_gpus());
+            let elsewhere = usize::try_from(fit.room_without_gpus(cluster)).unwrap_or(usize::MAX);
+            if elsewhere >= spill || !is_gang {
+                spill = spill.saturating_sub(elsewhere);
+            }
+        }
+        let may_spill = spill > 0;
+        let is_own = |(offer, agent, _): &&mut (usize, &Agent, Pools)| {
+            offers[*offer].role == want.definition.role && (may_spill || !fit.wastes_gpus(agent))
+        };
         if is_gang {
             let leader = stock.iter_mut().filter(is_own).find_map(|(offer, agent, free)| {
                 let port =
@@ -118,8 +130,11 @@ pub fn place(wants: &[Want], offers: &[Offer], cluster: &Cluster, first: &[TaskN
             port = Some(chosen);
         }
         for (offer, agent, free) in stock.iter_mut().filter(is_own) {
+            let is_wasteful = fit.wastes_gpus(agent);
             let room = std::iter::from_fn(|| Some((*offer, *agent, take(&fit, agent, free)?)));
-            placed.extend(room.take(want.indexes.len() - placed.len()));
+            let (had, missing) = (placed.len(), want.indexes.len() - placed.len());
+            placed.extend(room.take(if is_wasteful { missing.min(spill) } else { missing }));
+            spill -= if is_wasteful { placed.len() - had } else { 0 };
             if placed.len() == want.indexes.len() {
                 break;
             }

@@ -37,7 +37,7 @@ pub struct App {
     pub mem: Decimal,
     /// Disk space per instance, in MiB.
     pub disk: Decimal,
-    /// Always 0 in a valid definition.
+    /// Whole GPUs.
     pub gpus: u32,
     /// Limits above `cpus` and `mem`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -219,7 +219,7 @@ pub struct Docker {
     /// Whether each launch resolves the tag again.
     #[serde(default)]
     pub force_pull_image: bool,
-    /// Never true in a valid definition.
+    /// Whether it is root on its node.
     #[serde(default)]
     pub privileged: bool,
     /// Flags of `docker run`. [`Docker::options`] parses them.

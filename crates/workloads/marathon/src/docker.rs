@@ -3,7 +3,7 @@
 use crate::invalid::quote;
 use crate::{Docker, Parameter};
 
-const SUPPORTED: &str = "entrypoint, env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs and shm-size";
+const SUPPORTED: &str = "entrypoint, env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs, shm-size, device, cap-add, cap-drop and pid";
 const ULIMITS: [&str; 8] = ["core", "cpu", "data", "fsize", "memlock", "nofile", "nproc", "stack"];
 const SIGNALS: [(&str, u32); 9] = [
     ("HUP", 1),
@@ -44,6 +44,14 @@ pub struct DockerOptions {
     pub tmpfs: Vec<(String, Option<u64>)>,
     /// `shm-size`, in bytes.
     pub shm_bytes: Option<u64>,
+    /// `device`, as given.
+    pub devices: Vec<String>,
+    /// `cap-add`, as given.
+    pub cap_add: Vec<String>,
+    /// `cap-drop`, as given.
+    pub cap_drop: Vec<String>,
+    /// `pid` is `host`.
+    pub host_pid: bool,
 }
 
 /// A resource limit of the container's processes. `u64::MAX` is unlimited.
@@ -84,7 +92,9 @@ impl DockerOptions {
                 .env
                 .push(pair.filter(|(name, _)| !name.is_empty()).ok_or_else(|| expected("NAME=VALUE"))?),
             "label" => self.labels.push(pair.unwrap_or_else(|| (value.clone(), String::new()))),
-            "hostname" | "user" | "workdir" | "cpuset-cpus" if value.is_empty() => {
+            "hostname" | "user" | "workdir" | "cpuset-cpus" | "device" | "cap-add" | "cap-drop"
+                if value.is_empty() =>
+            {
                 return Err(expected("a value"));
             }
             "entrypoint" => self.entrypoint = Some(value.clone()),
@@ -92,6 +102,11 @@ impl DockerOptions {
             "user" => self.user = Some(value.clone()),
             "workdir" => self.workdir = Some(value.clone()),
             "cpuset-cpus" => self.cpuset = Some(value.clone()),
+            "device" => self.devices.push(value.clone()),
+            "cap-add" => self.cap_add.push(value.clone()),
+            "cap-drop" => self.cap_drop.push(value.clone()),
+            "pid" if value == "host" => self.host_pid = true,
+            "pid" => return Err(expected("host")),
             "ulimit" => self.ulimits.push(ulimit(value).ok_or_else(|| {
                 expected(&format!("KIND=SOFT[:HARD], with one of the kinds {}", ULIMITS.join(", ")))
             })?),

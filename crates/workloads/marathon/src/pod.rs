@@ -240,7 +240,7 @@ pub struct ContainerResources {
     pub mem: Decimal,
     /// Disk space in MiB.
     pub disk: Decimal,
-    /// Always 0 in a valid definition.
+    /// Whole GPUs.
     pub gpus: u32,
 }
 

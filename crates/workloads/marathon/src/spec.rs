@@ -29,12 +29,25 @@ pub struct Resources {
     pub mem_bytes: u64,
     /// Disk space.
     pub disk_bytes: u64,
+    /// Thousandths of a GPU.
+    pub milli_gpus: u64,
+}
+
+impl From<crate::ContainerResources> for Resources {
+    fn from(amounts: crate::ContainerResources) -> Self {
+        Self::new(amounts.cpus, amounts.mem, amounts.disk, amounts.gpus)
+    }
 }
 
 impl Resources {
-    /// From CPUs and MiB.
-    pub fn new(cpus: Decimal, mem: Decimal, disk: Decimal) -> Self {
-        Self { milli_cpus: cpus.to_milli(), mem_bytes: mem.mib_to_bytes(), disk_bytes: disk.mib_to_bytes() }
+    /// From CPUs, MiB and whole GPUs.
+    pub fn new(cpus: Decimal, mem: Decimal, disk: Decimal, gpus: u32) -> Self {
+        Self {
+            milli_cpus: cpus.to_milli(),
+            mem_bytes: mem.mib_to_bytes(),
+            disk_bytes: disk.mib_to_bytes(),
+            milli_gpus: u64::from(gpus) * 1_000,
+        }
     }
 }
 
@@ -177,17 +190,14 @@ impl Spec {
     /// What one instance needs. For a pod, the sum of its containers, each rounded up.
     pub fn resources(&self) -> Resources {
         match self {
-            Self::App(app) => Resources::new(app.cpus, app.mem, app.disk),
+            Self::App(app) => Resources::new(app.cpus, app.mem, app.disk, app.gpus),
             Self::Pod(pod) => pod.containers.iter().fold(Resources::default(), |sum, container| {
-                let one = Resources::new(
-                    container.resources.cpus,
-                    container.resources.mem,
-                    container.resources.disk,
-                );
+                let one = Resources::from(container.resources);
                 Resources {
                     milli_cpus: sum.milli_cpus.saturating_add(one.milli_cpus),
                     mem_bytes: sum.mem_bytes.saturating_add(one.mem_bytes),
                     disk_bytes: sum.disk_bytes.saturating_add(one.disk_bytes),
+                    milli_gpus: sum.milli_gpus.saturating_add(one.milli_gpus),
                 }
             }),
         }

@@ -81,7 +81,7 @@ fn run_of(app: &Value) -> Value {
         "volumes": container["volumes"],
         "placement": without_empty(json!({"constraints": constraints})),
     });
-    for key in ["cpus", "mem", "disk", "cmd", "args", "user", "env", "secrets", "networks"] {
+    for key in ["cpus", "mem", "disk", "gpus", "cmd", "args", "user", "env", "secrets", "networks"] {
         run[key] = app[key].clone();
     }
     let docker = &container["docker"];
@@ -89,7 +89,8 @@ fn run_of(app: &Value) -> Value {
     if container["type"] == "DOCKER" || docker["parameters"].get(0).is_some() {
         run["docker"] = without_empty(docker.clone());
     } else if !docker.is_null() {
-        run["ucr"] = json!({"image": {"id": docker["image"]}});
+        run["ucr"] =
+            without_empty(json!({"image": {"id": docker["image"]}, "privileged": docker["privileged"]}));
     }
     without_empty(run)
 }

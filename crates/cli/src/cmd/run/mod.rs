@@ -139,6 +139,13 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     let role = info.roles.first().cloned().unwrap_or_default();
     let plan = Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries).with_volumes_of(&spec);
     let mut placement = Placement::new(&request, &spec);
+    // Accounts of frameworks see no agents, and learn of a refusal from the task's status.
+    if !spec.host_access().consents(&role).is_empty()
+        && let Ok(agents) = cluster.admin.agents().await
+    {
+        let agents = agents.iter().map(|agent| (agent.id, &agent.features));
+        placement.require_consent(&spec, &role, agents).map_err(|why| Failure::new(Code::NotStarted, why))?;
+    }
     let demand = placement.update(&plan).map(|demand| (role.clone(), demand)).into_iter().collect();
     let options = Options { volumes: !spec.container.persistent.is_empty(), demand, ..Options::default() };
     // Before anything is launched, so that no Ctrl-C is missed.

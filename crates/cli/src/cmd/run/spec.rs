@@ -23,6 +23,11 @@ pub(crate) fn request(args: &RunArgs) -> Result<Request, Failure> {
     {
         env.entry("TERM".into()).or_insert(term);
     }
+    let mut host_access = proffer_types::host_access::HostAccess::default();
+    host_access.devices.clone_from(&args.device);
+    host_access.cap_add.clone_from(&args.cap_add);
+    host_access.cap_drop.clone_from(&args.cap_drop);
+    (host_access.privileged, host_access.host_pid) = (args.privileged, args.pid.is_some());
     let request = Request {
         name: args.name.clone(),
         role: args.role.clone(),
@@ -32,6 +37,8 @@ pub(crate) fn request(args: &RunArgs) -> Result<Request, Failure> {
         cpus_milli: args.cpus,
         memory_bytes: args.mem,
         disk_bytes: args.disk.unwrap_or(0),
+        gpus: args.gpus.unwrap_or(0),
+        host_access,
         ports: args.ports,
         network: args.network.clone(),
         aliases: args.alias.clone(),

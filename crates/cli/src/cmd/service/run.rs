@@ -25,6 +25,15 @@ pub(in crate::cmd) fn refuse(what: &str, run: &RunArgs, own: &[Refusal]) -> Resu
     let (volumes, _) = crate::parse::Mounted::split(&run.volume);
     let in_memory = || volumes.iter().filter(|volume| matches!(volume.source, VolumeSource::Memory(_)));
     let refusals = [
+        (
+            needs_image(
+                run.privileged
+                    || run.pid.is_some()
+                    || !(run.device.is_empty() && run.cap_add.is_empty() && run.cap_drop.is_empty()),
+            ),
+            "--device, --cap-add, --cap-drop, --pid or --privileged without an image",
+            "add --image",
+        ),
         (run.interactive, "--interactive", "use `proffer exec -it TASK` once it runs"),
         (
             run.network == Some(NetworkChoice::Mode(Network::None)),
@@ -145,6 +154,10 @@ pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Re
     let signal = run.stop_signal.map(|signal| signal.to_string());
     let mut parameters =
         vec![("workdir", run.workdir.clone()), ("hostname", run.hostname.clone()), ("stop-signal", signal)];
+    parameters.push(("pid", run.pid.clone()));
+    for (key, values) in [("device", &run.device), ("cap-add", &run.cap_add), ("cap-drop", &run.cap_drop)] {
+        parameters.extend(values.iter().map(|value| (key, Some(value.clone()))));
+    }
     for volume in &request.container.volumes {
         match &volume.source {
             VolumeSource::Host(host) => {
@@ -165,6 +178,7 @@ pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Re
         "cpus": run.cpus as f64 / 1000.0,
         "mem": mib(run.mem),
         "disk": run.disk.map(mib),
+        "gpus": run.gpus,
         "role": Some(run.role.as_str()).filter(|role| *role != "*"),
         "user": run.user,
         "env": env,
@@ -195,6 +209,9 @@ pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Re
         let parameters =
             parameters.into_iter().filter_map(|(key, value)| Some(json!({"key": key, "value": value?})));
         app["container"]["docker"] = json!({"image": image, "parameters": Value::from_iter(parameters)});
+        if run.privileged {
+            app["container"]["docker"]["privileged"] = true.into();
+        }
     }
     if let Some(bytes) = run.shm_size {
         app["container"]["linuxInfo"] = json!({"ipcInfo": {"shmSize": bytes.div_ceil(1 << 20)}});

@@ -2,6 +2,7 @@
 
 use proffer_mesos_wire::v1::{self, container_info, docker_info, sandbox_path, volume_source};
 use proffer_types::TaskSpec;
+use proffer_types::host_access::{HostAccess, parse_cap_add, parse_cap_drop, parse_device};
 use proffer_types::network::{self, Membership, PUBLISH_LABEL};
 use proffer_types::{Resources, Role};
 use proffer_wire::common::v1 as pb;
@@ -108,12 +109,32 @@ impl Builder<'_> {
         Ok(())
     }
 
+    fn host_access(&mut self, docker: &v1::DockerInfo) -> Result<(), BadField> {
+        let values = |key: &str, parse: fn(&str) -> Result<String, String>| {
+            let given = docker.parameters.iter().filter(|parameter| parameter.key == key);
+            let parsed: Result<Vec<String>, String> =
+                given.map(|parameter| parse(&parameter.value)).collect();
+            parsed.map_err(|why| bad("container.docker.parameters", why))
+        };
+        let mut access = HostAccess::default();
+        access.devices = values("device", parse_device)?;
+        access.cap_add = values("cap-add", parse_cap_add)?;
+        access.cap_drop = values("cap-drop", parse_cap_drop)?;
+        access.privileged = docker.privileged();
+        access.host_pid = docker.parameters.iter().any(|it| it.key == "pid" && it.value == "host");
+        if access.is_elevated() {
+            self.container.set_users(pb::UserNamespace::Host);
+        }
+        let mut asking = TaskSpec::default();
+        asking.set_host_access(&access);
+        self.spec.labels.extend(asking.labels);
+        Ok(())
+    }
+
     /// `force_pull_image` always holds: the agent resolves a tag at every launch.
     fn docker(&mut self, docker: &v1::DockerInfo) -> Result<(), BadField> {
-        unsupported([
-            (docker.privileged(), "container.docker.privileged"),
-            (!docker.volume_driver().is_empty(), "container.docker.volume_driver"),
-        ])?;
+        unsupported([(!docker.volume_driver().is_empty(), "container.docker.volume_driver")])?;
+        self.host_access(docker)?;
         if docker.image.is_empty() {
             return Err(bad("container.docker.image", "must not be empty"));
         }
@@ -125,6 +146,8 @@ impl Builder<'_> {
                     .map_or_else(|| (value.clone(), String::new()), |(a, b)| (a.into(), b.into()))
             };
             match key.as_str() {
+                "device" | "cap-add" | "cap-drop" => {}
+                "pid" if value == "host" => {}
                 "env" => self.spec.env.extend([pair()]),
                 "label" if !value.starts_with("mesos.") => self.spec.labels.extend([pair()]),
                 "user" => self.spec.user.clone_from(value),

@@ -256,6 +256,8 @@ impl Context<'_> {
     fn set_user(&self, user: &str, spec: &mut pb::TaskSpec, container: &mut pb::Container) {
         spec.user = match (user, self.agent.attributes.get(ROOT_USER)) {
             ("" | "nobody", _) => user.to_owned(),
+            // A privileged task.
+            _ if container.users() == pb::UserNamespace::Host => user.to_owned(),
             _ if self.is_isolated() => {
                 container.set_users(pb::UserNamespace::Private);
                 user.to_owned()

@@ -94,8 +94,12 @@ fn commands_follow_their_containerizer() {
 fn refusals_name_the_mesos_field() {
     for (fields, path) in [
         (
-            r#""container":{"type":"DOCKER","docker":{"image":"a","privileged":true}}"#,
-            "container.docker.privileged",
+            r#""container":{"type":"DOCKER","docker":{"image":"a","volume_driver":"nfs"}}"#,
+            "container.docker.volume_driver",
+        ),
+        (
+            r#""container":{"type":"DOCKER","docker":{"image":"a","parameters":[{"key":"cap-add","value":"IPC_LOCK"}]}}"#,
+            "container.docker.parameters",
         ),
         (r#""container":{"type":"DOCKER","docker":{"image":"UPPER"}}"#, "container.image"),
         (r#""container":{"type":"MESOS","network_infos":{"name":"Not_A_Name"}}"#, "container.network_infos"),

@@ -136,3 +136,12 @@ fn nothing_is_sent_while_nothing_changes() {
     let texts = |data: &Data| pages(data).into_iter().map(|(_, page)| page.html).collect::<Vec<_>>();
     assert_ne!(texts(&before), texts(&after));
 }
+
+#[test]
+fn an_agents_page_links_each_device_to_its_task() {
+    let mut data = Data::default();
+    data.agent.tasks[0].devices = vec!["gpus=GPU-7".into()];
+    let page = proffer_pages::agent(&data.frame, &data.agent);
+    let section = page.html.split("<dt>gpus=GPU-7</dt>").nth(1).and_then(|rest| rest.split("</dd>").next());
+    assert!(section.is_some_and(|user| user.contains("/ui/tasks/")), "{section:?}");
+}

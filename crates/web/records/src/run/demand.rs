@@ -26,6 +26,32 @@ impl Placement {
         Self { shape, needs_whole_offers: !spec.container.persistent.is_empty(), stated: 0 }
     }
 
+    /// Avoids the agents that do not allow the task's shared devices or privileges in `role`. To be called before the first
+    /// [`update`](Self::update).
+    ///
+    /// # Errors
+    /// There are agents, and none allows them.
+    pub fn require_consent<'a>(
+        &mut self,
+        spec: &TaskSpec,
+        role: &proffer_types::Role,
+        agents: impl Iterator<Item = (proffer_types::AgentId, &'a std::collections::BTreeSet<String>)>,
+    ) -> Result<(), String> {
+        let consents = spec.host_access().consents(role);
+        let (mut lack, mut is_allowed) = (None, false);
+        for (agent, features) in agents.take_while(|_| !consents.is_empty()) {
+            match consents.iter().find(|consent| !consent.is_given(features)) {
+                Some(consent) => {
+                    self.shape.avoid.insert(agent);
+                    lack = Some(consent);
+                }
+                None => is_allowed = true,
+            }
+        }
+        lack.filter(|_| !is_allowed)
+            .map_or(Ok(()), |consent| Err(format!("no agent is set up to {}", consent.lack())))
+    }
+
     /// The demand to state, if the plan needs more launches than the leader knows of.
     pub fn update(&mut self, plan: &Plan) -> Option<Demand> {
         let (left, all) = plan.launches();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_types::constraint::Constraint;
 use proffer_types::container::{Container, Network};
+use proffer_types::host_access::HostAccess;
 use proffer_types::network::Membership;
 use proffer_types::{FrameworkInfo, Quantities, Ranges, Role, TaskSpec, limits, names};
 
@@ -28,6 +29,8 @@ pub struct Request {
     pub cpus_milli: u64,
     pub memory_bytes: u64,
     pub disk_bytes: u64,
+    pub gpus: u32,
+    pub host_access: HostAccess,
     /// The number of ports, if none are published.
     pub ports: Option<u16>,
     /// `None` for the bridge if ports are published, and otherwise the node's network.
@@ -124,7 +127,8 @@ impl Request {
             // These variables tell the agent which of the task's ports maps to which port of the container.
             env.extend(published.host.map(|port| (format!("PORT{place}"), port.to_string())));
         }
-        let amounts = Quantities::scalars(self.cpus_milli, self.memory_bytes, self.disk_bytes, 0);
+        let gpus_milli = u64::from(self.gpus) * 1_000;
+        let amounts = Quantities::scalars(self.cpus_milli, self.memory_bytes, self.disk_bytes, gpus_milli);
         let ports = self.publish.iter().map(|published| published.inside).collect();
         let mut spec = TaskSpec {
             argv: self.command.clone(),
@@ -134,6 +138,7 @@ impl Request {
             container: Container { network, ports, ..self.container.clone() },
             ..TaskSpec::default()
         };
+        spec.set_host_access(&self.host_access);
         if let Some(name) = named {
             let mut membership = Membership::new(name);
             membership.aliases.clone_from(&self.aliases);

@@ -80,6 +80,19 @@ fn ports_are_published_on_the_edge_proxy_unless_they_are_on_loopback() {
 }
 
 #[test]
+fn gpus_devices_and_privileges_are_passed_on() {
+    let app = web(
+        "deploy: {resources: {reservations: {devices: [{driver: nvidia, count: 2, capabilities: [gpu]}]}}}, \
+         privileged: true, devices: ['/dev/fuse:/dev/fuse', {source: /dev/kvm}], cap_drop: [ALL], pid: host",
+    )
+    .app("web");
+    let docker = &app["container"]["docker"];
+    assert_eq!(json!([app["gpus"], docker["privileged"]]), json!([2, true]));
+    let values = docker["parameters"].as_array().unwrap().iter().map(|it| it["value"].as_str().unwrap());
+    assert_eq!(Vec::from_iter(values), ["/dev/fuse:/dev/fuse", "/dev/kvm", "ALL", "host"]);
+}
+
+#[test]
 fn process_settings_become_docker_parameters() {
     let app = web(
         "entrypoint: /bin/app -v, command: [run], working_dir: /srv, hostname: h, stop_signal: SIGINT, shm_size: 64mb, \
@@ -93,6 +106,7 @@ fn process_settings_become_docker_parameters() {
     assert_eq!(
         Vec::from_iter(parameters).join(" "),
         "workdir=/srv hostname=h stop-signal=SIGINT shm-size=67108864 pids-limit=50 ulimit=nofile=1:2 ulimit=nproc=5:5 \
+         cap-add=CHOWN \
          tmpfs=/run:size=1m tmpfs=/t:size=1024 entrypoint=/bin/app"
     );
     assert_eq!(json!([app["args"], app["container"]["type"]]), json!([["-v", "run"], "MESOS"]));

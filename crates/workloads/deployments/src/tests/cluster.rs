@@ -68,7 +68,7 @@ pub(super) struct Cluster {
 }
 
 pub(super) fn agent(number: u64, cpus: u64, role: &str) -> Agent {
-    let amounts = quantities([cpus * 1000, 1 << 40, 0]).with_ports(port_ranges(31000..=32000));
+    let amounts = quantities([cpus * 1000, 1 << 40, 0, 0]).with_ports(port_ranges(31000..=32000));
     testing::agent(number, [(super::role(role), amounts)].into())
 }
 

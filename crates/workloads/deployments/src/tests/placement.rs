@@ -277,3 +277,19 @@ fn group_by_names_the_agent_that_it_waits_for() {
     let message = cluster.why("/a").message;
     assert!(message.contains("GROUP_BY waits for n2 (cpus: 1 wanted, 0 free"), "{message}");
 }
+
+#[test]
+fn agents_with_gpus_are_the_last_choice_of_services_without() {
+    let mut with_gpus = agent(0, 4, "*");
+    let gpus = proffer_cluster::quantities([0, 0, 0, 2_000]);
+    for pools in [&mut with_gpus.total, &mut with_gpus.free] {
+        pools.values_mut().for_each(|amounts| *amounts = amounts.saturating_add(&gpus));
+    }
+    let mut cluster = Cluster::with(vec![with_gpus, agent(1, 2, "*")], 1);
+    cluster.deploy(app("/a", "v1", 2, json!({})));
+    assert_eq!(cluster.spread(), [0, 2]);
+    cluster.deploy(app("/a", "v1", 3, json!({})));
+    assert_eq!(cluster.spread(), [1, 2]);
+    cluster.deploy(app("/b", "v1", 3, json!({"gpus": 1})));
+    assert_eq!((cluster.spread(), cluster.why("/b").cause), (vec![3, 2], Cause::NoAgentFits));
+}

@@ -24,7 +24,7 @@ fn cluster(agents: u64, cpus: u64, seed: u64) -> Cluster {
         agent
             .total
             .values_mut()
-            .for_each(|amounts| *amounts = amounts.saturating_add(&quantities([0, 0, 1 << 32])));
+            .for_each(|amounts| *amounts = amounts.saturating_add(&quantities([0, 0, 1 << 32, 0])));
         agent
     };
     Cluster::with((0..agents).map(with_disk).collect(), seed)
@@ -228,7 +228,7 @@ fn an_instance_leaves_its_agent_only_by_a_wipe() {
 #[test]
 fn new_volumes_need_room_on_the_right_disk() {
     let mut cluster = cluster(2, 4, 1);
-    let disk = |mib: u64| unreserved(quantities([0, 0, mib << 20]));
+    let disk = |mib: u64| unreserved(quantities([0, 0, mib << 20, 0]));
     cluster.agent(0).storage.disks = [("hdd".into(), disk(900)), ("ssd0".into(), disk(150))].into();
     let volume = |path| json!({"containerPath": path, "persistent": {"size": 100, "type": "path", "constraints": [["path", "LIKE", "ssd.*"]]}});
     cluster.deploy(db("v1", 1, json!({"container": {"volumes": [volume("a"), volume("b")]}})));
@@ -243,7 +243,7 @@ fn group_by_counts_only_agents_with_the_disk() {
     let mut cluster = cluster(3, 8, 1);
     for index in [0, 2] {
         cluster.agent(index).storage.disks =
-            [("ssd".into(), unreserved(quantities([0, 0, 200 << 20])))].into();
+            [("ssd".into(), unreserved(quantities([0, 0, 200 << 20, 0])))].into();
     }
     let volume = json!({"containerPath": "a", "persistent": {"size": 100, "type": "path"}});
     let more = json!({"container": {"volumes": [volume]}, "constraints": [["hostname", "GROUP_BY"]]});

@@ -52,7 +52,7 @@ fn a_bad_job_is_refused_with_the_path() {
         (json!({"labels": {"PROFFER_PARALLELISM": "2"}}), "/labels/PROFFER_PARALLELISM: needs"),
         (json!({"run": {}}), "/run"),
         (json!({"run": {"cmd": "a", "cpus": "many"}}), "/run/cpus: "),
-        (json!({"run": {"docker": {"image": "a", "privileged": true}}}), "/run/docker/privileged: "),
+        (json!({"run": {"cmd": "a", "gpus": 2000}}), "/run/gpus: "),
     ] {
         let refusal = refusal(&more);
         assert!(refusal.starts_with(expected), "{more}: {refusal}");

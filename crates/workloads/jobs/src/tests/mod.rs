@@ -73,7 +73,7 @@ impl World {
     /// Agents with one CPU each.
     fn new(agents: u64) -> Self {
         let mut masters = Masters::default();
-        let total = quantities([1_000, 1 << 30, 0]).with_ports(port_ranges(31000..=31099));
+        let total = quantities([1_000, 1 << 30, 0, 0]).with_ports(port_ranges(31000..=31099));
         (1..=agents).for_each(|number| masters.join(agent(number, unreserved(total.clone()))));
         Self {
             now: at("01-01 10:00"),

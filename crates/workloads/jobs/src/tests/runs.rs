@@ -151,3 +151,22 @@ fn a_run_from_a_backup_gets_no_new_task() {
         assert_eq!((world.started.len(), world.runs("a").runs[0].status), (tasks, status));
     }
 }
+
+#[test]
+fn agents_with_gpus_get_only_the_attempts_that_fit_nowhere_else() {
+    for (array, expected) in [("1", vec![1]), ("2", vec![0, 1])] {
+        let mut world = World::new(1);
+        let total =
+            proffer_cluster::testing::unreserved(proffer_cluster::quantities([4_000, 1 << 30, 0, 1_000]));
+        world.masters.join(proffer_cluster::testing::agent(0, total));
+        world.define(&job("a", "5", &json!({"labels": {"PROFFER_ARRAY": array}}))).unwrap();
+        world.start("a");
+        let demand =
+            wishes(&wants(&world.jobs, &world.tasks, world.now), &world.cluster(), world.now).requests;
+        let shapes = demand.demand(&Role::new("jobs").unwrap()).unwrap().shapes;
+        assert_eq!(shapes[0].avoid.len(), usize::from(array == "1"));
+        world.settle();
+        let agents = BTreeSet::from_iter(world.processes.values().map(|process| process.task.agent.0));
+        assert_eq!(Vec::from_iter(agents), expected);
+    }
+}

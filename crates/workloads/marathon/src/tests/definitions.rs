@@ -115,6 +115,7 @@ fn ignored_input_gets_a_warning() {
 fn wrong_types_are_refused_with_the_path() {
     for (extra, path) in [
         (json!({"id": null}), "/id"),
+        (json!({"gpus": 0.5}), "/gpus"),
         (json!({"id": "<script>"}), "/id"),
         (json!({"cmd": 5}), "/cmd"),
         (json!({"cmd": "a\0"}), "/cmd"),
@@ -154,7 +155,7 @@ fn broken_rules_and_unsupported_features_are_refused_with_the_path() {
         (json!({"args": ["a"]}), "/cmd"),
         (json!({"instances": 1_000_000}), "/instances"),
         (json!({"cpus": 0}), "/cpus"),
-        (json!({"gpus": 1}), "/gpus"),
+        (json!({"gpus": 2000}), "/gpus"),
         (json!({"resourceLimits": {"cpus": "unlimited", "mem": 64}}), "/resourceLimits/mem"),
         (json!({"executor": "/bin/e"}), "/executor"),
         (json!({"user": "a b"}), "/user"),
@@ -186,10 +187,9 @@ fn broken_rules_and_unsupported_features_are_refused_with_the_path() {
         (json!({"networks": [{"name": "a"}, {"name": "b"}]}), "/networks"),
         (json!({"ipAddress": {}}), "/ipAddress/networkName"),
         (docker(json!({"network": "USER"})), "/ipAddress/networkName"),
-        (docker(json!({"privileged": true})), "/container/docker/privileged"),
         (docker(json!({"pullConfig": {"secret": "s"}})), "/container/docker/pullConfig/secret"),
         (
-            docker(json!({"parameters": [{"key": "cap-add", "value": "ALL"}]})),
+            docker(json!({"parameters": [{"key": "pid", "value": "container:a"}]})),
             "/container/docker/parameters(0)",
         ),
         (
@@ -278,7 +278,10 @@ fn pods_sum_their_containers() {
     };
     let extra = json!({"networks": [{"mode": "container/bridge"}], "containers": [container("a", 8443), container("b", 0)]});
     let spec = Spec::from(try_pod(extra, json!({})).unwrap().0);
-    assert_eq!(spec.resources(), Resources { milli_cpus: 4, mem_bytes: 64 << 20, disk_bytes: 0 });
+    assert_eq!(
+        spec.resources(),
+        Resources { milli_cpus: 4, mem_bytes: 64 << 20, disk_bytes: 0, milli_gpus: 0 }
+    );
     let ports: Vec<_> =
         spec.ports().iter().map(|port| (port.container, port.host_port, port.protocol)).collect();
     assert_eq!(ports, [(0, 8443, Protocol::Both), (1, 0, Protocol::Both)]);
@@ -323,7 +326,7 @@ fn documents_hold_any_kind_of_definition() {
         let ids: Vec<&str> = document.services.iter().map(|spec| spec.id().as_str()).collect();
         assert_eq!((ids, warnings), (expected, vec![]));
     }
-    let gpu = with(web.clone(), json!({"gpus": 1}));
+    let gpu = with(web.clone(), json!({"gpus": 2000}));
     for (value, expected) in [
         (json!([]), vec!["/"]),
         (json!("web"), vec!["/"]),

@@ -66,11 +66,6 @@ impl Rules<'_> {
                 "/container/docker",
                 docker.pull_config.as_ref(),
             );
-            self.require(
-                !docker.privileged,
-                "/container/docker/privileged",
-                "privileged containers are not supported",
-            );
             if let Some(program) = docker.options().entrypoint {
                 let (has_cmd, is_empty) = (app.cmd.is_some(), program.is_empty() && app.args.is_empty());
                 self.require(!has_cmd, "/cmd", "cannot be combined with the parameter entrypoint; use args");

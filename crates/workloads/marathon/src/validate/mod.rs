@@ -238,7 +238,7 @@ impl<'a> Rules<'a> {
         self.range(&format!("{at}/cpus"), request.cpus, Decimal::milli(1), Decimal::whole(1_000_000));
         self.range(&format!("{at}/mem"), request.mem, Decimal::ZERO, Decimal::whole(1 << 30));
         self.range(&format!("{at}/disk"), request.disk, Decimal::ZERO, Decimal::whole(u32::MAX));
-        self.require(request.gpus == 0, &format!("{at}/gpus"), "GPUs are not supported");
+        self.range(&format!("{at}/gpus"), request.gpus, 0, 1_024);
         let limits = limits.unwrap_or_default();
         for (key, limit, request) in [("cpus", limits.cpus, request.cpus), ("mem", limits.mem, request.mem)] {
             if let Some(Limit::Amount(limit)) = limit

@@ -38,6 +38,7 @@ pub(crate) struct PodType {
     pub max: Option<u32>,
     pub cpus: Option<Scalar>,
     pub mem: Option<Scalar>,
+    pub gpus: Option<Scalar>,
     pub image: String,
     pub user: String,
     pub workdir: String,

@@ -36,6 +36,7 @@ pub(crate) fn claim_of(holder: &Holder) -> Option<String> {
 pub(crate) struct Want<'a> {
     cpus_milli: u64,
     mem_bytes: u64,
+    gpus_milli: u64,
     pub disk_bytes: u64,
     pub ports: Vec<&'a String>,
 }
@@ -45,7 +46,8 @@ impl Want<'_> {
     pub(crate) fn held(&self, pod: &Pod) -> Quantities {
         let ports =
             pod.place.iter().flat_map(|place| self.ports.iter().filter_map(|name| place.ports.get(*name)));
-        Quantities::scalars(self.cpus_milli, self.mem_bytes, 0, 0).with_ports(port_ranges(ports.copied()))
+        Quantities::scalars(self.cpus_milli, self.mem_bytes, 0, self.gpus_milli)
+            .with_ports(port_ranges(ports.copied()))
     }
 
     fn unassigned(&self, pod: &Pod) -> u64 {
@@ -66,6 +68,7 @@ impl<'a> Survey<'a> {
             let shape = &release.shapes[&id.kind];
             want.cpus_milli = want.cpus_milli.max(shape.cpus_milli);
             want.mem_bytes = want.mem_bytes.max(shape.mem_bytes);
+            want.gpus_milli = want.gpus_milli.max(shape.gpus_milli);
             want.disk_bytes = want.disk_bytes.max(shape.disk_bytes);
             for port in &release.plan.pod[&id.kind].ports {
                 if !want.ports.contains(&port) {
@@ -198,7 +201,7 @@ impl<'a, 'b> Placer<'a, 'b> {
         let growth = volume.map(|volume| want.disk_bytes.saturating_sub(volume.bytes));
         let bytes = create.or(growth).unwrap_or(0);
         let (amount, count) = (want.held(pod).without(&survey.reserved(id)), want.unassigned(pod));
-        let mut needed = amount.saturating_add(&quantities([0, 0, bytes]));
+        let mut needed = amount.saturating_add(&quantities([0, 0, bytes, 0]));
         if needed.is_empty() && count == 0 {
             return Ok(None);
         }
@@ -222,7 +225,7 @@ impl<'a, 'b> Placer<'a, 'b> {
             if let missing @ 1.. = bytes.saturating_sub(agent.space(Some(name))) {
                 return Err(format!("its agent {} lacks {} on the disk {name}", agent.host, size(missing)));
             }
-            take(agent.storage.disks.entry(name.clone()).or_default(), quantities([0, 0, bytes]));
+            take(agent.storage.disks.entry(name.clone()).or_default(), quantities([0, 0, bytes, 0]));
             needed.clone_from(&amount);
         }
         let lacks = shortfall(&agent.unreserved(), &needed, count);
@@ -245,7 +248,7 @@ impl<'a, 'b> Placer<'a, 'b> {
         Ok(is_due.then_some(Step { agent: home, claim, operation: Operation::Reserve { amount, create } }))
     }
 
-    /// The agent with room that has the fewest pods of the type, then the fewest of the package, then the most memory.
+    /// The agent with room that has no GPUs to waste, then the fewest pods of the type, then the fewest of the package, then the most memory.
     pub(crate) fn choose(&self, id: &PodId) -> Result<AgentId, String> {
         let fit = self.fit(id);
         let (mut best, mut closest, mut excluded) = (None, None, BTreeSet::new());
@@ -259,7 +262,10 @@ impl<'a, 'b> Placer<'a, 'b> {
                 let lacks = shortfall(&free, &quantities(fit.wanted), fit.dynamic_ports);
                 let memory = Reverse(free.scalar(ScalarKind::Memory));
                 if lacks.is_empty() {
-                    best = best.into_iter().chain([(self.load(id, agent), memory, agent.id)]).min();
+                    best = best
+                        .into_iter()
+                        .chain([(fit.wastes_gpus(agent), self.load(id, agent), memory, agent.id)])
+                        .min();
                 } else {
                     closest = closest.into_iter().chain([(lacks.len(), memory, lacks, &agent.host)]).min();
                 }
@@ -280,8 +286,12 @@ impl<'a, 'b> Placer<'a, 'b> {
         let (installation, want, rules) =
             (self.survey.installation, self.survey.want(id), self.survey.rules(id));
         let features = self.features.get_or_init(|| installation.features()).get(&id.kind);
-        let wanted =
-            [want.cpus_milli, want.mem_bytes, if rules.disk.is_some() { 0 } else { want.disk_bytes }];
+        let wanted = [
+            want.cpus_milli,
+            want.mem_bytes,
+            if rules.disk.is_some() { 0 } else { want.disk_bytes },
+            want.gpus_milli,
+        ];
         let is_peer =
             |other: &PodId| other.kind == id.kind && other != id && installation.pods[other].is_member();
         let all = self.neighbors.iter().flat_map(|(agent, pods)| pods.iter().map(|pod| (*agent, pod)));
@@ -343,11 +353,18 @@ fn usable_ports(free: &Quantities) -> Ranges {
 /// What `free` lacks for `needed` and any `ports` more.
 fn shortfall(free: &Quantities, needed: &Quantities, ports: u64) -> Vec<String> {
     let (missing, mut lacks) = (needed.without(free), Vec::new());
-    for (kind, noun) in
-        [(ScalarKind::Memory, "of memory"), (ScalarKind::Cpus, "CPUs"), (ScalarKind::Disk, "of disk")]
-    {
+    for (kind, noun) in [
+        (ScalarKind::Memory, "of memory"),
+        (ScalarKind::Cpus, "CPUs"),
+        (ScalarKind::Disk, "of disk"),
+        (ScalarKind::Gpus, "GPUs"),
+    ] {
         let text = |of: &Quantities| {
-            if kind == ScalarKind::Cpus { milli(of.scalar(kind)) } else { size(of.scalar(kind)) }
+            if matches!(kind, ScalarKind::Cpus | ScalarKind::Gpus) {
+                milli(of.scalar(kind))
+            } else {
+                size(of.scalar(kind))
+            }
         };
         if missing.scalar(kind) > 0 {
             lacks.push(format!("{} {noun} ({} needed, {} free)", text(&missing), text(needed), text(free)));

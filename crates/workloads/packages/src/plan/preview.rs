@@ -236,7 +236,7 @@ impl Actual {
             }
             let is_destroyed = next.doomed.contains(&pod.incarnation);
             if let Some(volume) = self.cluster.volumes.get(&claim).filter(|_| is_destroyed) {
-                release(volume.agent, volume.disk.as_ref(), &quantities([0, 0, volume.bytes]));
+                release(volume.agent, volume.disk.as_ref(), &quantities([0, 0, volume.bytes, 0]));
             }
         }
         (after, sum)

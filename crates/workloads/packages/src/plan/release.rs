@@ -72,6 +72,7 @@ pub(crate) struct Shape {
     pub count: u32,
     pub cpus_milli: u64,
     pub mem_bytes: u64,
+    pub gpus_milli: u64,
     /// 0 without a volume.
     pub disk_bytes: u64,
     pub unique: bool,
@@ -145,6 +146,10 @@ fn shape(pod: &PodType, context: &Value) -> Result<Shape, String> {
     if count.fract() != 0.0 {
         return Err(format!("count: {count} is not a whole number"));
     }
+    let gpus = number("gpus", pod.gpus.as_ref().or(Some(&Scalar::Number(0.0))), 0.0, 1_024.0)?;
+    if gpus.fract() != 0.0 {
+        return Err(format!("gpus: {gpus} is not a whole number"));
+    }
     let (unique, _) = scalar("unique", pod.unique.as_ref().or(Some(&Scalar::Boolean(false))))?;
     let size = pod.volume.as_ref().map(|it| number("volume.size", Some(&it.size), 1.0, AMOUNT_MAX));
     let constraints = Constraint::parse_list(&text("constraints", &pod.constraints, context)?);
@@ -157,6 +162,7 @@ fn shape(pod: &PodType, context: &Value) -> Result<Shape, String> {
         count: count as u32,
         cpus_milli: (number("cpus", pod.cpus.as_ref(), 0.01, AMOUNT_MAX)? * 1e3).round() as u64,
         mem_bytes: (number("mem", pod.mem.as_ref(), 1.0, AMOUNT_MAX)?.ceil() * MIB) as u64,
+        gpus_milli: gpus as u64 * 1_000,
         disk_bytes: (size.transpose()?.unwrap_or(0.0).ceil() * MIB) as u64,
         unique: unique.parse().map_err(|_| format!("unique: expected true or false, not {unique:?}"))?,
         image: text("image", &pod.image, context)?,

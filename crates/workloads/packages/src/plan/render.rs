@@ -168,7 +168,9 @@ impl<'a> Renderer<'a> {
                 .unwrap_or_default();
         }
         let held = port_ranges(ports.values().copied());
-        spec.resources = Quantities::scalars(shape.cpus_milli, shape.mem_bytes, 0, 0).with_ports(held).into();
+        spec.resources = Quantities::scalars(shape.cpus_milli, shape.mem_bytes, 0, shape.gpus_milli)
+            .with_ports(held)
+            .into();
         spec.argv = arguments("argv", &definition.argv, context)?;
         if spec.argv.is_empty() {
             return Err("argv: it must name a program, because an image's entrypoint is never used".into());

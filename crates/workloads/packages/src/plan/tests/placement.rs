@@ -56,7 +56,7 @@ fn volumes_are_created_and_grow_on_a_matching_disk() {
     let mut cluster = Cluster::new(2);
     let disks = [("hdd", 9_000), ("ssd0", 3_000), ("ssd1", 2_500)];
     cluster.masters.agent(AgentId(2)).storage.disks =
-        disks.map(|(name, mib)| (name.into(), unreserved(quantities([0, 0, mib << 20])))).into();
+        disks.map(|(name, mib)| (name.into(), unreserved(quantities([0, 0, mib << 20, 0])))).into();
     let volumes = |cluster: &Cluster| {
         let all = cluster.masters.volumes.values();
         Vec::from_iter(all.map(|it| format!("{} {}", it.disk.as_ref().unwrap(), it.bytes >> 20)))
@@ -77,7 +77,7 @@ fn volumes_are_created_and_grow_on_a_matching_disk() {
 fn group_by_counts_only_agents_with_the_disk() {
     let mut cluster = Cluster::new(3);
     for (agent, name) in [(1, "ssd"), (2, "hdd"), (3, "ssd")] {
-        let disk = (name.into(), unreserved(quantities([0, 0, 200 << 20])));
+        let disk = (name.into(), unreserved(quantities([0, 0, 200 << 20, 0])));
         cluster.masters.agent(AgentId(agent)).storage.disks = [disk].into();
     }
     cluster.install(DB, json!({"brokers": 4, "motto": "hostname:GROUP_BY", "flavor": "ssd"}));
@@ -89,12 +89,12 @@ fn a_replacement_fits_into_what_the_old_pod_releases() {
     for (flavor, delete_data) in [("", false), ("", true), ("ssd", false), ("ssd", true)] {
         let mut cluster = Cluster::new(1);
         let agent = cluster.masters.agent(AgentId(1));
-        agent.total = unreserved(quantities([100, 64 << 20, 150 << 20]));
-        agent.storage.disks = [("ssd".into(), unreserved(quantities([0, 0, 150 << 20])))].into();
+        agent.total = unreserved(quantities([100, 64 << 20, 150 << 20, 0]));
+        agent.storage.disks = [("ssd".into(), unreserved(quantities([0, 0, 150 << 20, 0])))].into();
         cluster.install(DB, json!({"brokers": 1, "motto": "", "flavor": flavor}));
         let new = cluster.ordered("db-0", Verb::Replace { delete_data }, true).unwrap();
         let (actual, released) = cluster.observed().after_replacements(cluster.installed(), &new);
-        assert_eq!(released, quantities([100, 64 << 20, if delete_data { 100 << 20 } else { 0 }]));
+        assert_eq!(released, quantities([100, 64 << 20, if delete_data { 100 << 20 } else { 0 }, 0]));
         let fits = new.preview(Some(cluster.installed()), &actual, cluster.now).fits;
         cluster.stored = Some(new);
         assert_eq!([fits, spread(cluster.run()) == [1, 0, 0]], [delete_data; 2], "{flavor}");
