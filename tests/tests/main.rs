@@ -14,6 +14,7 @@ mod checks;
 mod containers;
 mod demand;
 mod dev;
+mod devices;
 mod discovery;
 mod disk;
 mod ends;

@@ -6,6 +6,7 @@ mod cli;
 mod compose;
 mod edge;
 mod exposure;
+mod gpus;
 mod images;
 mod input;
 mod job_commands;

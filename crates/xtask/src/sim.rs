@@ -18,6 +18,8 @@ pub(crate) const PROGRAM: &str = "proffer-sim";
 pub(crate) const PLANT_SEEDS: u64 = 200;
 /// The directory in `tests/planted` with the bugs of the plan engine.
 const PLANS: &str = "plans/";
+/// The one with the bugs of the agent's core.
+const AGENT: &str = "agent/";
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 const SEED_LIMIT: Duration = Duration::from_secs(30);
 /// How long the simulator may take beside other programs.
@@ -71,7 +73,7 @@ fn plant_all_from(seed: u64, seeds: u64) -> Result<bool> {
 /// The names of the planted bugs.
 pub(crate) fn plants() -> Result<Vec<String>> {
     let mut names = Vec::new();
-    for prefix in ["", PLANS] {
+    for prefix in ["", PLANS, AGENT] {
         let dir = workspace::root().join("tests/planted").join(prefix);
         for entry in std::fs::read_dir(&dir).with_context(|| format!("read {}", dir.display()))? {
             let path = entry?.path();
@@ -97,6 +99,9 @@ fn plant_one(name: &str, first: u64, seeds: u64) -> Result<bool> {
     if name.starts_with(PLANS) {
         return plant_in_plans(name, first, seeds);
     }
+    if name.starts_with(AGENT) {
+        return plant_in_agent(name);
+    }
     let program = build_copy(Some(&patch(name))).with_context(|| format!("planted bug {name}"))?;
     let mut command = command(&program, first, seeds);
     command.arg("--fail-fast");
@@ -112,22 +117,32 @@ fn plant_one(name: &str, first: u64, seeds: u64) -> Result<bool> {
     Ok(true)
 }
 
-/// The same for a bug in the plan engine, which its random histories have to find.
-fn plant_in_plans(name: &str, first: u64, seeds: u64) -> Result<bool> {
+/// The command that runs the unit tests of a package in a copy of the tree that has the bug.
+fn planted_tests(name: &str, package: &str, filter: &str) -> Result<Command> {
     let copy = workspace::target().join("planted/tree");
     mirror(&copy)?;
     apply(&patch(name), &copy)?;
     let mut command = workspace::cargo();
-    command.current_dir(&copy).args([
-        "test",
-        "--profile",
-        "sim",
-        "-p",
-        "proffer-packages",
-        "--lib",
-        "histories",
-    ]);
+    command.current_dir(&copy).args(["test", "--profile", "sim", "-p", package, "--lib", filter]);
     command.env("CARGO_TARGET_DIR", workspace::target().join("planted/target"));
+    Ok(command)
+}
+
+/// The same for a bug in the agent's core, which its random histories have to find. They have no seeds to replay.
+fn plant_in_agent(name: &str) -> Result<bool> {
+    let command = planted_tests(name, "proffer-agent", "core::model::no_history")?;
+    let (ended, text) = process::text(command, BUILD_LIMIT, Read::Both)?;
+    match text.lines().find_map(|line| line.strip_prefix("Test failed: ")) {
+        Some(why) => println!("{name}: caught by a random history: {why}"),
+        None if ended.ok() => println!("{name}: MISSED by the random histories"),
+        None => bail!("planted bug {name}: the tests themselves failed: {}\n{text}", ended.how()),
+    }
+    Ok(!ended.ok())
+}
+
+/// The same for a bug in the plan engine.
+fn plant_in_plans(name: &str, first: u64, seeds: u64) -> Result<bool> {
+    let mut command = planted_tests(name, "proffer-packages", "histories")?;
     command.env("PROFFER_PLAN_SEEDS", format!("{first}..{}", first + seeds));
     let (ended, text) = process::text(command, BUILD_LIMIT, Read::Both)?;
     match text.lines().find_map(|line| Some(line.split_once(": ")?.0).filter(|it| it.contains(", seed "))) {

@@ -16,6 +16,8 @@ use crate::{LIMIT, beside_others, good};
 
 /// Of each agent. Without the limit of `eng`, nothing would be left for `ads`.
 const RESOURCES: &str = "--agent-flag=--resources=cpus:2;mem:2GiB;disk:2GiB;ports:[31000-31500]";
+/// Only for the `linux` containerizer.
+const PRIVILEGED: &str = "--agent-flag=--privileged-roles=ops";
 /// The manual's limit: thousandths of a CPU, and MiB of disk.
 const TEAM_LIMIT: (u64, u64) = (1_500, 1_024);
 const STEPS: usize = 45;
@@ -43,8 +45,10 @@ impl Teams {
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(dir.path(), open).expect("it is ours");
         let port = free_ports().to_string();
-        let flags = ["--secure", "--port", &port, "--agents", "1", "--public-agents", "1", RESOURCES];
-        let mut dev = Dev::start(dir.path(), &flags).await;
+        let flags =
+            ["--secure", "--port", &port, "--agents", "1", "--public-agents", "1", RESOURCES, PRIVILEGED];
+        let mut dev =
+            Dev::start(dir.path(), &flags[..flags.len() - usize::from(crate::best() != "linux")]).await;
         let line = dev.lines.next_line().await.expect("text").expect("the administrator's token");
         let admin =
             line[line.find("pft_").expect(&line)..].split_whitespace().next().expect("a token").to_owned();
@@ -402,4 +406,39 @@ async fn a_team_operates_its_own_things_in_a_browser() {
     walk.arg(script).arg(program("proffer")).current_dir(teams.dir.path());
     walk.env("CHROMIUM", browser).env("PROFFER_MASTER", &teams.dev.masters).env("HOME", teams.dir.path());
     crate::python::done(&mut walk, 5 * LIMIT).await.unwrap_or_else(|problems| panic!("{problems}"));
+}
+
+#[tokio::test]
+async fn privileges_need_a_permission_and_the_agents_consent_and_are_audited() {
+    let _machine = beside_others().await;
+    if !is_root("privileges_need_a_permission_and_the_agents_consent_and_are_audited") {
+        return;
+    }
+    let teams = Teams::start().await;
+    // No agent allows its role, so the image is never pulled.
+    let docker = json!({"image": "127.0.0.1:1/none", "privileged": true});
+    let app = json!({"id": "/eng/root", "cpus": 0.1, "container": {"docker": docker}});
+    fs::write(teams.dir.path().join("root.json"), app.to_string()).expect("a file");
+    let denied = teams.sh("eng", "proffer service add root.json").await;
+    assert!(denied.code == Some(4) && denied.stderr.contains("task.privileged"), "{denied:?}");
+    good(teams.sh("admin", "proffer service add root.json").await);
+    until("the reason for the wait", LIMIT, async || {
+        let why = teams.sh("admin", "proffer service explain /eng/root -o json").await;
+        why.stdout.contains("--privileged-roles").then_some(())
+    })
+    .await;
+
+    let tokens = "proffer auth token create ops --grant operator:ops --as-user root > ops.token
+                  proffer auth token create any --grant operator:ops --as-user '(any)' > any.token";
+    good(teams.sh("admin", tokens).await);
+    let run = "proffer run --role ops --name audited --cpus 0.1 --privileged -- true";
+    let denied = teams.sh("ops", run).await;
+    assert!(denied.code != Some(0) && denied.stderr.contains("privileges"), "{denied:?}");
+    good(teams.sh("any", run).await);
+    until("the audit line", LIMIT, async || {
+        let lines = teams.sh("admin", "grep -rh --include=audit.jsonl task.privileged .").await.stdout;
+        lines.lines().any(|line| line.contains("audited") && line.contains("--privileged")).then_some(())
+    })
+    .await;
+    teams.dev.interrupt().await;
 }

@@ -60,6 +60,7 @@ const SHORT: [(&str, &str, &[&str]); 4] = [
 const STORIES_THERE: &[&str] = &[
     "--test-threads=1",
     "containers::",
+    "devices::",
     "escape",
     "checks::a_task_that_is_not_well",
     "executors::an_executors_container",
