@@ -140,9 +140,9 @@ async fn an_executor_that_subscribes_twice_is_greeted_once_on_its_new_stream() {
         (told, answered)
     });
     tokio::spawn(rig.driver.run());
-    assert!(matches!(second.recv().await.unwrap().event, Some(ToExecutor::Subscribed(_))));
+    assert!(matches!(second.recv().await.unwrap().event.event, Some(ToExecutor::Subscribed(_))));
     assert!(rig.handle.is_alive().await);
-    assert_eq!(second.try_recv().ok(), None);
+    assert!(second.try_recv().is_err());
 }
 
 #[tokio::test]

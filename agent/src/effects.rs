@@ -253,7 +253,10 @@ impl Effects {
             |order: &LaunchOrder| self.in_place(core, order, None, |place| executor_task(order, place));
         let tasks = orders.iter().map(task).collect();
         tracing::info!(launch.id = executor.0, tasks = orders.len(), "handing tasks to an executor");
-        self.served.tell(executor, &ExecutorEvent::Launch(tasks));
+        // A task that allocates at once would be killed at the container's old memory limit.
+        let (done, resized) = oneshot::channel();
+        self.containerizer.after_resizes(Box::new(move || done.send(()).unwrap_or_default()));
+        self.served.tell_after(executor, &ExecutorEvent::Launch(tasks), Some(resized));
     }
 
     /// Calls `of` with the ids and paths that the launch's environment names.

@@ -63,7 +63,7 @@ pub(crate) enum Said {
     Subscribe {
         executor: LaunchId,
         launches: Vec<LaunchId>,
-        events: mpsc::Sender<pb::Event>,
+        events: mpsc::Sender<Queued>,
         answer: Answer<Lease>,
     },
     /// What became of tasks.
@@ -74,6 +74,13 @@ pub(crate) enum Said {
     Peer { executor: LaunchId, pid: i32, answer: oneshot::Sender<bool> },
     /// The socket was not there: it is to be asked for again.
     Listen(LaunchId),
+}
+
+/// An event on its way to an executor.
+pub(crate) struct Queued {
+    pub(crate) event: pb::Event,
+    /// It is held back until this completes, and so are all later events.
+    after: Option<oneshot::Receiver<()>>,
 }
 
 /// Where an answer goes. Nobody waits for it if the executor has hung up.
@@ -128,7 +135,7 @@ struct Mouth {
 struct Serving {
     /// Ends with this.
     worker: JoinSet<()>,
-    stream: Option<(u64, mpsc::Sender<pb::Event>)>,
+    stream: Option<(u64, mpsc::Sender<Queued>)>,
     /// The most data in one status.
     data_max: usize,
 }
@@ -176,7 +183,7 @@ impl Served {
     }
 
     /// An executor has a new stream; its number.
-    pub(crate) fn open(&mut self, executor: LaunchId, events: mpsc::Sender<pb::Event>) -> u64 {
+    pub(crate) fn open(&mut self, executor: LaunchId, events: mpsc::Sender<Queued>) -> u64 {
         self.streams += 1;
         if let Some(serving) = self.executors.get_mut(&executor) {
             serving.stream = Some((self.streams, events));
@@ -198,6 +205,16 @@ impl Served {
 
     /// Says something to an executor. What it cannot take it learns when it subscribes again.
     pub(crate) fn tell(&mut self, executor: LaunchId, event: &ExecutorEvent) {
+        self.tell_after(executor, event, None);
+    }
+
+    /// The same, but not before `after` has completed.
+    pub(crate) fn tell_after(
+        &mut self,
+        executor: LaunchId,
+        event: &ExecutorEvent,
+        after: Option<oneshot::Receiver<()>>,
+    ) {
         let Some(serving) = self.executors.get_mut(&executor) else { return };
         let Some((number, events)) = &serving.stream else { return };
         let waiting = events.max_capacity() - events.capacity();
@@ -205,7 +222,7 @@ impl Served {
             tracing::debug!(launch.id = executor.0, "an executor is not reading: dropping messages for it");
             return;
         }
-        let full = events.try_send(to_proto::executor_event(event)).is_err();
+        let full = events.try_send(Queued { event: to_proto::executor_event(event), after }).is_err();
         if full {
             tracing::warn!(launch.id = executor.0, "an executor is not reading: closing its stream");
             // The driver holds the other end for as long as it lives.
@@ -327,7 +344,7 @@ impl ExecutorService for Service {
         let (events, waiting) = mpsc::channel(EVENTS_WAITING);
         let executor = self.executor;
         let lease = self.ask(|answer| Said::Subscribe { executor, launches, events, answer }).await?;
-        Ok(Response::new(Events { waiting, _lease: lease }))
+        Ok(Response::new(Events { waiting, held: None, _lease: lease }))
     }
 
     async fn update(
@@ -362,7 +379,9 @@ impl ExecutorService for Service {
 
 /// An executor's event stream. Its end is told to the driver.
 struct Events {
-    waiting: mpsc::Receiver<pb::Event>,
+    waiting: mpsc::Receiver<Queued>,
+    /// The oldest event, if it is held back.
+    held: Option<Queued>,
     _lease: Lease,
 }
 
@@ -371,11 +390,22 @@ impl tokio_stream::Stream for Events {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let mut events = Vec::new();
-        match self.waiting.poll_recv_many(cx, &mut events, EVENTS_PER_MESSAGE) {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(0) => Poll::Ready(None),
-            Poll::Ready(_) => Poll::Ready(Some(Ok(pb::Events { events }))),
+        while events.len() < EVENTS_PER_MESSAGE {
+            let mut next = match self.held.take() {
+                Some(held) => held,
+                None => match self.waiting.poll_recv(cx) {
+                    Poll::Ready(Some(next)) => next,
+                    Poll::Ready(None) if events.is_empty() => return Poll::Ready(None),
+                    Poll::Ready(None) | Poll::Pending => break,
+                },
+            };
+            if next.after.as_mut().is_some_and(|after| Pin::new(after).poll(cx).is_pending()) {
+                self.held = Some(next);
+                break;
+            }
+            events.push(next.event);
         }
+        if events.is_empty() { Poll::Pending } else { Poll::Ready(Some(Ok(pb::Events { events }))) }
     }
 }
 
@@ -437,6 +467,29 @@ impl Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_event_that_is_held_back_is_not_overtaken() {
+        let (mut served, _ears) = Served::new();
+        let executor = LaunchId(1);
+        served.executors.insert(executor, Serving::default());
+        let (sender, waiting) = mpsc::channel(EVENTS_WAITING);
+        let number = served.open(executor, sender);
+        let mut stream = Events { waiting, held: None, _lease: served.lease(executor, number) };
+        let mut next = || {
+            let cx = &mut Context::from_waker(std::task::Waker::noop());
+            tokio_stream::Stream::poll_next(Pin::new(&mut stream), cx).map(|it| it.unwrap().unwrap().events)
+        };
+        let events = [1, 2, 3].map(|byte| ExecutorEvent::Message(vec![byte]));
+        let (done, after) = oneshot::channel();
+        served.tell(executor, &events[0]);
+        served.tell_after(executor, &events[1], Some(after));
+        served.tell(executor, &events[2]);
+        let sent = events.each_ref().map(to_proto::executor_event);
+        assert_eq!([next(), next()], [Poll::Ready(sent[..1].to_vec()), Poll::Pending]);
+        done.send(()).unwrap();
+        assert_eq!(next(), Poll::Ready(sent[1..].to_vec()));
+    }
 
     #[test]
     fn so_much_and_no_more() {

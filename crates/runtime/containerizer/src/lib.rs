@@ -109,6 +109,11 @@ pub trait Containerizer: Send {
     /// unknown nothing happens, and nothing where limits are not enforced.
     fn resize(&mut self, launch: LaunchId, cpus_milli: u64, memory_bytes: u64);
 
+    /// Calls `done`, possibly on another thread, once every earlier [`resize`](Self::resize) has raised its limits.
+    fn after_resizes(&mut self, done: Box<dyn FnOnce() + Send>) {
+        done();
+    }
+
     /// Lets go of a launch; one that still runs is killed first (and its end is told). Its cgroup is removed and its
     /// supervisor told to remove its records, then [`Event::Gone`] is told, also for an unknown launch. Sandbox and
     /// logs stay until [`gc`](Self::gc). The caller must not launch the id again.

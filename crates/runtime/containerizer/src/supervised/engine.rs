@@ -29,6 +29,8 @@ pub(super) enum Command {
     Ask(LaunchId, Thing, Answer<OwnedFd>),
     Kill(LaunchId, u64),
     Resize(LaunchId, u64, u64),
+    /// Called when the earlier commands have been handled.
+    Notify(Box<dyn FnOnce() + Send>),
     Forget(LaunchId),
     Gc(GcPolicy),
     Stop,
@@ -205,6 +207,7 @@ impl Engine {
                 Ok(Command::Resize(launch, cpus_milli, memory_bytes)) => {
                     self.hear(Input::Resize { launch, size: Size { cpus_milli, memory_bytes } });
                 }
+                Ok(Command::Notify(done)) => done(),
                 Ok(Command::Forget(launch)) => self.hear(Input::Forget(launch)),
                 Ok(Command::Gc(policy)) => self.machine.collect(policy),
                 Err(TryRecvError::Empty) => return true,

@@ -274,6 +274,10 @@ impl Containerizer for Supervised {
         self.command(Command::Resize(launch, cpus_milli, memory_bytes));
     }
 
+    fn after_resizes(&mut self, done: Box<dyn FnOnce() + Send>) {
+        self.command(Command::Notify(done));
+    }
+
     fn forget(&mut self, launch: LaunchId) {
         self.command(Command::Forget(launch));
     }
