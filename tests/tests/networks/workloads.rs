@@ -155,7 +155,9 @@ async fn a_mesos_framework_joins_with_network_info() {
     scheduler.operate(&[joining("private")]).await;
     let refused = scheduler.update("private").await;
     assert!(
-        refused["message"].as_str().is_some_and(|it| it.contains("proffer network create"))
+        refused["message"]
+            .as_str()
+            .is_some_and(|it| it.contains("`private`") && it.contains("proffer network create"))
             && refused["state"] != "TASK_RUNNING",
         "{refused}"
     );

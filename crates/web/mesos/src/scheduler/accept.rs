@@ -196,11 +196,18 @@ impl Request {
             match subject {
                 Subject::Task { task, in_group } => {
                     let Some(refusal) = outcomes.next().flatten() else { continue };
+                    let mut networks = task.container.iter().flat_map(|container| &container.network_infos);
+                    let message = match networks.find_map(|network| network.name.as_deref()) {
+                        Some(name) if refusal == Refusal::UnknownNetwork => {
+                            format!("network `{name}`: {}", refusal.text())
+                        }
+                        _ => refusal.text().into(),
+                    };
                     self.report_task(
                         task,
                         Some(&agent_id),
                         status::refused(refusal, in_group, aware),
-                        refusal.text().into(),
+                        message,
                     );
                 }
                 Subject::Conversion { given, outcomes: count } => {
