@@ -9,7 +9,7 @@ use crate::workspace;
 /// The settings of each daemon, and the heading in the manual below which they are listed.
 const DAEMONS: [(&[&str], &str); 3] = [
     (&["master/src/config.rs", "master/src/scaling/config.rs"], "Master"),
-    (&["agent/src/config.rs"], "Agent"),
+    (&["agent/src/config/flags.rs"], "Agent"),
     (&["crates/services/src/config.rs"], "Services"),
 ];
 const SETTINGS_PAGE: &str = "docs/settings.md";
@@ -88,7 +88,11 @@ fn settings(source: &str) -> Vec<Setting> {
         } else if line.starts_with("#[arg(long") || (!attribute.is_empty() && !attribute.ends_with(")]")) {
             attribute.push_str(line);
         } else {
-            let field = line.trim_start_matches("pub ").split_once(':').map(|(name, _)| name);
+            let field = line
+                .trim_start_matches("pub(super) ")
+                .trim_start_matches("pub ")
+                .split_once(':')
+                .map(|(name, _)| name);
             if let Some(name) = field.filter(|_| !attribute.is_empty()) {
                 let between = |text: &str, from: &str, to: char| {
                     let (_, rest) = text.split_once(from)?;

@@ -3,6 +3,7 @@
 pub(crate) mod exit;
 mod launched;
 pub(crate) mod output;
+mod signals;
 pub(super) mod spec;
 mod wait;
 
@@ -20,7 +21,6 @@ use proffer_records::Volume;
 use proffer_records::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
 use proffer_records::run::{Placement, persistent};
 use proffer_types::{AgentId, FrameworkInfo, Status, TaskId, TaskSpec};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -31,13 +31,12 @@ use crate::args::RunArgs;
 use crate::fail::{Code, Failure};
 use crate::render::{Out, tell, text};
 use output::{Cut, Done, Printer, Sink};
+use signals::Signals;
 
 /// Output streams that are read at once.
 const STREAMS_MAX: u32 = 32;
 /// How long to try to read a task's output while its agent is away.
 const OUTPUT_PATIENCE: Duration = Duration::from_secs(120);
-/// Ctrl-C may arrive twice, once for this process and once for its group: a repetition within this time does not count.
-const SAME_SIGNAL: Duration = Duration::from_secs(1);
 /// How long nothing may happen before the reason is printed.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How often to check whether the reason has changed.
@@ -775,38 +774,4 @@ fn progress_bar(total: u32) -> Option<ProgressBar> {
 
 fn hostname() -> String {
     nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default()
-}
-
-/// Ctrl-C and SIGTERM.
-struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let listen = |kind| {
-            signal(kind)
-                .map_err(|error| Failure::new(Code::Failed, format!("cannot listen for signals: {error}")))
-        };
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
-    }
-
-    /// Waits for one; returns the exit code that it stands for.
-    async fn next(&mut self) -> u8 {
-        tokio::select! {
-            _ = self.interrupt.recv() => exit::INTERRUPTED,
-            _ = self.terminate.recv() => exit::TERMINATED,
-        }
-    }
-
-    /// The same, without the repetition of a signal that came at `last`.
-    async fn next_after(&mut self, last: Option<Instant>) -> u8 {
-        loop {
-            let code = self.next().await;
-            if last.is_none_or(|last| last.elapsed() >= SAME_SIGNAL) {
-                return code;
-            }
-        }
-    }
 }
