@@ -9,9 +9,12 @@ use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
 use proffer_types::{LaunchId, RequestId, Source, Status, TaskState};
 use proptest::prelude::*;
 
-use super::stories::devices::{gpus, with_gpus};
+use super::stories::devices::with_gpus;
 use super::stories::{config, end, epoch, kill, needy, order, welcome};
 use super::*;
+
+#[path = "device_model.rs"]
+mod devices;
 
 /// One input. The numbers select a launch, an executor or a message, modulo how many there are.
 #[derive(Clone, Debug)]
@@ -92,19 +95,6 @@ fn executing() -> impl Strategy<Value = Step> {
         1 => (0..9_000u16).prop_map(Step::Time),
     ]
 }
-
-/// Inputs that are mostly about devices.
-fn with_devices() -> impl Strategy<Value = Step> {
-    prop_oneof![
-        5 => any::<u8>().prop_map(Step::Devices),
-        1 => (any::<u8>(), any::<u8>()).prop_map(|(a, b)| Step::Broken(a & b)),
-        1 => Just(Step::Time(500)),
-        20 => step(),
-    ]
-}
-
-/// How many devices the node has.
-const DEVICES: u8 = 3;
 
 /// The containerizer's state of a launch.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -311,33 +301,6 @@ impl World {
         assert!(!self.forgotten.contains(&launch), "{launch:?} launched after it was forgotten");
         self.check_devices(order);
         self.containers.insert(launch, Container::Delivered);
-    }
-
-    fn check_devices(&mut self, order: &LaunchOrder) {
-        let launch = order.launch;
-        let recorded = self.records.iter().rev().find_map(|record| match record {
-            Record::Devices(grants) => grants.iter().find(|(of, _)| *of == launch),
-            _ => None,
-        });
-        let own = recorded.map(|(_, devices)| devices.clone()).unwrap_or_default();
-        let distinct: BTreeSet<&String> = own.iter().map(|grant| &grant.key).collect();
-        assert_eq!(distinct.len() as u64 * 1_000, device_amount(&order.resources, "gpus"), "{launch:?}");
-        for (other, devices) in self.devices.iter().filter(|(other, _)| **other != launch) {
-            let runs = matches!(self.containers.get(other), Some(Container::Delivered | Container::Running));
-            let shared = devices.iter().find(|grant| runs && distinct.contains(&grant.key));
-            assert_eq!(shared, None, "a device has two users: {launch:?} and {other:?}");
-        }
-        let before = self.devices.insert(launch, own.clone());
-        assert!(
-            before.is_none_or(|before| before == own),
-            "{launch:?} was delivered with other devices before"
-        );
-    }
-
-    fn tell_devices(&self, core: &mut Core) {
-        if let Some(broken) = self.broken {
-            core.on_devices(gpus(DEVICES, broken));
-        }
     }
 
     /// A running container ends.
@@ -657,10 +620,6 @@ fn run(steps: Vec<Step>) {
     run_in(World { term: 1, ..World::default() }, steps);
 }
 
-fn run_with_devices(steps: Vec<Step>) {
-    run_in(World { term: 1, broken: Some(0), ..World::default() }, steps);
-}
-
 fn run_in(mut world: World, steps: Vec<Step>) {
     let mut core = Core::recover(config(1), None, [], RequestId(1));
     world.tell_devices(&mut core);
@@ -739,30 +698,6 @@ proptest! {
     #[test]
     fn no_history_of_executors_does_either(steps in prop::collection::vec(executing(), 1..160)) {
         run_of_executors(steps);
-    }
-
-    /// No device has two users, and every launch that waits for one gets it or ends.
-    #[test]
-    fn no_history_shares_or_leaks_a_device(steps in prop::collection::vec(with_devices(), 1..120)) {
-        run_with_devices(steps);
-    }
-}
-
-#[test]
-fn a_crash_at_any_effect_of_a_launch_neither_shares_nor_leaks_a_device() {
-    use Step::*;
-    for effect in 0..60 {
-        run_with_devices(vec![
-            Crash(effect),
-            Devices(1),
-            Progress(0, 1),
-            Devices(0),
-            Devices(2),
-            Progress(1, 1),
-            Devices(1),
-            Progress(0, 1),
-            Progress(2, 1),
-        ]);
     }
 }
 

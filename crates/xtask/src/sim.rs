@@ -130,7 +130,7 @@ fn planted_tests(name: &str, package: &str, filter: &str) -> Result<Command> {
 
 /// The same for a bug in the agent's core, which its random histories have to find. They have no seeds to replay.
 fn plant_in_agent(name: &str) -> Result<bool> {
-    let command = planted_tests(name, "proffer-agent", "core::model::no_history")?;
+    let command = planted_tests(name, "proffer-agent", "core::model::")?;
     let (ended, text) = process::text(command, BUILD_LIMIT, Read::Both)?;
     match text.lines().find_map(|line| line.strip_prefix("Test failed: ")) {
         Some(why) => println!("{name}: caught by a random history: {why}"),
