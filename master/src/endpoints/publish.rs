@@ -22,11 +22,33 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_FACTOR: u32 = 20;
 /// The pause after a change is at least this long for each agent, because each gets a message.
 const PAUSE_PER_AGENT: Duration = Duration::from_micros(100);
+/// The sending time that one record for one agent is charged, about twice its CPU time. A large change for all agents at once
+/// would otherwise delay the replies to pings until connections are closed, and their agents need the table again.
+const TIME_PER_RECORD: Duration = Duration::from_micros(2);
+/// How much sending time is saved up while there is nothing to send.
+const BURST: Duration = Duration::from_millis(500);
+
+/// Spreads the messages of all sessions over time.
+#[derive(Default)]
+struct Pacer {
+    free_at: Option<Instant>,
+}
+
+impl Pacer {
+    /// When a message with this many records may be sent.
+    fn reserve(&mut self, records: usize, now: Instant) -> Instant {
+        let earliest = now.checked_sub(BURST).unwrap_or(now);
+        let due = self.free_at.map_or(earliest, |free_at| free_at.max(earliest));
+        self.free_at = Some(due + TIME_PER_RECORD * records as u32);
+        due
+    }
+}
 
 /// The endpoint table of this master. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Publisher {
     table: Arc<Mutex<Table>>,
+    pacer: Arc<Mutex<Pacer>>,
     /// The leadership in which the table was last updated. Also marked as changed when the table changes.
     epoch: watch::Receiver<Epoch>,
 }
@@ -35,7 +57,7 @@ impl Publisher {
     /// Keeps the table current while this master leads, until it stops.
     pub(crate) fn start(handle: Handle) -> Self {
         let (updated, epoch) = watch::channel(Epoch::default());
-        let publisher = Self { table: Arc::default(), epoch };
+        let publisher = Self { table: Arc::default(), pacer: Arc::default(), epoch };
         tokio::spawn(publisher.clone().run(handle, updated));
         publisher
     }
@@ -80,8 +102,8 @@ impl Publisher {
     /// The feed of a session under the leadership `epoch`. It starts when the digest of the agent's table is sent.
     pub(crate) fn subscribe(&self, epoch: Epoch) -> (oneshot::Sender<u64>, Subscription) {
         let (start, hello) = oneshot::channel();
-        let queue = VecDeque::new();
-        (start, Subscription { publisher: self.clone(), epoch, hello: Some(hello), digest: None, queue })
+        let (publisher, queue) = (self.clone(), VecDeque::new());
+        (start, Subscription { publisher, epoch, hello: Some(hello), digest: None, queue, due: None })
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -97,6 +119,8 @@ pub(crate) struct Subscription {
     /// Of the agent's table after `queue`. `None` if the agent wants no table.
     digest: Option<u64>,
     queue: VecDeque<Arc<pb::EndpointTable>>,
+    /// When the first of `queue` may be sent.
+    due: Option<Instant>,
 }
 
 impl Subscription {
@@ -114,11 +138,35 @@ impl Subscription {
                 self.queue = table.since(*digest).into();
                 *digest = table.digest();
             }
+            if let Some(part) = self.queue.front() {
+                let due = *self.due.get_or_insert_with(|| {
+                    let mut pacer = self.publisher.pacer.lock().unwrap_or_else(PoisonError::into_inner);
+                    pacer.reserve(part.records.len(), Instant::now())
+                });
+                if due > Instant::now() {
+                    tokio::time::sleep_until(due).await;
+                }
+                self.due = None;
+            }
             if let Some(part) = self.queue.pop_front() {
                 let item = pb::master_item::Item::Endpoints(Arc::unwrap_or_clone(part));
                 return Some(pb::MasterItem { item: Some(item) });
             }
             self.publisher.epoch.changed().await.ok()?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_changes_are_sent_at_once_and_large_ones_are_spread() {
+        let (mut pacer, now) = (Pacer::default(), Instant::now() + BURST);
+        assert!((0..10_000).all(|_| pacer.reserve(10, now) <= now));
+        let later = now + Duration::from_secs(60);
+        let last = (0..=10_000).map(|_| pacer.reserve(1_000, later)).last();
+        assert_eq!(last, Some(later + Duration::from_secs(20) - BURST));
     }
 }
