@@ -93,8 +93,9 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let disks = volumes::offered(&config.volume_disks, &volume_store)?;
     info.resources.add(&if config.public { disks.reserved_for(&Role::public()) } else { disks })?;
     info.features.extend(config.devices.features());
-    let mut scanner = (options.isolation == Isolation::Linux)
-        .then(|| devices::Scanner::new(config.devices.clone(), config.public.then(Role::public)));
+    let mut scanner = (options.isolation == Isolation::Linux).then(|| {
+        devices::Scanner::new(config.devices.clone(), config.public.then(Role::public), &config.work_dir)
+    });
     let inventory = scanner.as_mut().map(devices::Scanner::scan).unwrap_or_default();
     devices::check_counts(&inventory, &info.resources)?;
     let core_config = core::Config { info, boot_id, registration_ms: config.executor_registration_ms };

@@ -1,12 +1,13 @@
 //! The operator's command that reports the health and the model of each device.
 
 use std::fs;
+use std::io::{self, Write};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
@@ -17,7 +18,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(10);
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// What the check printed about one device.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
     /// One of its names in the CDI spec, optionally after `KIND=`.
     pub(super) name: String,
@@ -71,6 +72,20 @@ async fn output(child: &mut Child) -> Result<Vec<u8>, String> {
     }
     let status = child.wait().await.map_err(|error| error.to_string())?;
     if status.success() { Ok(bytes) } else { Err(format!("it ended with {status}")) }
+}
+
+/// The reports that [`save`] wrote; none if the file is missing or damaged.
+pub(super) fn load(path: &Path) -> Vec<Report> {
+    fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// Keeps reports for the next agent process, because a broken device may well make its first check hang.
+pub(super) fn save(path: &Path, reports: &[Report]) -> io::Result<()> {
+    let new = path.with_extension("new");
+    let mut file = fs::File::create(&new)?;
+    file.write_all(&serde_json::to_vec(reports)?)?;
+    file.sync_all()?;
+    fs::rename(new, path)
 }
 
 pub(super) fn parse(output: &[u8]) -> Checked {

@@ -21,6 +21,8 @@ const SPEC_BYTES_MAX: u64 = 1 << 20;
 /// Each is an attribute of the agent.
 const PROBLEMS_MAX: usize = 9;
 const PCI_DEVICES: &str = "/sys/bus/pci/devices";
+/// In the work directory.
+const REPORTS_FILE: &str = "device-check.json";
 const GPUS: &str = "gpus";
 const NVIDIA: &str = "nvidia.com/gpu";
 
@@ -42,17 +44,27 @@ pub(crate) struct Scanner {
     parsed: BTreeMap<PathBuf, Parsed>,
     /// Of the last check that succeeded.
     reports: Vec<Report>,
+    reports_file: PathBuf,
     check_failure: Option<String>,
 }
 
 impl Scanner {
-    pub(crate) fn new(settings: Settings, reserved_for: Option<Role>) -> Self {
-        Self { settings, reserved_for, parsed: BTreeMap::new(), reports: Vec::new(), check_failure: None }
+    pub(crate) fn new(settings: Settings, reserved_for: Option<Role>, work_dir: &Path) -> Self {
+        let reports_file = work_dir.join(REPORTS_FILE);
+        let reports = if settings.check.is_some() { check::load(&reports_file) } else { Vec::new() };
+        Self { settings, reserved_for, parsed: BTreeMap::new(), reports, reports_file, check_failure: None }
     }
 
     pub(super) fn on_check(&mut self, result: Checked) {
         match result {
-            Ok(reports) => (self.reports, self.check_failure) = (reports, None),
+            Ok(reports) => {
+                if reports != self.reports
+                    && let Err(error) = check::save(&self.reports_file, &reports)
+                {
+                    tracing::warn!(%error, "the device check's results will not survive a restart");
+                }
+                (self.reports, self.check_failure) = (reports, None);
+            }
             Err(why) => self.check_failure = Some(why),
         }
     }

@@ -43,7 +43,7 @@ impl Node {
             consents: shared.iter().map(|text| parse_shared(text).unwrap()).collect(),
             ..Settings::default()
         };
-        let node = Self { dir, scanner: Scanner::new(settings, None) };
+        let node = Self { scanner: Scanner::new(settings, None, dir.path()), dir };
         node.write("etc/nvidia.yaml", NVIDIA);
         node
     }
@@ -183,6 +183,17 @@ fn the_check_sets_health_and_attributes_and_a_failed_one_changes_nothing() {
     let (usable, problems) = node.scan("gpus");
     assert_eq!(usable, UUIDS[1..]);
     assert!(problems.contains(UUIDS[0]) && problems.contains("must print a JSON object"), "{problems}");
+}
+
+#[test]
+fn a_device_stays_unhealthy_through_a_restart_while_there_is_a_check() {
+    let mut node = Node::new(&[], &[]);
+    node.scanner.on_check(check::parse(br#"{"name":"0","healthy":false}"#));
+    for (check, usable) in [(Some("sleep 600".to_owned()), &UUIDS[1..]), (None, &UUIDS[..])] {
+        node.scanner =
+            Scanner::new(Settings { check, ..node.scanner.settings.clone() }, None, node.dir.path());
+        assert_eq!(node.scan("gpus").0, usable);
+    }
 }
 
 #[tokio::test]
