@@ -282,6 +282,7 @@ async fn shared_devices_and_privileges_are_for_the_roles_that_the_agent_names() 
         ("ops --cap-add SYS_ADMIN".to_owned(), mounts),
         ("ops --privileged".to_owned(), owns_node.clone()),
         (format!("ops --privileged --image {image} --user 0"), owns_node),
+        (format!("ops --pid host --image {image} --user 0"), has("a00405fb")),
         ("ops --pid host".to_owned(), format!("[ -d /proc/{} ] && [ $PPID != 1 ]", std::process::id())),
     ] {
         let ran = script(&cluster, &format!("run --role {flags}"), &format!("{test} && echo passed")).await;

@@ -80,6 +80,7 @@ pub(crate) fn root_capabilities(request: &Request<'_>) -> capabilities::Set {
         Some(_) if request.root.is_some() => capabilities::OF_ROOT,
         None if privileges.unconfined => capabilities::permitted(),
         None if privileges.added != 0 => capabilities::OF_ROOT | privileges.added,
+        None if privileges.host_pids && request.root.is_some() => capabilities::OF_ROOT,
         Some(_) | None => capabilities::NONE,
     };
     set & !privileges.dropped
