@@ -77,6 +77,12 @@ pub(crate) fn array(text: &str) -> Result<u32, String> {
     text.strip_prefix("1-").and_then(number).ok_or_else(wrong)
 }
 
+/// A number of GPUs.
+pub(crate) fn gpus(text: &str) -> Result<u32, String> {
+    let count = text.parse().ok().filter(|count| *count <= 1_024);
+    count.ok_or_else(|| "must be a whole number from 0 to 1024, because a GPU has one user".into())
+}
+
 /// Addresses of masters, with commas between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Masters(pub(crate) Vec<String>);

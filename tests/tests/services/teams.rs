@@ -433,7 +433,7 @@ async fn privileges_need_a_permission_and_the_agents_consent_and_are_audited() {
     good(teams.sh("admin", tokens).await);
     let run = "proffer run --role ops --name audited --cpus 0.1 --privileged -- true";
     let denied = teams.sh("ops", run).await;
-    assert!(denied.code != Some(0) && denied.stderr.contains("privileges"), "{denied:?}");
+    assert!(denied.code != Some(0) && denied.stderr.contains("operator:ops --as-user '(any)'"), "{denied:?}");
     good(teams.sh("any", run).await);
     until("the audit line", LIMIT, async || {
         let lines = teams.sh("admin", "grep -rh --include=audit.jsonl task.privileged .").await.stdout;

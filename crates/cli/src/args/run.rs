@@ -26,7 +26,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "SIZE", value_parser = parse::size)]
     pub(crate) disk: Option<u64>,
     /// Whole GPUs per task. The agent chooses them, and the task can open no others.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=1_024))]
+    #[arg(long, value_name = "N", value_parser = parse::gpus)]
     pub(crate) gpus: Option<u32>,
     /// A device that the agent shares (--shared-devices), as in /dev/fuse or vendor.com/class=name. May be repeated.
     #[arg(long, value_name = "PATH", value_parser = host_access::parse_device)]

@@ -206,7 +206,12 @@ pub(crate) fn preview(out: &Out, preview: &Preview) -> String {
     });
     let table = out.table(&["POD", "COUNT", "CPUS", "MEM", "VOLUME", "IMAGE"], &["IMAGE"], rows.collect());
     let (cpus, mem, disk) = (cpus(preview.cpus_milli), size(preview.mem_bytes), size(preview.disk_bytes));
-    format!("{table}in total {cpus} CPUs, {mem} of memory and {disk} of disk\n")
+    let gpus = match preview.pods.iter().map(|pod| pod.gpus.unwrap_or(0) * u64::from(pod.count)).sum() {
+        0_u64 => String::new(),
+        1 => "1 GPU, ".into(),
+        gpus => format!("{gpus} GPUs, "),
+    };
+    format!("{table}in total {cpus} CPUs, {gpus}{mem} of memory and {disk} of disk\n")
 }
 
 /// The lines that an update removes and adds.

@@ -455,10 +455,14 @@ impl Run<'_> {
                                 self.explain(format!("waiting: {refused} (Ctrl-C to give up)"));
                             }
                             if hopeless {
-                                self.fail(Failure::new(
-                                    Code::NotStarted,
-                                    format!("the task was refused: {refused}"),
-                                ));
+                                let mut message = format!("the task was refused: {refused}");
+                                if refused.reason == "DENIED" && self.spec.host_access().is_elevated() {
+                                    message += &format!(
+                                        ". It needs task.privileged: `proffer auth grant ACCOUNT operator:{} --as-user '(any)'`",
+                                        self.role
+                                    );
+                                }
+                                self.fail(Failure::new(Code::NotStarted, message));
                             }
                         }
                     }

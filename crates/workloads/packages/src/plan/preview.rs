@@ -91,6 +91,7 @@ impl Installation {
                 count: self.of_kind(kind).filter(|(_, pod)| pod.goal == Goal::Run).count() as u32,
                 cpus_milli: shape.cpus_milli,
                 mem_bytes: shape.mem_bytes,
+                gpus: Some(shape.gpus_milli / 1_000).filter(|gpus| *gpus > 0),
                 disk_bytes: shape.disk_bytes,
                 ports: release.plan.pod[kind].ports.len() as u32,
                 image: shape.image.clone(),

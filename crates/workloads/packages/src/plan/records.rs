@@ -293,6 +293,9 @@ pub struct PodNeeds {
     pub cpus_milli: u64,
     /// Memory.
     pub mem_bytes: u64,
+    /// Absent without GPUs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gpus: Option<u64>,
     /// The size of its volume.
     pub disk_bytes: u64,
     /// How many ports.
