@@ -12,6 +12,9 @@ const JOB_DEFAULT: [u64; 2] = [500, 512];
 /// The least that a job may request.
 const JOB_MIN: [u64; 2] = [10, 32];
 
+/// Those of Docker and of NVIDIA's driver.
+const GPU_CAPABILITIES: &str = "gpu nvidia all compute utility graphics video display compat32";
+
 /// The value that a service gives under either of two keys.
 pub(crate) fn either<T: PartialEq>(
     [first, second]: [Field<'_>; 2],
@@ -89,6 +92,12 @@ fn gpus(field: &Field<'_>) -> u32 {
         if item.get("driver").text().is_some_and(|driver| driver != "nvidia") {
             item.get("driver")
                 .refuse("is not supported", "remove it: the agents decide which devices are their GPUs");
+        }
+        for capability in item.get("capabilities").items() {
+            if capability.text().is_some_and(|text| !GPU_CAPABILITIES.split(' ').any(|known| known == text)) {
+                capability
+                    .refuse("is not a capability of a GPU", "write `gpu`, or list the device under devices");
+            }
         }
         if item.has("device_ids") { 0 } else { number(&item.get("count")) }
     };

@@ -46,6 +46,8 @@ fn each_unsupported_setting_of_a_service_has_its_path() {
         ("read_only: true", "read_only", "remove it"),
         ("gpus: all", "gpus", "write a number"),
         ("gpus: [{device_ids: ['0']}]", "gpus[0].device_ids", "count"),
+        ("gpus: [{count: 1, capabilities: [tpu]}]", "gpus[0].capabilities[0]", "write `gpu`"),
+        ("runtime: nvidia", "runtime", "gpus: 1"),
         ("cap_add: [IPC_LOCK]", "cap_add[0]", "ulimits"),
         ("pull_policy: never", "pull_policy", "always or missing"),
         ("ports: ['53:53/udp']", "ports[0]", "only TCP"),
