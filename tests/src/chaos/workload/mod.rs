@@ -60,6 +60,7 @@ struct Shared {
     start: Instant,
     recorded: Mutex<Recorded>,
     dir: PathBuf,
+    has_network: bool,
     journal: File,
     /// The batch framework's current session.
     session: watch::Sender<Option<Handle>>,
@@ -157,6 +158,7 @@ impl Workload {
             start: Instant::now(),
             recorded: Mutex::new(Recorded { progress, ..Recorded::default() }),
             dir: testbed.shared.clone(),
+            has_network: testbed.has_network,
             journal,
             session: watch::Sender::new(None),
             failover: Notify::new(),

@@ -1,5 +1,5 @@
 //! Two services: a stateless one that is redeployed all the time, and Redis on a persistent volume with its client.
-//! Both are in a named network.
+//! Both are in a named network, unless the previous release takes part.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -34,32 +34,37 @@ const NETWORK: &str = "chaos";
 const SUBNET: &str = "10.64.0.0/25";
 const BLOCK: u8 = 29;
 
-fn app(shared: &Path, script: &str, instances: u64) -> Value {
+fn app(shared: &Path, named: bool, script: &str, instances: u64) -> Value {
+    let network = if named {
+        json!({"mode": "container", "name": NETWORK})
+    } else {
+        json!({"mode": "container/bridge"})
+    };
     json!({
         "cmd": script, "instances": instances, "cpus": 0.5, "mem": 128,
         "backoffSeconds": 1, "backoffFactor": 1, "taskKillGracePeriodSeconds": 1,
         "container": {"volumes": [{"containerPath": SHARED, "hostPath": shared, "mode": "RW"}]},
-        "networks": [{"mode": "container", "name": NETWORK}],
+        "networks": [network],
     })
 }
 
 /// The stateless service. A new `version` replaces all instances. Each creates a file once it has reached the database by name.
-fn web(shared: &Path, version: u64, instances: u64) -> Value {
+fn web(shared: &Path, named: bool, version: u64, instances: u64) -> Value {
+    let wait = if named { "until timeout 2 redis-cli -h db ping; do sleep 1; done;" } else { "" };
     let script = format!(
-        "{} until timeout 2 redis-cli -h db ping; do sleep 1; done; touch {SHARED}/reached-$PROFFER_TASK_ID; \
-         VERSION={version} exec sleep infinity",
+        "{} {wait} touch {SHARED}/reached-$PROFFER_TASK_ID; VERSION={version} exec sleep infinity",
         script_prefix(false)
     );
-    app(shared, &script, instances)
+    app(shared, named, &script, instances)
 }
 
-fn database(shared: &Path) -> Value {
+fn database(shared: &Path, named: bool) -> Value {
     let script = format!(
         "{} echo $HOST:$PORT0 > {SHARED}/{ADDRESS}; exec {SHARED}/redis-server --bind 0.0.0.0 \
          --protected-mode no --dir {DATA} --save '' --appendonly yes --appendfsync always",
         script_prefix(true)
     );
-    let mut app = app(shared, &script, 1);
+    let mut app = app(shared, named, &script, 1);
     let volume = json!({"containerPath": DATA, "mode": "RW", "persistent": {"size": 64}});
     app["container"]["volumes"].as_array_mut().expect("it is an array").push(volume);
     app["container"]["portMappings"] = json!([{"containerPort": 6379, "hostPort": 0}]);
@@ -82,8 +87,11 @@ async fn put(admin: &AdminClient, id: &str, app: &Value) -> Result<Value> {
 pub(super) async fn deploy(testbed: &Testbed) -> Result<usize> {
     let mut network = NewNetwork::new(NETWORK, proffer_types::Role::star());
     (network.subnet, network.block) = (Some(SUBNET.into()), Some(BLOCK));
-    retry("create the network", async || Ok(testbed.admin.ensure_network(&network).await?)).await?;
-    for (id, app) in [("db", database(&testbed.shared)), ("web", web(&testbed.shared, 0, INSTANCES))] {
+    let (dir, named) = (&testbed.shared, testbed.has_network);
+    if named {
+        retry("create the network", async || Ok(testbed.admin.ensure_network(&network).await?)).await?;
+    }
+    for (id, app) in [("db", database(dir, named)), ("web", web(dir, named, 0, INSTANCES))] {
         retry(&format!("deploy {id}"), async || put(&testbed.admin, id, &app).await).await?;
     }
     retry("create the database's volume", async || {
@@ -101,14 +109,17 @@ pub(super) async fn redeploy(shared: Arc<Shared>, admin: AdminClient, mut rng: R
         if shared.stopping.load(Relaxed) {
             return;
         }
-        drop(put(&admin, "web", &web(&shared.dir, version, 1 + rng.below(INSTANCES + 1))).await);
+        drop(
+            put(&admin, "web", &web(&shared.dir, shared.has_network, version, 1 + rng.below(INSTANCES + 1)))
+                .await,
+        );
     }
 }
 
 /// Deploys a last version unless it is current, and fails while a deployment runs. Returns the number of instances of
 /// both services.
 pub(super) async fn deploy_last(testbed: &Testbed) -> Result<usize> {
-    let (admin, last) = (&testbed.admin, web(&testbed.shared, u64::MAX, INSTANCES));
+    let (admin, last) = (&testbed.admin, web(&testbed.shared, testbed.has_network, u64::MAX, INSTANCES));
     if call(admin, Request::new("GET", "/v2/apps/web")).await?["app"]["cmd"] != last["cmd"] {
         put(admin, "web", &last).await?;
     }
@@ -120,6 +131,9 @@ pub(super) async fn deploy_last(testbed: &Testbed) -> Result<usize> {
 
 /// Whether the tasks have distinct addresses and have reached the database, and their agents reach each other.
 async fn network_is_healthy(testbed: &Testbed) -> Result<()> {
+    if !testbed.has_network {
+        return Ok(());
+    }
     let tasks = testbed.admin.network(NETWORK).await?.tasks;
     let addresses = BTreeSet::from_iter(tasks.iter().map(|task| &task.address));
     let reached =
