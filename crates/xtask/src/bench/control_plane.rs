@@ -32,7 +32,7 @@ const CASES: [(&str, &str); 15] = [
     ("50k", "--agents=50000 --tasks=500000"),
     ("50k-shared", "--agents=50000 --tasks=500000 --per-connection=200"),
     ("50k-serial", "--agents=50000 --tasks=500000 --in-flight=1"),
-    ("50k-snapshot", "--agents=50000 --tasks=500000 --per-connection=200 --idle --snapshots=3"),
+    ("50k-snapshot", "--agents=50000 --tasks=500000 --idle --snapshots=3"),
 ];
 
 #[derive(Debug, clap::Args)]
