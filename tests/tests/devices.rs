@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use proffer_client::rows::TaskRow;
+use proffer_tests::cluster::mesos::{Scheduler, launch, merged, scalar, task};
 use proffer_tests::cluster::{Cluster, Framework, Options, Ran, info, is_root, spec, until};
 use proffer_types::container::UserNamespace;
 use proffer_types::resources::ScalarKind;
@@ -297,6 +298,33 @@ async fn shared_devices_and_privileges_are_for_the_roles_that_the_agent_names() 
     ] {
         let refused = script(&cluster, &format!("run --role {flags}"), "true").await;
         assert!(refused.code == Some(125) && refused.stderr.contains(why), "{flags}: {refused:?}");
+    }
+    ran_on();
+}
+
+#[tokio::test]
+async fn a_mesos_framework_gets_gpus_and_privileges() {
+    let _machine = beside_others().await;
+    let Some(busybox) = busybox("a_mesos_framework_gets_gpus_and_privileges") else { return };
+    let (registry, cards) = (serve_image(busybox).await, Cards::new("ab"));
+    let mut cluster = prepare();
+    cards.offer(&mut cluster, 0);
+    cluster.agents[0].flag("--privileged-roles", "/");
+    let cluster = cluster.started().await;
+    let capable = json!({"capabilities": [{"type": "GPU_RESOURCES"}]});
+    let mut scheduler = Scheduler::subscribe(&cluster.masters[0].address, capable).await;
+
+    let resources = [scalar("cpus", 0.1), scalar("mem", 32.0), scalar("gpus", 1.0)];
+    scheduler
+        .operate(&[launch(&[merged(task("gpu", READS_ITS_OWN), json!({"resources": resources}))])])
+        .await;
+    scheduler.state("gpu", "TASK_FINISHED").await;
+    let reads = format!("[ $(head -c 1 {}) = b ]", cards.loops[1]);
+    for (name, privileged, end) in [("root", true, "TASK_FINISHED"), ("plain", false, "TASK_FAILED")] {
+        let docker = json!({"image": registry.image("lib/box:1"), "privileged": privileged});
+        let container = json!({"container": {"type": "DOCKER", "docker": docker}});
+        scheduler.operate(&[launch(&[merged(task(name, &reads), container)])]).await;
+        scheduler.state(name, end).await;
     }
     ran_on();
 }
