@@ -142,6 +142,6 @@ fn an_agents_page_links_each_device_to_its_task() {
     let mut data = Data::default();
     data.agent.tasks[0].devices = vec!["gpus=GPU-7".into()];
     let page = proffer_pages::agent(&data.frame, &data.agent);
-    let section = page.html.split("<dt>gpus=GPU-7</dt>").nth(1).and_then(|rest| rest.split("</dd>").next());
+    let section = page.html.split("<b>gpus=GPU-7</b>").nth(1).and_then(|rest| rest.split("</li>").next());
     assert!(section.is_some_and(|user| user.contains("/ui/tasks/")), "{section:?}");
 }
