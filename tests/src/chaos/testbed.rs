@@ -64,8 +64,8 @@ pub(super) struct Testbed {
     pub(super) agent_ids: Vec<AgentId>,
     /// The directory that all tasks mount.
     pub(super) shared: PathBuf,
-    /// Whether the services are in a named network. The previous release has none.
-    pub(super) has_network: bool,
+    /// Whether the previous release takes part, which has neither jobs nor named networks.
+    pub(super) is_mixed: bool,
     /// The first master's keys, for the CA's record and pin.
     keyring: Keyring,
 }
@@ -116,9 +116,9 @@ impl Testbed {
         let admin = admin.with_deadline(CALL_LIMIT);
         let framework = account(&root, &keyring, "framework", ROLE).await?;
         let (master_ids, agent_ids) = (vec![keyring.master], Vec::new());
-        let has_network = config.previous.is_none();
+        let is_mixed = config.previous.is_some();
         let mut testbed =
-            Self { hosts, cluster, admin, framework, master_ids, agent_ids, shared, has_network, keyring };
+            Self { hosts, cluster, admin, framework, master_ids, agent_ids, shared, is_mixed, keyring };
         for index in 1..testbed.cluster.masters.len() {
             let keys = testbed.new_master_keys().await?;
             testbed.master_ids.push(keys.master);

@@ -1,12 +1,14 @@
 //! `/proffer/v1/jobs`, and the changes that it shares with Metronome's routes. A job belongs to its role, as a service does.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proffer_client::api::Response;
+use proffer_client::rows::MasterRow;
 use proffer_jobs::status::{Explanation, Runs, Saved};
 use proffer_jobs::{Definition, Entry, Job, Jobs, Refusal, Report, Run, Schedule, parse_job};
 use proffer_marathon::repeated_keys;
-use proffer_types::Role;
+use proffer_types::{Role, level};
 use serde_json::json;
 
 use super::access::Access;
@@ -15,6 +17,8 @@ use super::fault::{Fault, Reply, ok, reply};
 use crate::jobs::Snapshot;
 use crate::{quota, task_spec};
 
+/// How long a definition waits for the list of masters.
+const MASTERS_DEADLINE: Duration = Duration::from_secs(5);
 /// The role of jobs on a cluster that is not secured, and of those whose id has no dot.
 const DEFAULT_ROLE: &str = "jobs";
 /// Runs of one job for which `explain` asks the masters about quota.
@@ -129,6 +133,8 @@ impl<'a> JobCall<'a> {
         }
         let mut definition = Definition::new(job, role);
         require_launch(&access, &definition)?;
+        let admin = self.call.services.jobs.admin.clone().with_deadline(MASTERS_DEADLINE);
+        require_upgraded(&admin.masters().await.unwrap_or_default())?;
         let needs = task_spec::features_of(&task_spec::of_job(&definition, true)?, &definition.role);
         definition.features = needs;
         let change = move |jobs: &Jobs, now| {
@@ -246,5 +252,31 @@ pub(super) async fn route(call: &Call, segments: &[&str]) -> Reply {
         (_, [_, "runs"]) => Err(Fault::method("GET, POST")),
         (_, [_, "pause" | "resume" | "stop"] | [_, "runs", _, "stop"]) => Err(Fault::method("POST")),
         _ => Err(call.no_route()),
+    }
+}
+
+/// Refuses jobs while a master is of a release without them. If its `proffer-services` took over, it would acknowledge the ends
+/// of attempts without storing them, and they would run again. The level of a master that has not been heard from is 0.
+fn require_upgraded(masters: &[MasterRow]) -> Result<(), Fault> {
+    let Some(old) = masters.iter().find(|master| (1..level::V0_4).contains(&master.log_level)) else {
+        return Ok(());
+    };
+    let why =
+        format!("jobs need version 0.4 on all masters: upgrade the one at {} (UPGRADE_UNFINISHED)", old.addr);
+    Err(Fault::new(409, why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_wait_for_an_old_master_but_not_for_an_absent_one() {
+        let accepts = |other: u32| {
+            let masters =
+                [level::V0_4, other].map(|log_level| MasterRow { log_level, ..MasterRow::default() });
+            require_upgraded(&masters).is_ok()
+        };
+        assert_eq!([level::V0_3, 0, level::V0_4].map(accepts), [false, true, true]);
     }
 }

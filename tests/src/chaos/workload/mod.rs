@@ -60,7 +60,7 @@ struct Shared {
     start: Instant,
     recorded: Mutex<Recorded>,
     dir: PathBuf,
-    has_network: bool,
+    is_mixed: bool,
     journal: File,
     /// The batch framework's current session.
     session: watch::Sender<Option<Handle>>,
@@ -158,7 +158,7 @@ impl Workload {
             start: Instant::now(),
             recorded: Mutex::new(Recorded { progress, ..Recorded::default() }),
             dir: testbed.shared.clone(),
-            has_network: testbed.has_network,
+            is_mixed: testbed.is_mixed,
             journal,
             session: watch::Sender::new(None),
             failover: Notify::new(),
@@ -173,7 +173,9 @@ impl Workload {
     pub(super) async fn start(&mut self, testbed: &Testbed, seed: u64) -> Result<()> {
         let (shared, mut rng) = (&self.shared, Rng(!seed));
         self.database_agent = services::deploy(testbed).await?;
-        job::define(testbed).await?;
+        if !testbed.is_mixed {
+            job::define(testbed).await?;
+        }
         // Both exclusive volumes are on one agent, which the schedule prefers.
         let agent = testbed.agent_ids[self.database_agent];
         batch::create_volume(&testbed.admin, agent).await?;
@@ -207,7 +209,9 @@ impl Workload {
     /// must be running. Each call checks the version again, because an earlier request may have been in flight.
     pub(super) async fn wind_down(&self, testbed: &Testbed) -> Result<usize> {
         self.shared.stopping.store(true, Relaxed);
-        job::finish(testbed, self.shared.start.elapsed()).await?;
+        if !testbed.is_mixed {
+            job::finish(testbed, self.shared.start.elapsed()).await?;
+        }
         services::deploy_last(testbed).await
     }
 

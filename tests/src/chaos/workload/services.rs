@@ -87,7 +87,7 @@ async fn put(admin: &AdminClient, id: &str, app: &Value) -> Result<Value> {
 pub(super) async fn deploy(testbed: &Testbed) -> Result<usize> {
     let mut network = NewNetwork::new(NETWORK, proffer_types::Role::star());
     (network.subnet, network.block) = (Some(SUBNET.into()), Some(BLOCK));
-    let (dir, named) = (&testbed.shared, testbed.has_network);
+    let (dir, named) = (&testbed.shared, !testbed.is_mixed);
     if named {
         retry("create the network", async || Ok(testbed.admin.ensure_network(&network).await?)).await?;
     }
@@ -110,7 +110,7 @@ pub(super) async fn redeploy(shared: Arc<Shared>, admin: AdminClient, mut rng: R
             return;
         }
         drop(
-            put(&admin, "web", &web(&shared.dir, shared.has_network, version, 1 + rng.below(INSTANCES + 1)))
+            put(&admin, "web", &web(&shared.dir, !shared.is_mixed, version, 1 + rng.below(INSTANCES + 1)))
                 .await,
         );
     }
@@ -119,7 +119,7 @@ pub(super) async fn redeploy(shared: Arc<Shared>, admin: AdminClient, mut rng: R
 /// Deploys a last version unless it is current, and fails while a deployment runs. Returns the number of instances of
 /// both services.
 pub(super) async fn deploy_last(testbed: &Testbed) -> Result<usize> {
-    let (admin, last) = (&testbed.admin, web(&testbed.shared, testbed.has_network, u64::MAX, INSTANCES));
+    let (admin, last) = (&testbed.admin, web(&testbed.shared, !testbed.is_mixed, u64::MAX, INSTANCES));
     if call(admin, Request::new("GET", "/v2/apps/web")).await?["app"]["cmd"] != last["cmd"] {
         put(admin, "web", &last).await?;
     }
@@ -131,7 +131,7 @@ pub(super) async fn deploy_last(testbed: &Testbed) -> Result<usize> {
 
 /// Whether the tasks have distinct addresses and have reached the database, and their agents reach each other.
 async fn network_is_healthy(testbed: &Testbed) -> Result<()> {
-    if !testbed.has_network {
+    if testbed.is_mixed {
         return Ok(());
     }
     let tasks = testbed.admin.network(NETWORK).await?.tasks;
