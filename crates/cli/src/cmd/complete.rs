@@ -88,6 +88,8 @@ struct Place<'a> {
     word: String,
     /// Verbs and flags may come too.
     open: bool,
+    /// A word that is no verb has come, so none can follow. It may be a package that the cluster was too slow to list.
+    is_past_verbs: bool,
     masters: Vec<String>,
 }
 
@@ -167,7 +169,7 @@ fn find<'a>(root: &'a Command, done: &[String], word: &str, masters: &[String]) 
         short @ ("logs" | "exec" | "attach" | "cp" | "kill") => format!("task {short}"),
         verb => verb.to_owned(),
     };
-    Place { verb, command, arg, before, word, open, masters }
+    Place { verb, command, arg, before, word, open, is_past_verbs: positional > 0, masters }
 }
 
 fn addresses(text: &str) -> Vec<String> {
@@ -208,7 +210,7 @@ fn known(place: &Place<'_>) -> Vec<(String, String)> {
                 found.extend(arg.get_short().map(|short| (format!("-{short}"), help(arg.get_help()))));
             }
         }
-    } else if place.open {
+    } else if place.open && !place.is_past_verbs {
         let subs = place.command.get_subcommands().filter(|sub| !sub.is_hide_set());
         found.extend(subs.map(|sub| (sub.get_name().to_owned(), help(sub.get_about()))));
     }
@@ -403,6 +405,7 @@ mod tests {
         assert_eq!(complete("task logs --stream=stdo"), ["--stream=stdout"]);
         assert_eq!(complete("-o js"), ["json", "jsonl"]);
         assert_eq!(complete("task list --state RUN"), ["RUNNING"]);
+        assert_eq!(complete("redis c"), [""; 0], "no verb follows an unknown word");
         assert_eq!(complete("completions z"), ["zsh"]);
         assert!(complete("task exec -it x -- s").is_empty(), "the command is the shell's to complete");
         assert!(complete("run --cpus 1 echo --na").is_empty(), "a command's flags are its own");
