@@ -263,7 +263,7 @@ fn require_upgraded(masters: &[MasterRow]) -> Result<(), Fault> {
     };
     let why =
         format!("jobs need version 0.4 on all masters: upgrade the one at {} (UPGRADE_UNFINISHED)", old.addr);
-    Err(Fault::new(409, why))
+    Err(Fault::new(412, why))
 }
 
 #[cfg(test)]
