@@ -85,9 +85,12 @@ impl Node {
         }
         let ready = self.members(instance, batch).filter(|(_, launch)| launch.phase == Phase::Ready);
         let launches: Vec<LaunchId> = ready.map(|(id, _)| id).collect();
-        if !launches.is_empty() {
+        if launches.len() == batch.len() {
             launches.iter().for_each(|id| self.mark_sent(*id));
             self.effects.push(Effect::Deliver { instance, launches });
+        } else {
+            // The supervisor would wait for the other members of the group for ever. The caller knows what became of them.
+            launches.iter().for_each(|id| self.not_started(*id));
         }
         false
     }

@@ -176,6 +176,17 @@ fn nobody_has_killed_a_group_that_its_supervisor_refuses() {
 }
 
 #[test]
+fn the_rest_of_a_group_that_has_failed_is_not_sent_again() {
+    let mut story = Story::new();
+    story.launch(&[1, 2], &[]);
+    // The supervisor's refusal of the first member was lost with the connection.
+    let launches = [(LaunchId(2), Listed::Ended(Outcome::Failed(Failure::default())))].into();
+    let effects = story.hear(Input::Listed { instance: INSTANCE, launches, is_outdated: false });
+    assert!(!effects.contains(&send(1)), "{effects:?}");
+    assert!(effects.contains(&Effect::Tell(Event::NotStarted { launch: LaunchId(1) })), "{effects:?}");
+}
+
+#[test]
 fn a_network_that_was_not_listed_goes_before_the_end_is_told() {
     let (mut story, launch) = (Story::new(), LaunchId(1));
     let known = vec![Known {

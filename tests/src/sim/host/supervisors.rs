@@ -124,6 +124,7 @@ impl Machine {
     }
 
     pub(super) fn deliver(&mut self, instance: InstanceId, launches: Vec<LaunchId>) -> Option<Input> {
+        assert_eq!(launches, self.specs[&launches[0]].1, "only a part of a group is sent");
         let supervisor = self.supervisor(instance);
         if supervisor.connection.is_none() || supervisor.unread.len() >= UNREAD_MAX {
             return Some(Input::NotDelivered { instance, launches });
