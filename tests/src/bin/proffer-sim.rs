@@ -1,14 +1,15 @@
-//! Runs seeds of the simulator: `proffer-sim --seeds N [--seed S] [--fail-fast]`.
+//! Runs seeds of the simulator: `proffer-sim --seeds N [--seed S] [--fail-fast] [--only-node]`.
 
 #![allow(clippy::print_stdout, reason = "its output is for people and for xtask")]
 
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use clap::Parser;
-use proffer_tests::sim::{Counts, run};
+use proffer_tests::sim::{Counts, run, run_node};
 
 /// Simulates whole clusters, one per seed, and checks every promise after every step.
 #[derive(Parser)]
@@ -22,13 +23,22 @@ struct Args {
     /// Stop at the first failure.
     #[arg(long)]
     fail_fast: bool,
+    /// Only crash a node's core at every effect, without a cluster.
+    #[arg(long)]
+    only_node: bool,
     /// Threads; each runs whole seeds.
     #[arg(long, default_value_t = 2)]
     threads: usize,
 }
 
+thread_local! {
+    /// The seed that this thread runs.
+    static SEED: Cell<u64> = const { Cell::new(0) };
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
+    let run = if args.only_node { run_node } else { run };
     let message = Arc::new(Mutex::new(std::collections::HashMap::new()));
     let sink = message.clone();
     std::panic::set_hook(Box::new(move |info| {
@@ -37,6 +47,10 @@ fn main() -> ExitCode {
         let backtrace =
             std::env::var_os("PROFFER_SIM_BACKTRACE").map(|_| std::backtrace::Backtrace::force_capture());
         let backtrace = backtrace.map(|b| format!("\n{b}")).unwrap_or_default();
+        if cfg!(panic = "abort") {
+            // The process ends here, before the report.
+            println!("seed {}: {text}{place}{backtrace}", SEED.get());
+        }
         sink.lock()
             .expect("no panic in here")
             .insert(std::thread::current().id(), format!("{text}{place}{backtrace}"));
@@ -52,6 +66,7 @@ fn main() -> ExitCode {
                     if seed >= end {
                         return;
                     }
+                    SEED.set(seed);
                     let result = catch_unwind(AssertUnwindSafe(|| run(seed))).map_err(|_| {
                         let said =
                             message.lock().expect("no panic in here").remove(&std::thread::current().id());

@@ -53,6 +53,14 @@ pub fn run(seed: u64) -> Counts {
     Counts { node_crashes, ..world.counts() }
 }
 
+/// Runs only the part of a seed that crashes a node's core at every effect. It is much cheaper, so it can cover more seeds.
+///
+/// # Panics
+/// Like [`run`].
+pub fn run_node(seed: u64) -> Counts {
+    Counts { node_crashes: crashes::at_every_effect(seed), ..Counts::default() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
