@@ -21,6 +21,8 @@ use proffer_master::serve::Rpc;
 use proffer_tests::cluster::{Cluster, Identity, Options, PlayedAgent, ran, secure, spec, until};
 use proffer_types::access::{Action, Grant, NodeKind, Rights, authorise};
 use proffer_types::{Caller, ClusterId, FrameworkId, FrameworkInfo, MasterId, Role, TaskSpec};
+use proffer_wire::admin::v1::WatchEventsRequest;
+use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
 use proffer_wire::common::v1 as common;
 use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::scheduler::v1::event::Event;
@@ -103,6 +105,17 @@ impl Secured {
     /// A token of an account with these grants.
     pub(super) async fn token(&self, account: &str, grants: &[&str], ttl_ms: u64) -> Token {
         secure::account_token(&self.root(), &self.keyring, account, grants, ttl_ms).await.expect("a token")
+    }
+
+    /// The same, once `follower` has applied it. Until then it redirects the token's calls to the leader.
+    pub(super) async fn replicated_token(&self, follower: &str, account: &str, grants: &[&str]) -> Token {
+        let token = self.token(account, grants, 0).await;
+        let request = WatchEventsRequest { after: None, follow: false };
+        until("the follower accepts the token", LIMIT, async || {
+            AdminServiceClient::new(dial(follower, &token).await).watch_events(request).await.ok()
+        })
+        .await;
+        token
     }
 
     /// A token with which so many nodes join.

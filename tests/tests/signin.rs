@@ -112,7 +112,7 @@ async fn a_session_counts_on_every_master_from_one_address_until_it_is_ended() {
     let mut secured = Secured::start().await;
     let (leader, follower) = secured.with_follower().await;
     let trust = secured.keyring.trust();
-    let token = secured.token("ops", &["admin:/"], 0).await.text();
+    let token = secured.replicated_token(&follower, "ops", &["admin:/"]).await.text();
 
     // Through the follower, which cannot answer by itself.
     let mut visitor = Visitor::new(&trust, 2);
@@ -168,7 +168,7 @@ async fn programs_show_their_token_on_every_route() {
         let answer = program.get(&follower, path).await;
         assert_eq!((answer.status, answer.header("www-authenticate")), (401, "Bearer"), "{path}: {answer:?}");
     }
-    program.bearer = secured.token("ci", &["operator:/"], 0).await.text();
+    program.bearer = secured.replicated_token(&follower, "ci", &["operator:/"]).await.text();
     let description = program.get(&follower, "/api/v1/openapi.json").await.text;
     let description: serde_json::Value = serde_json::from_str(&description).expect("JSON");
     let paths = description["paths"].as_object().expect("paths");
@@ -258,7 +258,7 @@ async fn people_sign_in_with_a_browser() {
     };
     let mut secured = Secured::start().await;
     let (_, follower) = secured.with_follower().await;
-    let token = secured.token("ops", &["admin:/"], 0).await.text();
+    let token = secured.replicated_token(&follower, "ops", &["admin:/"]).await.text();
     let mut walk = Command::new("node");
     walk.arg(&script).args(["sign-in", &format!("https://{follower}")]);
     // Not as an argument, which everybody on this machine could read.
@@ -292,7 +292,7 @@ async fn a_form_survives_signing_in() {
     let _machine = beside_others().await;
     let mut secured = Secured::start().await;
     let (_, follower) = secured.with_follower().await;
-    let token = secured.token("ops", &["admin:/"], 0).await.text();
+    let token = secured.replicated_token(&follower, "ops", &["admin:/"]).await.text();
     let mut visitor = Visitor::new(&secured.keyring.trust(), 2);
     let asked = visitor.post(&follower, "/ui/roles/set", "token=old&role=ml&weight=2.5").await;
     let kept = "name=\"typed.weight\">\n2.5</textarea>";

@@ -131,7 +131,7 @@ async fn what_accounts_have_open_ends_on_a_master_that_is_cut_off() {
     let _machine = beside_others().await;
     let mut secured = Secured::start().await;
     let (leader, follower) = secured.with_follower().await;
-    let token = secured.token("ops", &["admin:/"], 0).await;
+    let token = secured.replicated_token(&follower, "ops", &["admin:/"]).await;
     let mut open = Open(Vec::new());
     open.add("events", events(dial(&follower, &token).await).await);
     let way = Way::Tls(Client::new(secured.keyring.trust()), Some(token.text()));
