@@ -88,7 +88,8 @@ impl Batching {
 
 #[cfg(test)]
 mod tests {
-    use proffer_types::{Reason, Source, Status, TaskState};
+    use proffer_types::record::Status;
+    use proffer_types::{Reason, Source, TaskState};
 
     use super::*;
 

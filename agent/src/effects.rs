@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_containerizer::{ContainerSpec, Containerizer, InstanceId};
-use proffer_types::event::{AgentReport, DataAction, LaunchKind, LaunchOrder};
+use proffer_types::event::{AgentReport, DataAction, LaunchKind};
 use proffer_types::executor::ExecutorEvent;
+use proffer_types::record::LaunchOrder;
 use proffer_types::{AgentId, CellTag, Epoch, LaunchId, limits};
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_item::Item;
@@ -455,7 +456,8 @@ fn push(messages: &mut Vec<pb::AgentMessage>, message: &mut pb::AgentMessage, by
 mod tests {
     use proffer_types::command::Held;
     use proffer_types::limits::STATUS_DATA_BYTES_MAX;
-    use proffer_types::{Reason, Source, Status, TaskState};
+    use proffer_types::record::Status;
+    use proffer_types::{Reason, Source, TaskState};
     use proffer_wire::from_proto;
 
     use super::*;
@@ -464,7 +466,7 @@ mod tests {
     #[test]
     fn much_that_is_held_is_listed_in_parts() {
         let status = Status {
-            data: vec![7; STATUS_DATA_BYTES_MAX],
+            payload: proffer_types::record::Payload::Data([7; STATUS_DATA_BYTES_MAX].into()),
             ..Status::new(TaskState::Running, Reason::None, Source::Agent)
         };
         let held: Vec<Held> =

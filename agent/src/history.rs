@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_support::telemetry::launch::{TARGET, is_logged, span};
 use proffer_types::LaunchId;
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 use tracing::span::EnteredSpan;
 use tracing::{Span, debug};
 

@@ -1,4 +1,5 @@
-use proffer_types::{Reason, Source, Status, TaskState};
+use proffer_types::record::Status;
+use proffer_types::{Reason, Source, TaskState};
 use proffer_wal::FsDisk;
 
 use super::*;

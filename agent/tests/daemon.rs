@@ -16,8 +16,9 @@ use master::{CLUSTER, Master, Secured};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use proffer_client::node::NodeKeys;
-use proffer_types::event::{AgentOrder, AgentReport, DataAction, LaunchKind, LaunchOrder};
-use proffer_types::{FrameworkId, LaunchId, Reason, Resources, Role, Status, TaskId, TaskSpec, TaskState};
+use proffer_types::event::{AgentOrder, AgentReport, DataAction, LaunchKind};
+use proffer_types::record::{LaunchOrder, Status, TaskSpec};
+use proffer_types::{FrameworkId, LaunchId, Reason, Resources, Role, TaskId, TaskState};
 
 const AGENT: &str = env!("CARGO_BIN_EXE_proffer-agent");
 /// On a busy machine.
@@ -290,6 +291,7 @@ fn idle_connections_take_no_more_than_their_share() {
 fn launch(seq: u64, launch: u64, script: &str) -> AgentOrder {
     let resources = Resources::parse("cpus:0.1;mem:32MiB").unwrap();
     AgentOrder::Launch(Box::new(LaunchOrder {
+        assignment: None,
         agent_seq: seq,
         launch: LaunchId(launch),
         framework: FrameworkId(1),

@@ -23,9 +23,10 @@ use proffer_containerizer::{
     Answer, ContainerSpec, Containerizer, Event, ExecId, ExecSink, ExecSpec, GcPolicy, InstanceId, Known,
     LogReader, Usage,
 };
-use proffer_types::event::{AgentOrder, AgentReport, DataAction, LaunchKind, LaunchOrder};
+use proffer_types::event::{AgentOrder, AgentReport, DataAction, LaunchKind};
+use proffer_types::record::{LaunchOrder, TaskSpec};
 use proffer_types::{
-    AgentId, AgentInfo, BootId, FrameworkId, LaunchId, Reason, Resources, Role, TaskId, TaskSpec, TaskState,
+    AgentId, AgentInfo, BootId, FrameworkId, LaunchId, Reason, Resources, Role, TaskId, TaskState,
 };
 use proffer_wal::FsDisk;
 use proffer_wire::agent::v1 as pb;
@@ -208,6 +209,7 @@ impl Agent {
 
 fn launch(seq: u64, launch: u64) -> AgentOrder {
     AgentOrder::Launch(Box::new(LaunchOrder {
+        assignment: None,
         agent_seq: seq,
         launch: LaunchId(launch),
         framework: FrameworkId(1),

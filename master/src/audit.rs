@@ -19,7 +19,8 @@ use proffer_types::call::Call;
 use proffer_types::claim::ClaimOrder;
 use proffer_types::command::{Command, Entry, Operation};
 use proffer_types::network::NetworkOrder;
-use proffer_types::{AgentId, Caller, CallerKind, CellTag, TaskSpec};
+use proffer_types::record::TaskSpec;
+use proffer_types::{AgentId, Caller, CallerKind, CellTag};
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -98,7 +99,7 @@ pub(crate) fn privileged(
     let Command::Accept { parts, .. } = &entry.command else { return None };
     // A task with an executor has that executor's privileges.
     let access =
-        |spec: &TaskSpec| spec.executor.as_ref().map_or(spec, |executor| &*executor.spec).host_access();
+        |spec: &TaskSpec| spec.executor.as_ref().map_or(spec, |executor| &*executor.spec).host_access.clone();
     let mut specs = parts.iter().flat_map(|part| &part.operations).flat_map(Operation::specs);
     if !specs.any(|spec| access(spec).is_elevated()) {
         return None;

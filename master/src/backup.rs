@@ -67,7 +67,7 @@ pub(crate) fn encode(
     let cluster = registry.cluster().unwrap_or_default();
     let summary = key.map(|_| serde_json::to_vec(&Summary::of(registry)).expect("texts and numbers").into());
     let segments = registry.image().zip(0..).map(|(segment, index)| {
-        let bytes = encode_segment(&segment);
+        let bytes = encode_segment(&segment, registry.level());
         key.map_or_else(|| bytes.clone(), |key| key.seal(&context(cluster, index), &bytes).into())
     });
     let segments = summary.into_iter().chain(segments).flat_map(|bytes: Bytes| {

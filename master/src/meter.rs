@@ -9,7 +9,8 @@ use std::time::Duration;
 use proffer_broker::{EndedOffer, OfferEnd};
 use proffer_registry::PreemptionStep;
 use proffer_support::telemetry::metrics::{Catalogue, Counters, Durations};
-use proffer_types::{AgentId, Reason, Role, Status, TaskState};
+use proffer_types::record::Status;
+use proffer_types::{AgentId, Reason, Role, TaskState};
 use proffer_wire::agent::v1::AgentFigures;
 
 /// Roles with labels of their own. Frameworks choose the names, and each costs Prometheus some memory for ever.

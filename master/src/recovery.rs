@@ -321,7 +321,7 @@ fn recovered(config: &Config, registry: Registry, generation: u16, keys: Option<
 
 /// Writes the state as that of a master which is alone.
 fn begin(dir: &Path, config: &Config, registry: &Registry, term: u64) -> anyhow::Result<()> {
-    let segments = registry.image().map(|segment| encode_segment(&segment)).collect();
+    let segments = registry.image().map(|segment| encode_segment(&segment, registry.level())).collect();
     let image = Image { index: registry.applied(), term: term.max(1), segments };
     Ok(found::create(dir, config.id, &image)?)
 }

@@ -247,7 +247,7 @@ impl Replica {
         };
         // The broker does not know this tag, and nobody waits for the entry.
         leadership.queue.push_back(Tag(FOUNDING_TAG));
-        let data = proffer_wire::log::encode_entry(&entry);
+        let data = proffer_wire::log::encode_entry(&entry, self.registry.level());
         self.outputs.push(Output::Propose { term: leadership.term, tag: FOUNDING_TAG, data });
     }
 
@@ -406,7 +406,7 @@ impl Replica {
                         caller,
                         command: *command,
                     };
-                    let data = proffer_wire::log::encode_entry(&entry);
+                    let data = proffer_wire::log::encode_entry(&entry, self.registry.level());
                     leadership.queue.push_back(tag);
                     self.outputs.push(Output::Propose { term: leadership.term, tag: tag.0, data });
                 }
@@ -469,7 +469,7 @@ mod tests {
             let call = AdminId { request: RequestId(index.into()), time: ClusterTime(0) };
             let (caller, command) = (Caller::master(), Command::ChangeAccess { call, order });
             let entry = Entry { term: 1, time: ClusterTime(0), wall_ms: 0, caller, command };
-            let data = proffer_wire::log::encode_entry(&entry);
+            let data = proffer_wire::log::encode_entry(&entry, proffer_types::level::KNOWN);
             replica.on_committed(&[LogEntry { index, term: 1, data, change: false }], Now::default());
             replica.take_outputs().into_iter().find_map(|output| match output {
                 Output::Access { affects_connections } => Some(affects_connections),
@@ -495,8 +495,12 @@ mod tests {
                 masters: vec![(MasterId(1), "a:1".into())],
             },
         };
-        let formed =
-            LogEntry { index: 1, term: 1, data: proffer_wire::log::encode_entry(&form), change: false };
+        let formed = LogEntry {
+            index: 1,
+            term: 1,
+            data: proffer_wire::log::encode_entry(&form, proffer_types::level::KNOWN),
+            change: false,
+        };
         let empty = LogEntry { index: 2, term: 2, data: Bytes::new(), change: false };
         let mut together = Replica::new(Settings::default());
         together.on_committed(&[formed.clone(), empty.clone()], Now::default());

@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use proffer_broker::EndedOffer;
 use proffer_registry::{Change, Registry};
-use proffer_types::{LaunchId, Role, Status, TaskState};
+use proffer_types::record::Status;
+use proffer_types::{LaunchId, Role, TaskState};
 use proffer_wire::messages::refusal_code;
 
 use crate::meter::Meter;
@@ -117,9 +118,10 @@ impl Watch for Stopwatch {
 #[cfg(test)]
 mod tests {
     use proffer_types::command::{AcceptPart, Ack, Attach, CallId, Command, Entry, Launch, Operation};
+    use proffer_types::record::TaskSpec;
     use proffer_types::{
         AgentInfo, BootId, Caller, ClusterTime, FrameworkInfo, Reason, RequestId, Resources, Source, TaskId,
-        TaskLaunch, TaskSpec,
+        TaskLaunch,
     };
 
     use super::*;

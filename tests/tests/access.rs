@@ -292,7 +292,10 @@ impl Framework {
                 ..(*spec("cpus:0.1;mem:32MiB", &["sleep", "3600"])).clone()
             };
             let task = common::TaskLaunch { task_id: (*name).into(), ..common::TaskLaunch::default() };
-            let launch = pb::Launch { spec: Some(to_proto::task_spec(&spec)), tasks: vec![task] };
+            let launch = pb::Launch {
+                spec: Some(to_proto::task_spec(&proffer_types::record::TaskSpec::from_frozen(&spec))),
+                tasks: vec![task],
+            };
             pb::Operation { operation: Some(pb::operation::Operation::Launch(launch)) }
         };
         let part = pb::accept_request::Part {

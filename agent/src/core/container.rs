@@ -9,9 +9,10 @@ use proffer_containerizer::{
     Supervision, TerminalSize,
 };
 use proffer_types::container::{Check as CheckAsked, Network, Probe as ProbeAsked, ProbePort};
-use proffer_types::event::{LaunchKind, LaunchOrder};
+use proffer_types::event::LaunchKind;
 use proffer_types::executor::ExecutorTask;
 use proffer_types::limits::TASK_PIDS_MAX;
+use proffer_types::record::LaunchOrder;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::{AgentId, CellTag, features};
 
@@ -74,8 +75,8 @@ pub struct Place<'a> {
 /// The container of a launch.
 pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_>) -> ContainerSpec {
     let spec = &order.spec;
-    let publishes = !spec.membership().is_some_and(|membership| membership.unpublished);
-    let access = spec.host_access();
+    let publishes = !spec.membership.as_ref().is_some_and(|membership| membership.unpublished);
+    let access = &spec.host_access;
     let privileges = Privileges {
         added: access.added(),
         dropped: access.dropped(),
@@ -242,7 +243,8 @@ mod tests {
     use std::sync::Arc;
 
     use proffer_types::event::LaunchKind;
-    use proffer_types::{FrameworkId, LaunchId, Resources, Role, TaskId, TaskSpec};
+    use proffer_types::record::TaskSpec;
+    use proffer_types::{FrameworkId, LaunchId, Resources, Role, TaskId};
 
     use super::*;
 
@@ -250,6 +252,7 @@ mod tests {
     fn a_task_can_rely_on_its_environment() {
         let map = |items: &[(&str, &str)]| items.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
         let order = LaunchOrder {
+            assignment: None,
             agent_seq: 1,
             launch: LaunchId(0x21),
             framework: FrameworkId(0x1c),

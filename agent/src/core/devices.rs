@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use proffer_containerizer::{HostNode, RootLink};
-use proffer_types::event::{LaunchKind, LaunchOrder};
+use proffer_types::event::LaunchKind;
+use proffer_types::record::{LaunchOrder, Status};
 use proffer_types::resources::{Custom, Quantities, ScalarKind, milli};
-use proffer_types::{AttributeValue, LaunchId, Reason, Resources, Role, Source, Status, TaskState};
+use proffer_types::{AttributeValue, LaunchId, Reason, Resources, Role, Source, TaskState};
 
 use super::{Core, Effect, Phase, Record};
 
@@ -124,7 +125,7 @@ impl Core {
         let inventory = &self.devices.inventory;
         let own = self.devices_of(order.launch).iter().filter_map(|grant| inventory.usable(grant));
         let mut all: Vec<&Arc<Edits>> = own.flat_map(|device| &device.edits).collect();
-        for name in order.spec.host_access().devices {
+        for name in order.spec.host_access.devices.clone() {
             all.extend(
                 inventory.shared.get(&name).and_then(|found| found.as_ref().ok()).into_iter().flatten(),
             );
@@ -205,7 +206,7 @@ impl Core {
     }
 
     fn refusal(&self, order: &LaunchOrder) -> Option<String> {
-        let (access, inventory) = (order.spec.host_access(), &self.devices.inventory);
+        let (access, inventory) = (&order.spec.host_access, &self.devices.inventory);
         if let Some(lacking) =
             access.consents(&order.role).iter().find(|it| !it.is_given(&self.info.features))
         {

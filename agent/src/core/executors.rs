@@ -16,8 +16,9 @@ use proffer_types::event::LaunchKind;
 use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
 use proffer_types::limits::KILL_GRACE_MS;
 use proffer_types::recent::Recent;
+use proffer_types::record::Status;
 use proffer_types::resources::bytes;
-use proffer_types::{LaunchId, Reason, Source, Status, TaskState};
+use proffer_types::{LaunchId, Reason, Source, TaskState};
 
 use super::{Core, Effect, Phase, Record};
 

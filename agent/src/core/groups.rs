@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use proffer_types::event::Group;
-use proffer_types::{LaunchId, Reason, Source, Status, TaskState};
+use proffer_types::record::Status;
+use proffer_types::{LaunchId, Reason, Source, TaskState};
 
 use super::{Core, Phase};
 

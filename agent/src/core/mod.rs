@@ -51,12 +51,12 @@ use proffer_containerizer::{CheckKind, Event, InstanceId, Known};
 use proffer_types::agent::holdings_digest;
 use proffer_types::checks::CheckResult;
 use proffer_types::command::Held;
-use proffer_types::event::{AgentOrder, AgentReport, DataAction, LaunchOrder};
+use proffer_types::event::{AgentOrder, AgentReport, DataAction};
 use proffer_types::executor::ExecutorEvent;
+use proffer_types::record::{LaunchOrder, Status};
 use proffer_types::task::KillOrder;
 use proffer_types::{
-    AgentInfo, AttributeValue, BootId, Epoch, FrameworkId, LaunchId, Reason, RequestId, Source, Status,
-    TaskState,
+    AgentInfo, AttributeValue, BootId, Epoch, FrameworkId, LaunchId, Reason, RequestId, Source, TaskState,
 };
 
 use executors::Link;

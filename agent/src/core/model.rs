@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_containerizer::{Event, InstanceId, KillSent};
-use proffer_types::event::{AgentOrder, AgentRefusal, AgentReport, Group, LaunchKind, LaunchOrder};
+use proffer_types::event::{AgentOrder, AgentRefusal, AgentReport, Group, LaunchKind};
 use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
-use proffer_types::{LaunchId, RequestId, Source, Status, TaskState};
+use proffer_types::record::{LaunchOrder, Status};
+use proffer_types::{LaunchId, RequestId, Source, TaskState};
 use proptest::prelude::*;
 
 use super::stories::devices::with_gpus;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use proffer_containerizer::{InstanceId, Need};
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::{LaunchOrder, Status};
 use proffer_types::text::{hex, unhex};
-use proffer_types::{FrameworkId, LaunchId, Reason, Source, Status, TaskState};
+use proffer_types::{FrameworkId, LaunchId, Reason, Source, TaskState};
 
 use super::{Core, Effect, Phase, Record};
 

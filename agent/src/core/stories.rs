@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use proffer_containerizer::{Cause, End, Event, InstanceId, KillSent, Oom};
 use proffer_types::container::{Volume, VolumeSource};
-use proffer_types::event::{AgentOrder, AgentRefusal, AgentReport, LaunchKind, LaunchOrder};
+use proffer_types::event::{AgentOrder, AgentRefusal, AgentReport, LaunchKind};
+use proffer_types::record::{LaunchOrder, TaskSpec};
 use proffer_types::{
     AgentId, AgentInfo, BootId, ClusterId, Epoch, FrameworkId, LaunchId, Reason, RequestId, Resources, Role,
-    Source, TaskId, TaskSpec, TaskState,
+    Source, TaskId, TaskState,
 };
 
 use super::*;
@@ -42,6 +43,7 @@ pub(crate) fn config(boot: u128) -> Config {
 
 pub(crate) fn order(seq: u64, launch: u64) -> LaunchOrder {
     LaunchOrder {
+        assignment: None,
         agent_seq: seq,
         launch: LaunchId(launch),
         framework: FrameworkId(1),

@@ -1,13 +1,14 @@
 //! One launch, from its order to its confirmed end.
 
 use proffer_containerizer::{Cause, End, InstanceId, KillCause, KillSent, Known, Need, Provision};
-use proffer_types::event::{Group, LaunchKind, LaunchOrder};
+use proffer_types::event::{Group, LaunchKind};
 use proffer_types::executor::ExecutorUpdate;
 use proffer_types::limits::KILL_GRACE_MS;
+use proffer_types::record::{LaunchOrder, Status};
 use proffer_types::resources::bytes;
 use proffer_types::task::KillOrder;
 use proffer_types::volume::Mount;
-use proffer_types::{FrameworkId, LaunchId, Reason, Source, Status, TaskState};
+use proffer_types::{FrameworkId, LaunchId, Reason, Source, TaskState};
 
 use super::revocable::Eviction;
 use super::updates::Updates;
@@ -98,7 +99,7 @@ impl Task {
         Self {
             provision: Provision::resumed(needs.unwrap_or_default()),
             image: order.as_ref().and_then(needs::pinned),
-            address: order.as_ref().and_then(|order| order.spec.assignment(&order.env)?.1),
+            address: order.as_ref().and_then(|order| order.assignment.as_ref()?.address()),
             order,
             instance: None,
             phase,
@@ -148,7 +149,7 @@ impl Task {
         status.signal = update.signal;
         status.healthy = update.healthy;
         status.ready = update.ready;
-        status.data = update.data;
+        status.payload = proffer_types::legacy::data::from_executor(&update.data);
         status
     }
 

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use proffer_types::limits::{MESSAGE_BYTES_MAX, PENDING_STATUSES_MAX};
-use proffer_types::{Reason, Source, Status, TaskState};
+use proffer_types::record::Status;
+use proffer_types::{Reason, Source, TaskState};
 
 /// The statuses of one launch. At most [`PENDING_STATUSES_MAX`] wait at once: who says more, with no master to hear
 /// it, says the newest.
@@ -62,8 +63,8 @@ impl Updates {
             status.image = status.image.or(newest.image);
             status.healthy = status.healthy.or(newest.healthy);
             status.ready = status.ready.or(newest.ready);
-            if status.data.is_empty() {
-                status.set_checks(&newest.checks());
+            if status.checks().is_empty() {
+                status.set_checks(newest.checks());
             }
         }
         if let Some(address) = address {

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_disks::volumes::{Access, Inventory, Ledger, Transfer};
 use proffer_types::event::AgentReport;
+use proffer_types::record::Status;
 use proffer_types::volume::{VolumeInfo, VolumeName, VolumeRecord};
-use proffer_types::{LaunchId, Reason, Source, Status, TaskState};
+use proffer_types::{LaunchId, Reason, Source, TaskState};
 
 use super::task::Task;
 use super::{Core, Effect, Phase};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use proffer_containerizer::{ContainerSpec, RootLink, Volume, VolumeFiles};
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 
 use crate::core::{Core, DeviceMount, Edits};
 

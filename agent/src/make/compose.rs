@@ -7,8 +7,8 @@ use proffer_containerizer::{ContainerSpec, ImageFiles, Mounted, Secret, Volume, 
 use proffer_images::{Image, Overrides};
 use proffer_types::container::{Container, File, Network, UserNamespace, VolumeSource};
 use proffer_types::discovery;
-use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
+use proffer_types::record::LaunchOrder;
 use proffer_types::volume::VolumeName;
 
 use super::names::{HOSTS, Names, RESOLVER, host_name, system_file};
@@ -32,7 +32,7 @@ fn own_name(order: &LaunchOrder) -> String {
     let is_own = |name: &&String| {
         name.ends_with(discovery::CONTAINER_DOMAIN)
             && name.split('.').all(discovery::is_label)
-            && order.spec.membership().is_some()
+            && order.spec.membership.is_some()
     };
     order.spec.env.get("HOST").filter(is_own).map(|name| format!(" {name}")).unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use proffer_containerizer::DiskRule;
 use proffer_images::{DownloadOptions, Downloads, Error, Mirror, Prune, Wanted};
 use proffer_types::LaunchId;
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 use proffer_types::resources::ScalarKind;
 use tokio::sync::{OnceCell, mpsc};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use proffer_containerizer::Secret;
 use proffer_images::{Digest, Error, Image, Options, Phase, Pinned, Progress, Prune, Reference, Store};
 use proffer_types::container::VolumeSource;
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 use proffer_types::{LaunchId, Role};
 use tokio::sync::{OnceCell, mpsc, watch};
 use tokio::time::Instant;

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use proffer_client::{access, admin};
 use proffer_containerizer::{ContainerSpec, DiskRule, NamedAddress, RoleDir, Secret, Volume, VolumeFiles};
-use proffer_types::event::LaunchOrder;
 use proffer_types::limits::VOLUMES_MAX;
+use proffer_types::record::LaunchOrder;
 use proffer_types::volume::VolumeName;
 use proffer_types::{LaunchId, Reason};
 use tokio::sync::mpsc;
@@ -326,7 +326,7 @@ impl Makers {
             address: networks::assigned(order).unwrap_or(std::net::Ipv4Addr::UNSPECIFIED),
             namespace: None,
         };
-        spec.named = order.spec.membership().map(|_| things.named.clone().unwrap_or_else(unattached));
+        spec.named = order.spec.membership.as_ref().map(|_| things.named.clone().unwrap_or_else(unattached));
         let (files, variables) =
             things.secrets.split_at(order.spec.container.secrets.len().min(things.secrets.len()));
         let persistent = |name: &VolumeName| {

@@ -5,7 +5,7 @@ use std::sync::Once;
 
 use crate::dns::{Addresses, NETWORK_DOMAIN, with_name_server, with_search_domain};
 use proffer_types::container::{File, Network};
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 
 use super::hosts;
 
@@ -105,7 +105,7 @@ impl Names {
     /// `/etc/resolv.conf` for a launch.
     pub(super) fn resolver_of(&self, order: &LaunchOrder) -> String {
         let network = order.spec.container.network;
-        match (order.spec.membership(), crate::networks::assigned(order)) {
+        match (order.spec.membership.as_ref(), crate::networks::assigned(order)) {
             (None, _) => self.resolver(network),
             // Resolvers differ in whether they send a bare name as it is, but all of them append the search domain.
             (Some(it), Some(_)) => {

@@ -2,7 +2,10 @@
 
 use proffer_mesos_wire::v1::executor::StatusDetails;
 use proffer_mesos_wire::v1::{TaskState, TaskStatus};
+use proffer_types::legacy;
 use proffer_types::limits::{MESOS_STATUS_DATA_BYTES_MAX, MESSAGE_BYTES_MAX};
+use proffer_types::record::Payload;
+use prost::Message;
 
 /// Of a message in the details. Masters keep the newest status of every task in memory.
 const LONG_MESSAGE_BYTES_MAX: usize = 16 << 10;
@@ -26,15 +29,25 @@ pub(super) fn message_and_data(given: TaskStatus, takes_details: bool) -> (Strin
         limitation: given.limitation,
         state: is_lost.then_some(given.state),
     };
-    let mut data = details.to_data();
+    let mut data = to_data(&details);
     if data.len() > MESOS_STATUS_DATA_BYTES_MAX && details.message.take().is_some() {
-        data = details.to_data();
+        data = to_data(&details);
     }
     if data.len() > MESOS_STATUS_DATA_BYTES_MAX {
-        let data = StatusDetails { data: details.data, ..Default::default() }.to_data();
+        let data = to_data(&StatusDetails { data: details.data, ..Default::default() });
         return (shorten(&message, MESSAGE_BYTES_MAX - DROPPED.len()) + DROPPED, data);
     }
     (short, data)
+}
+
+/// The executor's own data if there is nothing else to carry. A relay outlives the rollback of its agent, so it uses the
+/// encoding that every agent reads.
+fn to_data(details: &StatusDetails) -> Vec<u8> {
+    let is_plain = *details == StatusDetails { data: details.data.clone(), ..Default::default() };
+    legacy::data::of_executor(&match legacy::data::from_executor(details.data()) {
+        plain @ (Payload::None | Payload::Data(_)) if is_plain => plain,
+        _ => Payload::MesosDetails(details.encode_to_vec().into()),
+    })
 }
 
 /// Cuts out the middle, because a stack trace has its cause at one of its ends.
@@ -54,6 +67,22 @@ mod tests {
 
     use super::*;
 
+    fn from_data(data: &[u8]) -> StatusDetails {
+        let Payload::MesosDetails(details) = legacy::data::from_executor(data) else { panic!("plain data") };
+        StatusDetails::decode(&*details).unwrap()
+    }
+
+    #[test]
+    fn data_is_wrapped_only_when_needed_and_always_survives() {
+        let plain = StatusDetails { data: Some(b"out".to_vec()), ..Default::default() };
+        let more = StatusDetails { message: Some("why".into()), ..plain.clone() };
+        let lookalike = StatusDetails { data: Some(to_data(&more)), ..Default::default() };
+        assert_eq!((to_data(&plain), to_data(&StatusDetails::default())), (b"out".to_vec(), Vec::new()));
+        for details in [more, lookalike] {
+            assert_eq!(from_data(&to_data(&details)), details);
+        }
+    }
+
     fn status(message_bytes: usize, data_bytes: usize) -> TaskStatus {
         TaskStatus {
             message: Some("ä".repeat(message_bytes / 2) + "cause"),
@@ -66,12 +95,12 @@ mod tests {
     #[test]
     fn what_does_not_fit_is_marked() {
         let (short, data) = message_and_data(status(100_000, 1), true);
-        let long = StatusDetails::from_data(&data).message.unwrap();
+        let long = from_data(&data).message.unwrap();
         for (text, limit) in [(short, MESSAGE_BYTES_MAX), (long, LONG_MESSAGE_BYTES_MAX)] {
             assert!(text.len() <= limit && text.contains("cut from 100005") && text.ends_with("cause"));
         }
         let (_, data) = message_and_data(status(8_000, 60 << 10), true);
-        let details = StatusDetails::from_data(&data);
+        let details = from_data(&data);
         assert!(details.labels.is_some() && details.message.is_none());
         let (message, data) = message_and_data(status(8_000, MESOS_STATUS_DATA_BYTES_MAX), true);
         assert!(message.ends_with(DROPPED) && message.len() <= MESSAGE_BYTES_MAX);

@@ -16,7 +16,7 @@ use std::sync::LazyLock;
 
 use proffer_containerizer::{ContainerSpec, Isolation, Volume, VolumeFiles};
 use proffer_types::container::SANDBOX_DIR;
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 
 use crate::core::{Core, is_mesos_executor};
 pub use process::relay_process;

@@ -10,11 +10,9 @@ use std::time::Duration;
 
 use proffer_containerizer::overlay::{Findings, Plan, Reach, probe};
 use proffer_containerizer::{NamedAddress, Options, chain};
-use proffer_types::event::LaunchOrder;
 use proffer_types::limits::NAME_BYTES_MAX;
-use proffer_types::network::{
-    CNI_VARIABLE, FAILURE_ATTRIBUTE, MTU_ATTRIBUTE, OVERLAP_ATTRIBUTE, UNDERLAY_MTU,
-};
+use proffer_types::network::{FAILURE_ATTRIBUTE, MTU_ATTRIBUTE, OVERLAP_ATTRIBUTE, UNDERLAY_MTU};
+use proffer_types::record::{Assignment, LaunchOrder, Link};
 use proffer_types::{AgentId, AttributeValue, Reason};
 use proffer_wire::agent::v1 as pb;
 use tokio::sync::{mpsc, watch};
@@ -98,7 +96,7 @@ impl Networks {
 
     /// A launch's address on the overlay, if its block and the policy are installed already.
     pub(crate) fn at_hand(&self, order: &LaunchOrder) -> Option<NamedAddress> {
-        let (network, address) = order.spec.assignment(&order.env)?;
+        let (network, address) = (order.assignment.as_ref()?.network, assigned(order));
         let installed = self.installed.borrow();
         let address = address
             .filter(|address| installed.failure.is_none() && installed.plan.hosts(network, *address))?;
@@ -110,10 +108,10 @@ impl Networks {
         &self,
         order: &LaunchOrder,
     ) -> impl Future<Output = Result<NamedAddress, (Reason, String)>> + use<> {
-        let assignment = order.spec.assignment(&order.env);
+        let assignment = order.assignment.as_deref().cloned();
         // Before the future runs, so that the launch's end always finds the attachment.
-        let by_plugins = match (assignment, &self.cni, order.env.get(CNI_VARIABLE)) {
-            (Some((_, None)), Some(cni), Some(config)) => Some(cni.attach(order, config)),
+        let by_plugins = match (&assignment, &self.cni) {
+            (Some(Assignment { link: Link::Cni(config), .. }), Some(cni)) => Some(cni.attach(order, config)),
             _ => None,
         };
         let mut installed = self.installed.subscribe();
@@ -123,7 +121,9 @@ impl Networks {
             }
             let unassigned =
                 || (Reason::ContainerRefused, "the masters have assigned the task no network".to_owned());
-            let Some((network, Some(address))) = assignment else { return Err(unassigned()) };
+            let Some(Assignment { network, link: Link::Overlay(address) }) = assignment else {
+                return Err(unassigned());
+            };
             let installed = installed.wait_for(|installed| installed.plan.hosts(network, address)).await;
             match &installed.map_err(|_| unassigned())?.failure {
                 None => Ok(NamedAddress { address, namespace: None }),
@@ -164,7 +164,7 @@ impl Networks {
 
 /// The address that the masters have assigned to a launch.
 pub(crate) fn assigned(order: &LaunchOrder) -> Option<Ipv4Addr> {
-    order.spec.assignment(&order.env)?.1
+    order.assignment.as_ref()?.address()
 }
 
 /// What the masters need to know. A usual node has no attribute, because each change makes the agent reconnect.

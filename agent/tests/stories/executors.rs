@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use hyper_util::rt::TokioIo;
 use proffer_client::executor::{Ended, Executor, ExecutorTask, Handle as Executing, Status, run_at};
 use proffer_types::ExecutorId;
-use proffer_types::container::ExecutorSpec;
+use proffer_types::record::ExecutorSpec;
 use proffer_wire::executor::v1 as exec;
 use proffer_wire::executor::v1::executor_service_client::ExecutorServiceClient;
 use proffer_wire::status::Problem;

@@ -3,6 +3,7 @@
 use proffer_types::call::AcceptCallPart;
 use proffer_types::command::{self, CallId};
 use proffer_types::event::StreamEnd;
+use proffer_types::record::TaskSpec;
 use proffer_wire::messages;
 
 use crate::core::{
@@ -28,9 +29,12 @@ pub(crate) fn heard(event: messages::Event) -> Option<Heard> {
         messages::Event::Rescind(offers) => Heard::Rescind(offers),
         messages::Event::Update(told) => {
             let update = match (told.launch, told.status) {
-                (Some(launch), Some(status)) => {
-                    Some(Update { launch, task: told.task_id.clone(), agent: told.agent, status })
-                }
+                (Some(launch), Some(status)) => Some(Update {
+                    launch,
+                    task: told.task_id.clone(),
+                    agent: told.agent,
+                    status: status.to_frozen(),
+                }),
                 _ => None,
             };
             match update {
@@ -45,7 +49,7 @@ pub(crate) fn heard(event: messages::Event) -> Option<Heard> {
             Heard::AgentUnavailability { agent, unavailability }
         }
         messages::Event::ExecutorEnded { agent, executor, status } => {
-            Heard::ExecutorEnded { agent, executor, status }
+            Heard::ExecutorEnded { agent, executor, status: Box::new(status.to_frozen()) }
         }
         messages::Event::Message { agent, executor, data } => {
             Heard::Message { agent, executor, data: data.into() }
@@ -73,7 +77,7 @@ fn snapshot_task(task: messages::KnownTask) -> SnapshotTask {
         agent: task.agent,
         role: Some(task.role),
         resources: Some(task.resources),
-        status: task.status,
+        status: task.status.to_frozen(),
     };
     SnapshotTask { view, unacknowledged: task.unacknowledged }
 }
@@ -109,6 +113,7 @@ pub(crate) fn parts(parts: &[Part]) -> Vec<AcceptCallPart> {
 pub(crate) fn plans(plans: &[Plan]) -> Vec<AcceptCallPart> {
     let step = |step: &Step| match step {
         Step::Run(run) => operation(run),
+        Step::Start(definitions) => definitions.0.clone(),
         Step::Convert(conversion) => command::Operation::Convert(conversion.clone()),
     };
     let part = |plan: &Plan| AcceptCallPart {
@@ -119,11 +124,13 @@ pub(crate) fn plans(plans: &[Plan]) -> Vec<AcceptCallPart> {
 }
 
 fn operation(operation: &Operation) -> command::Operation {
-    let member =
-        |member: &Member| command::Member { spec: member.spec.clone(), task: Ok(member.task.clone()) };
+    let member = |member: &Member| command::Member {
+        spec: TaskSpec::from_frozen(&member.spec).into(),
+        task: Ok(member.task.clone()),
+    };
     match operation {
         Operation::Launch(launch) => command::Operation::Launch(command::Launch {
-            spec: launch.spec.clone(),
+            spec: TaskSpec::from_frozen(&launch.spec).into(),
             tasks: launch.tasks.iter().cloned().map(Ok).collect(),
         }),
         Operation::LaunchGroup(members) => {

@@ -69,8 +69,8 @@ pub mod hands {
 
 pub use admin::AdminClient;
 pub use core::{
-    Accepted, CallError, Ended, Event, Launch, Member, Offer, Operation, Part, Plan, Refused, RefusedKind,
-    RefusedTask, Step, TaskView, Unavailability,
+    Accepted, CallError, Definitions, Ended, Event, Launch, Member, Offer, Operation, Part, Plan, Refused,
+    RefusedKind, RefusedTask, Step, TaskView, Unavailability,
 };
 pub use events::EventReader;
 pub use logs::{LogReader, LogRequest};

@@ -1,6 +1,6 @@
 //! Values that the masters encrypt for a role, so that their data directories do not reveal them.
 
-use proffer_types::{Role, TaskSpec};
+use proffer_types::{Role, TaskSpec, record};
 use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::scheduler::v1::scheduler_service_client::SchedulerServiceClient;
 pub use proffer_wire::sealed::{from_text, to_text};
@@ -67,7 +67,15 @@ impl Handle {
     /// The spec with its files and variables encrypted, except for `PORT…`; `None` unless the cluster can encrypt. A task in
     /// `role` gets them decrypted. The result is larger, and its size is what counts towards the limits of a spec.
     pub async fn seal_spec(&self, role: &Role, spec: &TaskSpec) -> Result<Option<TaskSpec>, Error> {
-        let mut spec = spec.clone();
+        Ok(self.seal_record(role, record::TaskSpec::from_frozen(spec)).await?.map(|spec| spec.to_frozen()))
+    }
+
+    #[doc(hidden)]
+    pub async fn seal_record(
+        &self,
+        role: &Role,
+        mut spec: record::TaskSpec,
+    ) -> Result<Option<record::TaskSpec>, Error> {
         let variables = spec.env.iter_mut().filter(|(name, _)| is_sealable(name)).map(|(_, value)| value);
         let (variables, files) = (Vec::from_iter(variables), &mut spec.container.files);
         let texts = variables.iter().map(|value| value.as_bytes().to_vec());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use proffer_client::{Accepted, CallError, Demand, Handle, Launch, Member, Offer, Operation, Step};
+use proffer_client::{Accepted, CallError, Demand, Handle, Offer, Step};
 use proffer_cluster::{AgentId, Requests, pools};
 use proffer_deployments::{self as planner, Desired, InstanceId, Plan};
 use proffer_marathon::{PathId, Spec, Version};
@@ -158,10 +158,10 @@ fn accept(
         let mut left = stock.clone();
         let taken = left.launch(launch.binding.as_ref(), launch.tasks.iter().map(|task| &task.resources));
         match taken.and_then(|(resources, first)| Ok((first, operation(offer, launch, resources, tasks)?))) {
-            Ok((conversions, operation)) => {
+            Ok((conversions, (step, size))) => {
                 stock = left;
-                bytes += operation.tasks().map(|(spec, _)| spec.plain_bytes()).sum::<u64>();
-                steps.extend(conversions.into_iter().map(Step::from).chain([operation.into()]));
+                bytes += size;
+                steps.extend(conversions.into_iter().map(Step::from).chain([step]));
                 instances.push(ids);
             }
             Err(message) => tasks.refuse(desired, &ids, offer.agent, &message, now),
@@ -187,7 +187,7 @@ fn operation(
     launch: &planner::Launch,
     resources: Vec<Resources>,
     tasks: &Tasks,
-) -> Result<Operation, String> {
+) -> Result<(Step, u64), String> {
     let ports: Vec<u16> = launch.tasks.iter().flat_map(|task| &task.ports).copied().collect();
     let number = launch.instance.number().unwrap_or(0);
     let agent = tasks.actual.agent(offer.agent);
@@ -218,13 +218,12 @@ fn operation(
             env: task_spec::launch_env(&spec, launch.service.spec.labels(), &id, host),
             array: None,
         };
-        members.push(Member { spec: Arc::new(spec), task });
+        members.push((spec, task));
     }
+    let bytes = members.iter().map(|(spec, _)| spec.plain_bytes()).sum();
     match (&launch.service.spec, members.pop()) {
-        (Spec::App(_), Some(Member { spec, task })) => {
-            Ok(Operation::Launch(Launch { spec, tasks: vec![task] }))
-        }
-        (_, last) => Ok(Operation::LaunchGroup(members.into_iter().chain(last).collect())),
+        (Spec::App(_), Some((spec, task))) => Ok((Step::of_spec(Arc::new(spec), vec![task]), bytes)),
+        (_, last) => Ok((Step::of_group(members.into_iter().chain(last)), bytes)),
     }
 }
 
@@ -277,7 +276,7 @@ pub(crate) async fn call(
 async fn answer(handle: &Handle, job: Job, outcomes: &mpsc::UnboundedSender<Outcome>) {
     match job {
         Job::Accept { plan, agent, instances, filter } => {
-            let launches = plan.steps.iter().enumerate().filter(|(_, step)| matches!(step, Step::Run(_)));
+            let launches = plan.steps.iter().enumerate().filter(|(_, step)| matches!(step, Step::Start(_)));
             let launches: Vec<usize> = launches.map(|(at, _)| at).collect();
             let converts = launches.len() < plan.steps.len();
             let result = handle.accept_plans(vec![plan], false, Some(filter)).await;
@@ -437,9 +436,9 @@ mod tests {
         offers.respond(&planner::plan(&desired, &tasks.actual, 2), &desired, &mut tasks, |_| false, 2);
 
         let Ok(Job::Accept { plan, .. }) = jobs.try_recv() else { panic!("the offer is accepted") };
-        let [Step::Run(operation)] = &plan.steps[..] else { panic!("one launch: {plan:?}") };
-        let launched: Vec<_> = operation.tasks().collect();
-        let [(spec, task)] = launched[..] else { panic!("one task: {launched:?}") };
+        let [Step::Start(operation)] = &plan.steps[..] else { panic!("one launch: {plan:?}") };
+        let launched: Vec<_> = operation.0.tasks().collect();
+        let [(spec, Ok(task))] = launched[..] else { panic!("one task: {launched:?}") };
         assert_eq!((&*task.name, &*task.env["HOST"]), ("good", "10.0.0.4"));
         assert!(offer.resources.contains(&spec.resources) && spec.resources.cpus_milli() == 1_000);
         let failed: Vec<&str> = tasks.failures.iter().map(|it| it.task.instance.service.as_str()).collect();

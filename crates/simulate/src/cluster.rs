@@ -160,7 +160,7 @@ impl Cluster {
     /// The state of the cluster, once it has a leader.
     pub async fn state(&self) -> State {
         let registry = self.0.leading().await.1.registry;
-        State { registry, runs: self.0.lock().runs.clone() }
+        State { registry, runs: self.0.lock().runs.clone(), tasks: Default::default() }
     }
 
     /// Adds a line to the trace.

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use proffer_types::Task;
 use proffer_types::framework::FrameworkState;
-use proffer_types::{FrameworkId, Resources, Task};
+use proffer_types::{FrameworkId, Resources};
 
 use crate::cluster::Cluster;
 use crate::state::State;

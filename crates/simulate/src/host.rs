@@ -6,10 +6,10 @@ use std::sync::Arc;
 use proffer_agent::core::{Core, Effect, Need};
 use proffer_disks::volumes::{Held, Inventory, Job, Step};
 use proffer_lifecycle::{End, Event, KillCause, KillSent};
+use proffer_types::LaunchId;
 use proffer_types::checks::{CheckKind, CheckResult};
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::{LaunchOrder, TaskSpec};
 use proffer_types::volume::{VolumeInfo, VolumeName};
-use proffer_types::{LaunchId, TaskSpec};
 
 use crate::cluster::Shared;
 use crate::program::Program;
@@ -128,7 +128,7 @@ impl Host {
             let event = Event::Checked { launch, kind, ok: true, consecutive_failures: 0, message, details };
             self.plan(delay + 500, Due::Task(event));
         }
-        if let Program::Exit { after, code } = (self.shared.settings.program)(order) {
+        if let Program::Exit { after, code } = (self.shared.settings.program)(&order.to_frozen()) {
             let after = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
             self.end(delay.saturating_add(after), launch, End { exit_code: Some(code), ..End::default() });
         }

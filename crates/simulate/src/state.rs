@@ -1,5 +1,8 @@
 //! What a test can read of a simulated cluster.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
 use proffer_registry::Registry;
 use proffer_types::volume::PersistentVolume;
 use proffer_types::{Task, TaskId, TaskState};
@@ -23,12 +26,20 @@ pub struct Run {
 pub struct State {
     pub(crate) registry: Registry,
     pub(crate) runs: Vec<Run>,
+    /// The live tasks as the SDK presents them, converted on first use.
+    pub(crate) tasks: OnceLock<Vec<Task>>,
 }
 
 impl State {
     /// The tasks of all frameworks that are not terminal.
     pub fn tasks(&self) -> impl Iterator<Item = &Task> {
-        self.registry.tasks().filter(|task| !task.status.state.is_terminal())
+        let mut specs = BTreeMap::new();
+        let live = self.registry.tasks().filter(|task| !task.is_terminal()).map(|task| {
+            task.to_frozen(
+                specs.entry(task.digest).or_insert_with(|| Arc::new(task.spec.to_frozen())).clone(),
+            )
+        });
+        self.tasks.get_or_init(|| live.collect()).iter()
     }
 
     /// The tasks in the state `RUNNING`.

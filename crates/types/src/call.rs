@@ -6,12 +6,13 @@ use crate::command::{Ack, AdminId, CallId, Held, Operation};
 use crate::event::Hello;
 use crate::maintenance::ServiceOrder;
 use crate::network::NetworkOrder;
+use crate::record::Status;
 use crate::roles::RoleOrder;
 use crate::store::StateWrite;
 use crate::volume::VolumeReport;
 use crate::{
     AgentId, ExecutorId, FrameworkId, FrameworkInfo, LaunchId, MasterId, OfferId, RequestId, Role, SessionId,
-    Status, TaskId,
+    TaskId,
 };
 
 /// The number of a framework's or agent's connection, given by the code that serves it.

@@ -14,12 +14,13 @@ use sha2::{Digest, Sha256};
 use crate::command::{Answer, Refusal, Rejection};
 use crate::container::{Burst, Container, VolumeSource};
 use crate::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
+use crate::record::{Status, TaskSpec};
 use crate::resources::{AttributionParts, Custom, DiskKind};
 use crate::{
     Agent, AgentId, AgentInfo, AgentService, AgentState, AttributeValue, BootId, Caller, ClusterId,
     ClusterTime, ExecutorId, Framework, FrameworkId, FrameworkInfo, FrameworkState, LaunchId, MasterId,
-    Quantities, Ranges, Reason, RequestId, Resources, Role, SessionId, Source, SpecDigest, Status, TaskId,
-    TaskSpec, TaskState,
+    Quantities, Ranges, Reason, RequestId, Resources, Role, SessionId, Source, SpecDigest, TaskId, TaskState,
+    legacy,
 };
 
 /// Where an encoding goes.
@@ -308,7 +309,7 @@ in_order! {
     Burst { cpus_milli, memory_bytes }
     crate::container::Check { probe, delay_ms, interval_ms, timeout_ms }
     crate::container::HealthCheck { check, grace_ms, failures }
-    crate::container::ExecutorSpec { id, spec }
+    crate::record::ExecutorSpec { id, spec }
 }
 
 impl Canonical for Container {
@@ -359,11 +360,11 @@ impl Canonical for VolumeSource {
 
 impl Canonical for TaskSpec {
     fn encode(&self, out: &mut dyn Sink) {
-        let Self { argv, env, user, resources, kill_grace_ms, pids_max, needs, labels, .. } = self;
+        let Self { argv, env, user, resources, kill_grace_ms, pids_max, needs, .. } = self;
         (argv, env).encode(out);
         (user, resources).encode(out);
         (kill_grace_ms, pids_max).encode(out);
-        (needs, labels).encode(out);
+        (needs, &*legacy::labels::encode(self)).encode(out);
         let Self { container, burst, health, readiness, max_completion_ms, executor, data, .. } = self;
         if *container != Container::default() {
             (1u8, container).encode(out);
@@ -400,14 +401,15 @@ impl Canonical for TaskSpec {
 
 impl Canonical for Status {
     fn encode(&self, out: &mut dyn Sink) {
-        let Self { master_seq, task_seq, state, reason, source, message, exit_code, signal, .. } = self;
+        let Self { master_seq, task_seq, state, reason, source, exit_code, signal, .. } = self;
         (master_seq, task_seq).encode(out);
         (state, reason).encode(out);
-        (source, message).encode(out);
+        (source, &*legacy::message::encode(self)).encode(out);
         (exit_code, signal).encode(out);
         let Self { memory_peak_bytes, isolation, wall_ms, .. } = self;
         (memory_peak_bytes, (isolation, wall_ms)).encode(out);
-        let Self { healthy, ready, output_dropped_bytes, data, .. } = self;
+        let Self { healthy, ready, output_dropped_bytes, payload, .. } = self;
+        let data = legacy::data::encode(payload);
         if let Some(healthy) = healthy {
             (1u8, healthy).encode(out);
         }

@@ -4,7 +4,8 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use crate::canonical::{Canonical, Sink};
 use crate::network::{NetworkRecord, TunnelRecord};
-use crate::{AgentId, Role, Task, TaskState, ports};
+use crate::record::Task;
+use crate::{AgentId, Role, TaskState, ports};
 
 /// The most DNS names of a task.
 pub const NAMES_MAX: usize = 8;
@@ -205,7 +206,7 @@ fn named_ports(task: &Task) -> Vec<(u16, NamedPort)> {
 /// The host ports through which a task is reached, and what it has in its named network.
 fn ports_and_member(task: &Task) -> (Vec<(u16, NamedPort)>, Option<Member>) {
     let mut held = named_ports(task);
-    let Some(membership) = task.spec.membership() else { return (held, None) };
+    let Some(membership) = task.spec.membership.as_ref() else { return (held, None) };
     let inside = |(place, (host, named)): (usize, &(u16, NamedPort))| {
         (task.spec.container.ports.get(place).map_or(*host, |inside| inside.port), named.clone())
     };
@@ -216,7 +217,7 @@ fn ports_and_member(task: &Task) -> (Vec<(u16, NamedPort)>, Option<Member>) {
         held.clear();
     }
     let member = task.network().and_then(|(network, address)| {
-        Some(Member { network, address: address?, aliases: membership.aliases, ports })
+        Some(Member { network, address: address?, aliases: membership.aliases.clone(), ports })
     });
     (held, member)
 }
@@ -338,10 +339,9 @@ mod tests {
 
     use super::*;
     use crate::container::{Check, Probe, ProbePort};
+    use crate::record::{Status, TaskSpec};
     use crate::task::KillOrder;
-    use crate::{
-        ClusterTime, FrameworkId, LaunchId, Reason, Resources, Source, Status, TaskId, TaskSpec, level,
-    };
+    use crate::{ClusterTime, FrameworkId, LaunchId, Reason, Resources, Source, TaskId, level};
 
     fn task() -> Task {
         let http = NamedPort {
@@ -377,6 +377,7 @@ mod tests {
             started_wall_ms: None,
             finished_wall_ms: None,
             preemption: None,
+            assignment: None,
             group: None,
             kind: Default::default(),
         }

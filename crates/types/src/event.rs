@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::command::{Answer, Held, Refusal, Rejection};
+use crate::record::{self, Status};
 use crate::volume::{VolumeRecord, VolumeReport};
 use crate::{
     AgentId, AgentInfo, BootId, ClusterId, Denied, Epoch, ExecutorId, FrameworkId, LaunchId, Offer, OfferId,
-    Reason, RequestId, Resources, Role, SessionId, Status, TaskId, TaskSpec, TaskState, Unavailability,
+    Reason, RequestId, Resources, Role, SessionId, TaskId, TaskState, Unavailability,
 };
 
 /// To a framework, on its event stream.
@@ -122,10 +123,10 @@ pub enum AgentOrder {
     /// List everything held.
     SendListing,
     /// Start a task, or an executor.
-    Launch(Box<LaunchOrder>),
+    Launch(Box<record::LaunchOrder>),
     /// Start these tasks of one [`Group`], all or none, if they are all there are in it: otherwise none of those that
     /// have not started may. They come in one message.
-    LaunchGroup(Vec<LaunchOrder>),
+    LaunchGroup(Vec<record::LaunchOrder>),
     /// End a task.
     Kill {
         /// The order's number.
@@ -241,7 +242,7 @@ pub struct LaunchOrder {
     pub task_id: TaskId,
     pub role: Role,
     /// What it runs; the user is the spec's, or the framework's if that is empty.
-    pub spec: Arc<TaskSpec>,
+    pub spec: Arc<crate::TaskSpec>,
     /// The framework's user, for a spec without one.
     pub framework_user: String,
     /// What it holds.

@@ -1,21 +1,12 @@
 //! What a task may have of its node beyond the default container: shared devices, capabilities and privileges.
 //!
-//! [`TaskSpec`] cannot gain fields, so a spec asks in labels, which every SDK can set. Exclusive devices such as GPUs are
-//! resources instead.
+//! Exclusive devices such as GPUs are resources instead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use crate::Role;
 use crate::access::Subtree;
-use crate::container::UserNamespace;
-use crate::{Role, TaskSpec, features};
 
-const DEVICES_LABEL: &str = "proffer.devices";
-const CAP_ADD_LABEL: &str = "proffer.cap-add";
-const CAP_DROP_LABEL: &str = "proffer.cap-drop";
-const PRIVILEGED_LABEL: &str = "proffer.privileged";
-const PID_LABEL: &str = "proffer.pid";
-pub(crate) const LABELS: [&str; 5] =
-    [DEVICES_LABEL, CAP_ADD_LABEL, CAP_DROP_LABEL, PRIVILEGED_LABEL, PID_LABEL];
 const DEVICES_MAX: usize = 16;
 const DEVICE_BYTES_MAX: usize = 128;
 /// The prefix of the attributes in which an agent reports why it does not offer a device.
@@ -33,7 +24,7 @@ const DEFAULT_CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID
 const ALL: &str = "ALL";
 
 /// The shared devices, capabilities and privileges that a task asks for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct HostAccess {
     /// Paths or CDI names, as [`parse_device`] returns them.
@@ -49,33 +40,22 @@ pub struct HostAccess {
 }
 
 impl HostAccess {
-    /// Reads a spec's labels.
+    /// Checks the names, and brings them into their canonical form.
     ///
     /// # Errors
-    /// The label that is wrong, and why.
+    /// The field that is wrong, and why.
     #[doc(hidden)]
-    pub fn parse(labels: &BTreeMap<String, String>) -> Result<Self, (&'static str, String)> {
-        let text = |label: &str| labels.get(label).map_or("", String::as_str);
-        let list = |label: &'static str, parse: fn(&str) -> Result<String, String>| {
-            let words = text(label).split(',').map(str::trim).filter(|word| !word.is_empty());
-            words.map(parse).collect::<Result<Vec<String>, String>>().map_err(|why| (label, why))
-        };
-        let switch = |label: &'static str, on: &str, off: &str| match text(label) {
-            given if given == on => Ok(true),
-            given if given == off || given.is_empty() => Ok(false),
-            _ => Err((label, format!("must be `{on}` or `{off}`"))),
-        };
-        let devices = list(DEVICES_LABEL, parse_device)?;
-        if devices.len() > DEVICES_MAX {
-            return Err((DEVICES_LABEL, format!("a task can have at most {DEVICES_MAX} shared devices")));
+    pub fn normalized(mut self) -> Result<Self, (&'static str, String)> {
+        if self.devices.len() > DEVICES_MAX {
+            return Err(("devices", format!("a task can have at most {DEVICES_MAX} shared devices")));
         }
-        Ok(Self {
-            devices,
-            cap_add: list(CAP_ADD_LABEL, parse_cap_add)?,
-            cap_drop: list(CAP_DROP_LABEL, parse_cap_drop)?,
-            privileged: switch(PRIVILEGED_LABEL, "true", "false")?,
-            host_pid: switch(PID_LABEL, "host", "private")?,
-        })
+        let each = |field, names: &[String], parse: fn(&str) -> Result<String, String>| {
+            names.iter().map(|name| parse(name).map_err(|why| (field, why))).collect::<Result<_, _>>()
+        };
+        self.devices = each("devices", &self.devices, parse_device)?;
+        self.cap_add = each("cap_add", &self.cap_add, parse_cap_add)?;
+        self.cap_drop = each("cap_drop", &self.cap_drop, parse_cap_drop)?;
+        Ok(self)
     }
 
     /// Whether it needs the permission `task.privileged` and an agent that allows its role.
@@ -259,99 +239,9 @@ pub fn has_feature(features: &BTreeSet<String>, wanted: &str) -> bool {
         || Consent::from_feature(wanted).is_some_and(|consent| consent.is_given(features))
 }
 
-impl TaskSpec {
-    /// Replaces the task's shared devices, capabilities and privileges. An elevated task has the node's user ids.
-    pub fn set_host_access(&mut self, access: &HostAccess) {
-        let switch = |is_on: bool, word: &str| if is_on { word.to_owned() } else { String::new() };
-        let values = [
-            access.devices.join(","),
-            access.cap_add.join(","),
-            access.cap_drop.join(","),
-            switch(access.privileged, "true"),
-            switch(access.host_pid, "host"),
-        ];
-        for (label, value) in LABELS.into_iter().zip(values) {
-            if value.is_empty() {
-                self.labels.remove(label);
-            } else {
-                self.labels.insert(label.to_owned(), value);
-            }
-        }
-        if access.is_elevated() {
-            self.container.users = UserNamespace::Host;
-        }
-        // Masters that do not know the labels must not run the task on an agent that ignores them.
-        self.needs.retain(|need| need != features::HOST_ACCESS);
-        if self.names_host_access() {
-            self.needs.push(features::HOST_ACCESS.to_owned());
-            self.needs.sort();
-        }
-    }
-
-    /// Its shared devices, capabilities and privileges.
-    pub fn host_access(&self) -> HostAccess {
-        // Specs from before these labels had a meaning may have them, but never this need.
-        if !self.needs_host_access() {
-            return HostAccess::default();
-        }
-        HostAccess::parse(&self.labels).unwrap_or_default()
-    }
-
-    pub(crate) fn needs_host_access(&self) -> bool {
-        self.needs.iter().any(|need| need == features::HOST_ACCESS)
-    }
-
-    pub(crate) fn names_host_access(&self) -> bool {
-        LABELS.iter().any(|label| self.labels.contains_key(*label))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn access(labels: &[(&str, &str)]) -> Result<HostAccess, String> {
-        let labels = labels.iter().map(|(name, value)| (format!("proffer.{name}"), (*value).to_owned()));
-        HostAccess::parse(&labels.collect()).map_err(|(_, why)| why)
-    }
-
-    #[test]
-    fn access_survives_the_labels_and_needs_the_new_cluster_version() {
-        let asked = access(&[("devices", "/dev/fuse:/dev/fuse:rwm, a.b/c=0:1"), ("pid", "host")]).unwrap();
-        assert_eq!(asked.flags(), "--pid host --device /dev/fuse --device a.b/c=0:1");
-        let mut spec = TaskSpec::default();
-        spec.set_host_access(&asked);
-        assert_eq!((spec.host_access(), spec.level()), (asked, crate::level::V0_4));
-        assert_eq!(spec.container.users, UserNamespace::Host);
-        assert_eq!(TaskSpec { needs: Vec::new(), ..spec.clone() }.host_access(), HostAccess::default());
-        spec.set_host_access(&HostAccess::default());
-        assert!(spec.labels.is_empty() && spec.needs.is_empty());
-    }
-
-    #[test]
-    fn only_capabilities_beyond_the_default_ones_elevate() {
-        let usual = access(&[("cap-drop", "all"), ("cap-add", "cap_chown,SETFCAP")]).unwrap();
-        assert_eq!((usual.is_elevated(), usual.dropped()), (false, !0x8000_0001));
-        let more = access(&[("cap-add", "NET_ADMIN,SYS_ADMIN,CHECKPOINT_RESTORE")]).unwrap();
-        assert_eq!((more.is_elevated(), more.added()), (true, 0x100_0020_1000));
-    }
-
-    #[test]
-    fn bad_requests_name_the_remedy() {
-        for (label, value, why) in [
-            ("cap-add", "IPC_LOCK", "rlimits"),
-            ("cap-add", "SYS_RESOURCE", "rlimits"),
-            ("cap-add", "ALL", "privileged"),
-            ("cap-drop", "FLY", "not a capability"),
-            ("devices", "/dev/../etc/shadow", "neither a path"),
-            ("devices", "/etc/shadow", "neither a path"),
-            ("devices", "/dev/sda:/dev/xvda", "cannot be renamed"),
-            ("privileged", "yes", "`true` or `false`"),
-        ] {
-            let error = access(&[(label, value)]).unwrap_err();
-            assert!(error.contains(why), "{value}: {error}");
-        }
-    }
 
     #[test]
     fn a_consent_covers_a_subtree_of_roles_and_one_thing() {

@@ -30,6 +30,8 @@ pub mod framework;
 pub mod host_access;
 pub mod ids;
 #[doc(hidden)]
+pub mod legacy;
+#[doc(hidden)]
 pub mod level;
 pub mod limits;
 pub mod maintenance;
@@ -44,6 +46,8 @@ pub mod preemption;
 pub mod quota;
 #[doc(hidden)]
 pub mod recent;
+#[doc(hidden)]
+pub mod record;
 pub mod resources;
 pub mod roles;
 #[doc(hidden)]

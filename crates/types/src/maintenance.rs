@@ -1,6 +1,7 @@
 //! Whether an agent takes tasks: what its operators have decided, and what is planned for it.
 
-use crate::{Agent, AgentId, ClusterTime, Task};
+use crate::record::Task;
+use crate::{Agent, AgentId, ClusterTime};
 
 /// A moment by both clocks. Cluster time decides; the wall clock is what people type and read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Resources;
 use crate::container::{Container, Network};
-use crate::{Resources, TaskSpec};
+use crate::record::TaskSpec;
 
 /// A port of the node that maps to a port of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +34,8 @@ pub fn in_order(held: &Resources, env: &BTreeMap<String, String>, spec: &TaskSpe
 /// The published ports of a launch; none unless it uses the bridge network. The first entries follow [`in_order`]. A port for
 /// both protocols is listed there as TCP, and again at the end as UDP.
 pub fn published(held: &Resources, env: &BTreeMap<String, String>, spec: &TaskSpec) -> Vec<PortMapping> {
-    if spec.container.network != Network::Bridge || spec.membership().is_some_and(|it| it.unpublished) {
+    if spec.container.network != Network::Bridge || spec.membership.as_ref().is_some_and(|it| it.unpublished)
+    {
         return Vec::new();
     }
     let ports = in_order(held, env, spec).into_iter().filter_map(|port| u16::try_from(port).ok());

@@ -15,12 +15,13 @@ use crate::command::Answer;
 use crate::event::{Group, LaunchKind};
 use crate::maintenance::GoneAgent;
 use crate::preemption::Preemption;
+use crate::record::{Assignment, Status, Task, TaskSpec};
 use crate::store::StateEntry;
 use crate::task::KillOrder;
 use crate::volume::PersistentVolume;
 use crate::{
     Agent, AgentId, ClusterId, ClusterTime, Framework, FrameworkId, LaunchId, Master, MasterId, RequestId,
-    Resources, Role, SessionId, SpecDigest, Status, Task, TaskId, TaskSpec,
+    Resources, Role, SessionId, SpecDigest, TaskId,
 };
 
 /// One piece of a snapshot.
@@ -173,6 +174,7 @@ pub struct TaskImage {
     pub group: Option<Group>,
     pub kind: LaunchKind,
     pub preemption: Option<Preemption>,
+    pub assignment: Option<Box<Assignment>>,
 }
 
 /// A finished task.
@@ -210,6 +212,7 @@ impl From<&Task> for TaskImage {
             group: task.group,
             kind: task.kind,
             preemption: task.preemption.map(|notice| *notice),
+            assignment: task.assignment,
         }
     }
 }
@@ -218,6 +221,7 @@ impl TaskImage {
     /// The record, with the spec that the digest names.
     pub fn into_task(self, spec: Arc<TaskSpec>) -> Task {
         Task {
+            assignment: self.assignment.or_else(|| crate::legacy::assignment(&spec, &self.env)),
             launch_id: self.launch_id,
             task_id: self.task_id,
             name: self.name,
@@ -231,7 +235,7 @@ impl TaskImage {
             resources: self.resources,
             agent_seq: self.agent_seq,
             kill: self.kill,
-            agent_status: crate::AgentStatus::beside(&self.status, self.agent_status),
+            agent_status: crate::record::AgentStatus::beside(&self.status, self.agent_status),
             status: self.status,
             pending: self.pending,
             created_at: self.created_at,

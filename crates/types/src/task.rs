@@ -1,16 +1,13 @@
-//! Tasks: specifications, states, statuses and records.
+//! Tasks as the SDK presents them: specifications, states, statuses and records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::container::{Burst, Check, Container, ExecutorSpec, HealthCheck, Probe};
+use crate::container::{Burst, Check, Container, ExecutorSpec, HealthCheck};
 use crate::discovery::Discovery;
 use crate::event::{Group, LaunchKind};
-use crate::limits::{KILL_GRACE_MS, SPEC_BYTES_MAX};
 use crate::preemption::Preemption;
-use crate::{
-    AgentId, ClusterTime, FrameworkId, LaunchId, Resources, Role, SpecDigest, TaskId, features, level,
-};
+use crate::{AgentId, ClusterTime, FrameworkId, LaunchId, Resources, Role, SpecDigest, TaskId};
 
 /// What to run, and with which resources. Many tasks can share a spec. It is identified by its digest.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -51,144 +48,6 @@ pub struct TaskSpec {
     pub more_health: Vec<HealthCheck>,
     /// Checks whose results are only reported, in [`Status::checks`].
     pub report_checks: Vec<Check>,
-}
-
-/// An empty command with the default settings.
-impl Default for TaskSpec {
-    fn default() -> Self {
-        Self {
-            argv: Vec::new(),
-            env: BTreeMap::new(),
-            user: String::new(),
-            resources: Resources::default(),
-            kill_grace_ms: KILL_GRACE_MS,
-            pids_max: 0,
-            needs: Vec::new(),
-            labels: BTreeMap::new(),
-            discovery: Discovery::default(),
-            container: Container::default(),
-            burst: Burst::default(),
-            health: None,
-            readiness: None,
-            max_completion_ms: 0,
-            executor: None,
-            data: Vec::new(),
-            more_health: Vec::new(),
-            report_checks: Vec::new(),
-        }
-    }
-}
-
-impl TaskSpec {
-    /// Whether a label carries a setting of the container or a record of the Mesos adapter. An adapter must not copy such
-    /// a label from its users into a spec.
-    #[doc(hidden)]
-    pub fn is_reserved_label(key: &str) -> bool {
-        crate::host_access::LABELS.contains(&key)
-            || crate::network::LABELS.contains(&key)
-            || key.starts_with("mesos.")
-    }
-
-    /// The lowest level of a log that may have it.
-    pub fn level(&self) -> u32 {
-        let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
-        let own = match &self.container {
-            _ if self.needs_named_network() || self.needs_host_access() => level::V0_4,
-            container if container.has_v0_3_settings() || self.has_group() => level::V0_3,
-            _ if !self.discovery.is_empty() || self.resources.is_dynamic() => level::V0_3,
-            _ if self.has_passive_checks() || self.has_https_checks() => level::V0_3,
-            // By its needs, because the log has always been able to store such paths and resources.
-            _ if self.needs.iter().any(|need| need == features::MOUNTS || need == features::REVOCABLE) => {
-                level::V0_3
-            }
-            _ if self.is_mesos_executor() => level::V0_3,
-            _ if self.has_large_files() => level::LARGE_FILES,
-            _ if self.has_new_checks() => level::VOLUMES,
-            container if container.has_volume_settings() => level::VOLUMES,
-            container if container.has_image_settings() => level::IMAGES,
-            _ => level::FIRST,
-        };
-        own.max(executor)
-    }
-
-    /// Whether it is an executor that speaks Mesos's API. Such an executor needs no resources of its own.
-    pub fn is_mesos_executor(&self) -> bool {
-        self.needs.iter().any(|need| need == features::MESOS_EXECUTOR)
-    }
-
-    /// Whether a Mesos executor runs it. Such a task needs no memory of its own, and may have more data.
-    pub fn has_mesos_executor(&self) -> bool {
-        self.executor.as_ref().is_some_and(|executor| executor.spec.is_mesos_executor())
-    }
-
-    /// Whether its user names a group too.
-    fn has_group(&self) -> bool {
-        self.user.contains(':')
-    }
-
-    /// Whether masters below [`level::LARGE_FILES`] would find it too large for its files or data.
-    fn has_large_files(&self) -> bool {
-        self.opaque_bytes() > 0 && self.encoded_bytes() - self.container.file_bytes() > SPEC_BYTES_MAX as u64
-    }
-
-    /// Its health checks.
-    pub fn health_checks(&self) -> impl Iterator<Item = &HealthCheck> {
-        self.health.iter().chain(&self.more_health)
-    }
-
-    /// Whether it has several health checks, or codes that are a success.
-    fn has_new_checks(&self) -> bool {
-        !self.more_health.is_empty() || self.probes().any(|probe| matches!(probe, Probe::Codes { .. }))
-    }
-
-    fn probes(&self) -> impl Iterator<Item = &Probe> {
-        let health = self.health_checks().map(|health| &health.check);
-        health.chain(&self.readiness).chain(&self.report_checks).map(|check| &check.probe)
-    }
-
-    /// Whether it has a health check that never kills, or a check that only reports.
-    fn has_passive_checks(&self) -> bool {
-        !self.report_checks.is_empty() || self.health_checks().any(|health| health.failures == 0)
-    }
-
-    fn has_https_checks(&self) -> bool {
-        self.probes().any(|probe| match probe {
-            Probe::Codes { of, .. } => matches!(**of, Probe::Https { .. }),
-            other => matches!(other, Probe::Https { .. }),
-        })
-    }
-
-    /// The features that an agent needs for the fields that this spec uses.
-    pub fn implied_needs(&self) -> impl Iterator<Item = &'static str> {
-        let checked = self.probes().next().is_some();
-        [
-            (self.container != Container::default() || self.burst != Burst::default(), features::CONTAINMENT),
-            (self.container.has_image_settings(), features::IMAGES),
-            (!self.container.downloads.is_empty(), features::DOWNLOADS),
-            (!self.container.volumes.is_empty(), features::VOLUMES),
-            (self.container.no_init, features::NO_INIT),
-            (!self.container.secret_env.is_empty(), features::SECRET_ENV),
-            (self.container.has_free_mounts(), features::MOUNTS),
-            (self.container.shm_bytes > 0, features::SHM_SIZE),
-            (!self.container.dual_ports.is_empty(), features::DUAL_PORTS),
-            (self.container.pull_secret.is_some(), features::PULL_SECRET),
-            (self.container.group_network, features::GROUP_NETWORK),
-            (self.names_network(), features::NAMED_NETWORKS),
-            (self.names_host_access(), features::HOST_ACCESS),
-            (!self.container.group_volumes.is_empty(), features::GROUP_VOLUMES),
-            (!self.container.persistent.is_empty(), features::PERSISTENT_VOLUMES),
-            (self.has_passive_checks(), features::CHECK_RESULTS),
-            (self.has_https_checks(), features::HTTPS_CHECKS),
-            (self.has_group(), features::USER_GROUP),
-            (self.resources.has_revocable(), features::REVOCABLE),
-            (checked, features::CHECKS),
-            (self.has_new_checks(), features::MORE_CHECKS),
-            (self.max_completion_ms > 0, features::MAX_COMPLETION),
-            (self.executor.is_some(), features::EXECUTOR),
-        ]
-        .into_iter()
-        .filter_map(|(used, feature)| used.then_some(feature))
-    }
 }
 
 /// One task of a launch: its id, and what differs from the spec.
@@ -389,40 +248,6 @@ pub struct Status {
     pub image: Option<[u8; 32]>,
 }
 
-impl Status {
-    /// A status with only a state, a reason and a source.
-    pub fn new(state: TaskState, reason: Reason, source: Source) -> Self {
-        Self {
-            master_seq: 0,
-            task_seq: 0,
-            state,
-            reason,
-            source,
-            message: String::new(),
-            exit_code: None,
-            signal: None,
-            memory_peak_bytes: None,
-            isolation: None,
-            wall_ms: 0,
-            healthy: None,
-            ready: None,
-            output_dropped_bytes: None,
-            data: Vec::new(),
-            image: None,
-        }
-    }
-
-    /// The position among the statuses of the launch.
-    pub fn position(&self) -> (u32, u32) {
-        (self.master_seq, self.task_seq)
-    }
-
-    /// Whether it only reports the new result of a check.
-    pub fn is_check(&self) -> bool {
-        self.reason == Reason::CheckChanged && !self.state.is_terminal()
-    }
-}
-
 /// An order to kill a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct KillOrder {
@@ -481,66 +306,11 @@ pub struct Task {
     pub preemption: Option<Box<Preemption>>,
 }
 
-/// Where a task's record has the newest status from its agent. Usually that is the task's status, which is not stored twice.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum AgentStatus {
-    /// The agent has reported none.
-    #[default]
-    None,
-    /// It equals [`Task::status`].
-    Current,
-    /// It differs from [`Task::status`].
-    Other(Box<Status>),
-}
-
-impl AgentStatus {
-    /// How a record whose status is `current` stores `from_agent`.
-    pub fn beside(current: &Status, from_agent: Option<Status>) -> Self {
-        match from_agent {
-            None => Self::None,
-            Some(status) if status == *current => Self::Current,
-            Some(status) => Self::Other(Box::new(status)),
-        }
-    }
-}
-
-impl Task {
-    /// The newest status from the agent. It is reported again when an unreachable agent returns.
-    pub fn agent_status(&self) -> Option<&Status> {
-        match &self.agent_status {
-            AgentStatus::None => None,
-            AgentStatus::Current => Some(&self.status),
-            AgentStatus::Other(status) => Some(status),
-        }
-    }
-
-    /// Replaces the status, and the agent's if there is a new one.
-    pub fn set_status(&mut self, status: Status, from_agent: Option<Status>) {
-        let from_agent = from_agent.or_else(|| self.agent_status().cloned());
-        self.agent_status = AgentStatus::beside(&status, from_agent);
-        self.status = status;
-    }
-
-    /// Whether it is an executor.
-    pub fn is_executor(&self) -> bool {
-        matches!(self.kind, LaunchKind::Executor(_))
-    }
-
-    /// Whether its state is final.
-    pub fn is_terminal(&self) -> bool {
-        self.status.state.is_terminal()
-    }
-}
+crate::record::status_accessors!();
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// With its reference counts a record fits an allocation of 640 bytes. The next size is a fifth larger.
-    #[test]
-    fn a_record_stays_small() {
-        assert!(size_of::<Task>() <= 624, "{}", size_of::<Task>());
-    }
 
     #[test]
     fn a_task_has_time_to_end_unless_it_wants_none() {

@@ -9,9 +9,9 @@ use crate::{from_proto, to_proto};
 
 pub use crate::generated::proffer::log::v1;
 
-/// Encodes a log entry. Equal entries have equal encodings.
-pub fn encode_entry(entry: &Entry) -> Bytes {
-    to_proto::entry(entry).into()
+/// Encodes a log entry for masters of the cluster version `level`. Equal entries have equal encodings.
+pub fn encode_entry(entry: &Entry, level: u32) -> Bytes {
+    to_proto::entry(entry, level).into()
 }
 
 /// Decodes a log entry.
@@ -22,9 +22,9 @@ pub fn decode_entry(bytes: &[u8]) -> Result<Entry, RecordError> {
     from_proto::entry(bytes)
 }
 
-/// Encodes a snapshot segment. Equal segments have equal encodings.
-pub fn encode_segment(segment: &Segment) -> Bytes {
-    to_proto::segment(segment).into()
+/// Encodes a snapshot segment for masters of the cluster version `level`. Equal segments have equal encodings.
+pub fn encode_segment(segment: &Segment, level: u32) -> Bytes {
+    to_proto::segment(segment, level).into()
 }
 
 /// Decodes a snapshot segment.

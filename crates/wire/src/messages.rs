@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use proffer_types::command::Refusal;
 use proffer_types::event::{AgentReport, StreamEnd, Update};
+use proffer_types::record::Status;
 use proffer_types::{
     AgentId, AttributeValue, ClusterId, Epoch, ExecutorId, FrameworkId, LaunchId, OfferId, Resources, Role,
-    SessionId, Status, TaskId,
+    SessionId, TaskId,
 };
 
 /// The `what` of a Failure event that reports the end of an executor.

@@ -143,7 +143,7 @@ mod tests {
             let command = Command::RegisterAgent { instance, info, boot_id: BootId(1) };
             let entry =
                 Entry { term: 2, time: ClusterTime(0), wall_ms: 0, caller: Caller::master(), command };
-            let data = proffer_wire::log::encode_entry(&entry);
+            let data = proffer_wire::log::encode_entry(&entry, proffer_types::level::KNOWN);
             let (entry, now) = (proffer_raft::Entry { index, term: 2, data, change: false }, driver.now());
             driver.on_raft(RaftEvent::Committed(vec![entry]), now);
             driver.perform();

@@ -421,7 +421,9 @@ impl Driver {
             if let Some(audit) = audit {
                 audit.flush();
             }
-            registry.image().for_each(|segment| store(proffer_wire::log::encode_segment(&segment)));
+            registry
+                .image()
+                .for_each(|segment| store(proffer_wire::log::encode_segment(&segment, registry.level())));
             drop(snapshotting);
         });
     }

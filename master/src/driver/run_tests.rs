@@ -19,7 +19,7 @@ pub(crate) fn leader() -> (Handle, Driver) {
         caller: Caller::master(),
         command: Command::Form { cluster: ClusterId([7; 16]), masters: vec![(MasterId(1), "a:1".into())] },
     };
-    let data = proffer_wire::log::encode_entry(&form);
+    let data = proffer_wire::log::encode_entry(&form, proffer_types::level::KNOWN);
     let now = driver.now();
     driver.on_raft(RaftEvent::Committed(vec![LogEntry { index: 1, term: 1, data, change: false }]), now);
     let role = RoleChange { term: 2, role: Role::Leader, leader: Some(1), gate_open: true };
@@ -111,7 +111,7 @@ fn a_repeated_change_of_masters_has_the_answer_of_the_first() {
     let call = AdminId { request: RequestId(9), time: ClusterTime(0) };
     let command = Command::RemoveMaster { call, master: MasterId(1) };
     let refused = Entry { term: 2, time: ClusterTime(0), wall_ms: 0, caller: Caller::anonymous(), command };
-    let data = proffer_wire::log::encode_entry(&refused);
+    let data = proffer_wire::log::encode_entry(&refused, proffer_types::level::KNOWN);
     let now = driver.now();
     driver.on_raft(RaftEvent::Committed(vec![LogEntry { index: 2, term: 2, data, change: false }]), now);
     let (reply, mut answer) = oneshot::channel();
@@ -129,7 +129,7 @@ fn a_ticket_is_redeemed_by_its_own_agent() {
     let mut apply = |driver: &mut Driver, caller: Caller, command: Command| {
         index += 1;
         let entry = Entry { term: 2, time: ClusterTime(0), wall_ms: 0, caller, command };
-        let data = proffer_wire::log::encode_entry(&entry);
+        let data = proffer_wire::log::encode_entry(&entry, proffer_types::level::KNOWN);
         let now = driver.now();
         driver.on_raft(RaftEvent::Committed(vec![LogEntry { index, term: 2, data, change: false }]), now);
     };

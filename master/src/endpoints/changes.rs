@@ -110,9 +110,10 @@ mod tests {
     use std::sync::Arc;
 
     use proffer_types::command::{AcceptPart, Attach, CallId, Command, Entry as LogEntry, Launch, Operation};
+    use proffer_types::record::{Status, TaskSpec};
     use proffer_types::{
         AgentInfo, BootId, Caller, ClusterTime, FrameworkInfo, Reason, RequestId, Resources, Role, Source,
-        Status, TaskId, TaskLaunch, TaskSpec, TaskState,
+        TaskId, TaskLaunch, TaskState,
     };
     use prost::Message;
 

@@ -6,8 +6,9 @@ mod publish;
 mod table;
 
 use proffer_queries::endpoints::has_ports;
+use proffer_types::FrameworkId;
 use proffer_types::discovery::DOMAIN;
-use proffer_types::{FrameworkId, Task};
+use proffer_types::record::Task;
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::to_proto;
 

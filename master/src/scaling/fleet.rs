@@ -87,7 +87,7 @@ pub(super) fn prefix(cluster: ClusterId) -> String {
 }
 
 /// Whether a task belongs to a per-agent service. Every machine has those, so they are no reason to keep one.
-fn is_per_agent(spec: &proffer_types::TaskSpec) -> bool {
+fn is_per_agent(spec: &proffer_types::record::TaskSpec) -> bool {
     spec.env
         .get("MARATHON_APP_LABEL_PROFFER_PER_AGENT")
         .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))

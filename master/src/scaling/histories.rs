@@ -12,11 +12,11 @@ use proffer_types::access::{AccessOrder, MachineRecord};
 use proffer_types::claim::ClaimOrder;
 use proffer_types::command::{AcceptPart, AdminId, Attach, CallId, Command, Entry, Launch, Operation};
 use proffer_types::maintenance::{AfterDrain, ServiceOrder};
+use proffer_types::record::{Status, TaskSpec};
 use proffer_types::volume::{NewVolume, VolumeCondition, VolumeInfo, VolumeReport, VolumeState};
 use proffer_types::{
     AgentId, AgentInfo, AgentService, BootId, Caller, ClusterId, ClusterTime, Epoch, FrameworkInfo, Master,
-    MasterId, Reason, RequestId, Resources, Role, Source, Status, TaskId, TaskLaunch, TaskSpec, TaskState,
-    features, level,
+    MasterId, Reason, RequestId, Resources, Role, Source, TaskId, TaskLaunch, TaskState, features, level,
 };
 
 use super::auto::{History, Load};

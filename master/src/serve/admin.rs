@@ -3,8 +3,9 @@
 use proffer_queries::{roles, storage};
 use proffer_types::command::Rejection;
 use proffer_types::event::DataAction;
+use proffer_types::record::Task;
 use proffer_types::{
-    Action, Agent, AgentId, Framework, FrameworkId, LaunchId, MasterId, Object, Sight, Task, level,
+    Action, Agent, AgentId, Framework, FrameworkId, LaunchId, MasterId, Object, Sight, level,
 };
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::admin_service_server::AdminService;

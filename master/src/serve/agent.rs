@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{AgentOrder, AgentReport, Refused, StreamEnd};
-use proffer_types::{AgentId, CallerKind, Epoch, LaunchId, Sight, Status as TaskStatus, Task};
+use proffer_types::record::{Status as TaskStatus, Task};
+use proffer_types::{AgentId, CallerKind, Epoch, LaunchId, Sight};
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_service_server::AgentService;
 use proffer_wire::{from_proto, status, to_proto};

@@ -25,9 +25,9 @@ impl Listing {
 
     /// Another part has come, and more will.
     pub(super) fn add(&mut self, mut part: Vec<Held>) -> Result<(), Status> {
-        let sizes = part
-            .iter()
-            .map(|Held { status, .. }| size_of::<Held>() + status.message.len() + status.data.len());
+        let sizes = part.iter().map(|Held { status, .. }| {
+            size_of::<Held>() + status.message.len() + status.payload.heap_bytes()
+        });
         let bytes = sizes.sum();
         if !self.budget.take(bytes) {
             let text = "the master has no memory left for task lists from reconnecting agents";
@@ -57,13 +57,15 @@ impl Drop for Listing {
 
 #[cfg(test)]
 mod tests {
-    use proffer_types::{LaunchId, Reason, Source, Status as TaskStatus, TaskState};
+    use proffer_types::record::Status as TaskStatus;
+    use proffer_types::{LaunchId, Reason, Source, TaskState};
 
     use super::*;
 
     fn part(launches: std::ops::Range<u64>, data: usize) -> Vec<Held> {
         let status = TaskStatus::new(TaskState::Running, Reason::None, Source::Agent);
-        let status = TaskStatus { data: vec![0; data], ..status };
+        let status =
+            TaskStatus { payload: proffer_types::record::Payload::Data(vec![0; data].into()), ..status };
         launches.map(|n| Held { launch: LaunchId(n), status: status.clone() }).collect()
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use proffer_identity::keyring::DataKeys;
 use proffer_types::access::Protection;
-use proffer_types::event::{AgentOrder, LaunchOrder};
+use proffer_types::event::AgentOrder;
 use proffer_types::limits::STATE_PUT_BYTES_MAX;
-use proffer_types::{Action, Object, Role, TaskSpec};
+use proffer_types::record::{LaunchOrder, TaskSpec};
+use proffer_types::{Action, Object, Role};
 use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::sealed::{VALUES_MAX, from_text, is_sealable, split, wrap};
 use proffer_wire::status;

@@ -11,10 +11,10 @@ use proffer_types::command::{AcceptPart, CallId, Command, Entry, Held, Launch, O
 use proffer_types::event::{
     AgentOrder, AgentReport, FrameworkEvent, Hello, Refused, Reply, StreamEnd, Update,
 };
+use proffer_types::record::{Status as TaskStatus, TaskSpec};
 use proffer_types::{
     AgentId, AgentInfo, BootId, Caller, ClusterTime, Epoch, FrameworkId, FrameworkInfo, LaunchId, Reason,
-    RequestId, Resources, Role, SessionId, Source, Status as TaskStatus, TaskId, TaskLaunch, TaskSpec,
-    TaskState,
+    RequestId, Resources, Role, SessionId, Source, TaskId, TaskLaunch, TaskState,
 };
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
@@ -419,7 +419,7 @@ async fn a_reader_that_stops_is_cut() {
     let mut port = Port::open().await;
     let (mut other, tell_other) = subscribe(&mut port, None).await;
     let (mut stream, tell) = subscribe(&mut port, None).await;
-    let mut status = proffer_types::Status::new(
+    let mut status = proffer_types::record::Status::new(
         proffer_types::TaskState::Running,
         proffer_types::Reason::None,
         proffer_types::Source::Agent,

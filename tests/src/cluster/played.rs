@@ -9,9 +9,10 @@ use proffer_client::channel::{self, Channel, Habits};
 use proffer_client::credentials::Credentials;
 use proffer_types::command::Held;
 use proffer_types::event::{AgentOrder, AgentReport, Hello};
+use proffer_types::record::Status;
 use proffer_types::{
-    AgentId, AgentInfo, BootId, ClusterId, Epoch, LaunchId, Reason, RequestId, Resources, Source, Status,
-    TaskState, features,
+    AgentId, AgentInfo, BootId, ClusterId, Epoch, LaunchId, Reason, RequestId, Resources, Source, TaskState,
+    features,
 };
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_service_client::AgentServiceClient;

@@ -8,9 +8,10 @@ use proffer_registry::{Difference, Registry};
 use proffer_types::call::Call;
 use proffer_types::claim::{ClaimOrder, Conversion};
 use proffer_types::maintenance::ServiceOrder;
+use proffer_types::record::TaskSpec;
 use proffer_types::resources::{Attribution, ScalarKind};
 use proffer_types::volume::{Labels, Mount, NewVolume, VolumeName, VolumeState};
-use proffer_types::{Resources, Role, TaskSpec, features};
+use proffer_types::{Resources, Role, features};
 
 use super::frameworks::own_role;
 use super::volumes::EXTRA_DISK;
@@ -189,8 +190,10 @@ impl World {
         let (spec, together) = (Arc::new(spec), self.rng.percent(15));
         let tasks = (0..count).map(|_| self.frameworks[n].next_task(n));
         match together {
-            true => Operation::LaunchGroup(tasks.map(|task| Member { spec: spec.clone(), task }).collect()),
-            false => Operation::Launch(Launch { spec: spec.clone(), tasks: tasks.collect() }),
+            true => Operation::LaunchGroup(
+                tasks.map(|task| Member { spec: spec.to_frozen().into(), task }).collect(),
+            ),
+            false => Operation::Launch(Launch { spec: spec.to_frozen().into(), tasks: tasks.collect() }),
         }
     }
 

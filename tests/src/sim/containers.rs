@@ -3,7 +3,8 @@
 use proffer_agent::core::Record;
 use proffer_lifecycle::{CheckKind, CheckResult, Input, InstanceId};
 use proffer_types::LaunchId;
-use proffer_types::event::{LaunchKind, LaunchOrder};
+use proffer_types::event::LaunchKind;
+use proffer_types::record::LaunchOrder;
 
 use super::host::{Machine, News};
 use super::world::{Happening, World};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_agent::core::{Device, Inventory, Pool};
 use proffer_client::Offer;
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::{LaunchOrder, TaskSpec};
 use proffer_types::resources::ScalarKind;
-use proffer_types::{LaunchId, Quantities, Resources, TaskSpec, TaskState};
+use proffer_types::{LaunchId, Quantities, Resources, TaskState};
 
 use super::world::World;
 

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use proffer_types::event::LaunchOrder;
 use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
+use proffer_types::record::LaunchOrder;
 use proffer_types::{LaunchId, TaskState};
 
 use super::world::{Happening, World};

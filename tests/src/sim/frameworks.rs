@@ -9,9 +9,10 @@ use proffer_client::core::{
 };
 use proffer_types::call::Call;
 use proffer_types::event::{Refused, Reply};
+use proffer_types::record::TaskSpec;
 use proffer_types::resources::Attribution;
 use proffer_types::{
-    Epoch, FrameworkId, FrameworkInfo, RequestId, Resources, Role, TaskId, TaskLaunch, TaskSpec, features,
+    Epoch, FrameworkId, FrameworkInfo, RequestId, Resources, Role, TaskId, TaskLaunch, features,
 };
 
 use super::links::Client;
@@ -582,10 +583,10 @@ impl World {
             let spec = Arc::new(super::revocable::adapt(spec, &offer));
             let tasks = (0..count).map(|_| node.next_task(n));
             let operation = match together {
-                true => {
-                    Operation::LaunchGroup(tasks.map(|task| Member { spec: spec.clone(), task }).collect())
-                }
-                false => Operation::Launch(Launch { spec: spec.clone(), tasks: tasks.collect() }),
+                true => Operation::LaunchGroup(
+                    tasks.map(|task| Member { spec: spec.to_frozen().into(), task }).collect(),
+                ),
+                false => Operation::Launch(Launch { spec: spec.to_frozen().into(), tasks: tasks.collect() }),
             };
             let parts = vec![Part { offers: vec![offer.id], operations: vec![operation] }];
             let live = node.live.as_mut().expect("it has offers");

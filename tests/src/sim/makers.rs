@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_agent::core::{Need, Record};
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 use proffer_types::text::hex;
 use proffer_types::{LaunchId, Reason};
 

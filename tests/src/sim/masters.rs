@@ -264,8 +264,10 @@ impl World {
         let Some(live) = self.live(n, life) else { return };
         let registry = live.replica.registry().clone();
         let store = live.store.snapshots();
-        let segments =
-            registry.image().map(|segment| store.put(&proffer_wire::log::encode_segment(&segment))).collect();
+        let segments = registry
+            .image()
+            .map(|segment| store.put(&proffer_wire::log::encode_segment(&segment, registry.level())))
+            .collect();
         // Without an image the log goes on, and another is asked for.
         if let Ok(segments) = segments {
             live.core.offer_snapshot(registry.applied(), segments);

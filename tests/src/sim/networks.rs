@@ -10,9 +10,9 @@ use proffer_client::Offer;
 use proffer_registry::{Difference, Registry};
 use proffer_types::call::Call;
 use proffer_types::command::{Command, Entry, Operation, Refusal};
-use proffer_types::event::LaunchOrder;
 use proffer_types::network::{Definition, Ipv4Net, Membership, NetworkOrder, Overlay, Peer, Settings};
-use proffer_types::{AgentId, LaunchId, Role, TaskSpec, features};
+use proffer_types::record::{LaunchOrder, TaskSpec};
+use proffer_types::{AgentId, LaunchId, Role, features};
 
 use super::world::World;
 
@@ -76,8 +76,8 @@ impl World {
     pub(crate) fn attach(&mut self, n: usize, order: &LaunchOrder) {
         let (node, registry, launch) = (&mut self.agents[n], &self.checker.newest, order.launch);
         let agent = node.agent_id().filter(|agent| registry.agent(*agent).is_some());
-        let (Some(agent), Some(_)) = (agent, order.spec.membership()) else { return };
-        let Some((id, Some(address))) = order.spec.assignment(&order.env) else {
+        let (Some(agent), Some(_)) = (agent, order.spec.membership.as_ref()) else { return };
+        let Some((id, Some(address))) = order.assignment.as_ref().map(|it| (it.network, it.address())) else {
             panic!("{launch:?} has no address")
         };
         let overlay = registry.network(id).and_then(|network| network.overlay());
@@ -132,8 +132,11 @@ impl World {
         let [Operation::Launch(launch)] = &part.operations[..] else { return };
         let answer = after.answer(call.session, call.seq).filter(|answer| answer.index == after.applied());
         if answer.is_some_and(|answer| answer.outcomes.contains(&Some(Refusal::NetworkFull))) {
-            let overlay =
-                launch.spec.membership().and_then(|it| after.network_for(&part.role, &it.network)?.overlay());
+            let overlay = launch
+                .spec
+                .membership
+                .as_ref()
+                .and_then(|it| after.network_for(&part.role, &it.network)?.overlay());
             let free = available_block(after, overlay.expect("only an overlay can be full"), part.agent);
             assert!(free.is_none(), "{:?} is refused an address, but {free:?} has a free one", part.agent);
             counts.networks_full += 1;

@@ -13,7 +13,9 @@ use proffer_registry::Registry;
 use proffer_types::call::{AcceptCallPart, Call};
 use proffer_types::command::{self, CallId, Rejection};
 use proffer_types::event::{FrameworkEvent, Refused, Reply, StreamEnd};
-use proffer_types::{Epoch, LaunchId, Task, limits};
+use proffer_types::record::Task;
+use proffer_types::record::TaskSpec;
+use proffer_types::{Epoch, LaunchId, limits};
 
 fn content(request: &Request) -> u64 {
     let mut hasher = DefaultHasher::new();
@@ -62,9 +64,13 @@ pub(super) fn call_of(header: &Header, request: &Request) -> Call {
 }
 
 fn operation_of(step: Step) -> command::Operation {
-    let member = |member: Member| command::Member { spec: member.spec, task: Ok(member.task) };
+    let member = |member: Member| command::Member {
+        spec: TaskSpec::from_frozen(&member.spec).into(),
+        task: Ok(member.task),
+    };
     match step {
         Step::Run(Operation::Launch(Launch { spec, tasks })) => {
+            let spec = TaskSpec::from_frozen(&spec).into();
             command::Operation::Launch(command::Launch { spec, tasks: tasks.into_iter().map(Ok).collect() })
         }
         Step::Run(Operation::LaunchGroup(members)) => {
@@ -159,7 +165,7 @@ pub(crate) fn heard(event: FrameworkEvent, registry: &Registry, epoch: Epoch) ->
                         launch: task.launch_id,
                         task: task.task_id.clone(),
                         agent: task.agent,
-                        status: status.clone(),
+                        status: status.to_frozen(),
                     })
                 }));
             }
@@ -185,7 +191,7 @@ pub(crate) fn heard(event: FrameworkEvent, registry: &Registry, epoch: Epoch) ->
                 launch,
                 task: update.task_id.clone(),
                 agent: update.agent,
-                status,
+                status: status.to_frozen(),
             });
             match full {
                 Some(full) if update.acknowledge => vec![Heard::Update(full)],
@@ -199,7 +205,7 @@ pub(crate) fn heard(event: FrameworkEvent, registry: &Registry, epoch: Epoch) ->
                     launch: task.launch_id,
                     task: task.task_id.clone(),
                     agent: task.agent,
-                    status: task.status.clone(),
+                    status: task.status.to_frozen(),
                 };
                 Heard::Reconciled { task: task.task_id.clone(), update: Some(update) }
             })
@@ -209,7 +215,7 @@ pub(crate) fn heard(event: FrameworkEvent, registry: &Registry, epoch: Epoch) ->
         }
         FrameworkEvent::Failure { agent, removed } => vec![Heard::AgentLost { agent, removed }],
         FrameworkEvent::ExecutorEnded { agent, executor, status } => {
-            vec![Heard::ExecutorEnded { agent, executor, status }]
+            vec![Heard::ExecutorEnded { agent, executor, status: status.to_frozen().into() }]
         }
         FrameworkEvent::Message { agent, executor, data } => vec![Heard::Message { agent, executor, data }],
         FrameworkEvent::Heartbeat => vec![Heard::Heartbeat],
@@ -237,7 +243,7 @@ fn snapshot_task(task: &Task) -> SnapshotTask {
             agent: task.agent,
             role: Some(task.role.clone()),
             resources: Some(task.resources.clone()),
-            status: task.status.clone(),
+            status: task.status.to_frozen(),
         },
         unacknowledged: !task.pending.is_empty(),
     }

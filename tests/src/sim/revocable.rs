@@ -2,8 +2,8 @@
 
 use proffer_agent::core::{NodeMemory, Oversubscription, Phase, Sample};
 use proffer_client::Offer;
-use proffer_types::container::ExecutorSpec;
-use proffer_types::{AgentInfo, TaskSpec, features, level};
+use proffer_types::record::{ExecutorSpec, TaskSpec};
+use proffer_types::{AgentInfo, features, level};
 
 use super::world::World;
 

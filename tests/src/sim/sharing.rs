@@ -9,8 +9,9 @@ use proffer_types::call::Call;
 use proffer_types::demand::{Demand, Shape};
 use proffer_types::event::LaunchKind;
 use proffer_types::quota::Limit;
+use proffer_types::record::Task;
 use proffer_types::roles::{RoleChange, RoleOrder};
-use proffer_types::{AgentId, Quantities, Resources, Role, Task};
+use proffer_types::{AgentId, Quantities, Resources, Role};
 
 use super::frameworks::own_role;
 use super::world::World;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use proffer_types::container::{Check, Container, ExecutorSpec, HealthCheck, Probe, Volume, VolumeSource};
-use proffer_types::{ExecutorId, Resources, TaskSpec, features};
+use proffer_types::container::{Check, Container, HealthCheck, Probe, Volume, VolumeSource};
+use proffer_types::record::{ExecutorSpec, TaskSpec};
+use proffer_types::{ExecutorId, Resources, features};
 
 pub(super) fn executor_id(pick: u64) -> ExecutorId {
     ExecutorId::new(["x", "y"][pick as usize % 2]).expect("a name")

@@ -9,7 +9,7 @@ use proffer_disks::volumes::{Held, Inventory, Job, Step};
 use proffer_registry::Registry;
 use proffer_types::claim::{ClaimOrder, Conversion};
 use proffer_types::command::{Command, Entry, Operation};
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 use proffer_types::volume::{VolumeInfo, VolumeName, VolumeState};
 use proffer_types::{AgentInfo, LaunchId, Quantities, Resources, features};
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use proffer_containerizer::NamedAddress;
-use proffer_types::event::LaunchOrder;
+use proffer_types::record::LaunchOrder;
 use proffer_types::{LaunchId, Reason, ports};
 use tokio::sync::watch;
 

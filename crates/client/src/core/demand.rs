@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use proffer_types::command::Operation;
 use proffer_types::demand::{Demand, Shape};
 use proffer_types::{Resources, Role};
 
-use super::{Core, Operation, Request, Ticket};
+use super::{Core, Request, Ticket};
 
 /// The latest demand in each role, less what was launched since. `None` if it was withdrawn.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +25,7 @@ impl Demands {
         let Some(Some(demand)) = self.by_role.get_mut(role) else { return };
         let launched = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         let (each, instances) = match operation {
+            Operation::Convert(_) => return,
             Operation::Launch(launch) => (amounts([&launch.spec.resources]), launched),
             Operation::LaunchGroup(members) => {
                 (amounts(members.iter().map(|member| &member.spec.resources)), launched.min(1))
@@ -93,10 +95,12 @@ impl Core {
 mod tests {
     use std::sync::Arc;
 
-    use proffer_types::{LaunchId, TaskSpec};
+    use proffer_types::LaunchId;
+    use proffer_types::command::Launch;
+    use proffer_types::record::TaskSpec;
 
     use super::super::tests::{config, dials, drain, subscribed};
-    use super::super::{Failure, Launch, Output, Refused, RefusedKind};
+    use super::super::{Failure, Output, Refused, RefusedKind};
     use super::*;
 
     fn sent(core: &mut Core) -> Vec<(Ticket, Request)> {

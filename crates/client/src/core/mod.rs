@@ -29,7 +29,7 @@ use proffer_types::{
     TaskState, limits,
 };
 
-pub use plan::{Plan, Step};
+pub use plan::{Definitions, Plan, Step};
 use seek::Seek;
 use tasks::Tasks;
 pub use value::*;
@@ -568,8 +568,8 @@ impl Core {
         }
         let seq = if request.is_protected() { self.next_seq } else { 0 };
         self.next_seq += u64::from(seq > 0);
-        let place = |(offers, _): (&[OfferId], _)| offers.first().and_then(|id| self.offers.get(id)).cloned();
-        let places = request.accepts().into_iter().map(place).collect();
+        let place = |offers: &[OfferId]| offers.first().and_then(|id| self.offers.get(id)).cloned();
+        let places = request.accepted_offers().into_iter().map(place).collect();
         self.acking |= own && matches!(request, Request::Acknowledge(_));
         self.open
             .insert(ticket, OpenCall { seq, request: Arc::new(request), stage: Stage::Parked, own, places });
@@ -615,7 +615,7 @@ impl Core {
             matches!(&result, Err(CallError::Refused(refused)) if refused.kind == RefusedKind::Invalid);
         match &*call.request {
             Request::Accept { .. } | Request::AcceptPlans { .. } if !malformed => {
-                let offers = call.request.accepts().into_iter().flat_map(|(offers, _)| offers);
+                let offers = call.request.accepted_offers().into_iter().flatten();
                 offers.for_each(|id| drop(self.offers.remove(id)));
             }
             Request::Decline { offers, .. } if !malformed => {
@@ -650,14 +650,13 @@ impl Core {
     }
 
     fn on_accepted(&mut self, call: &OpenCall, accepted: &Accepted) {
-        let parts = call.request.accepts();
-        for (((_, operations), place), outcomes) in parts.iter().zip(&call.places).zip(&accepted.parts) {
+        let parts = call.request.accepted_parts();
+        for ((part, place), outcomes) in parts.iter().zip(&call.places).zip(&accepted.parts) {
             let Some((agent, role)) = place else { continue };
-            for (operation, outcomes) in operations.iter().zip(outcomes) {
-                let Some(operation) = operation else { continue };
+            for (operation, outcomes) in part.operations.iter().zip(outcomes) {
                 self.demands.launched(role, operation, outcomes);
                 for ((spec, task), outcome) in operation.tasks().zip(outcomes) {
-                    let Ok(id) = outcome else { continue };
+                    let (Ok(id), Ok(task)) = (outcome, task) else { continue };
                     let view = TaskView {
                         launch: *id,
                         task: task.task_id.clone(),

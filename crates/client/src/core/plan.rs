@@ -1,9 +1,14 @@
 //! Accepts that reserve resources and manage volumes besides launching tasks.
 
-use proffer_types::OfferId;
+use std::sync::Arc;
+
+use proffer_types::call::AcceptCallPart;
 use proffer_types::claim::Conversion;
+use proffer_types::record::TaskSpec;
+use proffer_types::{OfferId, TaskLaunch, command};
 
 use super::{Launch, Operation, Part, Request};
+use crate::{TaskDefinition, convert};
 
 /// Offers of one agent in one role, and the steps to take with them. It can express everything that a [`Part`] can.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,14 +48,43 @@ pub enum Step {
     Run(Operation),
     /// Reserve or unreserve resources, or create, grow or destroy a volume.
     Convert(Conversion),
+    /// Launch tasks from definitions. See [`Step::launch`] and [`Step::launch_group`].
+    Start(Definitions),
 }
 
+/// The tasks of a [`Step::Start`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Definitions(#[doc(hidden)] pub command::Operation);
+
 impl Step {
-    /// The operation, if this step launches tasks.
+    /// Launches tasks that share one definition. Unlike a [`Launch`], this is not limited to the fields of a `TaskSpec`.
+    pub fn launch(definition: TaskDefinition, tasks: Vec<TaskLaunch>) -> Self {
+        Self::of_spec(Arc::new(definition.into_record()), tasks)
+    }
+
+    /// Launches tasks that start together or not at all, and end together.
+    pub fn launch_group(members: Vec<(TaskDefinition, TaskLaunch)>) -> Self {
+        Self::of_group(members.into_iter().map(|(definition, task)| (definition.into_record(), task)))
+    }
+
+    #[doc(hidden)]
+    pub fn of_spec(spec: Arc<TaskSpec>, tasks: Vec<TaskLaunch>) -> Self {
+        let tasks = tasks.into_iter().map(Ok).collect();
+        Self::Start(Definitions(command::Operation::Launch(command::Launch { spec, tasks })))
+    }
+
+    #[doc(hidden)]
+    pub fn of_group(members: impl IntoIterator<Item = (TaskSpec, TaskLaunch)>) -> Self {
+        let member = |(spec, task)| command::Member { spec: Arc::new(spec), task: Ok(task) };
+        Self::Start(Definitions(command::Operation::LaunchGroup(members.into_iter().map(member).collect())))
+    }
+
+    /// The operation of a [`Step::Run`].
     pub fn operation(&self) -> Option<&Operation> {
         match self {
             Self::Run(operation) => Some(operation),
-            Self::Convert(_) => None,
+            Self::Convert(_) | Self::Start(_) => None,
         }
     }
 }
@@ -74,17 +108,20 @@ impl From<Conversion> for Step {
 }
 
 impl Request {
-    /// The offers and operations of each part, if this is an Accept of either form. A conversion is `None`.
-    pub(super) fn accepts(&self) -> Vec<(&[OfferId], Vec<Option<&Operation>>)> {
+    /// The offers of each part, if this is an Accept of either form.
+    pub(super) fn accepted_offers(&self) -> Vec<&[OfferId]> {
         match self {
-            Self::Accept { parts, .. } => parts
-                .iter()
-                .map(|part| (&part.offers[..], part.operations.iter().map(Some).collect()))
-                .collect(),
-            Self::AcceptPlans { plans, .. } => plans
-                .iter()
-                .map(|plan| (&plan.offers[..], plan.steps.iter().map(Step::operation).collect()))
-                .collect(),
+            Self::Accept { parts, .. } => parts.iter().map(|part| &part.offers[..]).collect(),
+            Self::AcceptPlans { plans, .. } => plans.iter().map(|plan| &plan.offers[..]).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Those parts as the masters get them.
+    pub(super) fn accepted_parts(&self) -> Vec<AcceptCallPart> {
+        match self {
+            Self::Accept { parts, .. } => convert::parts(parts),
+            Self::AcceptPlans { plans, .. } => convert::plans(plans),
             _ => Vec::new(),
         }
     }

@@ -251,7 +251,7 @@ fn update(task: &str, launch: u64, status: &TaskStatus) -> Event {
         launch_id: launch,
         task_id: task.into(),
         agent_id: 5,
-        status: Some(to_proto::status(status)),
+        status: Some(to_proto::status(&proffer_types::record::Status::from_frozen(status))),
         no_acknowledgement: false,
     })
 }
@@ -299,7 +299,7 @@ impl SchedulerService for Fake {
             agent_id: 5,
             role: "*".into(),
             resources: Vec::new(),
-            status: Some(to_proto::status(&task.status)),
+            status: Some(to_proto::status(&proffer_types::record::Status::from_frozen(&task.status))),
             unacknowledged: !task.pending.is_empty(),
         };
         state.tell(Event::Snapshot(pb::Snapshot { tasks: state.tasks.iter().map(known).collect() }));

@@ -8,11 +8,9 @@ use proffer_registry::{Change, Order, Registry};
 use proffer_types::access::KeyId;
 use proffer_types::call::ConnectionId;
 use proffer_types::command::{Attach, Command, Held};
-use proffer_types::container::ExecutorSpec;
-use proffer_types::event::{
-    ALL_SEEN, AgentOrder, AgentRefusal, FrameworkEvent, Hello, LaunchOrder, StreamEnd, grouped,
-};
-use proffer_types::{AgentId, Caller, ClusterTime, FrameworkId, LaunchId, Task, TaskSpec};
+use proffer_types::event::{ALL_SEEN, AgentOrder, AgentRefusal, FrameworkEvent, Hello, StreamEnd, grouped};
+use proffer_types::record::{ExecutorSpec, LaunchOrder, Task, TaskSpec};
+use proffer_types::{AgentId, Caller, ClusterTime, FrameworkId, LaunchId};
 
 use crate::timers::Timer;
 use crate::{Broker, Effect, Peer, Then, Waiting};
@@ -573,6 +571,7 @@ fn launch_order(registry: &Registry, task: &Task) -> Option<AgentOrder> {
         framework_user,
         resources: task.resources.without_claims(),
         env: task.env.clone(),
+        assignment: task.assignment.clone(),
         array: task.array,
         group: task.group,
         kind: task.kind.clone(),

@@ -181,12 +181,15 @@ impl Broker {
             }
             Call::AgentHello { connection, hello } => self.agent_hello(registry, caller, connection, hello),
             Call::AgentListing { connection, mut held } => {
-                rights::hold_back_images(registry.level(), held.iter_mut().map(|held| &mut held.status));
+                held.iter_mut()
+                    .for_each(|held| rights::admit_status(registry, held.launch, &mut held.status));
                 self.agent_listing(caller, connection, held);
             }
             Call::AgentStatuses { connection, mut statuses } => {
                 self.heard(connection);
-                rights::hold_back_images(registry.level(), statuses.iter_mut().map(|(_, status)| status));
+                statuses
+                    .iter_mut()
+                    .for_each(|(launch, status)| rights::admit_status(registry, *launch, status));
                 if let Some((agent, attachment)) = self.agent_of(connection) {
                     // The agent sends each status once per session. If this is rejected or lost, it must connect again.
                     let waiting = Waiting { replies: Vec::new(), then: Then::Agent { connection } };

@@ -6,7 +6,8 @@ use proffer_registry::Registry;
 use proffer_types::call::{ConnectionId, ReplyId};
 use proffer_types::command::{CallId, Command};
 use proffer_types::event::{AgentOrder, FrameworkEvent, LaunchKind, Refused};
-use proffer_types::{AgentId, Caller, ExecutorId, FrameworkId, LaunchId, SessionId, Status};
+use proffer_types::record::Status;
+use proffer_types::{AgentId, Caller, ExecutorId, FrameworkId, LaunchId, SessionId};
 
 use crate::{Broker, Effect};
 

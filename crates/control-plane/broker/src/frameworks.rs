@@ -5,9 +5,9 @@ use proffer_registry::Registry;
 use proffer_types::call::{ConnectionId, ReplyId};
 use proffer_types::command::{CallId, Command, Rejection};
 use proffer_types::event::{FrameworkEvent, Refused, Reply, StreamEnd, Update};
+use proffer_types::record::{Status, Task};
 use proffer_types::{
-    Caller, Framework, FrameworkId, FrameworkInfo, FrameworkState, RequestId, SessionId, Status, Task,
-    TaskId, limits,
+    Caller, Framework, FrameworkId, FrameworkInfo, FrameworkState, RequestId, SessionId, TaskId, limits,
 };
 
 use crate::roles::Suppressed;

@@ -9,9 +9,10 @@ use proffer_types::claim::Conversion;
 use proffer_types::command::{Operation, Refusal, Rejection};
 use proffer_types::event::Refused;
 use proffer_types::framework::SERVICES_NAME;
+use proffer_types::record::{Payload, Status, TaskSpec};
 use proffer_types::{
-    Action, AgentInfo, AttributeValue, Attribution, FrameworkId, Object, Role, Sight, Status, TaskId,
-    TaskLaunch, TaskSpec, level,
+    Action, AgentInfo, AttributeValue, Attribution, FrameworkId, LaunchId, LaunchKind, Object, Role, Sight,
+    TaskId, TaskLaunch, legacy, level,
 };
 
 /// Checks a call of a framework. Only its owner speaks for it, and only while it has rights in all of its roles.
@@ -112,13 +113,19 @@ pub(crate) fn hold_back_agent(level: u32, info: &mut AgentInfo) -> bool {
     true
 }
 
-/// Leaves out of statuses what not all masters know yet.
-pub(crate) fn hold_back_images<'a>(level: u32, statuses: impl Iterator<Item = &'a mut Status>) {
-    for status in statuses.filter(|_| level < level::V0_4) {
+/// Leaves out of an agent's status what not all masters know yet, and what an executor may not report.
+pub(crate) fn admit_status(registry: &Registry, launch: LaunchId, status: &mut Status) {
+    // An agent before 0.5 takes an executor's data for its own observation if it has that form.
+    let has_executor =
+        || registry.task(launch).is_some_and(|task| matches!(task.kind, LaunchKind::TaskOf(_)));
+    if status.network_address().is_some() && has_executor() {
+        status.payload = Payload::Data(legacy::data::encode(&status.payload).into());
+    }
+    if registry.level() < level::V0_4 {
         status.set_devices(&[]);
-        if level < level::VOLUMES {
-            status.image = None;
-        }
+    }
+    if registry.level() < level::VOLUMES {
+        status.image = None;
     }
 }
 

@@ -294,9 +294,10 @@ mod tests {
     use proffer_registry::Change;
     use proffer_types::call::ConnectionId;
     use proffer_types::command::{AcceptPart, CallId, Entry, Launch, Operation};
+    use proffer_types::record::{Status, TaskSpec};
     use proffer_types::{
-        AgentInfo, BootId, Epoch, FrameworkInfo, Reason, RequestId, Resources, Role, Source, Status, TaskId,
-        TaskLaunch, TaskSpec, TaskState,
+        AgentInfo, BootId, Epoch, FrameworkInfo, Reason, RequestId, Resources, Role, Source, TaskId,
+        TaskLaunch, TaskState,
     };
 
     use super::*;

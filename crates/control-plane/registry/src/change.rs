@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use proffer_types::access::{Grant, KeyId, Protection, TokenId};
 use proffer_types::command::{Answer, CompletionReason, Rejection};
+use proffer_types::record::Status;
 use proffer_types::volume::{VolumeName, VolumeState};
 use proffer_types::{
     Action, AgentId, AgentService, ExecutorId, FrameworkId, LaunchId, MasterId, RequestId, Resources, Role,
-    SessionId, Status, TaskState,
+    SessionId, TaskState,
 };
 
 /// What changed of the masters.

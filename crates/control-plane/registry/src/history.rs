@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use proffer_types::limits::{FINISHED_TASKS_MAX, FINISHED_TASKS_PER_FRAMEWORK};
-use proffer_types::{ClusterTime, FrameworkId, Role, Task, level};
+use proffer_types::record::Task;
+use proffer_types::{ClusterTime, FrameworkId, Role, level};
 
 use crate::Registry;
 use crate::check::sums;

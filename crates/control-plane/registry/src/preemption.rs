@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use proffer_types::event::LaunchKind;
 use proffer_types::quota::Quota;
-use proffer_types::{AgentId, LaunchId, Quantities, Role, Task};
+use proffer_types::record::Task;
+use proffer_types::{AgentId, LaunchId, Quantities, Role};
 
 use crate::{Registry, chargeable};
 

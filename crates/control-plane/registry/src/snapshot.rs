@@ -5,12 +5,13 @@ use std::sync::Arc;
 use proffer_types::access::{Account, Secret};
 use proffer_types::canonical::{Canonical, Sink};
 use proffer_types::event::LaunchKind;
+use proffer_types::record::{Task, TaskSpec};
 use proffer_types::roles::RoleSettings;
 use proffer_types::snapshot::{
     AccessMeta, AdminAnswerImage, AnswerImage, FinishedImage, Segment, SessionImage, SpecImage, TaskImage,
 };
 use proffer_types::store::StateEntry;
-use proffer_types::{Agent, FrameworkId, LaunchId, RequestId, SessionId, SpecDigest, Task, TaskSpec, level};
+use proffer_types::{Agent, FrameworkId, LaunchId, RequestId, SessionId, SpecDigest, level};
 use sha2::{Digest, Sha256};
 
 use crate::access::Access;

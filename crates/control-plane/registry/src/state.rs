@@ -9,11 +9,12 @@ use proffer_types::command::Answer;
 use proffer_types::event::Group;
 use proffer_types::level;
 use proffer_types::maintenance::{AfterDrain, GoneAgent, Window};
+use proffer_types::record::{Task, TaskSpec};
 use proffer_types::snapshot::Meta;
 use proffer_types::volume::{PersistentVolume, VolumeName};
 use proffer_types::{
     Agent, AgentId, AgentService, Caller, ClusterId, ClusterTime, ExecutorId, Framework, FrameworkId,
-    LaunchId, Master, MasterId, RequestId, SessionId, SpecDigest, Task, TaskId, TaskSpec,
+    LaunchId, Master, MasterId, RequestId, SessionId, SpecDigest, TaskId,
 };
 
 use crate::access::Access;

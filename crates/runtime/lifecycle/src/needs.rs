@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use proffer_types::TaskSpec;
 use proffer_types::container::VolumeSource;
+use proffer_types::record::TaskSpec;
 
 /// Something that is provisioned for a launch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +52,7 @@ impl Need {
             (!container.image.is_empty(), Self::Image),
             (container.all_secrets().next().is_some(), Self::Secrets),
             (!container.downloads.is_empty(), Self::Fetch),
-            (spec.membership().is_some(), Self::Attachment),
+            (spec.membership.is_some(), Self::Attachment),
         ];
         let others = others.into_iter().filter_map(|(needed, need)| needed.then_some(need));
         others.chain(volumes.map(|(at, _)| Self::Volume(at))).collect()

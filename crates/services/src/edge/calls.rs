@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::router::Claims;
-use proffer_client::{CallError, Expect, Handle, Launch, Offer, StateWrite};
+use proffer_client::{CallError, Expect, Handle, Offer, Plan, StateWrite, Step};
 use proffer_types::{AgentId, TaskId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -24,7 +24,8 @@ const CLAIMS_AT_ONCE: usize = 1_000;
 pub(crate) enum Call {
     Launch {
         offer: Box<Offer>,
-        launch: Launch,
+        task: TaskId,
+        launch: Step,
     },
     Kill(TaskId),
     /// Stop the executor of an agent that has no router.
@@ -58,10 +59,10 @@ pub(crate) async fn perform(
     while let Some(call) = calls.recv().await {
         while sends.try_join_next().is_some() {}
         match call {
-            Call::Launch { offer, launch } => {
-                let task = launch.tasks[0].task_id.clone();
+            Call::Launch { offer, task, launch } => {
+                let plan = Plan::new(vec![offer.id]).then(launch);
                 // Services may be waiting for the rest of the offer.
-                let refusal = match handle.launch(&offer, launch, Some(Duration::ZERO)).await {
+                let refusal = match handle.accept_plans(vec![plan], false, Some(Duration::ZERO)).await {
                     Ok(accepted) => {
                         accepted.tasks().find_map(|task| task.as_ref().err()).map(ToString::to_string)
                     }

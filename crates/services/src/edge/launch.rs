@@ -6,13 +6,14 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use crate::router::Settings;
-use proffer_client::{Launch, Offer};
+use proffer_client::{Offer, Step};
 use proffer_cluster::{Agent, port_ranges};
 use proffer_types::container::{
-    Burst, ExecutorSpec, SANDBOX_DIR, SECRETS_DIR, SERVICES_PROGRAM, SecretFile, Volume, VolumeSource,
+    Burst, SANDBOX_DIR, SECRETS_DIR, SERVICES_PROGRAM, SecretFile, Volume, VolumeSource,
 };
+use proffer_types::record::{ExecutorSpec, TaskSpec};
 use proffer_types::team::{CLUSTER_ROLE, EDGE_RESERVATION};
-use proffer_types::{ExecutorId, Quantities, Resources, Role, TaskId, TaskLaunch, TaskSpec, features};
+use proffer_types::{ExecutorId, Quantities, Resources, Role, TaskId, TaskLaunch, features};
 
 use crate::config::Config;
 
@@ -103,7 +104,7 @@ pub(super) fn needs(config: &EdgeConfig) -> String {
 }
 
 /// The launch of `agent`'s router on `offer`; `None` if it does not fit.
-pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64) -> Option<Launch> {
+pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64) -> Option<(TaskId, Step)> {
     if offer.agent != agent.id || !offer.role.is_edge() {
         return None;
     }
@@ -156,5 +157,5 @@ pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64
     };
     let task_id = TaskId::new(&format!("{NAME}.{:x}.{now:x}", agent.id.0)).ok()?;
     let task = TaskLaunch { task_id, name: NAME.into(), env: BTreeMap::new(), array: None };
-    Some(Launch { spec: Arc::new(spec), tasks: vec![task] })
+    Some((task.task_id.clone(), Step::of_spec(Arc::new(spec), vec![task])))
 }

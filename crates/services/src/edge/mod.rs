@@ -344,8 +344,9 @@ impl Edge {
                 continue;
             };
             (attempts.wanted_ms, attempts.not_before_ms) = (None, now + RELAUNCH_MS);
-            self.add_router(agent.id, launch.tasks[0].task_id.clone(), TaskState::Staging);
-            self.calls.push(Call::Launch { offer: Box::new(offers.remove(at)), launch });
+            let (task, launch) = launch;
+            self.add_router(agent.id, task.clone(), TaskState::Staging);
+            self.calls.push(Call::Launch { offer: Box::new(offers.remove(at)), task, launch });
         }
         if std::mem::take(&mut self.revive) && plan.roles.iter().any(Role::is_edge) {
             plan.revive.extend(Role::new(EDGE_ROLE));

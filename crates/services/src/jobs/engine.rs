@@ -214,7 +214,7 @@ impl Engine {
         let handle = &self.handle;
         let calls = accepts.into_iter().map(|Accept { parts, is_atomic, tasks }| async move {
             let result = match parts {
-                Ok(parts) => Ok(handle.accept(parts, is_atomic, Some(FILTER)).await),
+                Ok(parts) => Ok(handle.accept_plans(parts, is_atomic, Some(FILTER)).await),
                 Err(message) => Err(message),
             };
             (tasks, result)

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proffer_client::{Offer, Operation, Part};
+use proffer_client::{Offer, Step};
 use proffer_cluster::{Cluster, pools};
 use proffer_jobs::{Launch, Layout, Task, TaskName, Want};
 use proffer_types::command::Refusal;
 use proffer_types::limits::ACCEPT_TASKS_MAX;
-use proffer_types::{OfferId, TaskId, TaskLaunch, TaskSpec};
+use proffer_types::record::TaskSpec;
+use proffer_types::{OfferId, TaskId, TaskLaunch};
 
 use crate::offers::ACCEPT_BYTES_MAX;
 use crate::stock::Stock;
@@ -17,7 +18,7 @@ use crate::task_spec;
 /// One call.
 pub(super) struct Accept {
     /// An error fails its tasks without a call.
-    pub(super) parts: Result<Vec<Part>, String>,
+    pub(super) parts: Result<Vec<proffer_client::Plan>, String>,
     pub(super) is_atomic: bool,
     /// In the order of the call.
     pub(super) tasks: Vec<(TaskName, Task)>,
@@ -86,12 +87,16 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     /// `launches` are sorted by offer. Unless the call is atomic, those that exceed its limits are removed.
-    fn parts(&mut self, launches: &mut Vec<&Launch>, is_atomic: bool) -> Result<Vec<Part>, String> {
+    fn parts(
+        &mut self,
+        launches: &mut Vec<&Launch>,
+        is_atomic: bool,
+    ) -> Result<Vec<proffer_client::Plan>, String> {
         let (mut parts, mut count, mut bytes) = (Vec::new(), 0, 0);
         for own in launches.clone().chunk_by(|one, next| one.offer == next.offer) {
             let offer = &self.offers[own[0].offer];
             let mut stock = Stock { role: offer.role.clone(), free: offer.resources.clone() };
-            let mut operations: Vec<proffer_client::Launch> = Vec::new();
+            let mut operations: Vec<(Arc<TaskSpec>, Vec<TaskLaunch>)> = Vec::new();
             for launch in own {
                 if !is_atomic && (bytes > ACCEPT_BYTES_MAX || count == ACCEPT_TASKS_MAX) {
                     break;
@@ -107,18 +112,16 @@ impl Builder<'_> {
                 };
                 count += 1;
                 bytes += task.env.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum::<u64>();
-                match operations.last_mut().filter(|last| Arc::ptr_eq(&last.spec, &spec)) {
-                    Some(last) => last.tasks.push(task),
+                match operations.last_mut().filter(|(last, _)| Arc::ptr_eq(last, &spec)) {
+                    Some((_, tasks)) => tasks.push(task),
                     None => {
                         bytes += spec.plain_bytes();
-                        operations.push(proffer_client::Launch { spec, tasks: vec![task] });
+                        operations.push((spec, vec![task]));
                     }
                 }
             }
-            parts.push(Part {
-                offers: vec![offer.id],
-                operations: operations.into_iter().map(Operation::Launch).collect(),
-            });
+            let steps = operations.into_iter().map(|(spec, tasks)| Step::of_spec(spec, tasks));
+            parts.push(steps.fold(proffer_client::Plan::new(vec![offer.id]), proffer_client::Plan::then));
         }
         launches.truncate(count);
         Ok(parts)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proffer_client::{Conversion, Launch, Offer, Plan, VolumeName};
+use proffer_client::{Conversion, Offer, Plan, VolumeName};
 use proffer_packages::plan::{Operation, Step, holder};
 use proffer_types::resources::ScalarKind;
 use proffer_types::{Resources, TaskId, TaskLaunch};
@@ -61,7 +61,7 @@ impl Draft {
                     array: None,
                 };
                 left.free.sub(&spec.resources).ok()?;
-                steps.push(Launch { spec: Arc::new(spec), tasks: vec![task] }.into());
+                steps.push(proffer_client::Step::of_spec(Arc::new(spec), vec![task]));
             }
         }
         self.stock = left;

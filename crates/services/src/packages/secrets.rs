@@ -10,12 +10,14 @@ use std::time::Duration;
 use proffer_client::admin::Error;
 use proffer_client::sealed::{Sealed, from_text, role_of, to_text};
 use proffer_client::volumes::{Volume, VolumeFilter};
-use proffer_client::{Accepted, CallError, Conversion, Handle, Labels, Operation, Plan, Step};
+use proffer_client::{Accepted, CallError, Conversion, Definitions, Handle, Labels, Plan, Step};
 use proffer_packages::plan::{Installation, Origin, Provenance};
+use proffer_types::Role;
+use proffer_types::command::Operation;
 use proffer_types::limits::{SPEC_BYTES_MAX, TASK_FILES_BYTES_MAX};
+use proffer_types::record::TaskSpec;
 use proffer_types::text::{hex, unhex};
 use proffer_types::volume::check_labels;
-use proffer_types::{Role, TaskSpec};
 use tracing::warn;
 
 use super::Packages;
@@ -43,7 +45,7 @@ pub(super) async fn accept(
                 let origin = owner.origin(&volume.name.to_string());
                 volume.labels.extend(label(handle, role, origin).await.map_err(failed)?);
             }
-            Step::Run(Operation::Launch(launch)) => {
+            Step::Start(Definitions { 0: Operation::Launch(launch), .. }) => {
                 seal(handle, role, &mut launch.spec).await.map_err(failed)?
             }
             _ => {}
@@ -54,7 +56,7 @@ pub(super) async fn accept(
 }
 
 async fn seal(handle: &Handle, role: &Role, spec: &mut Arc<TaskSpec>) -> Result<(), Error> {
-    let Some(mut sealed) = handle.seal_spec(role, spec).await? else { return Ok(()) };
+    let Some(mut sealed) = handle.seal_record(role, TaskSpec::clone(spec)).await? else { return Ok(()) };
     // These are not secret, and help when a task is inspected.
     let public = spec
         .env

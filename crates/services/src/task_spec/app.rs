@@ -1,9 +1,10 @@
 //! The task of an app.
 
 use proffer_marathon::{self as marathon, App, ContainerType, Docker, HealthProtocol, Invalid, Mode};
+use proffer_types::Ranges;
 use proffer_types::container::{Check, HealthCheck, Probe, Rlimit, RlimitValue, Volume, VolumeSource};
 use proffer_types::host_access::{HostAccess, parse_cap_add, parse_cap_drop, parse_device};
-use proffer_types::{Ranges, TaskSpec};
+use proffer_types::record::TaskSpec;
 
 use super::{
     Context, argv, burst, check, download, http, linux, ms, set, set_named, set_resources, shell, tcp,
@@ -78,7 +79,7 @@ fn parameters(task: &mut TaskSpec, docker: &Docker) -> Result<(), Invalid> {
         }
     }
     task.env.extend(options.env);
-    task.labels.extend(options.labels.into_iter().filter(|(key, _)| !TaskSpec::is_reserved_label(key)));
+    task.labels.extend(options.labels.into_iter().filter(|(key, _)| !key.starts_with("mesos.")));
     let each = |texts: &[String], parse: fn(&str) -> Result<String, String>| {
         texts.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>().map_err(invalid)
     };

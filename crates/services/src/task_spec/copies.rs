@@ -6,9 +6,9 @@
 use std::path::Path;
 
 use proffer_marathon::{COPIED_DIRS_LABEL, Labels, PROJECT_LABEL};
-use proffer_types::TaskSpec;
 use proffer_types::container::{Volume, VolumeSource};
 use proffer_types::limits::VOLUMES_MAX;
+use proffer_types::record::TaskSpec;
 use proffer_wire::from_proto::check_spec;
 
 const DIRECTORY: &str = ".copies";

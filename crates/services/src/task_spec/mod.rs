@@ -18,11 +18,11 @@ use proffer_types::container::{
     RlimitValue, SecretFile, SecretVariable, Volume, VolumeSource,
 };
 use proffer_types::discovery::{self, NamedPort, Vip};
-use proffer_types::host_access::HostAccess;
 use proffer_types::network::{self, Membership};
+use proffer_types::record::TaskSpec;
 use proffer_types::volume::{Mount, VolumeName};
 use proffer_types::{
-    Action, Caller, Denied, Object, Quantities, Ranges, Rights, Role, TaskSpec, authorise, features, names,
+    Action, Caller, Denied, Object, Quantities, Ranges, Rights, Role, authorise, features, names,
 };
 use proffer_wire::from_proto::check_spec;
 
@@ -52,8 +52,7 @@ impl Needs {
     /// Adds the user and the secrets of a task.
     pub(crate) fn add(&mut self, task: &TaskSpec) {
         let user = if task.user.is_empty() { "nobody" } else { task.user.as_str() };
-        // By the labels alone, as the masters will read them.
-        let is_elevated = HostAccess::parse(&task.labels).is_ok_and(|access| access.is_elevated());
+        let is_elevated = task.host_access.is_elevated();
         let user =
             if is_elevated { Some(Grant::ANY_USER) } else { task.container.image.is_empty().then_some(user) };
         self.users.insert(user.map(str::to_owned));
@@ -100,7 +99,7 @@ pub(crate) fn features(spec: &Spec) -> Vec<String> {
 
 /// The features that an agent must have to run a task in `role`, with its consent to the task's devices and privileges.
 pub(crate) fn features_of(task: &TaskSpec, role: &Role) -> Vec<String> {
-    let consents = task.host_access().consents(role).into_iter().map(|consent| consent.feature());
+    let consents = task.host_access.consents(role).into_iter().map(|consent| consent.feature());
     task.implied_needs().map(str::to_owned).chain(consents).collect()
 }
 
@@ -123,7 +122,7 @@ pub(crate) fn of_job(definition: &proffer_jobs::Definition, contained: bool) -> 
     let is_own = |name: &str| spec.as_app().is_some_and(|app| app.env.contains_key(name));
     task.env.retain(|name, _| !name.starts_with("MARATHON_APP_") || is_own(name));
     task.discovery = Default::default();
-    if let Some(mut membership) = task.membership() {
+    if let Some(mut membership) = task.membership.clone() {
         // Only the label's aliases: a job must not share the name of a service.
         let given = spec.labels().get(marathon::ALIASES_LABEL).map_or("", String::as_str);
         membership.aliases = network::parse_aliases(given).unwrap_or_default();

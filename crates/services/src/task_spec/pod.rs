@@ -3,9 +3,9 @@
 use proffer_marathon::{
     self as marathon, Claim, Command, CommandCheck, EndpointCheck, Invalid, Pod, PodContainer,
 };
-use proffer_types::TaskSpec;
 use proffer_types::container::{GroupVolume, HealthCheck, Probe, Volume, VolumeSource};
 use proffer_types::limits::GROUP_BYTES_MAX;
+use proffer_types::record::TaskSpec;
 
 use super::{Context, argv, burst, check, download, http, linux, ms, set, set_named, set_resources, tcp};
 

@@ -228,7 +228,7 @@ fn privileges_come_only_from_fields_and_need_a_permission_and_a_consent() {
     assert_eq!(needs(&app(false, "cap-add", "IPC_LOCK")).unwrap_err().problems.len(), 1);
 
     let task = sample(&app(false, "label", "proffer.privileged=true")).unwrap().remove(0);
-    assert!(task.labels.is_empty(), "{:?}", task.labels);
+    assert_eq!(task.to_frozen().labels, Labels::new());
     assert_eq!(task.resources.scalar(proffer_types::resources::ScalarKind::Gpus), 2_000);
     assert_env(&task, &[("MARATHON_APP_RESOURCE_GPUS", "2")]);
 }

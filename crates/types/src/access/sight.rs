@@ -4,7 +4,8 @@ use super::Permission;
 use super::{Action, Denied, Grant, Object, Policy, Rights, Subtree, authorise};
 use crate::container::UserNamespace;
 use crate::network::NamedNetwork;
-use crate::{Caller, Framework, Resources, Role, Task, TaskSpec};
+use crate::record::{Task, TaskSpec};
+use crate::{Caller, Framework, Resources, Role};
 
 /// Who asks, and with which rights. Whoever sees everything is asked nothing more.
 #[derive(Clone, Debug)]
@@ -200,7 +201,7 @@ impl Sight {
 fn user_of<'a>(spec: &'a TaskSpec, default: &'a str) -> Option<&'a str> {
     // An executor runs its tasks as itself.
     let spec = spec.executor.as_ref().map_or(spec, |executor| &*executor.spec);
-    if spec.host_access().is_elevated() {
+    if spec.host_access.is_elevated() {
         return Some(Grant::ANY_USER);
     }
     // An image has user ids of its own unless it says otherwise.
@@ -218,7 +219,8 @@ fn user_of<'a>(spec: &'a TaskSpec, default: &'a str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::container::{ExecutorSpec, SecretFile};
+    use crate::container::SecretFile;
+    use crate::record::ExecutorSpec;
     use crate::{CallerKind, ExecutorId};
 
     fn account(name: &str, grants: &[&str]) -> Sight {
@@ -274,7 +276,7 @@ mod tests {
         assert!(!with(&["nobody", "root"]).may_launch(&eng, &spec, ""));
         let any = with(&[Grant::ANY_USER]);
         assert!(any.may_launch(&eng, &spec, "") && !any.may_launch(&role("ads"), &spec, ""));
-        let executor = crate::container::ExecutorSpec {
+        let executor = crate::record::ExecutorSpec {
             id: crate::ExecutorId::new("e").expect("an id"),
             spec: spec.into(),
         };

@@ -14,12 +14,13 @@ use crate::claim::{ClaimOrder, Conversion};
 use crate::maintenance::ServiceOrder;
 use crate::network::NetworkOrder;
 use crate::preemption::PreemptionOrder;
+use crate::record::{Status, TaskSpec};
 use crate::roles::RoleOrder;
 use crate::store::StateWrite;
 use crate::volume::{VolumeCondition, VolumeInfo};
 use crate::{
     AgentId, AgentInfo, BootId, ClusterId, ClusterTime, ExecutorId, FrameworkId, FrameworkInfo, LaunchId,
-    MasterId, Reason, RequestId, Resources, Role, SessionId, Status, TaskId, TaskLaunch, TaskSpec,
+    MasterId, Reason, RequestId, Resources, Role, SessionId, TaskId, TaskLaunch,
 };
 
 pub use refusal::Refusal;

@@ -7,13 +7,12 @@ use core::net::Ipv4Addr;
 use std::collections::BTreeMap;
 
 pub use ipnet::Ipv4Net;
-pub(crate) use membership::LABELS;
-pub use membership::{
-    ADDRESS_VARIABLE, ALIASES_MAX, CNI_VARIABLE, ID_VARIABLE, Membership, PUBLISH_LABEL, parse_aliases,
-};
+pub(crate) use membership::words;
+pub use membership::{ADDRESS_VARIABLE, ALIASES_MAX, CNI_VARIABLE, ID_VARIABLE, Membership, parse_aliases};
 pub use rule::{Peer, PortRange, Rule};
 
 use crate::canonical::{Canonical, Sink};
+pub use crate::legacy::labels::PUBLISH_LABEL;
 use crate::{AgentId, AgentInfo, AttributeValue, Role, discovery};
 
 /// The most networks of a cluster.

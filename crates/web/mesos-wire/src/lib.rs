@@ -4,7 +4,6 @@
 //! transcoded to and from protobuf, and protobuf is validated before prost decodes it. `prost-reflect` takes three
 //! to five times the CPU time for JSON, and rejects the lenient forms that Mesos clients send.
 
-mod details;
 mod from_json;
 mod map_values;
 mod media;

@@ -2,7 +2,8 @@
 
 use proffer_registry::Registry;
 use proffer_types::discovery::{self, Endpoint};
-use proffer_types::{Agent, FrameworkId, Task};
+use proffer_types::record::Task;
+use proffer_types::{Agent, FrameworkId};
 
 /// A framework's name, if its tasks have DNS names under it.
 pub fn domain(registry: &Registry, framework: FrameworkId) -> Option<&str> {
@@ -24,5 +25,5 @@ pub fn of_task(registry: &Registry, task: &Task) -> Vec<Endpoint> {
 /// Whether a task holds any port, or declares one in its named network.
 pub fn has_ports(task: &Task) -> bool {
     task.resources.entries().iter().any(|entry| !entry.quantities.ports().is_empty())
-        || task.spec.membership().is_some_and(|membership| !membership.ports.is_empty())
+        || task.spec.membership.as_ref().is_some_and(|membership| !membership.ports.is_empty())
 }

@@ -11,11 +11,12 @@ use proffer_pages::format::{clock, readable};
 use proffer_records::{Cause, Explanation, meaning, text};
 use proffer_types::agent::{RESERVATIONS_WITHHELD, TASKS_HOLD_MORE, firewall};
 use proffer_types::maintenance::{AfterDrain, Drain};
+use proffer_types::record::Task;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
 use proffer_types::{
     Agent, AgentService, AgentState, AttributeValue, Framework, FrameworkId, FrameworkState, Resources, Role,
-    Task, TaskState,
+    TaskState,
 };
 
 use crate::rows;

@@ -5,7 +5,8 @@ use std::net::Ipv4Addr;
 
 use proffer_types::event::{LaunchKind, Refused};
 use proffer_types::network::{Driver, NamedNetwork, Overlay, Peer, Rule};
-use proffer_types::{Action, Agent, Object, Task};
+use proffer_types::record::Task;
+use proffer_types::{Action, Agent, Object};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::message;
 
@@ -140,7 +141,12 @@ impl Seen {
                     .and_then(|(_, address)| address)
                     .map(|it| it.to_string())
                     .unwrap_or_default(),
-                aliases: task.spec.membership().map(|membership| membership.aliases).unwrap_or_default(),
+                aliases: task
+                    .spec
+                    .membership
+                    .as_ref()
+                    .map(|membership| membership.aliases.clone())
+                    .unwrap_or_default(),
             })
         });
         Ok(message!(pb::GetNetworkResponse {

@@ -8,10 +8,11 @@ use proffer_broker::LiveOffer;
 use proffer_types::command::Rejection;
 use proffer_types::event::LaunchKind;
 use proffer_types::maintenance::{AfterDrain, Window};
+use proffer_types::record::Task;
 use proffer_types::resources::{AMOUNT_MAX, Custom, Quantities, Resources, ScalarKind};
 use proffer_types::{
     Agent, AgentId, AgentService, AgentState, ClusterTime, Framework, FrameworkId, FrameworkState, MasterId,
-    Task, TaskId, ports,
+    TaskId, ports,
 };
 use proffer_wire::rows::{
     AgentRow, DrainRow, ExecutorRow, FrameworkRow, MasterRow, OfferRow, PageToken, StatusSummary, TaskFilter,
@@ -83,7 +84,7 @@ pub fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
         agent: task.agent,
         name: if task.name.is_empty() { task.task_id.as_str().to_owned() } else { task.name.clone() },
         role: task.role.clone(),
-        status: task.status.clone(),
+        status: task.status.to_frozen(),
         resources: task.resources.without_claims(),
         created_ms: task.created_wall_ms,
         started_ms: task.started_wall_ms,
@@ -119,7 +120,7 @@ pub fn executor_row(view: &View, executor: &Task) -> ExecutorRow {
         agent: executor.agent,
         launch: executor.launch_id,
         role: executor.role.clone(),
-        status: executor.status.clone(),
+        status: executor.status.to_frozen(),
         resources: executor.resources.without_claims(),
         created_ms: executor.created_wall_ms,
         started_ms: executor.started_wall_ms,

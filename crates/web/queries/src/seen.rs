@@ -10,10 +10,11 @@ use proffer_types::discovery::Endpoint;
 use proffer_types::event::Refused;
 use proffer_types::framework::SERVICES_NAME;
 use proffer_types::maintenance::GoneAgent;
+use proffer_types::record::Task;
 use proffer_types::volume::{PersistentVolume, VolumeName};
 use proffer_types::{
     Action, Agent, AgentId, ClusterId, Denied, Framework, FrameworkId, LaunchId, Master, Resources, Role,
-    Sight, Task, TaskId,
+    Sight, TaskId,
 };
 
 /// See the module's documentation. Cheap to clone.

@@ -9,9 +9,10 @@ use proffer_pages::data::{
 use proffer_pages::format::{clock, things};
 use proffer_records as view;
 use proffer_records::{AgentCounts, Event, Explanation, Status};
+use proffer_types::record::Task;
 use proffer_types::resources::ScalarKind;
 use proffer_types::{
-    Action, AgentId, AgentService, CellTag, Framework, FrameworkId, Object, Resources, Task, TaskState,
+    Action, AgentId, AgentService, CellTag, Framework, FrameworkId, Object, Resources, TaskState,
 };
 use proffer_wire::rows::StatusSummary;
 

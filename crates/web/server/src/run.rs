@@ -5,15 +5,12 @@ use std::time::Duration;
 
 use http::request::Parts;
 use proffer_client::credentials::Credentials;
-use proffer_client::{
-    CallError, Event, EventStream, Handle, Launch, Offer, Operation, Options, Part, RefusedKind, Scheduler,
-};
+use proffer_client::{CallError, Event, EventStream, Handle, Offer, Options, RefusedKind, Scheduler};
 use proffer_records::run::plan::{IMAGE_TRIES, Plan, Step, has_tag, share};
 use proffer_records::run::{Invalid, Placement, Request, persistent};
 use proffer_records::{Launched, LaunchedTask, NewTask, Task, Volume};
-use proffer_types::{
-    Action, FrameworkId, FrameworkInfo, Object, Quantities, Ranges, Status, TaskId, TaskSpec,
-};
+use proffer_types::record::TaskSpec;
+use proffer_types::{Action, FrameworkId, FrameworkInfo, Object, Quantities, Ranges, Status, TaskId};
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::from_proto;
 use tokio::sync::Semaphore;
@@ -162,7 +159,7 @@ fn authorize(connection: &Connection, request: &Request, spec: &TaskSpec) -> Res
     }
     if !connection.sight().may_launch(role, spec, "") {
         let user = match spec.user.as_str() {
-            _ if spec.host_access().is_elevated() => proffer_types::access::Grant::ANY_USER,
+            _ if spec.host_access.is_elevated() => proffer_types::access::Grant::ANY_USER,
             "" => "nobody",
             user => user,
         };
@@ -317,13 +314,14 @@ impl Launcher {
         // Tasks with the same resources share a spec.
         let launches = taken.chunk_by(|(_, one), (_, next)| one == next).map(|alike| {
             let spec = Arc::new(TaskSpec { resources: alike[0].1.clone(), ..(*self.spec).clone() });
-            Operation::Launch(Launch {
+            proffer_client::Step::of_spec(
                 spec,
-                tasks: alike.iter().map(|(copy, _)| self.plan.launch(*copy)).collect(),
-            })
+                alike.iter().map(|(copy, _)| self.plan.launch(*copy)).collect(),
+            )
         });
-        let parts = vec![Part { offers: vec![offer.id], operations: launches.collect() }];
-        let accepted = match self.handle.accept(parts, false, filter).await {
+        let plans =
+            vec![launches.fold(proffer_client::Plan::new(vec![offer.id]), proffer_client::Plan::then)];
+        let accepted = match self.handle.accept_plans(plans, false, filter).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 for (copy, _) in taken {

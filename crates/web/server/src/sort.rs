@@ -4,8 +4,9 @@ use std::cmp::Ordering;
 
 use proffer_marathon::status::Service;
 use proffer_pages::data::{RoleRow, Sort};
+use proffer_types::record::Task;
 use proffer_types::resources::ScalarKind;
-use proffer_types::{Agent, Framework, Task};
+use proffer_types::{Agent, Framework};
 
 use super::problem::Problem;
 use super::query::invalid;

@@ -8,9 +8,10 @@ use proffer_pages::format::things;
 use proffer_queries::View;
 use proffer_queries::storage::{self, Filter};
 use proffer_records::{Reservation, Volume};
+use proffer_types::record::Task;
 use proffer_types::text::parse_bytes;
 use proffer_types::volume::{PersistentVolume, VolumeState};
-use proffer_types::{Action, Object, Role, Sight, Task};
+use proffer_types::{Action, Object, Role, Sight};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::operations::{Given, Rpc, Value};
 

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proffer_types::command::Held;
 use proffer_types::event::{
-    AgentOrder, AgentRefusal, AgentReport, DataAction, Group, Hello, LaunchKind, LaunchOrder, grouped,
+    AgentOrder, AgentRefusal, AgentReport, DataAction, Group, Hello, LaunchKind, grouped,
 };
 use proffer_types::limits::{EXECUTOR_MESSAGE_BYTES_MAX, SPEC_BYTES_MAX};
+use proffer_types::record::LaunchOrder;
 use proffer_types::{AgentId, AgentInfo, AttributeValue, Epoch, ExecutorId, FrameworkId, LaunchId, Reason};
 
 use prost::Message;
 
 use super::resources::{Attributions, resources};
-use super::tasks::{array, status, task_id, task_spec};
+use super::tasks::{array, assignment, status, task_id, task_spec};
 use super::{boot_id, cluster_id, display_name, epoch, features, id, request_id, role, sixteen};
 use crate::agent::v1 as pb;
 use crate::common::v1 as common;
@@ -172,7 +173,7 @@ fn task_status(
     given: pb::TaskStatus,
     at: &Path<'_>,
     problems: &mut Problems,
-) -> Option<(LaunchId, proffer_types::Status)> {
+) -> Option<(LaunchId, proffer_types::record::Status)> {
     let launch = id(given.launch_id, at.field("launch_id"), problems)?;
     Some((LaunchId(launch), status(given.status, &at.field("status"), problems)?))
 }
@@ -293,13 +294,16 @@ fn refusal(given: pb::Refused, at: Path<'_>, problems: &mut Problems) -> Option<
 }
 
 fn launch_order(given: pb::Launch, at: &Path<'_>, problems: &mut Problems) -> Option<LaunchOrder> {
+    let spec = task_spec(given.spec, &at.field("spec"), Attributions::Allowed, problems)?;
     Some(LaunchOrder {
+        assignment: assignment(given.assignment)
+            .or_else(|| proffer_types::legacy::assignment(&spec, &given.env)),
         agent_seq: given.agent_seq,
         launch: LaunchId(id(given.launch_id, at.field("launch_id"), problems)?),
         framework: FrameworkId(id(given.framework_id, at.field("framework_id"), problems)?),
         task_id: task_id(&given.task_id, at.field("task_id"), problems)?,
         role: role(&given.role, at.field("role"), problems)?,
-        spec: task_spec(given.spec, &at.field("spec"), Attributions::Allowed, problems)?,
+        spec,
         framework_user: String::new(),
         resources: resources(given.resources, at, "resources", Attributions::Allowed, problems)?,
         env: super::tasks::env(given.env, at, problems)?,

@@ -10,7 +10,8 @@ use proffer_types::limits::{
     ACCEPT_CONVERSIONS_MAX, ACCEPT_TASKS_MAX, EXECUTOR_MESSAGE_BYTES_MAX, FILTER_DEFAULT_MS, FILTER_MAX_MS,
     GROUP_BYTES_MAX, GROUP_TASKS_MAX, SPEC_BYTES_MAX,
 };
-use proffer_types::{AgentId, FrameworkId, LaunchId, SessionId, TaskSpec};
+use proffer_types::record::TaskSpec;
+use proffer_types::{AgentId, FrameworkId, LaunchId, SessionId};
 
 use super::frameworks::{framework_info, roles};
 use super::offers::offer_ids;
@@ -60,7 +61,7 @@ pub fn subscribe(request: pb::SubscribeRequest, connection: ConnectionId) -> Res
 pub fn accept(mut request: pb::AcceptRequest) -> Result<Call, Malformed> {
     parse(|problems| {
         let header = request.call.take();
-        let content = content_hash(b"accept", &request);
+        let content = accept_hash(&mut request);
         let call = call_id(header, content, problems);
         let filter_ms = filter(request.filter_ms, problems);
         if request.parts.is_empty() {
@@ -95,6 +96,31 @@ pub fn accept(mut request: pb::AcceptRequest) -> Result<Call, Malformed> {
         }
         Some(Call::Accept { call: call?, atomic: request.atomic, parts, filter_ms: filter_ms? })
     })
+}
+
+/// During an upgrade a retry may reach a master of 0.4, whose hash omits the fields that it does not know.
+fn accept_hash(request: &mut pb::AcceptRequest) -> u64 {
+    fn visit(request: &mut pb::AcceptRequest, mut each: impl FnMut(&mut crate::common::v1::TaskSpec)) {
+        for operation in request.parts.iter_mut().flat_map(|part| &mut part.operations) {
+            let (single, members) = match &mut operation.operation {
+                Some(Given::Launch(launch)) => (launch.spec.as_mut(), &mut [][..]),
+                Some(Given::LaunchGroup(group)) => (None, &mut group.members[..]),
+                Some(Given::Convert(_)) | None => continue,
+            };
+            for spec in single.into_iter().chain(members.iter_mut().flat_map(|member| &mut member.spec)) {
+                each(spec);
+                spec.executor
+                    .iter_mut()
+                    .flat_map(|executor| executor.spec.as_deref_mut())
+                    .for_each(&mut each);
+            }
+        }
+    }
+    let mut taken = std::collections::VecDeque::new();
+    visit(request, |spec| taken.push_back((spec.membership.take(), spec.host_access.take())));
+    let hash = content_hash(b"accept", request);
+    visit(request, |spec| (spec.membership, spec.host_access) = taken.pop_front().unwrap_or_default());
+    hash
 }
 
 fn part(

@@ -7,10 +7,9 @@ use proffer_types::command::{
 };
 use proffer_types::limits::GROUP_TASKS_MAX;
 use proffer_types::maintenance::ServiceOrder;
+use proffer_types::record::TaskSpec;
 use proffer_types::store::{Expect, StateWrite};
-use proffer_types::{
-    AgentId, ClusterTime, FrameworkId, LaunchId, MasterId, SessionId, TaskLaunch, TaskSpec, level,
-};
+use proffer_types::{AgentId, ClusterTime, FrameworkId, LaunchId, MasterId, SessionId, TaskLaunch, level};
 use prost::Message;
 
 use super::records::{

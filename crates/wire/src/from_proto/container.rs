@@ -15,8 +15,9 @@ use proffer_types::limits::{
     CHECKS_MAX, CODES_MAX, DOWNLOADS_MAX, DURATION_MAX_MS, MOUNTED_FILES_MAX, REPORT_CHECKS_MAX,
     SECCOMP_BYTES_MAX, SECRETS_PER_TASK_MAX, TASK_FILES_BYTES_MAX, URL_BYTES_MAX, VOLUMES_MAX,
 };
+use proffer_types::record::TaskSpec;
 use proffer_types::text::unhex;
-use proffer_types::{Ranges, TaskSpec, names};
+use proffer_types::{Ranges, names};
 
 use crate::common::v1 as pb;
 use crate::malformed::{Path, Problems};

@@ -3,10 +3,11 @@
 use proffer_types::call::Call;
 use proffer_types::container::Network;
 use proffer_types::network::{
-    self, Definition, Driver, Ipv4Net, Lease, Membership, NamedNetwork, NetworkOrder, NetworkRecord, Overlay,
-    Peer, PortRange, ROLES_MAX, RULES_MAX, Rule, Settings, TunnelRecord,
+    self, Definition, Driver, Ipv4Net, Lease, NamedNetwork, NetworkOrder, NetworkRecord, Overlay, Peer,
+    PortRange, ROLES_MAX, RULES_MAX, Rule, Settings, TunnelRecord,
 };
-use proffer_types::{AgentId, Role, TaskSpec, names};
+use proffer_types::record::TaskSpec;
+use proffer_types::{AgentId, Role, names};
 
 use super::admin::admin_id;
 use super::records::{each, there};
@@ -115,20 +116,17 @@ pub fn deny_network(request: pb::DenyNetworkRequest) -> Result<Call, Malformed> 
     })
 }
 
-/// Checks the labels by which a spec joins a network. A spec on the host's network is moved to the bridge, so that the label is
-/// enough.
+/// Checks a spec's named network against its other settings. A spec on the host's network is moved to the bridge.
 pub(super) fn membership(spec: &mut TaskSpec, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
-    match Membership::parse(&spec.labels) {
-        Err((label, why)) => problems.invalid(at.key("labels", label), why),
-        Ok(None) => Some(()),
-        Ok(Some(_)) if spec.executor.is_some() => problems.invalid(
-            at.field("labels"),
+    match spec.membership {
+        None => Some(()),
+        Some(_) if spec.executor.is_some() => problems.invalid(
+            at.field("membership"),
             "a task with an executor runs in that executor's network: name the network there",
         ),
-        Ok(Some(_)) if spec.container.network == Network::None => {
-            problems.invalid(at.field("labels"), "a named network cannot be combined with the network `none`")
-        }
-        Ok(Some(_)) => {
+        Some(_) if spec.container.network == Network::None => problems
+            .invalid(at.field("membership"), "a named network cannot be combined with the network `none`"),
+        Some(_) => {
             spec.container.network = Network::Bridge;
             Some(())
         }

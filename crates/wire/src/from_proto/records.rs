@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_types::command::{AdminId, CallId};
-use proffer_types::container::ExecutorSpec;
+use proffer_types::record::{ExecutorSpec, Observed, Payload, Status, TaskSpec};
 use proffer_types::resources::{
     AMOUNT_MAX, Attribution, AttributionParts, Custom, Disk, DiskKind, Entry, Quantities, Ranges, Resources,
     Volume,
 };
 use proffer_types::{
     AgentInfo, AttributeValue, BootId, Caller, CallerKind, ClusterId, ClusterTime, ExecutorId, FrameworkId,
-    FrameworkInfo, LaunchId, MasterId, Reason, RequestId, SessionId, Source, Status, TaskSpec, TaskState,
+    FrameworkInfo, LaunchId, MasterId, Reason, RequestId, SessionId, Source, TaskState, legacy,
 };
 
-use super::{container, role, sixteen, u128_of};
+use super::{container, role, sixteen, tasks, u128_of};
 use crate::log::v1 as pb;
 use crate::malformed::{Path, Problems};
 
@@ -182,7 +182,14 @@ pub(crate) fn reason(number: u32, at: Path<'_>, problems: &mut Problems) -> Opti
 
 pub(crate) fn status(given: Option<pb::Status>, at: Path<'_>, problems: &mut Problems) -> Option<Status> {
     let given = there(given, at, problems)?;
-    Some(Status {
+    let (checks, address) = (tasks::check_results(given.checks), given.network_address.map(Into::into));
+    let payload = match (Observed { checks, address, devices: given.devices }.into(), given.mesos_details) {
+        (Payload::None, None) => legacy::data::decode(&given.data),
+        (Payload::None, Some(details)) => Payload::MesosDetails((*details).into()),
+        (observed, None) if given.data.is_empty() => observed,
+        _ => return problems.invalid(at, "is both an agent's and an executor's"),
+    };
+    let mut status = Status {
         master_seq: given.master_seq,
         task_seq: given.task_seq,
         state: numbered(given.state, TaskState::from_number, at.field("state"), problems)?,
@@ -197,13 +204,18 @@ pub(crate) fn status(given: Option<pb::Status>, at: Path<'_>, problems: &mut Pro
         healthy: given.healthy,
         ready: given.ready,
         output_dropped_bytes: given.output_dropped_bytes,
-        data: given.data.into(),
+        payload,
+        reclaim: tasks::reclaim(given.evicted, &given.preempted_for, given.preemption_notice_ms),
         image: match <[u8; 32]>::try_from(&*given.image) {
             Ok(digest) => Some(digest),
             Err(_) if given.image.is_empty() => None,
             Err(_) => return problems.invalid(at.field("image"), "must have 32 bytes"),
         },
-    })
+    };
+    if status.reclaim.is_none() {
+        status.reclaim = legacy::message::decode(&status).map(Box::new);
+    }
+    Some(status)
 }
 
 pub(crate) fn launch_status(
@@ -234,7 +246,7 @@ pub(crate) fn task_spec(
     let more_health: Option<Vec<_>> = more_health
         .map(|(i, health)| container::health_check(health, &at.item("more_health_checks", i), problems))
         .collect();
-    Some(Arc::new(TaskSpec {
+    let mut spec = TaskSpec {
         argv: given.argv,
         env: given.env,
         user: given.user,
@@ -259,7 +271,13 @@ pub(crate) fn task_spec(
         more_health: more_health?,
         report_checks: container::report_checks(given.report_checks, &at, problems)?,
         data: given.data.into(),
-    }))
+        ..TaskSpec::default()
+    };
+    legacy::labels::decode(
+        &mut spec,
+        tasks::typed_fields(given.membership, given.host_access, &at, problems)?,
+    );
+    Some(Arc::new(spec))
 }
 
 pub(crate) fn agent_info(

@@ -5,10 +5,10 @@
 
 use std::path::{Component, Path as FilePath};
 
-use proffer_types::TaskSpec;
 use proffer_types::container::{
     Container, Rlimit, SECRETS_DIR, SecretFile, UserNamespace, VolumeSource, absolute,
 };
+use proffer_types::record::TaskSpec;
 
 use crate::malformed::{Path, Problems};
 

@@ -295,6 +295,7 @@ fn task(given: pb::Task, at: &Path<'_>, problems: &mut Problems) -> Option<TaskI
         given => Some(status(given, at.field("agent_status"), problems)?),
     };
     Some(TaskImage {
+        assignment: super::tasks::assignment(given.assignment),
         launch_id: LaunchId(given.launch),
         task_id: task_id(&given.task_id, at.field("task_id"), problems)?,
         name: given.name,

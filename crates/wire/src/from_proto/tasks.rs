@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_types::checks::{CheckKind, CheckResult};
-use proffer_types::container::{Burst, Container, ExecutorSpec, UserNamespace};
-use proffer_types::features::{HOST_ACCESS, MESOS_EXECUTOR, NAMED_NETWORKS};
+use proffer_types::container::{Burst, Container, UserNamespace};
+use proffer_types::features::MESOS_EXECUTOR;
 use proffer_types::host_access::HostAccess;
 use proffer_types::limits::{
     CHECKS_MAX, KILL_GRACE_MAX_MS, KILL_GRACE_MS, MESOS_STATUS_DATA_BYTES_MAX, MESOS_TASK_DATA_BYTES_MAX,
     MESSAGE_BYTES_MAX, NAME_BYTES_MAX, REPORT_CHECKS_MAX, SPEC_BYTES_MAX, TASK_DATA_BYTES_MAX,
     TASK_ENV_BYTES_MAX, TASK_PIDS_LIMIT,
 };
-use proffer_types::preemption::{EVICTED, PREEMPTED};
-use proffer_types::{ExecutorId, Reason, Source, Status, TaskId, TaskLaunch, TaskSpec, TaskState};
+use proffer_types::network::Membership;
+use proffer_types::preemption::{EVICTED, PREEMPTED, Reclaim};
+use proffer_types::record::{Assignment, ExecutorSpec, Link, Observed, Payload, Status, TaskSpec};
+use proffer_types::{ExecutorId, Reason, Role, Source, TaskId, TaskLaunch, TaskState, legacy};
 use prost::Message;
 
 use super::resources::{Attributions, resources};
@@ -28,7 +30,8 @@ pub(crate) fn task_spec(
     allowed: Attributions,
     problems: &mut Problems,
 ) -> Option<Arc<TaskSpec>> {
-    let Some(spec) = spec else { return problems.invalid(*at, "must be given") };
+    let Some(mut spec) = spec else { return problems.invalid(*at, "must be given") };
+    let fields = typed_fields(spec.membership.take(), spec.host_access.take(), at, problems);
     let files = spec.container.iter().flat_map(|container| &container.files);
     let is_mesos = |spec: &pb::TaskSpec| spec.needs.iter().any(|need| need == MESOS_EXECUTOR);
     let is_mesos_executor = is_mesos(&spec);
@@ -94,7 +97,7 @@ pub(crate) fn task_spec(
         resources: resources?,
         kill_grace_ms: kill_grace_ms?.unwrap_or(KILL_GRACE_MS),
         pids_max: pids_max?,
-        needs: Vec::new(),
+        needs: needs?.into_iter().collect(),
         labels: labels?,
         discovery: discovery?,
         container: container?,
@@ -106,12 +109,16 @@ pub(crate) fn task_spec(
         data: spec.data.into(),
         more_health: more_health?,
         report_checks: container::report_checks(spec.report_checks, at, problems)?,
+        ..TaskSpec::default()
     };
-    // What a master sends on may be from before these labels had a meaning.
-    let is_new = allowed == Attributions::Refused;
-    if is_new {
+    if allowed == Attributions::Refused {
+        if let Err((label, why)) = legacy::labels::decode_request(&mut parsed, fields?) {
+            return problems.invalid(at.key("labels", label), why);
+        }
         super::networks::membership(&mut parsed, at, problems)?;
         host_access(&mut parsed, at, problems)?;
+    } else {
+        legacy::labels::decode(&mut parsed, fields?);
     }
     container::permitted(&parsed, at, problems)?;
     if allowed == Attributions::Refused {
@@ -120,31 +127,53 @@ pub(crate) fn task_spec(
         revocable(&parsed, at, problems)?;
     }
     only_for_an_executor(&parsed, at, problems)?;
-    let mut needs = needs?;
-    let implied =
-        parsed.implied_needs().filter(|need| is_new || ![NAMED_NETWORKS, HOST_ACCESS].contains(need));
-    needs.extend(implied.map(str::to_owned));
-    parsed.needs = needs.into_iter().collect();
+    parsed.needs.extend(parsed.implied_needs().map(str::to_owned));
+    parsed.needs.sort();
+    parsed.needs.dedup();
     Some(Arc::new(parsed))
 }
 
-/// Checks the labels that ask for shared devices, capabilities and privileges.
+/// Parses the fields of a spec that released clients give as labels.
+pub(super) fn typed_fields(
+    membership: Option<pb::NetworkMembership>,
+    access: Option<pb::HostAccess>,
+    at: &Path<'_>,
+    problems: &mut Problems,
+) -> Option<legacy::labels::Fields> {
+    let membership = membership.map(|given| {
+        let is_member = given != pb::NetworkMembership::default();
+        let pb::NetworkMembership { network, aliases, ports, unpublished } = given;
+        // Port 0 is refused.
+        let ports = ports.into_iter().map(|port| port.try_into().unwrap_or(0)).collect();
+        let membership = crate::message!(Membership { network, aliases, ports, unpublished });
+        is_member.then(|| membership.normalized()).transpose()
+    });
+    let access = access.map(|pb::HostAccess { devices, cap_add, cap_drop, privileged, host_pid }| {
+        crate::message!(HostAccess { devices, cap_add, cap_drop, privileged, host_pid }).normalized()
+    });
+    match (membership.transpose(), access.transpose()) {
+        (Ok(membership), Ok(host_access)) => Some(legacy::labels::Fields { membership, host_access }),
+        (Err((field, why)), _) => problems.invalid(at.field("membership").field(field), why),
+        (_, Err((field, why))) => problems.invalid(at.field("host_access").field(field), why),
+    }
+}
+
+/// Checks shared devices, capabilities and privileges against the other settings.
 fn host_access(spec: &mut TaskSpec, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
-    let why = match HostAccess::parse(&spec.labels) {
-        Err((label, why)) => return problems.invalid(at.key("labels", label), why),
-        Ok(access) if spec.executor.is_some() && access != HostAccess::default() => {
+    let why = match &spec.host_access {
+        access if spec.executor.is_some() && *access != HostAccess::default() => {
             "a task with an executor has that executor's devices and capabilities: ask for them there"
         }
-        Ok(access) if !access.is_elevated() => return Some(()),
-        Ok(_) if spec.container.users == UserNamespace::Private => {
+        access if !access.is_elevated() => return Some(()),
+        _ if spec.container.users == UserNamespace::Private => {
             "privileges have no effect in a user namespace: do not set `container.users` to PRIVATE"
         }
-        Ok(_) => {
+        _ => {
             spec.container.users = UserNamespace::Host;
             return Some(());
         }
     };
-    problems.invalid(at.field("labels"), why)
+    problems.invalid(at.field("host_access"), why)
 }
 
 /// Checks that evicting the task would affect nothing that must not be evicted.
@@ -348,7 +377,6 @@ pub(crate) fn status_or_unknown(
     };
     let mut message = status.message;
     let reason = Reason::ALL.iter().copied().find(|r| r.name() == status.reason).unwrap_or_else(|| {
-        // The message says which of the two it is.
         if [PREEMPTED, EVICTED].contains(&status.reason.as_str()) {
             return Reason::KilledByOperator;
         }
@@ -368,8 +396,14 @@ pub(crate) fn status_or_unknown(
             None => return problems.invalid(at.field("image_digest"), "must be `sha256:` and 64 digits"),
         },
     };
-    let checks = check_results(status.checks);
-    let mut parsed = Status {
+    let (checks, address) = (check_results(status.checks), status.network_address.parse().ok());
+    let payload = match Payload::from(Observed { checks, address, devices: status.devices }) {
+        Payload::None => {
+            legacy::data::from_executor(&status.data[..status.data.len().min(MESOS_STATUS_DATA_BYTES_MAX)])
+        }
+        observed => observed,
+    };
+    Some(Some(Status {
         master_seq: status.master_seq,
         task_seq: status.task_seq,
         state,
@@ -384,19 +418,28 @@ pub(crate) fn status_or_unknown(
         healthy: status.healthy,
         ready: status.ready,
         output_dropped_bytes: status.output_dropped_bytes,
-        data: status.data.slice(..status.data.len().min(MESOS_STATUS_DATA_BYTES_MAX)).into(),
+        payload,
         image,
+        reclaim: reclaim(status.reason == EVICTED, &status.preempted_for, status.preemption_notice_ms),
+    }))
+}
+
+pub(super) fn reclaim(is_evicted: bool, role: &str, notice_ms: Option<u64>) -> Option<Box<Reclaim>> {
+    Some(Box::new(match notice_ms {
+        _ if is_evicted => Reclaim::Evicted,
+        _ if role.is_empty() => return None,
+        Some(kill_in_ms) => Reclaim::Notice { role: Role::new(role).ok()?, kill_in_ms },
+        None => Reclaim::Preempted { role: Role::new(role).ok()? },
+    }))
+}
+
+pub(super) fn assignment(given: Option<pb::NetworkAssignment>) -> Option<Box<Assignment>> {
+    let given = given?;
+    let link = match given.link? {
+        pb::network_assignment::Link::OverlayAddress(address) => Link::Overlay(address.into()),
+        pb::network_assignment::Link::CniConfig(config) => Link::Cni(config),
     };
-    if !checks.is_empty() {
-        parsed.set_checks(&checks);
-    }
-    if let Ok(address) = status.network_address.parse() {
-        parsed.set_network_address(address);
-    }
-    if !status.devices.is_empty() {
-        parsed.set_devices(&status.devices);
-    }
-    Some(Some(parsed))
+    Some(Box::new(Assignment { network: given.network_id, link }))
 }
 
 /// Reads the results of a task's checks, without those of a kind that this version does not know.

@@ -8,7 +8,7 @@ use proffer_types::discovery::Endpoint;
 use proffer_types::event::Group;
 use proffer_types::ports::PortMapping;
 use proffer_types::{
-    AgentId, AttributeValue, FrameworkId, FrameworkInfo, LaunchId, Resources, Role, Status, TaskId,
+    AgentId, AttributeValue, FrameworkId, FrameworkInfo, LaunchId, Resources, Role, Status, TaskId, record,
 };
 
 use crate::admin::v1 as pb;
@@ -101,7 +101,9 @@ fields! { |x, name, problems|
     Option<IpAddr>, String: x.map(|address| address.to_string()).unwrap_or_default(), Some(x.parse().ok());
     BTreeSet<String>, Vec<String>: x.iter().cloned().collect(), Some(x.into_iter().collect());
     Endpoint, pb::Endpoint: to_proto::endpoint(x), Some(from_proto::discovery::endpoint(x));
-    Status, Option<common::Status>: Some(to_proto::status(x)), from_proto::tasks::status(x, &ROOT.field(name), problems);
+    Status, Option<common::Status>:
+        Some(to_proto::status(&record::Status::from_frozen(x))),
+        from_proto::tasks::status(x, &ROOT.field(name), problems).map(|status| status.to_frozen());
     FrameworkInfo, Option<common::FrameworkInfo>:
         Some(to_proto::framework_info(x)), from_proto::frameworks::framework_info(x, &ROOT.field(name), problems);
     Resources, Vec<common::Resource>:

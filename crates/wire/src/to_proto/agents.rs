@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proffer_types::command::Held;
-use proffer_types::event::{
-    AgentOrder, AgentRefusal, AgentReport, DataAction, Hello, LaunchKind, LaunchOrder,
-};
-use proffer_types::{AgentId, AgentInfo, AttributeValue, Epoch, LaunchId, Status};
+use proffer_types::event::{AgentOrder, AgentRefusal, AgentReport, DataAction, Hello, LaunchKind};
+use proffer_types::record::{LaunchOrder, Status};
+use proffer_types::{AgentId, AgentInfo, AttributeValue, Epoch, LaunchId};
 
 use super::{epoch, resources, sixteen, status, task_spec};
 use crate::agent::v1 as pb;
@@ -198,6 +197,7 @@ fn launch_order(order: &LaunchOrder) -> pb::Launch {
         spec: Some(spec),
         resources: resources(&order.resources),
         env: order.env.clone(),
+        assignment: order.assignment.as_deref().map(super::tasks::assignment),
         array_index,
         array_count,
         group_first: order.group.map(|group| group.first.0).unwrap_or_default(),

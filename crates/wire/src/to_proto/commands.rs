@@ -1,11 +1,12 @@
 //! Entries of the replicated log. The rules of their encoding are in `log.proto`.
 
+use proffer_types::TaskLaunch;
 use proffer_types::command::{
     AcceptPart, AdminId, Attach, Command, CompletionReason, Entry, Held, Operation, Refusal,
 };
 use proffer_types::maintenance::ServiceOrder;
+use proffer_types::record::TaskSpec;
 use proffer_types::store::StateWrite;
-use proffer_types::{TaskLaunch, TaskSpec};
 use prost::Message;
 
 use super::records::{
@@ -23,9 +24,9 @@ const STATUSES: u32 = 32;
 const CHANGE_ACCESS: u32 = 50;
 const PREEMPT: u32 = 200;
 
-/// The canonical encoding of an entry.
-pub fn entry(entry: &Entry) -> Vec<u8> {
-    let body = body(&entry.command);
+/// The canonical encoding of an entry at the cluster version `level`.
+pub fn entry(entry: &Entry, level: u32) -> Vec<u8> {
+    let body = body(&entry.command, level);
     pb::Entry {
         kind: kind(&body),
         version: version(&entry.command),
@@ -123,7 +124,7 @@ fn has_claims(part: &AcceptPart) -> bool {
         || part.operations.iter().any(|operation| matches!(operation, Operation::Convert(_)))
 }
 
-fn body(command: &Command) -> Body {
+fn body(command: &Command, level: u32) -> Body {
     match command {
         Command::Form { cluster, masters } => Body::Form(pb::Form {
             cluster: super::cluster_id(*cluster),
@@ -142,7 +143,7 @@ fn body(command: &Command) -> Body {
             info: Some(agent_info(info)),
             boot_id: sixteen(boot_id.0),
         }),
-        Command::AttachAgent(given) => Body::AttachAgent(attach(given)),
+        Command::AttachAgent(given) => Body::AttachAgent(attach(given, level)),
         Command::MarkUnreachable { agent, attachment } => {
             Body::MarkUnreachable(pb::MarkUnreachable { agent: agent.0, attachment: *attachment })
         }
@@ -177,7 +178,7 @@ fn body(command: &Command) -> Body {
         Command::Accept { call, atomic, parts } => Body::Accept(pb::Accept {
             call: Some(call_id(call)),
             atomic: *atomic,
-            parts: parts.iter().map(part).collect(),
+            parts: parts.iter().map(|it| part(it, level)).collect(),
         }),
         Command::Kill { call, task, grace_ms } => Body::Kill(pb::Kill {
             call: Some(call_id(call)),
@@ -267,7 +268,7 @@ fn body(command: &Command) -> Body {
         Command::Statuses { agent, attachment, statuses } => Body::Statuses(pb::Statuses {
             agent: agent.0,
             attachment: *attachment,
-            statuses: statuses.iter().map(|(launch, status)| launch_status(*launch, status)).collect(),
+            statuses: statuses.iter().map(|(launch, status)| launch_status(*launch, status, level)).collect(),
         }),
     }
 }
@@ -300,9 +301,9 @@ fn completion(reason: CompletionReason) -> u32 {
     }
 }
 
-fn attach(attach: &Attach) -> pb::AttachAgent {
+fn attach(attach: &Attach, level: u32) -> pb::AttachAgent {
     let held = |held: &Vec<Held>| pb::attach_agent::Held {
-        launches: held.iter().map(|held| launch_status(held.launch, &held.status)).collect(),
+        launches: held.iter().map(|held| launch_status(held.launch, &held.status, level)).collect(),
     };
     pb::AttachAgent {
         agent: attach.agent.0,
@@ -315,19 +316,19 @@ fn attach(attach: &Attach) -> pb::AttachAgent {
     }
 }
 
-fn part(part: &AcceptPart) -> pb::accept::Part {
+fn part(part: &AcceptPart, level: u32) -> pb::accept::Part {
     pb::accept::Part {
         agent: part.agent.0,
         role: part.role.as_str().into(),
         offered: Some(resources(&part.offered)),
-        launches: part.operations.iter().flat_map(launches).collect(),
+        launches: part.operations.iter().flat_map(|it| launches(it, level)).collect(),
     }
 }
 
 /// A group's members become a launch each.
-fn launches(operation: &Operation) -> Vec<pb::accept::Launch> {
+fn launches(operation: &Operation, level: u32) -> Vec<pb::accept::Launch> {
     let one = |spec: &TaskSpec, tasks, group_size| pb::accept::Launch {
-        spec: Some(task_spec(spec)),
+        spec: Some(task_spec(spec, level)),
         tasks,
         group_size,
         convert: None,

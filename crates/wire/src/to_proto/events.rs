@@ -4,8 +4,9 @@
 use proffer_types::call::AcceptCallPart;
 use proffer_types::command::{Answer, Operation, Refusal};
 use proffer_types::event::{StreamEnd, Update};
+use proffer_types::record::{Status, Task};
 use proffer_types::resources::Attribution;
-use proffer_types::{AgentId, AgentInfo, ExecutorId, LaunchId, Offer, OfferId, Status, Task, Unavailability};
+use proffer_types::{AgentId, AgentInfo, ExecutorId, LaunchId, Offer, OfferId, Unavailability};
 
 use super::agents::attributes;
 use super::{epoch, offer_id, resources, status, unknown_status};

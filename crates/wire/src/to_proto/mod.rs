@@ -47,7 +47,7 @@ pub use resources::resources;
 pub use roles::{quota, role_change};
 pub use snapshot::segment;
 pub use store::{put_state, state_entry};
-pub use tasks::{status, task_launch, task_spec, task_state, unknown_status};
+pub use tasks::{host_access, membership, status, task_launch, task_spec, task_state, unknown_status};
 pub use volumes::claim_order;
 
 /// A leadership.

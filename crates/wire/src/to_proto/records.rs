@@ -3,10 +3,13 @@
 use bytes::Bytes;
 use proffer_types::command::CallId;
 use proffer_types::container::{Burst, Container};
+use proffer_types::host_access::HostAccess;
+use proffer_types::preemption::Reclaim;
+use proffer_types::record::{Payload, Status, TaskSpec};
 use proffer_types::resources::{Attribution, DiskKind, Ranges, Resources, ScalarKind};
-use proffer_types::{AgentInfo, AttributeValue, Caller, FrameworkInfo, LaunchId, Status, TaskSpec, level};
+use proffer_types::{AgentInfo, AttributeValue, Caller, FrameworkInfo, LaunchId, legacy, level};
 
-use super::container;
+use super::{container, tasks};
 use crate::log::v1 as pb;
 
 pub(crate) fn sixteen(number: u128) -> Bytes {
@@ -85,14 +88,14 @@ pub(super) fn attribution(attribution: &Attribution) -> Option<pb::Attribution> 
     })
 }
 
-pub(crate) fn status(status: &Status) -> pb::Status {
-    pb::Status {
+pub(crate) fn status(status: &Status, level: u32) -> pb::Status {
+    let common = pb::Status {
         master_seq: status.master_seq,
         task_seq: status.task_seq,
         state: status.state.number().into(),
         reason: status.reason.number().into(),
         source: status.source.number().into(),
-        message: status.message.clone(),
+        message: legacy::message::encode(status).into_owned(),
         exit_code: status.exit_code,
         signal: status.signal,
         memory_peak_bytes: status.memory_peak_bytes,
@@ -101,18 +104,37 @@ pub(crate) fn status(status: &Status) -> pb::Status {
         healthy: status.healthy,
         ready: status.ready,
         output_dropped_bytes: status.output_dropped_bytes,
-        data: Bytes::copy_from_slice(&status.data),
         image: status.image.map(|digest| digest.to_vec().into()).unwrap_or_default(),
+        ..pb::Status::default()
+    };
+    let data = || legacy::data::encode(&status.payload).into();
+    if level < level::V0_5 {
+        return pb::Status { data: data(), ..common };
+    }
+    let (preempted_for, preemption_notice_ms) = tasks::preemption(status);
+    let evicted = status.reclaim() == Some(Reclaim::Evicted);
+    let common = pb::Status { preempted_for, preemption_notice_ms, evicted, ..common };
+    match &status.payload {
+        Payload::None | Payload::Data(_) => pb::Status { data: data(), ..common },
+        Payload::MesosDetails(details) => {
+            pb::Status { mesos_details: Some(details.clone().into()), ..common }
+        }
+        Payload::Observed(observed) => pb::Status {
+            checks: observed.checks.iter().map(tasks::check_result).collect(),
+            network_address: observed.address.map(u32::from),
+            devices: observed.devices.clone(),
+            ..common
+        },
     }
 }
 
 /// The first version of the log that had all the fields that it uses.
 pub(crate) fn status_version(status: &Status) -> u32 {
-    let Status { healthy, ready, output_dropped_bytes, data, image, .. } = status;
+    let Status { healthy, ready, output_dropped_bytes, payload, image, .. } = status;
     let checked = healthy.is_some() || ready.is_some();
     match () {
         () if image.is_some() => 3,
-        () if checked || output_dropped_bytes.is_some() || !data.is_empty() => 2,
+        () if checked || output_dropped_bytes.is_some() || *payload != Payload::None => 2,
         () => 1,
     }
 }
@@ -139,11 +161,13 @@ pub(crate) fn spec_version(spec: &TaskSpec) -> u32 {
     if newer { 2 } else { 1 }
 }
 
-pub(crate) fn launch_status(launch: LaunchId, of: &Status) -> pb::LaunchStatus {
-    pb::LaunchStatus { launch: launch.0, status: Some(status(of)) }
+pub(crate) fn launch_status(launch: LaunchId, of: &Status, level: u32) -> pb::LaunchStatus {
+    pb::LaunchStatus { launch: launch.0, status: Some(status(of, level)) }
 }
 
-pub(crate) fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
+pub(crate) fn task_spec(spec: &TaskSpec, level: u32) -> pb::TaskSpec {
+    let is_typed = level >= level::V0_5;
+    let labels = if is_typed { legacy::labels::beside_fields(spec) } else { legacy::labels::encode(spec) };
     pb::TaskSpec {
         argv: spec.argv.clone(),
         env: spec.env.clone(),
@@ -152,7 +176,10 @@ pub(crate) fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         kill_grace_ms: spec.kill_grace_ms,
         pids_max: spec.pids_max,
         needs: spec.needs.clone(),
-        labels: spec.labels.clone(),
+        labels: labels.into_owned(),
+        membership: spec.membership.as_ref().filter(|_| is_typed).map(tasks::membership),
+        host_access: (is_typed && spec.host_access != HostAccess::default())
+            .then(|| tasks::host_access(&spec.host_access)),
         discovery: super::discovery::discovery(&spec.discovery),
         container: container::container(&spec.container),
         burst: container::burst(spec.burst),
@@ -160,7 +187,7 @@ pub(crate) fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         readiness_check: spec.readiness.as_ref().map(container::check),
         max_completion_ms: spec.max_completion_ms,
         executor_id: spec.executor.as_ref().map(|executor| executor.id.as_str().into()).unwrap_or_default(),
-        executor: spec.executor.as_ref().map(|executor| Box::new(task_spec(&executor.spec))),
+        executor: spec.executor.as_ref().map(|executor| Box::new(task_spec(&executor.spec, level))),
         data: Bytes::copy_from_slice(&spec.data),
         more_health_checks: spec.more_health.iter().map(container::health_check).collect(),
         report_checks: spec.report_checks.iter().map(container::check).collect(),

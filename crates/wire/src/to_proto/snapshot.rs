@@ -28,9 +28,9 @@ const FINISHED: u32 = 24;
 const GONE_AGENTS: u32 = 45;
 const ACCESS: u32 = 50;
 
-/// The canonical encoding of a segment.
-pub fn segment(segment: &Segment) -> Vec<u8> {
-    let body = body(segment);
+/// The canonical encoding of a segment at the cluster version `level`.
+pub fn segment(segment: &Segment, level: u32) -> Vec<u8> {
+    let body = body(segment, level);
     pb::Segment { kind: kind(&body), version: version(segment), body: Some(body) }.encode_to_vec()
 }
 
@@ -120,7 +120,7 @@ fn task_version(task: &TaskImage) -> u32 {
     statuses.map(status_version).chain([own]).max().unwrap_or(1)
 }
 
-fn body(segment: &Segment) -> Body {
+fn body(segment: &Segment, level: u32) -> Body {
     match segment {
         Segment::Meta(meta) => Body::Meta(pb::Meta {
             state_version: meta.level,
@@ -170,7 +170,7 @@ fn body(segment: &Segment) -> Body {
         Segment::Specs(specs) => Body::Specs(pb::Specs {
             records: specs
                 .iter()
-                .map(|s| pb::StoredSpec { framework: s.framework.0, spec: Some(task_spec(&s.spec)) })
+                .map(|s| pb::StoredSpec { framework: s.framework.0, spec: Some(task_spec(&s.spec, level)) })
                 .collect(),
         }),
         Segment::StateEntries(entries) => {
@@ -215,11 +215,13 @@ fn body(segment: &Segment) -> Body {
         Segment::Secrets(secrets) => {
             Body::Secrets(pb::Secrets { records: secrets.iter().map(access::secret).collect() })
         }
-        Segment::Tasks(tasks) => Body::Tasks(pb::Tasks { records: tasks.iter().map(task).collect() }),
+        Segment::Tasks(tasks) => {
+            Body::Tasks(pb::Tasks { records: tasks.iter().map(|it| task(it, level)).collect() })
+        }
         Segment::Finished(tasks) => Body::Finished(pb::FinishedTasks {
             records: tasks
                 .iter()
-                .map(|f| pb::Finished { number: f.number, task: Some(task(&f.task)) })
+                .map(|f| pb::Finished { number: f.number, task: Some(task(&f.task, level)) })
                 .collect(),
         }),
     }
@@ -316,7 +318,9 @@ fn answer(answer: &Answer) -> pb::Answer {
     }
 }
 
-fn task(task: &TaskImage) -> pb::Task {
+fn task(task: &TaskImage, level: u32) -> pb::Task {
+    let status = |of| status(of, level);
+    let assignment = task.assignment.as_deref().filter(|_| level >= proffer_types::level::V0_5);
     let kill = |kill: &KillOrder| pb::KillOrder {
         grace_ms: kill.grace_ms,
         agent_seq: kill.agent_seq,
@@ -331,6 +335,7 @@ fn task(task: &TaskImage) -> pb::Task {
         role: task.role.as_str().into(),
         digest: Bytes::copy_from_slice(&task.digest.0),
         env: task.env.clone(),
+        assignment: assignment.map(super::tasks::assignment),
         array_index: task.array.map(|(index, _)| index),
         array_count: task.array.map_or(0, |(_, count)| count),
         resources: Some(resources(&task.resources)),

@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 use proffer_types::checks::CheckResult;
+use proffer_types::host_access::HostAccess;
+use proffer_types::network::Membership;
 use proffer_types::preemption::Reclaim;
-use proffer_types::{Status, TaskLaunch, TaskSpec, TaskState};
+use proffer_types::record::{Assignment, Link, Status, TaskSpec};
+use proffer_types::{TaskLaunch, TaskState, legacy};
 
 use super::{container, resources};
 use crate::common::v1 as pb;
@@ -18,7 +21,10 @@ pub fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         kill_grace_ms: Some(spec.kill_grace_ms),
         pids_max: (spec.pids_max > 0).then_some(spec.pids_max),
         needs: spec.needs.clone(),
-        labels: spec.labels.clone(),
+        // The reader may be a released master or agent.
+        labels: legacy::labels::encode(spec).into_owned(),
+        membership: spec.membership.as_ref().map(membership),
+        host_access: (spec.host_access != HostAccess::default()).then(|| host_access(&spec.host_access)),
         discovery: super::discovery::discovery(&spec.discovery),
         container: container::container(&spec.container),
         burst: container::burst(spec.burst),
@@ -35,6 +41,26 @@ pub fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         more_health_checks: spec.more_health.iter().map(container::health_check).collect(),
         report_checks: spec.report_checks.iter().map(container::check).collect(),
     }
+}
+
+/// A place in a named network.
+pub fn membership(membership: &Membership) -> pb::NetworkMembership {
+    let Membership { network, aliases, ports, unpublished, .. } = membership.clone();
+    pb::NetworkMembership { network, aliases, ports: ports.into_iter().map(u32::from).collect(), unpublished }
+}
+
+/// Shared devices, capabilities and privileges.
+pub fn host_access(access: &HostAccess) -> pb::HostAccess {
+    let HostAccess { devices, cap_add, cap_drop, privileged, host_pid, .. } = access.clone();
+    pb::HostAccess { devices, cap_add, cap_drop, privileged, host_pid }
+}
+
+pub(super) fn assignment(assignment: &Assignment) -> pb::NetworkAssignment {
+    let link = match &assignment.link {
+        Link::Overlay(address) => pb::network_assignment::Link::OverlayAddress(address.to_bits()),
+        Link::Cni(config) => pb::network_assignment::Link::CniConfig(config.clone()),
+    };
+    pb::NetworkAssignment { network_id: assignment.network, link: Some(link) }
 }
 
 /// One task of a launch.
@@ -54,14 +80,18 @@ pub fn task_state(state: TaskState) -> i32 {
     state.number().into()
 }
 
-/// A status.
-pub fn status(status: &Status) -> pb::Status {
-    let (checks, address, devices) = (status.checks(), status.network_address(), status.devices());
-    let (preempted_for, preemption_notice_ms) = match status.reclaim() {
+/// The role that needs a task's resources, and the length of its notice.
+pub(super) fn preemption(status: &Status) -> (String, Option<u64>) {
+    match status.reclaim() {
         Some(Reclaim::Notice { role, kill_in_ms }) => (role.to_string(), Some(kill_in_ms)),
         Some(Reclaim::Preempted { role }) => (role.to_string(), None),
         _ => (String::new(), None),
-    };
+    }
+}
+
+/// A status.
+pub fn status(status: &Status) -> pb::Status {
+    let (preempted_for, preemption_notice_ms) = preemption(status);
     pb::Status {
         master_seq: status.master_seq,
         task_seq: status.task_seq,
@@ -70,7 +100,7 @@ pub fn status(status: &Status) -> pb::Status {
         preempted_for,
         preemption_notice_ms,
         source: status.source.number().into(),
-        message: status.message.clone(),
+        message: legacy::message::encode(status).into_owned(),
         exit_code: status.exit_code,
         signal: status.signal,
         memory_peak_bytes: status.memory_peak_bytes,
@@ -79,14 +109,10 @@ pub fn status(status: &Status) -> pb::Status {
         healthy: status.healthy,
         ready: status.ready,
         output_dropped_bytes: status.output_dropped_bytes,
-        network_address: address.map(|address| address.to_string()).unwrap_or_default(),
-        data: if checks.is_empty() && address.is_none() && devices.is_empty() {
-            Bytes::copy_from_slice(&status.data)
-        } else {
-            Bytes::new()
-        },
-        devices,
-        checks: checks.into_iter().map(check_result).collect(),
+        network_address: status.network_address().map(|address| address.to_string()).unwrap_or_default(),
+        data: legacy::data::of_executor(&status.payload).into(),
+        devices: status.devices().to_vec(),
+        checks: status.checks().iter().map(check_result).collect(),
         image_digest: status
             .image
             .map(|digest| format!("sha256:{}", proffer_types::text::hex(&digest)))
@@ -94,14 +120,14 @@ pub fn status(status: &Status) -> pb::Status {
     }
 }
 
-fn check_result(result: CheckResult) -> pb::CheckResult {
+pub(super) fn check_result(result: &CheckResult) -> pb::CheckResult {
     pb::CheckResult {
         kind: result.kind.number().into(),
         index: result.index,
         passing: result.passing,
         consecutive_failures: result.consecutive_failures,
         code: result.code,
-        last_failure: result.last_failure,
+        last_failure: result.last_failure.clone(),
         first_success_ms: result.first_success_ms,
         last_success_ms: result.last_success_ms,
         last_failure_ms: result.last_failure_ms,

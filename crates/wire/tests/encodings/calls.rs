@@ -6,17 +6,17 @@ use std::time::Duration;
 use proffer_types::call::{AcceptCallPart, Call, ConnectionId};
 use proffer_types::command::{Answer, CallId, Held, Launch, Member, Operation, Refusal};
 use proffer_types::container::{
-    Burst, Check, Container, ContainerPort, Download, ExecutorSpec, File, HealthCheck, Io, IoLimit, Network,
-    Probe, ProbePort, Rlimit, RlimitValue, Seccomp, SecretFile, UserNamespace, Volume, VolumeSource,
+    Burst, Check, Container, ContainerPort, Download, File, HealthCheck, Io, IoLimit, Network, Probe,
+    ProbePort, Rlimit, RlimitValue, Seccomp, SecretFile, UserNamespace, Volume, VolumeSource,
 };
 use proffer_types::event::{
-    AgentOrder, AgentRefusal, AgentReport, DataAction, Group, Hello, LaunchKind, LaunchOrder, StreamEnd,
-    Update,
+    AgentOrder, AgentRefusal, AgentReport, DataAction, Group, Hello, LaunchKind, StreamEnd, Update,
 };
+use proffer_types::record::{ExecutorSpec, LaunchOrder, Status, TaskSpec};
 use proffer_types::{
     AgentId, AgentInfo, AttributeValue, BootId, ClusterId, Epoch, ExecutorId, FrameworkId, FrameworkInfo,
-    LaunchId, Offer, OfferId, Ranges, Reason, RequestId, Resources, Role, SessionId, Source, Status, TaskId,
-    TaskLaunch, TaskSpec, TaskState, Unavailability,
+    LaunchId, Offer, OfferId, Ranges, Reason, RequestId, Resources, Role, SessionId, Source, TaskId,
+    TaskLaunch, TaskState, Unavailability,
 };
 use proffer_wire::common::v1 as common;
 use proffer_wire::messages::{self, Event, Subscribed};
@@ -622,6 +622,7 @@ fn a_status(state: TaskState) -> Status {
 
 fn order(spec: Arc<TaskSpec>) -> LaunchOrder {
     LaunchOrder {
+        assignment: None,
         agent_seq: 1,
         launch: LaunchId(5),
         framework: FrameworkId(6),

@@ -8,13 +8,15 @@ use proffer_types::command::{
     AcceptPart, AdminId, Answer, CallId, Command, Entry, Launch, Operation, Refusal,
 };
 use proffer_types::event::{AgentOrder, AgentReport};
+use proffer_types::level::KNOWN;
+use proffer_types::record::TaskSpec;
 use proffer_types::snapshot::{Meta, Segment};
 use proffer_types::volume::{
     Labels, Mount, NewVolume, PersistentVolume, VolumeCondition, VolumeInfo, VolumeReport, VolumeState,
 };
 use proffer_types::{
     Agent, AgentId, AgentInfo, AgentService, AgentState, Attribution, Caller, ClusterTime, Epoch,
-    FrameworkId, LaunchId, Offer, OfferId, Resources, SessionId, TaskId, TaskLaunch, TaskSpec, VolumeName,
+    FrameworkId, LaunchId, Offer, OfferId, Resources, SessionId, TaskId, TaskLaunch, VolumeName,
 };
 use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::{from_proto, to_proto};
@@ -181,7 +183,7 @@ fn commands_and_segments_come_back_as_they_were() {
         orders.map(|order| Command::Claim { call: AdminId::default(), order }).into_iter().chain(others)
     {
         let entry = Entry { term: 1, time: ClusterTime(2), wall_ms: 3, caller: Caller::master(), command };
-        assert_eq!(from_proto::entry(&to_proto::entry(&entry)), Ok(entry));
+        assert_eq!(from_proto::entry(&to_proto::entry(&entry, KNOWN)), Ok(entry));
     }
     let entry = reserved().entries()[0].clone();
     let reservation = Reservation { quantities: entry.quantities, creator: Some(FrameworkId(4)) };
@@ -208,6 +210,6 @@ fn commands_and_segments_come_back_as_they_were() {
     let meta = Meta { recovered_at: Some(ClusterTime(0)), ..Meta::default() };
     for segment in [Segment::Meta(meta), Segment::Agents(vec![record]), Segment::LostVolumes(vec![volume()])]
     {
-        assert_eq!(from_proto::segment(&to_proto::segment(&segment)), Ok(segment));
+        assert_eq!(from_proto::segment(&to_proto::segment(&segment, KNOWN)), Ok(segment));
     }
 }

@@ -2,6 +2,7 @@
 
 use proffer_types::call::Call;
 use proffer_types::command::{Command, Entry};
+use proffer_types::level::KNOWN;
 use proffer_types::network::{
     Driver, Lease, NamedNetwork, NetworkOrder, Overlay, Peer, PortRange, Rule, Settings,
 };
@@ -39,7 +40,7 @@ fn orders_and_networks_round_trip() {
     ] {
         let command = Command::ChangeNetwork { call, order };
         let entry = Entry { term: 1, time: ClusterTime(2), wall_ms: 3, caller: Caller::master(), command };
-        assert_eq!(from_proto::entry(&to_proto::entry(&entry)), Ok(entry));
+        assert_eq!(from_proto::entry(&to_proto::entry(&entry, KNOWN)), Ok(entry));
     }
     let allow =
         vec![Rule { from: Peer::Nodes, ports: None }, Rule { from: Peer::Network(5), ports: Some(ports[1]) }];
@@ -51,7 +52,7 @@ fn orders_and_networks_round_trip() {
     let segment = Segment::Networks(
         [(4, Driver::Overlay(overlay)), (5, Driver::Cni("site".into()))].map(network).into(),
     );
-    assert_eq!(from_proto::segment(&to_proto::segment(&segment)), Ok(segment));
+    assert_eq!(from_proto::segment(&to_proto::segment(&segment, KNOWN)), Ok(segment));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use proffer_types::call::Call;
 use proffer_types::command::{Command, Entry};
+use proffer_types::level::KNOWN;
 use proffer_types::snapshot::Segment;
 use proffer_types::{Caller, ClusterTime};
 use proffer_wire::admin::v1 as pb;
@@ -36,10 +37,10 @@ fn settings_round_trip_with_zero_limits_and_absent_fields() {
     let stored =
         order.changes.iter().map(|change| (change.role.clone(), change.applied_to(&Default::default())));
     let segment = Segment::Roles(stored.collect());
-    assert_eq!(from_proto::segment(&to_proto::segment(&segment)), Ok(segment));
+    assert_eq!(from_proto::segment(&to_proto::segment(&segment, KNOWN)), Ok(segment));
     let command = Command::SetRoles { call, order };
     let entry = Entry { term: 1, time: ClusterTime(2), wall_ms: 3, caller: Caller::master(), command };
-    assert_eq!(from_proto::entry(&to_proto::entry(&entry)), Ok(entry));
+    assert_eq!(from_proto::entry(&to_proto::entry(&entry, KNOWN)), Ok(entry));
 }
 
 #[test]

@@ -14,13 +14,14 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use proffer_client::rows::AgentRow;
 use proffer_client::{
-    Accepted, AdminClient, CallError, Ended, Event, EventStream, Handle, Launch, LogReader, LogRequest,
-    LogStream, Offer, Operation, Options, Part, RefusedKind, Scheduler, Unavailability,
+    Accepted, AdminClient, CallError, Ended, Event, EventStream, Handle, LogReader, LogRequest, LogStream,
+    Offer, Options, RefusedKind, Scheduler, Unavailability,
 };
 use proffer_records::Volume;
 use proffer_records::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
 use proffer_records::run::{Placement, persistent};
-use proffer_types::{AgentId, FrameworkInfo, Status, TaskId, TaskSpec};
+use proffer_types::record::TaskSpec;
+use proffer_types::{AgentId, FrameworkInfo, Status, TaskId};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -139,7 +140,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     let plan = Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries).with_volumes_of(&spec);
     let mut placement = Placement::new(&request, &spec);
     // Accounts of frameworks see no agents, and learn of a refusal from the task's status.
-    if !spec.host_access().consents(&role).is_empty()
+    if !spec.host_access.consents(&role).is_empty()
         && let Ok(agents) = cluster.admin.agents().await
     {
         let agents = agents.iter().map(|agent| (agent.id, &agent.features));
@@ -408,12 +409,13 @@ impl Run<'_> {
                 held => Arc::new(TaskSpec { resources: held.clone(), ..(*self.spec).clone() }),
             };
             let tasks = alike.iter().map(|(copy, _)| self.plan.launch(*copy)).collect();
-            Operation::Launch(Launch { spec, tasks })
+            proffer_client::Step::of_spec(spec, tasks)
         });
-        let parts = vec![Part { offers: vec![offer.id], operations: launches.collect() }];
+        let plans =
+            vec![launches.fold(proffer_client::Plan::new(vec![offer.id]), proffer_client::Plan::then)];
         let copies = taken.iter().map(|(copy, _)| *copy).collect();
         self.pending.spawn(async move {
-            Outcome::Launched(offer.agent, copies, handle.accept(parts, false, filter).await)
+            Outcome::Launched(offer.agent, copies, handle.accept_plans(plans, false, filter).await)
         });
     }
 
@@ -456,7 +458,7 @@ impl Run<'_> {
                             }
                             if hopeless {
                                 let mut message = format!("the task was refused: {refused}");
-                                if refused.reason == "DENIED" && self.spec.host_access().is_elevated() {
+                                if refused.reason == "DENIED" && self.spec.host_access.is_elevated() {
                                     message += &format!(
                                         ". It needs task.privileged: `proffer auth grant ACCOUNT operator:{} --as-user '(any)'`",
                                         self.role

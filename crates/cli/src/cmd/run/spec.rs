@@ -87,8 +87,8 @@ fn container(args: &RunArgs) -> Result<Container, Failure> {
 mod tests {
     use super::*;
     use clap::Parser;
-    use proffer_types::TaskSpec;
     use proffer_types::container::{ContainerPort, Network};
+    use proffer_types::record::TaskSpec;
 
     fn name(args: &RunArgs) -> Result<String, Failure> {
         Ok(request(args)?.name()?)

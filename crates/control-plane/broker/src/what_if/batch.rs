@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use proffer_allocator::Wanting;
 use proffer_registry::{Registry, amounts};
 use proffer_types::demand::{Demand, Shape};
+use proffer_types::record::Task;
 use proffer_types::what_if::{Scenario, Workload};
-use proffer_types::{AgentId, FrameworkId, Quantities, Role, Task};
+use proffer_types::{AgentId, FrameworkId, Quantities, Role};
 
 /// Why tasks are to be launched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,9 +12,10 @@ use proffer_registry::{Change, Registry, RoleUsage, amounts, chargeable, total_g
 use proffer_types::command::{AdminId, Command, Entry, Rejection};
 use proffer_types::event::Refused;
 use proffer_types::quota::show_amount;
+use proffer_types::record::Task;
 use proffer_types::roles::RoleOrder;
 use proffer_types::what_if::Scenario;
-use proffer_types::{AgentId, AgentInfo, Caller, LaunchId, Quantities, RequestId, Role, Task};
+use proffer_types::{AgentId, AgentInfo, Caller, LaunchId, Quantities, RequestId, Role};
 
 pub use batch::{Placement, Source};
 

@@ -95,9 +95,13 @@ fn silence_makes_an_agent_unreachable_and_its_return_undoes_it() {
     agent.connection = h.connection();
     let held = proffer_types::command::Held {
         launch,
-        status: proffer_types::Status {
+        status: proffer_types::record::Status {
             task_seq: 1,
-            ..proffer_types::Status::new(TaskState::Running, Reason::None, proffer_types::Source::Agent)
+            ..proffer_types::record::Status::new(
+                TaskState::Running,
+                Reason::None,
+                proffer_types::Source::Agent,
+            )
         },
     };
     agent.last_seq = 1;

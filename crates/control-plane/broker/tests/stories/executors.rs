@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use proffer_types::call::Call;
 use proffer_types::command::{Launch, Operation, Rejection};
-use proffer_types::container::ExecutorSpec;
 use proffer_types::event::{AgentOrder, FrameworkEvent, LaunchKind, Refused};
-use proffer_types::{ExecutorId, LaunchId, Reason, TaskSpec, TaskState};
+use proffer_types::record::{ExecutorSpec, TaskSpec};
+use proffer_types::{ExecutorId, LaunchId, Reason, TaskState};
 
 use crate::harness::{Harness, TestAgent, TestFramework, spec, task};
 

@@ -68,7 +68,7 @@ fn an_agent_that_comes_back_is_sent_the_whole_group() {
     agent.connection = h.connection();
     let held = proffer_types::command::Held {
         launch: LaunchId(first),
-        status: proffer_types::Status::new(
+        status: proffer_types::record::Status::new(
             TaskState::Staging,
             proffer_types::Reason::None,
             proffer_types::Source::Agent,

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use proffer_types::call::{Call, MasterChange};
 use proffer_types::command::{AdminId, Launch, Operation, Refusal, Rejection};
 use proffer_types::event::{FrameworkEvent, Refused, Reply};
-use proffer_types::{FrameworkInfo, LaunchId, Offer, Resources, TaskSpec, TaskState, level};
+use proffer_types::record::TaskSpec;
+use proffer_types::{FrameworkInfo, LaunchId, Offer, Resources, TaskState, level};
 
 use crate::harness::{Harness, TestAgent, TestFramework, spec, task};
 

@@ -6,8 +6,9 @@ use proffer_types::access::{AccessOrder, Grant};
 use proffer_types::call::{AcceptCallPart, Call, MasterChange};
 use proffer_types::command::{AdminId, Launch, Member, Operation, Refusal, Rejection};
 use proffer_types::event::{Refused, Reply};
+use proffer_types::record::TaskSpec;
 use proffer_types::{
-    Caller, CallerKind, ClusterTime, FrameworkId, RequestId, Rights, Role, Sight, TaskId, TaskSpec, level,
+    Caller, CallerKind, ClusterTime, FrameworkId, RequestId, Rights, Role, Sight, TaskId, level,
 };
 
 use crate::harness::{Harness, TestFramework, spec, task};

@@ -7,15 +7,15 @@ use proffer_broker::preemption::{Obstacle, Plan, Situation, Want, plan};
 use proffer_registry::Registry;
 use proffer_types::claim::Conversion;
 use proffer_types::command::{AcceptPart, AdminId, CallId, Command, Entry, Launch, Member, Operation};
-use proffer_types::container::ExecutorSpec;
 use proffer_types::demand::{Demand, Shape};
 use proffer_types::preemption::PreemptionOrder;
 use proffer_types::quota::{Limit, parse_guarantee};
+use proffer_types::record::{ExecutorSpec, TaskSpec};
 use proffer_types::roles::{RoleChange, RoleOrder};
 use proffer_types::volume::{Labels, Mount, NewVolume};
 use proffer_types::{
     AgentId, AgentInfo, BootId, Caller, ClusterTime, ExecutorId, FrameworkId, FrameworkInfo, Offer, OfferId,
-    Quantities, RequestId, Resources, Role, TaskSpec, VolumeName, features,
+    Quantities, RequestId, Resources, Role, VolumeName, features,
 };
 
 use crate::harness::{spec, task};

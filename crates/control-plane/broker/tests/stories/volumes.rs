@@ -7,12 +7,13 @@ use proffer_types::call::{Call, MasterChange, ReplyId};
 use proffer_types::claim::{ClaimOrder, Conversion};
 use proffer_types::command::{AdminId, Launch, Operation, Refusal, Rejection};
 use proffer_types::event::{AgentOrder, FrameworkEvent, Refused, Reply, StreamEnd};
+use proffer_types::record::TaskSpec;
 use proffer_types::volume::{
     Labels, Mount, NewVolume, VolumeCondition, VolumeGoal, VolumeInfo, VolumeReport, VolumeState,
 };
 use proffer_types::{
-    AgentId, Attribution, ClusterTime, Offer, RequestId, Resources, Role, TaskSpec, TaskState, VolumeName,
-    features, level, limits,
+    AgentId, Attribution, ClusterTime, Offer, RequestId, Resources, Role, TaskState, VolumeName, features,
+    level, limits,
 };
 
 use crate::harness::{Harness, TestAgent, TestFramework, spec, task};

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use proffer_types::command::{AcceptPart, CallId, Operation, Refusal, Rejection};
 use proffer_types::event::{Group, LaunchKind};
+use proffer_types::record::{AgentStatus, Status, Task, TaskSpec};
 use proffer_types::{
-    AgentId, AgentStatus, ClusterTime, FrameworkId, FrameworkState, LaunchId, Reason, Resources, Role,
-    Source, SpecDigest, Status, Task, TaskId, TaskLaunch, TaskSpec, TaskState,
+    AgentId, ClusterTime, FrameworkId, FrameworkState, LaunchId, Reason, Resources, Role, Source, SpecDigest,
+    TaskId, TaskLaunch, TaskState,
 };
 
 use super::Step;
@@ -14,7 +15,7 @@ use super::calls::Reply;
 use super::plan::{Batch, Made, Measured, Placed, Plan, Runner};
 use crate::Change;
 use crate::claims::Draft;
-use crate::networks::Assignment;
+use crate::networks::Place;
 use crate::state::SpecUse;
 
 /// What all tasks of one batch share.
@@ -111,7 +112,7 @@ impl Step<'_> {
         common: &Common<'_>,
         task: &TaskLaunch,
         resources: Resources,
-        network: Option<Assignment>,
+        network: Option<Place>,
         group: Option<Group>,
         kind: LaunchKind,
     ) -> Option<LaunchId> {
@@ -122,8 +123,9 @@ impl Step<'_> {
         let launch_id = LaunchId(self.mint());
         let (spec, digest) = self.use_spec(framework, spec);
         let mut env = task.env.clone();
-        if let Some(network) = network {
-            self.join_network(agent, network, &mut env);
+        let assignment = network.and_then(|place| self.join_network(agent, place));
+        if let Some(assignment) = &assignment {
+            assignment.export(&mut env);
         }
         let record = Task {
             launch_id,
@@ -147,6 +149,7 @@ impl Step<'_> {
             started_wall_ms: None,
             finished_wall_ms: None,
             preemption: None,
+            assignment,
             group,
             kind,
         };

@@ -3,9 +3,10 @@
 use proffer_types::claim::Claims;
 use proffer_types::command::Rejection;
 use proffer_types::maintenance::AfterDrain;
+use proffer_types::record::Status;
 use proffer_types::{
     Agent, AgentId, AgentInfo, AgentService, AgentState, BootId, LaunchId, Reason, RequestId, Resources,
-    Status, TaskState,
+    TaskState,
 };
 
 use super::Step;

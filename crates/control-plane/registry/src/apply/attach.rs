@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proffer_types::command::{Attach, Rejection};
-use proffer_types::{AgentState, LaunchId, Reason, Status, Task, TaskState, features};
+use proffer_types::record::{Status, Task};
+use proffer_types::{AgentState, LaunchId, Reason, TaskState, features};
 
 use super::Step;
 use super::tasks::is_news;

@@ -1,15 +1,12 @@
 //! Commits named networks and their leases.
 
-use std::collections::BTreeMap;
-
 use proffer_types::AgentId;
 use proffer_types::command::Rejection;
-use proffer_types::network::{
-    ADDRESS_VARIABLE, CNI_VARIABLE, Driver, ID_VARIABLE, Lease, NetworkOrder, Overlay, Peer,
-};
+use proffer_types::network::{Driver, Lease, NetworkOrder, Overlay, Peer};
+use proffer_types::record::{Assignment, Link};
 
 use super::Step;
-use crate::networks::Assignment;
+use crate::networks::Place;
 
 impl Step<'_> {
     pub(super) fn change_network(&mut self, order: &NetworkOrder) -> Result<(), Rejection> {
@@ -27,24 +24,21 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Leases the block of a new task's address to its agent, and writes the assignment into the task's variables.
+    /// Leases the block of a new task's address to its agent.
     pub(super) fn join_network(
         &mut self,
         agent: AgentId,
-        (id, address): Assignment,
-        env: &mut BTreeMap<String, String>,
-    ) {
-        env.insert(ID_VARIABLE.to_owned(), id.to_string());
-        // A framework's own value must not be taken for an assignment.
-        env.remove(ADDRESS_VARIABLE);
-        match (self.state.networks.get_mut(&id).map(|network| &mut network.driver), address) {
-            (Some(Driver::Overlay(overlay)), Some(last)) => {
+        (network, address): Place,
+    ) -> Option<Box<Assignment>> {
+        let link = match &mut self.state.networks.get_mut(&network)?.driver {
+            Driver::Overlay(overlay) => {
+                let last = address?;
                 overlay.leases.insert(overlay.block_at(last).network(), Lease { agent, last });
-                env.insert(ADDRESS_VARIABLE.to_owned(), last.to_string());
+                Link::Overlay(last)
             }
-            (Some(Driver::Cni(config)), _) => drop(env.insert(CNI_VARIABLE.to_owned(), config.clone())),
-            _ => {}
-        }
+            Driver::Cni(config) => Link::Cni(config.clone()),
+        };
+        Some(Box::new(Assignment { network, link }))
     }
 
     pub(super) fn return_blocks(&mut self, agent: AgentId) {

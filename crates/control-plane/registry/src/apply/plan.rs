@@ -6,15 +6,16 @@ use std::sync::Arc;
 use proffer_types::claim::Conversion;
 use proffer_types::command::{AcceptPart, Operation, Refusal};
 use proffer_types::limits::{LIVE_TASKS_PER_FRAMEWORK, SPEC_BYTES_MAX, SPEC_BYTES_PER_FRAMEWORK};
+use proffer_types::record::{Task, TaskSpec};
 use proffer_types::resources::Entry;
 use proffer_types::{
-    Agent, AgentId, ExecutorId, FrameworkId, LaunchId, Resources, Role, SpecDigest, Task, TaskId, TaskLaunch,
-    TaskSpec, TaskState, VolumeName, features, level,
+    Agent, AgentId, ExecutorId, FrameworkId, LaunchId, Resources, Role, SpecDigest, TaskId, TaskLaunch,
+    TaskState, VolumeName, features, level,
 };
 
 use crate::Registry;
 use crate::claims::Draft;
-use crate::networks::{Addresses, Assignment};
+use crate::networks::{Addresses, Place};
 use crate::state::SpecUse;
 
 /// A spec with its digest and encoded size.
@@ -80,7 +81,7 @@ pub(super) struct Placed {
     /// What it gets of the offer: the amounts of its spec, with the reservations that they come from, and its
     /// exclusive volumes.
     pub(super) resources: Resources,
-    pub(super) network: Option<Assignment>,
+    pub(super) network: Option<Place>,
 }
 
 /// An executor that the call creates.
@@ -91,7 +92,7 @@ pub(super) struct Made<'a> {
     pub(super) spec: Measured<'a>,
     /// What it gets of the offer.
     pub(super) resources: Resources,
-    pub(super) network: Option<Assignment>,
+    pub(super) network: Option<Place>,
 }
 
 /// The state as it would be after the tasks that were placed so far.
@@ -202,7 +203,9 @@ impl<'s, 'a> Plan<'s, 'a> {
             self.state.agent(part.agent).is_none_or(|agent| knows(agent, features::TASK_GROUP));
         let mut group: Vec<Result<Placed, Refusal>> = Vec::with_capacity(batches.len());
         let mut new_specs = Vec::new();
-        let name = |batch: &Batch<'_>| batch.spec.spec.membership().map(|membership| membership.network);
+        let name = |batch: &Batch<'_>| {
+            batch.spec.spec.membership.as_ref().map(|membership| membership.network.clone())
+        };
         let first_sharing = batches.iter().position(|batch| batch.spec.spec.container.group_network);
         for batch in batches {
             let new_spec = !self.specs.contains(&batch.spec.digest);
@@ -256,7 +259,7 @@ impl<'s, 'a> Plan<'s, 'a> {
         remaining: &mut Resources,
         batch: &Batch<'a>,
         task: &'a TaskLaunch,
-        shared: Option<Assignment>,
+        shared: Option<Place>,
     ) -> Result<Placed, Refusal> {
         let spec = &batch.spec;
         // An executor's tasks run in its container, so they cannot mount anything.

@@ -1,7 +1,8 @@
 //! Preemption notices and kills.
 
 use proffer_types::preemption::{Preemption, PreemptionOrder};
-use proffer_types::{LaunchId, Quantities, Reason, Role, Source, Status, TaskState};
+use proffer_types::record::{Payload, Status};
+use proffer_types::{LaunchId, Quantities, Reason, Role, Source, TaskState};
 
 use super::Step;
 use crate::{Accounts, Change, PreemptionStep, is_leaving};
@@ -42,9 +43,9 @@ impl Step<'_> {
         if !matches!(status.state, TaskState::Unreachable | TaskState::Killing) {
             status.reason = Reason::None;
         }
-        // The framework must not get its executor's data twice. Other tasks' data holds the results of their checks.
+        // The framework must not get its executor's data twice.
         if task.spec.executor.is_some() {
-            status.data.clear();
+            status.payload = Payload::None;
         }
         if let Some(task) = self.state.tasks.get_mut(&launch) {
             task.preemption =

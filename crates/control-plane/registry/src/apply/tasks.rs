@@ -2,8 +2,9 @@
 
 use proffer_types::event::LaunchKind;
 use proffer_types::limits::{KILL_GRACE_MAX_MS, MESSAGE_BYTES_MAX, PENDING_STATUSES_MAX};
+use proffer_types::record::{AgentStatus, Status, Task};
 use proffer_types::task::KillOrder;
-use proffer_types::{AgentId, AgentStatus, FrameworkId, LaunchId, Reason, Source, Status, Task, TaskState};
+use proffer_types::{AgentId, FrameworkId, LaunchId, Reason, Source, TaskState};
 
 use super::Step;
 use crate::Change;
@@ -63,6 +64,7 @@ impl Step<'_> {
             master_seq: task.status.master_seq.saturating_add(1),
             reason: Reason::AgentReturned,
             wall_ms: self.entry.wall_ms,
+            reclaim: None,
             ..last
         };
         self.put_status(launch, status);

@@ -26,7 +26,8 @@ impl Registry {
         }
         let mut users = BTreeMap::new();
         for task in self.launches().filter(|task| !task.is_terminal()) {
-            let Some((id, address)) = task.spec.assignment(&task.env) else { continue };
+            let Some(assignment) = &task.assignment else { continue };
+            let (id, address) = (assignment.network, assignment.address());
             let detail = || format!("{:?} has {address:?} in network {id}", task.launch_id);
             let network = self.network(id).filter(|network| network.admits(&task.role));
             ensure("a task is in a network that admits its role", network.is_some(), detail)?;

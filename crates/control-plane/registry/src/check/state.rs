@@ -7,9 +7,8 @@ use proffer_types::limits::{
     COMPLETED_FRAMEWORKS_MAX, FINISHED_TASKS_MAX, FINISHED_TASKS_PER_FRAMEWORK, GONE_AGENTS_MAX,
     OPEN_CALLS_MAX, PENDING_STATUSES_MAX, WINDOWS_MAX,
 };
-use proffer_types::{
-    Agent, AgentId, AgentService, Framework, FrameworkState, Resources, Status, Task, TaskState,
-};
+use proffer_types::record::{Status, Task};
+use proffer_types::{Agent, AgentId, AgentService, Framework, FrameworkState, Resources, TaskState};
 
 use super::{Difference, Violation, ensure};
 use crate::Registry;

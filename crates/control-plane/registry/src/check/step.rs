@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use proffer_types::limits::{FINISHED_TASKS_MAX, FINISHED_TASKS_PER_FRAMEWORK};
-use proffer_types::{Agent, CallerKind, Framework, LaunchId, RequestId, SessionId, Task};
+use proffer_types::record::Task;
+use proffer_types::{Agent, CallerKind, Framework, LaunchId, RequestId, SessionId};
 
 use super::access::access_step;
 use super::{Difference, Violation, ensure};

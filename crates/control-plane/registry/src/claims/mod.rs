@@ -10,8 +10,9 @@ use std::ops::Bound;
 use proffer_types::access::machine_name;
 use proffer_types::claim::Claims;
 use proffer_types::limits::RECOVERY_VOLUMES_MS;
+use proffer_types::record::Task;
 use proffer_types::volume::{PersistentVolume, VolumeState};
-use proffer_types::{Agent, AgentId, ClusterTime, FrameworkId, Task, VolumeName};
+use proffer_types::{Agent, AgentId, ClusterTime, FrameworkId, VolumeName};
 
 pub(crate) use draft::{Draft, Edits};
 pub(crate) use report::after_report;

@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_types::command::Refusal;
 use proffer_types::network::{Ipv4Net, Lease, Overlay};
-use proffer_types::{Agent, AgentId, Role, TaskSpec};
+use proffer_types::record::TaskSpec;
+use proffer_types::{Agent, AgentId, Role};
 
 use crate::Registry;
 
 /// A task's network, and its address unless a CNI plugin chooses that.
-pub(crate) type Assignment = (u64, Option<Ipv4Addr>);
+pub(crate) type Place = (u64, Option<Ipv4Addr>);
 
 /// The addresses as they would be after the tasks that were placed so far.
 pub(crate) struct Addresses<'s> {
@@ -35,8 +36,8 @@ impl<'s> Addresses<'s> {
         agent: &Agent,
         role: &Role,
         spec: &TaskSpec,
-    ) -> Result<Option<Assignment>, Refusal> {
-        let Some(membership) = spec.membership() else { return Ok(None) };
+    ) -> Result<Option<Place>, Refusal> {
+        let Some(membership) = spec.membership.as_ref() else { return Ok(None) };
         let network = self.state.network_for(role, &membership.network).ok_or(Refusal::UnknownNetwork)?;
         if network.obstacle(&agent.info).is_some() {
             return Err(Refusal::NetworkUnavailable);
@@ -94,7 +95,7 @@ impl<'s> Addresses<'s> {
 
     fn used(&mut self, agent: AgentId) -> &mut BTreeSet<Ipv4Addr> {
         let tasks =
-            || self.state.launches_on_agent(agent).filter_map(|task| task.spec.assignment(&task.env)?.1);
+            || self.state.launches_on_agent(agent).filter_map(|task| task.assignment.as_ref()?.address());
         self.used.entry(agent).or_insert_with(|| tasks().collect())
     }
 }

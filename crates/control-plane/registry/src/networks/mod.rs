@@ -2,14 +2,15 @@
 
 mod addresses;
 
+use proffer_types::Role;
 use proffer_types::network::{
     self, Definition, Driver, Ipv4Net, NETWORKS_MAX, NamedNetwork, NetworkOrder, Overlay, POOL_PREFIX, Peer,
     RULES_MAX, Rule, Settings, overlap,
 };
-use proffer_types::{Role, Task};
+use proffer_types::record::Task;
 
 use crate::Registry;
-pub(crate) use addresses::{Addresses, Assignment};
+pub(crate) use addresses::{Addresses, Place};
 
 /// Why a [`NetworkOrder`] is refused. Names of other networks are left out, because the caller may not see them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -29,12 +29,12 @@ use proffer_types::command::{
     AcceptPart, Ack, AdminId, Answer, Attach, CallId, Command, CompletionReason, Entry, Held, Launch, Member,
     Operation, Refusal, Rejection,
 };
-use proffer_types::container::ExecutorSpec;
+use proffer_types::record::{ExecutorSpec, Status, Task, TaskSpec};
 use proffer_types::snapshot::Segment;
 use proffer_types::{
     Agent, AgentId, AgentInfo, BootId, Caller, ClusterId, ClusterTime, ExecutorId, Framework, FrameworkId,
     FrameworkInfo, FrameworkState, LaunchId, MasterId, Reason, RequestId, Resources, Role, SessionId, Source,
-    Status, Task, TaskId, TaskLaunch, TaskSpec, TaskState,
+    TaskId, TaskLaunch, TaskState,
 };
 
 use crate::{Change, Order, Registry};

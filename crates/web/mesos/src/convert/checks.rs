@@ -6,7 +6,7 @@ use proffer_mesos_wire::v1::{self, CheckType, check_status_info};
 use proffer_types::checks::CheckKind;
 use proffer_types::container::Probe as Native;
 use proffer_types::limits::CHECK_PERIOD_MIN_MS;
-use proffer_types::{Status, TaskSpec};
+use proffer_types::record::{Status, TaskSpec};
 use proffer_wire::common::v1::{self as pb, check::Probe};
 
 use super::{BadField, bad, seconds_to_ms, task};

@@ -1,11 +1,11 @@
 //! ContainerInfo, URIs and secrets.
 
 use proffer_mesos_wire::v1::{self, container_info, docker_info, sandbox_path, volume_source};
-use proffer_types::TaskSpec;
 use proffer_types::host_access::{HostAccess, parse_cap_add, parse_cap_drop, parse_device};
-use proffer_types::network::{self, Membership, PUBLISH_LABEL};
+use proffer_types::network::{self, Membership};
 use proffer_types::{Resources, Role};
 use proffer_wire::common::v1 as pb;
+use proffer_wire::to_proto;
 
 use super::{BadField, bad, resources, unsupported};
 
@@ -125,9 +125,7 @@ impl Builder<'_> {
         if access.is_elevated() {
             self.container.set_users(pb::UserNamespace::Host);
         }
-        let mut asking = TaskSpec::default();
-        asking.set_host_access(&access);
-        self.spec.labels.extend(asking.labels);
+        self.spec.host_access = Some(to_proto::host_access(&access));
         Ok(())
     }
 
@@ -149,7 +147,7 @@ impl Builder<'_> {
                 "device" | "cap-add" | "cap-drop" => {}
                 "pid" if value == "host" => {}
                 "env" => self.spec.env.extend([pair()]),
-                "label" if TaskSpec::is_reserved_label(&pair().0) => {}
+                "label" if pair().0.starts_with("mesos.") => {}
                 "label" => self.spec.labels.extend([pair()]),
                 "user" => self.spec.user.clone_from(value),
                 "workdir" => self.container.working_directory.clone_from(value),
@@ -169,7 +167,7 @@ impl Builder<'_> {
             }
             docker_info::Network::User if docker.port_mappings.is_empty() => {}
             docker_info::Network::Bridge | docker_info::Network::User => {
-                self.spec.labels.remove(PUBLISH_LABEL);
+                self.spec.membership.iter_mut().for_each(|membership| membership.unpublished = false);
                 return self.bridge(&docker.port_mappings);
             }
             docker_info::Network::None => self.container.set_network(pb::Network::None),
@@ -191,9 +189,7 @@ impl Builder<'_> {
             membership.aliases.extend(network::parse_aliases(label.value()).map_err(|why| bad(PATH, why))?);
         }
         membership.unpublished = network.port_mappings.is_empty();
-        let mut joined = TaskSpec::default();
-        joined.join_network(&membership);
-        self.spec.labels.extend(joined.labels);
+        self.spec.membership = Some(to_proto::membership(&membership));
         Ok(())
     }
 

@@ -2,7 +2,8 @@
 
 use proffer_queries::seen::Seen;
 use proffer_types::command::Ack;
-use proffer_types::{AgentId, CellTag, Epoch, Framework, FrameworkId, LaunchId, OfferId, RequestId, Status};
+use proffer_types::record::Status;
+use proffer_types::{AgentId, CellTag, Epoch, Framework, FrameworkId, LaunchId, OfferId, RequestId};
 use sha2::{Digest, Sha256};
 
 /// The label with a framework id that another cluster issued. It replaces the framework's own id in this API.

@@ -6,7 +6,8 @@ use proffer_mesos_wire::v1::executor::StatusDetails;
 use proffer_mesos_wire::v1::{self, Reason as Why, TaskState as State};
 use proffer_queries::seen::Seen;
 use proffer_types::command::Refusal;
-use proffer_types::{AgentId, LaunchId, Quantities, Reason, Source, Status, Task, TaskState};
+use proffer_types::record::{Payload, Status, Task};
+use proffer_types::{AgentId, LaunchId, Quantities, Reason, Source, TaskState};
 
 use super::resources::{self, Format};
 use super::{checks, ids, ms_to_nanos, task};
@@ -43,7 +44,13 @@ pub(crate) fn known_state(state: State, partition_aware: bool) -> State {
 
 /// What a custom executor reported beyond the fields of a native status.
 pub(crate) fn details(status: &Status) -> StatusDetails {
-    StatusDetails::from_data(&status.data)
+    if let Payload::MesosDetails(details) = &status.payload
+        && let Ok(details) = prost::Message::decode(&**details)
+    {
+        return details;
+    }
+    let data = proffer_types::legacy::data::of_executor(&status.payload);
+    StatusDetails { data: (!data.is_empty()).then_some(data), ..Default::default() }
 }
 
 /// The state that an executor reported, if the native status could only say FAILED.
@@ -149,7 +156,10 @@ pub(crate) fn of_launch(
         own.map(Into::into).or_else(|| seen.agent(agent)?.info.address).map(|ip: std::net::IpAddr| {
             let protocol = if ip.is_ipv4() { v1::Protocol::IPv4 } else { v1::Protocol::IPv6 };
             let address = v1::IpAddress { protocol: Some(protocol.into()), ip_address: Some(ip.to_string()) };
-            let name = spec.and_then(|spec| spec.membership()).filter(|_| own.is_some()).map(|it| it.network);
+            let name = spec
+                .and_then(|spec| spec.membership.as_ref())
+                .filter(|_| own.is_some())
+                .map(|it| it.network.clone());
             v1::NetworkInfo { ip_addresses: vec![address], name, ..Default::default() }
         });
     let limitation = record.filter(|_| status.reason == Reason::OutOfMemory).map(|task| {

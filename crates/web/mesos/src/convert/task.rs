@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use proffer_mesos_wire::v1::{self, container_info, executor_info};
-use proffer_types::{AgentInfo, AttributeValue, Quantities, Resources, Role, TaskSpec, features};
+use proffer_types::record::TaskSpec;
+use proffer_types::{AgentInfo, AttributeValue, Quantities, Resources, Role, features, legacy};
 use proffer_wire::common::v1 as pb;
 use proffer_wire::to_proto;
 use prost::Message;
@@ -187,17 +188,16 @@ impl Context<'_> {
         let executor =
             pb::ExecutorSpec { executor_id: executor.executor_id.value.clone(), spec: Some(Box::new(own)) };
         Ok(pb::TaskSpec {
-            resources: to_proto::resources(held),
             executor: Some(Box::new(executor)),
             data: handover.encode_to_vec().into(),
-            ..Default::default()
+            ..bare_spec(held)
         })
     }
 
     fn process(&self, given: &Process<'_>, held: &Resources) -> Result<pb::TaskSpec, BadField> {
         let no_command = v1::CommandInfo::default();
         let command = given.command.unwrap_or(&no_command);
-        let mut spec = pb::TaskSpec { resources: to_proto::resources(held), ..Default::default() };
+        let mut spec = bare_spec(held);
         let mut container = pb::Container::default();
         for variable in command.environment.iter().flat_map(|environment| &environment.variables) {
             if variable.r#type() == v1::variable::Type::Secret {
@@ -287,6 +287,16 @@ impl Context<'_> {
     }
 }
 
+/// The typed fields are present even if they are empty, so that no label is read in their place.
+fn bare_spec(held: &Resources) -> pb::TaskSpec {
+    pb::TaskSpec {
+        resources: to_proto::resources(held),
+        membership: Some(pb::NetworkMembership::default()),
+        host_access: Some(pb::HostAccess::default()),
+        ..Default::default()
+    }
+}
+
 /// `None` without a `value`. Without a shell, the first argument is argv[0], which proffer cannot set.
 pub(super) fn argv(command: &v1::CommandInfo) -> Option<Vec<String>> {
     let value = command.value.clone().filter(|value| !value.is_empty())?;
@@ -299,7 +309,7 @@ pub(super) fn argv(command: &v1::CommandInfo) -> Option<Vec<String>> {
 /// Labels that the map cannot hold as plain text are only in [`EXTRAS`].
 fn stored_labels(task: &v1::TaskInfo) -> BTreeMap<String, String> {
     let mut map = label_map(task.labels.as_ref());
-    map.retain(|key, _| !TaskSpec::is_reserved_label(key));
+    map.retain(|key, _| !legacy::labels::is_reserved(key));
     let labels = task
         .labels
         .clone()
@@ -317,7 +327,7 @@ fn stored_labels(task: &v1::TaskInfo) -> BTreeMap<String, String> {
 pub(crate) fn labels(spec: &TaskSpec) -> Option<v1::Labels> {
     from_label::<v1::TaskInfo>(spec.labels.get(EXTRAS))
         .and_then(|task| task.labels)
-        .or_else(|| label_list(spec.labels.iter().filter(|(key, _)| !TaskSpec::is_reserved_label(key))))
+        .or_else(|| label_list(&spec.labels))
 }
 
 /// The DiscoveryInfo that a Mesos framework gave.

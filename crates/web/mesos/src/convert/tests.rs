@@ -1,7 +1,8 @@
 use proffer_mesos_wire::{Media, v1};
 use proffer_types::command::Operation;
 use proffer_types::container::UserNamespace;
-use proffer_types::{AgentInfo, AttributeValue, CellTag, Epoch, OfferId, Role, TaskSpec, features};
+use proffer_types::record::TaskSpec;
+use proffer_types::{AgentInfo, AttributeValue, CellTag, Epoch, OfferId, Role, features};
 use proffer_wire::scheduler::v1::{self as native, operation::Operation as Native};
 
 use super::task::{self, Context};

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_mesos_wire::{VERSION, v1};
 use proffer_queries::rows::offered_by_agent;
 use proffer_types::event::LaunchKind;
+use proffer_types::record::Task;
 use proffer_types::{
-    Agent, AgentId, AttributeValue, Framework, FrameworkId, FrameworkState, LaunchId, Offer, Resources, Task,
+    Agent, AgentId, AttributeValue, Framework, FrameworkId, FrameworkState, LaunchId, Offer, Resources,
 };
 use serde_json::{Map, Value, json};
 

@@ -6,9 +6,10 @@ use proffer_mesos_wire::v1::master::{self as pb, drain_info};
 use proffer_mesos_wire::{VERSION, v1};
 use proffer_queries::rows::offered_by_agent;
 use proffer_types::maintenance::AfterDrain;
+use proffer_types::record::{Status, Task};
 use proffer_types::{
-    Agent, AgentId, AgentService, Framework, FrameworkState, Offer, Reason, Resources, Role, Source, Status,
-    Task, TaskState,
+    Agent, AgentId, AgentService, Framework, FrameworkState, Offer, Reason, Resources, Role, Source,
+    TaskState,
 };
 
 use super::document::Document;

@@ -7,9 +7,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use proffer_mesos_wire::v1;
 use proffer_queries::View;
 use proffer_queries::rows::Totals;
+use proffer_types::record::{Status, Task};
 use proffer_types::{
     Action, Agent, AgentId, CellTag, Framework, FrameworkId, FrameworkState, Object, Offer, Resources, Role,
-    Status, Task, TaskState,
+    TaskState,
 };
 
 use crate::convert::{framework, ids};

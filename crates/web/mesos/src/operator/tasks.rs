@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use proffer_mesos_wire::{Media, v1};
-use proffer_types::{AgentId, CellTag, FrameworkId, Status, Task, TaskSpec};
+use proffer_types::record::{Status, Task, TaskSpec};
+use proffer_types::{AgentId, CellTag, FrameworkId};
 use serde::Serialize;
 use serde_json::{Value, json};
 

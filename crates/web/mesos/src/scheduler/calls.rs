@@ -12,7 +12,8 @@ use proffer_types::event::Refused;
 use proffer_types::limits::{
     EXECUTOR_MESSAGE_BYTES_MAX, FILTER_DEFAULT_MS, FILTER_MAX_MS, KILL_GRACE_MAX_MS,
 };
-use proffer_types::{ExecutorId, Role, Sight, Task, TaskId};
+use proffer_types::record::Task;
+use proffer_types::{ExecutorId, Role, Sight, TaskId};
 use proffer_wire::scheduler::v1 as native;
 use proffer_wire::{from_proto, to_proto};
 

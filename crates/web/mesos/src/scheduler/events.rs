@@ -11,7 +11,8 @@ use proffer_queries::seen::Seen;
 use proffer_types::call::Call;
 use proffer_types::command::Ack;
 use proffer_types::event::{FrameworkEvent, StreamEnd, Update};
-use proffer_types::{LaunchId, Offer, Sight, Status, TaskState};
+use proffer_types::record::Status;
+use proffer_types::{LaunchId, Offer, Sight, TaskState};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use proffer_pages::format::readable;
 use proffer_records::{Cause, Explanation, text};
+use proffer_types::record::Task;
 use proffer_types::resources::Attribution;
 use proffer_types::text::size;
 use proffer_types::volume::{PersistentVolume, VolumeName, VolumeState};
-use proffer_types::{Agent, AgentId, Framework, Resources, Task};
+use proffer_types::{Agent, AgentId, Framework, Resources};
 
 use super::{cause, name_of, other, out_of_service};
 use crate::View;

@@ -6,7 +6,8 @@ use proffer_pages::format::{readable, things};
 use proffer_records::{Cause, Explanation};
 use proffer_registry::{chargeable, total_guarantee};
 use proffer_types::quota::show_amount;
-use proffer_types::{ClusterTime, Quantities, Resources, Role, Task};
+use proffer_types::record::Task;
+use proffer_types::{ClusterTime, Quantities, Resources, Role};
 
 use super::cause;
 use crate::View;

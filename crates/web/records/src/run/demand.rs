@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use proffer_types::AttributeValue;
 use proffer_types::constraint::Constraint;
 use proffer_types::demand::{COUNT_MAX, Demand, Shape};
-use proffer_types::{AttributeValue, TaskSpec};
+use proffer_types::record::TaskSpec;
 
 use super::Request;
 use super::plan::Plan;
@@ -37,7 +38,7 @@ impl Placement {
         role: &proffer_types::Role,
         agents: impl Iterator<Item = (proffer_types::AgentId, &'a std::collections::BTreeSet<String>)>,
     ) -> Result<(), String> {
-        let consents = spec.host_access().consents(role);
+        let consents = spec.host_access.consents(role);
         let (mut lack, mut is_allowed) = (None, false);
         for (agent, features) in agents.take_while(|_| !consents.is_empty()) {
             match consents.iter().find(|consent| !consent.is_given(features)) {

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use proffer_types::record::TaskSpec;
 use proffer_types::text::hex;
 use proffer_types::volume::VolumeName;
-use proffer_types::{
-    AgentId, Quantities, Reason, Resources, Status, TaskId, TaskLaunch, TaskSpec, TaskState,
-};
+use proffer_types::{AgentId, Quantities, Reason, Resources, Status, TaskId, TaskLaunch, TaskState};
 
 /// Most tasks whose output is not completely read. The cluster keeps 1,000 finished tasks of a framework, and the
 /// output of one that it dropped cannot be read.

@@ -6,7 +6,8 @@ use proffer_types::constraint::Constraint;
 use proffer_types::container::{Container, Network};
 use proffer_types::host_access::HostAccess;
 use proffer_types::network::Membership;
-use proffer_types::{FrameworkInfo, Quantities, Ranges, Role, TaskSpec, limits, names};
+use proffer_types::record::TaskSpec;
+use proffer_types::{FrameworkInfo, Quantities, Ranges, Role, limits, names};
 
 use super::parse::{NetworkChoice, Published};
 use crate::text;

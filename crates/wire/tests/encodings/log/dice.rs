@@ -11,11 +11,12 @@ use proffer_types::command::{
     Operation, Refusal, Rejection,
 };
 use proffer_types::container::{
-    self, Burst, Check, Container, ContainerPort, Download, ExecutorSpec, File, HealthCheck, Io, IoLimit,
-    Probe, ProbePort, Rlimit, RlimitValue, Seccomp, SecretFile, UserNamespace, VolumeSource,
+    self, Burst, Check, Container, ContainerPort, Download, File, HealthCheck, Io, IoLimit, Probe, ProbePort,
+    Rlimit, RlimitValue, Seccomp, SecretFile, UserNamespace, VolumeSource,
 };
 use proffer_types::event::{Group, LaunchKind};
 use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, ServiceOrder, Window};
+use proffer_types::record::{ExecutorSpec, Status, TaskSpec};
 use proffer_types::resources::{AttributionParts, Disk, DiskKind, Quantities, Volume};
 use proffer_types::snapshot::{
     AccessMeta, AdminAnswerImage, AnswerImage, FinishedImage, Meta, Segment, SessionImage, SpecImage,
@@ -26,8 +27,8 @@ use proffer_types::task::KillOrder;
 use proffer_types::{
     Agent, AgentId, AgentInfo, AgentService, AgentState, AttributeValue, BootId, Caller, CallerKind,
     ClusterId, ClusterTime, ExecutorId, Framework, FrameworkId, FrameworkInfo, FrameworkState, LaunchId,
-    Master, MasterId, Ranges, Reason, RequestId, Resources, Role, SessionId, Source, SpecDigest, Status,
-    TaskId, TaskLaunch, TaskSpec, TaskState, level,
+    Master, MasterId, Ranges, Reason, RequestId, Resources, Role, SessionId, Source, SpecDigest, TaskId,
+    TaskLaunch, TaskState, level,
 };
 
 /// Random values from a seed (splitmix64): the same on every machine.
@@ -162,7 +163,8 @@ impl Dice {
         status.healthy = self.maybe(Self::flag);
         status.ready = self.maybe(Self::flag);
         status.output_dropped_bytes = self.maybe(Self::number);
-        status.data = self.maybe(Self::text).unwrap_or_default().into_bytes();
+        status.payload =
+            proffer_types::legacy::data::from_executor(self.maybe(Self::text).unwrap_or_default().as_bytes());
         if self.version > 5 {
             status.image = self.maybe(Self::digest);
         }
@@ -544,6 +546,7 @@ impl Dice {
         let mut digest = [0; 32];
         digest[..16].copy_from_slice(&self.random().to_be_bytes());
         let mut image = TaskImage {
+            assignment: None,
             launch_id: LaunchId(self.number()),
             task_id: self.task_id(),
             name: self.text(),

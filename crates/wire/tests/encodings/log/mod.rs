@@ -6,6 +6,7 @@ mod dice;
 use std::path::Path;
 
 use proffer_types::command::Entry;
+use proffer_types::level::KNOWN;
 use proffer_wire::{RecordError, from_proto, to_proto};
 
 use dice::{
@@ -19,9 +20,9 @@ fn every_command_comes_back_as_it_was() {
     for round in 0..200 {
         for kind in 0..COMMANDS {
             let entry = dice.entry(kind);
-            let bytes = to_proto::entry(&entry);
+            let bytes = to_proto::entry(&entry, KNOWN);
             assert_eq!(from_proto::entry(&bytes).as_ref(), Ok(&entry), "round {round}");
-            assert_eq!(to_proto::entry(&entry), bytes, "one value, one encoding");
+            assert_eq!(to_proto::entry(&entry, KNOWN), bytes, "one value, one encoding");
         }
     }
 }
@@ -32,7 +33,7 @@ fn every_segment_comes_back_as_it_was() {
     for round in 0..100 {
         for kind in 0..SEGMENTS {
             let segment = dice.segment(kind);
-            let bytes = to_proto::segment(&segment);
+            let bytes = to_proto::segment(&segment, KNOWN);
             assert_eq!(from_proto::segment(&bytes).as_ref(), Ok(&segment), "round {round}");
         }
     }
@@ -43,7 +44,7 @@ fn broken_records_are_refused_and_nothing_panics() {
     let mut dice = Dice::new(3);
     for _ in 0..30 {
         for kind in 0..COMMANDS {
-            let bytes = to_proto::entry(&dice.entry(kind));
+            let bytes = to_proto::entry(&dice.entry(kind), KNOWN);
             for end in 0..bytes.len() {
                 assert!(from_proto::entry(&bytes[..end]).is_err(), "cut at {end} of {}", bytes.len());
             }
@@ -54,12 +55,12 @@ fn broken_records_are_refused_and_nothing_panics() {
                 // It may still be a record (the log's checksums find the flip): what is understood of it is a value
                 // like any other.
                 if let Ok(entry) = from_proto::entry(&flipped) {
-                    assert_eq!(from_proto::entry(&to_proto::entry(&entry)), Ok(entry));
+                    assert_eq!(from_proto::entry(&to_proto::entry(&entry, KNOWN)), Ok(entry));
                 }
             }
         }
         for kind in 0..SEGMENTS {
-            let bytes = to_proto::segment(&dice.segment(kind));
+            let bytes = to_proto::segment(&dice.segment(kind), KNOWN);
             for _ in 0..50 {
                 let mut flipped = bytes.clone();
                 let at = dice.below(bytes.len() as u64) as usize;
@@ -80,7 +81,7 @@ fn what_is_not_known_is_named() {
     use proffer_wire::log::v1 as pb;
     use prost::Message;
     let good = |f: &dyn Fn(&mut pb::Entry)| {
-        let mut entry = pb::Entry::decode(&*to_proto::entry(&Dice::new(4).entry(1))).unwrap();
+        let mut entry = pb::Entry::decode(&*to_proto::entry(&Dice::new(4).entry(1), KNOWN)).unwrap();
         f(&mut entry);
         from_proto::entry(&entry.encode_to_vec())
     };
@@ -94,7 +95,7 @@ fn what_is_not_known_is_named() {
     assert!(matches!(good(&|e| e.kind = 16), Err(RecordError::WrongBody { kind: 16, body: Some(17), .. })));
     assert!(matches!(good(&|e| e.body = None), Err(RecordError::WrongBody { body: None, .. })));
     // A member of the oneof and a field that do not exist in this version: numbers 60 and 61.
-    let mut bytes = to_proto::entry(&Dice::new(4).entry(1));
+    let mut bytes = to_proto::entry(&Dice::new(4).entry(1), KNOWN);
     bytes.extend_from_slice(&[0xe2, 0x03, 0x00]);
     assert!(matches!(from_proto::entry(&bytes), Err(RecordError::NotUnderstood { kind: 17, .. })));
 }
@@ -103,18 +104,20 @@ fn what_is_not_known_is_named() {
 fn a_record_has_the_lowest_version_that_has_all_it_uses() {
     use proffer_wire::log::v1 as pb;
     use prost::Message;
-    let version = |entry: &Entry| pb::Entry::decode(&*to_proto::entry(entry)).unwrap().version;
+    let version = |entry: &Entry| pb::Entry::decode(&*to_proto::entry(entry, KNOWN)).unwrap().version;
     let mut dice = Dice { state: 5, version: 1 };
     assert!((0..FIRST_COMMANDS).all(|kind| version(&dice.entry(kind)) == 1));
     let mut dice = Dice { state: 5, version: 2 };
     let later =
         (0..50).map(|_| dice.entry(9)).find(|entry| version(entry) == 2).expect("an accept with a group");
     // One that says less than it uses was not written by any version of this program.
-    let mut entry = pb::Entry::decode(&*to_proto::entry(&later)).unwrap();
+    let mut entry = pb::Entry::decode(&*to_proto::entry(&later, KNOWN)).unwrap();
     entry.version = 1;
     assert!(matches!(from_proto::entry(&entry.encode_to_vec()), Err(RecordError::Invalid { kind: 25, .. })));
     let segments = || (0..20).map(|_| Dice::new(6).segment(7));
-    assert!(segments().all(|segment| from_proto::segment(&to_proto::segment(&segment)) == Ok(segment)));
+    assert!(
+        segments().all(|segment| from_proto::segment(&to_proto::segment(&segment, KNOWN)) == Ok(segment))
+    );
 }
 
 /// `tests/golden/log-v1.bin` to `log-v6.bin`: records that were written once, each behind its length (4 bytes,
@@ -144,7 +147,10 @@ fn stays_readable(file: &str, mut dice: Dice, commands: usize, kinds: usize) {
         segments.extend((FIRST_SEGMENTS..kinds).map(|kind| dice.segment(kind)));
     }
     if std::env::var_os("PROFFER_WRITE_GOLDEN").is_some() && !path.exists() {
-        let records = entries.iter().map(to_proto::entry).chain(segments.iter().map(to_proto::segment));
+        let records = entries
+            .iter()
+            .map(|it| to_proto::entry(it, proffer_types::level::V0_4))
+            .chain(segments.iter().map(|it| to_proto::segment(it, proffer_types::level::V0_4)));
         let bytes: Vec<u8> =
             records.flat_map(|r| [(r.len() as u32).to_le_bytes().to_vec(), r].concat()).collect();
         std::fs::write(&path, bytes).unwrap();

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use proffer_cluster::{AgentId, NewVolume};
-use proffer_types::{Quantities, TaskSpec};
+use proffer_types::Quantities;
+use proffer_types::record::TaskSpec;
 
 use crate::plan::actual::Task;
 use crate::plan::copies::Recovery;

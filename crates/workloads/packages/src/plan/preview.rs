@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Package;
 use proffer_cluster::{add, quantities};
+use proffer_types::record::TaskSpec;
 use proffer_types::text::size;
-use proffer_types::{AgentId, Quantities, Role, TaskSpec};
+use proffer_types::{AgentId, Quantities, Role};
 use serde_json::Value;
 
 use crate::plan::format::HookKind;

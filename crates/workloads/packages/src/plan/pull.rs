@@ -1,6 +1,7 @@
 //! Pulls a pod's new images before an update stops its task. A task that exits at once does that.
 
-use proffer_types::{Quantities, TaskSpec};
+use proffer_types::Quantities;
+use proffer_types::record::TaskSpec;
 use sha2::{Digest, Sha256};
 
 use crate::plan::actual::{Failures, Pull};

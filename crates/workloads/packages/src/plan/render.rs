@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::template::{Escape, render};
 use proffer_cluster::port_ranges;
+use proffer_types::Quantities;
 use proffer_types::container::{
     Check, Download, File, HealthCheck, Probe, ProbePort, Rlimit, RlimitValue, Volume, VolumeSource, absolute,
 };
 use proffer_types::discovery::NamedPort;
 use proffer_types::network::Membership;
+use proffer_types::record::TaskSpec;
 use proffer_types::text::unhex;
 use proffer_types::volume::Mount;
-use proffer_types::{Quantities, TaskSpec};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_cluster::testing::{self, Masters, unreserved};
 use proffer_cluster::{AgentId, NewVolume, pools};
-use proffer_types::{Quantities, Ranges, TaskSpec};
+use proffer_types::record::TaskSpec;
+use proffer_types::{Quantities, Ranges};
 use serde_json::Value;
 
 use super::{id, release};

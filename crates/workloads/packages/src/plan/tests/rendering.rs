@@ -1,6 +1,6 @@
 //! `plan.toml` and what is made of it.
 
-use proffer_types::TaskSpec;
+use proffer_types::record::TaskSpec;
 use serde_json::{Value, json};
 
 use super::{LOG, WEB, package, release};

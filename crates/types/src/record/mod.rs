@@ -1,0 +1,13 @@
+//! The daemons' own records. They may change in every release, unlike the SDK's frozen types of the same names.
+//!
+//! A new setting or fact is a field here. [`crate::legacy`] converts between the two.
+
+mod spec;
+mod status;
+mod task;
+
+pub use spec::{ExecutorSpec, TaskSpec};
+pub(crate) use status::DEVICES_BYTES_MAX;
+pub use status::{Observed, Payload, Status};
+pub(crate) use task::status_accessors;
+pub use task::{AgentStatus, Assignment, LaunchOrder, Link, Task};
