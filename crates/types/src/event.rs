@@ -7,8 +7,8 @@ use crate::command::{Answer, Held, Refusal, Rejection};
 use crate::record::{self, Status};
 use crate::volume::{VolumeRecord, VolumeReport};
 use crate::{
-    AgentId, AgentInfo, BootId, ClusterId, Denied, Epoch, ExecutorId, FrameworkId, LaunchId, Offer, OfferId,
-    Reason, RequestId, Resources, Role, SessionId, TaskId, TaskState, Unavailability,
+    AgentId, AgentInfo, BootId, ClusterId, Denied, Epoch, ErrorReason, ExecutorId, FrameworkId, LaunchId,
+    Offer, OfferId, Reason, RequestId, Resources, Role, SessionId, TaskId, TaskState, Unavailability,
 };
 
 /// To a framework, on its event stream.
@@ -95,12 +95,12 @@ impl StreamEnd {
     /// The word in the protocol.
     pub fn code(self) -> &'static str {
         match self {
-            Self::SessionFenced => "SESSION_FENCED",
-            Self::Replaced => "REPLACED",
-            Self::FrameworkCompleted => "FRAMEWORK_COMPLETED",
-            Self::NotLeader => "NOT_LEADER",
-            Self::Resync => "RESYNC",
-            Self::Silent => "SILENT",
+            Self::SessionFenced => ErrorReason::SessionFenced.name(),
+            Self::Replaced => ErrorReason::Replaced.name(),
+            Self::FrameworkCompleted => ErrorReason::FrameworkCompleted.name(),
+            Self::NotLeader => ErrorReason::NotLeader.name(),
+            Self::Resync => ErrorReason::Resync.name(),
+            Self::Silent => ErrorReason::Silent.name(),
         }
     }
 }
@@ -223,10 +223,10 @@ impl AgentRefusal {
     /// The word in the protocol.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::UnknownAgent => "UNKNOWN_AGENT",
+            Self::UnknownAgent => ErrorReason::UnknownAgent.name(),
             // An agent that knows no duplicates stops at this word, and leaves its tasks alone.
-            Self::WrongInstance | Self::Duplicate { .. } => "WRONG_INSTANCE",
-            Self::WrongCluster => "WRONG_CLUSTER",
+            Self::WrongInstance | Self::Duplicate { .. } => ErrorReason::WrongInstance.name(),
+            Self::WrongCluster => ErrorReason::WrongCluster.name(),
         }
     }
 }

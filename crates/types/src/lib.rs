@@ -21,6 +21,7 @@ pub mod constraint;
 pub mod container;
 pub mod demand;
 pub mod discovery;
+mod error_reason;
 #[doc(hidden)]
 pub mod event;
 pub mod executor;
@@ -52,6 +53,8 @@ pub mod resources;
 pub mod roles;
 #[doc(hidden)]
 pub mod snapshot;
+#[doc(hidden)]
+pub mod states;
 pub mod store;
 pub mod task;
 pub mod team;
@@ -75,6 +78,8 @@ pub use agent::{Agent, AgentInfo, AgentState, AttributeValue};
 pub use caller::{Caller, CallerKind};
 #[doc(inline)]
 pub use command::Ack;
+#[doc(hidden)]
+pub use error_reason::ErrorReason;
 #[doc(inline)]
 pub use event::{Group, LaunchKind};
 pub use framework::{Framework, FrameworkInfo, FrameworkState};

@@ -1,6 +1,7 @@
 //! Whether an agent takes tasks: what its operators have decided, and what is planned for it.
 
 use crate::record::Task;
+use crate::states::MaintenanceState;
 use crate::{Agent, AgentId, ClusterTime};
 
 /// A moment by both clocks. Cluster time decides; the wall clock is what people type and read.
@@ -46,15 +47,20 @@ impl AgentService {
     /// The word in the API.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Active => "ACTIVE",
-            Self::Deactivated => "DEACTIVATED",
-            Self::Draining(_) => "DRAINING",
-            Self::Drained(_) => "DRAINED",
+            Self::Active => MaintenanceState::Active.name(),
+            Self::Deactivated => MaintenanceState::Deactivated.name(),
+            Self::Draining(_) => MaintenanceState::Draining.name(),
+            Self::Drained(_) => MaintenanceState::Drained.name(),
         }
     }
 
     /// The words in the API, in their order.
-    pub const NAMES: [&'static str; 4] = ["ACTIVE", "DEACTIVATED", "DRAINING", "DRAINED"];
+    pub const NAMES: [&'static str; 4] = [
+        MaintenanceState::Active.name(),
+        MaintenanceState::Deactivated.name(),
+        MaintenanceState::Draining.name(),
+        MaintenanceState::Drained.name(),
+    ];
 
     /// The drain, also when it is over.
     pub fn drain(&self) -> Option<&Drain> {

@@ -9,8 +9,8 @@ use proffer_types::command::Refusal;
 use proffer_types::event::{AgentReport, StreamEnd, Update};
 use proffer_types::record::Status;
 use proffer_types::{
-    AgentId, AttributeValue, ClusterId, Epoch, ExecutorId, FrameworkId, LaunchId, OfferId, Resources, Role,
-    SessionId, TaskId,
+    AgentId, AttributeValue, ClusterId, Epoch, ErrorReason, ExecutorId, FrameworkId, LaunchId, OfferId,
+    Resources, Role, SessionId, TaskId,
 };
 
 /// The `what` of a Failure event that reports the end of an executor.
@@ -171,34 +171,35 @@ pub struct TaskRefused {
 
 /// The reason of a refusal as the protocol spells it.
 pub fn refusal_code(refusal: Refusal) -> &'static str {
-    match refusal {
-        Refusal::InvalidTaskId => "INVALID_TASK_ID",
-        Refusal::TaskIdInUse => "TASK_ID_IN_USE",
-        Refusal::InvalidSpec => "INVALID_SPEC",
-        Refusal::NotOffered => "NOT_OFFERED",
-        Refusal::AgentUnavailable => "AGENT_UNAVAILABLE",
-        Refusal::LimitReached => "LIMIT_REACHED",
-        Refusal::FeatureUnknown => "FEATURE_UNKNOWN",
-        Refusal::Atomic => "ATOMIC",
-        Refusal::Group => "GROUP",
-        Refusal::ExecutorDiffers => "EXECUTOR_DIFFERS",
-        Refusal::Denied => "DENIED",
-        Refusal::InvalidOperation => "INVALID_OPERATION",
-        Refusal::VolumeExists => "VOLUME_EXISTS",
-        Refusal::VolumeUnclaimed => "VOLUME_UNCLAIMED",
-        Refusal::UnknownVolume => "UNKNOWN_VOLUME",
-        Refusal::InUse => "IN_USE",
-        Refusal::VolumeUnavailable => "VOLUME_UNAVAILABLE",
-        Refusal::OtherRole => "OTHER_ROLE",
-        Refusal::NoRoom => "NO_ROOM",
-        Refusal::Recovering => "RECOVERING",
-        Refusal::TooManyClaims => "TOO_MANY_CLAIMS",
-        Refusal::NotReserved => "NOT_RESERVED",
-        Refusal::UnknownNetwork => "UNKNOWN_NETWORK",
-        Refusal::NetworkFull => "NETWORK_FULL",
-        Refusal::NetworkUnavailable => "NETWORK_UNAVAILABLE",
-        Refusal::NetworkExists => "NETWORK_EXISTS",
-    }
+    let reason = match refusal {
+        Refusal::InvalidTaskId => ErrorReason::InvalidTaskId,
+        Refusal::TaskIdInUse => ErrorReason::TaskIdInUse,
+        Refusal::InvalidSpec => ErrorReason::InvalidSpec,
+        Refusal::NotOffered => ErrorReason::NotOffered,
+        Refusal::AgentUnavailable => ErrorReason::AgentUnavailable,
+        Refusal::LimitReached => ErrorReason::LimitReached,
+        Refusal::FeatureUnknown => ErrorReason::FeatureUnknown,
+        Refusal::Atomic => ErrorReason::Atomic,
+        Refusal::Group => ErrorReason::Group,
+        Refusal::ExecutorDiffers => ErrorReason::ExecutorDiffers,
+        Refusal::Denied => ErrorReason::Denied,
+        Refusal::InvalidOperation => ErrorReason::InvalidOperation,
+        Refusal::VolumeExists => ErrorReason::VolumeExists,
+        Refusal::VolumeUnclaimed => ErrorReason::VolumeUnclaimed,
+        Refusal::UnknownVolume => ErrorReason::UnknownVolume,
+        Refusal::InUse => ErrorReason::InUse,
+        Refusal::VolumeUnavailable => ErrorReason::VolumeUnavailable,
+        Refusal::OtherRole => ErrorReason::OtherRole,
+        Refusal::NoRoom => ErrorReason::NoRoom,
+        Refusal::Recovering => ErrorReason::Recovering,
+        Refusal::TooManyClaims => ErrorReason::TooManyClaims,
+        Refusal::NotReserved => ErrorReason::NotReserved,
+        Refusal::UnknownNetwork => ErrorReason::UnknownNetwork,
+        Refusal::NetworkFull => ErrorReason::NetworkFull,
+        Refusal::NetworkUnavailable => ErrorReason::NetworkUnavailable,
+        Refusal::NetworkExists => ErrorReason::NetworkExists,
+    };
+    reason.name()
 }
 
 /// A message of an agent's session.
@@ -247,7 +248,7 @@ pub struct LogRange {
 }
 
 /// The reason given when a task's output is not kept any more.
-pub const OUTPUT_GONE: &str = "OUTPUT_GONE";
+pub const OUTPUT_GONE: &str = ErrorReason::OutputGone.name();
 
 /// A piece of output from an agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,9 +9,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use proffer_types::Denied;
 use proffer_types::command::{Refusal, Rejection};
 use proffer_types::event::{Refused, StreamEnd};
+use proffer_types::{Denied, ErrorReason};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
@@ -42,9 +42,12 @@ const VIOLATION_BYTES: usize = 24;
 pub fn malformed(error: &Malformed) -> Status {
     match error {
         Malformed::Invalid { fields, more } => invalid(fields, *more),
-        Malformed::Unsupported { path, what } => {
-            status(Code::Unimplemented, "UNSUPPORTED", error.to_string(), &[("path", path), ("what", what)])
-        }
+        Malformed::Unsupported { path, what } => status(
+            Code::Unimplemented,
+            ErrorReason::Unsupported,
+            error.to_string(),
+            &[("path", path), ("what", what)],
+        ),
     }
 }
 
@@ -53,21 +56,21 @@ pub fn refused(refused: &Refused) -> Status {
     let text = refused.to_string();
     match refused {
         Refused::NotLeader { leader } => not_leader(leader.as_deref()),
-        Refused::OutcomeUnknown => status(Code::Unavailable, "OUTCOME_UNKNOWN", text, &[]),
-        Refused::Busy { retry_ms } => busy("BUSY", text, *retry_ms),
+        Refused::OutcomeUnknown => status(Code::Unavailable, ErrorReason::OutcomeUnknown, text, &[]),
+        Refused::Busy { retry_ms } => busy(ErrorReason::Busy, text, *retry_ms),
         Refused::InvalidOffer { offer, why } => {
             let id = format!("{}-{}-{}", offer.epoch.generation, offer.epoch.term, offer.n);
-            status(Code::FailedPrecondition, "INVALID_OFFER", text, &[("offer", &id), ("why", why)])
+            status(Code::FailedPrecondition, ErrorReason::InvalidOffer, text, &[("offer", &id), ("why", why)])
         }
         Refused::Invalid { field, reason } => {
             invalid(&[InvalidField { path: field.clone(), reason: reason.clone() }], 0)
         }
-        Refused::NotNow { .. } => status(Code::FailedPrecondition, "NOT_NOW", text, &[]),
+        Refused::NotNow { .. } => status(Code::FailedPrecondition, ErrorReason::NotNow, text, &[]),
         Refused::Rejected(rejection) => rejected(*rejection),
         Refused::Atomic { task, refusal, .. } => {
             let metadata = [("task", task.to_string()), ("refused", refusal_code(*refusal).to_owned())];
             let metadata = metadata.each_ref().map(|(key, value)| (*key, value.as_str()));
-            status(Code::FailedPrecondition, "ATOMIC", text, &metadata)
+            status(Code::FailedPrecondition, ErrorReason::Atomic, text, &metadata)
         }
         Refused::Claim { refusal, .. } => {
             let code = match refusal {
@@ -81,15 +84,19 @@ pub fn refused(refused: &Refused) -> Status {
             status(code, refusal_code(*refusal), text, &[])
         }
         Refused::Denied(denied) => self::denied(denied),
-        Refused::TaskNotRunning { .. } => status(Code::FailedPrecondition, "TASK_NOT_RUNNING", text, &[]),
-        Refused::AgentUnreachable { .. } => status(Code::FailedPrecondition, "AGENT_UNREACHABLE", text, &[]),
-        Refused::NotFound { .. } => status(Code::NotFound, "NOT_FOUND", text, &[]),
+        Refused::TaskNotRunning { .. } => {
+            status(Code::FailedPrecondition, ErrorReason::TaskNotRunning, text, &[])
+        }
+        Refused::AgentUnreachable { .. } => {
+            status(Code::FailedPrecondition, ErrorReason::AgentUnreachable, text, &[])
+        }
+        Refused::NotFound { .. } => status(Code::NotFound, ErrorReason::NotFound, text, &[]),
     }
 }
 
 /// The status for a caller who may not.
 pub fn denied(denied: &Denied) -> Status {
-    status(Code::PermissionDenied, "DENIED", denied.to_string(), &[])
+    status(Code::PermissionDenied, ErrorReason::Denied, denied.to_string(), &[])
 }
 
 /// The status for a command that the state rejected.
@@ -97,68 +104,68 @@ pub fn rejected(rejection: Rejection) -> Status {
     let text = rejection.to_string();
     let (code, reason) = match rejection {
         // The entry is void and nothing happened; the client learns the leader from its next try.
-        Rejection::WrongTerm => (Code::Unavailable, "OUTCOME_UNKNOWN"),
-        Rejection::UnknownFramework => (Code::NotFound, "UNKNOWN_FRAMEWORK"),
-        Rejection::FrameworkCompleted => (Code::FailedPrecondition, "FRAMEWORK_COMPLETED"),
-        Rejection::SessionFenced => (Code::FailedPrecondition, "SESSION_FENCED"),
-        Rejection::UnknownTask => (Code::NotFound, "UNKNOWN_TASK"),
-        Rejection::UnknownAgent => (Code::NotFound, "UNKNOWN_AGENT"),
-        Rejection::WrongInstance => (Code::FailedPrecondition, "WRONG_INSTANCE"),
-        Rejection::ListingNeeded => (Code::FailedPrecondition, "LISTING_NEEDED"),
-        Rejection::Stale => (Code::Aborted, "STALE"),
-        Rejection::ContentDiffers => (Code::InvalidArgument, "CONTENT_DIFFERS"),
-        Rejection::TooManyOpen => return busy("TOO_MANY_OPEN", text, TOO_MANY_OPEN_RETRY_MS),
-        Rejection::TooOld => (Code::FailedPrecondition, "TOO_OLD"),
-        Rejection::Immutable => (Code::InvalidArgument, "IMMUTABLE"),
-        Rejection::AlreadyFormed => (Code::FailedPrecondition, "ALREADY_FORMED"),
-        Rejection::Atomic => (Code::FailedPrecondition, "ATOMIC"),
-        Rejection::UnknownExecutor => (Code::NotFound, "UNKNOWN_EXECUTOR"),
-        Rejection::UpgradeUnfinished => (Code::FailedPrecondition, "UPGRADE_UNFINISHED"),
-        Rejection::MasterExists => (Code::AlreadyExists, "MASTER_EXISTS"),
-        Rejection::UnknownMaster => (Code::NotFound, "UNKNOWN_MASTER"),
-        Rejection::LastMaster => (Code::FailedPrecondition, "LAST_MASTER"),
-        Rejection::AgentActive => (Code::FailedPrecondition, "AGENT_ACTIVE"),
-        Rejection::AgentDeactivated => (Code::FailedPrecondition, "AGENT_DEACTIVATED"),
-        Rejection::AgentDraining => (Code::FailedPrecondition, "AGENT_DRAINING"),
-        Rejection::AgentDrained => (Code::FailedPrecondition, "AGENT_DRAINED"),
-        Rejection::AgentGone => (Code::NotFound, "AGENT_GONE"),
-        Rejection::AgentConnected => (Code::FailedPrecondition, "AGENT_CONNECTED"),
-        Rejection::AgentHasTasks => (Code::FailedPrecondition, "AGENT_HAS_TASKS"),
-        Rejection::WindowPast => (Code::FailedPrecondition, "WINDOW_PAST"),
-        Rejection::WindowOverlaps => (Code::FailedPrecondition, "WINDOW_OVERLAPS"),
-        Rejection::TooManyWindows => (Code::FailedPrecondition, "TOO_MANY_WINDOWS"),
+        Rejection::WrongTerm => (Code::Unavailable, ErrorReason::OutcomeUnknown),
+        Rejection::UnknownFramework => (Code::NotFound, ErrorReason::UnknownFramework),
+        Rejection::FrameworkCompleted => (Code::FailedPrecondition, ErrorReason::FrameworkCompleted),
+        Rejection::SessionFenced => (Code::FailedPrecondition, ErrorReason::SessionFenced),
+        Rejection::UnknownTask => (Code::NotFound, ErrorReason::UnknownTask),
+        Rejection::UnknownAgent => (Code::NotFound, ErrorReason::UnknownAgent),
+        Rejection::WrongInstance => (Code::FailedPrecondition, ErrorReason::WrongInstance),
+        Rejection::ListingNeeded => (Code::FailedPrecondition, ErrorReason::ListingNeeded),
+        Rejection::Stale => (Code::Aborted, ErrorReason::Stale),
+        Rejection::ContentDiffers => (Code::InvalidArgument, ErrorReason::ContentDiffers),
+        Rejection::TooManyOpen => return busy(ErrorReason::TooManyOpen, text, TOO_MANY_OPEN_RETRY_MS),
+        Rejection::TooOld => (Code::FailedPrecondition, ErrorReason::TooOld),
+        Rejection::Immutable => (Code::InvalidArgument, ErrorReason::Immutable),
+        Rejection::AlreadyFormed => (Code::FailedPrecondition, ErrorReason::AlreadyFormed),
+        Rejection::Atomic => (Code::FailedPrecondition, ErrorReason::Atomic),
+        Rejection::UnknownExecutor => (Code::NotFound, ErrorReason::UnknownExecutor),
+        Rejection::UpgradeUnfinished => (Code::FailedPrecondition, ErrorReason::UpgradeUnfinished),
+        Rejection::MasterExists => (Code::AlreadyExists, ErrorReason::MasterExists),
+        Rejection::UnknownMaster => (Code::NotFound, ErrorReason::UnknownMaster),
+        Rejection::LastMaster => (Code::FailedPrecondition, ErrorReason::LastMaster),
+        Rejection::AgentActive => (Code::FailedPrecondition, ErrorReason::AgentActive),
+        Rejection::AgentDeactivated => (Code::FailedPrecondition, ErrorReason::AgentDeactivated),
+        Rejection::AgentDraining => (Code::FailedPrecondition, ErrorReason::AgentDraining),
+        Rejection::AgentDrained => (Code::FailedPrecondition, ErrorReason::AgentDrained),
+        Rejection::AgentGone => (Code::NotFound, ErrorReason::AgentGone),
+        Rejection::AgentConnected => (Code::FailedPrecondition, ErrorReason::AgentConnected),
+        Rejection::AgentHasTasks => (Code::FailedPrecondition, ErrorReason::AgentHasTasks),
+        Rejection::WindowPast => (Code::FailedPrecondition, ErrorReason::WindowPast),
+        Rejection::WindowOverlaps => (Code::FailedPrecondition, ErrorReason::WindowOverlaps),
+        Rejection::TooManyWindows => (Code::FailedPrecondition, ErrorReason::TooManyWindows),
         // Nothing happened. The repeated call is judged by the account's new rights.
-        Rejection::AccessChanged => return busy("BUSY", text, ACCESS_CHANGED_RETRY_MS),
-        Rejection::FrameworkNotGiven => (Code::FailedPrecondition, "FRAMEWORK_NOT_GIVEN"),
-        Rejection::UnknownNode => (Code::NotFound, "UNKNOWN_NODE"),
-        Rejection::NodeRevoked => (Code::PermissionDenied, "NODE_REVOKED"),
-        Rejection::NodeOfOtherKind => (Code::FailedPrecondition, "NODE_OF_OTHER_KIND"),
-        Rejection::UnknownJoinToken => (Code::PermissionDenied, "UNKNOWN_JOIN_TOKEN"),
-        Rejection::JoinTokenExpired => (Code::PermissionDenied, "JOIN_TOKEN_EXPIRED"),
-        Rejection::JoinTokenUsedUp => (Code::PermissionDenied, "JOIN_TOKEN_USED_UP"),
-        Rejection::JoinTokenRevoked => (Code::PermissionDenied, "JOIN_TOKEN_REVOKED"),
-        Rejection::JoinTokenForOther => (Code::FailedPrecondition, "JOIN_TOKEN_FOR_OTHER"),
-        Rejection::TokenExists => (Code::AlreadyExists, "TOKEN_EXISTS"),
-        Rejection::UnknownToken => (Code::NotFound, "UNKNOWN_TOKEN"),
-        Rejection::UnknownAccount => (Code::NotFound, "UNKNOWN_ACCOUNT"),
-        Rejection::UnknownGrant => (Code::NotFound, "UNKNOWN_GRANT"),
-        Rejection::UnknownSecret => (Code::NotFound, "UNKNOWN_SECRET"),
-        Rejection::NoAuthority => (Code::FailedPrecondition, "NO_AUTHORITY"),
-        Rejection::AuthorityExists => (Code::AlreadyExists, "AUTHORITY_EXISTS"),
-        Rejection::TooManyAccounts => (Code::FailedPrecondition, "TOO_MANY_ACCOUNTS"),
-        Rejection::TooManyGrants => (Code::FailedPrecondition, "TOO_MANY_GRANTS"),
-        Rejection::TooManyTokens => (Code::FailedPrecondition, "TOO_MANY_TOKENS"),
-        Rejection::TooManyJoinTokens => (Code::FailedPrecondition, "TOO_MANY_JOIN_TOKENS"),
-        Rejection::TooManyNodes => (Code::FailedPrecondition, "TOO_MANY_NODES"),
-        Rejection::SecretTooLarge => (Code::InvalidArgument, "SECRET_TOO_LARGE"),
-        Rejection::TooManySecrets => (Code::FailedPrecondition, "TOO_MANY_SECRETS"),
-        Rejection::MastersChanged => (Code::Aborted, "MASTERS_CHANGED"),
-        Rejection::FrameworkActive => (Code::FailedPrecondition, "FRAMEWORK_ACTIVE"),
-        Rejection::StateConflict => (Code::Aborted, "STATE_CONFLICT"),
-        Rejection::StateFull => (Code::FailedPrecondition, "STATE_FULL"),
-        Rejection::RolesConflict => (Code::FailedPrecondition, "ROLES_CONFLICT"),
-        Rejection::NetworkConflict => (Code::FailedPrecondition, "NETWORK_CONFLICT"),
-        Rejection::ClaimRefused => (Code::FailedPrecondition, "CLAIM_REFUSED"),
+        Rejection::AccessChanged => return busy(ErrorReason::Busy, text, ACCESS_CHANGED_RETRY_MS),
+        Rejection::FrameworkNotGiven => (Code::FailedPrecondition, ErrorReason::FrameworkNotGiven),
+        Rejection::UnknownNode => (Code::NotFound, ErrorReason::UnknownNode),
+        Rejection::NodeRevoked => (Code::PermissionDenied, ErrorReason::NodeRevoked),
+        Rejection::NodeOfOtherKind => (Code::FailedPrecondition, ErrorReason::NodeOfOtherKind),
+        Rejection::UnknownJoinToken => (Code::PermissionDenied, ErrorReason::UnknownJoinToken),
+        Rejection::JoinTokenExpired => (Code::PermissionDenied, ErrorReason::JoinTokenExpired),
+        Rejection::JoinTokenUsedUp => (Code::PermissionDenied, ErrorReason::JoinTokenUsedUp),
+        Rejection::JoinTokenRevoked => (Code::PermissionDenied, ErrorReason::JoinTokenRevoked),
+        Rejection::JoinTokenForOther => (Code::FailedPrecondition, ErrorReason::JoinTokenForOther),
+        Rejection::TokenExists => (Code::AlreadyExists, ErrorReason::TokenExists),
+        Rejection::UnknownToken => (Code::NotFound, ErrorReason::UnknownToken),
+        Rejection::UnknownAccount => (Code::NotFound, ErrorReason::UnknownAccount),
+        Rejection::UnknownGrant => (Code::NotFound, ErrorReason::UnknownGrant),
+        Rejection::UnknownSecret => (Code::NotFound, ErrorReason::UnknownSecret),
+        Rejection::NoAuthority => (Code::FailedPrecondition, ErrorReason::NoAuthority),
+        Rejection::AuthorityExists => (Code::AlreadyExists, ErrorReason::AuthorityExists),
+        Rejection::TooManyAccounts => (Code::FailedPrecondition, ErrorReason::TooManyAccounts),
+        Rejection::TooManyGrants => (Code::FailedPrecondition, ErrorReason::TooManyGrants),
+        Rejection::TooManyTokens => (Code::FailedPrecondition, ErrorReason::TooManyTokens),
+        Rejection::TooManyJoinTokens => (Code::FailedPrecondition, ErrorReason::TooManyJoinTokens),
+        Rejection::TooManyNodes => (Code::FailedPrecondition, ErrorReason::TooManyNodes),
+        Rejection::SecretTooLarge => (Code::InvalidArgument, ErrorReason::SecretTooLarge),
+        Rejection::TooManySecrets => (Code::FailedPrecondition, ErrorReason::TooManySecrets),
+        Rejection::MastersChanged => (Code::Aborted, ErrorReason::MastersChanged),
+        Rejection::FrameworkActive => (Code::FailedPrecondition, ErrorReason::FrameworkActive),
+        Rejection::StateConflict => (Code::Aborted, ErrorReason::StateConflict),
+        Rejection::StateFull => (Code::FailedPrecondition, ErrorReason::StateFull),
+        Rejection::RolesConflict => (Code::FailedPrecondition, ErrorReason::RolesConflict),
+        Rejection::NetworkConflict => (Code::FailedPrecondition, ErrorReason::NetworkConflict),
+        Rejection::ClaimRefused => (Code::FailedPrecondition, ErrorReason::ClaimRefused),
     };
     status(code, reason, text, &[])
 }
@@ -169,16 +176,21 @@ pub fn stream_end(end: StreamEnd, leader: Option<&str>) -> Status {
         StreamEnd::NotLeader => not_leader(leader),
         StreamEnd::SessionFenced => rejected(Rejection::SessionFenced),
         StreamEnd::FrameworkCompleted => rejected(Rejection::FrameworkCompleted),
-        StreamEnd::Replaced => {
-            status(Code::Aborted, "REPLACED", "this session was resumed on another connection".into(), &[])
-        }
+        StreamEnd::Replaced => status(
+            Code::Aborted,
+            ErrorReason::Replaced,
+            "this session was resumed on another connection".into(),
+            &[],
+        ),
         StreamEnd::Resync => status(
             Code::Aborted,
-            "RESYNC",
+            ErrorReason::Resync,
             "the reader was too slow, or the state was replaced: subscribe again".into(),
             &[],
         ),
-        StreamEnd::Silent => status(Code::Aborted, "SILENT", "the connection timed out".into(), &[]),
+        StreamEnd::Silent => {
+            status(Code::Aborted, ErrorReason::Silent, "the connection timed out".into(), &[])
+        }
     }
 }
 
@@ -186,7 +198,7 @@ pub fn stream_end(end: StreamEnd, leader: Option<&str>) -> Status {
 pub fn not_leader(leader: Option<&str>) -> Status {
     let text = Refused::NotLeader { leader: leader.map(str::to_owned) }.to_string();
     let metadata = leader.map(|leader| ("leader", leader));
-    let mut status = status(Code::Unavailable, "NOT_LEADER", text, metadata.as_slice());
+    let mut status = status(Code::Unavailable, ErrorReason::NotLeader, text, metadata.as_slice());
     if let Some(value) = leader.and_then(|leader| MetadataValue::try_from(leader).ok()) {
         status.metadata_mut().insert(LEADER_TRAILER, value);
     }
@@ -195,21 +207,21 @@ pub fn not_leader(leader: Option<&str>) -> Status {
 
 /// The status for an RPC, an operation or a field that this version does not serve.
 pub fn unsupported(what: &str) -> Status {
-    status(Code::Unimplemented, "UNSUPPORTED", what.to_owned(), &[("what", what)])
+    status(Code::Unimplemented, ErrorReason::Unsupported, what.to_owned(), &[("what", what)])
 }
 
 /// The status for a message or a body over its limit.
 pub fn too_large(text: String) -> Status {
-    status(Code::OutOfRange, "TOO_LARGE", text, &[])
+    status(Code::OutOfRange, ErrorReason::TooLarge, text, &[])
 }
 
 /// The status for a read that was not answered within its caller's deadline.
 pub fn deadline(text: String) -> Status {
-    status(Code::DeadlineExceeded, "DEADLINE", text, &[])
+    status(Code::DeadlineExceeded, ErrorReason::Deadline, text, &[])
 }
 
 /// The status for a caller who must come again later.
-pub fn busy(reason: &str, text: String, retry_ms: u64) -> Status {
+pub fn busy(reason: impl Into<String>, text: String, retry_ms: u64) -> Status {
     let mut details = ErrorDetails::with_error_info(reason, DOMAIN, HashMap::new());
     details.set_retry_info(Some(Duration::from_millis(retry_ms)));
     Status::with_error_details(Code::ResourceExhausted, message(text), details)
@@ -223,7 +235,7 @@ pub fn reason(status: &Status) -> String {
 }
 
 /// A status of ours.
-pub fn status(code: Code, reason: &str, text: String, metadata: &[(&str, &str)]) -> Status {
+pub fn status(code: Code, reason: impl Into<String>, text: String, metadata: &[(&str, &str)]) -> Status {
     let value = |value: &str| cut(value.to_owned(), VALUE_BYTES_MAX, usize::MAX);
     let metadata =
         metadata.iter().map(|(key, text)| ((*key).to_owned(), value(text))).collect::<HashMap<_, _>>();
@@ -239,7 +251,7 @@ fn invalid(fields: &[InvalidField], more: usize) -> Status {
         field: path.into(),
         description: reason.into(),
         // Filled in beside the description: generic clients show one or the other.
-        reason: "INVALID".into(),
+        reason: ErrorReason::Invalid.into(),
         localized_message: None,
     };
     let (mut violations, mut bytes) = (Vec::new(), 0);
@@ -256,7 +268,7 @@ fn invalid(fields: &[InvalidField], more: usize) -> Status {
     if unlisted > 0 {
         violations.push(violation("", &format!("and {unlisted} more")));
     }
-    let mut details = ErrorDetails::with_error_info("INVALID_FIELD", DOMAIN, HashMap::new());
+    let mut details = ErrorDetails::with_error_info(ErrorReason::InvalidField, DOMAIN, HashMap::new());
     details.set_bad_request(violations);
     Status::with_error_details(Code::InvalidArgument, message(text), details)
 }
@@ -390,17 +402,19 @@ impl Problem {
             };
         };
         let retry = || details.retry_info().and_then(|retry| retry.retry_delay).unwrap_or_default();
-        match info.reason.as_str() {
-            "NOT_LEADER" => {
+        match ErrorReason::from_name(&info.reason) {
+            Some(ErrorReason::NotLeader) => {
                 let told = || info.metadata.get("leader").cloned();
                 Self::NotLeader { leader: leader(status.metadata()).or_else(told) }
             }
-            "OUTCOME_UNKNOWN" => Self::OutcomeUnknown { message },
-            "BUSY" | "TOO_MANY_OPEN" => Self::Busy { retry_ms: retry().as_millis() as u64, message },
-            "SESSION_FENCED" => Self::SessionFenced,
-            "FRAMEWORK_COMPLETED" => Self::FrameworkCompleted,
-            "INVALID_OFFER" => Self::InvalidOffer { message },
-            "INVALID_FIELD" => {
+            Some(ErrorReason::OutcomeUnknown) => Self::OutcomeUnknown { message },
+            Some(ErrorReason::Busy | ErrorReason::TooManyOpen) => {
+                Self::Busy { retry_ms: retry().as_millis() as u64, message }
+            }
+            Some(ErrorReason::SessionFenced) => Self::SessionFenced,
+            Some(ErrorReason::FrameworkCompleted) => Self::FrameworkCompleted,
+            Some(ErrorReason::InvalidOffer) => Self::InvalidOffer { message },
+            Some(ErrorReason::InvalidField) => {
                 let violations =
                     details.bad_request().map(|bad| bad.field_violations.as_slice()).unwrap_or_default();
                 let field = |v: &FieldViolation| InvalidField {
@@ -409,14 +423,18 @@ impl Problem {
                 };
                 Self::Invalid { fields: violations.iter().map(field).collect(), message }
             }
-            "UNSUPPORTED" => Self::Unsupported { message },
-            "UNKNOWN_FRAMEWORK" | "UNKNOWN_TASK" | "UNKNOWN_AGENT" | "UNKNOWN_EXECUTOR" | "NOT_FOUND" => {
-                Self::NotFound { reason: info.reason.clone(), message }
-            }
-            "DENIED" => Self::Denied { message },
-            "RESYNC" => Self::Resync { message },
-            "REPLACED" => Self::Replaced,
-            reason => Self::Refused { reason: reason.to_owned(), message },
+            Some(ErrorReason::Unsupported) => Self::Unsupported { message },
+            Some(
+                ErrorReason::UnknownFramework
+                | ErrorReason::UnknownTask
+                | ErrorReason::UnknownAgent
+                | ErrorReason::UnknownExecutor
+                | ErrorReason::NotFound,
+            ) => Self::NotFound { reason: info.reason.clone(), message },
+            Some(ErrorReason::Denied) => Self::Denied { message },
+            Some(ErrorReason::Resync) => Self::Resync { message },
+            Some(ErrorReason::Replaced) => Self::Replaced,
+            _ => Self::Refused { reason: info.reason.clone(), message },
         }
     }
 

@@ -376,7 +376,7 @@ pub(crate) fn status_or_unknown(
         }
     };
     let mut message = status.message;
-    let reason = Reason::ALL.iter().copied().find(|r| r.name() == status.reason).unwrap_or_else(|| {
+    let reason = Reason::from_name(&status.reason).unwrap_or_else(|| {
         if [PREEMPTED, EVICTED].contains(&status.reason.as_str()) {
             return Reason::KilledByOperator;
         }
