@@ -38,36 +38,39 @@ const LOCAL_PER_SECOND: u32 = 10;
 pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change]) -> Option<AuditLine> {
     let by_somebody = !matches!(entry.caller.kind, CallerKind::Master | CallerKind::Agent);
     let (action, object) = match &entry.command {
-        Command::ChangeAccess { order, .. } => access(order, cell),
+        Command::ChangeAccess { order, .. } => {
+            let (action, object) = access(order, cell);
+            (Permission::from(action), object)
+        }
         _ if !by_somebody => return None,
         Command::AdminKill { framework, task, .. } => {
-            (Action::KillTask, format!("{}/{task}", framework.text(cell)))
+            (Permission::KillTask, format!("{}/{task}", framework.text(cell)))
         }
-        Command::AdminTeardown { framework, .. } => (Action::EndFramework, framework.text(cell)),
+        Command::AdminTeardown { framework, .. } => (Permission::EndFramework, framework.text(cell)),
         Command::OpenSession { framework, info, .. } => {
             let id = framework.map(|id| id.text(cell) + " ").unwrap_or_default();
-            (Action::RunFramework, format!("{id}{}", info.name))
+            (Permission::RunFramework, format!("{id}{}", info.name))
         }
-        Command::ClaimName { info, .. } => (Action::RunFramework, format!("{} by name", info.name)),
+        Command::ClaimName { info, .. } => (Permission::RunFramework, format!("{} by name", info.name)),
         Command::OrderService { agent, order, .. } => {
-            (Action::ChangeAgents, format!("{} {order:?}", agent.text(cell)))
+            (Permission::ChangeAgents, format!("{} {order:?}", agent.text(cell)))
         }
         Command::Claim { order, .. } => match order {
             ClaimOrder::Reserve { agent, .. } | ClaimOrder::Unreserve { agent, .. } => {
-                (Action::ChangeVolumes, format!("{order} on {}", agent.text(cell)))
+                (Permission::ChangeVolumes, format!("{order} on {}", agent.text(cell)))
             }
-            _ => (Action::ChangeVolumes, order.to_string()),
+            _ => (Permission::ChangeVolumes, order.to_string()),
         },
         Command::SetRoles { order, .. } => {
             let changes: Vec<String> = order.changes.iter().map(ToString::to_string).collect();
-            (Action::ChangeRoles, changes.join(", ") + if order.force { " (forced)" } else { "" })
+            (Permission::ChangeRoles, changes.join(", ") + if order.force { " (forced)" } else { "" })
         }
-        Command::ChangeNetwork { order, .. } => (Permission::ChangeNetworks.into(), network(order)),
-        Command::Upgrade { level, .. } => (Action::ChangeMasters, format!("level {level}")),
+        Command::ChangeNetwork { order, .. } => (Permission::ChangeNetworks, network(order)),
+        Command::Upgrade { level, .. } => (Permission::ChangeMasters, format!("level {level}")),
         Command::AddMaster { master, address, .. } => {
-            (Action::ChangeMasters, format!("add {} at {address}", master.0))
+            (Permission::ChangeMasters, format!("add {} at {address}", master.0))
         }
-        Command::RemoveMaster { master, .. } => (Action::ChangeMasters, format!("remove {}", master.0)),
+        Command::RemoveMaster { master, .. } => (Permission::ChangeMasters, format!("remove {}", master.0)),
         _ => return None,
     };
     let refused = changes.iter().find_map(|change| match change {
@@ -79,10 +82,7 @@ pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change])
         index,
         time: time(entry.wall_ms),
         caller: entry.caller.to_string(),
-        action: match entry.command {
-            Command::ChangeNetwork { .. } => Permission::ChangeNetworks.name().into(),
-            _ => action.name().into(),
-        },
+        action: action.name().into(),
         object,
         verdict: refused.unwrap_or_else(|| "done".into()),
         prev: String::new(),
@@ -274,7 +274,7 @@ impl Audit {
     }
 
     /// Somebody was refused.
-    pub(crate) fn refused(&self, caller: &Caller, action: Action, object: &str, why: &str) {
+    pub(crate) fn refused(&self, caller: &Caller, action: impl Into<Permission>, object: &str, why: &str) {
         self.local(&self.refusals, caller, action, object, why);
     }
 
@@ -316,7 +316,14 @@ impl Audit {
     }
 
     /// Something that only this master knows, if there is room for it in this second.
-    fn local(&self, budget: &Mutex<Budget>, caller: &Caller, action: Action, object: &str, verdict: &str) {
+    fn local(
+        &self,
+        budget: &Mutex<Budget>,
+        caller: &Caller,
+        action: impl Into<Permission>,
+        object: &str,
+        verdict: &str,
+    ) {
         if !budget.lock().unwrap_or_else(PoisonError::into_inner).take() {
             return;
         }
@@ -325,7 +332,7 @@ impl Audit {
             index: 0,
             time: time(now.as_millis() as u64),
             caller: caller.to_string(),
-            action: action.name().into(),
+            action: action.into().name().into(),
             object: object.chars().take(300).collect(),
             verdict: verdict.chars().take(300).collect(),
             prev: String::new(),

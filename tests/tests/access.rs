@@ -19,7 +19,8 @@ use proffer_identity::keyring::{Keyring, dir_of};
 use proffer_identity::token::{Kind, Pin, Token};
 use proffer_master::serve::Rpc;
 use proffer_tests::cluster::{Cluster, Identity, Options, PlayedAgent, ran, secure, spec, until};
-use proffer_types::access::{Action, Grant, NodeKind, Rights, authorise};
+use proffer_types::access::{NodeKind, Permission};
+use proffer_types::record::{Grant, Rights};
 use proffer_types::{Caller, ClusterId, FrameworkId, FrameworkInfo, MasterId, Role, TaskSpec};
 use proffer_wire::admin::v1::WatchEventsRequest;
 use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
@@ -357,8 +358,8 @@ async fn each_method_is_open_to_those_whom_the_table_names() {
             // An empty WhatIf is a valid request, and about all roles.
             let object = if rpc == Rpc::WhatIf { proffer_types::Object::Cluster } else { rpc.object() };
             let allowed = match rights {
-                Some(rights) => authorise(&Caller::anonymous(), rights, rpc.action(), object).is_ok(),
-                None => rpc.action() == Action::Ask,
+                Some(rights) => rights.authorize(&Caller::anonymous(), rpc.permission(), object).is_ok(),
+                None => rpc.permission() == Permission::Ask,
             };
             if let_in != allowed {
                 wrong.entry(name).or_default().push(format!("{rpc:?}: {told}"));

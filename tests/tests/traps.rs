@@ -14,7 +14,7 @@ use proffer_identity::client::Client;
 use proffer_identity::keyring::{Keyring, dir_of};
 use proffer_identity::token::{Kind, Pin, Token};
 use proffer_tests::cluster::{Cluster, Options, until};
-use proffer_types::Action;
+use proffer_types::access::Permission;
 use tokio::net::TcpStream;
 
 use super::access::{Secured, Way, ask, call_all, get};
@@ -42,9 +42,9 @@ async fn a_cluster_without_an_administrator_answers_nobody_but_root() {
     for (who, address, way) in &callers {
         for (rpc, let_in, told) in call_all(address, way).await {
             // Joining needs a token, and there is none.
-            let expected = match rpc.action() {
-                Action::Ask => let_in,
-                Action::Join => !let_in || told.contains("token"),
+            let expected = match rpc.permission() {
+                Permission::Ask => let_in,
+                Permission::Join => !let_in || told.contains("token"),
                 _ => !let_in,
             };
             assert!(expected, "{who}, {rpc:?}: {told}");

@@ -10,7 +10,8 @@ use proffer_types::call::{Call, ConnectionId};
 use proffer_types::command::AdminId;
 use proffer_types::event::{AgentOrder, AgentReport, Refused};
 use proffer_types::maintenance::ServiceOrder;
-use proffer_types::{AgentInfo, BootId, Caller, Epoch, RequestId, Rights, Sight, features};
+use proffer_types::record::Rights;
+use proffer_types::{AgentInfo, BootId, Caller, Epoch, RequestId, Sight, features};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
@@ -82,6 +83,7 @@ impl Agent {
             isolation: "linux".into(),
             version: env!("CARGO_PKG_VERSION").into(),
             features: FEATURES.map(str::to_owned).into(),
+            ..AgentInfo::default()
         };
         let mut host = Host::new(Arc::clone(&shared), info.hostname.clone(), rng);
         let core = boot(&info, None, &mut host.rng);

@@ -51,6 +51,11 @@ impl Command {
                 | AccessOrder::Reseal(_)
                 | AccessOrder::TrustMasters { .. } => KEYS,
                 AccessOrder::Grant { grant, .. } | AccessOrder::Withdraw { grant, .. }
+                    if grant.is_modified() =>
+                {
+                    V0_5
+                }
+                AccessOrder::Grant { grant, .. } | AccessOrder::Withdraw { grant, .. }
                     if grant.policy == Policy::Logs =>
                 {
                     V0_3

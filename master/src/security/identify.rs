@@ -7,7 +7,8 @@ use proffer_identity::token::{Kind, Token, TokenError};
 use proffer_registry::Access;
 use proffer_types::access::{KeyId, Node, NodeRole, Protection, SERVICES_ACCOUNT, TokenId};
 use proffer_types::maintenance::Moment;
-use proffer_types::{Caller, CallerKind, MasterId, Rights};
+use proffer_types::record::Rights;
+use proffer_types::{Caller, CallerKind, MasterId};
 
 /// What a connection has proved before anything was asked on it.
 #[derive(Clone, Debug)]
@@ -237,8 +238,9 @@ fn account(access: &Access, text: &str, shown: &Shown<'_>) -> Result<Party, Stra
 mod tests {
     use proffer_identity::token::Pin;
     use proffer_registry::Registry;
-    use proffer_types::access::{AccessOrder, AccountToken, Authority, Grant, Network, NodeKind};
+    use proffer_types::access::{AccessOrder, AccountToken, Authority, Network, NodeKind};
     use proffer_types::command::{AdminId, Command, Entry};
+    use proffer_types::record::Grant;
     use proffer_types::{ClusterTime, RequestId};
 
     use super::*;

@@ -15,7 +15,8 @@ use proffer_types::access::{
     AccessOrder, Authority as Record, JoinToken, KeyId, NodeKind, NodeRole, Protection, Secret,
 };
 use proffer_types::event::Refused;
-use proffer_types::{Caller, ClusterId, MasterId, Rights, Role, Sight, level};
+use proffer_types::record::Rights;
+use proffer_types::{Caller, ClusterId, MasterId, Role, Sight, level};
 use proffer_wire::access::v1 as pb;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tracing::{info, warn};

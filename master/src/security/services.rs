@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use proffer_identity::token::{Pin, Token};
 use proffer_registry::Registry;
-use proffer_types::access::{AccessOrder, Grant, NodeRole, Policy, Protection, SERVICES_ACCOUNT, Subtree};
+use proffer_types::access::{AccessOrder, NodeRole, Policy, Protection, SERVICES_ACCOUNT, Subtree};
+use proffer_types::record::Grant;
 use proffer_types::{CallerKind, Sight, level};
 use tracing::{debug, warn};
 
@@ -95,10 +96,10 @@ fn missing(registry: &Registry) -> Vec<AccessOrder> {
     if registry.level() < level::V0_3 {
         return Vec::new();
     }
-    // The daemon checks each caller's own permissions, so it must have every role and user that a caller can have.
+    // The daemon checks each caller's own permissions, so it must have every role, user and permission that a caller can have.
     let grants = [
-        Grant { policy: Policy::Viewer, roles: Subtree::All, users: Vec::new() },
-        Grant { policy: Policy::Framework, roles: Subtree::All, users: vec![Grant::ANY_USER.to_owned()] },
+        Grant::new(Policy::Viewer, Subtree::All, Vec::new()),
+        Grant::new(Policy::Framework, Subtree::All, vec![Grant::ANY_USER.to_owned()]),
     ];
     let account = registry.access().account(SERVICES_ACCOUNT);
     let lacks = |grant: &Grant| account.is_none_or(|account| !account.grants.contains(grant));

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use proffer_types::{Action, CallerKind, Rights};
+use proffer_types::access::Permission;
+use proffer_types::record::Rights;
+use proffer_types::{CallerKind, ErrorReason};
 use proffer_wire::status;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Code, Status};
@@ -65,8 +67,8 @@ pub(crate) struct Gate {
 pub(super) fn handler_advises(rpc: Rpc, connection: &Connection, denial: &Status) -> bool {
     let names_role = matches!(rpc, Rpc::Subscribe | Rpc::SubscribeByName)
         || matches!(
-            rpc.action(),
-            Action::ReadOutput | Action::EnterTask | Action::KillTask | Action::EndFramework
+            rpc.permission(),
+            Permission::ReadOutput | Permission::EnterTask | Permission::KillTask | Permission::EndFramework
         );
     names_role && denial.code() == Code::PermissionDenied && connection.caller().kind == CallerKind::Account
 }
@@ -81,10 +83,7 @@ impl Gate {
 
     /// Checks that the caller may make this call to something. Returns its place among those under way.
     pub(crate) fn admit(&self, rpc: Rpc, connection: &Connection) -> Result<Option<Place>, Status> {
-        let checked = connection.sight().check(rpc.first_action(), rpc.object());
-        checked.map_err(|denied| {
-            connection.denied(&proffer_types::Denied { permission: rpc.permission(), ..denied })
-        })?;
+        connection.may(rpc.first_permission(), rpc.object())?;
         self.place(rpc, connection)
     }
 
@@ -102,7 +101,7 @@ impl Gate {
         };
         let all = all.clone().try_acquire_owned().map_err(|_| {
             let text = format!("too many concurrent requests like {}", rpc.path());
-            status::busy("BUSY", text, RETRY_MS)
+            status::busy(ErrorReason::Busy, text, RETRY_MS)
         })?;
         Ok(Some(Place { _all: all, _account: account }))
     }
@@ -117,14 +116,14 @@ impl Gate {
         let places = room.places(rpc.class()).expect("asked only for calls that need a place").clone();
         places.try_acquire_owned().map_err(|_| {
             let text = format!("too many concurrent requests of {account} like {}", rpc.path());
-            status::busy("BUSY", text, RETRY_MS)
+            status::busy(ErrorReason::Busy, text, RETRY_MS)
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proffer_types::access::{Grant, Rights};
+    use proffer_types::record::{Grant, Rights};
     use proffer_types::{Caller, Sight};
     use proffer_wire::status::Problem;
 

@@ -40,9 +40,11 @@ use axum::body::Body;
 use axum::response::Response;
 use http::{HeaderMap, Request, header};
 use hyper::body::Incoming;
+use proffer_types::access::Permission;
 use proffer_types::access::TokenId;
 use proffer_types::event::Refused;
-use proffer_types::{Action, Caller, Denied, Object, Rights, Sight};
+use proffer_types::record::Rights;
+use proffer_types::{Caller, Denied, ErrorReason, Object, Sight};
 use proffer_web::{FORWARDED, Web};
 use proffer_wire::access::v1::access_service_server::AccessServiceServer;
 use proffer_wire::admin::v1::admin_service_server::AdminServiceServer;
@@ -132,8 +134,8 @@ impl Connection {
     }
 
     /// Whether the caller may do something.
-    pub(crate) fn may(&self, action: Action, object: Object<'_>) -> Result<(), Status> {
-        self.sight.check(action, object).map_err(|denied| self.denied(&denied))
+    pub(crate) fn may(&self, permission: impl Into<Permission>, object: Object<'_>) -> Result<(), Status> {
+        self.sight.check(permission, object).map_err(|denied| self.denied(&denied))
     }
 
     /// A caller that has proved nothing is told how to.
@@ -142,7 +144,7 @@ impl Connection {
             let text = "this cluster requires authentication: set PROFFER_TOKEN to your token, or send it as `authorization: Bearer \
                         pft_…`"
                 .to_owned();
-            return status::status(Code::Unauthenticated, "TOKEN_REQUIRED", text, &[]);
+            return status::status(Code::Unauthenticated, ErrorReason::TokenRequired, text, &[]);
         }
         status::denied(denied)
     }
@@ -246,7 +248,7 @@ impl Server {
         let refused = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
         if let Some(audit) = self.audit.as_ref().filter(|_| refused) {
             let object = format!("{} from {}", rpc.path(), connection.from);
-            audit.refused(connection.caller(), rpc.action(), &object, status.message());
+            audit.refused(connection.caller(), rpc.permission(), &object, status.message());
         }
     }
 
@@ -296,7 +298,7 @@ impl Server {
 
     fn turned_away(&self, stranger: &Stranger) -> Status {
         let reason = match stranger {
-            Stranger::TlsRequired => "TLS_REQUIRED",
+            Stranger::TlsRequired => ErrorReason::TlsRequired,
             Stranger::UnknownToken(_) | Stranger::LostMaster | Stranger::NoServicesAccount => {
                 let leader = self.leader.borrow();
                 if !leader.is_self {
@@ -304,12 +306,16 @@ impl Server {
                     let leader = Some(leader.address.clone()).filter(|address| !address.is_empty());
                     return status::refused(&Refused::NotLeader { leader });
                 }
-                if *stranger == Stranger::LostMaster { "KEY_REVOKED" } else { "UNKNOWN_TOKEN" }
+                if *stranger == Stranger::LostMaster {
+                    ErrorReason::KeyRevoked
+                } else {
+                    ErrorReason::UnknownToken
+                }
             }
             Stranger::Alone => return status::refused(&Refused::NotLeader { leader: None }),
-            Stranger::Ended(_) => "TOKEN_ENDED",
-            Stranger::Revoked(_) | Stranger::FormerAuthority => "KEY_REVOKED",
-            Stranger::NoToken(_) | Stranger::WrongAddress { .. } | Stranger::Two => "INVALID_TOKEN",
+            Stranger::Ended(_) => ErrorReason::TokenEnded,
+            Stranger::Revoked(_) | Stranger::FormerAuthority => ErrorReason::KeyRevoked,
+            Stranger::NoToken(_) | Stranger::WrongAddress { .. } | Stranger::Two => ErrorReason::InvalidToken,
         };
         status::status(Code::Unauthenticated, reason, stranger.to_string(), &[])
     }
@@ -356,7 +362,7 @@ impl Server {
         // Whoever watches over masters needs no token for that.
         let connection = match identified {
             Ok(identified) => identified,
-            Err(_) if rpc.action() == Action::Ask => connection,
+            Err(_) if rpc.permission() == Permission::Ask => connection,
             Err(status) => {
                 self.note_refusal(&connection, rpc, &status);
                 return Box::pin(async move { Ok(status.into_http()) });
@@ -431,7 +437,7 @@ impl Server {
 fn late(rpc: Rpc, patience: Duration) -> Status {
     let text = format!("{}: the deadline of {} ms was exceeded", rpc.path(), patience.as_millis());
     if rpc.mutates() {
-        return status::status(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", text, &[]);
+        return status::status(Code::DeadlineExceeded, ErrorReason::OutcomeUnknown, text, &[]);
     }
     status::deadline(text)
 }
@@ -451,7 +457,7 @@ fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let wrong = || {
         let text = "grpc-timeout: expected up to eight digits and one of H M S m u n".to_owned();
-        status::status(Code::InvalidArgument, "INVALID_FIELD", text, &[])
+        status::status(Code::InvalidArgument, ErrorReason::InvalidField, text, &[])
     };
     let text = value.to_str().map_err(|_| wrong())?;
     let unit = text.chars().last().ok_or_else(wrong)?;

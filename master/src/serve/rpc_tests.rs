@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use prost::Message;
 use prost_types::FileDescriptorSet;
 
-use proffer_types::Action;
+use proffer_types::access::Permission;
 
 use super::{Class, Rpc};
 
@@ -37,7 +37,7 @@ fn every_method_of_every_service_has_a_row() {
 /// After its deadline, a call that changes something is reported as OUTCOME_UNKNOWN and not as failed.
 #[test]
 fn every_call_of_a_framework_but_a_read_may_have_taken_effect() {
-    let calls = Rpc::ALL.iter().filter(|rpc| rpc.action() == Action::RunFramework);
+    let calls = Rpc::ALL.iter().filter(|rpc| rpc.permission() == Permission::RunFramework);
     let harmless: Vec<Rpc> = calls.filter(|rpc| !rpc.mutates()).copied().collect();
     assert_eq!(
         harmless,

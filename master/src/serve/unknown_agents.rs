@@ -10,7 +10,8 @@ use hyper::body::Incoming;
 use proffer_records::text::clean;
 use proffer_types::access::{AccessOrder, KeyId, UnknownAgent};
 use proffer_types::event::{AgentReport, Hello};
-use proffer_types::{Rights, Sight, features};
+use proffer_types::record::Rights;
+use proffer_types::{ErrorReason, Sight, features};
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::{from_proto, status};
 use tokio::time::timeout;
@@ -56,7 +57,7 @@ impl Server {
         }
         let text = "this agent's key is unknown, and the masters were restored from a backup. If it joined after that \
                     backup, run `proffer join` on it again, which keeps its volumes";
-        Some(status::status(Code::Unauthenticated, "TOKEN_REQUIRED", text.into(), &[]))
+        Some(status::status(Code::Unauthenticated, ErrorReason::TokenRequired, text.into(), &[]))
     }
 
     async fn note_unknown_agent(&self, key: KeyId, hello: &Hello, connection: &Connection) {

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use proffer_broker::Standing;
 use proffer_identity::token::{Kind, Pin, Token};
 use proffer_identity::{Credentials, Trust};
-use proffer_types::access::{AccessOrder, AccountToken, Grant, Network, Protection};
+use proffer_types::access::{AccessOrder, AccountToken, Network, Protection};
 use proffer_types::event::Refused;
 use proffer_types::maintenance::Moment;
-use proffer_types::{Action, Caller, FrameworkId, Object, Rights, Sight};
+use proffer_types::record::{Grant, Rights};
+use proffer_types::{Action, Caller, ErrorReason, FrameworkId, Object, Sight};
 use proffer_web::proxy::{Answer, Base};
 use proffer_web::{Budget, Client, Master, SignedIn};
 use proffer_wire::proxy::v1::HttpRequest;
@@ -108,7 +109,8 @@ impl Master for Backend {
         let authority = current.known.access.authorities().last();
         let pin = authority.and_then(|authority| Pin::of(&authority.certificate.as_slice().into()));
         let text = "this master has not loaded the cluster's keys yet";
-        let pin = pin.ok_or_else(|| status::status(Code::Unavailable, "KEYS", text.into(), &[]))?;
+        let pin =
+            pin.ok_or_else(|| status::status(Code::Unavailable, ErrorReason::Keys, text.into(), &[]))?;
         let token = Token::new(Kind::Account, pin);
         let (account, id) = (party.caller.principal.clone(), token.id());
         let order =

@@ -10,7 +10,8 @@ use proffer_identity::keyring::{Keyring, dir_of};
 use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::{Kind, Token};
 use proffer_types::MasterId;
-use proffer_types::access::{Grant, NodeKind};
+use proffer_types::access::NodeKind;
+use proffer_types::record::Grant;
 
 use super::{Cluster, Failure, until};
 
@@ -71,9 +72,7 @@ pub async fn account_token(
     ttl_ms: u64,
 ) -> Result<Token, Failure> {
     for grant in grants {
-        let grant = Grant::parse(grant)?;
-        let (policy, roles) = (grant.policy.name().into(), grant.roles.to_string());
-        let grant = Some(access::Grant { policy, roles, users: Vec::new() });
+        let grant = Some(access::Grant::from_record(&Grant::parse(grant)?));
         access::change(admin, Order::Grant(access::ChangeGrant { account: account.into(), grant })).await?;
     }
     let token = Token::new(Kind::Account, keyring.signer()?.pin());

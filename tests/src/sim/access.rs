@@ -1,10 +1,11 @@
 //! Accounts, tokens and keys, which operators change during the faults.
 
 use proffer_registry::{Difference, Registry};
-use proffer_types::access::{AccessOrder, AccountToken, Grant, JoinToken, KeyId, NodeKind, TokenId};
+use proffer_types::access::{AccessOrder, AccountToken, JoinToken, KeyId, NodeKind, TokenId};
 use proffer_types::call::Call;
 use proffer_types::command::Entry;
 use proffer_types::maintenance::Moment;
+use proffer_types::record::Grant;
 use proffer_types::snapshot::Segment;
 use proffer_types::{Caller, CallerKind, ClusterTime, FrameworkId};
 

@@ -16,7 +16,8 @@ use proffer_registry::Registry;
 use proffer_types::call::{Call, ConnectionId, MasterChange, MasterNews, ReplyId};
 use proffer_types::command::AdminId;
 use proffer_types::event::{FrameworkEvent, Refused, Reply};
-use proffer_types::{ClusterId, ClusterTime, Epoch, MasterId, RequestId, Rights, Sight, level};
+use proffer_types::record::Rights;
+use proffer_types::{ClusterId, ClusterTime, Epoch, MasterId, RequestId, Sight, level};
 use proffer_wal::{Disk, Fault, SegmentRef, SimDisk};
 
 use super::frameworks::{self, SentReply};

@@ -427,12 +427,52 @@ async fn privileges_need_a_permission_and_the_agents_consent_and_are_audited() {
     good(teams.sh("admin", tokens).await);
     let run = "proffer run --role ops --name audited --cpus 0.1 --privileged -- true";
     let denied = teams.sh("ops", run).await;
-    assert!(denied.code != Some(0) && denied.stderr.contains("operator:ops --as-user '(any)'"), "{denied:?}");
+    assert!(
+        denied.code != Some(0) && denied.stderr.contains("ops framework+task.privileged:ops"),
+        "{denied:?}"
+    );
     good(teams.sh("any", run).await);
+    modifiers_add_and_withhold_permissions(&teams).await;
     until("the audit line", LIMIT, async || {
         let lines = teams.sh("admin", "grep -rh --include=audit.jsonl task.privileged .").await.stdout;
         lines.lines().any(|line| line.contains("audited") && line.contains("--privileged")).then_some(())
     })
     .await;
     teams.dev.interrupt().await;
+}
+
+async fn modifiers_add_and_withhold_permissions(teams: &Teams) {
+    let tokens = "proffer auth token create ann --grant operator+task.privileged:/ > ann.token &&
+                  proffer auth token create bob --grant operator-task.privileged:/ --as-user '(any)' > bob.token &&
+                  proffer auth token create lead --grant admin-network.change:eng > lead.token";
+    good(teams.sh("admin", tokens).await);
+    for (account, command, succeeds, message) in [
+        ("ann", "run --role ops --name held --cpus 0.1 --privileged --detach -- sleep 3600", true, ""),
+        ("ann", "run --role ops --cpus 0.1 --user root -- true", false, "--as-user root"),
+        ("ann", "auth can-i task.privileged ops", true, ""),
+        ("ann", "service scale /eng/root 2 --force", true, ""),
+        ("bob", "service scale /eng/root 3 --force", false, "task.privileged"),
+        ("bob", "run --role ops --cpus 0.1 --privileged -- true", false, "task.privileged"),
+        ("bob", "exec held -- true", false, "task.privileged"),
+        ("ann", "exec held -- true", true, ""),
+        ("bob", "auth can-i task.launch ops --user postgres", true, ""),
+        ("lead", "network create shop --role eng", false, "network.change"),
+        ("lead", "auth grant lead admin:eng", false, "network.change"),
+        ("lead", "auth token create ci --grant framework-network.change:eng", true, ""),
+        ("admin", "auth grant ci viewer+network.change:eng", true, ""),
+        ("lead", "auth token create ci", false, "network.change"),
+        ("admin", "auth grant any operator-task.privileged:ops", true, "still has task.privileged"),
+        (
+            "admin",
+            "auth grant proffer-services framework-task.privileged:/ --as-user '(any)'",
+            false,
+            "manage",
+        ),
+    ] {
+        let ran = teams.sh(account, &format!("proffer {command}")).await;
+        assert!(
+            (ran.code == Some(0)) == succeeds && ran.stderr.contains(message),
+            "{account}: {command}: {ran:?}"
+        );
+    }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use proffer_types::Role;
-use proffer_types::access::{Grant, Network, Permission};
+use proffer_types::access::{Network, Permission};
+use proffer_types::record::GrantExpression;
 
 use crate::parse::{self, Masters};
 
@@ -91,6 +92,13 @@ pub(crate) enum AuthVerb {
     #[command(subcommand)]
     Token(TokenVerb),
     /// Add a grant to an account. Creates the account if it does not exist.
+    ///
+    /// Replaces a grant with the same policy, role and users. Without modifiers, framework, operator and admin have
+    /// network.change, and with --as-user '(any)' also task.privileged. admin:/ has every permission.
+    #[command(after_help = "Examples:\n  proffer auth grant ci viewer:eng\n  \
+                      proffer auth grant ci framework-network.change:eng\n  \
+                      proffer auth grant ann operator+task.privileged:ops\n  \
+                      proffer auth grant bob operator-task.privileged:ops --as-user '(any)'")]
     Grant(GrantArgs),
     /// Remove a grant from an account.
     Withdraw(GrantArgs),
@@ -160,16 +168,16 @@ pub(crate) struct TokenArgs {
     #[arg(value_name = "NAME", value_parser = parse::id)]
     pub(crate) account: String,
     /// A grant, as POLICY:ROLE; may be repeated. The policies are viewer, logs, framework, operator and admin; `/` stands
-    /// for all roles.
-    #[arg(long, value_name = "POLICY:ROLE", value_parser = Grant::parse)]
-    pub(crate) grant: Vec<Grant>,
+    /// for all roles. After the policy, +PERMISSION adds and -PERMISSION withholds task.privileged or network.change.
+    #[arg(long, value_name = "POLICY:ROLE", value_parser = GrantExpression::parse)]
+    pub(crate) grant: Vec<GrantExpression>,
     /// Time until the token expires [default: never].
     #[arg(long, value_name = "TIME", value_parser = lasting)]
     pub(crate) ttl: Option<Duration>,
     /// Accept the token only from this network, such as 10.0.0.0/8; may be repeated.
     #[arg(long, value_name = "NET", value_parser = network)]
     pub(crate) from: Vec<Network>,
-    /// A Unix user that its tasks may run as, instead of `nobody`; may be repeated.
+    /// A Unix user that its tasks may run as, instead of `nobody`, or '(any)' for all; may be repeated.
     #[arg(long, value_name = "USER", value_delimiter = ',', requires = "grant", value_parser = parse::id)]
     pub(crate) as_user: Vec<String>,
 }
@@ -179,10 +187,11 @@ pub(crate) struct GrantArgs {
     /// The account.
     #[arg(value_name = "NAME", value_parser = parse::id)]
     pub(crate) account: String,
-    /// POLICY:ROLE. The policies are viewer, logs, framework, operator and admin; `/` stands for all roles.
-    #[arg(value_name = "POLICY:ROLE", value_parser = Grant::parse)]
-    pub(crate) grant: Grant,
-    /// A Unix user that its tasks may run as, instead of `nobody`; may be repeated.
+    /// POLICY:ROLE. The policies are viewer, logs, framework, operator and admin; `/` stands for all roles. After the
+    /// policy, +PERMISSION adds and -PERMISSION withholds task.privileged or network.change.
+    #[arg(value_name = "POLICY:ROLE", value_parser = GrantExpression::parse)]
+    pub(crate) grant: GrantExpression,
+    /// A Unix user that its tasks may run as, instead of `nobody`, or '(any)' for all; may be repeated.
     #[arg(long, value_name = "USER", value_delimiter = ',', value_parser = parse::id)]
     pub(crate) as_user: Vec<String>,
 }

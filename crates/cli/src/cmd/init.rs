@@ -8,7 +8,9 @@ use proffer_client::access::{self, GetAccessResponse, Order, Secure};
 use proffer_client::{AdminClient, credentials};
 use proffer_identity::keyring::Keyring;
 use proffer_types::MasterId;
-use proffer_types::access::{Grant, NodeKind, SERVICES_ACCOUNT};
+use proffer_types::access::{NodeKind, Protection, SERVICES_ACCOUNT};
+use proffer_types::record::Grant;
+use proffer_types::states::MasterRole;
 use toml::Value;
 
 use super::auth::tokens::{self, Made};
@@ -99,7 +101,7 @@ async fn secure(master: &Master) -> Result<(), Failure> {
         Err(_) => return Ok(()),
     };
     let own = MasterId(master.id);
-    let leads = masters.iter().any(|row| row.id == own && row.role == "leader");
+    let leads = masters.iter().any(|row| row.id == own && row.role == MasterRole::Leader);
     if !leads {
         admin.transfer_leadership(Some(own)).await?;
     }
@@ -172,7 +174,7 @@ async fn missing(
         (agents == 0, "agents: `proffer auth join-token --agent`".to_owned()),
         (!lasting, "a long-lived token: `proffer auth token create ops --grant admin:/`".to_owned()),
         (!shown, "a copy of the cluster key, for backups: `proffer auth recovery-key`".to_owned()),
-        (access.encryption != "required", "mandatory TLS: `proffer auth require-tls`".to_owned()),
+        (access.encryption != Protection::Required, "mandatory TLS: `proffer auth require-tls`".to_owned()),
     ];
     let missing: Vec<String> =
         all.into_iter().filter(|(is_missing, _)| *is_missing).map(|(_, what)| what).collect();

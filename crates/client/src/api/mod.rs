@@ -2,7 +2,7 @@
 //!
 //! A framework that owns its name calls [`Handle::serve_api`](crate::Handle::serve_api). It needs no listening port and
 //! no certificate. The masters authenticate each caller, but the framework must authorize them, for example with
-//! [`proffer_types::authorise`]. Clients use HTTP or [`AdminClient::call_framework`](crate::AdminClient::call_framework).
+//! [`Responder::authorize`]. Clients use HTTP or [`AdminClient::call_framework`](crate::AdminClient::call_framework).
 //!
 //! ```no_run
 //! # async fn example(handle: proffer_client::Handle) {
@@ -81,7 +81,7 @@ pub struct Incoming {
     pub request: Request,
     /// The authenticated caller. Every account is let through.
     pub caller: Caller,
-    /// The caller's permissions.
+    /// The caller's permissions, without the grants that have modifiers. [`Responder::authorize`] checks all grants.
     pub rights: Rights,
     /// The client's IP address.
     pub client: String,

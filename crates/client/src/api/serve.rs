@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use proffer_types::Epoch;
+use proffer_types::access::{Object, Permission, Sight};
 use proffer_wire::proxy::v1 as pb;
 use proffer_wire::proxy::v1::proxy_service_client::ProxyServiceClient;
 use proffer_wire::proxy::v1::serve_request::Message as Up;
@@ -142,15 +143,17 @@ impl Link {
         let mut slots: BTreeMap<u64, Slot> = BTreeMap::new();
         while let Some(next) = self.stream.message().await? {
             match next.message {
-                Some(Down::Incoming(incoming)) => {
+                Some(Down::Incoming(mut incoming)) => {
                     let id = incoming.id;
-                    let incoming = self.complete(incoming).await?;
+                    let (caller, rights) = incoming.principal.take().unwrap_or_default().into_parts();
+                    let sight = Sight::new(caller, rights);
+                    let incoming = self.complete(incoming, &sight).await?;
                     let window = Arc::new(Semaphore::new(self.opened.window_bytes as usize));
                     let (_open, open) = watch::channel(());
                     slots.insert(id, Slot { window: window.clone(), _open });
                     // Weak, so that the stream ends with this function and not with the last responder.
                     let responder =
-                        Responder { id, outbox: self.outbox.downgrade(), window, open, done: false };
+                        Responder { id, outbox: self.outbox.downgrade(), window, open, sight, done: false };
                     if requests.send((incoming, responder)).await.is_err() {
                         break;
                     }
@@ -166,7 +169,7 @@ impl Link {
     }
 
     /// Reads the rest of a request's body.
-    async fn complete(&mut self, incoming: pb::Incoming) -> Result<Incoming, Status> {
+    async fn complete(&mut self, incoming: pb::Incoming, sight: &Sight) -> Result<Incoming, Status> {
         let pb::HttpRequest { method, path, query, headers, body } = incoming.request.unwrap_or_default();
         let mut body = BytesMut::from(body);
         while body.len() < BODY_BYTES_MAX.min(incoming.body_bytes as usize) {
@@ -175,11 +178,10 @@ impl Link {
                 _ => return Err(Status::unavailable("the body of a request is incomplete")),
             }
         }
-        let (caller, rights) = incoming.principal.unwrap_or_default().into_parts();
         Ok(Incoming {
             request: Request { method, path, query, headers: decode(headers), body: body.freeze() },
-            caller,
-            rights,
+            caller: sight.caller().clone(),
+            rights: sight.rights().to_released(),
             client: incoming.client,
             prefix: incoming.prefix,
             host: incoming.host,
@@ -202,10 +204,24 @@ pub struct Responder {
     /// The bytes that the master still accepts.
     window: Arc<Semaphore>,
     open: watch::Receiver<()>,
+    sight: Sight,
     done: bool,
 }
 
 impl Responder {
+    /// Checks a permission against all grants of the caller, including those that [`Incoming::rights`] omits.
+    ///
+    /// # Errors
+    /// A message for the caller, which names the grant that would allow it.
+    pub fn authorize(&self, permission: Permission, object: Object<'_>) -> Result<(), String> {
+        self.sight.check(permission, object).map_err(|denied| denied.to_string())
+    }
+
+    #[doc(hidden)]
+    pub fn sight(&self) -> &Sight {
+        &self.sight
+    }
+
     /// Sends a whole response. A large body is sent at the pace of the client.
     pub async fn send(mut self, response: Response) {
         let (head, body) = split(response);

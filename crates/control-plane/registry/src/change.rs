@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use proffer_types::access::{Grant, KeyId, Protection, TokenId};
+use proffer_types::access::{KeyId, Protection, TokenId};
 use proffer_types::command::{Answer, CompletionReason, Rejection};
-use proffer_types::record::Status;
+use proffer_types::record::{Grant, Status};
 use proffer_types::volume::{VolumeName, VolumeState};
 use proffer_types::{
     Action, AgentId, AgentService, ExecutorId, FrameworkId, LaunchId, MasterId, RequestId, Resources, Role,
@@ -226,6 +226,7 @@ pub enum Change {
         status: Status,
     },
     /// An agent's status is committed. The agent may forget it; after a terminal one it may forget the launch.
+    /// [`crate::Registry::confirmable`] limits what the agent is told.
     StatusConfirmed {
         launch: LaunchId,
         agent: AgentId,

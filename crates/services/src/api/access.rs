@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use proffer_deployments::Deployment;
-use proffer_marathon::{Group, Invalid, Options, PathId, Service, Tree};
+use proffer_marathon::{Group, Invalid, Labels, Options, PathId, Service, Tree, labels};
 use proffer_types::access::Subtree;
-use proffer_types::{Action, Caller, Denied, Object, Rights, Role, authorise};
+use proffer_types::record::Rights;
+use proffer_types::{Action, Caller, Denied, Object, Role};
 use serde_json::Value;
 
 use super::call::Kind;
@@ -74,13 +75,13 @@ impl Access {
     }
 
     pub(super) fn require(&self, role: &str) -> Result<(), Fault> {
-        in_role(role, |object| authorise(&self.caller, &self.rights, Action::Launch, object))?;
+        in_role(role, |object| self.rights.authorize(&self.caller, Action::Launch, object))?;
         Ok(())
     }
 
     pub(super) fn require_volumes(&self, role: &str) -> Result<(), Fault> {
         self.require(role)?;
-        in_role(role, |object| authorise(&self.caller, &self.rights, Action::ChangeVolumes, object))?;
+        in_role(role, |object| self.rights.authorize(&self.caller, Action::ChangeVolumes, object))?;
         Ok(())
     }
 
@@ -89,7 +90,7 @@ impl Access {
     }
 
     pub(super) fn require_for_cluster(&self, action: Action) -> Result<(), Fault> {
-        authorise(&self.caller, &self.rights, action, Object::Cluster)?;
+        self.rights.authorize(&self.caller, action, Object::Cluster)?;
         Ok(())
     }
 
@@ -100,7 +101,7 @@ impl Access {
         }
         let role = group_role(tree, options, group);
         let denied =
-            in_role(role, |object| authorise(&self.caller, &self.rights, Action::Launch, object)).err();
+            in_role(role, |object| self.rights.authorize(&self.caller, Action::Launch, object)).err();
         let Some(denied) = denied else { return Ok(()) };
         Err(match self.only_role().filter(|own| group.is_root() && !own.contains('/')) {
             Some(own) => {
@@ -128,13 +129,17 @@ impl Access {
         found.ok_or_else(|| kind.missing(id))
     }
 
-    /// A service's definition. Like a task's, its environment is hidden from those who may only look.
+    /// A service's definition. Viewers get neither its variables nor the text of its files.
     pub(super) fn definition(&self, service: &Service) -> Value {
         let mut value = service.to_json();
         if !self.changes(service.spec.role()) {
-            hide_environment(&mut value);
+            redact(&mut value);
         }
         value
+    }
+
+    pub(super) fn labels(&self, service: &Service) -> Labels {
+        service.spec.labels().visible(self.changes(service.spec.role()))
     }
 
     /// Checks every difference between two trees.
@@ -144,9 +149,11 @@ impl Access {
             let (before, after) = (old.get(id), new.get(id));
             before.into_iter().chain(after).try_for_each(|service| self.require(service.spec.role()))?;
             let Some(after) = after else { continue };
+            // A label can cause launches without a restart, as an autoscaler's maximum does.
             let launches = before.is_none_or(|before| {
                 before.last_config_change_at != after.last_config_change_at
                     || before.spec.instances() < after.spec.instances()
+                    || before.spec.labels() != after.spec.labels()
             });
             if launches && after.spec.is_resident() {
                 self.require_volumes(after.spec.role())?;
@@ -225,14 +232,15 @@ fn naming(id: &PathId, mut invalid: Invalid) -> Invalid {
     invalid
 }
 
-/// Removes the variables from the JSON of an app or a pod.
-pub(super) fn hide_environment(definition: &mut Value) {
+/// Removes what viewers may not read from the JSON of an app or a pod.
+pub(super) fn redact(definition: &mut Value) {
     if let Some(object) = definition.as_object_mut() {
         object.remove("env");
         object.remove("environment");
+        object.get_mut("labels").into_iter().for_each(labels::redact);
     }
     if let Some(Value::Array(containers)) = definition.get_mut("containers") {
-        containers.iter_mut().for_each(hide_environment);
+        containers.iter_mut().for_each(redact);
     }
     if let Some(Value::Array(parameters)) = definition.pointer_mut("/container/docker/parameters") {
         parameters.retain(|parameter| parameter["key"] != "env");

@@ -47,11 +47,11 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn new(services: Services, incoming: Incoming) -> Self {
+    pub(super) fn new(services: Services, incoming: Incoming, sight: &proffer_types::Sight) -> Self {
         Self {
             view: services.view(),
             services,
-            access: Access::new(incoming.caller.clone(), incoming.rights.clone()),
+            access: Access::new(sight.caller().clone(), sight.rights().clone()),
             now: crate::now_ms(),
             path: percent_decode_str(&incoming.request.path).decode_utf8_lossy().into_owned(),
             query: form_urlencoded::parse(incoming.request.query.as_bytes()).into_owned().collect(),

@@ -350,7 +350,8 @@ type Submitted = (Desired, Arc<Deployment>, Vec<PathId>, Vec<String>);
 
 #[cfg(test)]
 mod tests {
-    use proffer_types::{Caller, Rights};
+    use proffer_types::Caller;
+    use proffer_types::record::Rights;
 
     use super::*;
 

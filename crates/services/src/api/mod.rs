@@ -43,7 +43,7 @@ pub(crate) async fn serve(services: Services, mut requests: ApiServer) {
 }
 
 async fn respond(services: Services, incoming: Incoming, responder: Responder) {
-    let call = Call::new(services, incoming);
+    let call = Call::new(services, incoming, responder.sight());
     if call.method() == "GET" && call.segments() == ["v2", "events"] {
         return events::stream(call, responder).await;
     }

@@ -8,22 +8,21 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_cluster::Requirement;
 use proffer_marathon::{
-    self as marathon, Artifact, Claim, Command, Env, EnvValue, Invalid, Labels, Limit, LinuxInfo, PathId,
-    Port, PullConfig, ResourceLimits, Scheme, Secrets, Service, Spec, Version,
+    self as marathon, Artifact, Claim, Command, Env, EnvValue, Invalid, Limit, LinuxInfo, ParsedLabels,
+    PathId, Port, PullConfig, ResourceLimits, Scheme, Secrets, Service, Spec, Version,
 };
-use proffer_types::access::Grant;
+use proffer_types::access::{RunAs, Sight};
 use proffer_types::container::{
     Burst, Check, Container, ContainerPort, Download, File, Network, Probe, ProbePort, PullSecret, Rlimit,
     RlimitValue, SecretFile, SecretVariable, Volume, VolumeSource,
 };
 use proffer_types::discovery::{self, NamedPort, Vip};
 use proffer_types::network::{self, Membership};
-use proffer_types::record::TaskSpec;
+use proffer_types::record::{Rights, TaskSpec};
 use proffer_types::volume::{Mount, VolumeName};
-use proffer_types::{
-    Action, Caller, Denied, Object, Quantities, Ranges, Rights, Role, authorise, features, names,
-};
+use proffer_types::{Action, Caller, Denied, Object, Quantities, Ranges, Role, features, names};
 use proffer_wire::from_proto::check_spec;
 
 /// Where a container sees its sandbox.
@@ -42,8 +41,8 @@ const ARCHIVES: [&str; 10] =
 pub struct Needs {
     /// The roles that its tasks may be launched in.
     pub roles: Vec<Role>,
-    /// The node's Unix users that it runs as. `None` stands for a container in a user namespace.
-    pub users: BTreeSet<Option<String>>,
+    /// The node's Unix users that it runs as, each with whether it is privileged. `None` stands for a user namespace.
+    pub users: BTreeSet<(Option<String>, bool)>,
     /// The role and name of each secret.
     pub secrets: BTreeSet<(Role, String)>,
 }
@@ -51,11 +50,8 @@ pub struct Needs {
 impl Needs {
     /// Adds the user and the secrets of a task.
     pub(crate) fn add(&mut self, task: &TaskSpec) {
-        let user = if task.user.is_empty() { "nobody" } else { task.user.as_str() };
-        let is_elevated = task.host_access.is_elevated();
-        let user =
-            if is_elevated { Some(Grant::ANY_USER) } else { task.container.image.is_empty().then_some(user) };
-        self.users.insert(user.map(str::to_owned));
+        let RunAs { user, privileged } = RunAs::of(task, "");
+        self.users.insert((user.map(str::to_owned), privileged));
         self.secrets.extend(task.container.all_secrets().map(|(role, name)| (role.clone(), name.into())));
     }
 
@@ -64,14 +60,19 @@ impl Needs {
     /// # Errors
     /// The first permission that the caller lacks.
     pub fn authorise(&self, caller: &Caller, rights: &Rights) -> Result<(), Denied> {
+        let sight = Sight::new(caller.clone(), rights.clone());
         for role in &self.roles {
-            for user in &self.users {
-                let object = Object::Role { role, own: true, user: user.as_deref() };
-                authorise(caller, rights, Action::Launch, object)?;
+            for (user, privileged) in &self.users {
+                sight.check_as(
+                    Action::Launch,
+                    role,
+                    true,
+                    RunAs { user: user.as_deref(), privileged: *privileged },
+                )?;
             }
         }
         for (role, _) in &self.secrets {
-            authorise(caller, rights, Action::UseSecret, Object::Role { role, own: true, user: None })?;
+            sight.check(Action::UseSecret, Object::Role { role, own: true, user: None })?;
         }
         Ok(())
     }
@@ -88,19 +89,22 @@ pub fn needs(spec: &Spec) -> Result<Needs, Invalid> {
 }
 
 /// The features that an agent must have to run the definition.
-pub(crate) fn features(spec: &Spec) -> Vec<String> {
+pub(crate) fn features(spec: &Spec) -> Vec<Requirement> {
     let tasks = sample(spec).unwrap_or_default();
     let group = spec.as_pod().map(|_| features::TASK_GROUP);
     let role = Role::new(spec.role()).unwrap_or_default();
-    let all: BTreeSet<String> =
-        tasks.iter().flat_map(|task| features_of(task, &role)).chain(group.map(str::to_owned)).collect();
+    let all: BTreeSet<_> = tasks
+        .iter()
+        .flat_map(|task| features_of(task, &role))
+        .chain(group.map(Requirement::feature))
+        .collect();
     all.into_iter().collect()
 }
 
 /// The features that an agent must have to run a task in `role`, with its consent to the task's devices and privileges.
-pub(crate) fn features_of(task: &TaskSpec, role: &Role) -> Vec<String> {
-    let consents = task.host_access.consents(role).into_iter().map(|consent| consent.feature());
-    task.implied_needs().map(str::to_owned).chain(consents).collect()
+pub(crate) fn features_of(task: &TaskSpec, role: &Role) -> Vec<Requirement> {
+    let consents = task.host_access.consents(role).into_iter().map(Requirement::Consent);
+    task.implied_needs().map(Requirement::feature).chain(consents).collect()
 }
 
 /// One validated spec for each container. `ports` are the instance's host ports, in the order of [`Spec::ports`].
@@ -124,8 +128,7 @@ pub(crate) fn of_job(definition: &proffer_jobs::Definition, contained: bool) -> 
     task.discovery = Default::default();
     if let Some(mut membership) = task.membership.clone() {
         // Only the label's aliases: a job must not share the name of a service.
-        let given = spec.labels().get(marathon::ALIASES_LABEL).map_or("", String::as_str);
-        membership.aliases = network::parse_aliases(given).unwrap_or_default();
+        membership.aliases = spec.settings().aliases.clone().unwrap_or_default();
         task.join_network(&membership);
     }
     task.max_completion_ms = policy.timeout_ms.unwrap_or(0);
@@ -180,23 +183,22 @@ fn instance(
         ports: bound.collect(),
     };
     match spec {
-        Spec::App(app) => Ok(vec![copies::protect(validated(app::task(&context, app)?)?, &app.labels)]),
+        Spec::App(app) => Ok(vec![copies::protect(validated(app::task(&context, app)?)?, spec.settings())]),
         Spec::Pod(pod) => pod::tasks(&context, pod),
     }
 }
 
 /// The service's named network. The last part of its id is always an alias.
-fn membership(spec: &Spec) -> Result<Option<Membership>, Invalid> {
-    let (given, path) =
-        (spec.labels().get(marathon::ALIASES_LABEL), format!("/labels/{}", marathon::ALIASES_LABEL));
+pub(crate) fn membership(spec: &Spec) -> Result<Option<Membership>, Invalid> {
+    let (given, path) = (spec.settings().aliases.as_ref(), format!("/labels/{}", marathon::labels::ALIASES));
     let Some(name) = spec.network() else {
         return given.map_or(Ok(None), |_| Err(Invalid::rule(path, "requires a named network in networks")));
     };
     network::check_name(name).map_err(|why| Invalid::rule("/networks(0)/name", why))?;
     let own = spec.id().segments().next_back().map(discovery::label).unwrap_or_default();
     let mut membership = Membership::new(name);
-    membership.aliases =
-        network::parse_aliases(given.map_or("", String::as_str)).map_err(|why| Invalid::rule(path, why))?;
+    membership.aliases = given.cloned().unwrap_or_default();
+    let mut membership = membership.normalized().map_err(|(_, why)| Invalid::rule(path, why))?;
     if !membership.aliases.contains(&own) && membership.aliases.len() < network::ALIASES_MAX {
         membership.aliases.push(own);
     }
@@ -248,7 +250,7 @@ impl Context<'_> {
         &self,
         container: usize,
         amounts: marathon::Resources,
-        labels: &Labels,
+        labels: &ParsedLabels,
         port_path: impl Fn(usize) -> String,
     ) -> Result<TaskSpec, Invalid> {
         let mut task = TaskSpec::default();
@@ -287,11 +289,8 @@ impl Context<'_> {
         }
         let short = |(key, value): &(&String, &String)| key.len().max(value.len()) < LABEL_BYTES_MAX;
         let mut keys = Vec::new();
-        let is_variable = |(key, value): &(&String, &String)| {
-            !value.contains('\0') && !key.starts_with(marathon::FILE_LABEL)
-        };
         add_files(&mut task.container, labels);
-        for (key, value) in labels.iter().filter(short).filter(is_variable) {
+        for (key, value) in labels.public().filter(short).filter(|(_, value)| !value.contains('\0')) {
             keys.push(variable_name(key));
             task.env.insert(format!("MARATHON_APP_LABEL_{}", variable_name(key)), value.clone());
         }
@@ -367,8 +366,8 @@ impl Context<'_> {
 }
 
 /// Adds the files among `labels`, in place of earlier ones with the same path.
-fn add_files(container: &mut Container, labels: &Labels) {
-    for (path, text) in marathon::files(labels) {
+fn add_files(container: &mut Container, labels: &ParsedLabels) {
+    for (path, text) in labels.files() {
         let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
         container.files.retain(|file| file.path != path);
         container.files.push(File { path: path.to_owned(), content: text.into(), mode, owner: None });
@@ -523,14 +522,14 @@ fn expose_sandbox(task: &mut TaskSpec, starts_there: bool) {
 /// The variables that differ between the tasks of one spec. The definition's own take precedence.
 pub(crate) fn launch_env(
     task: &TaskSpec,
-    labels: &Labels,
+    labels: &ParsedLabels,
     task_id: &str,
     host: &str,
 ) -> BTreeMap<String, String> {
     let is_set = |name: &str| {
         task.env.contains_key(name) || task.container.secret_env.iter().any(|secret| secret.variable == name)
     };
-    let host = (!marathon::has_plain_env(labels)).then_some(("HOST", host));
+    let host = (!labels.settings().plain_env).then_some(("HOST", host));
     let unset = host.into_iter().chain([("MESOS_TASK_ID", task_id)]).filter(|(name, _)| !is_set(name));
     unset.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

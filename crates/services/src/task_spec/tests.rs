@@ -1,7 +1,10 @@
 use proffer_marathon::{parse_app, parse_pod};
-use proffer_types::access::Grant;
+use proffer_types::call::{AcceptCallPart, Call};
+use proffer_types::command::{CallId, Launch, Operation};
 use proffer_types::container::HealthCheck;
-use proffer_types::{CallerKind, Resources};
+use proffer_types::record::Grant;
+use proffer_types::{CallerKind, FrameworkId, OfferId, Resources, SessionId, TaskId, TaskLaunch};
+use proffer_wire::{from_proto, to_proto};
 use serde_json::{Value, json};
 
 use super::*;
@@ -49,7 +52,7 @@ fn a_command_gets_marathons_variables_and_its_ports_in_order() {
     assert_env(task, &[("MARATHON_APP_LABELS", "A_B"), ("MARATHON_APP_LABEL_A_B", "c")]);
     assert_env(task, &[("MARATHON_APP_RESOURCE_MEM", "32.5"), ("MARATHON_APP_RESOURCE_DISK", "0.0")]);
     assert_eq!(
-        launch_env(task, &Labels::new(), "id", "10.0.0.4"),
+        launch_env(task, &ParsedLabels::default(), "id", "10.0.0.4"),
         [("MESOS_TASK_ID".to_owned(), "id".to_owned())].into()
     );
     assert_eq!(task.discovery.names, ["web-shop", "web.shop"]);
@@ -146,8 +149,11 @@ fn the_members_of_a_pod_share_endpoints_volumes_and_a_network() {
     assert_eq!(b.resources, Resources::parse("cpus:0.2;mem:16MiB;ports:[31007]").unwrap());
     assert!(a.container.group_network && b.container.group_network && !a.container.group_volumes[0].writable);
     assert_eq!((b.health.unwrap().check.probe, b.kill_grace_ms), (tcp(6379), 500));
-    assert_eq!(needs(&spec(pod.clone())).unwrap().users, [None, Some("web".to_owned())].into());
-    assert!(super::features(&spec(pod)).contains(&features::TASK_GROUP.to_owned()));
+    assert_eq!(
+        needs(&spec(pod.clone())).unwrap().users,
+        [(None, false), (Some("web".to_owned()), false)].into()
+    );
+    assert!(super::features(&spec(pod)).contains(&Requirement::feature(features::TASK_GROUP)));
 }
 
 #[test]
@@ -204,7 +210,7 @@ fn a_plain_environment_has_neither_host_nor_port() {
     let task = &tasks(app.clone(), &[31_000])[0];
     assert_eq!(Vec::from_iter(task.env.keys().filter(|name| name.starts_with("PORT"))), ["PORT0"]);
     assert!(!launch_env(task, spec(app).labels(), "id", "10.0.0.4").contains_key("HOST"));
-    assert!(launch_env(task, &Labels::new(), "id", "10.0.0.4").contains_key("HOST"));
+    assert!(launch_env(task, &ParsedLabels::default(), "id", "10.0.0.4").contains_key("HOST"));
 }
 
 #[test]
@@ -221,47 +227,133 @@ fn privileges_come_only_from_fields_and_need_a_permission_and_a_consent() {
 
     for elevated in [app(true, "env", "A=b"), app(false, "cap-add", "net_admin"), app(false, "pid", "host")] {
         let why = refusal(&elevated).unwrap();
-        assert!(why.contains("task.privileged in role shop") && why.contains("--as-user '(any)'"), "{why}");
-        assert!(super::features(&elevated).contains(&"privileged@shop".to_owned()));
+        assert!(
+            why.contains("task.privileged in role shop") && why.contains("+task.privileged:shop"),
+            "{why}"
+        );
+        for (text, user, allowed) in [
+            ("framework+task.privileged:shop", "nobody", true),
+            ("admin-task.privileged:shop", Grant::ANY_USER, false),
+        ] {
+            let grant =
+                proffer_types::record::GrantExpression::parse(text).unwrap().with_users(vec![user.into()]);
+            let checked = needs(&elevated).unwrap().authorise(&caller, &Rights::Granted([grant].into()));
+            assert_eq!(checked.is_ok(), allowed, "{text}");
+        }
+        let is_privilege = |it: &Requirement| matches!(it, Requirement::Consent(it) if it.device.is_none() && it.roles.to_string() == "shop");
+        assert!(super::features(&elevated).iter().any(is_privilege));
     }
     assert_eq!(refusal(&app(false, "device", "/dev/fuse:/dev/fuse")), None);
     assert_eq!(needs(&app(false, "cap-add", "IPC_LOCK")).unwrap_err().problems.len(), 1);
 
     let task = sample(&app(false, "label", "proffer.privileged=true")).unwrap().remove(0);
-    assert_eq!(task.to_frozen().labels, Labels::new());
+    assert_eq!(task.to_frozen().labels, BTreeMap::new());
     assert_eq!(task.resources.scalar(proffer_types::resources::ScalarKind::Gpus), 2_000);
     assert_env(&task, &[("MARATHON_APP_RESOURCE_GPUS", "2")]);
 }
 
 #[test]
-fn labels_never_change_a_container() {
-    let specs = |network: &Value, key: &str, value: &str| {
-        let parameters =
-            json!([{"key": "cap-drop", "value": "ALL"}, {"key": "label", "value": format!("{key}={value}")}]);
-        let container = json!({"type": "DOCKER", "docker": {"image": "a", "parameters": parameters}});
-        let app = json!({"networks": [network], "labels": {key: value}, "container": container});
-        let member = json!({
-            "name": "a", "labels": {key: value}, "resources": {"cpus": 1, "mem": 32}, "exec": {"command": {"shell": "a"}},
-        });
-        let pod = json!({"networks": [network], "labels": {key: value}, "containers": [member]});
-        [app, pod].map(|definition| {
-            let mut task = sample(&spec(definition)).unwrap().remove(0);
-            task.env.retain(|name, _| !name.starts_with("MARATHON_APP_LABEL"));
-            task.labels.remove("team");
-            task
-        })
+fn the_masters_recognize_a_per_agent_task() {
+    for (text, expected) in [(" True", true), ("false", false)] {
+        let task = &tasks(json!({"cmd": "x", "labels": {"PROFFER_PER_AGENT": text}}), &[31_000])[0];
+        assert_eq!(proffer_types::legacy::is_per_agent(task), expected);
+    }
+}
+
+/// The tasks of an app, a pod and a job as the masters decode them. `texts` has their labels, their variables, and
+/// their Docker parameters `label` and `env`.
+fn accepted(network: &Value, flag: (&str, &str), texts: &[BTreeMap<&str, &str>; 4]) -> Vec<TaskSpec> {
+    let [labels, env, docker_labels, docker_env] = texts;
+    let mut parameters = vec![json!({"key": flag.0, "value": flag.1})];
+    for (key, pairs) in [("label", docker_labels), ("env", docker_env)] {
+        parameters
+            .extend(pairs.iter().map(|(name, text)| json!({"key": key, "value": format!("{name}={text}")})));
+    }
+    let docker = json!({"image": "a", "parameters": parameters});
+    let app = json!({"networks": [network], "labels": labels, "env": env, "container": {"docker": docker}});
+    let member = json!({
+        "name": "a", "labels": labels, "environment": docker_env,
+        "resources": {"cpus": 1, "mem": 32}, "exec": {"command": {"shell": "a"}},
+    });
+    let pod = json!({"networks": [network], "labels": labels, "environment": env, "containers": [member]});
+    let job =
+        json!({"id": "a", "labels": labels, "run": {"networks": [network], "env": env, "docker": docker}});
+    let job = proffer_jobs::parse_job(&job, None, &proffer_jobs::Zones::none()).unwrap().job;
+    let job = of_job(&proffer_jobs::Definition::new(job, role("shop")), true).unwrap();
+
+    let through_accept = |spec: TaskSpec| {
+        let env = launch_env(&spec, &ParsedLabels::default(), "a", "10.0.0.4");
+        let task = TaskLaunch { task_id: TaskId::new("a").unwrap(), name: "a".into(), env, array: None };
+        let operations = vec![Operation::Launch(Launch { spec: spec.into(), tasks: vec![Ok(task)] })];
+        let part = AcceptCallPart { offers: vec![OfferId { n: 1, ..OfferId::default() }], operations };
+        let call =
+            CallId { framework: FrameworkId(1), session: SessionId(2), seq: 1, done_below: 1, content: 0 };
+        let decoded = from_proto::accept(to_proto::accept(&call, false, &[part], None)).unwrap();
+        let Call::Accept { parts, .. } = decoded else { panic!("{decoded:?}") };
+        let Operation::Launch(launch) = &parts[0].operations[0] else { panic!("{parts:?}") };
+        TaskSpec::clone(&launch.spec)
     };
-    for network in [json!({"mode": "container", "name": "shop"}), json!({"mode": "host"})] {
-        for (key, value) in [
-            ("proffer.network", "other"),
-            ("proffer.network.aliases", "db"),
-            ("proffer.network.ports", "none"),
-            ("proffer.network.publish", "false"),
-            ("proffer.cap-drop", ""),
-            ("proffer.pid", "host"),
-            ("mesos.executor", "other"),
-        ] {
-            assert_eq!(specs(&network, key, value), specs(&network, "team", "a"), "{key}");
+    [app, pod]
+        .into_iter()
+        .flat_map(|it| sample(&spec(it)).unwrap())
+        .chain([job])
+        .map(through_accept)
+        .collect()
+}
+
+#[test]
+fn labels_and_variables_never_change_a_container() {
+    let pairs = [
+        ("proffer.network", "other"),
+        ("proffer.network.aliases", "db"),
+        ("proffer.network.ports", "81"),
+        ("proffer.network.publish", "false"),
+        ("proffer.devices", "/dev/kvm"),
+        ("proffer.cap-add", "SYS_ADMIN"),
+        ("proffer.cap-drop", ""),
+        ("proffer.privileged", "true"),
+        ("proffer.pid", "host"),
+        ("mesos.executor", "other"),
+        ("PROFFER_IP", "10.0.0.1"),
+        ("PROFFER_NETWORK_ID", "1"),
+        ("PROFFER_CNI_CONFIG", "macvlan"),
+        ("team", "a,b=c"),
+    ];
+    let networks = [
+        json!({"mode": "container", "name": "shop"}),
+        json!({"mode": "container/bridge"}),
+        json!({"mode": "host"}),
+    ];
+    let flags = [("user", "1"), ("cap-drop", "ALL"), ("cap-add", "NET_ADMIN"), ("device", "/dev/fuse")];
+    for seed in 0..200_u64 {
+        let mut state = seed;
+        let mut below = |bound: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 33) as usize % bound
+        };
+        let (network, flag) = (&networks[below(networks.len())], flags[below(flags.len())]);
+        let texts = std::array::from_fn(|_| {
+            BTreeMap::from_iter((0..below(5)).map(|_| {
+                let (key, value) = pairs[below(pairs.len())];
+                (key, if below(3) == 0 { pairs[below(pairs.len())].1 } else { value })
+            }))
+        });
+        let plain = accepted(network, flag, &Default::default());
+        assert_eq!(plain[0].host_access == Default::default(), flag.0 == "user");
+        for (task, plain) in accepted(network, flag, &texts).into_iter().zip(plain) {
+            assert_eq!(plain.membership.as_ref().map(|it| &*it.network), network["name"].as_str());
+            assert!(task.labels.keys().all(|key| !key.starts_with("mesos.")), "seed {seed}");
+            let isolation = |it: TaskSpec| (it.container, it.host_access, it.membership, it.user, it.needs);
+            assert_eq!(isolation(task), isolation(plain), "seed {seed}: {texts:?}");
         }
+    }
+}
+
+#[test]
+fn the_text_of_a_file_is_in_no_label_or_variable() {
+    let texts = [[("PROFFER_FILE:a.conf", "hunter2")].into(), [].into(), [].into(), [].into()];
+    for mut task in accepted(&json!({"mode": "host"}), ("user", "1"), &texts) {
+        assert_eq!(task.container.files.remove(0).content[..], *b"hunter2");
+        assert!(!format!("{:?} {:?}", task.labels, task.env).contains("hunter2"));
     }
 }

@@ -1,10 +1,11 @@
 //! The canonical encoding of these records, for the hash of the replicated state.
 
 use super::{
-    Account, AccountToken, Authority, Grant, JoinToken, KeyId, MachineRecord, Network, Node, NodeKind,
-    NodeRole, Policy, Protection, Secret, Subtree, TokenId, UnknownAgent,
+    Account, AccountToken, Authority, JoinToken, KeyId, MachineRecord, Network, Node, NodeKind, NodeRole,
+    Policy, Protection, Secret, Subtree, TokenId, UnknownAgent,
 };
 use crate::canonical::{Canonical, Sink};
+use crate::record::Grant;
 use crate::snapshot::AccessMeta;
 
 macro_rules! in_order {
@@ -22,10 +23,23 @@ in_order! {
     JoinToken { id, secret, node, uses, until, revoked }
     Account { name, revision, grants, tokens }
     AccountToken { id, secret, until, from, browser }
-    Grant { policy, roles, users }
     MachineRecord { name, is_new, token, fenced_until }
     UnknownAgent { key, hostname, address }
     Secret { role, name, version, sealed, sealed_with, wall_ms }
+}
+
+impl Canonical for Grant {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { policy, roles, users, permissions } = self;
+        // States from before this field keep their hash. No policy has the number of this tag.
+        if self.is_modified() {
+            u8::MAX.encode(out);
+            Vec::from_iter(permissions.iter().map(|it| it.number())).encode(out);
+        }
+        policy.encode(out);
+        roles.encode(out);
+        users.encode(out);
+    }
 }
 
 impl Canonical for Node {

@@ -11,12 +11,14 @@ use core::net::IpAddr;
 use std::fmt;
 use std::sync::Arc;
 
-pub use policy::{Action, Denied, Object, Permission, Reach, Rights, Verdict, authorise};
-pub use sight::Sight;
+pub use policy::{Action, Denied, Object, Permission, Reach, Verdict};
+pub use sight::{RunAs, Sight};
 
 use crate::command::Rejection;
+#[doc(inline)]
+pub use crate::legacy::grants::authorise;
 use crate::maintenance::Moment;
-use crate::{AgentId, ClusterTime, FrameworkId, MasterId, NameError, Role};
+use crate::{AgentId, ClusterTime, FrameworkId, MasterId, NameError, Role, record};
 
 /// The account of `proffer-services`. The masters create it.
 pub const SERVICES_ACCOUNT: &str = "proffer-services";
@@ -39,16 +41,9 @@ pub enum Protection {
 impl Protection {
     /// Every value, by its number in the log.
     pub const ALL: [Self; 3] = [Self::Off, Self::Optional, Self::Required];
-
-    /// The word in the API and for people.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Off => "off",
-            Self::Optional => "optional",
-            Self::Required => "required",
-        }
-    }
 }
+
+enum_names!(Protection { Off = "off", Optional = "optional", Required = "required", });
 
 /// The public part of a token, which names it in lists and in the log and opens nothing: 60 random bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -252,7 +247,7 @@ pub struct Account {
     /// Grows with each change, so that what was allowed before a change is not done after it.
     pub revision: u64,
     /// What it may do.
-    pub grants: Arc<[Grant]>,
+    pub grants: Arc<[record::Grant]>,
     /// How it proves who it is.
     pub tokens: Vec<AccountToken>,
 }
@@ -354,6 +349,26 @@ impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.policy.name(), self.roles)
     }
+}
+
+/// What a caller may do, by what it has proved.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rights {
+    /// The cluster asks nobody who he is: everything that people and nodes can do.
+    Open,
+    /// The cluster is being secured, and this caller does not take part yet: what it could do before, but nothing that
+    /// would outlast the change.
+    Tolerated,
+    /// A cluster that is secured knows nothing of this caller.
+    Nobody,
+    /// An agent.
+    Agent,
+    /// Root on a master.
+    Root,
+    /// A master's own timers.
+    Master,
+    /// An account.
+    Granted(Arc<[Grant]>),
 }
 
 /// A fixed set of actions; [`policy`](self) has the table.
@@ -477,10 +492,10 @@ pub enum AccessOrder {
     RevokeNode { key: KeyId },
     /// A token of either kind ends.
     RevokeToken { token: TokenId },
-    /// An account gets a grant; one that does not exist begins.
-    Grant { account: Arc<str>, grant: Grant },
+    /// Adds a grant, or replaces the one with the same key. Creates the account if necessary.
+    Grant { account: Arc<str>, grant: record::Grant },
     /// An account loses a grant.
-    Withdraw { account: Arc<str>, grant: Grant },
+    Withdraw { account: Arc<str>, grant: record::Grant },
     /// An account gets a token.
     AddToken { account: Arc<str>, token: AccountToken },
     /// An account ends, with its grants and tokens.

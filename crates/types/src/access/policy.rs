@@ -1,14 +1,13 @@
-//! What each may do: one table, denied by default. Grants only add, so their order never matters.
+//! Authorization: one table, denied by default. Grants only add, so their order never matters.
 
-use std::sync::Arc;
-
-use super::{Grant, Policy, Subtree};
+use super::{Policy, Subtree};
+use crate::record::{Grant, Rights};
 use crate::{Caller, Role};
 
 macro_rules! actions {
     (
         $($(#[$doc:meta])* $action:ident = $number:literal $name:literal,)*
-        ; $($(#[$new_doc:meta])* $new:ident = $new_number:literal $new_name:literal like $old:ident,)*
+        ; $($(#[$new_doc:meta])* $new:ident = $new_number:literal $new_name:literal,)*
     ) => {
         /// What is authorised. Every call maps to one action, by an exhaustive match where it is served.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -33,12 +32,6 @@ macro_rules! actions {
         impl From<Action> for Permission {
             fn from(action: Action) -> Self {
                 match action { $(Action::$action => Self::$action,)* }
-            }
-        }
-
-        impl From<Permission> for Action {
-            fn from(permission: Permission) -> Self {
-                match permission { $(Permission::$action => Self::$action,)* $(Permission::$new => Self::$old,)* }
             }
         }
     };
@@ -97,12 +90,12 @@ actions! {
     ReadVolume = 25 "volume.read",
     /// Set the weights and quotas of roles. They affect all roles, so this needs a grant on all of them.
     ChangeRoles = 26 "role.change",
-    // `Action` is frozen. A newer permission is granted by the same policies as the action that it is like.
+    // `Action` is frozen, so newer permissions follow here.
     ;
     /// Create and remove named networks, and change their rules.
-    ChangeNetworks = 27 "network.change" like ChangeVolumes,
-    /// Launch a task that is root on its node. That includes every Unix user, so only grants for any user have it.
-    LaunchPrivileged = 28 "task.privileged" like Launch,
+    ChangeNetworks = 27 "network.change",
+    /// Launch or enter a task that is root on its node.
+    LaunchPrivileged = 28 "task.privileged",
 }
 
 /// How far a policy goes with an action.
@@ -118,69 +111,58 @@ pub enum Reach {
 impl Policy {
     /// The table for accounts.
     pub fn reach(self, action: Action) -> Reach {
-        use Action as A;
+        self.limit(action.into())
+    }
+
+    /// How far a permission goes under this policy. An [optional](Grant::OPTIONAL) one must also be in the grant.
+    pub(crate) fn limit(self, permission: Permission) -> Reach {
+        use Permission as P;
         use Policy::{Admin, Framework, Logs, Operator, Viewer};
-        match (action, self) {
+        match (permission, self) {
             // Larger grants do not allow to speak for somebody else's framework.
-            (A::RunFramework, Framework | Operator | Admin) => Reach::Own,
-            (A::Launch | A::UseSecret | A::ChangeVolumes, Framework | Operator | Admin) => Reach::All,
-            (A::ViewTasks | A::ViewFrameworks | A::ReadOutput | A::EnterTask, Framework) => Reach::Own,
-            (A::KillTask | A::EndFramework, Framework) => Reach::Own,
+            (P::RunFramework, Framework | Operator | Admin) => Reach::Own,
+            (P::Launch | P::UseSecret | P::ChangeVolumes, Framework | Operator | Admin) => Reach::All,
+            (P::ViewTasks | P::ViewFrameworks | P::ReadOutput | P::EnterTask, Framework) => Reach::Own,
+            (P::KillTask | P::EndFramework, Framework) => Reach::Own,
             (
-                A::ViewCluster | A::ViewAgents | A::ViewTasks | A::ViewFrameworks,
+                P::ViewCluster | P::ViewAgents | P::ViewTasks | P::ViewFrameworks,
                 Viewer | Logs | Operator | Admin,
             ) => Reach::All,
-            (A::ReadOutput, Logs) => Reach::All,
-            (A::ReadOutput | A::EnterTask | A::KillTask | A::EndFramework, Operator | Admin) => Reach::All,
-            (A::ChangeSecret | A::ChangeAgents | A::ChangeRoles | A::ReadVolume, Operator | Admin) => {
+            (P::ReadOutput, Logs) => Reach::All,
+            (P::ReadOutput | P::EnterTask | P::KillTask | P::EndFramework, Operator | Admin) => Reach::All,
+            (P::ChangeSecret | P::ChangeAgents | P::ChangeRoles | P::ReadVolume, Operator | Admin) => {
                 Reach::All
             }
-            (A::ChangeMasters | A::ChangeAccess, Admin) => Reach::All,
-            (A::Ask | A::Reflect | A::Join | A::CallFramework | A::ViewVolumes, _) => Reach::All,
+            (P::ChangeMasters | P::ChangeAccess, Admin) => Reach::All,
+            // As far as `task.enter`, so that two grants do not combine to open another account's privileged task.
+            (P::LaunchPrivileged, Framework) => Reach::Own,
+            (P::LaunchPrivileged, Operator | Admin) | (P::ChangeNetworks, _) => Reach::All,
+            (P::Ask | P::Reflect | P::Join | P::CallFramework | P::ViewVolumes, _) => Reach::All,
             (
-                A::RunFramework
-                | A::Launch
-                | A::ChangeVolumes
-                | A::ReadVolume
-                | A::UseSecret
-                | A::ViewCluster
-                | A::ViewAgents
-                | A::ReadOutput
-                | A::EnterTask
-                | A::KillTask
-                | A::EndFramework
-                | A::ChangeSecret
-                | A::ChangeAgents
-                | A::ChangeRoles
-                | A::ChangeMasters
-                | A::ChangeAccess
-                | A::ActAsAgent
-                | A::ActAsMaster
-                | A::Maintain,
+                P::RunFramework
+                | P::Launch
+                | P::LaunchPrivileged
+                | P::ChangeVolumes
+                | P::ReadVolume
+                | P::UseSecret
+                | P::ViewCluster
+                | P::ViewAgents
+                | P::ReadOutput
+                | P::EnterTask
+                | P::KillTask
+                | P::EndFramework
+                | P::ChangeSecret
+                | P::ChangeAgents
+                | P::ChangeRoles
+                | P::ChangeMasters
+                | P::ChangeAccess
+                | P::ActAsAgent
+                | P::ActAsMaster
+                | P::Maintain,
                 _,
             ) => Reach::No,
         }
     }
-}
-
-/// What a caller may do, by what it has proved.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rights {
-    /// The cluster asks nobody who he is: everything that people and nodes can do.
-    Open,
-    /// The cluster is being secured, and this caller does not take part yet: what it could do before, but nothing that
-    /// would outlast the change.
-    Tolerated,
-    /// A cluster that is secured knows nothing of this caller.
-    Nobody,
-    /// An agent.
-    Agent,
-    /// Root on a master.
-    Root,
-    /// A master's own timers.
-    Master,
-    /// An account.
-    Granted(Arc<[Grant]>),
 }
 
 /// What an action is done to.
@@ -211,7 +193,7 @@ pub enum Verdict {
 
 /// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{caller} lacks the permission {} {object}{}", permission.name(), needed_text(caller, needed.as_ref()))]
+#[error("{caller} lacks the permission {} {object}{}", permission.name(), needed_text(caller, needed.as_deref()))]
 pub struct Denied {
     /// Who asked.
     pub caller: Caller,
@@ -219,7 +201,7 @@ pub struct Denied {
     /// Of which object.
     pub object: String,
     /// The smallest grant that would allow it.
-    pub needed: Option<Grant>,
+    pub needed: Option<Box<Grant>>,
 }
 
 /// Stands for the role in an advised grant where the request does not tell it.
@@ -241,74 +223,75 @@ fn needed_text(caller: &Caller, needed: Option<&Grant>) -> String {
 }
 
 impl Rights {
-    /// Whether they are enough to do `action` to `object`. The whole policy: what no row allows is denied.
-    pub fn allow(&self, action: Action, object: Object<'_>) -> bool {
-        use Action as A;
-        let everybody = matches!(action, A::Ask);
+    /// Whether they include `permission` for `object`. The whole policy: what no row allows is denied.
+    pub fn allow(&self, permission: impl Into<Permission>, object: Object<'_>) -> bool {
+        use Permission as P;
+        let permission = permission.into();
+        let everybody = matches!(permission, P::Ask);
         let allowed = match self {
-            Self::Open => !matches!(action, A::Maintain | A::ActAsMaster),
+            Self::Open => !matches!(permission, P::Maintain | P::ActAsMaster),
             Self::Tolerated => !matches!(
-                action,
-                A::Maintain
-                    | A::ActAsMaster
-                    | A::ChangeMasters
-                    | A::ChangeAccess
-                    | A::ChangeSecret
-                    | A::UseSecret
+                permission,
+                P::Maintain
+                    | P::ActAsMaster
+                    | P::ChangeMasters
+                    | P::ChangeAccess
+                    | P::ChangeSecret
+                    | P::UseSecret
             ),
-            Self::Nobody => matches!(action, A::Join),
-            Self::Agent => matches!(action, A::ActAsAgent | A::Reflect | A::Join),
-            Self::Root => !matches!(action, A::Maintain | A::ActAsAgent),
+            Self::Nobody => matches!(permission, P::Join),
+            Self::Agent => matches!(permission, P::ActAsAgent | P::Reflect | P::Join),
+            Self::Root => !matches!(permission, P::Maintain | P::ActAsAgent),
             Self::Master => matches!(
-                action,
-                A::Maintain
-                    | A::ChangeMasters
-                    | A::KillTask
-                    | A::EndFramework
-                    | A::ChangeAgents
-                    | A::ChangeAccess
+                permission,
+                P::Maintain
+                    | P::ChangeMasters
+                    | P::KillTask
+                    | P::EndFramework
+                    | P::ChangeAgents
+                    | P::ChangeAccess
             ),
-            Self::Granted(_) => self.grant_for(action, object).is_some(),
+            Self::Granted(_) => self.grant_for(permission, object).is_some(),
         };
         allowed || everybody
     }
 
-    fn grant_for(&self, action: Action, object: Object<'_>) -> Option<&Grant> {
+    fn grant_for(&self, permission: Permission, object: Object<'_>) -> Option<&Grant> {
         let Self::Granted(grants) = self else { return None };
-        grants.iter().find(|grant| grant.allows(action, object))
+        grants.iter().find(|grant| grant.allows(permission, object))
     }
-}
 
-/// Whether `caller`, which has `rights`, may do `action` to `object`, and why.
-///
-/// # Errors
-/// It may not.
-pub fn authorise(
-    caller: &Caller,
-    rights: &Rights,
-    action: Action,
-    object: Object<'_>,
-) -> Result<Verdict, Denied> {
-    if rights.allow(action, object) {
-        return Ok(rights.grant_for(action, object).cloned().map_or(Verdict::Always, Verdict::By));
-    }
-    let needed = match rights {
-        Rights::Granted(held) => needed(held, action, object),
-        _ => None,
-    };
-    let (permission, object) = match object {
-        Object::Role { role, own, user: Some(Grant::ANY_USER) } if action == Action::Launch => {
-            (Permission::LaunchPrivileged, Object::Role { role, own, user: None })
+    /// Whether `caller`, who has these rights, has `permission` for `object`, and why.
+    ///
+    /// # Errors
+    /// The caller lacks it.
+    pub fn authorize(
+        &self,
+        caller: &Caller,
+        permission: impl Into<Permission>,
+        object: Object<'_>,
+    ) -> Result<Verdict, Denied> {
+        let permission = permission.into();
+        if self.allow(permission, object) {
+            return Ok(self.grant_for(permission, object).cloned().map_or(Verdict::Always, Verdict::By));
         }
-        _ => (action.into(), object),
-    };
-    Err(Denied { caller: caller.clone(), permission, object: object.text(), needed })
+        let needed = match self {
+            Self::Granted(held) => needed(held, permission, object).map(Box::new),
+            _ => None,
+        };
+        Err(Denied { caller: caller.clone(), permission, object: object.text(), needed })
+    }
 }
 
 impl Grant {
+    fn reach(&self, permission: Permission) -> Reach {
+        let lacks = Self::OPTIONAL.contains(&permission) && !self.permissions.contains(&permission);
+        if lacks { Reach::No } else { self.policy.limit(permission) }
+    }
+
     /// Whether this grant alone is enough.
-    fn allows(&self, action: Action, object: Object<'_>) -> bool {
-        let reach = self.policy.reach(action);
+    fn allows(&self, permission: Permission, object: Object<'_>) -> bool {
+        let reach = self.reach(permission);
         match object {
             _ if reach == Reach::No => false,
             Object::Any => true,
@@ -323,11 +306,12 @@ impl Grant {
 
     /// Whether this grant allows everything that `other` does.
     pub fn includes(&self, other: &Self) -> bool {
-        let reaches = |action: &Action| self.policy.reach(*action) as u8 >= other.policy.reach(*action) as u8;
-        let is_for_tasks = other.policy.reach(Action::Launch) != Reach::No;
+        let reaches =
+            |permission: &Permission| self.reach(*permission) as u8 >= other.reach(*permission) as u8;
+        let is_for_tasks = other.reach(Permission::Launch) != Reach::No;
         let users = other.users.iter().map(String::as_str).chain(other.users.is_empty().then_some("nobody"));
         self.roles.contains(&other.roles)
-            && Action::ALL.iter().all(reaches)
+            && Permission::ALL.iter().all(reaches)
             && users.filter(|_| is_for_tasks).all(|user| self.may_be(user))
     }
 
@@ -355,10 +339,10 @@ impl Object<'_> {
 }
 
 /// The smallest grant that would allow it to an account with the grants `held`, if any does.
-fn needed(held: &[Grant], action: Action, object: Object<'_>) -> Option<Grant> {
+fn needed(held: &[Grant], permission: Permission, object: Object<'_>) -> Option<Grant> {
     let roles = match object {
         Object::Role { role, .. } => Subtree::Below(role.clone()),
-        Object::Any => likely_roles(held, action),
+        Object::Any => likely_roles(held, permission),
         Object::Cluster => Subtree::All,
     };
     let users = match object {
@@ -367,27 +351,40 @@ fn needed(held: &[Grant], action: Action, object: Object<'_>) -> Option<Grant> {
     };
     // Where the object is not known, it may be another account's. Only running a framework is always one's own matter.
     let is_enough = |grant: &Grant| {
-        object != Object::Any || action == Action::RunFramework || grant.policy.reach(action) == Reach::All
+        object != Object::Any
+            || permission == Permission::RunFramework
+            || grant.reach(permission) == Reach::All
     };
-    let grants = Policy::BY_POWER.map(|policy| Grant { policy, roles: roles.clone(), users: users.clone() });
-    grants.into_iter().find(|grant| grant.allows(action, object) && is_enough(grant))
+    let grants = Policy::BY_POWER.map(|policy| {
+        let mut grant = Grant::new(policy, roles.clone(), users.clone());
+        // Following the advice must not undo the modifiers of the account's other grants.
+        let modifiers = Vec::from_iter(held.iter().flat_map(Grant::modifiers));
+        if (policy, &roles) != (Policy::Admin, &Subtree::All) {
+            grant.permissions.retain(|it| *it == permission || !modifiers.contains(&(*it, false)));
+        }
+        let replaced = held.iter().find(|it| it.key() == grant.key());
+        grant.permissions.extend(replaced.into_iter().flat_map(|it| &it.permissions));
+        grant.permissions.extend((permission == Permission::LaunchPrivileged).then_some(permission));
+        grant
+    });
+    grants.into_iter().find(|grant| grant.allows(permission, object) && is_enough(grant))
 }
 
 /// The roles for which to advise a grant when a request is refused before its role is known.
-fn likely_roles(held: &[Grant], action: Action) -> Subtree {
-    use Action as A;
+fn likely_roles(held: &[Grant], permission: Permission) -> Subtree {
+    use Permission as P;
     let mut own = held.iter().map(|grant| &grant.roles).filter(|roles| **roles != Subtree::All);
-    let likely = match action {
-        A::ChangeAgents | A::ChangeRoles | A::ChangeMasters => return Subtree::All,
+    let likely = match permission {
+        P::ChangeAgents | P::ChangeRoles | P::ChangeMasters => return Subtree::All,
         // A grant on any role allows these; lists then show that role.
-        A::ViewCluster
-        | A::ViewAgents
-        | A::ViewTasks
-        | A::ViewFrameworks
-        | A::ChangeSecret
-        | A::ChangeAccess => own.next(),
+        P::ViewCluster
+        | P::ViewAgents
+        | P::ViewTasks
+        | P::ViewFrameworks
+        | P::ChangeSecret
+        | P::ChangeAccess => own.next(),
         // The task is among those that the account sees.
-        A::ReadOutput | A::EnterTask | A::KillTask | A::EndFramework => {
+        P::ReadOutput | P::EnterTask | P::KillTask | P::EndFramework => {
             own.find(|roles| held.iter().all(|grant| roles.contains(&grant.roles)))
         }
         _ => None,
@@ -404,7 +401,7 @@ mod tests {
     }
 
     fn may(rights: &Rights, action: Action, object: Object<'_>) -> bool {
-        authorise(&Caller::anonymous(), rights, action, object).is_ok()
+        rights.authorize(&Caller::anonymous(), action, object).is_ok()
     }
 
     fn of<'a>(role: &'a Role, own: bool) -> Object<'a> {
@@ -462,10 +459,10 @@ mod tests {
     fn a_refusal_names_the_smallest_grant() {
         let role = Role::new("eng/web").expect("a role");
         let caller = Caller { principal: "ci".into(), ..Caller::default() };
-        let denied = authorise(&caller, &granted(&["viewer:/"]), Action::KillTask, of(&role, false));
+        let denied = granted(&["viewer:/"]).authorize(&caller, Action::KillTask, of(&role, false));
         let needed = denied.expect_err("a viewer").needed.expect("a grant would do");
         assert_eq!(needed.to_string(), "operator:eng/web");
-        assert!(may(&Rights::Granted([needed].into()), Action::KillTask, of(&role, false)));
+        assert!(may(&Rights::Granted([*needed].into()), Action::KillTask, of(&role, false)));
     }
 
     #[test]
@@ -482,7 +479,7 @@ mod tests {
             (&["viewer:ads"], Action::RunFramework, Object::Any, "framework:ROLE"),
             (&["operator:eng"], Action::ChangeAgents, Object::Cluster, "operator:/"),
         ] {
-            let denied = authorise(&Caller::anonymous(), &granted(held), action, object).expect_err("denied");
+            let denied = granted(held).authorize(&Caller::anonymous(), action, object).expect_err("denied");
             assert_eq!(denied.needed.expect("a grant would do").to_string(), advised, "{held:?} {action:?}");
         }
     }

@@ -1,10 +1,9 @@
 //! What somebody sees and may change, object by object.
 
-use super::Permission;
-use super::{Action, Denied, Grant, Object, Policy, Rights, Subtree, authorise};
+use super::{Action, Denied, Object, Permission, Policy, Subtree};
 use crate::container::UserNamespace;
 use crate::network::NamedNetwork;
-use crate::record::{Task, TaskSpec};
+use crate::record::{Grant, Rights, Task, TaskSpec};
 use crate::{Caller, Framework, Resources, Role};
 
 /// Who asks, and with which rights. Whoever sees everything is asked nothing more.
@@ -45,19 +44,33 @@ impl Sight {
     }
 
     /// Whether something may be done at all.
-    pub fn may(&self, action: Action, object: Object<'_>) -> bool {
-        self.rights.allow(action, object)
+    pub fn may(&self, permission: impl Into<Permission>, object: Object<'_>) -> bool {
+        self.rights.allow(permission, object)
     }
 
     /// Whether something may be done.
     ///
     /// # Errors
     /// It may not.
-    pub fn check(&self, action: Action, object: Object<'_>) -> Result<(), Denied> {
-        if self.may(action, object) {
+    pub fn check(&self, permission: impl Into<Permission>, object: Object<'_>) -> Result<(), Denied> {
+        let permission = permission.into();
+        if self.may(permission, object) {
             return Ok(());
         }
-        authorise(&self.caller, &self.rights, action, object).map(drop)
+        self.rights.authorize(&self.caller, permission, object).map(drop)
+    }
+
+    /// Checks that the caller may give or withdraw a grant, or create a token that has it.
+    ///
+    /// # Errors
+    /// The caller does not administer its scope, or lacks one of its permissions.
+    pub fn check_delegation(&self, grant: &Grant) -> Result<(), Denied> {
+        let check = |permission: Permission, roles: &Subtree| match roles {
+            Subtree::All => self.check(permission, Object::Cluster),
+            Subtree::Below(role) => self.check(permission, Object::Role { role, own: false, user: None }),
+        };
+        check(Permission::ChangeAccess, &grant.scope())?;
+        grant.permissions.iter().try_for_each(|permission| check(*permission, &grant.roles))
     }
 
     /// Checks that the caller may change a network of these roles. `*` needs a grant on the whole cluster.
@@ -66,11 +79,12 @@ impl Sight {
     /// One of them is out of reach.
     pub fn check_network(&self, roles: &[Role]) -> Result<(), Denied> {
         let permission = Permission::ChangeNetworks;
-        let result = match roles.contains(&Role::star()) {
-            true => self.check(permission.into(), Object::Cluster),
-            false => self.check_roles(permission.into(), roles, false),
-        };
-        result.map_err(|denied| Denied { permission, ..denied })
+        if roles.contains(&Role::star()) {
+            return self.check(permission, Object::Cluster);
+        }
+        roles
+            .iter()
+            .try_for_each(|role| self.check(permission, Object::Role { role, own: false, user: None }))
     }
 
     /// Whether this caller has a grant on a role that may join the network.
@@ -122,8 +136,23 @@ impl Sight {
     ) -> Result<(), Denied> {
         let own = framework.is_some_and(|framework| framework.owner.is(&self.caller));
         let default = framework.map_or("", |framework| framework.info.user.as_str());
-        let user = if action == Action::EnterTask { user_of(&task.spec, default) } else { None };
-        self.check(action, Object::Role { role: &task.role, own, user })
+        let run_as =
+            if action == Action::EnterTask { RunAs::of(&task.spec, default) } else { RunAs::default() };
+        self.check_as(action, &task.role, own, run_as)
+    }
+
+    /// Checks that the caller may launch or enter a task with this identity on its node.
+    ///
+    /// # Errors
+    /// The first permission that the caller lacks.
+    pub fn check_as(&self, action: Action, role: &Role, own: bool, run_as: RunAs<'_>) -> Result<(), Denied> {
+        // A privileged task is root whichever user it names, so the permission includes that user.
+        let user = run_as.user.filter(|user| !(run_as.privileged && *user == "root"));
+        let object = Object::Role { role, own, user };
+        if run_as.privileged {
+            self.check(Permission::LaunchPrivileged, object)?;
+        }
+        self.check(action, object)
     }
 
     /// Checks that a command may be run in a task as `user`. As with a launch, any user of a user namespace is allowed.
@@ -137,8 +166,13 @@ impl Sight {
         user: &str,
     ) -> Result<(), Denied> {
         let own = framework.is_some_and(|framework| framework.owner.is(&self.caller));
-        let user = user_of(&task.spec, "").and(Some(user));
-        self.check(Action::EnterTask, Object::Role { role: &task.role, own, user })
+        let of_task = RunAs::of(&task.spec, "");
+        self.check_as(
+            Action::EnterTask,
+            &task.role,
+            own,
+            RunAs { user: of_task.user.and(Some(user)), ..of_task },
+        )
     }
 
     /// Whether something may be done to all roles of a framework.
@@ -168,7 +202,7 @@ impl Sight {
         if Rights::Granted(everywhere).allow(action, Object::Any) {
             return Ok(());
         }
-        let needed = Some(Grant { policy: Policy::Framework, roles: Subtree::All, users: Vec::new() });
+        let needed = Some(Box::new(Grant::new(Policy::Framework, Subtree::All, Vec::new())));
         let object = format!("in all roles, which the name `{name}` requires");
         Err(Denied { caller: self.caller.clone(), permission: action.into(), object, needed })
     }
@@ -177,7 +211,7 @@ impl Sight {
     pub fn may_launch(&self, role: &Role, spec: &TaskSpec, default: &str) -> bool {
         let secrets = spec.container.all_secrets().map(|(role, _)| role);
         let may_use = |role| self.may(Action::UseSecret, Object::Role { role, own: true, user: None });
-        self.may(Action::Launch, Object::Role { role, own: true, user: user_of(spec, default) })
+        self.check_as(Action::Launch, role, true, RunAs::of(spec, default)).is_ok()
             && secrets.into_iter().all(may_use)
             && [Some(spec), spec.executor.as_ref().map(|executor| &*executor.spec)]
                 .into_iter()
@@ -197,23 +231,31 @@ impl Sight {
     }
 }
 
-/// The node's user that a program runs as; `None` if its ids are no user's: user 0 inside is nobody outside.
-fn user_of<'a>(spec: &'a TaskSpec, default: &'a str) -> Option<&'a str> {
-    // An executor runs its tasks as itself.
-    let spec = spec.executor.as_ref().map_or(spec, |executor| &*executor.spec);
-    if spec.host_access.is_elevated() {
-        return Some(Grant::ANY_USER);
+/// The identity of a task on its node.
+#[derive(Clone, Copy, Debug, Default)]
+#[doc(hidden)]
+pub struct RunAs<'a> {
+    /// The node's Unix user; `None` in a user namespace.
+    pub user: Option<&'a str>,
+    pub privileged: bool,
+}
+
+impl<'a> RunAs<'a> {
+    /// `default` is the user of the task's framework.
+    pub fn of(spec: &'a TaskSpec, default: &'a str) -> Self {
+        // An executor runs its tasks as itself.
+        let spec = spec.executor.as_ref().map_or(spec, |executor| &*executor.spec);
+        let named = [spec.user.as_str(), default].into_iter().find(|user| !user.is_empty());
+        if spec.host_access.is_elevated() {
+            return Self { user: named.or(Some("root")), privileged: true };
+        }
+        let has_namespace = match spec.container.users {
+            UserNamespace::Private => true,
+            UserNamespace::Default => !spec.container.image.is_empty(),
+            UserNamespace::Host => false,
+        };
+        Self { user: named.or(Some("nobody")).filter(|_| !has_namespace), privileged: false }
     }
-    // An image has user ids of its own unless it says otherwise.
-    let has_own = match spec.container.users {
-        UserNamespace::Private => true,
-        UserNamespace::Default => !spec.container.image.is_empty(),
-        UserNamespace::Host => false,
-    };
-    if has_own {
-        return None;
-    }
-    [spec.user.as_str(), default].into_iter().find(|user| !user.is_empty()).or(Some("nobody"))
 }
 
 #[cfg(test)]
@@ -260,13 +302,13 @@ mod tests {
     }
 
     #[test]
-    fn privileges_need_a_grant_for_any_user() {
+    fn a_grant_without_modifiers_has_privileges_only_with_any_user() {
         let (eng, mut spec) = (role("eng"), TaskSpec::default());
         let mut access =
             crate::host_access::HostAccess { cap_drop: vec!["ALL".into()], ..Default::default() };
         let with = |users: &[&str]| {
             let users = users.iter().map(|user| (*user).to_owned()).collect();
-            let grant = Grant { users, ..Grant::parse("admin:eng").expect("a grant") };
+            let grant = Grant::new(Policy::Admin, Subtree::Below(role("eng")), users);
             Sight::new(Caller::anonymous(), Rights::Granted([grant].into()))
         };
         spec.set_host_access(&access);

@@ -4,8 +4,10 @@
 //! reader may be a released program. No other module knows them, and nothing new is added to them.
 
 mod accessors;
+pub mod agent;
 mod convert;
 pub mod data;
+pub mod grants;
 pub mod labels;
 pub mod message;
 
@@ -24,6 +26,12 @@ pub fn assignment(spec: &TaskSpec, env: &BTreeMap<String, String>) -> Option<Box
         None => Link::Cni(env.get(CNI_VARIABLE)?.clone()),
     };
     Some(Box::new(Assignment { network: env.get(ID_VARIABLE)?.parse().ok()?, link }))
+}
+
+/// Whether a task is an instance of a per-agent service. `proffer-services` passes a service's labels as variables.
+pub fn is_per_agent(spec: &TaskSpec) -> bool {
+    let label = spec.env.get("MARATHON_APP_LABEL_PROFFER_PER_AGENT");
+    label.is_some_and(|text| text.trim().eq_ignore_ascii_case("true"))
 }
 
 #[cfg(test)]

@@ -2,10 +2,14 @@
 //!
 //! A new setting or fact is a field here. [`crate::legacy`] converts between the two.
 
+mod backlog;
+mod grant;
 mod spec;
 mod status;
 mod task;
 
+pub use backlog::Backlog;
+pub use grant::{Grant, GrantExpression, Rights};
 pub use spec::{ExecutorSpec, TaskSpec};
 pub(crate) use status::DEVICES_BYTES_MAX;
 pub use status::{Observed, Payload, Status};

@@ -11,9 +11,10 @@ use proffer_registry::{Change, MastersChange, Registry};
 use proffer_types::access::{Protection, Subtree};
 use proffer_types::command::Entry;
 use proffer_types::event::LaunchKind;
+use proffer_types::states::FrameworkPhase;
 use proffer_types::{
-    Action, AgentId, AgentService, Caller, CellTag, ExecutorId, FrameworkId, LaunchId, Object, Role, Sight,
-    TaskId,
+    Action, AgentId, AgentService, Caller, CellTag, ExecutorId, FrameworkId, LaunchId, Object, Reason, Role,
+    Sight, TaskId, TaskState,
 };
 use proffer_wire::admin::v1 as pb;
 use tokio::sync::watch;
@@ -362,7 +363,10 @@ impl Event {
                 is_up(*from)
                     && is_up(status.state)
                     && !is_failing
-                    && matches!(status.reason_word(), "" | "check_changed")
+                    && matches!(
+                        Reason::from_name(status.reason_word()),
+                        Some(Reason::None | Reason::CheckChanged)
+                    )
             }
             _ => false,
         }
@@ -408,10 +412,10 @@ impl Event {
                 (event.exit_code, event.signal) = (status.exit_code, status.signal);
             }
             Change::FrameworkCompleted { reason, .. } => {
-                (event.state, event.reason) = ("COMPLETED".into(), reason.name().into());
+                (event.state, event.reason) = (FrameworkPhase::Completed.into(), reason.name().into());
             }
             Change::VolumeChanged { state: Some(state), .. } => event.state = state.name().into(),
-            Change::TaskLaunched { .. } => event.state = "STAGING".into(),
+            Change::TaskLaunched { .. } => event.state = TaskState::Staging.name().into(),
             Change::ServiceChanged { service, .. } => event.state = service.name().into(),
             _ => {}
         }
@@ -674,7 +678,7 @@ impl Feed {
 #[cfg(test)]
 mod tests {
     use proffer_types::CallerKind;
-    use proffer_types::access::{Grant, Rights};
+    use proffer_types::record::{Grant, Rights};
 
     use super::*;
 

@@ -9,7 +9,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use proffer_pages::{OutputHtml, Page, differs, event_item};
 use proffer_records::text::{now_ms, size, time};
-use proffer_types::{Action, Caller, Object, Sight};
+use proffer_types::{Action, Caller, ErrorReason, Object, Sight};
 use proffer_wire::admin::v1 as pb;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -86,7 +86,7 @@ pub(super) async fn serve(
     )?;
     let address = query.text("page").ok_or_else(|| invalid("page", "is required"))?.to_owned();
     if !address.starts_with("/ui") || address.starts_with(STREAM) {
-        return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such page").into());
+        return Err(Problem::new(404, ErrorReason::UnknownRoute, "there is no such page").into());
     }
     let last = parts.headers.get("last-event-id").and_then(|id| id.to_str().ok()).filter(|id| !id.is_empty());
     let (sender, pieces) = mpsc::channel(4);
@@ -352,7 +352,7 @@ fn beat(feed: &Feed, sight: &Sight) -> String {
 #[cfg(test)]
 mod tests {
     use proffer_types::CallerKind;
-    use proffer_types::access::{Grant, Rights};
+    use proffer_types::record::{Grant, Rights};
 
     use super::*;
 

@@ -16,7 +16,9 @@ use proffer_pages::data::{
 };
 use proffer_records as view;
 use proffer_records::Explanation;
-use proffer_types::{Action, AgentId, FrameworkId, FrameworkState, LaunchId, Object, TaskId, TaskState};
+use proffer_types::{
+    Action, AgentId, ErrorReason, FrameworkId, FrameworkState, LaunchId, Object, TaskId, TaskState,
+};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::status;
@@ -98,7 +100,7 @@ pub(super) fn page_response(status: StatusCode, html: String) -> Response {
 /// What pages are made with, the sign-in page too.
 pub(super) fn asset(name: &str) -> Result<Response, Problem> {
     let Some((_, kind, bytes)) = html::ASSETS.iter().find(|(known, ..)| *known == name) else {
-        return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such file"));
+        return Err(Problem::new(404, ErrorReason::UnknownRoute, "there is no such file"));
     };
     // It changes only with the binary, but an upgraded master has the same address.
     Ok(([(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "max-age=60")], *bytes).into_response())
@@ -373,7 +375,7 @@ pub(super) async fn render(
             Ok(html::events(&frame, &Events { events, kind, administers, before, older }))
         }
         ["masters"] => Ok(html::masters(&frame, &gather::masters(&view))),
-        _ => Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such page").into()),
+        _ => Err(Problem::new(404, ErrorReason::UnknownRoute, "there is no such page").into()),
     }
 }
 
@@ -453,7 +455,7 @@ async fn agent(
     let agent = view
         .registry
         .agent(id)
-        .ok_or_else(|| Problem::new(404, "UNKNOWN_AGENT", "there is no such agent"))?;
+        .ok_or_else(|| Problem::new(404, ErrorReason::UnknownAgent, "there is no such agent"))?;
     let usage = web.measured(connection, id, view.connected.contains(&id));
     let (usage, why) = tokio::join!(usage, web.explanation(connection, Subject::AgentId(id.0)));
     let cell = gather::cell(view);
@@ -475,7 +477,7 @@ async fn agent(
         volumes: volumes::of(view, &here),
         reservations: volumes::reserved(view, &here),
     };
-    let may_act = connection.may(Rpc::DrainAgent.first_action(), Rpc::DrainAgent.object()).is_ok();
+    let may_act = connection.sight().may(Rpc::DrainAgent.permission(), Rpc::DrainAgent.object());
     Ok(html::agent(&Frame { may_act, ..frame.clone() }, &data))
 }
 
@@ -488,7 +490,7 @@ async fn framework(
 ) -> Result<Page, Fault> {
     let id = ids::framework(&view.registry, given)?;
     let why = web.explanation(connection, Subject::FrameworkId(id.0)).await?;
-    let gone = || Problem::new(404, "UNKNOWN_FRAMEWORK", "the framework no longer exists");
+    let gone = || Problem::new(404, ErrorReason::UnknownFramework, "the framework no longer exists");
     let record = view.registry.framework(id).ok_or_else(gone)?;
     let row = rows::framework_row(&view, record);
     let may_act = view.registry.sight().check_framework(Action::EndFramework, record).is_ok();
@@ -527,7 +529,7 @@ async fn task(
 ) -> Result<Page, Fault> {
     let framework_id = ids::framework(&view.registry, framework)?;
     let name = TaskId::new(name)
-        .map_err(|error| Problem::new(400, "INVALID_FIELD", format!("invalid task ID: {error}")))?;
+        .map_err(|error| Problem::new(400, ErrorReason::InvalidField, format!("invalid task ID: {error}")))?;
     let (task, retired) = rows::find_task(view, framework_id, &name).map_err(status::rejected)?;
     let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Error);
     let address = TaskAddress { framework: framework_id, task: name.as_str() };

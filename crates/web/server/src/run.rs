@@ -9,8 +9,11 @@ use proffer_client::{CallError, Event, EventStream, Handle, Offer, Options, Refu
 use proffer_records::run::plan::{IMAGE_TRIES, Plan, Step, has_tag, share};
 use proffer_records::run::{Invalid, Placement, Request, persistent};
 use proffer_records::{Launched, LaunchedTask, NewTask, Task, Volume};
+use proffer_types::access::RunAs;
 use proffer_types::record::TaskSpec;
-use proffer_types::{Action, FrameworkId, FrameworkInfo, Object, Quantities, Ranges, Status, TaskId};
+use proffer_types::{
+    Action, ErrorReason, FrameworkId, FrameworkInfo, Object, Quantities, Ranges, Status, TaskId,
+};
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::from_proto;
 use tokio::sync::Semaphore;
@@ -47,17 +50,17 @@ pub(super) async fn run(
     let seen = web.seen(connection).await?;
     check_features(&seen, &spec)?;
     let place = task.array.map(|_| ARRAYS.try_acquire()).transpose().map_err(|_| {
-        let problem = Problem::new(429, "BUSY", "too many arrays are waiting for resources");
+        let problem = Problem::new(429, ErrorReason::Busy, "too many arrays are waiting for resources");
         problem.advice("retry later, or use `proffer run --array`")
     })?;
     let plan = Plan::new(&info.name, task.array, has_tag(&spec)).with_volumes_of(&spec);
     let masters: Vec<String> = web.masters.iter().map(|(_, address)| address.clone()).collect();
     let volumes = !spec.container.persistent.is_empty();
     let mut placement = Placement::new(&request, &spec);
-    let agents = seen.agents().map(|agent| (agent.id, &agent.info.features));
+    let agents = seen.agents().map(|agent| (agent.id, &agent.info.consents));
     placement
         .require_consent(&spec, &request.role, agents)
-        .map_err(|why| Problem::new(400, "FEATURE_UNKNOWN", why))?;
+        .map_err(|why| Problem::new(400, ErrorReason::FeatureUnknown, why))?;
     drop(seen);
     let demand = placement.update(&plan).map(|demand| (request.role.clone(), demand)).into_iter().collect();
     let options = Options { connect_timeout: PATIENCE, volumes, demand, ..Options::default() };
@@ -78,7 +81,8 @@ pub(super) async fn run(
         refusal: None,
     };
     let Ok(driven) = timeout(LIMIT, launcher.drive(Some(Instant::now() + PATIENCE))).await else {
-        let problem = Problem::new(503, "OUTCOME_UNKNOWN", "the leader did not confirm the launch in time");
+        let problem =
+            Problem::new(503, ErrorReason::OutcomeUnknown, "the leader did not confirm the launch in time");
         return Err(problem
             .advice(format!("check the tasks of {} before you retry", framework.text(cell)))
             .into());
@@ -125,7 +129,7 @@ pub(super) async fn run(
 
 /// Validates everything that does not depend on the cluster.
 fn checked(task: &NewTask) -> Result<(Request, FrameworkInfo, TaskSpec), Problem> {
-    let bad = |detail: String| Problem::new(400, "INVALID_FIELD", detail);
+    let bad = |detail: String| Problem::new(400, ErrorReason::InvalidField, detail);
     let option = |wrong: Invalid| invalid(wrong.option, &wrong.why).advice(wrong.advice);
     let request = task.request().map_err(bad)?;
     let (name, spec) = (request.name().map_err(option)?, request.spec().map_err(option)?);
@@ -157,15 +161,8 @@ fn authorize(connection: &Connection, request: &Request, spec: &TaskSpec) -> Res
     for (role, _) in spec.container.all_secrets() {
         connection.may(Action::UseSecret, Object::Role { role, own: true, user: None })?;
     }
-    if !connection.sight().may_launch(role, spec, "") {
-        let user = match spec.user.as_str() {
-            _ if spec.host_access.is_elevated() => proffer_types::access::Grant::ANY_USER,
-            "" => "nobody",
-            user => user,
-        };
-        connection.may(Action::Launch, Object::Role { role, own: true, user: Some(user) })?;
-    }
-    Ok(())
+    let checked = connection.sight().check_as(Action::Launch, role, true, RunAs::of(spec, ""));
+    Ok(checked.map_err(|denied| proffer_wire::status::denied(&denied))?)
 }
 
 /// Refuses a task whose persistent volumes will not be offered, however long it waits.
@@ -176,11 +173,11 @@ async fn check_volumes(web: &Web, connection: &Connection, spec: &TaskSpec) -> R
     let view = web.master.view(connection.sight()).await?;
     let mut volumes = Vec::new();
     for name in spec.container.persistent.iter().map(|mount| &mount.volume) {
-        let unknown = || Problem::new(404, "UNKNOWN_VOLUME", format!("there is no volume {name}"));
+        let unknown = || Problem::new(404, ErrorReason::UnknownVolume, format!("there is no volume {name}"));
         let found = view.registry.volume(name).ok_or_else(unknown)?;
         volumes.push(Volume::new(storage::volume(&view, found), gather::cell(&view)));
     }
-    Ok(persistent::check(&volumes).map_err(|why| Problem::new(409, "VOLUME_UNAVAILABLE", why))?)
+    Ok(persistent::check(&volumes).map_err(|why| Problem::new(409, ErrorReason::VolumeUnavailable, why))?)
 }
 
 /// Refuses a task that no agent can run. Without any agent yet, one that registers later may.
@@ -191,7 +188,8 @@ fn check_features(registry: &Seen, spec: &TaskSpec) -> Result<(), Problem> {
         return Ok(());
     }
     let detail = format!("no agent has the features that the task needs ({})", lacking.join(", "));
-    Err(Problem::new(400, "FEATURE_UNKNOWN", detail).advice("`proffer agent show` lists an agent's features"))
+    Err(Problem::new(400, ErrorReason::FeatureUnknown, detail)
+        .advice("`proffer agent show` lists an agent's features"))
 }
 
 async fn no_offer(
@@ -202,9 +200,10 @@ async fn no_offer(
 ) -> Problem {
     if let Ok(seen) = web.seen(connection).await {
         let agents: Vec<_> =
-            seen.agents().map(|agent| (&*agent.info.hostname, &agent.info.attributes)).collect();
-        if let Some(why) = placement.mismatch(agents.into_iter()) {
-            return Problem::new(503, "NO_OFFER", why)
+            seen.agents().map(|agent| (&*agent.info.hostname, agent.info.published_attributes())).collect();
+        if let Some(why) = placement.mismatch(agents.iter().map(|(host, attributes)| (*host, &**attributes)))
+        {
+            return Problem::new(503, ErrorReason::NoOffer, why)
                 .advice("`proffer agent show` lists an agent's attributes");
         }
     }
@@ -212,11 +211,11 @@ async fn no_offer(
     let why = why.ok().and_then(|why| Some((why.causes.into_iter().next()?, why.advice)));
     let (cause, advice) = why.unwrap_or_default();
     let detail = format!("no agent had room for the task within 10 s. {}. {}", cause.title, cause.text);
-    Problem::new(503, "NO_OFFER", detail).advice(advice.unwrap_or_default())
+    Problem::new(503, ErrorReason::NoOffer, detail).advice(advice.unwrap_or_default())
 }
 
 fn unavailable(error: &dyn std::fmt::Display) -> Problem {
-    Problem::new(503, "UNAVAILABLE", error.to_string())
+    Problem::new(503, ErrorReason::Unavailable, error.to_string())
 }
 
 /// The framework belongs to the caller: this master passes on their token and address.
@@ -294,7 +293,7 @@ impl Launcher {
             Step::NoImage => {
                 let detail =
                     format!("{IMAGE_TRIES} tasks failed before their image was known: {}", status.message);
-                return Err(Problem::new(400, "IMAGE_FAILED", detail));
+                return Err(Problem::new(400, ErrorReason::ImageFailed, detail));
             }
             _ => {}
         }
@@ -344,15 +343,20 @@ impl Launcher {
                 self.plan.launched(copy);
                 continue;
             };
-            self.plan.refused(copy, refused.reason == "TASK_ID_IN_USE");
+            self.plan.refused(copy, refused.reason == ErrorReason::TaskIdInUse);
             let problem = |status| Problem::new(status, refused.reason.as_str(), refused.to_string());
-            match refused.reason.as_str() {
-                "DENIED" => return Err(problem(403)),
-                "INVALID_SPEC" | "UNKNOWN_NETWORK" | "INVALID_TASK_ID" | "OTHER_ROLE" => {
+            match ErrorReason::from_name(&refused.reason) {
+                Some(ErrorReason::Denied) => return Err(problem(403)),
+                Some(
+                    ErrorReason::InvalidSpec
+                    | ErrorReason::UnknownNetwork
+                    | ErrorReason::InvalidTaskId
+                    | ErrorReason::OtherRole,
+                ) => {
                     return Err(problem(400));
                 }
-                "VOLUME_UNAVAILABLE" => return Err(problem(409)),
-                "FEATURE_UNKNOWN" => {
+                Some(ErrorReason::VolumeUnavailable) => return Err(problem(409)),
+                Some(ErrorReason::FeatureUnknown) => {
                     self.refusal = Some(problem(400));
                     self.plan.pass_over(offer.agent);
                 }

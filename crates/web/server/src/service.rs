@@ -14,7 +14,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use proffer_client::api::BODY_BYTES_MAX;
-use proffer_types::{Action, Object, Rights};
+use proffer_types::record::Rights;
+use proffer_types::{Action, ErrorReason, Object};
 use proffer_wire::proxy::v1 as pb;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
@@ -23,7 +24,7 @@ use super::forward::{self, FORWARDED, Forwarded};
 use super::problem::Problem;
 use super::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, HEAD_TIMEOUT, MARATHON, METHODS};
 use super::{Budget, Connection};
-use super::{Fault, NO_LEADER, Web, guard};
+use super::{Fault, Web, guard};
 
 /// The scheme and host that the client of a forwarded request used.
 const RELAYED_ORIGIN: HeaderName = HeaderName::from_static("proffer-relayed-origin");
@@ -119,13 +120,16 @@ pub(super) async fn serve(
             let (parts, patience) = (with_origin(parts, &base), 2 * FAILOVER_WAIT + HEAD_TIMEOUT);
             match forward::to_leader(web, &leader, connection, &parts, body.clone(), patience).await {
                 Forwarded::Answered(response)
-                    if response.headers().get(REASON).is_none_or(|r| r != NO_LEADER) =>
+                    if response.headers().get(REASON).is_none_or(|r| r != ErrorReason::NoLeader.name()) =>
                 {
                     return Ok(response);
                 }
                 Forwarded::Unanswered if !parts.method.is_safe() => {
-                    let problem =
-                        Problem::new(502, "OUTCOME_UNKNOWN", "the leader was lost before it responded");
+                    let problem = Problem::new(
+                        502,
+                        ErrorReason::OutcomeUnknown,
+                        "the leader was lost before it responded",
+                    );
                     return Err(gateway_problem(problem, &parts.method));
                 }
                 _ => {}
@@ -133,7 +137,7 @@ pub(super) async fn serve(
         }
         if is_forwarded || Instant::now() >= until {
             let advice = "retry, and check that a majority of the masters is running";
-            return Err(Problem::new(502, NO_LEADER, "the cluster has no leader").advice(advice));
+            return Err(Problem::new(502, ErrorReason::NoLeader, "the cluster has no leader").advice(advice));
         }
         sleep(POLL).await;
     }
@@ -142,7 +146,11 @@ pub(super) async fn serve(
 /// Refuses unknown methods, and what a form on another website could send.
 fn check(parts: &Parts) -> Result<(), Problem> {
     if !METHODS.contains(&parts.method.as_str()) {
-        return Err(Problem::new(405, "METHOD", format!("the method must be one of {}", METHODS.join(", "))));
+        return Err(Problem::new(
+            405,
+            ErrorReason::Method,
+            format!("the method must be one of {}", METHODS.join(", ")),
+        ));
     }
     let has = |name: &str| parts.headers.contains_key(name);
     // Browsers send one of the first two headers with every POST. `curl -d` sends the type of a form, but none of them.
@@ -153,7 +161,7 @@ fn check(parts: &Parts) -> Result<(), Problem> {
     {
         return Err(Problem::new(
             415,
-            "NOT_JSON",
+            ErrorReason::NotJson,
             "a POST from a browser needs `Content-Type: application/json`",
         ));
     }
@@ -161,16 +169,22 @@ fn check(parts: &Parts) -> Result<(), Problem> {
 }
 
 async fn read_body(mut body: Incoming, connection: &Connection) -> Result<(Bytes, Budget), Problem> {
-    let too_large =
-        || Problem::new(413, "TOO_LARGE", format!("the body is larger than {} MiB", BODY_BYTES_MAX >> 20));
+    let too_large = || {
+        Problem::new(
+            413,
+            ErrorReason::TooLarge,
+            format!("the body is larger than {} MiB", BODY_BYTES_MAX >> 20),
+        )
+    };
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());
     }
     let (mut bytes, mut held) = (BytesMut::new(), connection.budget());
     let read = async {
         while let Some(frame) = body.frame().await {
-            let frame = frame
-                .map_err(|error| Problem::new(400, "BAD_BODY", format!("cannot read the body: {error}")))?;
+            let frame = frame.map_err(|error| {
+                Problem::new(400, ErrorReason::BadBody, format!("cannot read the body: {error}"))
+            })?;
             let Ok(data) = frame.into_data() else { continue };
             if bytes.len() + data.len() > BODY_BYTES_MAX {
                 return Err(too_large());
@@ -181,7 +195,11 @@ async fn read_body(mut body: Incoming, connection: &Connection) -> Result<(Bytes
         Ok(())
     };
     let late = |_| {
-        Problem::new(408, "TIMEOUT", format!("the body was not sent within {} s", BODY_TIMEOUT.as_secs()))
+        Problem::new(
+            408,
+            ErrorReason::Timeout,
+            format!("the body was not sent within {} s", BODY_TIMEOUT.as_secs()),
+        )
     };
     timeout(BODY_TIMEOUT, read).await.map_err(late)??;
     Ok((bytes.freeze(), held))
@@ -248,11 +266,11 @@ fn response(Answer { head, body }: Answer) -> Response {
 
 /// Gives the proxy's errors the statuses of a gateway.
 pub(super) fn gateway_problem(problem: Problem, method: &Method) -> Problem {
-    let status = match problem.reason.as_str() {
-        "NO_SUCH_SERVICE" | "NOT_SERVING" => 503,
-        "BAD_RESPONSE" => 502,
-        "OUTCOME_UNKNOWN" if problem.status == 504 => 504,
-        "OUTCOME_UNKNOWN" => 502,
+    let status = match ErrorReason::from_name(&problem.reason) {
+        Some(ErrorReason::NoSuchService | ErrorReason::NotServing) => 503,
+        Some(ErrorReason::BadResponse) => 502,
+        Some(ErrorReason::OutcomeUnknown) if problem.status == 504 => 504,
+        Some(ErrorReason::OutcomeUnknown) => 502,
         _ => return problem,
     };
     let advice = match status {

@@ -1,9 +1,10 @@
 //! Who may come in: the orders of the log and the records of snapshots.
 
 use proffer_types::access::{
-    AccessOrder, Account, AccountToken, Action, Authority, Grant, JoinToken, KeyId, MachineRecord, Network,
-    Node, NodeKind, NodeRole, Policy, Protection, Secret, Subtree, TokenId, UnknownAgent,
+    AccessOrder, Account, AccountToken, Action, Authority, JoinToken, KeyId, MachineRecord, Network, Node,
+    NodeKind, NodeRole, Policy, Protection, Secret, Subtree, TokenId, UnknownAgent,
 };
+use proffer_types::record::Grant;
 use proffer_types::snapshot::AccessMeta;
 use proffer_types::{AgentId, ClusterTime, FrameworkId, MasterId};
 
@@ -198,7 +199,13 @@ fn grant(given: pb::Grant, at: &Path<'_>, problems: &mut Problems) -> Option<Gra
         None => Subtree::All,
         Some(path) => Subtree::Below(role(&path, at.field("role"), problems)?),
     };
-    Some(Grant { policy, roles, users: given.users })
+    let Some(listed) = given.permissions else { return Some(Grant::new(policy, roles, given.users)) };
+    let known = |number: &u32| Grant::OPTIONAL.into_iter().find(|it| u32::from(it.number()) == *number);
+    let Some(permissions) = listed.granted.iter().map(known).collect() else {
+        return problems
+            .invalid(at.field("permissions"), format_args!("one of {:?} is not known", listed.granted));
+    };
+    Some(Grant { policy, roles, users: given.users, permissions })
 }
 
 fn account_token(given: pb::AccountToken, at: &Path<'_>, problems: &mut Problems) -> Option<AccountToken> {

@@ -8,9 +8,9 @@ mod table;
 #[cfg(feature = "rpc")]
 mod transport;
 
+use proffer_types::Object;
 use proffer_types::access::Permission;
 use proffer_types::call::Call;
-use proffer_types::{Action, Object};
 
 use crate::Malformed;
 use crate::admin::v1 as pb;
@@ -40,7 +40,7 @@ pub enum Class {
 #[derive(Clone, Copy)]
 struct Row {
     path: &'static str,
-    action: Action,
+    permission: Permission,
     class: Class,
     takes_stream: bool,
     gives_stream: bool,
@@ -48,8 +48,8 @@ struct Row {
 }
 
 impl Row {
-    const fn new(path: &'static str, action: Action, class: Class) -> Self {
-        Self { path, action, class, takes_stream: false, gives_stream: false, mutates: false }
+    const fn new(path: &'static str, permission: Permission, class: Class) -> Self {
+        Self { path, permission, class, takes_stream: false, gives_stream: false, mutates: false }
     }
 }
 
@@ -60,32 +60,22 @@ impl Rpc {
     }
 
     /// The permission that its caller needs.
-    pub fn action(self) -> Action {
-        self.row().action
-    }
-
-    /// The name of [`action`](Self::action) in refusals.
     pub fn permission(self) -> Permission {
-        match self {
-            Self::CreateNetwork | Self::RemoveNetwork | Self::AllowNetwork | Self::DenyNetwork => {
-                Permission::ChangeNetworks
-            }
-            other => other.first_action().into(),
-        }
+        self.row().permission
     }
 
     /// The permission that is checked before the message is read. Secrets need another one than the rest of their methods.
-    pub fn first_action(self) -> Action {
+    pub fn first_permission(self) -> Permission {
         match self {
-            Self::ChangeAccess | Self::GetAccess => Action::Reflect,
-            other => other.action(),
+            Self::ChangeAccess | Self::GetAccess => Permission::Reflect,
+            other => other.permission(),
         }
     }
 
     /// What the permission is needed for, as far as the method tells. The handler checks the object that a request names.
     pub fn object(self) -> Object<'static> {
-        match self.action() {
-            Action::ChangeAgents | Action::ChangeRoles | Action::ChangeMasters => Object::Cluster,
+        match self.permission() {
+            Permission::ChangeAgents | Permission::ChangeRoles | Permission::ChangeMasters => Object::Cluster,
             _ => Object::Any,
         }
     }
@@ -183,15 +173,15 @@ macro_rules! rpcs {
             }
 
             pub(super) fn row(self) -> Row {
-                use proffer_types::Action;
+                use proffer_types::access::Permission;
                 match self {
                     $($(Self::$rpc => Row {
                         $($flag: true,)*
-                        ..Row::new(rpcs!(@path $service $($method)? $rpc), Action::$action, Class::$class)
+                        ..Row::new(rpcs!(@path $service $($method)? $rpc), Permission::$action, Class::$class)
                     },)*)*
                     $(Self::$order => Row {
                         mutates: true,
-                        ..Row::new(rpcs!(@path "proffer.admin.v1.AdminService" $order), Action::$permission, Class::$load)
+                        ..Row::new(rpcs!(@path "proffer.admin.v1.AdminService" $order), Permission::$permission, Class::$load)
                     },)*
                 }
             }

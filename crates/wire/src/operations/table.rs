@@ -174,7 +174,7 @@ rpcs! {
         }
 
         CreateNetwork(CreateNetworkRequest, CreateNetworkResponse) = create_network:
-            ChangeVolumes, Write, V0_4, "create a network";
+            ChangeNetworks, Write, V0_4, "create a network";
         "/api/v1/networks" "createNetwork" "Create a named network" {
             name: Text "A DNS label. Required",
             roles: Text "The roles whose tasks may join, separated by commas; `*` for all. Required",
@@ -190,19 +190,19 @@ rpcs! {
         }
 
         RemoveNetwork(RemoveNetworkRequest, RemoveNetworkResponse) = remove_network:
-            ChangeVolumes, Write, V0_4, "remove a network";
+            ChangeNetworks, Write, V0_4, "remove a network";
         "/api/v1/networks/{network}/remove" "removeNetwork" "Remove a network that has no tasks" {
         } => |given| { name: given.need("network")?, }
 
         AllowNetwork(AllowNetworkRequest, AllowNetworkResponse) = allow_network:
-            ChangeVolumes, Write, V0_4, "add a rule to a network";
+            ChangeNetworks, Write, V0_4, "add a rule to a network";
         "/api/v1/networks/{network}/allow" "allowNetwork" "Let another network, or the nodes, connect to a network" {
             from: Text "`nodes` or `network:NAME`. Required",
             ports: Text "Such as `80,8000-8100/tcp,53/udp` [default: all traffic]",
         } => |given| { name: given.need("network")?, from: given.need("from")?, ports: given.or_default("ports"), }
 
         DenyNetwork(DenyNetworkRequest, DenyNetworkResponse) = deny_network:
-            ChangeVolumes, Write, V0_4, "remove a rule of a network";
+            ChangeNetworks, Write, V0_4, "remove a rule of a network";
         "/api/v1/networks/{network}/deny" "denyNetwork" "Remove rules of a network" {
             from: Text "`nodes` or `network:NAME`. Required",
             ports: Text "As in the rules [default: all rules with this source]",

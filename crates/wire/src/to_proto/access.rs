@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 use proffer_types::access::{
-    AccessOrder, Account, AccountToken, Authority, Grant, JoinToken, KeyId, MachineRecord, Node, NodeKind,
-    NodeRole, Policy, Secret, Subtree, UnknownAgent,
+    AccessOrder, Account, AccountToken, Authority, JoinToken, KeyId, MachineRecord, Node, NodeKind, NodeRole,
+    Policy, Secret, Subtree, UnknownAgent,
 };
+use proffer_types::record::Grant;
 use proffer_types::snapshot::AccessMeta;
 
 use super::snapshot::moment;
 use crate::log::v1 as pb;
 
-pub(super) fn order(order: &AccessOrder) -> pb::change_access::Order {
+pub(super) fn order(order: &AccessOrder, level: u32) -> pb::change_access::Order {
     use pb::change_access::{self as of, Order};
     match order {
         AccessOrder::AddAuthority(given) => Order::AddAuthority(authority(given)),
@@ -37,8 +38,8 @@ pub(super) fn order(order: &AccessOrder) -> pb::change_access::Order {
         }),
         AccessOrder::RevokeNode { key: id } => Order::RevokeNode(key(*id)),
         AccessOrder::RevokeToken { token } => Order::RevokeToken(token.0),
-        AccessOrder::Grant { account, grant } => Order::Grant(one_grant(account, grant)),
-        AccessOrder::Withdraw { account, grant } => Order::Withdraw(one_grant(account, grant)),
+        AccessOrder::Grant { account, grant } => Order::Grant(one_grant(account, grant, level)),
+        AccessOrder::Withdraw { account, grant } => Order::Withdraw(one_grant(account, grant, level)),
         AccessOrder::AddToken { account, token } => Order::AddToken(of::AddToken {
             account: (**account).to_owned(),
             token: Some(account_token(token)),
@@ -58,8 +59,8 @@ pub(super) fn order(order: &AccessOrder) -> pb::change_access::Order {
     }
 }
 
-fn one_grant(account: &str, given: &Grant) -> pb::change_access::OneGrant {
-    pb::change_access::OneGrant { account: account.to_owned(), grant: Some(grant(given)) }
+fn one_grant(account: &str, given: &Grant, level: u32) -> pb::change_access::OneGrant {
+    pb::change_access::OneGrant { account: account.to_owned(), grant: Some(grant(given, level)) }
 }
 
 fn key(key: KeyId) -> Bytes {
@@ -140,7 +141,10 @@ pub(super) fn join_token(token: &JoinToken) -> pb::JoinToken {
     }
 }
 
-fn grant(grant: &Grant) -> pb::Grant {
+fn grant(grant: &Grant, level: u32) -> pb::Grant {
+    // Modifiers are refused below that version. Omitting them here would widen the grant.
+    let is_typed = level >= proffer_types::level::V0_5 || grant.is_modified();
+    let granted = grant.permissions.iter().map(|it| u32::from(it.number())).collect();
     pb::Grant {
         policy: match grant.policy {
             Policy::Viewer => 1,
@@ -154,6 +158,7 @@ fn grant(grant: &Grant) -> pb::Grant {
             Subtree::Below(role) => Some(role.as_str().into()),
         },
         users: grant.users.clone(),
+        permissions: is_typed.then_some(pb::grant::Permissions { granted }),
     }
 }
 
@@ -167,11 +172,11 @@ fn account_token(token: &AccountToken) -> pb::AccountToken {
     }
 }
 
-pub(super) fn account(account: &Account) -> pb::Account {
+pub(super) fn account(account: &Account, level: u32) -> pb::Account {
     pb::Account {
         name: (*account.name).to_owned(),
         revision: account.revision,
-        grants: account.grants.iter().map(grant).collect(),
+        grants: account.grants.iter().map(|it| grant(it, level)).collect(),
         tokens: account.tokens.iter().map(account_token).collect(),
     }
 }

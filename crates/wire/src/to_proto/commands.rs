@@ -140,7 +140,7 @@ fn body(command: &Command, level: u32) -> Body {
         Command::Tick => Body::Tick(pb::Tick {}),
         Command::RegisterAgent { instance, info, boot_id } => Body::RegisterAgent(pb::RegisterAgent {
             instance: sixteen(instance.0),
-            info: Some(agent_info(info)),
+            info: Some(agent_info(info, level)),
             boot_id: sixteen(boot_id.0),
         }),
         Command::AttachAgent(given) => Body::AttachAgent(attach(given, level)),
@@ -263,7 +263,7 @@ fn body(command: &Command, level: u32) -> Body {
         Command::AgentDue { agent } => Body::AgentDue(pb::AgentDue { agent: agent.0 }),
         Command::ChangeAccess { call, order } => Body::ChangeAccess(pb::ChangeAccess {
             call: Some(admin_id(call)),
-            order: Some(access::order(order)),
+            order: Some(access::order(order, level)),
         }),
         Command::Statuses { agent, attachment, statuses } => Body::Statuses(pb::Statuses {
             agent: agent.0,
@@ -308,7 +308,7 @@ fn attach(attach: &Attach, level: u32) -> pb::AttachAgent {
     pb::AttachAgent {
         agent: attach.agent.0,
         instance: sixteen(attach.instance.0),
-        info: Some(agent_info(&attach.info)),
+        info: Some(agent_info(&attach.info, level)),
         boot_id: sixteen(attach.boot_id.0),
         last_seq: attach.last_seq,
         digest: attach.digest,

@@ -132,7 +132,9 @@ fn body(segment: &Segment, level: u32) -> Body {
             last_finished: meta.last_finished,
             recovered_at_ms: meta.recovered_at.map(|at| at.0),
         }),
-        Segment::Agents(agents) => Body::Agents(pb::Agents { records: agents.iter().map(agent).collect() }),
+        Segment::Agents(agents) => {
+            Body::Agents(pb::Agents { records: agents.iter().map(|it| agent(it, level)).collect() })
+        }
         Segment::Frameworks(frameworks) => {
             Body::Frameworks(pb::Frameworks { records: frameworks.iter().map(framework).collect() })
         }
@@ -209,9 +211,9 @@ fn body(segment: &Segment, level: u32) -> Body {
         Segment::JoinTokens(tokens) => {
             Body::JoinTokens(pb::JoinTokens { records: tokens.iter().map(access::join_token).collect() })
         }
-        Segment::Accounts(accounts) => {
-            Body::Accounts(pb::Accounts { records: accounts.iter().map(access::account).collect() })
-        }
+        Segment::Accounts(accounts) => Body::Accounts(pb::Accounts {
+            records: accounts.iter().map(|it| access::account(it, level)).collect(),
+        }),
         Segment::Secrets(secrets) => {
             Body::Secrets(pb::Secrets { records: secrets.iter().map(access::secret).collect() })
         }
@@ -227,10 +229,10 @@ fn body(segment: &Segment, level: u32) -> Body {
     }
 }
 
-fn agent(agent: &Agent) -> pb::Agent {
+fn agent(agent: &Agent, level: u32) -> pb::Agent {
     pb::Agent {
         id: agent.id.0,
-        info: Some(agent_info(&agent.info)),
+        info: Some(agent_info(&agent.info, level)),
         instance: sixteen(agent.instance.0),
         boot_id: sixteen(agent.boot_id.0),
         unreachable_since_ms: match agent.state {

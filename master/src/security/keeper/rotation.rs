@@ -12,7 +12,9 @@ use proffer_types::access::{AccessOrder, Authority as Record, Secret};
 use proffer_types::call::Call;
 use proffer_types::command::{AdminId, Rejection};
 use proffer_types::event::Refused;
-use proffer_types::{Caller, MasterId, Rights, Sight, level};
+use proffer_types::record::Rights;
+use proffer_types::states::Standing;
+use proffer_types::{Caller, MasterId, Sight, level};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
@@ -101,7 +103,8 @@ impl Keeper {
     ) -> Result<Option<(u64, String)>, Refusal> {
         let Some((master, why)) = absent.first_key_value() else { return Ok(None) };
         let view = self.handle.view(Sight::master(), false, 0).await?;
-        let voters = view.masters.iter().filter(|one| one.standing != "learner").map(|one| MasterId(one.id));
+        let voters =
+            view.masters.iter().filter(|one| one.standing != Standing::Learner).map(|one| MasterId(one.id));
         let ready = voters.clone().filter(|id| masters.contains(id) && !absent.contains_key(id)).count();
         Ok((!stolen || 2 * ready <= voters.count()).then(|| (master.0, why.clone())))
     }

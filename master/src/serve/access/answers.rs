@@ -3,9 +3,9 @@
 use proffer_registry::Access;
 use proffer_types::Caller;
 use proffer_types::access::{
-    Account, AccountToken, Authority, Denied, Grant, JoinToken, Node, NodeKind, NodeRole, Secret, Subtree,
-    Verdict,
+    Account, AccountToken, Authority, Denied, JoinToken, Node, NodeKind, NodeRole, Secret, Subtree, Verdict,
 };
+use proffer_types::record::Grant;
 use proffer_wire::access::v1 as pb;
 
 /// What somebody may know who `sees` the accounts of parts of the role tree, and their `secrets`.
@@ -45,16 +45,8 @@ pub(super) fn authority(authority: &Authority) -> pb::Authority {
 fn account(access: &Access, account: &Account) -> pb::Account {
     pb::Account {
         name: (*account.name).into(),
-        grants: account.grants.iter().map(grant).collect(),
+        grants: account.grants.iter().map(pb::Grant::from_record).collect(),
         tokens: account.tokens.iter().map(|one| account_token(access, one)).collect(),
-    }
-}
-
-fn grant(grant: &Grant) -> pb::Grant {
-    pb::Grant {
-        policy: grant.policy.name().into(),
-        roles: grant.roles.to_string(),
-        users: grant.users.clone(),
     }
 }
 
@@ -110,7 +102,11 @@ pub(super) fn verdict(caller: &Caller, verdict: Result<Verdict, Denied>) -> pb::
     let (allowed, by) = match verdict {
         Ok(Verdict::Always) => (true, None),
         Ok(Verdict::By(by)) => (true, Some(by)),
-        Err(denied) => (false, denied.needed),
+        Err(denied) => (false, denied.needed.map(|grant| *grant)),
     };
-    pb::CheckAccessResponse { allowed, caller: caller.to_string(), grant: by.as_ref().map(grant) }
+    pb::CheckAccessResponse {
+        allowed,
+        caller: caller.to_string(),
+        grant: by.as_ref().map(pb::Grant::from_record),
+    }
 }

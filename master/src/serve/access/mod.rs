@@ -10,12 +10,13 @@ use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::{Kind, Token};
 use proffer_registry::Registry;
 use proffer_types::access::Permission;
-use proffer_types::access::{AccessOrder, Grant, KeyId, NodeKind, NodeRole, Protection, Subtree};
+use proffer_types::access::{AccessOrder, KeyId, NodeKind, NodeRole, Protection, Subtree};
 use proffer_types::call::Call;
 use proffer_types::command::{AdminId, Rejection};
 use proffer_types::event::Refused;
 use proffer_types::maintenance::Moment;
-use proffer_types::{Action, Caller, MasterId, Object, Rights, Role, Sight, authorise};
+use proffer_types::record::{Grant, Rights};
+use proffer_types::{Action, Caller, ErrorReason, MasterId, Object, Role, Sight};
 use proffer_wire::access::v1 as pb;
 use proffer_wire::access::v1::access_service_server::AccessService;
 use proffer_wire::access::v1::change_access_request::Order;
@@ -54,7 +55,7 @@ pub(super) fn invalid(path: &str, reason: impl Into<String>) -> Status {
 pub(super) fn refused(refusal: KeyRefusal) -> Status {
     match refusal {
         KeyRefusal::Refused(refused) => status::refused(&refused),
-        other => status::status(Code::FailedPrecondition, "KEYS", other.to_string(), &[]),
+        other => status::status(Code::FailedPrecondition, ErrorReason::Keys, other.to_string(), &[]),
     }
 }
 
@@ -108,7 +109,7 @@ fn ended(rejection: Rejection, until: Moment) -> Status {
     }
     let when = proffer_records::text::time(until.wall_ms);
     let text = format!("the join token expired at {when}: create a new one with `proffer auth join-token`");
-    status::status(Code::Unauthenticated, "TOKEN_ENDED", text, &[])
+    status::status(Code::Unauthenticated, ErrorReason::TokenEnded, text, &[])
 }
 
 /// Whether there is anything that the caller may change of secrets, or of everything else here.
@@ -124,31 +125,27 @@ fn may_change(connection: &Connection, action: Action, roles: &Subtree) -> Resul
     }
 }
 
-/// Whether the caller may give or take a grant: nobody gives more than he has.
+/// Whether the caller may give or withdraw a grant: nobody gives more than they have.
 fn may_grant(
     connection: &Connection,
     registry: &Registry,
     account: &str,
     grant: &Grant,
 ) -> Result<(), Status> {
-    may_change(connection, Action::ChangeAccess, &grant.roles)?;
-    if grant.users.iter().any(|user| user != "nobody") {
-        // Whose programs run as another user is a matter of the nodes, which belong to everybody.
-        connection.may(Action::ChangeAccess, Object::Cluster)?;
-    }
+    connection.sight.check_delegation(grant).map_err(|denied| connection.denied(&denied))?;
     may_change_account(connection, registry, account)
 }
 
-/// Whether the caller may make tokens for an account, or end it: only if all that it may do lies within his own reach.
-/// Otherwise a token for somebody else's account would be the way up.
+/// Whether the caller may create tokens for an account, or remove it: only if they could give all of its grants.
+/// Otherwise a token for another account would escalate their privileges.
 fn may_change_account(connection: &Connection, registry: &Registry, account: &str) -> Result<(), Status> {
     let Some(account) = registry.access().account(account) else { return Ok(()) };
-    // One without grants may have had larger ones, and get them back. Other users are a matter of the nodes, as above.
-    let other_user = |grant: &Grant| grant.users.iter().any(|user| user != "nobody");
-    if account.grants.is_empty() || account.grants.iter().any(other_user) {
+    // One without grants may have had larger ones, and get them back.
+    if account.grants.is_empty() {
         connection.may(Action::ChangeAccess, Object::Cluster)?;
     }
-    account.grants.iter().try_for_each(|grant| may_change(connection, Action::ChangeAccess, &grant.roles))
+    let checked = account.grants.iter().try_for_each(|grant| connection.sight.check_delegation(grant));
+    checked.map_err(|denied| connection.denied(&denied))
 }
 
 #[tonic::async_trait]
@@ -314,7 +311,7 @@ impl AccessService for Access {
         let request = request.into_inner();
         let action = Permission::ALL.iter().copied().find(|it| it.name() == request.action);
         let is_privileged = action == Some(Permission::LaunchPrivileged);
-        let action = action.map(Action::from).ok_or_else(|| {
+        let action = action.ok_or_else(|| {
             let names: Vec<&str> = Permission::ALL.iter().map(|action| action.name()).collect();
             invalid("action", format!("must be one of {}", names.join(", ")))
         })?;
@@ -324,8 +321,8 @@ impl AccessService for Access {
             .transpose()
             .map_err(|error| invalid("role", error.to_string()))?;
         let user = Some(request.user.as_str()).filter(|user| !user.is_empty());
-        let user = if is_privileged { Some(proffer_types::access::Grant::ANY_USER) } else { user };
-        // Without a role the object would have no user. A grant that covers `*` and any user is the nearest question.
+        // As in a launch, the permission includes root, and the default role is `*`.
+        let user = user.filter(|user| !(is_privileged && *user == "root"));
         let role = role.or_else(|| is_privileged.then(Role::star));
         let object = match &role {
             // Whether it may be done to one's own: what is somebody else's has no name here.
@@ -344,7 +341,7 @@ impl AccessService for Access {
             let caller = Caller { principal: account.name.clone(), kind, revision: account.revision };
             (caller, Rights::Granted(account.grants.clone()))
         };
-        Ok(Response::new(answers::verdict(&caller, authorise(&caller, &rights, action, object))))
+        Ok(Response::new(answers::verdict(&caller, rights.authorize(&caller, action, object))))
     }
 }
 

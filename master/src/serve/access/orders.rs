@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use proffer_registry::Registry;
 use proffer_types::access::{
-    AccessOrder, AccountToken, Grant, JoinToken, KeyId, Network, NodeKind, NodeRole, Policy,
-    SERVICES_ACCOUNT, Secret, Subtree, TokenId,
+    AccessOrder, AccountToken, JoinToken, KeyId, Network, NodeKind, NodeRole, SERVICES_ACCOUNT, Secret,
+    Subtree, TokenId,
 };
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
 use proffer_types::maintenance::Moment;
 use proffer_types::names::check_name;
+use proffer_types::record::Grant;
 use proffer_types::{Action, AgentId, CallerKind, Framework, FrameworkId, Object, Role};
 use proffer_wire::access::v1 as pb;
 use proffer_wire::access::v1::change_access_request::Order;
@@ -66,6 +67,10 @@ pub(super) fn parse(
             let (account, grant) = change_grant(change)?;
             may_grant(connection, registry, &account, &grant)?;
             check_no_inheritance(registry, &account)?;
+            // It could replace one of the managed grants.
+            if grant.is_modified() {
+                check_not_managed(registry, &account)?;
+            }
             AccessOrder::Grant { account, grant }
         }
         Order::Withdraw(change) => {
@@ -112,12 +117,7 @@ pub(super) fn scope(order: &Order) -> Option<(Action, Subtree)> {
             Some((Action::ChangeSecret, Subtree::Below(Role::new(role).ok()?)))
         }
         Order::Grant(change) | Order::Withdraw(change) => {
-            let grant = change.grant.as_ref()?;
-            let is_plain = grant.users.iter().all(|user| user == "nobody");
-            Some((
-                Action::ChangeAccess,
-                if is_plain { Subtree::parse(&grant.roles).ok()? } else { Subtree::All },
-            ))
+            Some((Action::ChangeAccess, change.grant.as_ref()?.to_record().ok()?.scope()))
         }
         Order::AddJoinToken(_) | Order::RevokeNode(_) | Order::GiveFramework(_) => {
             Some((Action::ChangeAccess, Subtree::All))
@@ -189,18 +189,15 @@ fn account_name(name: &str) -> Result<Arc<str>, Status> {
 
 fn change_grant(change: pb::ChangeGrant) -> Result<(Arc<str>, Grant), Status> {
     let grant = change.grant.ok_or_else(|| invalid("grant", "it is missing"))?;
-    let policy = Policy::ALL.into_iter().find(|policy| policy.name() == grant.policy);
-    let policy = policy.ok_or_else(|| {
-        invalid("grant.policy", format!("must be one of {}", Policy::BY_POWER.map(Policy::name).join(", ")))
-    })?;
-    let roles = Subtree::parse(&grant.roles).map_err(|error| invalid("grant.roles", error.to_string()))?;
-    let mut users = grant.users;
+    Subtree::parse(&grant.roles).map_err(|error| invalid("grant.roles", error.to_string()))?;
+    let mut grant = grant.to_record().map_err(|why| invalid("grant.policy", why))?;
+    let users = &mut grant.users;
     users.sort();
     users.dedup();
     if users.iter().any(|user| user.is_empty() || user.chars().any(char::is_control)) {
         return Err(invalid("grant.users", "has an empty name, or a control character"));
     }
-    Ok((account_name(&change.account)?, Grant { policy, roles, users }))
+    Ok((account_name(&change.account)?, grant))
 }
 
 fn token_id(text: &str, path: &str) -> Result<TokenId, Status> {

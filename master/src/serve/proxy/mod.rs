@@ -12,8 +12,9 @@ use proffer_registry::Registry;
 use proffer_types::access::{AccessOrder, Protection};
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
+use proffer_types::record::Rights;
 use proffer_types::text::quoted;
-use proffer_types::{Action, Caller, CallerKind, FrameworkId, Object, Rights, SessionId, Sight};
+use proffer_types::{Action, Caller, CallerKind, ErrorReason, FrameworkId, Object, SessionId, Sight};
 use proffer_web::proxy::{Answer, AnswerBody, Base, FAILOVER_WAIT, HEAD_TIMEOUT, MARATHON, STALL};
 use proffer_wire::common::v1 as common;
 use proffer_wire::proxy::v1 as pb;
@@ -115,7 +116,7 @@ impl Proxy {
             let Ok(head) = timeout(HEAD_TIMEOUT, exchange.head()).await else {
                 let (name, time) = (quoted(name), HEAD_TIMEOUT.as_secs());
                 let text = format!("the framework {name} did not respond within {time} s");
-                return Err(status::status(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", text, &[]));
+                return Err(status::status(Code::DeadlineExceeded, ErrorReason::OutcomeUnknown, text, &[]));
             };
             match head {
                 Ok(head) => break (exchange, head),
@@ -144,7 +145,7 @@ impl Proxy {
         request: pb::HttpRequest,
         base: Base,
     ) -> Result<Arc<Pending>, Status> {
-        let busy = |what: String| status::busy("BUSY", format!("{what}: retry later"), RETRY_MS);
+        let busy = |what: String| status::busy(ErrorReason::Busy, format!("{what}: retry later"), RETRY_MS);
         let caller = connection.caller();
         let account =
             (caller.kind == CallerKind::Account).then(|| self.places_of(caller).try_acquire_owned());
@@ -232,7 +233,7 @@ impl Proxy {
                     () = out.closed() => return,
                     () = changed => {
                         let text = "your permissions have changed: send the request again".to_owned();
-                        Err(status::status(Code::Aborted, "ACCESS_CHANGED", text, &[]))
+                        Err(status::status(Code::Aborted, ErrorReason::AccessChanged, text, &[]))
                     }
                     next = exchange.next() => next.map_err(|broken| broken_status(&name, broken)),
                 };
@@ -267,7 +268,7 @@ impl Proxy {
                 "this framework does not own the name {}: a name belongs to the oldest framework that has subscribed by it",
                 quoted(&framework.info.name)
             );
-            return Err(status::status(Code::FailedPrecondition, "NOT_NAME_OWNER", text, &[]));
+            return Err(status::status(Code::FailedPrecondition, ErrorReason::NotNameOwner, text, &[]));
         }
         Ok(())
     }
@@ -334,7 +335,7 @@ impl ProxyService for Proxy {
                 () = out.closed() => Ok(()),
                 () = link.stop.notified() => {
                     let text = "another stream has replaced this one, or the framework reads too slowly".to_owned();
-                    Err(status::status(Code::Aborted, "REPLACED", text, &[]))
+                    Err(status::status(Code::Aborted, ErrorReason::Replaced, text, &[]))
                 }
             };
             proxy.unregister(framework, &link);
@@ -410,7 +411,7 @@ fn no_such_service(name: &str) -> Status {
             .to_owned(),
         _ => format!("no framework owns the name {}: `proffer framework list` shows the frameworks", quoted(name)),
     };
-    status::status(Code::FailedPrecondition, "NO_SUCH_SERVICE", text, &[])
+    status::status(Code::FailedPrecondition, ErrorReason::NoSuchService, text, &[])
 }
 
 fn not_serving(name: &str) -> Status {
@@ -420,12 +421,12 @@ fn not_serving(name: &str) -> Status {
             .to_owned(),
         _ => format!("the framework {} is disconnected or serves no API: retry, or check its process", quoted(name)),
     };
-    status::status(Code::FailedPrecondition, "NOT_SERVING", text, &[])
+    status::status(Code::FailedPrecondition, ErrorReason::NotServing, text, &[])
 }
 
 fn bad_response(name: &str, why: &str) -> Status {
     let text = format!("the response of the framework {} cannot be passed on: {why}", quoted(name));
-    status::status(Code::FailedPrecondition, "BAD_RESPONSE", text, &[])
+    status::status(Code::FailedPrecondition, ErrorReason::BadResponse, text, &[])
 }
 
 fn broken_status(name: &str, broken: Broken) -> Status {
@@ -435,7 +436,7 @@ fn broken_status(name: &str, broken: Broken) -> Status {
                 "the connection to the framework {} was lost before its response was complete",
                 quoted(name)
             );
-            status::status(Code::Unavailable, "OUTCOME_UNKNOWN", text, &[])
+            status::status(Code::Unavailable, ErrorReason::OutcomeUnknown, text, &[])
         }
         Broken::Aborted => bad_response(name, "the framework abandoned it; see its log"),
         Broken::Invalid(why) => bad_response(name, why),

@@ -4,7 +4,8 @@
 //! and not the command.
 
 use proffer_client::access::{self, CheckAccessRequest};
-use proffer_types::access::{Action, Grant, Subtree};
+use proffer_types::access::{Permission, Subtree};
+use proffer_types::record::GrantExpression;
 
 use crate::args::access::{AuthVerb, SecretVerb, TokenVerb};
 use crate::args::role::RoleVerb;
@@ -15,31 +16,33 @@ use crate::fail::{Code, Failure};
 use crate::render::text::clean;
 
 /// The permissions that a command needs, as far as its arguments tell.
-pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
+pub(crate) fn needs(verb: &Verb) -> Vec<(Permission, Subtree)> {
     let everywhere = |action| vec![(action, Subtree::All)];
-    let in_role = |role: &proffer_types::Role| vec![(Action::ChangeVolumes, Subtree::Below(role.clone()))];
-    let to_grant = |grant: &Grant, users: &[String]| {
-        let is_plain = users.iter().all(|user| user == "nobody");
-        (Action::ChangeAccess, if is_plain { grant.roles.clone() } else { Subtree::All })
+    let in_role =
+        |role: &proffer_types::Role| vec![(Permission::ChangeVolumes, Subtree::Below(role.clone()))];
+    let to_grant = |grant: &GrantExpression, users: &[String]| {
+        (Permission::ChangeAccess, grant.with_users(users.to_vec()).scope())
     };
     match verb {
         Verb::Agent(AgentVerb::Gone { revoke: true, .. })
         | Verb::Auth(AuthVerb::JoinToken(_))
         | Verb::Admin(AdminVerb::FinishRestore)
-        | Verb::Framework(FrameworkVerb::Give { .. }) => everywhere(Action::ChangeAccess),
+        | Verb::Framework(FrameworkVerb::Give { .. }) => everywhere(Permission::ChangeAccess),
         Verb::Agent(
             AgentVerb::Drain(_)
             | AgentVerb::Deactivate { .. }
             | AgentVerb::Reactivate { .. }
             | AgentVerb::Gone { .. },
         )
-        | Verb::Image(ImageVerb::Pull { .. } | ImageVerb::Prune { .. }) => everywhere(Action::ChangeAgents),
-        Verb::Role(RoleVerb::Set { .. } | RoleVerb::Unset { .. }) => everywhere(Action::ChangeRoles),
+        | Verb::Image(ImageVerb::Pull { .. } | ImageVerb::Prune { .. }) => {
+            everywhere(Permission::ChangeAgents)
+        }
+        Verb::Role(RoleVerb::Set { .. } | RoleVerb::Unset { .. }) => everywhere(Permission::ChangeRoles),
         Verb::Master(MasterVerb::Add { .. } | MasterVerb::Remove { .. } | MasterVerb::Transfer { .. })
         | Verb::Admin(AdminVerb::FinishUpgrade)
         | Verb::Auth(
             AuthVerb::RotateKey | AuthVerb::RotateCa | AuthVerb::RetireCa | AuthVerb::RequireTls { .. },
-        ) => everywhere(Action::ChangeMasters),
+        ) => everywhere(Permission::ChangeMasters),
         Verb::Auth(AuthVerb::Grant(args) | AuthVerb::Withdraw(args)) => {
             vec![to_grant(&args.grant, &args.as_user)]
         }
@@ -47,13 +50,18 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
             args.grant.iter().map(|grant| to_grant(grant, &args.as_user)).collect()
         }
         Verb::Secret(SecretVerb::Put { secret } | SecretVerb::Delete { secret }) => {
-            vec![(Action::ChangeSecret, Subtree::Below(secret.role.clone()))]
+            vec![(Permission::ChangeSecret, Subtree::Below(secret.role.clone()))]
         }
         Verb::Run(args) => {
             let secrets =
                 args.secret.iter().map(|it| &it.role).chain(args.secret_env.iter().map(|it| &it.role));
-            let secrets = secrets.map(|role| (Action::UseSecret, Subtree::Below(role.clone())));
-            secrets.chain([(Action::Launch, Subtree::Below(args.role.clone()))]).collect()
+            let secrets = secrets.map(|role| (Permission::UseSecret, Subtree::Below(role.clone())));
+            let launch = if args.host_access().is_elevated() {
+                Permission::LaunchPrivileged
+            } else {
+                Permission::Launch
+            };
+            secrets.chain([(launch, Subtree::Below(args.role.clone()))]).collect()
         }
         Verb::Volume(VolumeVerb::Create { name, .. }) => in_role(name.role()),
         Verb::Volume(VolumeVerb::Adopt(copy) | VolumeVerb::Destroy { copy, .. }) => {
@@ -69,13 +77,13 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Action, Subtree)> {
 /// The node's Unix user that a command launches tasks as, if it names one.
 pub(crate) fn user(verb: &Verb) -> Option<String> {
     let Verb::Run(args) = verb else { return None };
-    args.user.clone().filter(|_| args.image.is_none())
+    args.user.clone().filter(|_| args.image.is_none() || args.host_access().is_elevated())
 }
 
 /// Replaces a denial that advises a grant by one about the first of `needs` that the caller lacks.
 pub(crate) async fn refine(
     cluster: &Cluster,
-    needs: Vec<(Action, Subtree)>,
+    needs: Vec<(Permission, Subtree)>,
     user: Option<String>,
     failure: Failure,
 ) -> Failure {
@@ -91,14 +99,17 @@ pub(crate) async fn refine(
         let request = CheckAccessRequest {
             action: action.name().into(),
             role: roles.to_string(),
-            user: user.clone().filter(|_| action == Action::Launch).unwrap_or_default(),
+            user: user
+                .clone()
+                .filter(|_| matches!(action, Permission::Launch | Permission::LaunchPrivileged))
+                .unwrap_or_default(),
             ..Default::default()
         };
         let Ok(answer) = access::check(&cluster.admin, request).await else { break };
         let Some(grant) = answer.grant.filter(|_| !answer.allowed) else { continue };
         let caller = clean(&answer.caller);
         let account = caller.strip_prefix("account ").unwrap_or(&caller);
-        let users = String::from_iter(grant.users.iter().map(|user| format!(" --as-user {}", clean(user))));
+        let users = super::user_flag(&grant.users);
         let failure = match grant.roles == "*" {
             true => failure.next("or name a role that the account has a grant on, with --role"),
             false => failure,

@@ -2,7 +2,7 @@
 
 use proffer_client::AdminClient;
 use proffer_client::access::{self, Account, ChangeGrant, Order, RemoveAccount, RevokeToken};
-use proffer_types::access::Grant;
+use proffer_types::record::Grant;
 use serde_json::json;
 
 use super::tokens;
@@ -23,8 +23,7 @@ pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> R
     let mut users = args.as_user.clone();
     users.sort();
     users.dedup();
-    let asked =
-        Vec::from_iter(args.grant.iter().map(|grant| Grant { users: users.clone(), ..grant.clone() }));
+    let asked = Vec::from_iter(args.grant.iter().map(|grant| grant.with_users(users.clone())));
     let notice = before.map(|before| compare(before, &asked)).transpose()?.flatten();
     let (mut granted, mut token) = (Vec::new(), None);
     let steps = async {
@@ -44,6 +43,7 @@ pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> R
         // Also with --quiet: it is about who can do what.
         notice.into_iter().for_each(|notice| tell!("proffer: {notice}"));
         asked.iter().for_each(|grant| super::warn_if_shared(account, grant));
+        super::warn_if_not_withheld(admin, account, &args.grant).await;
         return Ok(());
     };
     for order in undo(account, before, &granted, token) {
@@ -59,7 +59,7 @@ pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> R
 /// otherwise returns what its author should know.
 fn compare(account: &Account, asked: &[Grant]) -> Result<Option<String>, Failure> {
     let name = text::clean(&account.name);
-    let held = Vec::from_iter(account.grants.iter().map(|grant| (grant, tokens::parse_grant(grant))));
+    let held = Vec::from_iter(account.grants.iter().map(|grant| (grant, grant.to_record().ok())));
     let list = |grants: Vec<&access::Grant>| {
         Vec::from_iter(grants.into_iter().map(super::status::grant_text)).join(", ")
     };
@@ -100,8 +100,9 @@ fn undo(
     let mut orders: Vec<Order> = token.map(|id| Order::RevokeToken(RevokeToken { id })).into_iter().collect();
     for grant in granted.iter().filter(|grant| !before.grants.contains(grant)) {
         orders.push(Order::Withdraw(change(grant)));
-        // Withdrawing a grant without users also withdraws those with users.
-        let is_like = |old: &&access::Grant| (&old.policy, &old.roles) == (&grant.policy, &grant.roles);
+        // The new grant may have replaced one with other modifiers, and withdrawing it may also match those with users.
+        let base = |grant: &access::Grant| grant.to_record().ok().map(|it| (it.policy, it.roles));
+        let is_like = |old: &&access::Grant| base(old) == base(grant);
         orders.extend(before.grants.iter().filter(is_like).map(|old| Order::Grant(change(old))));
     }
     orders

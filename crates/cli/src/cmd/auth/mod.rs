@@ -7,12 +7,14 @@ pub(crate) mod machines;
 mod status;
 pub(crate) mod tokens;
 
+use proffer_client::AdminClient;
 use proffer_client::access::{
     self, CheckAccessRequest, CheckAccessResponse, Order, RemoveAccount, ReplaceKeys, RequireEncryption,
     RevokeNode, RevokeToken, RotateAuthority,
 };
 use proffer_identity::token::Token;
-use proffer_types::access::{Grant, NodeKind};
+use proffer_types::access::{NodeKind, Protection};
+use proffer_types::record::{Grant, GrantExpression};
 use serde_json::json;
 
 use super::Cluster;
@@ -30,17 +32,18 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
         AuthVerb::JoinToken(args) => join_token(cluster, &args, out).await?,
         AuthVerb::Token(TokenVerb::Create(args)) => create::create(&cluster.admin, args, out).await?,
         AuthVerb::Grant(args) => {
-            let (account, grant) = given(args);
+            let (account, grant) = given(&args);
             tokens::grant(&cluster.admin, &account, &grant).await?;
             warn_if_shared(&account, &grant);
+            warn_if_not_withheld(&cluster.admin, &account, &[args.grant]).await;
             let sentence = format!("{account} has {grant}{}", as_users(&grant.users));
             out.said(
-                &json!({ "account": account, "grant": grant.to_string(), "users": grant.users }),
+                &json!({ "account": account, "grant": grant.to_string(), "users": grant.users, "permissions": permissions(&grant) }),
                 &sentence,
             )?;
         }
         AuthVerb::Withdraw(args) => {
-            let (account, grant) = given(args);
+            let (account, grant) = given(&args);
             access::change(&cluster.admin, Order::Withdraw(tokens::change_grant(&account, &grant))).await?;
             let sentence = format!("{account} no longer has {grant}{}", as_users(&grant.users));
             out.said(
@@ -76,7 +79,10 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
         AuthVerb::RetireCa => keys::retire(cluster, out).await?,
         AuthVerb::RequireTls { force } => {
             access::change(&cluster.admin, Order::RequireEncryption(RequireEncryption { force })).await?;
-            out.said(&json!({ "encryption": "required" }), "connections without TLS are now rejected")?;
+            out.said(
+                &json!({ "encryption": Protection::Required.name() }),
+                "connections without TLS are now rejected",
+            )?;
         }
     }
     Ok(0)
@@ -100,8 +106,30 @@ async fn join_token(cluster: &Cluster, args: &JoinTokenArgs, out: &Out) -> Resul
     printed
 }
 
-fn given(args: GrantArgs) -> (String, Grant) {
-    (args.account, Grant { users: args.as_user, ..args.grant })
+fn given(args: &GrantArgs) -> (String, Grant) {
+    (args.account.clone(), args.grant.with_users(args.as_user.clone()))
+}
+
+fn permissions(grant: &Grant) -> Vec<&'static str> {
+    grant.permissions.iter().map(|permission| permission.name()).collect()
+}
+
+/// A modifier applies to one grant only, so another grant on the same roles can defeat it.
+async fn warn_if_not_withheld(admin: &AdminClient, account: &str, asked: &[GrantExpression]) {
+    for asked in asked.iter().filter(|asked| !asked.withheld.is_empty()) {
+        let accounts = access::get(admin).await.unwrap_or_default().accounts;
+        let held = accounts.iter().filter(|it| it.name == account).flat_map(|it| &it.grants);
+        let overlaps = |it: &Grant| it.roles.contains(&asked.roles) || asked.roles.contains(&it.roles);
+        for grant in held.filter_map(|it| it.to_record().ok()).filter(overlaps) {
+            for permission in grant.permissions.intersection(&asked.withheld) {
+                crate::render::tell!(
+                    "proffer: warning: {account} still has {permission} through {grant}{}; withhold it from that grant \
+                     too, or withdraw that grant",
+                    as_users(&grant.users)
+                );
+            }
+        }
+    }
 }
 
 /// Ends what is named: a token by its id or its whole text, or an account.
@@ -178,7 +206,7 @@ fn explanation(args: &CheckArgs, answer: &CheckAccessResponse) -> String {
     let caller = text::clean(&answer.caller);
     let grant = answer.grant.as_ref().map(|grant| {
         let policy = format!("{}:{}", grant.policy, grant.roles);
-        (text::clean(&policy), as_users(&grant.users), grant.users.join(","))
+        (text::clean(&policy), as_users(&grant.users), user_flag(&grant.users))
     });
     match (answer.allowed, grant) {
         (true, Some((grant, users, _))) => {
@@ -186,7 +214,6 @@ fn explanation(args: &CheckArgs, answer: &CheckAccessResponse) -> String {
         }
         (true, None) => format!("{caller} has the permission {what}, and needs no grant for it"),
         (false, Some((grant, _, users))) => {
-            let users = if users.is_empty() { users } else { format!(" --as-user {}", text::clean(&users)) };
             // Callers are named with what they are.
             let account = caller.strip_prefix("account ").unwrap_or(&caller);
             format!(
@@ -197,12 +224,21 @@ fn explanation(args: &CheckArgs, answer: &CheckAccessResponse) -> String {
     }
 }
 
+/// The `--as-user` of an advised command.
+fn user_flag(users: &[String]) -> String {
+    match text::clean(&users.join(",")) {
+        users if users.is_empty() => users,
+        users if users == Grant::ANY_USER => format!(" --as-user '{users}'"),
+        users => format!(" --as-user {users}"),
+    }
+}
+
 fn as_users(users: &[String]) -> String {
     if users.is_empty() { String::new() } else { format!(" as user {}", text::clean(&users.join(", "))) }
 }
 
 /// Warns of a grant on all of `slave_public`, which covers every team's public tasks.
-fn warn_if_shared(account: &str, grant: &proffer_types::access::Grant) {
+fn warn_if_shared(account: &str, grant: &Grant) {
     if matches!(&grant.roles, proffer_types::access::Subtree::Below(role) if role.is_public()) {
         crate::render::tell!(
             "proffer: warning: {} has {grant}, which covers the public tasks of all teams and any secret of that role; a \

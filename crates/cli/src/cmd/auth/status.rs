@@ -5,6 +5,7 @@ use std::path::Path;
 use proffer_client::access::{self, Account, GetAccessResponse, Grant, JoinToken, Node, PlainCaller};
 use proffer_types::AgentId;
 use proffer_types::CellTag;
+use proffer_types::access::Protection;
 use serde_json::{Value, json};
 
 use super::{KEY_DIGITS, keys};
@@ -19,7 +20,7 @@ pub(super) async fn status(cluster: &Cluster, out: &Out) -> Result<(), Failure> 
     let cell = cluster.cell();
     out.said(&record(&access, cell), &for_people(&access, cell, text::now_ms(), out))?;
     for account in access.accounts.iter().filter(|_| !out.is_quiet()) {
-        let grants = account.grants.iter().filter_map(super::tokens::parse_grant);
+        let grants = account.grants.iter().filter_map(|grant| grant.to_record().ok());
         grants.for_each(|grant| super::warn_if_shared(&account.name, &grant));
     }
     let local = root::keyring(Path::new(Places::CONFIG_DIR));
@@ -38,8 +39,10 @@ fn record(access: &GetAccessResponse, cell: CellTag) -> Value {
         let tokens = account.tokens.iter().map(|token| {
             json!({ "id": token.id, "until": end(token.until_ms), "from": token.from, "browser": token.browser, "previous_ca": token.previous_ca })
         });
-        let grants =
-            account.grants.iter().map(|grant| json!({ "grant": grant_text(grant), "users": grant.users }));
+        let grants = account.grants.iter().map(|grant| {
+            let permissions = grant.to_record().ok().as_ref().map(super::permissions);
+            json!({ "grant": grant_text(grant), "users": grant.users, "permissions": permissions })
+        });
         json!({ "name": account.name, "grants": grants.collect::<Vec<_>>(), "tokens": tokens.collect::<Vec<_>>() })
     };
     let join_token = |token: &JoinToken| {
@@ -68,9 +71,9 @@ fn record(access: &GetAccessResponse, cell: CellTag) -> Value {
 }
 
 fn for_people(access: &GetAccessResponse, cell: CellTag, now_ms: u64, out: &Out) -> String {
-    let encryption = match access.encryption.as_str() {
-        "required" => "all connections are encrypted",
-        "optional" => "TLS is optional; `proffer auth require-tls` makes it mandatory",
+    let encryption = match Protection::from_name(&access.encryption) {
+        Some(Protection::Required) => "all connections are encrypted",
+        Some(Protection::Optional) => "TLS is optional; `proffer auth require-tls` makes it mandatory",
         _ => "connections are not encrypted; run `sudo proffer init` on a master to enable TLS",
     };
     let mut parts = vec![format!("{encryption}\n")];
@@ -138,7 +141,7 @@ fn for_people(access: &GetAccessResponse, cell: CellTag, now_ms: u64, out: &Out)
     });
     table(&["WITHOUT ENCRYPTION", "SEEN", "CALL"], plain.collect());
     // There is a master's at least.
-    if access.encryption != "off" && access.nodes.is_empty() {
+    if access.encryption != Protection::Off && access.nodes.is_empty() {
         parts.push("only administrators of the whole cluster see machines and join tokens\n".into());
     }
     parts.join("\n")

@@ -7,7 +7,8 @@ use proffer_client::access::{
     self, AccountToken, AddToken, ChangeGrant, GetAccessResponse, JoinToken, Order,
 };
 use proffer_identity::token::{Kind, Pin, Token};
-use proffer_types::access::{Grant, Network, NodeKind};
+use proffer_types::access::{Network, NodeKind};
+use proffer_types::record::Grant;
 use zeroize::Zeroizing;
 
 use crate::fail::{Code, Failure};
@@ -83,25 +84,21 @@ pub(crate) async fn account_token(
     Ok(made(&token, ttl))
 }
 
-/// Gives an account a grant; one that does not exist begins.
+/// Adds a grant, and creates the account if necessary.
 pub(crate) async fn grant(admin: &AdminClient, account: &str, grant: &Grant) -> Result<(), Failure> {
-    access::change(admin, Order::Grant(change_grant(account, grant))).await?;
-    Ok(())
-}
-
-/// `None` for a policy that this version does not know.
-pub(super) fn parse_grant(grant: &access::Grant) -> Option<Grant> {
-    let parsed = Grant::parse(&format!("{}:{}", grant.policy, grant.roles)).ok()?;
-    Some(Grant { users: grant.users.clone(), ..parsed })
+    let changed = access::change(admin, Order::Grant(change_grant(account, grant))).await;
+    changed.map(drop).map_err(|error| match Failure::from(error) {
+        // Masters of release 0.4 take modifiers for an unknown policy.
+        failure if grant.is_modified() && failure.what.contains("grant.policy") => {
+            Failure::new(Code::Conflict, format!("the masters are too old for the modifiers in {grant}"))
+                .next("upgrade them, and run `proffer admin finish-upgrade`")
+        }
+        failure => failure,
+    })
 }
 
 pub(super) fn change_grant(account: &str, grant: &Grant) -> ChangeGrant {
-    let grant = access::Grant {
-        policy: grant.policy.name().into(),
-        roles: grant.roles.to_string(),
-        users: grant.users.clone(),
-    };
-    ChangeGrant { account: account.into(), grant: Some(grant) }
+    ChangeGrant { account: account.into(), grant: Some(access::Grant::from_record(grant)) }
 }
 
 fn made(token: &Token, ttl: Option<Duration>) -> Made {

@@ -8,7 +8,8 @@ use proffer_client::node::NodeKeys;
 use proffer_client::{AdminClient, credentials};
 use proffer_identity::keyring::Keyring;
 use proffer_types::MasterId;
-use proffer_types::access::{Grant, NodeKind};
+use proffer_types::access::NodeKind;
+use proffer_types::record::Grant;
 use tokio::time::sleep;
 
 use super::LOOK_EVERY;

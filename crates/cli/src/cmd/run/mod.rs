@@ -21,7 +21,7 @@ use proffer_records::Volume;
 use proffer_records::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
 use proffer_records::run::{Placement, persistent};
 use proffer_types::record::TaskSpec;
-use proffer_types::{AgentId, FrameworkInfo, Status, TaskId};
+use proffer_types::{AgentId, ErrorReason, FrameworkInfo, Status, TaskId};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -143,7 +143,8 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     if !spec.host_access.consents(&role).is_empty()
         && let Ok(agents) = cluster.admin.agents().await
     {
-        let agents = agents.iter().map(|agent| (agent.id, &agent.features));
+        let agents =
+            agents.iter().map(|agent| (agent.id, proffer_types::legacy::agent::consents(&agent.features)));
         placement.require_consent(&spec, &role, agents).map_err(|why| Failure::new(Code::NotStarted, why))?;
     }
     let demand = placement.update(&plan).map(|demand| (role.clone(), demand)).into_iter().collect();
@@ -436,34 +437,34 @@ impl Run<'_> {
                         }
                         Err(refused) => {
                             let hopeless = matches!(
-                                refused.reason.as_str(),
-                                "INVALID_SPEC"
-                                    | "INVALID_TASK_ID"
-                                    | "DENIED"
-                                    | "VOLUME_UNAVAILABLE"
-                                    | "OTHER_ROLE"
-                                    | "UNKNOWN_NETWORK"
+                                ErrorReason::from_name(&refused.reason),
+                                Some(
+                                    ErrorReason::InvalidSpec
+                                        | ErrorReason::InvalidTaskId
+                                        | ErrorReason::Denied
+                                        | ErrorReason::VolumeUnavailable
+                                        | ErrorReason::OtherRole
+                                        | ErrorReason::UnknownNetwork
+                                )
                             );
-                            self.plan.refused(copy, refused.reason == "TASK_ID_IN_USE");
-                            if refused.reason == "FEATURE_UNKNOWN" {
+                            self.plan.refused(copy, refused.reason == ErrorReason::TaskIdInUse);
+                            if refused.reason == ErrorReason::FeatureUnknown {
                                 self.refused_for = Some(agent);
                                 self.unfit.insert(agent);
                             }
                             if matches!(
-                                refused.reason.as_str(),
-                                "NETWORK_FULL" | "NETWORK_UNAVAILABLE" | "RECOVERING"
+                                ErrorReason::from_name(&refused.reason),
+                                Some(
+                                    ErrorReason::NetworkFull
+                                        | ErrorReason::NetworkUnavailable
+                                        | ErrorReason::Recovering
+                                )
                             ) {
                                 self.unfit.insert(agent);
                                 self.explain(format!("waiting: {refused} (Ctrl-C to give up)"));
                             }
                             if hopeless {
-                                let mut message = format!("the task was refused: {refused}");
-                                if refused.reason == "DENIED" && self.spec.host_access.is_elevated() {
-                                    message += &format!(
-                                        ". It needs task.privileged: `proffer auth grant ACCOUNT operator:{} --as-user '(any)'`",
-                                        self.role
-                                    );
-                                }
+                                let message = format!("the task was refused: {refused}");
                                 self.fail(Failure::new(Code::NotStarted, message));
                             }
                         }

@@ -6,9 +6,21 @@ use std::path::PathBuf;
 
 use proffer_records::run::{Invalid, Request};
 use proffer_types::container::{Container, File};
+use proffer_types::host_access::HostAccess;
 
 use crate::args::RunArgs;
 use crate::fail::{Code, Failure};
+
+impl RunArgs {
+    pub(crate) fn host_access(&self) -> HostAccess {
+        let mut host_access = HostAccess::default();
+        host_access.devices.clone_from(&self.device);
+        host_access.cap_add.clone_from(&self.cap_add);
+        host_access.cap_drop.clone_from(&self.cap_drop);
+        (host_access.privileged, host_access.host_pid) = (self.privileged, self.pid.is_some());
+        host_access
+    }
+}
 
 /// The request that the arguments describe, with the local files and variables that they name.
 pub(crate) fn request(args: &RunArgs) -> Result<Request, Failure> {
@@ -23,11 +35,7 @@ pub(crate) fn request(args: &RunArgs) -> Result<Request, Failure> {
     {
         env.entry("TERM".into()).or_insert(term);
     }
-    let mut host_access = proffer_types::host_access::HostAccess::default();
-    host_access.devices.clone_from(&args.device);
-    host_access.cap_add.clone_from(&args.cap_add);
-    host_access.cap_drop.clone_from(&args.cap_drop);
-    (host_access.privileged, host_access.host_pid) = (args.privileged, args.pid.is_some());
+    let host_access = args.host_access();
     let request = Request {
         name: args.name.clone(),
         role: args.role.clone(),

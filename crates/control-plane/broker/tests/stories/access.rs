@@ -1,9 +1,10 @@
 //! Who may speak for whom, and what becomes of calls whose caller changes meanwhile.
 
-use proffer_types::access::{AccessOrder, Grant, KeyId, NodeKind};
+use proffer_types::access::{AccessOrder, KeyId, NodeKind};
 use proffer_types::call::Call;
 use proffer_types::command::{AdminId, Rejection};
 use proffer_types::event::{AgentOrder, AgentRefusal, FrameworkEvent, Refused, Reply, StreamEnd};
+use proffer_types::record::Grant;
 use proffer_types::{Caller, CallerKind, RequestId, level};
 
 use crate::harness::{Harness, TestFramework};

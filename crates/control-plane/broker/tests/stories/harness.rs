@@ -8,10 +8,10 @@ use proffer_registry::Registry;
 use proffer_types::call::{AcceptCallPart, Call, ConnectionId, ReplyId};
 use proffer_types::command::{CallId, Command, Entry, Launch, Operation};
 use proffer_types::event::{AgentOrder, FrameworkEvent, Hello, Refused, Reply, StreamEnd, Update};
-use proffer_types::record::{Status, TaskSpec};
+use proffer_types::record::{Rights, Status, TaskSpec};
 use proffer_types::{
     AgentId, AgentInfo, BootId, Caller, ClusterId, ClusterTime, Epoch, FrameworkId, FrameworkInfo, LaunchId,
-    MasterId, Offer, OfferId, Reason, RequestId, Resources, Rights, Role, SessionId, Sight, Source, TaskId,
+    MasterId, Offer, OfferId, Reason, RequestId, Resources, Role, SessionId, Sight, Source, TaskId,
     TaskLaunch, TaskState,
 };
 

@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use proffer_types::access::{AccessOrder, Grant};
+use proffer_types::access::AccessOrder;
 use proffer_types::call::{AcceptCallPart, Call, MasterChange};
 use proffer_types::command::{AdminId, Launch, Member, Operation, Refusal, Rejection};
 use proffer_types::event::{Refused, Reply};
-use proffer_types::record::TaskSpec;
-use proffer_types::{
-    Caller, CallerKind, ClusterTime, FrameworkId, RequestId, Rights, Role, Sight, TaskId, level,
-};
+use proffer_types::record::{Grant, Rights, TaskSpec};
+use proffer_types::{Caller, CallerKind, ClusterTime, FrameworkId, RequestId, Role, Sight, TaskId, level};
 
 use crate::harness::{Harness, TestFramework, spec, task};
 
@@ -51,6 +49,34 @@ fn run(names: &[&str], user: &str) -> Operation {
         spec: Arc::new(spec),
         tasks: names.iter().map(|name| Ok(task(name))).collect(),
     })
+}
+
+#[test]
+fn modifiers_wait_for_the_upgrade_and_then_replace_the_grant() {
+    let mut h = Harness::new();
+    account(&mut h, "ci", &["framework:eng"]);
+    let mut calls = (1..).map(admin);
+    let mut order = |h: &mut Harness, order| {
+        let reply = h.call(Call::ChangeAccess { call: calls.next().unwrap(), order });
+        h.answers[&reply].clone()
+    };
+    let upgrade = |h: &mut Harness, level: u32| {
+        let call = admin(u128::from(level) << 64);
+        h.call(Call::ChangeMasters { call, change: MasterChange::FinishUpgrade { level } });
+    };
+    let held = |h: &Harness| h.registry.access().account("ci").unwrap().grants.to_vec();
+    let grant = Grant::parse("framework-network.change:eng").unwrap();
+    let give = AccessOrder::Grant { account: "ci".into(), grant: grant.clone() };
+    upgrade(&mut h, level::V0_4);
+    assert!(matches!(order(&mut h, give.clone()), Err(Refused::Rejected(Rejection::UpgradeUnfinished))));
+    upgrade(&mut h, level::V0_5);
+    assert!(order(&mut h, give).is_ok());
+    assert_eq!(held(&h), [grant]);
+    for (text, left) in [("framework+task.privileged:eng", 1), ("framework:eng", 0)] {
+        let _ =
+            order(&mut h, AccessOrder::Withdraw { account: "ci".into(), grant: Grant::parse(text).unwrap() });
+        assert_eq!(held(&h).len(), left, "{text}");
+    }
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proffer_types::access::{
-    AccessOrder, Account, AccountToken, Authority, Grant, JoinToken, KeyId, MachineRecord, Node, NodeKind,
-    NodeRole, Protection, Secret, TokenId, UnknownAgent, machine_name,
+    AccessOrder, Account, AccountToken, Authority, JoinToken, KeyId, MachineRecord, Node, NodeKind, NodeRole,
+    Protection, Secret, TokenId, UnknownAgent, machine_name,
 };
 use proffer_types::command::Rejection;
 use proffer_types::limits::{
@@ -13,6 +13,7 @@ use proffer_types::limits::{
     SECRET_BYTES_MAX, SECRETS_BYTES_MAX, SECRETS_MAX, TOKENS_PER_ACCOUNT,
 };
 use proffer_types::maintenance::Moment;
+use proffer_types::record::Grant;
 use proffer_types::snapshot::AccessMeta;
 use proffer_types::{AgentId, Caller, CallerKind, FrameworkId, MasterId, Role, level};
 
@@ -345,23 +346,26 @@ impl Step<'_> {
             return Err(Rejection::TooManyAccounts);
         }
         let mut account = known.unwrap_or_else(|| Account { name: name.clone(), ..Account::default() });
-        let Err(at) = account.grants.binary_search(grant) else { return Ok(()) };
-        if account.grants.len() >= GRANTS_PER_ACCOUNT {
-            return Err(Rejection::TooManyGrants);
-        }
         let mut grants = account.grants.to_vec();
-        grants.insert(at, grant.clone());
+        match grants.binary_search_by(|known| known.key().cmp(&grant.key())) {
+            Ok(at) if grants[at] == *grant => return Ok(()),
+            // Next to the old grant, a withholding would have no effect.
+            Ok(at) => grants[at] = grant.clone(),
+            Err(_) if grants.len() >= GRANTS_PER_ACCOUNT => return Err(Rejection::TooManyGrants),
+            Err(at) => grants.insert(at, grant.clone()),
+        }
         account.grants = grants.into();
         self.change_account(account, AccessChange::Granted { account: name.clone(), grant: grant.clone() });
         Ok(())
     }
 
-    /// Without users, the account loses the role's grants for all users.
+    /// Without users, the account loses the role's grants for all users. Modifiers narrow the match in the same way.
     fn withdraw(&mut self, name: &Arc<str>, grant: &Grant) -> Result<(), Rejection> {
         let mut account = self.known_account(name)?;
         let stays = |known: &&Grant| {
             (known.policy, &known.roles) != (grant.policy, &grant.roles)
                 || !(grant.users.is_empty() || grant.users == known.users)
+                || grant.modifiers().iter().any(|(it, adds)| known.permissions.contains(it) != *adds)
         };
         let grants: Arc<[Grant]> = account.grants.iter().filter(stays).cloned().collect();
         if grants.len() == account.grants.len() {

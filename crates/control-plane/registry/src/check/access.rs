@@ -65,7 +65,7 @@ impl Registry {
 
     fn check_account(&self, account: &Account) -> Result<(), Violation> {
         let name = || account.name.to_string();
-        let sorted = account.grants.windows(2).all(|two| two[0] < two[1]);
+        let sorted = account.grants.windows(2).all(|two| two[0].key() < two[1].key());
         ensure("an account's grants are sorted", sorted, name)?;
         let few = account.grants.len() <= GRANTS_PER_ACCOUNT && account.tokens.len() <= TOKENS_PER_ACCOUNT;
         ensure("an account's grants and tokens are few", few, name)?;

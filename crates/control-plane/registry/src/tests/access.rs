@@ -1,14 +1,15 @@
 //! Who may come in.
 
 use proffer_types::access::{
-    AccessOrder, Account, AccountToken, Authority, Grant, JoinToken, KeyId, NodeKind, NodeRole, Protection,
-    Secret, TokenId,
+    AccessOrder, Account, AccountToken, Authority, JoinToken, KeyId, NodeKind, NodeRole, Protection, Secret,
+    TokenId,
 };
 use proffer_types::limits::{
     ENDED_JOIN_TOKENS_MAX, GRANTS_PER_ACCOUNT, JOIN_TOKENS_MAX, SEAL_BYTES_MAX, SECRET_BYTES_MAX,
     SECRETS_BYTES_MAX, TOKENS_PER_ACCOUNT,
 };
 use proffer_types::maintenance::Moment;
+use proffer_types::record::Grant;
 use proffer_types::{Action, CallerKind, Master};
 
 use super::*;

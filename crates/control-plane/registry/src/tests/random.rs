@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_types::access::{
-    AccessOrder, AccountToken, Authority, Grant, JoinToken, KeyId, NodeKind, Protection, Secret, TokenId,
+    AccessOrder, AccountToken, Authority, JoinToken, KeyId, NodeKind, Protection, Secret, TokenId,
 };
 use proffer_types::maintenance::{Moment, ServiceOrder};
+use proffer_types::record::Grant;
 use proffer_types::{Action, CallerKind};
 
 use super::*;

@@ -1,7 +1,8 @@
 //! What became true of who may come in, for those who administer that. No secret and no token is part of it.
 
 use proffer_registry::{Access, AccessChange, Registry};
-use proffer_types::access::{Grant, NodeRole, Subtree, TokenId};
+use proffer_types::access::{NodeRole, Subtree, TokenId};
+use proffer_types::record::Grant;
 use proffer_types::{Action, Caller, CallerKind, CellTag, Object, Sight};
 
 /// The word for it; `None` for what is only bookkeeping, and for what only the audit log has.
@@ -142,8 +143,9 @@ fn granted(grant: &Grant) -> String {
 #[cfg(test)]
 mod tests {
     use proffer_registry::Registry;
-    use proffer_types::access::{AccessOrder, AccountToken, Rights};
+    use proffer_types::access::{AccessOrder, AccountToken};
     use proffer_types::command::{AdminId, Command, Entry};
+    use proffer_types::record::Rights;
     use proffer_types::{ClusterTime, RequestId};
 
     use super::*;

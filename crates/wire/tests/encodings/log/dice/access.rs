@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use proffer_types::access::{
-    AccessOrder, AccountToken, Authority, Grant, JoinToken, KeyId, Network, Node, NodeKind, NodeRole, Policy,
+    AccessOrder, AccountToken, Authority, JoinToken, KeyId, Network, Node, NodeKind, NodeRole, Policy,
     Protection, Secret, Subtree, TokenId,
 };
+use proffer_types::record::Grant;
 use proffer_types::{Action, AgentId, FrameworkId, MasterId};
 
 use super::Dice;
@@ -52,11 +53,11 @@ impl Dice {
     }
 
     pub(super) fn grant(&mut self) -> Grant {
-        Grant {
-            policy: self.of(&Policy::ALL[..if self.version > 6 { 5 } else { 4 }]),
-            roles: self.maybe(Self::role).map_or(Subtree::All, Subtree::Below),
-            users: self.some(2, Self::word),
-        }
+        Grant::new(
+            self.of(&Policy::ALL[..if self.version > 6 { 5 } else { 4 }]),
+            self.maybe(Self::role).map_or(Subtree::All, Subtree::Below),
+            self.some(2, Self::word),
+        )
     }
 
     pub(super) fn account_token(&mut self) -> AccountToken {
