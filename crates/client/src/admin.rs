@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use proffer_types::command::AdminId;
-use proffer_types::{AgentId, CellTag, ClusterId, ClusterTime, FrameworkId, MasterId, RequestId, TaskId};
+use proffer_types::{
+    AgentId, CellTag, ClusterId, ClusterTime, ErrorReason, FrameworkId, MasterId, RequestId, TaskId,
+};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
 use proffer_wire::admin::v1::change_masters_request::Change as MastersChange;
@@ -326,6 +328,14 @@ impl AdminClient {
         Ok(answer.masters.into_iter().map(from_proto::master_row).collect())
     }
 
+    /// The cluster version, which [`finish_upgrade`](Self::finish_upgrade) raises; 0 from masters before 0.5.
+    pub async fn cluster_version(&self) -> Result<u32, Error> {
+        let (what, request) = ("read the cluster version", pb::ListMastersRequest {});
+        let answer = self.ask(what, async |mut c| c.list_masters(request).await).await?;
+        self.seen_in(what, answer.view)?;
+        Ok(answer.cluster_version)
+    }
+
     /// Adds a master that was started with `--join`; it may take the place of another one. Returns all masters.
     pub async fn add_master(
         &self,
@@ -495,7 +505,9 @@ impl AdminClient {
                     token = next;
                 }
                 // The view of the earlier pages is kept no more: all over again.
-                Err(Error::Refused { refused, .. }) if refused.reason == "RESYNC" && !token.is_empty() => {
+                Err(Error::Refused { refused, .. })
+                    if refused.reason == ErrorReason::Resync && !token.is_empty() =>
+                {
                     all.clear();
                     token.clear();
                 }
@@ -623,11 +635,11 @@ impl AdminClient {
                 Failure::Refused(refused) => return Err(Error::Refused { what, refused }),
                 Failure::Fenced | Failure::Completed(_) | Failure::Resync => {
                     let (reason, message) = match outcome {
-                        Failure::Resync => ("RESYNC", "the page token has expired"),
+                        Failure::Resync => (ErrorReason::Resync, "the page token has expired"),
                         Failure::Fenced => {
-                            ("SESSION_FENCED", "another instance of the framework has taken over")
+                            (ErrorReason::SessionFenced, "another instance of the framework has taken over")
                         }
-                        _ => ("FRAMEWORK_COMPLETED", "the framework is completed"),
+                        _ => (ErrorReason::FrameworkCompleted, "the framework is completed"),
                     };
                     let (reason, message) = (reason.into(), message.into());
                     let refused = Refused { kind: RefusedKind::Precondition, reason, message };

@@ -5,7 +5,7 @@ use proffer_types::command::Rejection;
 use proffer_types::event::DataAction;
 use proffer_types::record::Task;
 use proffer_types::{
-    Action, Agent, AgentId, Framework, FrameworkId, LaunchId, MasterId, Object, Sight, level,
+    Action, Agent, AgentId, ErrorReason, Framework, FrameworkId, LaunchId, MasterId, Object, Sight, level,
 };
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::admin_service_server::AdminService;
@@ -317,7 +317,7 @@ impl AdminService for Admin {
         let Some(volume) = view.registry.volume(&name) else {
             return Err(status::status(
                 Code::NotFound,
-                "UNKNOWN_VOLUME",
+                ErrorReason::UnknownVolume,
                 format!("there is no volume {name}"),
                 &[],
             ));
@@ -434,7 +434,8 @@ impl AdminService for Admin {
         let sight = connection(&request)?.sight();
         let view = self.view(sight, ReadOptions::default()).await?;
         let masters = rows::master_rows(&view).iter().map(to_proto::master_row).collect();
-        Ok(Response::new(pb::ListMastersResponse { view: Some(stamp(&view)), masters }))
+        let cluster_version = view.registry.level();
+        Ok(Response::new(pb::ListMastersResponse { view: Some(stamp(&view)), masters, cluster_version }))
     }
 
     async fn change_masters(
