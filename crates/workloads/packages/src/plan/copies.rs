@@ -102,7 +102,7 @@ impl Installation {
 
     /// Whether a follower can read all acknowledged writes later, so that it stays current while it is absent.
     pub(crate) fn has_shared_log(&self, kind: &str) -> bool {
-        self.definitions(kind).all(|definition| definition.shared_log)
+        self.definitions(kind).all(|definition| definition.shared_log == Some(true))
     }
 
     /// The other pods of the same type.

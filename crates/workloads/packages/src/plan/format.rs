@@ -71,7 +71,7 @@ pub(crate) struct PodType {
     #[serde(skip)]
     probe: Option<Command>,
     pub synchronous: bool,
-    pub shared_log: bool,
+    pub shared_log: Option<bool>,
     pub quorum: bool,
 }
 
@@ -288,7 +288,7 @@ impl PodType {
         if self.synchronous && (self.lead.is_none() || self.caught_up.is_none()) {
             return Err("`synchronous` needs `lead` and `caught_up`".into());
         }
-        if self.shared_log && !self.synchronous {
+        if self.shared_log == Some(true) && !self.synchronous {
             return Err("`shared_log` needs `synchronous`".into());
         }
         if self.before_replace.is_some() && (self.volume.is_none() || self.lead.is_some() || self.quorum) {

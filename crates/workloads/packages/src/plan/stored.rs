@@ -1,4 +1,4 @@
-//! Reads the records of earlier releases.
+//! Compatibility of stored records with earlier releases.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -25,6 +25,19 @@ impl<'de> Deserialize<'de> for Installation {
 }
 
 impl Installation {
+    /// Names a feature in use that release 0.4 must not find in a record. It fails to start on a plan with an unknown key, and
+    /// would forget a hand-over while keeping the order to delete the volume.
+    pub fn unknown_to_0_4(&self) -> Option<&'static str> {
+        let mut types = self.releases.values().flat_map(|release| release.plan.pod.values());
+        if types.any(|it| it.shared_log.is_some() || it.hook(HookKind::BeforeReplace).is_some()) {
+            return Some("plans with `before_replace` or `shared_log`");
+        }
+        self.pods
+            .values()
+            .any(|pod| pod.replacing)
+            .then_some("replacing a pod that has to hand over its data")
+    }
+
     fn migrated(&self) -> Self {
         let mut next = Self { version: VERSION, ..self.clone() };
         for (id, pod) in next.pods.iter_mut().filter(|(_, pod)| pod.has_volume) {

@@ -47,6 +47,17 @@ fn a_failing_hand_over_is_retried_cancelled_or_skipped() {
 }
 
 #[test]
+fn a_hand_over_and_its_hook_are_unknown_to_release_0_4() {
+    let is_unknown =
+        |it: &Cluster, verb| it.ordered("broker-1", verb, false).unwrap().unknown_to_0_4().is_some();
+    assert_eq!([Verb::Restart, REPLACE].map(|verb| is_unknown(&three_brokers(), verb)), [false, true]);
+    for key in ["before_replace = { command = ['move'] }", "shared_log = false"] {
+        let plan = LOG.replace("after_remove =", &format!("{key}\nafter_remove ="));
+        assert!(is_unknown(Cluster::new(3).install(&plan, json!({"brokers": 2})), Verb::Restart), "{key}");
+    }
+}
+
+#[test]
 fn data_that_cannot_move_needs_consent() {
     let mut cluster = Cluster::new(2);
     cluster.install(&format!("{WEB}volume = {{ path = 'data', size = 1 }}"), json!({}));
