@@ -8,8 +8,8 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use proffer_client::rows::TaskFilter;
 use proffer_client::{AdminClient, Event as ClusterEvent, EventStream, Handle};
-use proffer_cluster::{AgentId, Cluster, Requests};
-use proffer_deployments::{Desired, Failure, InstanceId, Notice, TaskId};
+use proffer_cluster::{AgentId, Cluster};
+use proffer_deployments::{Desired, Failure, InstanceId, Notice};
 use proffer_marathon::Options;
 use proffer_types::FrameworkInfo;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
@@ -21,11 +21,13 @@ use crate::agents::{self, Agents};
 use crate::edge::{self, Edge, EdgeConfig};
 use crate::event::Event;
 use crate::handle::{Change, Error, Reply, Services, View};
+use crate::launch::{self, Launcher, Purpose};
 use crate::metrics::Metrics;
 use crate::now_ms;
-use crate::offers::{self, Job, Offers};
-use crate::packages::Link;
-use crate::store::{self, Store};
+use crate::offers::calls::Call;
+use crate::offers::{self, Cause, Offers, Refusal};
+use crate::packages::Packages;
+use crate::store::{self, Store, services};
 use crate::tasks::Tasks;
 
 /// Events of the cluster that are processed before the next plan.
@@ -54,6 +56,22 @@ pub(crate) struct Session {
     pub(crate) edge: EdgeConfig,
 }
 
+/// What the loops and workers of one term share.
+#[derive(Clone, Debug)]
+pub(crate) struct Term {
+    pub(crate) handle: Handle,
+    pub(crate) admin: AdminClient,
+    pub(crate) store: Store,
+    outcomes: mpsc::UnboundedSender<Outcome>,
+}
+
+impl Term {
+    pub(crate) fn report(&self, outcome: Outcome) {
+        // If the event loop has stopped, the term is about to end.
+        drop(self.outcomes.send(outcome));
+    }
+}
+
 /// The result of work that was done outside the loop.
 #[derive(Debug)]
 pub(crate) enum Outcome {
@@ -62,22 +80,9 @@ pub(crate) enum Outcome {
     Scaling(std::collections::BTreeMap<proffer_marathon::PathId, String>),
     /// An Accept has changed reservations or volumes, or has tried to.
     Converted,
-    /// The offer was no longer valid.
-    NotLaunched(InstanceId),
-    /// A volume of the instance was not as listed.
-    Outdated(InstanceId),
-    /// The leader refused an instance, and would do so again.
-    Refused {
-        tasks: Vec<TaskId>,
-        agent: AgentId,
-        message: String,
-    },
+    Refused(Purpose, Refusal),
     NotKilled(InstanceId),
-    Packages(Requests),
-    Jobs {
-        wishes: proffer_jobs::Wishes,
-        has_launched: bool,
-    },
+    Request(offers::Request),
     JobsFailed(anyhow::Error),
     /// The launch of the edge proxy on an agent was refused.
     RouterRefused {
@@ -85,23 +90,18 @@ pub(crate) enum Outcome {
         task: proffer_types::TaskId,
         cause: String,
     },
-    Committed {
-        store: Store,
-        desired: Desired,
-        result: Result<(), store::Error>,
-    },
+    Committed(Desired, Result<(), store::Error>),
 }
 
 struct Active {
-    handle: Handle,
+    term: Term,
     metrics: Arc<Metrics>,
     tasks: Tasks,
     agents: Agents,
     offers: Offers,
-    packages: Link,
+    packages: Packages,
     jobs: crate::jobs::Link,
-    /// Whether jobs have launched tasks since the last turn.
-    jobs_launched: bool,
+    launcher: Launcher,
     edge: Edge,
     edge_calls: mpsc::UnboundedSender<edge::calls::Call>,
     /// What the store has.
@@ -110,8 +110,7 @@ struct Active {
     desired: Desired,
     /// Failures that no commit includes yet.
     unsaved: Vec<Failure>,
-    /// `None` during a commit.
-    store: Option<Store>,
+    is_committing: bool,
     /// The authors of the changes in that commit.
     replies: Vec<Reply>,
     /// Whether to commit even if nothing has changed.
@@ -125,7 +124,6 @@ struct Active {
     synced: bool,
     views: watch::Sender<Arc<View>>,
     events: broadcast::Sender<Arc<Event>>,
-    outcomes: mpsc::UnboundedSender<Outcome>,
     /// Aborted when the term ends.
     workers: JoinSet<()>,
 }
@@ -137,14 +135,12 @@ pub(crate) async fn run(
     metrics: Arc<Metrics>,
 ) -> anyhow::Result<()> {
     let (outcomes_in, mut outcomes) = mpsc::unbounded_channel();
-    let (abdication, admin) = (Arc::new(Notify::new()), session.admin.clone());
-    let (mut active, mut packages) =
+    let abdication = Arc::new(Notify::new());
+    let (mut active, mut background) =
         Box::pin(Active::start(session, &mut stream, metrics, outcomes_in, &abdication)).await?;
     // Like the packages, not a worker, because the futures of `AdminClient` are not `Send`.
-    let mut quota =
-        Box::pin(crate::quota::poll(admin.clone(), active.views.subscribe(), active.outcomes.clone()));
-    let mut listing =
-        Box::pin(agents::poll(admin, Arc::clone(&active.agents.refresh), active.outcomes.clone()));
+    let mut quota = Box::pin(crate::quota::poll(active.term.clone(), active.views.subscribe()));
+    let mut listing = Box::pin(agents::poll(active.term.clone(), Arc::clone(&active.agents.refresh)));
     let mut pause = active.turn();
     loop {
         let (mut changed, before_ms) = (true, now_ms());
@@ -153,13 +149,13 @@ pub(crate) async fn run(
             Some(outcome) = outcomes.recv() => changed = active.on_outcome(outcome)?,
             Some(change) = active.changes.recv(), if active.next_change.is_none() => {
                 active.next_change = Some(change);
-                changed = active.store.is_some();
+                changed = !active.is_committing;
             }
             Some(ended) = active.workers.join_next() => {
                 ended.context("a worker has failed")?;
                 changed = false;
             }
-            error = &mut packages => return Err(error),
+            error = &mut background => return Err(error),
             refusal = &mut listing => return Err(refusal.into()),
             never = &mut quota => match never {},
             () = tokio::time::sleep_until(pause) => {}
@@ -185,7 +181,7 @@ pub(crate) async fn run(
 }
 
 impl Active {
-    /// Reads the stored state and the tasks, and starts the workers. The future runs the packages and the autoscaler.
+    /// Reads the stored state and the tasks, and starts the workers. The future runs what is not `Send`.
     async fn start(
         session: Session,
         stream: &mut EventStream,
@@ -201,23 +197,24 @@ impl Active {
             }
         };
         let options = Options { enforce_new_groups: secured, ..Options::default() };
-        crate::teardown::complete(&handle, &options, &views).await?;
+        // Nothing may be written, launched, killed or acknowledged before the format is checked.
+        let store = Store::open(handle.clone()).await?;
+        store.upgrade(admin.cluster_version().await?).await?;
+        crate::teardown::complete(&store, &options, &views).await?;
         let filter = TaskFilter { framework: Some(identity.framework), ..TaskFilter::default() };
         let (loaded, task_rows, listing) =
-            tokio::join!(Store::load(&handle, options), admin.tasks(&filter), crate::observe::list(&admin));
-        let (store, desired) = loaded?;
-        let claims = edge::calls::load(&handle).await?;
-        let (packages, engine) =
-            Link::start(handle.clone(), admin.clone(), &views, store.budget(), outcomes.clone()).await?;
+            tokio::join!(services::load(&store, options), admin.tasks(&filter), crate::observe::list(&admin));
+        let desired = loaded?;
+        let claims = edge::calls::load(&store).await?;
+        let term = Term { handle: handle.clone(), admin: admin.clone(), store: store.clone(), outcomes };
+        let (packages, engine) = Packages::start(&term, &views).await?;
         let mut seed = [0; 16];
         getrandom::fill(&mut seed).map_err(|error| anyhow!("cannot generate a random number: {error}"))?;
         let (cell, now) = (identity.cluster.tag(), now_ms());
         let (mut tasks, mut agents) = (Tasks::new(u128::from_be_bytes(seed), cell), Agents::default());
         agents.replace(&mut tasks.actual, listing?.0);
         tasks.restore(&desired, &views, &task_rows?, now);
-        let (seen, budget) = ((&views[..], tasks.actual.cluster()), store.budget());
-        let (jobs, scheduler) =
-            crate::jobs::Link::start(handle.clone(), admin.clone(), seen, budget, outcomes.clone()).await?;
+        let (jobs, scheduler) = crate::jobs::Link::start(&term, &views, tasks.actual.cluster()).await?;
         edge.exposure().into_iter().for_each(|warning| warn!("{warning}"));
         let edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
 
@@ -234,7 +231,6 @@ impl Active {
             checks: tasks.checks.clone(),
         }));
         metrics.follow(view.clone(), jobs.client.snapshots.clone());
-        metrics.state_bytes.set(&[], store.bytes() as f64);
         let (changes_in, changes) = mpsc::channel(CHANGES_WAITING);
         let (orders_in, orders) = mpsc::unbounded_channel();
         let events = broadcast::Sender::new(EVENTS_KEPT);
@@ -245,21 +241,21 @@ impl Active {
             abdication: Arc::clone(abdication),
             metrics: Arc::clone(&metrics),
             handle: handle.clone(),
-            packages: packages.packages.clone(),
+            packages: packages.clone(),
             jobs: jobs.client.clone(),
         };
-        let autoscaler = Box::pin(crate::autoscale::run(admin.clone(), services.clone(), outcomes.clone()));
+        let autoscaler = Box::pin(crate::autoscale::run(term.clone(), services.clone()));
         let mut workers = JoinSet::new();
         let (edge_calls, calls) = mpsc::unbounded_channel();
-        workers.spawn(edge::calls::perform(handle.clone(), claims, calls, outcomes.clone()));
-        workers.spawn(offers::call(handle.clone(), info, orders, outcomes.clone()));
+        workers.spawn(edge::calls::perform(term.clone(), claims, calls));
+        workers.spawn(offers::calls::perform(term.clone(), info, orders));
         workers.spawn(scheduler);
         workers.spawn(crate::api::serve(services, handle.serve_api()));
         let active = Self {
-            handle,
+            term,
             packages,
             jobs,
-            jobs_launched: false,
+            launcher: Launcher::default(),
             metrics,
             tasks,
             agents,
@@ -269,7 +265,7 @@ impl Active {
             stored: desired.clone(),
             desired,
             unsaved: Vec::new(),
-            store: Some(store),
+            is_committing: false,
             replies: Vec::new(),
             must_commit: false,
             retry_commit_ms: 0,
@@ -279,15 +275,16 @@ impl Active {
             synced: true,
             views,
             events,
-            outcomes,
             workers,
         };
-        Ok((
-            active,
-            Box::pin(async {
-                tokio::select! { error = engine => error, never = autoscaler => match never {} }
-            }),
-        ))
+        let background = async {
+            tokio::select! {
+                error = engine => error,
+                error = Box::pin(store::format::follow(store, admin)) => error.into(),
+                never = autoscaler => match never {},
+            }
+        };
+        Ok((active, Box::pin(background)))
     }
 
     fn on_event(&mut self, event: ClusterEvent, stream: &mut EventStream) {
@@ -316,7 +313,7 @@ impl Active {
                     self.agents.on_offer(
                         &mut self.tasks.actual,
                         offer,
-                        self.handle.agent_address(offer.agent),
+                        self.term.handle.agent_address(offer.agent),
                     );
                 }
                 self.offers.held.extend(offers);
@@ -343,25 +340,19 @@ impl Active {
             Outcome::Obstacles(found) => self.tasks.actual.obstacles = Arc::new(found),
             Outcome::Scaling(notes) => self.tasks.actual.scaling = Arc::new(notes),
             Outcome::Converted => self.agents.refresh.notify_one(),
-            Outcome::NotLaunched(instance) => self.tasks.actual.forget(&instance),
-            Outcome::Outdated(instance) => {
-                self.tasks.actual.forget(&instance);
-                self.agents.refresh.notify_one();
+            Outcome::Refused(purpose, refusal) => {
+                if refusal.cause == Cause::VolumeChanged {
+                    self.agents.refresh.notify_one();
+                }
+                launch::on_refused(purpose, refusal, &self.desired, &mut self.tasks, now_ms());
             }
-            Outcome::Refused { tasks, agent, message } => {
-                self.tasks.refuse(&self.desired, &tasks, agent, &message, now_ms());
-            }
-            Outcome::Packages(requests) => self.packages.requests.update(requests),
-            Outcome::Jobs { mut wishes, has_launched } => {
-                wishes.requests.revive.append(&mut self.jobs.wishes.requests.revive);
-                (self.jobs.wishes, self.jobs_launched) = (wishes, self.jobs_launched || has_launched);
-            }
+            Outcome::Request(request) => self.offers.on_request(request),
             Outcome::JobsFailed(error) => return Err(error),
             Outcome::NotKilled(instance) => self.tasks.actual.retry_kill(&instance),
             Outcome::RouterRefused { agent, task, cause } => {
                 self.edge.on_ended(agent, &task, &cause, now_ms())
             }
-            Outcome::Committed { store, desired, result } => self.on_committed(store, desired, result)?,
+            Outcome::Committed(desired, result) => self.on_committed(desired, result)?,
         }
         Ok(true)
     }
@@ -389,25 +380,21 @@ impl Active {
         }
         self.edge.after_plan(&self.desired, &self.tasks.actual, &mut plan, &mut self.offers.held, now);
         self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
-        plan.kill.iter().for_each(|task| self.offers.send(Job::Kill(task.clone())));
-        let mut requests = proffer_deployments::requests(&plan, &self.tasks.actual);
-        self.packages.after_plan(&mut requests, &mut self.offers.held);
-        self.jobs.after_plan(self.tasks.actual.cluster(), &mut requests, &mut self.offers.held);
-        let is_shared = |role: &_| self.jobs.waits_in(role);
-        let placed = self.offers.respond(&plan, &self.desired, &mut self.tasks, is_shared, now);
-        self.jobs.offer(std::mem::take(&mut self.offers.held));
-        self.offers.request(requests);
-        if std::mem::take(&mut self.jobs_launched) {
-            self.offers.send(Job::Launched);
-        }
+        plan.kill.iter().for_each(|task| self.offers.send(Call::Kill(task.clone())));
+        let requests = proffer_deployments::requests(&plan, &self.tasks.actual);
+        let place = |offers: &[_]| self.launcher.place(offers, &plan, &self.desired, &mut self.tasks, now);
+        let ([packages, jobs], placed) = (self.offers.share(requests, place), self.launcher.placed);
+        self.packages.offer(packages);
+        self.jobs.offer(self.tasks.actual.cluster(), jobs);
         self.metrics.planning.observe(&[], began.elapsed());
         self.metrics.launches.add(&[], placed as f64);
+        self.metrics.state_bytes.set(&[], self.term.store.used().total.bytes as f64);
         self.publish();
         self.commit(plan.desired.take(), now);
 
         let wake = plan.wake_ms.map_or(SLEEP_MAX_MS, |at| at.saturating_sub(now));
         // While its change is not stored, the planner repeats it.
-        let is_storing = self.store.is_none() || now < self.retry_commit_ms;
+        let is_storing = self.is_committing || now < self.retry_commit_ms;
         after(if placed > 0 { 0 } else { wake.max(if is_storing { 100 } else { 1 }) })
     }
 
@@ -431,7 +418,9 @@ impl Active {
     fn commit(&mut self, planned: Option<Desired>, now: u64) {
         let has_own = planned.is_some() || !self.unsaved.is_empty() || self.must_commit;
         let is_due = self.next_change.is_some() || (has_own && now >= self.retry_commit_ms);
-        let Some(mut store) = self.store.take_if(|_| is_due) else { return };
+        if self.is_committing || !is_due {
+            return;
+        }
         let mut view = self.view(planned.unwrap_or_else(|| self.desired.clone()));
         let (began, mut changed) = (Instant::now(), has_own);
         let is_isolated = std::mem::take(&mut self.must_isolate);
@@ -441,35 +430,27 @@ impl Active {
             view.desired = desired.unwrap_or(view.desired);
             self.replies.push(reply);
             // A change that exceeds its team's share must not fail together with others.
-            if began.elapsed() < COMMIT_BATCH_TIME && !store.is_crowded() {
+            if began.elapsed() < COMMIT_BATCH_TIME && !self.term.store.used().is_crowded() {
                 self.next_change = self.changes.try_recv().ok();
             }
         }
         if !changed {
-            self.store = Some(store);
             return self.replies.drain(..).for_each(|reply| reply(Ok(())));
         }
         self.unsaved.clear();
-        self.must_commit = false;
+        (self.must_commit, self.is_committing) = (false, true);
         let (old, desired, is_by_user) = (self.stored.clone(), view.desired, !self.replies.is_empty());
-        let (handle, metrics, outcomes) =
-            (self.handle.clone(), Arc::clone(&self.metrics), self.outcomes.clone());
+        let (metrics, term) = (Arc::clone(&self.metrics), self.term.clone());
         self.workers.spawn(async move {
             let began = Instant::now();
-            let result = store.commit(&handle, &old, &desired, is_by_user).await;
+            let result = services::commit(&term.store, &old, &desired, is_by_user).await;
             metrics.commits.observe(&[], began.elapsed());
-            drop(outcomes.send(Outcome::Committed { store, desired, result }));
+            term.report(Outcome::Committed(desired, result));
         });
     }
 
-    fn on_committed(
-        &mut self,
-        store: Store,
-        desired: Desired,
-        result: Result<(), store::Error>,
-    ) -> anyhow::Result<()> {
-        self.metrics.state_bytes.set(&[], store.bytes() as f64);
-        self.store = Some(store);
+    fn on_committed(&mut self, desired: Desired, result: Result<(), store::Error>) -> anyhow::Result<()> {
+        self.is_committing = false;
         let result = match result {
             Ok(()) => {
                 self.adopt(desired);

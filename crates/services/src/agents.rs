@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proffer_client::{AdminClient, Offer};
+use proffer_client::Offer;
 use proffer_cluster::{Agent, AgentId, Cluster, pools};
 use proffer_deployments::Actual;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::active::Outcome;
+use crate::active::{Outcome, Term};
 use crate::observe::{attributes, list};
 
 /// No event tells a framework what other frameworks use, or that an agent has joined.
@@ -40,9 +40,10 @@ impl Agents {
     /// An offer proves that its agent takes tasks, whatever the last list said.
     pub(crate) fn on_offer(&mut self, actual: &mut Actual, offer: &Offer, address: Option<std::net::IpAddr>) {
         let id = offer.agent;
+        let problem = || proffer_types::legacy::agent::conditions(&offer.attributes).cannot_start_tasks;
         let agent = match actual.agent(id) {
-            Some(known) if known.problem().is_some() => {
-                Agent { attributes: attributes(&offer.attributes), ..Agent::clone(known) }
+            Some(known) if known.problem.is_some() => {
+                Agent { attributes: attributes(&offer.attributes), problem: problem(), ..Agent::clone(known) }
             }
             Some(known) if known.takes_tasks() => return,
             Some(known) => {
@@ -53,6 +54,7 @@ impl Agents {
                 host: offer.hostname.clone(),
                 address: address.map_or_else(|| offer.hostname.clone(), |address| address.to_string()),
                 attributes: attributes(&offer.attributes),
+                problem: problem(),
                 total: pools(&offer.resources),
                 free: pools(&offer.resources),
                 ..Agent::default()
@@ -65,19 +67,15 @@ impl Agents {
 }
 
 /// Lists the agents periodically and on request. A large cluster is listed less often. Returns a refusal.
-pub(crate) async fn poll(
-    admin: AdminClient,
-    refresh: Arc<Notify>,
-    outcomes: mpsc::UnboundedSender<Outcome>,
-) -> proffer_client::admin::Error {
+pub(crate) async fn poll(term: Term, refresh: Arc<Notify>) -> proffer_client::admin::Error {
     let mut took = Duration::ZERO;
     loop {
         sleep(PAUSE.max(took)).await;
         drop(timeout((took * 20).clamp(PERIOD, PERIOD * 10), refresh.notified()).await);
         let began = Instant::now();
-        took = match list(&admin).await {
+        took = match list(&term.admin).await {
             Ok((cluster, _)) => {
-                drop(outcomes.send(Outcome::Agents(cluster)));
+                term.report(Outcome::Agents(cluster));
                 began.elapsed().min(PERIOD)
             }
             Err(error) if error.refused().is_some() => return error,

@@ -9,10 +9,9 @@ use proffer_deployments::{Autoscaler, Resize, Sample, TaskId};
 use proffer_marathon::Spec;
 use proffer_marathon::status::Cause;
 use proffer_types::AgentId;
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::active::Outcome;
+use crate::active::{Outcome, Term};
 use crate::{Services, now_ms, quota};
 
 const PERIOD: Duration = Duration::from_secs(5);
@@ -20,11 +19,7 @@ const AT_ONCE: usize = 16;
 /// Each measurement costs the leader a connection, so many agents are measured less often.
 const PER_AGENT: Duration = Duration::from_millis(80);
 
-pub(crate) async fn run(
-    admin: AdminClient,
-    services: Services,
-    outcomes: mpsc::UnboundedSender<Outcome>,
-) -> std::convert::Infallible {
+pub(crate) async fn run(term: Term, services: Services) -> std::convert::Infallible {
     let (mut scaler, mut reported, mut pause) = (Autoscaler::default(), BTreeMap::new(), PERIOD);
     let framework = services.handle.identity().framework.0;
     loop {
@@ -32,7 +27,7 @@ pub(crate) async fn run(
         let view = services.view();
         let agents = Autoscaler::agents(&view.desired, &view.actual);
         pause = PERIOD.max(PER_AGENT * agents.len() as u32);
-        let calls = stream::iter(agents).map(|agent| measure(&admin, framework, agent));
+        let calls = stream::iter(agents).map(|agent| measure(&term.admin, framework, agent));
         let samples = calls.buffer_unordered(AT_ONCE).concat().await.into_iter().collect();
         let view = services.view();
         for mut change in scaler.review(&view.desired, &view.actual, samples, now_ms()) {
@@ -40,7 +35,7 @@ pub(crate) async fn run(
             if change.to > from {
                 let more = change.to.min(view.desired.most_instances(&change.service)).saturating_sub(from);
                 let unplaced = from.saturating_sub(view.actual.instances(&id).count() as u32);
-                change.to = from + within_limit(&admin, &change.service.spec, unplaced, more).await;
+                change.to = from + within_limit(&term.admin, &change.service.spec, unplaced, more).await;
                 if change.to == from {
                     scaler.limited(&id, if more == 0 { "its team's limit" } else { "its role's limit" });
                     continue;
@@ -54,7 +49,7 @@ pub(crate) async fn run(
         let notes = scaler.notes();
         if notes != reported {
             reported.clone_from(&notes);
-            drop(outcomes.send(Outcome::Scaling(notes)));
+            term.report(Outcome::Scaling(notes));
         }
     }
 }

@@ -15,11 +15,12 @@ use proffer_types::{FrameworkInfo, Role, limits};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, interval, sleep, timeout};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use crate::active::{self, Session};
 use crate::config::{Config, Flags};
 use crate::metrics::Metrics;
+use crate::store;
 
 /// The framework's name, which is also its DNS domain and the path of its API.
 pub(crate) const NAME: &str = "marathon";
@@ -27,6 +28,8 @@ pub(crate) const NAME: &str = "marathon";
 const RETRY: Duration = Duration::from_secs(1);
 /// After an abdication, standbys have this long to take over before this instance competes again.
 const ABSTENTION: Duration = Duration::from_secs(2);
+/// The same after a refusal of the stored format. Each attempt keeps the standbys out for a moment.
+const FORMAT_RETRY: Duration = Duration::from_secs(30);
 /// Requests may parse large documents for a while, and the lease must be renewed meanwhile.
 const THREADS: usize = 4;
 
@@ -98,6 +101,11 @@ pub(crate) async fn alternate(config: &Config, metrics: &Arc<Metrics>, subscript
             Err(error) if matches!(error.downcast_ref(), Some(Ended::Fenced)) => {
                 info!("another instance has taken over");
                 last_problem.clear();
+            }
+            Err(error) if matches!(error.downcast_ref(), Some(store::Error::LaterFormat(_))) => {
+                last_problem = error.to_string();
+                error!(problem = last_problem, "cannot become active; leaving that to a newer instance");
+                sleep(FORMAT_RETRY).await;
             }
             Err(error) => {
                 let problem = format!("{error:#}");

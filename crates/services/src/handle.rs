@@ -49,6 +49,12 @@ pub enum Error {
     /// The state store refused the request. Nothing has changed.
     #[error("{0}")]
     Storage(String),
+    /// The previous release could not read the change after a rollback. Nothing has changed.
+    #[error(
+        "the cluster can still be rolled back to a release that does not support {0}; upgrade all masters, then run \
+         `proffer admin finish-upgrade`"
+    )]
+    UpgradeUnfinished(&'static str),
 }
 
 /// The state of all services at one moment.
@@ -118,7 +124,7 @@ impl Services {
     /// They could not be read.
     pub async fn versions(&self, id: &PathId) -> Result<Vec<Arc<Service>>, Error> {
         let Some(current) = self.view().desired.tree().get(id).cloned() else { return Ok(Vec::new()) };
-        let mut versions = store::history(&self.handle, id).await.map_err(|error| match error {
+        let mut versions = store::services::history(&self.handle, id).await.map_err(|error| match error {
             store::Error::Lost(_) => Error::NotActive,
             other => Error::Storage(other.to_string()),
         })?;

@@ -11,6 +11,7 @@ mod edge;
 mod event;
 mod handle;
 mod jobs;
+mod launch;
 mod metrics;
 mod observe;
 mod offers;
@@ -19,7 +20,6 @@ mod quota;
 pub mod router;
 #[cfg(test)]
 mod simulated;
-mod stock;
 mod store;
 pub mod task_spec;
 mod tasks;
@@ -28,7 +28,7 @@ mod teardown;
 pub use edge::{EdgeStatus, run_router};
 pub use event::{About, Event};
 pub use handle::{Error, Services, View};
-pub use store::VERSIONS_MAX;
+pub use store::services::VERSIONS_MAX;
 
 /// The wall time in milliseconds since 1970.
 #[cfg(not(test))]

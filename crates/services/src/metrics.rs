@@ -53,7 +53,7 @@ impl Default for Metrics {
             state_bytes: list.gauges(
                 "proffer_services_state_bytes",
                 &[],
-                "Size of the services and their versions in the state store",
+                "Size of the services, their versions, the packages and the jobs in the state store",
             ),
             catalogue: list,
             term: Mutex::default(),

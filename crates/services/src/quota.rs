@@ -8,21 +8,17 @@ use proffer_client::AdminClient;
 use proffer_deployments::Obstacle;
 use proffer_marathon::status::Cause;
 use proffer_types::{Quantities, Role};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 use crate::View;
-use crate::active::Outcome;
+use crate::active::{Outcome, Term};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The most questions per period. Services with the same role and resources share one.
 const QUESTIONS_MAX: usize = 8;
 
 /// Reports the obstacles whenever they change.
-pub(crate) async fn poll(
-    admin: AdminClient,
-    view: watch::Receiver<Arc<View>>,
-    outcomes: mpsc::UnboundedSender<Outcome>,
-) -> std::convert::Infallible {
+pub(crate) async fn poll(term: Term, view: watch::Receiver<Arc<View>>) -> std::convert::Infallible {
     let mut reported = BTreeMap::new();
     let mut took = Duration::ZERO;
     loop {
@@ -33,14 +29,14 @@ pub(crate) async fn poll(
         for service in view.actual.waiting_services().filter_map(|id| view.desired.tree().get(id)) {
             let Some(key) = question(&service.spec, 1) else { continue };
             if !answers.contains_key(&key) && answers.len() < QUESTIONS_MAX {
-                answers.insert(key.clone(), ask(&admin, &key).await);
+                answers.insert(key.clone(), ask(&term.admin, &key).await);
             }
             obstacles.extend(answers.get(&key).cloned().flatten().map(|found| (service.id().clone(), found)));
         }
         took = began.elapsed();
         if obstacles != reported {
             reported.clone_from(&obstacles);
-            drop(outcomes.send(Outcome::Obstacles(obstacles)));
+            term.report(Outcome::Obstacles(obstacles));
         }
     }
 }

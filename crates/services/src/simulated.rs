@@ -5,11 +5,14 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Parser;
-use proffer_client::{Options, Scheduler};
+use proffer_client::{EventStream, Handle, Options, Scheduler};
 use proffer_deployments::Request;
 use proffer_marathon::{PathId, parse_app};
+use proffer_packages::Package;
+use proffer_packages::plan::{Actual, Installation, Release};
 use proffer_testkit::{Scenario, State};
 use proffer_types::{FrameworkInfo, Role, Task};
 use serde_json::json;
@@ -17,16 +20,45 @@ use serde_json::json;
 use crate::config::{Config, Flags};
 use crate::daemon::{NAME, alternate};
 use crate::now_ms;
-use crate::store::Store;
+use crate::store::packages::PackageRecords;
+use crate::store::{Store, services};
 
-/// Stores the services directly: the REST API waits on a blocking thread, which would stop virtual time.
-async fn define(masters: &[String], defined: &Cell<bool>) -> Result<(), Box<dyn Error>> {
-    let options = proffer_marathon::Options::default();
-    let role = Role::new(&options.default_role)?;
+pub(crate) type Fallible<T = ()> = Result<T, Box<dyn Error>>;
+
+/// Becomes the active instance, without offers.
+async fn subscribe(masters: &[String]) -> Fallible<(Handle, EventStream)> {
+    let role = Role::new("services")?;
     let info = FrameworkInfo { name: NAME.into(), roles: vec![role.clone()], ..FrameworkInfo::default() };
     let quiet = Options { suppressed: [role].into(), ..Options::default() };
-    let (handle, _events) = Scheduler::standby(masters, info, quiet).await?;
-    let (mut store, stored) = Store::load(&handle, options).await?;
+    Ok(Box::pin(Scheduler::standby(masters, info, quiet)).await?)
+}
+
+async fn daemon(masters: Vec<String>) -> Fallible {
+    let flags = Flags::parse_from(["proffer-services", "--config=/dev/null"]);
+    let config = Config { masters, ..Config::load(&flags).expect("defaults") };
+    Box::pin(alternate(&config, &Arc::default(), &mut None)).await;
+    Ok(())
+}
+
+/// Two daemons. `define` writes to the store directly: the REST API waits on a blocking thread, which would stop virtual time.
+pub(crate) fn scenario<F: Future<Output = Fallible> + 'static>(define: fn(Store) -> F) -> Scenario {
+    let defined = Rc::new(Cell::new(false));
+    let instance = move |masters: Vec<String>| {
+        let defined = Rc::clone(&defined);
+        async move {
+            if !defined.get() {
+                let (handle, _events) = subscribe(&masters).await?;
+                Box::pin(define(Store::open(handle).await?)).await?;
+                defined.set(true);
+            }
+            daemon(masters).await
+        }
+    };
+    Scenario::new(instance).instances(2)
+}
+
+async fn define(store: Store) -> Fallible {
+    let stored = services::load(&store, proffer_marathon::Options::default()).await?;
     if stored.tree().services().is_empty() {
         let apps = [
             json!({"id": "/web", "cmd": "serve", "cpus": 0.5, "mem": 64, "instances": 5,
@@ -42,9 +74,8 @@ async fn define(masters: &[String], defined: &Cell<bool>) -> Result<(), Box<dyn 
         }
         let request = Request { now: now_ms(), author: "test".into(), ..Request::default() };
         let desired = stored.submit(edit.finish().expect("a valid tree"), &request).expect("no deployment").0;
-        store.commit(&handle, &stored, &desired, true).await?;
+        services::commit(&store, &stored, &desired, true).await?;
     }
-    defined.set(true);
     Ok(())
 }
 
@@ -55,21 +86,7 @@ fn of<'a>(state: &'a State, service: &'a str) -> impl Iterator<Item = &'a Task> 
 #[test]
 fn services_recover_from_every_fault() {
     for seed in 0..3 {
-        let defined = Rc::new(Cell::new(false));
-        let daemon = move |masters: Vec<String>| {
-            let defined = Rc::clone(&defined);
-            async move {
-                if !defined.get() {
-                    Box::pin(define(&masters, &defined)).await?;
-                }
-                let flags = Flags::parse_from(["proffer-services", "--config=/dev/null"]);
-                let config = Config { masters, ..Config::load(&flags).expect("defaults") };
-                Box::pin(alternate(&config, &Arc::default(), &mut None)).await;
-                Ok::<_, Box<dyn Error>>(())
-            }
-        };
-        Scenario::new(daemon)
-            .instances(2)
+        scenario(define)
             .goal("five healthy web servers", |state| {
                 of(state, "web").map(|task| task.status.healthy).eq([Some(true); 5])
             })
@@ -82,5 +99,71 @@ fn services_recover_from_every_fault() {
             })
             .goal("nothing else runs", |state| state.runs().iter().filter(|run| run.running).count() == 10)
             .check([seed]);
+    }
+}
+
+async fn install(store: Store) -> Fallible {
+    let plan = "[pod.node]\ncount = 3\ncpus = 0.5\nmem = 64\nargv = ['serve']\nvolume = { path = 'data', size = 10 }";
+    let files = [("package.json", r#"{"name": "db", "version": "1"}"#), ("plan.toml", plan)];
+    let package = Package::from_files(files.map(|(path, text)| (path.into(), text.into())).into())?;
+    let (release, mut records) = (Release::new(package, json!({}))?, PackageRecords::new(&store));
+    let new = Installation::new(("db", "services"), release, None, [7; 32], (&Actual::default(), now_ms()))?;
+    if records.load().await?.is_empty() {
+        records.put(&new, Some(&new), true).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn packages_recover_from_every_fault() {
+    for seed in 0..2 {
+        scenario(install)
+            .goal("three pods on three volumes", |state| {
+                (state.running().count(), state.volumes().count()) == (3, 3)
+            })
+            .check([seed]);
+    }
+}
+
+/// Runs a daemon for some virtual time on data of `format`, with a teardown and a journal that it would delete.
+async fn meet_format(masters: Vec<String>, format: &str, is_known: bool) -> Fallible {
+    let (handle, _events) = subscribe(&masters).await?;
+    let store = Store::open(handle.clone()).await?;
+    define(store.clone()).await?;
+    let writes = [("format", format), ("teardown", "1"), ("journal#00001", "x")];
+    store.put_plain(writes.map(|(key, value)| (key.into(), Some(value.into()))).into()).await?;
+    let before = handle.get_state("").await?;
+    handle.step_down().await;
+
+    let mut running = Some(Box::pin(daemon(masters.clone())));
+    drop(tokio::time::timeout(Duration::from_secs(5), running.as_mut().expect("just set")).await);
+    drop(running.take_if(|_| is_known));
+    let (successor, _events) = subscribe(&masters).await?;
+    match is_known {
+        true => assert_eq!(successor.get_state("format").await?[0].value, b"2"),
+        false => assert_eq!(successor.get_state("").await?, before),
+    }
+    Ok(())
+}
+
+#[test]
+fn an_earlier_format_is_raised_and_a_later_one_is_left_to_a_standby() {
+    for (format, is_known) in [("1", true), ("3", false)] {
+        let done = Rc::new(Cell::new(false));
+        let seen = Rc::clone(&done);
+        let instance = move |masters| {
+            let done = Rc::clone(&done);
+            async move {
+                Box::pin(meet_format(masters, format, is_known)).await?;
+                done.set(true);
+                std::future::pending::<Fallible>().await
+            }
+        };
+        Scenario::new(instance)
+            .chaos_for(Duration::ZERO)
+            .goal("a standby has taken over, and nothing has run", move |state| {
+                seen.get() && state.runs().is_empty()
+            })
+            .check([0]);
     }
 }

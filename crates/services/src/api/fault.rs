@@ -61,7 +61,11 @@ impl From<Denied> for Fault {
 
 impl From<crate::Error> for Fault {
     fn from(error: crate::Error) -> Self {
-        Self::new(if matches!(error, crate::Error::NotActive) { 503 } else { 507 }, error)
+        match error {
+            crate::Error::NotActive => Self::new(503, error),
+            crate::Error::Storage(_) => Self::new(507, error),
+            crate::Error::UpgradeUnfinished(_) => Self::new(409, error),
+        }
     }
 }
 

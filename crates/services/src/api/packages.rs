@@ -223,7 +223,7 @@ async fn edit(
 
 async fn facts(call: &Call, role: &str) -> Result<Facts, Fault> {
     let packages = &call.services.packages;
-    let origins = packages.origins(&call.services.handle, role, |role| call.access.changes(role));
+    let origins = packages.origins(role, |role| call.access.changes(role));
     let origins = origins.await.map_err(|error| Fault::new(503, error))?;
     let roles = packages.roles().await.map_err(|error| Fault::new(503, error))?;
     Ok(Facts { origins, quotas: Quotas::new(role, roles) })

@@ -20,7 +20,7 @@ pub(super) async fn route(call: &Call) -> Reply {
         Ok(desired.submit(edit.finish()?, request)?)
     });
     let Changed { deployment, services, .. } = outcome.await?.record();
-    let packages = call.services.packages.resume(&call.services.handle).await?;
+    let packages = call.services.packages.resume().await?;
     let (snapshot, mut jobs) = (call.services.jobs.snapshot(), Vec::new());
     for entry in snapshot.jobs.all().filter(|entry| entry.is_suspended()) {
         let id = entry.id().to_owned();

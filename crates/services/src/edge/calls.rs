@@ -1,32 +1,28 @@
 //! The calls that the edge proxy makes to the leader.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::router::Claims;
-use proffer_client::{CallError, Expect, Handle, Offer, Plan, StateWrite, Step};
+use proffer_client::Handle;
 use proffer_types::{AgentId, TaskId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
 use super::launch;
-use crate::active::Outcome;
+use crate::active::{Outcome, Term};
+use crate::offers::Accept;
+use crate::store::{Error, Store};
 
 /// The start of the keys of claims in the state store.
 const CLAIMS: &str = "edge:";
 /// Most claims that are stored, so that they leave room for services. The others go by the age of the configuration.
 const CLAIMS_MAX: usize = 20_000;
-/// A claim has less than 2 KiB, so this many fit one call.
-const CLAIMS_AT_ONCE: usize = 1_000;
 
 #[derive(Debug)]
 pub(crate) enum Call {
-    Launch {
-        offer: Box<Offer>,
-        task: TaskId,
-        launch: Step,
-    },
+    /// Launch the router of an agent, whose host name is given.
+    Launch(AgentId, String, TaskId, Accept<()>),
     Kill(TaskId),
     /// Stop the executor of an agent that has no router.
     ShutDown {
@@ -41,36 +37,25 @@ pub(crate) enum Call {
 }
 
 /// Reads the stored claims.
-pub(crate) async fn load(handle: &Handle) -> Result<Claims, CallError> {
-    let entries = handle.get_state(CLAIMS).await?.into_iter();
-    Ok(entries
-        .map(|entry| (entry.key[CLAIMS.len()..].to_owned(), String::from_utf8_lossy(&entry.value).into()))
-        .collect())
+pub(crate) async fn load(store: &Store) -> Result<Claims, Error> {
+    let entries = store.get_plain(CLAIMS).await?.into_iter();
+    Ok(entries.map(|(claim, holder)| (claim, String::from_utf8_lossy(&holder).into())).collect())
 }
 
 /// Performs calls until the term ends. `stored` is what [`load`] returned.
-pub(crate) async fn perform(
-    handle: Handle,
-    mut stored: Claims,
-    mut calls: mpsc::UnboundedReceiver<Call>,
-    outcomes: mpsc::UnboundedSender<Outcome>,
-) {
-    let mut sends = JoinSet::new();
+pub(crate) async fn perform(term: Term, mut stored: Claims, mut calls: mpsc::UnboundedReceiver<Call>) {
+    let (handle, mut sends) = (&term.handle, JoinSet::new());
     while let Some(call) = calls.recv().await {
         while sends.try_join_next().is_some() {}
         match call {
-            Call::Launch { offer, task, launch } => {
-                let plan = Plan::new(vec![offer.id]).then(launch);
-                // Services may be waiting for the rest of the offer.
-                let refusal = match handle.accept_plans(vec![plan], false, Some(Duration::ZERO)).await {
-                    Ok(accepted) => {
-                        accepted.tasks().find_map(|task| task.as_ref().err()).map(ToString::to_string)
-                    }
+            Call::Launch(agent, host, task, accept) => {
+                let refusal = match accept.send(handle).await {
+                    Ok(results) => results.into_iter().find_map(|((), refusal)| Some(refusal?.message)),
                     Err(error) => Some(error.to_string()),
                 };
                 if let Some(cause) = refusal {
-                    warn!(host = offer.hostname, cause, "cannot launch the edge proxy");
-                    drop(outcomes.send(Outcome::RouterRefused { agent: offer.agent, task, cause }));
+                    warn!(host, cause, "cannot launch the edge proxy");
+                    term.report(Outcome::RouterRefused { agent, task, cause });
                 }
             }
             // It is refused only if the task has ended already.
@@ -81,7 +66,7 @@ pub(crate) async fn perform(
             }
             Call::Send { agent, messages } => drop(sends.spawn(send(handle.clone(), agent, messages))),
             Call::Store(claims) => {
-                if let Err(error) = store(&handle, &mut stored, claims).await {
+                if let Err(error) = save(&term.store, &mut stored, claims).await {
                     warn!(%error, "cannot store which services hold the virtual hosts and service ports");
                 }
             }
@@ -97,16 +82,13 @@ async fn send(handle: Handle, agent: AgentId, messages: Arc<Vec<Vec<u8>>>) {
     }
 }
 
-async fn store(handle: &Handle, stored: &mut Claims, claims: Claims) -> Result<(), CallError> {
+async fn save(store: &Store, stored: &mut Claims, claims: Claims) -> Result<(), Error> {
     let claims: Claims = claims.into_iter().take(CLAIMS_MAX).collect();
     let gone = stored.keys().filter(|key| !claims.contains_key(*key));
-    let gone = gone.map(|key| StateWrite::delete(format!("{CLAIMS}{key}"), Expect::Any));
+    let gone = gone.map(|key| (format!("{CLAIMS}{key}"), None));
     let new = claims.iter().filter(|(key, holder)| stored.get(*key) != Some(holder));
-    let new =
-        new.map(|(key, holder)| StateWrite::put(format!("{CLAIMS}{key}"), holder.as_str(), Expect::Any));
-    for writes in gone.chain(new).collect::<Vec<_>>().chunks(CLAIMS_AT_ONCE) {
-        handle.put_state(writes.to_vec()).await?;
-    }
+    let new = new.map(|(key, holder)| (format!("{CLAIMS}{key}"), Some(holder.clone().into_bytes())));
+    store.put_plain(gone.chain(new).collect()).await?;
     *stored = claims;
     Ok(())
 }

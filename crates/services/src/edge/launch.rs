@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::router::Settings;
 use proffer_client::{Offer, Step};
@@ -16,6 +17,7 @@ use proffer_types::team::{CLUSTER_ROLE, EDGE_RESERVATION};
 use proffer_types::{ExecutorId, Quantities, Resources, Role, TaskId, TaskLaunch, features};
 
 use crate::config::Config;
+use crate::offers::{Accept, Draft, Stock};
 
 /// The executor's id, and the start of the task's.
 const NAME: &str = "proffer-edge";
@@ -104,24 +106,34 @@ pub(super) fn needs(config: &EdgeConfig) -> String {
 }
 
 /// The launch of `agent`'s router on `offer`; `None` if it does not fit.
-pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64) -> Option<(TaskId, Step)> {
+pub(super) fn router(
+    config: &EdgeConfig,
+    agent: &Agent,
+    offer: &Offer,
+    now: u64,
+) -> Option<(TaskId, Accept<()>)> {
     if offer.agent != agent.id || !offer.role.is_edge() {
         return None;
     }
+    let id = TaskId::new(&format!("{NAME}.{:x}.{now:x}", agent.id.0)).ok()?;
+    let mut draft = Draft::new(std::slice::from_ref(offer));
+    draft.add((), |stock| steps(config, agent, id.clone(), stock).ok_or(())).ok()?;
+    // Services may be waiting for the rest of the offer.
+    Some((id, draft.accept(false, Duration::ZERO)))
+}
+
+fn steps(config: &EdgeConfig, agent: &Agent, task_id: TaskId, stock: &mut Stock) -> Option<Vec<Step>> {
     let (has, owned) = (agent.features.as_ref()?, agent.total.get(&Role::public())?.ports());
     // It holds no service ports: they change while it runs, and each held port is a variable of the task.
     let ports = port_ranges([config.http_port, config.https_port]).intersection(owned);
     let port = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
     let agent_ports = owned.iter().map(|(first, last)| (port(first), port(last))).collect();
     let holds = |(cpus, memory)| Quantities::scalars(cpus, memory, 0, 0);
-    let own = offer
-        .resources
-        .draw_reserved_first(&Resources::unreserved(holds(EXECUTOR_HOLDS).with_ports(ports)))?;
-    let resources = offer
-        .resources
-        .checked_sub(&own)
-        .ok()?
-        .draw_reserved_first(&Resources::unreserved(holds(TASK_HOLDS)))?;
+    let mut take = |amounts| {
+        let drawn = stock.free.draw_reserved_first(&Resources::unreserved(amounts))?;
+        stock.free.sub(&drawn).is_ok().then_some(drawn)
+    };
+    let (own, resources) = (take(holds(EXECUTOR_HOLDS).with_ports(ports))?, take(holds(TASK_HOLDS))?);
 
     let mut executor = TaskSpec { resources: own, kill_grace_ms: GRACE_MS, ..TaskSpec::default() };
     let mut certificate = None;
@@ -155,7 +167,6 @@ pub(super) fn router(config: &EdgeConfig, agent: &Agent, offer: &Offer, now: u64
         data: serde_json::to_vec(&settings).ok()?,
         ..TaskSpec::default()
     };
-    let task_id = TaskId::new(&format!("{NAME}.{:x}.{now:x}", agent.id.0)).ok()?;
     let task = TaskLaunch { task_id, name: NAME.into(), env: BTreeMap::new(), array: None };
-    Some((task.task_id.clone(), Step::of_spec(Arc::new(spec), vec![task])))
+    Some(vec![Step::of_spec(Arc::new(spec), vec![task])])
 }

@@ -346,7 +346,7 @@ impl Edge {
             (attempts.wanted_ms, attempts.not_before_ms) = (None, now + RELAUNCH_MS);
             let (task, launch) = launch;
             self.add_router(agent.id, task.clone(), TaskState::Staging);
-            self.calls.push(Call::Launch { offer: Box::new(offers.remove(at)), task, launch });
+            self.calls.push(Call::Launch(agent.id, offers.remove(at).hostname, task, launch));
         }
         if std::mem::take(&mut self.revive) && plan.roles.iter().any(Role::is_edge) {
             plan.revive.extend(Role::new(EDGE_ROLE));

@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use proffer_client::{Acknowledgement, CallError, Handle, Offer, TaskView};
+use proffer_client::{Acknowledgement, CallError, Offer, TaskView};
 use proffer_cluster::Cluster;
 use proffer_jobs::{Jobs, Room, Task, TaskName, Tasks, Want, Wishes};
-use proffer_types::{TaskId, TaskState};
+use proffer_types::TaskState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use super::launch::{self, Accept};
-use super::store::Store;
+use super::launch::{self, Answer, FILTER};
 use super::{Change, Message, Snapshot};
-use crate::active::Outcome;
-use crate::store::budget::Budget;
+use crate::active::{Outcome, Term};
+use crate::offers::{Cause, Refusal, Request, calls};
+use crate::store::jobs::JobRecords;
 use crate::{Error, now_ms};
 
 /// The wall clock may be stepped, so it is read at least this often.
@@ -30,12 +30,10 @@ const CHANGES_MAX: usize = 500;
 /// How long a job gets no new run after the store has refused one.
 const FULL_MS: u64 = 10_000;
 const CALLS_AT_ONCE: usize = 256;
-/// Short, because services of the same role may want what is declined.
-const FILTER: Duration = Duration::from_millis(100);
 
 pub(super) struct Engine {
-    handle: Handle,
-    store: Store,
+    term: Term,
+    records: JobRecords,
     /// What the store has.
     jobs: Jobs,
     tasks: Tasks,
@@ -51,24 +49,21 @@ pub(super) struct Engine {
     wishes: Wishes,
     waiting: BTreeSet<(Arc<str>, Arc<str>)>,
     snapshots: watch::Sender<Arc<Snapshot>>,
-    outcomes: mpsc::UnboundedSender<Outcome>,
 }
 
 impl Engine {
     pub(super) async fn load(
-        handle: Handle,
+        term: Term,
         cluster: watch::Receiver<Cluster>,
         views: &[TaskView],
-        budget: Budget,
-        outcomes: mpsc::UnboundedSender<Outcome>,
     ) -> anyhow::Result<(Self, watch::Receiver<Arc<Snapshot>>)> {
-        let (store, jobs) = Store::load(&handle, budget, now_ms()).await?;
+        let (records, jobs) = JobRecords::load(&term.store, now_ms()).await?;
         let (snapshots, receiver) =
             watch::channel(Arc::new(Snapshot { jobs: jobs.clone(), tasks: Tasks::default() }));
         let (tasks, unacknowledged, offers, changes, refused, wishes, waiting) = Default::default();
         let mut engine = Self {
-            handle,
-            store,
+            term,
+            records,
             jobs,
             tasks,
             cluster,
@@ -80,7 +75,6 @@ impl Engine {
             wishes,
             waiting,
             snapshots,
-            outcomes,
         };
         for (view, name) in views.iter().filter_map(|it| Some((it, TaskName::parse(it.task.as_str())?))) {
             engine.on_task(name, view);
@@ -97,7 +91,7 @@ impl Engine {
             messages.drain(..).for_each(|message| self.on_message(message));
             match Box::pin(self.turn()).await {
                 Ok(pause) => pause_ms = pause,
-                Err(error) => return drop(self.outcomes.send(Outcome::JobsFailed(error))),
+                Err(error) => return self.term.report(Outcome::JobsFailed(error)),
             }
         }
     }
@@ -139,7 +133,7 @@ impl Engine {
         if !self.is_synced {
             return Ok(TICK_MS);
         }
-        anyhow::ensure!(!self.store.is_outdated(&self.handle), "the masters were restored from a backup");
+        anyhow::ensure!(!self.records.is_outdated(), "the masters were restored from a backup");
         let has_edits = self.commit().await?;
         self.kill().await;
         let cluster = self.cluster.borrow().clone();
@@ -160,12 +154,13 @@ impl Engine {
     async fn commit(&mut self) -> anyhow::Result<bool> {
         let (now, mut draft) = (now_ms(), self.jobs.clone());
         self.refused.retain(|_, at| now.abs_diff(*at) < FULL_MS);
-        let mut changed = {
-            let (room, refused) = (self.store.room(), &self.refused);
-            let room =
-                |it: &proffer_jobs::Entry| if refused.contains_key(it.id()) { Room::Full } else { room(it) };
-            BTreeSet::from_iter(draft.advance(&self.tasks, now, room))
+        let used = self.term.store.used();
+        let room = |it: &proffer_jobs::Entry| match self.refused.contains_key(it.id()) {
+            true => Room::Full,
+            false if used.is_large(it.team()) => Room::Tight,
+            false => Room::Ample,
         };
+        let mut changed = BTreeSet::from_iter(draft.advance(&self.tasks, now, room));
         let mut replies = Vec::new();
         for (id, change) in self.changes.drain(..self.changes.len().min(CHANGES_MAX)) {
             let (new, reply) = change(&draft, now);
@@ -176,7 +171,7 @@ impl Engine {
             replies.push((id, reply));
         }
         let before = self.jobs.clone();
-        let refused = self.store.commit(&self.handle, &mut self.jobs, &draft, changed.clone()).await?;
+        let refused = self.records.commit(&mut self.jobs, &draft, changed.clone()).await?;
         for (id, error) in &refused {
             if self.refused.insert(Arc::clone(id), now).is_none() {
                 warn!(job = %id, %error, "cannot store a change of a job");
@@ -197,11 +192,10 @@ impl Engine {
     }
 
     async fn kill(&mut self) {
-        let handle = &self.handle;
+        let handle = &self.term.handle;
         let calls = stream::iter(proffer_jobs::kills(&self.jobs, &self.tasks)).map(|name| async move {
-            let result = handle.kill(&TaskId::new(&name.to_string()).ok()?, None).await;
-            // The next turn repeats it.
-            result.inspect_err(|error| debug!(task = %name, %error, "kill refused")).ok().map(|()| name)
+            // The next turn repeats a kill that has failed.
+            calls::kill(handle, &name).await.ok()?.then_some(name)
         });
         let killed: Vec<_> = calls.buffer_unordered(CALLS_AT_ONCE).collect().await;
         killed.iter().flatten().for_each(|name| self.tasks.killed(name));
@@ -210,40 +204,19 @@ impl Engine {
     /// Uses or declines every offer.
     async fn answer(&mut self, wants: &[Want], cluster: &Cluster) -> Result<(), CallError> {
         let offers = std::mem::take(&mut self.offers);
-        let (accepts, unused) = launch::answer(wants, &offers, cluster, &self.wishes.gangs);
-        let handle = &self.handle;
-        let calls = accepts.into_iter().map(|Accept { parts, is_atomic, tasks }| async move {
-            let result = match parts {
-                Ok(parts) => Ok(handle.accept_plans(parts, is_atomic, Some(FILTER)).await),
-                Err(message) => Err(message),
-            };
-            (tasks, result)
-        });
-        // An offer that cannot be declined is no longer held.
-        let decline =
-            async { unused.is_empty() || handle.decline(unused.clone(), Some(FILTER)).await.is_ok() };
-        let (answers, _) = tokio::join!(join_all(calls), decline);
-        for (tasks, result) in answers {
-            let refusals: Vec<Option<(String, String)>> = match result {
-                Ok(Ok(accepted)) => {
-                    accepted.tasks().map(|it| it.clone().err().map(|it| (it.reason, it.message))).collect()
-                }
-                Ok(Err(CallError::Refused(it))) => vec![Some((it.reason, it.message)); tasks.len()],
-                Ok(Err(error)) => return Err(error),
-                Err(message) => vec![Some((String::new(), message)); tasks.len()],
-            };
-            for ((name, task), refusal) in tasks.into_iter().zip(refusals) {
-                if refusal.as_ref().is_some_and(launch::is_transient) {
+        let Answer { accepts, invalid, unused } = launch::answer(wants, &offers, cluster, &self.wishes.gangs);
+        let sent = Vec::from_iter(accepts.into_iter().map(|accept| accept.send(&self.term.handle)));
+        let (answers, ()) = tokio::join!(join_all(sent), calls::decline(&self.term.handle, unused, FILTER));
+        for results in answers.into_iter().chain([Ok(invalid)]) {
+            for ((name, task), refusal) in results? {
+                let transient = [Cause::InvalidOffer, Cause::AgentUnavailable, Cause::LimitReached];
+                if refusal.as_ref().is_some_and(|it| transient.contains(&it.cause)) {
                     continue;
                 }
                 self.tasks.update(name.clone(), task);
-                if let Some((_, message)) = refusal {
-                    self.tasks.end(
-                        &name,
-                        TaskState::Error,
-                        format!("the launch was refused: {message}"),
-                        now_ms(),
-                    );
+                if let Some(Refusal { message, .. }) = refusal {
+                    let message = format!("the launch was refused: {message}");
+                    self.tasks.end(&name, TaskState::Error, message, now_ms());
                 }
             }
         }
@@ -260,7 +233,7 @@ impl Engine {
         if has_answered || !revive.is_empty() || wishes != self.wishes {
             self.wishes.clone_from(&wishes);
             wishes.requests.revive = revive;
-            drop(self.outcomes.send(Outcome::Jobs { wishes, has_launched: has_answered }));
+            self.term.report(Outcome::Request(Request::Jobs { wishes, has_launched: has_answered }));
         }
     }
 

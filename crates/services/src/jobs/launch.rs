@@ -2,44 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use proffer_client::{Offer, Step};
 use proffer_cluster::{Cluster, pools};
 use proffer_jobs::{Launch, Layout, Task, TaskName, Want};
-use proffer_types::command::Refusal;
-use proffer_types::limits::ACCEPT_TASKS_MAX;
 use proffer_types::record::TaskSpec;
 use proffer_types::{OfferId, TaskId, TaskLaunch};
 
-use crate::offers::ACCEPT_BYTES_MAX;
-use crate::stock::Stock;
+use crate::offers::{Accept, Cause, Draft, Refusal, Stock};
 use crate::task_spec;
 
-/// One call.
-pub(super) struct Accept {
-    /// An error fails its tasks without a call.
-    pub(super) parts: Result<Vec<proffer_client::Plan>, String>,
-    pub(super) is_atomic: bool,
-    /// In the order of the call.
-    pub(super) tasks: Vec<(TaskName, Task)>,
+/// Short, because services of the same role may want what is declined.
+pub(super) const FILTER: Duration = Duration::from_millis(100);
+
+type Attempt = (TaskName, Task);
+
+pub(super) struct Answer {
+    pub(super) accepts: Vec<Accept<Attempt>>,
+    /// Attempts that fail without a call.
+    pub(super) invalid: Vec<(Attempt, Option<Refusal>)>,
+    pub(super) unused: Vec<OfferId>,
 }
 
-/// Whether a launch that was refused may succeed on a later offer.
-pub(super) fn is_transient((reason, message): &(String, String)) -> bool {
-    // The refusal of an atomic call has its cause only in the message.
-    let names = |refusal: Refusal| reason == "ATOMIC" && message.contains(refusal.text());
-    ["INVALID_OFFER", "AGENT_UNAVAILABLE", "LIMIT_REACHED"].contains(&reason.as_str())
-        || names(Refusal::AgentUnavailable)
-        || names(Refusal::LimitReached)
-}
-
-/// The calls that use the offers, and the offers that are left.
-pub(super) fn answer(
-    wants: &[Want],
-    offers: &[Offer],
-    cluster: &Cluster,
-    gangs: &[TaskName],
-) -> (Vec<Accept>, Vec<OfferId>) {
+pub(super) fn answer(wants: &[Want], offers: &[Offer], cluster: &Cluster, gangs: &[TaskName]) -> Answer {
     let free = |it: &Offer| proffer_jobs::Offer {
         agent: it.agent,
         role: it.role.clone(),
@@ -60,21 +46,26 @@ pub(super) fn answer(
         }
     }
     let mut builder = Builder { wants, offers, cluster, specs: BTreeMap::new() };
-    let mut accepts = Vec::new();
+    let (mut accepts, mut invalid) = (Vec::new(), Vec::new());
     for mut call in calls.into_iter().chain(by_offer.into_values()) {
-        let is_atomic = is_gang(call[0]);
         call.sort_by_key(|launch| launch.offer);
-        let parts = builder.parts(&mut call, is_atomic);
-        for launch in &call {
-            _ = if parts.is_ok() { used.insert(launch.offer) } else { used.remove(&launch.offer) };
+        let parts = call.chunk_by(|one, next| one.offer == next.offer);
+        match parts.map(|own| builder.accept(own, is_gang(own[0]))).collect::<Result<Vec<_>, _>>() {
+            Ok(parts) => accepts.extend(parts.into_iter().reduce(Accept::and)),
+            Err(message) => {
+                let refusal = Refusal { cause: Cause::Other, message };
+                let own = call.iter().filter(|launch| launch.want == call[0].want);
+                invalid.extend(own.map(|it| (attempt(it, &offers[it.offer]), Some(refusal.clone()))));
+            }
         }
-        let staged = |Launch { name, offer, .. }: &&Launch| {
-            (name.clone(), Task::staged(offers[*offer].agent, offers[*offer].hostname.clone()))
-        };
-        accepts.push(Accept { parts, is_atomic, tasks: call.iter().map(staged).collect() });
     }
-    let unused = offers.iter().enumerate().filter(|(at, _)| !used.contains(at));
-    (accepts, unused.map(|(_, offer)| offer.id).collect())
+    let used = BTreeSet::from_iter(accepts.iter().flat_map(|it| &it.plans).flat_map(|plan| &plan.offers));
+    let unused = offers.iter().map(|offer| offer.id).filter(|id| !used.contains(id)).collect();
+    Answer { accepts, invalid, unused }
+}
+
+fn attempt(launch: &Launch, offer: &Offer) -> Attempt {
+    (launch.name.clone(), Task::staged(offer.agent, offer.hostname.clone()))
 }
 
 struct Builder<'a> {
@@ -86,53 +77,22 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// `launches` are sorted by offer. Unless the call is atomic, those that exceed its limits are removed.
-    fn parts(
-        &mut self,
-        launches: &mut Vec<&Launch>,
-        is_atomic: bool,
-    ) -> Result<Vec<proffer_client::Plan>, String> {
-        let (mut parts, mut count, mut bytes) = (Vec::new(), 0, 0);
-        for own in launches.clone().chunk_by(|one, next| one.offer == next.offer) {
-            let offer = &self.offers[own[0].offer];
-            let mut stock = Stock { role: offer.role.clone(), free: offer.resources.clone() };
-            let mut operations: Vec<(Arc<TaskSpec>, Vec<TaskLaunch>)> = Vec::new();
-            for launch in own {
-                if !is_atomic && (bytes > ACCEPT_BYTES_MAX || count == ACCEPT_TASKS_MAX) {
-                    break;
-                }
+    /// `launches` are on one offer. An error concerns the run of the first.
+    fn accept(&mut self, launches: &[&Launch], is_gang: bool) -> Result<Accept<Attempt>, String> {
+        let offer = &self.offers[launches[0].offer];
+        let mut draft = Draft::new(std::slice::from_ref(offer));
+        for launch in launches {
+            match draft.add(attempt(launch, offer), |stock| self.steps(launch, offer, stock)) {
+                Ok(()) if is_gang || !draft.is_full() => {}
                 // One job that cannot be launched must not fail the others on its offer.
-                let (spec, task) = match self.task(launch, offer, &mut stock) {
-                    Ok(built) => built,
-                    Err(_) if !is_atomic && count > 0 => break,
-                    Err(message) => {
-                        launches.retain(|other| other.want == launch.want);
-                        return Err(message);
-                    }
-                };
-                count += 1;
-                bytes += task.env.iter().map(|(name, value)| (name.len() + value.len()) as u64).sum::<u64>();
-                match operations.last_mut().filter(|(last, _)| Arc::ptr_eq(last, &spec)) {
-                    Some((_, tasks)) => tasks.push(task),
-                    None => {
-                        bytes += spec.plain_bytes();
-                        operations.push((spec, vec![task]));
-                    }
-                }
+                Err(message) if is_gang || draft.is_empty() => return Err(message),
+                _ => break,
             }
-            let steps = operations.into_iter().map(|(spec, tasks)| Step::of_spec(spec, tasks));
-            parts.push(steps.fold(proffer_client::Plan::new(vec![offer.id]), proffer_client::Plan::then));
         }
-        launches.truncate(count);
-        Ok(parts)
+        Ok(draft.accept(is_gang, FILTER))
     }
 
-    fn task(
-        &mut self,
-        launch: &Launch,
-        offer: &Offer,
-        stock: &mut Stock,
-    ) -> Result<(Arc<TaskSpec>, TaskLaunch), String> {
+    fn steps(&mut self, launch: &Launch, offer: &Offer, stock: &mut Stock) -> Result<Vec<Step>, String> {
         let (want, agent) = (&self.wants[launch.want], self.cluster.agent(offer.agent));
         let key = (launch.want, agent.is_none_or(|agent| !agent.uncontained));
         let resources = stock.take(&launch.resources)?;
@@ -164,6 +124,6 @@ impl Builder<'_> {
                 None
             },
         };
-        Ok((spec, task))
+        Ok(vec![Step::of_spec(spec, vec![task])])
     }
 }

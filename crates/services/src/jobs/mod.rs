@@ -5,21 +5,20 @@
 
 mod engine;
 mod launch;
-mod store;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
-use proffer_client::{AdminClient, EventStream, Handle, Offer, TaskView};
-use proffer_cluster::{Cluster, Requests};
-use proffer_jobs::{Entry, Jobs, TaskName, Tasks, Wishes};
-use proffer_types::Role;
+use proffer_client::{AdminClient, EventStream, Offer, TaskView};
+use proffer_cluster::Cluster;
+use proffer_jobs::{Entry, Jobs, TaskName, Tasks};
 use tokio::sync::{mpsc, watch};
 
 use crate::Error;
-use crate::active::Outcome;
-use crate::store::budget::Budget;
+use crate::active::Term;
+use crate::store::Store;
+use crate::store::jobs::JobRecords;
 
 /// All jobs and their tasks at one moment.
 #[derive(Clone, Debug)]
@@ -74,13 +73,13 @@ impl Client {
 }
 
 /// Suspends the stored jobs, before the engine loads them.
-pub(crate) async fn suspend(handle: &Handle, budget: Budget, now: u64) -> Result<(), crate::store::Error> {
-    let (mut store, mut stored) = store::Store::load(handle, budget, now).await?;
+pub(crate) async fn suspend(store: &Store, now: u64) -> Result<(), crate::store::Error> {
+    let (records, mut stored) = JobRecords::load(store, now).await?;
     let mut draft = stored.clone();
     for (id, entry) in &stored.entries {
         draft.set(id, Some(Arc::new(stored.suspend(entry, now))));
     }
-    let refused = store.commit(handle, &mut stored, &draft, draft.entries.keys().cloned()).await?;
+    let refused = records.commit(&mut stored, &draft, draft.entries.keys().cloned()).await?;
     refused.into_values().next().map_or(Ok(()), Err)
 }
 
@@ -88,24 +87,21 @@ pub(crate) async fn suspend(handle: &Handle, budget: Budget, now: u64) -> Result
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) client: Client,
-    pub(crate) wishes: Wishes,
     cluster: watch::Sender<Cluster>,
 }
 
 impl Link {
     /// Loads the jobs. The future runs them, and reports why it has ended.
     pub(crate) async fn start(
-        handle: Handle,
-        admin: AdminClient,
-        (tasks, cluster): (&[TaskView], &Cluster),
-        budget: Budget,
-        outcomes: mpsc::UnboundedSender<Outcome>,
+        term: &Term,
+        tasks: &[TaskView],
+        cluster: &Cluster,
     ) -> anyhow::Result<(Self, impl Future<Output = ()> + use<>)> {
         let (cluster, clusters) = watch::channel(cluster.clone());
-        let (engine, snapshots) = engine::Engine::load(handle, clusters, tasks, budget, outcomes).await?;
+        let (engine, snapshots) = engine::Engine::load(term.clone(), clusters, tasks).await?;
         let (messages, inbox) = mpsc::unbounded_channel();
-        let client = Client { snapshots, admin, messages };
-        Ok((Self { client, wishes: Wishes::default(), cluster }, engine.run(inbox)))
+        let client = Client { snapshots, admin: term.admin.clone(), messages };
+        Ok((Self { client, cluster }, engine.run(inbox)))
     }
 
     /// Takes the status in the stream's last event.
@@ -127,19 +123,8 @@ impl Link {
         self.client.send(Message::Synced(false));
     }
 
-    /// Adds the jobs' requests to the others, and takes the offers that were made for a gang.
-    pub(crate) fn after_plan(&mut self, cluster: &Cluster, requests: &mut Requests, held: &mut Vec<Offer>) {
+    pub(crate) fn offer(&self, cluster: &Cluster, offers: Vec<Offer>) {
         self.cluster.send_replace(cluster.clone());
-        self.wishes.merge_into(requests);
-        self.offer(held.extract_if(.., |offer| requests.gangs.contains_key(&offer.role)).collect());
-    }
-
-    /// Whether a run waits for offers in this role.
-    pub(crate) fn waits_in(&self, role: &Role) -> bool {
-        self.wishes.requests.roles.contains_key(role)
-    }
-
-    pub(crate) fn offer(&self, offers: Vec<Offer>) {
         if !offers.is_empty() {
             self.client.send(Message::Offers(offers));
         }

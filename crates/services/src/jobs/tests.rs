@@ -1,31 +1,22 @@
 //! Jobs in the whole daemon under the test kit's faults, with a standby.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::error::Error;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Parser;
-use proffer_client::{Options, Scheduler};
 use proffer_jobs::{Definition, TaskName, parse_job};
-use proffer_testkit::{Scenario, State};
-use proffer_types::{FrameworkInfo, Role};
+use proffer_testkit::State;
+use proffer_types::Role;
 use serde_json::json;
 
-use super::store::Store;
-use crate::config::{Config, Flags};
-use crate::daemon::{NAME, alternate};
 use crate::now_ms;
+use crate::simulated::{Fallible, scenario};
+use crate::store::Store;
+use crate::store::jobs::JobRecords;
 
-/// Stores the jobs directly: the REST API waits on a blocking thread, which would stop virtual time.
-async fn define(masters: &[String]) -> Result<(), Box<dyn Error>> {
+async fn define(store: Store) -> Fallible {
     let role = Role::new("jobs")?;
-    let info = FrameworkInfo { name: NAME.into(), roles: vec![role.clone()], ..FrameworkInfo::default() };
-    let quiet = Options { suppressed: [role.clone()].into(), ..Options::default() };
-    let (handle, _events) = Scheduler::standby(masters, info, quiet).await?;
-    let (mut store, mut stored) = Store::load(&handle, Default::default(), now_ms()).await?;
+    let (records, mut stored) = JobRecords::load(&store, now_ms()).await?;
     let (mut draft, retried) = (stored.clone(), json!({"policy": "ON_FAILURE"}));
     for mut job in [
         json!({"id": "array", "labels": {"PROFFER_ARRAY": "40", "PROFFER_PARALLELISM": "3"}}),
@@ -41,7 +32,7 @@ async fn define(masters: &[String]) -> Result<(), Box<dyn Error>> {
         }
         draft.set(&entry.id().into(), Some(Arc::new(entry)));
     }
-    store.commit(&handle, &mut stored, &draft, draft.entries.keys().cloned()).await?;
+    records.commit(&mut stored, &draft, draft.entries.keys().cloned()).await?;
     Ok(())
 }
 
@@ -56,22 +47,7 @@ fn jobs_recover_from_every_fault() {
     let seeds = std::env::var("PROFFER_JOB_SEEDS").unwrap_or_else(|_| "0..3".into());
     let (first, end) = seeds.split_once("..").expect("FIRST..END");
     for seed in first.parse().expect("a seed")..end.parse().expect("a seed") {
-        let defined = Rc::new(Cell::new(false));
-        let daemon = move |masters: Vec<String>| {
-            let defined = Rc::clone(&defined);
-            async move {
-                if !defined.get() {
-                    Box::pin(define(&masters)).await?;
-                    defined.set(true);
-                }
-                let flags = Flags::parse_from(["proffer-services", "--config=/dev/null"]);
-                let config = Config { masters, ..Config::load(&flags).expect("defaults") };
-                Box::pin(alternate(&config, &Arc::default(), &mut None)).await;
-                Ok::<_, Box<dyn Error>>(())
-            }
-        };
-        Scenario::new(daemon)
-            .instances(2)
+        scenario(define)
             .chaos_for(Duration::from_secs(130))
             .settle_within(Duration::from_secs(300))
             .goal("each index has succeeded", |state| {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proffer_client::orders::DestroyVolumeRequest;
-use proffer_client::{AdminClient, CallError, Handle, Offer, TaskView};
+use proffer_client::{Handle, Offer, TaskView};
 use proffer_cluster::Requests;
 use proffer_packages::plan::{
     Actions, Hook, HookId, Installation, Operation, Step, Survey, TaskName, TaskState, holder,
@@ -18,18 +18,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::offers::Draft;
-use super::store::Store;
-use super::{Change, Message, Snapshot, secrets};
-use crate::active::Outcome;
-use crate::store::budget::Budget;
+use super::{Change, Message, Snapshot, launch, secrets};
+use crate::active::{Outcome, Term};
+use crate::offers::{Cause, Draft, FILTER, Refusal, Request, calls};
+use crate::store::packages::PackageRecords;
 use crate::{Error, now_ms, observe, store};
 
 /// How often the cluster is listed while a package waits for something, and otherwise. No event tells of room that others
 /// have freed, or of a volume that an agent has deleted.
 const PERIOD_MS: (u64, u64) = (500, 10_000);
-/// How long the offers of agents without a step are withheld. A new step clears it.
-const FILTER: Duration = Duration::from_secs(5);
 /// The steps of one Accept. Their specs and files stay far below the limit of a call.
 const STEPS_MAX: usize = 16;
 /// Introduces the part of a hook's failure that needs the permission to read output.
@@ -37,13 +34,11 @@ pub(crate) const OUTPUT: &str = "; its last output: ";
 const OUTPUT_CHARS_MAX: usize = 300;
 
 pub(super) struct Engine {
-    handle: Handle,
-    admin: AdminClient,
-    store: Store,
+    term: Term,
+    records: PackageRecords,
     origins: secrets::Origins,
     state: Snapshot,
     snapshots: watch::Sender<Arc<Snapshot>>,
-    outcomes: mpsc::UnboundedSender<Outcome>,
     hooks: FuturesUnordered<LocalBoxFuture<'static, (HookId, Result<(), String>)>>,
     offers: Vec<Offer>,
     changes: Vec<Change>,
@@ -62,21 +57,16 @@ pub(super) struct Engine {
 
 impl Engine {
     pub(super) async fn load(
-        handle: Handle,
-        admin: AdminClient,
+        term: Term,
         tasks: &[TaskView],
-        budget: Budget,
-        outcomes: mpsc::UnboundedSender<Outcome>,
     ) -> anyhow::Result<(Self, watch::Receiver<Arc<Snapshot>>)> {
         let (snapshots, receiver) = watch::channel(Arc::default());
         let mut engine = Self {
-            handle,
-            admin,
-            store: Store::new(budget),
+            records: PackageRecords::new(&term.store),
+            term,
             origins: secrets::Origins::default(),
             state: Snapshot::default(),
             snapshots,
-            outcomes,
             hooks: FuturesUnordered::new(),
             offers: Vec::new(),
             changes: Vec::new(),
@@ -161,8 +151,8 @@ impl Engine {
     async fn list(&mut self) -> Result<(), proffer_client::admin::Error> {
         let began = Instant::now();
         if !self.state.installations.is_empty() || !self.changes.is_empty() {
-            let (cluster, volumes) = observe::list(&self.admin).await?;
-            self.origins.observe(&self.handle, &self.state.installations, &volumes).await?;
+            let (cluster, volumes) = observe::list(&self.term.admin).await?;
+            self.origins.observe(&self.term.handle, &self.state.installations, &volumes).await?;
             self.state.actual.observe(cluster, now_ms());
         }
         self.listed_ms = Some((now_ms(), began.elapsed().as_millis() as u64));
@@ -170,9 +160,9 @@ impl Engine {
     }
 
     async fn reload(&mut self) -> anyhow::Result<()> {
-        self.state.installations = self.store.load(&self.handle).await?;
+        self.state.installations = self.records.load().await?;
         // Read afterwards, so that records from a backup are never taken for those of the generation before the restore.
-        self.state.actual.set_generation(self.handle.generation());
+        self.state.actual.set_generation(self.term.handle.generation());
         Ok(())
     }
 
@@ -200,7 +190,7 @@ impl Engine {
                 warn!(package = installation.name, %error, "cannot store the state of a package");
             }
         }
-        self.store.seal_plain(&self.handle, &self.state.installations, now).await?;
+        self.records.seal_plain(&self.state.installations, now).await?;
         for change in std::mem::take(&mut self.changes) {
             let (installation, reply) = change(&self.state, now);
             let result = match installation {
@@ -244,10 +234,16 @@ impl Engine {
         if next.as_ref() == self.state.installations.get(name).map(Arc::as_ref) {
             return Ok(Ok(()));
         }
+        if is_by_user
+            && let Some(feature) = next.as_ref().and_then(Installation::unknown_to_0_4)
+            && !self.term.store.upgrade(self.term.admin.cluster_version().await.unwrap_or(0)).await?
+        {
+            return Ok(Err(Error::UpgradeUnfinished(feature)));
+        }
         // Only a new release takes much room, and an uninstall must always be possible.
         let old = self.state.installations.get(name);
         let is_limited = is_by_user && old.is_none_or(|old| old.release() != installation.release());
-        match self.store.put(&self.handle, installation, next.as_ref(), is_limited).await {
+        match self.records.put(installation, next.as_ref(), is_limited).await {
             Ok(()) => {}
             Err(refusal @ (store::Error::Refused(_) | store::Error::OverShare { .. })) => {
                 return Ok(Err(Error::Storage(refusal.to_string())));
@@ -268,24 +264,23 @@ impl Engine {
     async fn perform(&mut self, actions: Actions) -> anyhow::Result<()> {
         for hook in actions.hooks {
             self.state.actual.hook_started(hook.id.clone());
-            self.hooks.push(Box::pin(run_hook(self.handle.clone(), hook)));
+            self.hooks.push(Box::pin(run_hook(self.term.handle.clone(), hook)));
         }
         for task in actions.kill {
-            match self.handle.kill(&TaskId::new(&task.to_string())?, None).await {
-                Ok(_) => self.state.actual.killed(&task),
-                Err(CallError::Refused(refused)) => debug!(%task, %refused, "kill refused"),
-                Err(error) => return Err(error.into()),
+            if calls::kill(&self.term.handle, &task).await? {
+                self.state.actual.killed(&task);
             }
         }
         for (agent, claim, amount) in actions.unreserve {
             let holder = holder(&claim);
-            let result = self.admin.unreserve(agent, &holder.role, &amount.into(), holder.labels()).await;
+            let result =
+                self.term.admin.unreserve(agent, &holder.role, &amount.into(), holder.labels()).await;
             self.operated(&claim, result.map_err(|error| error.to_string()));
         }
         for (AgentId(agent_id), name) in actions.destroy {
             info!(volume = name, "destroying a volume of a package");
-            let result =
-                self.admin.order(DestroyVolumeRequest { call: None, name: name.clone(), agent_id }).await;
+            let request = DestroyVolumeRequest { call: None, name: name.clone(), agent_id };
+            let result = self.term.admin.order(request).await;
             self.operated(&name, result.map_err(|error| error.to_string()));
         }
         Ok(())
@@ -306,63 +301,58 @@ impl Engine {
         for ((agent, offered_role), offers) in groups {
             let own =
                 Vec::from_iter(steps.iter().filter(|step| step.agent == agent && role(step) == offered_role));
-            let (plan, taken) = self.draft(&own, &offers);
-            if taken.is_empty() {
+            let draft = self.draft(&own, &offers);
+            if draft.is_empty() {
                 (if own.is_empty() { &mut useless } else { &mut incomplete })
                     .extend(offers.iter().map(|it| it.id));
                 continue;
             }
-            let accepted =
-                secrets::accept(&self.handle, &self.state.installations, &offers[0].role, plan).await;
-            let refusal = match accepted {
-                Ok(accepted) => accepted
-                    .refusals()
-                    .min_by_key(|it| it.reason == "ATOMIC")
-                    .map(|it| (it.reason.clone(), it.message.clone())),
-                Err(CallError::Refused(refused)) => Some((refused.reason, refused.message)),
-                Err(error) => return Err(error.into()),
+            // Services and further steps may be waiting for the rest of the offers.
+            let (mut accept, installations) = (draft.accept(true, Duration::ZERO), &self.state.installations);
+            let protected =
+                secrets::protect(&self.term.handle, installations, &offered_role, &mut accept.plans[0]);
+            let taken = match protected.await {
+                Ok(()) => accept.send(&self.term.handle).await?,
+                Err(error) => accept.results(Err(error))?,
             };
-            self.must_isolate = refusal.is_some() || (self.must_isolate && taken.len() < own.len());
-            if refusal.is_none() || taken.len() == 1 {
-                taken.into_iter().for_each(|step| self.accepted(step, refusal.clone()));
+            let is_refused = taken.iter().any(|(_, refusal)| refusal.is_some());
+            self.must_isolate = is_refused || (self.must_isolate && taken.len() < own.len());
+            if !is_refused || taken.len() == 1 {
+                taken.into_iter().for_each(|(step, refusal)| self.accepted(step, refusal));
             } else {
                 self.listed_ms = None;
             }
             has_accepted = true;
         }
-        for (offers, filter) in [(useless, FILTER), (incomplete, Duration::ZERO)] {
-            if !offers.is_empty() {
-                // An offer that cannot be declined is no longer held.
-                drop(self.handle.decline(offers, Some(filter)).await);
-            }
-        }
+        calls::decline(&self.term.handle, useless, FILTER).await;
+        calls::decline(&self.term.handle, incomplete, Duration::ZERO).await;
         Ok(has_accepted)
     }
 
-    /// The operations for as many steps as fit, and those steps.
-    fn draft(&mut self, steps: &[&Step], offers: &[Offer]) -> (proffer_client::Plan, Vec<Step>) {
-        let (mut draft, mut taken) = (Draft::new(offers), Vec::new());
+    /// The operations for as many steps as fit.
+    fn draft(&mut self, steps: &[&Step], offers: &[Offer]) -> Draft<Step> {
+        let (mut draft, mut taken) = (Draft::new(offers), 0);
         let most = if self.must_isolate { 1 } else { STEPS_MAX };
         for mut step in steps.iter().copied().cloned() {
             if let Operation::Launch(launch) = &mut step.operation {
                 self.nonce = now_ms().max(self.nonce + 1);
                 launch.task.nonce = self.nonce;
             }
-            if taken.len() < most && draft.add(&step).is_some() {
-                taken.push(step);
+            if taken < most && draft.add(step.clone(), |it| launch::operations(&step, it).ok_or(())).is_ok() {
+                taken += 1;
             }
         }
-        (draft.plan, taken)
+        draft
     }
 
-    fn accepted(&mut self, Step { agent, claim, operation }: Step, refusal: Option<(String, String)>) {
+    fn accepted(&mut self, Step { agent, claim, operation }: Step, refusal: Option<Refusal>) {
         match (operation, refusal) {
-            (_, Some((reason, _))) if reason == "INVALID_OFFER" => self.listed_ms = None,
+            (_, Some(Refusal { cause: Cause::InvalidOffer, .. })) => self.listed_ms = None,
             (Operation::Launch(launch), None) => {
                 self.state.actual.operated(&claim, Ok(()), now_ms());
                 self.state.actual.report(launch.task, agent, TaskState::Starting, now_ms());
             }
-            (_, refusal) => self.operated(&claim, refusal.map_or(Ok(()), |(_, message)| Err(message))),
+            (_, refusal) => self.operated(&claim, refusal.map_or(Ok(()), |it| Err(it.message))),
         }
     }
 
@@ -372,7 +362,8 @@ impl Engine {
         steps.iter().for_each(|step| requests.add(&role(step), None));
         if steps != self.requested || requests != self.stated {
             let revive = steps.iter().filter(|step| !self.requested.contains(step)).map(role).collect();
-            drop(self.outcomes.send(Outcome::Packages(Requests { revive, ..requests.clone() })));
+            let request = Request::Packages(Requests { revive, ..requests.clone() });
+            self.term.report(Outcome::Request(request));
             (self.requested, self.stated) = (steps, requests);
         }
     }

@@ -5,23 +5,20 @@
 //! never compete for an offer.
 
 mod engine;
-mod offers;
+mod launch;
 mod secrets;
-mod store;
 pub(crate) mod teardown;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_client::roles::RoleRow;
-use proffer_client::{AdminClient, Handle, Offer, TaskView};
-use proffer_cluster::Requests;
+use proffer_client::{Offer, TaskView};
 use proffer_packages::plan::{Actual, Installation, TaskName};
 use tokio::sync::{mpsc, watch};
 
 use crate::Error;
-use crate::active::Outcome;
-use crate::store::budget::Budget;
+use crate::active::Term;
 pub(crate) use engine::OUTPUT;
 
 /// All installations and the cluster at one moment.
@@ -48,7 +45,7 @@ enum Message {
 pub(crate) struct Packages {
     snapshots: watch::Receiver<Arc<Snapshot>>,
     messages: mpsc::UnboundedSender<Message>,
-    admin: AdminClient,
+    term: Term,
 }
 
 impl Packages {
@@ -69,60 +66,39 @@ impl Packages {
 
     /// The roles that have settings or hold anything.
     pub(crate) async fn roles(&self) -> Result<Vec<RoleRow>, proffer_client::admin::Error> {
-        self.admin.roles().await
+        self.term.admin.roles().await
     }
 
     fn send(&self, message: Message) {
         // If the engine has stopped, the term is about to end.
         drop(self.messages.send(message));
     }
-}
 
-/// What the loop of the services has of the engine.
-#[derive(Debug)]
-pub(crate) struct Link {
-    pub(crate) packages: Packages,
-    pub(crate) requests: Requests,
-}
-
-impl Link {
     /// Loads the packages. The future runs them until a call fails in a way that ends the term.
     pub(crate) async fn start(
-        handle: Handle,
-        admin: AdminClient,
+        term: &Term,
         tasks: &[TaskView],
-        budget: Budget,
-        outcomes: mpsc::UnboundedSender<Outcome>,
     ) -> anyhow::Result<(Self, impl Future<Output = anyhow::Error> + use<>)> {
-        let (engine, snapshots) =
-            engine::Engine::load(handle, admin.clone(), tasks, budget, outcomes).await?;
+        let (engine, snapshots) = engine::Engine::load(term.clone(), tasks).await?;
         let (messages, inbox) = mpsc::unbounded_channel();
-        Ok((
-            Self { packages: Packages { snapshots, messages, admin }, requests: Requests::default() },
-            engine.run(inbox),
-        ))
+        Ok((Self { snapshots, messages, term: term.clone() }, engine.run(inbox)))
     }
 
     pub(crate) fn on_task(&self, view: &TaskView) {
         if TaskName::parse(view.task.as_str()).is_some() {
-            self.packages.send(Message::Task(Box::new(view.clone())));
+            self.send(Message::Task(Box::new(view.clone())));
         }
     }
 
     pub(crate) fn on_synced(&self, changed: &[TaskView], gone: &[TaskView]) {
-        self.packages.send(Message::Synced);
+        self.send(Message::Synced);
         changed.iter().for_each(|view| self.on_task(view));
-        gone.iter().for_each(|view| self.packages.send(Message::Gone(Box::new(view.clone()))));
+        gone.iter().for_each(|view| self.send(Message::Gone(Box::new(view.clone()))));
     }
 
-    /// Adds the packages' requests to those of the services, and takes the offers in their roles.
-    pub(crate) fn after_plan(&mut self, requests: &mut Requests, held: &mut Vec<Offer>) {
-        self.requests.roles.iter().for_each(|(role, shapes)| requests.add(role, shapes.as_deref()));
-        requests.revive.append(&mut self.requests.revive);
-        let offers =
-            Vec::from_iter(held.extract_if(.., |offer| self.requests.roles.contains_key(&offer.role)));
+    pub(crate) fn offer(&self, offers: Vec<Offer>) {
         if !offers.is_empty() {
-            self.packages.send(Message::Offers(offers));
+            self.send(Message::Offers(offers));
         }
     }
 }

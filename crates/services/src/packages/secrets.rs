@@ -5,19 +5,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use proffer_client::admin::Error;
 use proffer_client::sealed::{Sealed, from_text, role_of, to_text};
 use proffer_client::volumes::{Volume, VolumeFilter};
-use proffer_client::{Accepted, CallError, Conversion, Definitions, Handle, Labels, Plan, Step};
+use proffer_client::{CallError, Conversion, Definitions, Handle, Labels, Plan, Step};
 use proffer_packages::plan::{Installation, Origin, Provenance};
 use proffer_types::Role;
 use proffer_types::command::Operation;
 use proffer_types::limits::{SPEC_BYTES_MAX, TASK_FILES_BYTES_MAX};
 use proffer_types::record::TaskSpec;
 use proffer_types::text::{hex, unhex};
-use proffer_types::volume::check_labels;
+use proffer_types::volume::{VolumeState, check_labels};
 use tracing::warn;
 
 use super::Packages;
@@ -25,13 +24,13 @@ use super::Packages;
 /// The masters hide labels with this prefix from viewers.
 const LABEL: &str = "proffer.secret.seed";
 
-/// Performs the operations in an installation's role atomically, with its tasks encrypted and its new volumes labeled.
-pub(super) async fn accept(
+/// Encrypts the tasks and labels the new volumes of a plan in an installation's role.
+pub(super) async fn protect(
     handle: &Handle,
     installations: &BTreeMap<String, Arc<Installation>>,
     role: &Role,
-    mut plan: Plan,
-) -> Result<Accepted, CallError> {
+    plan: &mut Plan,
+) -> Result<(), CallError> {
     let failed = |error| match error {
         Error::Refused { refused, .. } => CallError::Refused(refused),
         _ => CallError::Lost,
@@ -51,8 +50,7 @@ pub(super) async fn accept(
             _ => {}
         }
     }
-    // Services and further steps may be waiting for the rest of the offers.
-    handle.accept_plans(vec![plan], true, Some(Duration::ZERO)).await
+    Ok(())
 }
 
 async fn seal(handle: &Handle, role: &Role, spec: &mut Arc<TaskSpec>) -> Result<(), Error> {
@@ -89,21 +87,24 @@ impl Packages {
     /// The origins of the volumes in a role. Anyone can copy a label, so `may_read` must allow the role that it is sealed for.
     pub(crate) async fn origins(
         &self,
-        handle: &Handle,
         role: &str,
         may_read: impl Fn(&str) -> bool,
     ) -> Result<BTreeMap<String, Provenance>, Error> {
         let Ok(role) = Role::new(role) else { return Ok(BTreeMap::new()) };
         let filter = VolumeFilter { role: Some(role.clone()), ..VolumeFilter::default() };
-        let mut rows = self.admin.volumes(&filter).await?;
+        let mut rows = self.term.admin.volumes(&filter).await?;
         rows.retain(|row| {
-            row.role == role.as_str() && !["DESTROYING", "LOST", "MISSING"].contains(&row.state.as_str())
+            row.role == role.as_str()
+                && !matches!(
+                    VolumeState::from_name(&row.state),
+                    Some(VolumeState::Destroying | VolumeState::Lost | VolumeState::Missing)
+                )
         });
         // A name can also belong to an old copy. The masters' record goes last, and so wins.
-        rows.sort_by_key(|row| row.state != "UNCLAIMED");
+        rows.sort_by_key(|row| row.state != VolumeState::Unclaimed);
         let mut origins = BTreeMap::new();
         for row in rows {
-            origins.insert(row.name.clone(), provenance(handle, &row, &may_read).await?);
+            origins.insert(row.name.clone(), provenance(&self.term.handle, &row, &may_read).await?);
         }
         Ok(origins)
     }
@@ -126,7 +127,9 @@ impl Origins {
     ) -> Result<(), Error> {
         let mut next = Self::default();
         next.by_role.extend(installations.values().map(|it| (it.role.clone(), BTreeMap::new())));
-        for row in rows.iter().filter(|row| ["CREATING", "READY"].contains(&row.state.as_str())) {
+        for row in rows.iter().filter(|row| {
+            matches!(VolumeState::from_name(&row.state), Some(VolumeState::Creating | VolumeState::Ready))
+        }) {
             let Some(own) = next.by_role.get_mut(&row.role) else { continue };
             let origin = match self.by_uid.get(&row.uid) {
                 Some(known) => known.clone(),

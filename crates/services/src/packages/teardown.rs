@@ -3,19 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_client::{Expect, Handle, StateEntry, StateWrite};
 use proffer_packages::plan::{Actual, Installation, PodId, Survey, Verb};
 
-use super::store::Store;
 use super::{Packages, Snapshot};
-use crate::store::budget::Budget;
-use crate::store::{Error, decode, encode};
+use crate::store::packages::PackageRecords;
+use crate::store::{Error, Store, decode, encode};
 
 const PREFIX: &str = "suspended:";
 
-async fn suspended(handle: &Handle) -> Result<BTreeMap<String, BTreeSet<PodId>>, Error> {
-    let read = |it: StateEntry| Ok((it.key[PREFIX.len()..].to_owned(), decode(&it.key, &it.value)?));
-    handle.get_state(PREFIX).await?.into_iter().map(read).collect()
+async fn suspended(store: &Store) -> Result<BTreeMap<String, BTreeSet<PodId>>, Error> {
+    let all = store.get_plain(PREFIX).await?.into_iter();
+    all.map(|(name, pods)| Ok((name.clone(), decode(&format!("{PREFIX}{name}"), &pods)?))).collect()
 }
 
 /// Gives an order to those of `pods` that it applies to, and returns them too.
@@ -34,18 +32,16 @@ fn order_all(
 }
 
 /// Suspends the stored installations, before the engine loads them.
-pub(crate) async fn suspend(handle: &Handle, budget: Budget, now: u64) -> Result<(), Error> {
-    let (mut store, mut earlier) = (Store::new(budget), suspended(handle).await?);
-    for (name, old) in store.load(handle).await? {
+pub(crate) async fn suspend(store: &Store, now: u64) -> Result<(), Error> {
+    let (mut records, mut earlier) = (PackageRecords::new(store), suspended(store).await?);
+    for (name, old) in records.load().await? {
         let all = Survey::new(&old, &Actual::default(), now).describe(&|_| String::new()).pods;
         let all = all.into_iter().filter_map(|pod| pod.name.try_into().ok()).collect();
         let (new, mut pods) = order_all(&old, all, Verb::Stop, now);
         if !pods.is_empty() {
             pods.extend(earlier.remove(&name).unwrap_or_default());
-            handle
-                .put_state(vec![StateWrite::put(format!("{PREFIX}{name}"), encode(&pods), Expect::Any)])
-                .await?;
-            store.put(handle, &old, Some(&new), false).await?;
+            store.put_plain(vec![(format!("{PREFIX}{name}"), Some(encode(&pods)))]).await?;
+            records.put(&old, Some(&new), false).await?;
         }
     }
     Ok(())
@@ -53,18 +49,18 @@ pub(crate) async fn suspend(handle: &Handle, budget: Budget, now: u64) -> Result
 
 impl Packages {
     /// Starts the pods that a teardown has stopped. Returns the names of their installations.
-    pub(crate) async fn resume(&self, handle: &Handle) -> Result<Vec<String>, crate::Error> {
+    pub(crate) async fn resume(&self) -> Result<Vec<String>, crate::Error> {
         let failed = |error: Error| crate::Error::Storage(error.to_string());
         let mut resumed = Vec::new();
-        for (name, pods) in suspended(handle).await.map_err(failed)? {
-            let done = StateWrite::delete(format!("{PREFIX}{name}"), Expect::Any);
+        for (name, pods) in suspended(&self.term.store).await.map_err(failed)? {
+            let done = (format!("{PREFIX}{name}"), None);
             let start = move |snapshot: &Snapshot, now| {
                 let old = snapshot.installations.get(&name).ok_or(())?;
                 let (new, started) = order_all(old, pods, Verb::Start, now);
                 (!started.is_empty()).then_some((Some(new), name)).ok_or(())
             };
             resumed.extend(self.change(start).await?);
-            handle.put_state(vec![done]).await.map_err(|error| failed(error.into()))?;
+            self.term.store.put_plain(vec![done]).await.map_err(failed)?;
         }
         Ok(resumed)
     }

@@ -8,6 +8,8 @@ use flate2::bufread::ZlibDecoder;
 use flate2::write::ZlibEncoder;
 use proffer_client::StateEntry;
 
+use super::{Error, unreadable};
+
 const PART_BYTES: usize = 64 << 10;
 const SUFFIX_BYTES: usize = "#00001".len();
 
@@ -18,12 +20,12 @@ pub(crate) type Write = (String, Option<Vec<u8>>);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(super) keys: usize,
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl Usage {
     /// Of a record with `bytes` after compression; 0 if it does not exist.
-    pub(crate) fn of(key: &str, bytes: usize) -> Self {
+    pub(super) fn of(key: &str, bytes: usize) -> Self {
         let keys = bytes.div_ceil(PART_BYTES);
         Self { keys, bytes: bytes + keys * (key.len() + SUFFIX_BYTES) }
     }
@@ -41,23 +43,17 @@ impl Usage {
     }
 }
 
-/// Adds the writes that replace or delete a record of `old` bytes. Returns its new size.
-pub(crate) fn write(writes: &mut Vec<Write>, key: &str, old: usize, value: Option<&[u8]>) -> usize {
-    write_packed(writes, key, old, &value.map(pack).unwrap_or_default())
-}
-
-/// The same for a value that is compressed already. An empty one deletes the record.
-pub(crate) fn write_packed(writes: &mut Vec<Write>, key: &str, old: usize, packed: &[u8]) -> usize {
+/// Adds the writes that replace a record of `old` bytes, or delete it if `packed` is empty.
+pub(super) fn write(writes: &mut Vec<Write>, key: &str, old: usize, packed: &[u8]) {
     let mut parts = packed.chunks(PART_BYTES);
     for index in 0..packed.len().max(old).div_ceil(PART_BYTES) {
         let key = if index == 0 { key.to_owned() } else { format!("{key}#{index:05}") };
         writes.push((key, parts.next().map(<[u8]>::to_vec)));
     }
-    packed.len()
 }
 
 /// Joins the parts of each record in sorted entries. Parts without a first one are skipped.
-pub(crate) fn join(entries: Vec<StateEntry>) -> Vec<(String, Vec<u8>)> {
+pub(super) fn join(entries: Vec<StateEntry>) -> Vec<(String, Vec<u8>)> {
     let mut records: Vec<(String, Vec<u8>)> = Vec::new();
     for entry in entries {
         // `#` sorts before every character of an id, so the parts of a record follow each other.
@@ -77,7 +73,7 @@ thread_local! {
     static DECODER: RefCell<ZlibDecoder<Cursor<Vec<u8>>>> = RefCell::new(ZlibDecoder::new(Cursor::default()));
 }
 
-pub(crate) fn pack(value: &[u8]) -> Vec<u8> {
+pub(super) fn pack(value: &[u8]) -> Vec<u8> {
     ENCODER.with_borrow_mut(|encoder| {
         encoder
             .write_all(value)
@@ -86,11 +82,11 @@ pub(crate) fn pack(value: &[u8]) -> Vec<u8> {
     })
 }
 
-pub(crate) fn unpack(stored: &[u8]) -> std::io::Result<Vec<u8>> {
+pub(super) fn unpack(key: &str, stored: &[u8]) -> Result<Vec<u8>, Error> {
     DECODER.with_borrow_mut(|decoder| {
         decoder.reset(Cursor::new(stored.to_vec()));
         let mut value = Vec::new();
-        decoder.read_to_end(&mut value).map(|_| value)
+        decoder.read_to_end(&mut value).map(|_| value).map_err(|error| unreadable(key, error))
     })
 }
 

@@ -1,11 +1,15 @@
 use std::cell::{Cell, RefCell};
 
 use proffer_client::{Ended, Refused, RefusedKind};
-use proffer_deployments::Request;
-use proffer_marathon::{Edit, parse_app};
-use proffer_types::limits::STATE_VALUE_BYTES_MAX;
+use proffer_deployments::{Desired, Request};
+use proffer_marathon::{Edit, Options, PathId, parse_app};
+use proffer_types::level;
+use proffer_types::limits::{STATE_PUT_BYTES_MAX, STATE_VALUE_BYTES_MAX, STATE_WRITES_MAX};
 use serde_json::{Value, json};
 
+use super::budget::CAPACITY;
+use super::journal::JOURNAL;
+use super::services::{commit, history};
 use super::*;
 
 /// A state store in memory, with the limits of a call.
@@ -22,8 +26,9 @@ fn refusal(reason: &str) -> CallError {
     Refused { kind: RefusedKind::Precondition, reason: reason.into(), message: String::new() }.into()
 }
 
-impl Backend for Memory {
+impl Backend for &Memory {
     async fn put(&self, writes: Vec<StateWrite>) -> Result<u64, CallError> {
+        tokio::task::yield_now().await;
         let (number, mut entries) = (self.puts.get() + 1, self.entries.borrow_mut());
         self.puts.set(number);
         if self.lost_from.get().is_some_and(|first| number >= first) {
@@ -59,8 +64,9 @@ impl Backend for Memory {
 }
 
 impl Memory {
-    async fn load(&self) -> (Store, Desired) {
-        Store::load(self, Options::default()).await.unwrap()
+    async fn load(&self) -> (Store<&Self>, Desired) {
+        let store = Store::open(self).await.unwrap();
+        (store.clone(), services::load(&store, Options::default()).await.unwrap())
     }
 
     fn keys(&self, prefix: &str) -> usize {
@@ -109,26 +115,26 @@ async fn fifty_versions_are_kept_and_go_with_their_service() {
         let text = noise(version, if version == 55 { 200_000 } else { 8 });
         let app = json!({"id": "/a/b", "cmd": "x", "labels": {"text": text}});
         let next = changed(&desired, version, |edit| put(edit, &app));
-        store.commit(&memory, &desired, &next, true).await.unwrap();
+        commit(&store, &desired, &next, true).await.unwrap();
         desired = next;
         if version % 11 == 0 {
             let (again, loaded) = memory.load().await;
             assert_same(&loaded, &desired);
-            assert_eq!((&again.used, &again.sizes), (&store.used, &store.sizes));
+            assert_eq!(*again.ledger(), *store.ledger());
             (store, desired) = (again, loaded);
         }
     }
-    let earlier = history(&memory, &id("/a/b")).await.unwrap();
+    let earlier = history(&&memory, &id("/a/b")).await.unwrap();
     assert_eq!(earlier.iter().map(|one| one.version.0).collect::<Vec<_>>(), (11..60).collect::<Vec<_>>());
     assert_eq!(
         (memory.keys("history/"), memory.keys("state/service:")),
         (50, 1),
         "one version has two parts"
     );
-    assert!(history(&memory, &id("/a")).await.unwrap().is_empty());
+    assert!(history(&&memory, &id("/a")).await.unwrap().is_empty());
 
     let next = changed(&desired, 61, |edit| assert!(edit.remove_group(&id("/a"))));
-    store.commit(&memory, &desired, &next, true).await.unwrap();
+    commit(&store, &desired, &next, true).await.unwrap();
     assert_eq!(
         (memory.keys("history/"), memory.keys("state/service:"), memory.keys("state/group:a")),
         (0, 0, 0)
@@ -139,9 +145,9 @@ async fn fifty_versions_are_kept_and_go_with_their_service() {
 #[tokio::test]
 async fn a_large_change_is_atomic_wherever_it_is_interrupted() {
     let start = Memory::default();
-    let (mut store, empty) = start.load().await;
+    let (store, empty) = start.load().await;
     let old = changed(&empty, 1, |edit| put(edit, &json!({"id": "/old", "cmd": "x"})));
-    store.commit(&start, &empty, &old, true).await.unwrap();
+    commit(&store, &empty, &old, true).await.unwrap();
     let new = changed(&old, 2, |edit| {
         edit.remove(&id("/old"));
         for n in 0..60 {
@@ -151,9 +157,9 @@ async fn a_large_change_is_atomic_wherever_it_is_interrupted() {
     let mut outcomes = Vec::new();
     for calls in 1.. {
         let memory = start.clone();
-        let mut store = memory.load().await.0;
+        let store = memory.load().await.0;
         memory.lost_from.set(Some(memory.puts.get() + calls));
-        let result = store.commit(&memory, &old, &new, true).await;
+        let result = commit(&store, &old, &new, true).await;
         memory.lost_from.set(None);
         let loaded = memory.load().await.1;
         let is_new = loaded.tree().get(&id("/old")).is_none();
@@ -170,22 +176,70 @@ async fn a_large_change_is_atomic_wherever_it_is_interrupted() {
 
     // A refusal leaves nothing, and the store stays usable.
     start.full_at.set(Some(start.puts.get() + 2));
-    assert!(matches!(store.commit(&start, &old, &new, true).await, Err(Error::Refused(_))));
+    assert!(matches!(commit(&store, &old, &new, true).await, Err(Error::Refused(_))));
     assert_eq!((start.keys(JOURNAL), start.keys("state/service:")), (0, 1));
-    store.commit(&start, &old, &old, true).await.unwrap();
+    commit(&store, &old, &old, true).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_restored_backup_and_a_newer_format_are_noticed() {
+async fn a_restored_backup_is_noticed() {
     let memory = Memory::default();
-    let (mut store, desired) = memory.load().await;
+    let (store, desired) = memory.load().await;
     let backup = memory.clone();
-    store.commit(&memory, &desired, &desired, true).await.unwrap();
-    assert!(matches!(store.commit(&backup, &desired, &desired, true).await, Err(Error::Lost(_))));
+    commit(&store, &desired, &desired, true).await.unwrap();
+    memory.entries.swap(&backup.entries);
+    assert!(matches!(commit(&store, &desired, &desired, true).await, Err(Error::Lost(_))));
+}
 
-    memory.entries.borrow_mut().insert(FORMAT_KEY.into(), (b"2".to_vec(), 9));
-    let error = Store::load(&memory, Options::default()).await.unwrap_err().to_string();
-    assert!(error.contains("upgrade proffer-services"), "{error}");
+/// Commits one record of the team `red`.
+async fn write(store: &Store<&Memory>, key: &str, bytes: usize) -> Result<(), Error> {
+    let mut batch = store.batch();
+    batch.set(key.into(), "red", &vec![1; bytes]);
+    batch.commit().await
+}
+
+/// Release 0.4.0 starts only if the value is exactly `1`.
+#[tokio::test]
+async fn the_format_rises_with_the_cluster_version_and_never_falls() {
+    let memory = Memory::default();
+    for (version, expected) in [(0, b"1"), (level::V0_4, b"1"), (level::V0_5, b"2"), (0, b"2")] {
+        let store = Store::open(&memory).await.unwrap();
+        assert_eq!(store.upgrade(version).await.unwrap(), expected == b"2");
+        write(&store, "job/a/x", 1).await.unwrap();
+        assert_eq!(memory.entries.borrow()[format::KEY].0, expected);
+    }
+}
+
+#[tokio::test]
+async fn concurrent_commits_take_turns() {
+    let memory = Memory::default();
+    let store = Store::open(&memory).await.unwrap();
+    tokio::try_join!(write(&store, "package:a", 2 << 20), write(&store, "job/a/x", 9)).unwrap();
+    assert_eq!(store.used().total, Usage::of("package:a", 2 << 20).plus(Usage::of("job/a/x", 9)));
+}
+
+#[tokio::test]
+async fn no_commit_overwrites_an_interrupted_journal() {
+    let memory = Memory::default();
+    let store = Store::open(&memory).await.unwrap();
+    memory.lost_from.set(Some(3));
+    assert!(write(&store, "package:a", 2 << 20).await.is_err());
+    memory.lost_from.set(None);
+    assert!(matches!(write(&store, "package:b", 2 << 20).await, Err(Error::Lost(_))));
+    Store::open(&memory).await.unwrap();
+    assert_eq!((memory.keys("package:a"), memory.keys("package:b")), (32, 0));
+}
+
+#[tokio::test]
+async fn records_over_a_share_are_left_out_of_their_batch() {
+    let memory = Memory::default();
+    let store = Store::open(&memory).await.unwrap();
+    store.ledger().set("p".into(), "red", CAPACITY.bytes / 16 * 15);
+    let mut batch = store.batch();
+    let added =
+        ["red", "blue"].map(|team| batch.set_all(team, [(format!("job/{team}"), vec![1])], true).is_ok());
+    batch.commit().await.unwrap();
+    assert_eq!((added, memory.keys("job/"), store.ledger().records.len()), ([false, true], 1, 2));
 }
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/data/services-format-1.json");
@@ -212,21 +266,20 @@ async fn format_1_is_still_read() {
         (desired.last_failure(&web).unwrap().host.as_str(), desired.delay_until(&web)),
         ("n4", Some(4_000))
     );
-    let earlier = history(&memory, &web).await.unwrap();
+    let earlier = history(&&memory, &web).await.unwrap();
     assert_eq!(earlier[0].spec.as_app().unwrap().cmd.as_deref(), Some("one"));
 }
 
 #[tokio::test]
 async fn a_team_that_has_filled_its_share_leaves_room_for_another() {
     let memory = Memory::default();
-    let (mut store, mut desired) = memory.load().await;
-    let mut packages = Accounts::default();
-    packages.replace("red", Usage::default(), Usage { keys: 1, bytes: CAPACITY.bytes / 16 * 15 - 30_000 });
-    store.budget().packages.set(packages);
+    let (store, mut desired) = memory.load().await;
+    let packages = Usage { keys: 1, bytes: CAPACITY.bytes / 16 * 15 - 30_000 };
+    store.ledger().used.replace(Default::default(), ("red", packages));
     let mut add = async |name: &str, now| {
         let app = json!({"id": name, "cmd": "x", "labels": {"text": noise(now, 30_000)}});
         let next = changed(&desired, now, |edit| put(edit, &app));
-        store.commit(&memory, &desired, &next, true).await.map(|()| desired = next)
+        commit(&store, &desired, &next, true).await.map(|()| desired = next)
     };
     add("/red/a", 1).await.unwrap();
     assert!(matches!(add("/red/b", 2).await, Err(Error::OverShare { team, .. }) if team == "red"));
@@ -234,27 +287,30 @@ async fn a_team_that_has_filled_its_share_leaves_room_for_another() {
     add("/blue/a", 4).await.unwrap();
     assert_eq!(memory.keys("history/blue_a/"), 1, "it keeps its versions");
     let removed = changed(&desired, 5, |edit| _ = edit.remove(&id("/red/a")));
-    store.commit(&memory, &desired, &removed, true).await.unwrap();
+    commit(&store, &desired, &removed, true).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_journal_needs_room_beside_the_packages_and_never_blocks_the_start() {
     let memory = Memory::default();
-    let (mut store, empty) = memory.load().await;
+    let (store, empty) = memory.load().await;
     let large = changed(&empty, 1, |edit| {
         for n in 0..60 {
             put(edit, &json!({"id": format!("/g/s{n}"), "cmd": "x", "labels": {"text": noise(n, 60_000)}}));
         }
     });
-    let mut packages = Accounts::default();
-    packages.replace("red", Usage::default(), Usage { keys: 1, bytes: CAPACITY.bytes - (3 << 20) });
-    store.budget().packages.set(packages);
-    assert!(matches!(store.commit(&memory, &empty, &large, false).await, Err(Error::Refused(_))));
+    let packages = Usage { keys: 1, bytes: CAPACITY.bytes - (3 << 20) };
+    store.ledger().used.replace(Default::default(), ("red", packages));
+    assert!(matches!(commit(&store, &empty, &large, false).await, Err(Error::Refused(_))));
 
     // An earlier version committed such a journal.
+    let roomy = Memory::default();
+    commit(&roomy.load().await.0, &empty, &large, false).await.unwrap();
+    let writes =
+        Vec::from_iter((&roomy).get("state/").await.unwrap().into_iter().map(|it| (it.key, Some(it.value))));
     let mut parts = Vec::new();
-    record::write(&mut parts, JOURNAL, 0, Some(&record::serialize(&store.delta(&empty, &large).writes)));
-    store.put_all(&memory, parts).await.unwrap();
+    record::write(&mut parts, JOURNAL, 0, &record::pack(&record::serialize(&writes)));
+    store.put_plain(parts).await.unwrap();
     memory.full_at.set(Some(memory.puts.get() + 1));
     assert_same(&memory.load().await.1, &large);
     assert_eq!(memory.keys(JOURNAL), 0);

@@ -1,0 +1,101 @@
+//! Offers, for all policies. [`Offers::share`] decides what is requested in a role and which policy gets each offer. The
+//! policy puts its choices into a [`Draft`], and an [`Accept`] returns the result of each.
+
+mod accept;
+pub(crate) mod calls;
+mod stock;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::time::Duration;
+
+use proffer_client::Offer;
+use proffer_cluster::Requests;
+use proffer_jobs::Wishes;
+use tokio::sync::mpsc;
+
+use crate::launch::Purpose;
+pub(crate) use accept::{Accept, Cause, Draft, Refusal};
+use calls::Call;
+pub(crate) use stock::Stock;
+
+/// How long resources that nothing waits for are withheld. A revive clears it.
+pub(crate) const FILTER: Duration = Duration::from_secs(5);
+
+/// What a policy with its own loop waits for.
+#[derive(Debug)]
+pub(crate) enum Request {
+    Packages(Requests),
+    Jobs { wishes: Wishes, has_launched: bool },
+}
+
+#[derive(Debug)]
+pub(crate) struct Offers {
+    /// The offers that arrived since the last turn.
+    pub(crate) held: Vec<Offer>,
+    packages: Requests,
+    jobs: Wishes,
+    has_launched: bool,
+    /// What was last requested for all policies together.
+    requested: Requests,
+    calls: mpsc::UnboundedSender<Call>,
+}
+
+impl Offers {
+    pub(crate) fn new(calls: mpsc::UnboundedSender<Call>) -> Self {
+        let (held, packages, jobs, requested) = Default::default();
+        Self { held, packages, jobs, has_launched: false, requested, calls }
+    }
+
+    pub(crate) fn send(&self, call: Call) {
+        // If the worker has stopped, the term is about to end.
+        drop(self.calls.send(call));
+    }
+
+    pub(crate) fn on_request(&mut self, request: Request) {
+        match request {
+            Request::Packages(requests) => self.packages.update(requests),
+            Request::Jobs { mut wishes, has_launched } => {
+                wishes.requests.revive.append(&mut self.jobs.requests.revive);
+                (self.jobs, self.has_launched) = (wishes, self.has_launched || has_launched);
+            }
+        }
+    }
+
+    /// Divides the held offers, and requests further ones. Within a role the order is: packages, a gang whose demand is
+    /// stated, services, other jobs. `requests` are those of the services, and `place` returns their draft for each offer.
+    /// Returns the offers that the packages and the jobs must accept or decline.
+    pub(crate) fn share(
+        &mut self,
+        mut requests: Requests,
+        place: impl FnOnce(&[Offer]) -> Vec<Draft<Purpose>>,
+    ) -> [Vec<Offer>; 2] {
+        self.packages.roles.iter().for_each(|(role, shapes)| requests.add(role, shapes.as_deref()));
+        requests.revive.append(&mut self.packages.revive);
+        self.jobs.merge_into(&mut requests);
+
+        let (mut held, mut unused) = (take(&mut self.held), Vec::new());
+        let packages = held.extract_if(.., |offer| self.packages.roles.contains_key(&offer.role)).collect();
+        let mut jobs = Vec::from_iter(held.extract_if(.., |offer| requests.gangs.contains_key(&offer.role)));
+        for (draft, offer) in place(&held).into_iter().zip(held) {
+            match (draft.is_empty(), self.jobs.requests.roles.contains_key(&offer.role)) {
+                (true, true) => jobs.push(offer),
+                (true, false) => unused.push(offer.id),
+                (false, true) => self.send(Call::Accept(draft.accept(false, Duration::ZERO))),
+                (false, false) => self.send(Call::Accept(draft.accept(false, FILTER))),
+            }
+        }
+        if !unused.is_empty() {
+            self.send(Call::Decline(unused));
+        }
+        // This comes last, because a revive may have to clear the filters above.
+        let has_launched = take(&mut self.has_launched);
+        if has_launched || requests != self.requested {
+            self.requested = Requests { revive: BTreeSet::new(), ..requests.clone() };
+            self.send(Call::Request { requests, has_launched });
+        }
+        [packages, jobs]
+    }
+}

@@ -1,0 +1,56 @@
+//! The format number, which keeps a daemon from becoming active on data that it would misread.
+//!
+//! Decoding alone would not: it skips unknown keys and fields. So a release that stores new facts gets a new format, and
+//! marks the data with it once `finish-upgrade` has ruled out a rollback.
+
+use std::time::Duration;
+
+use proffer_client::{AdminClient, Expect};
+use proffer_types::level;
+
+use super::{Backend, Error, Store, decode};
+
+pub(super) const KEY: &str = "format";
+/// The only format that releases up to 0.4 accept.
+const FIRST: u32 = 1;
+/// Adds pinned agents, suspension after a teardown, and pods that hand over their data.
+pub(super) const LATEST: u32 = 2;
+/// No event reports the end of an upgrade.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The stored format and its revision, if this version understands it.
+pub(super) async fn read(backend: &impl Backend) -> Result<(u32, Expect), Error> {
+    let Some(entry) = backend.get(KEY).await?.into_iter().find(|entry| entry.key == KEY) else {
+        return Ok((FIRST, Expect::Absent));
+    };
+    match decode(KEY, &entry.value)? {
+        format @ ..=LATEST => Ok((format, Expect::Revision(entry.revision))),
+        later => Err(Error::LaterFormat(later)),
+    }
+}
+
+impl<B: Backend> Store<B> {
+    /// Marks the data with the latest format if the cluster version allows it. Returns whether it has that format.
+    pub(crate) async fn upgrade(&self, cluster_version: u32) -> Result<bool, Error> {
+        let mut writer = self.writer.lock().await;
+        if writer.format < LATEST && cluster_version >= level::V0_5 {
+            writer.put_as(LATEST, Vec::new()).await?;
+            tracing::info!(
+                format = LATEST,
+                "earlier releases of proffer-services can no longer become active"
+            );
+        }
+        Ok(writer.format == LATEST)
+    }
+}
+
+/// Upgrades the store as soon as the cluster's upgrade is finished. Returns only if that write fails.
+pub(crate) async fn follow(store: Store, admin: AdminClient) -> Error {
+    loop {
+        match store.upgrade(admin.cluster_version().await.unwrap_or(0)).await {
+            Ok(true) => return std::future::pending().await,
+            Ok(false) | Err(Error::Refused(_)) => tokio::time::sleep(PERIOD).await,
+            Err(error) => return error,
+        }
+    }
+}
