@@ -11,8 +11,8 @@ use proffer_queries::seen::Seen;
 use proffer_types::call::Call;
 use proffer_types::command::Ack;
 use proffer_types::event::{FrameworkEvent, StreamEnd, Update};
-use proffer_types::record::Status;
-use proffer_types::{LaunchId, Offer, Sight, TaskState};
+use proffer_types::record::{Payload, Status};
+use proffer_types::{LaunchId, Offer, Sight, Source, TaskState};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -91,7 +91,7 @@ impl Pump {
                         for pending in &task.pending {
                             let converted =
                                 status::to_mesos(&state, task, pending, self.session.is_partition_aware());
-                            self.update(task.launch_id, pending, converted).await?;
+                            self.update(task.launch_id, &task.pending, pending, converted).await?;
                         }
                     }
                 }
@@ -202,7 +202,8 @@ impl Pump {
         let converted =
             status::of_launch(seen, (launch, task_id, given.agent), seen.task(launch), status, aware);
         if given.acknowledge {
-            self.update(launch, status, converted).await
+            let pending = seen.task(launch).map_or(&[][..], |task| &task.pending);
+            self.update(launch, pending, status, converted).await
         } else {
             self.reconciled(converted).await
         }
@@ -213,15 +214,27 @@ impl Pump {
     }
 
     /// Sends a status that the client must acknowledge, or acknowledges one that Mesos would not send.
-    async fn update(&self, launch: LaunchId, status: &Status, converted: v1::TaskStatus) -> Result<(), Gone> {
-        if status.state == TaskState::Staging || (status.state == TaskState::Killing && !self.knows_killing())
-        {
+    async fn update(
+        &self,
+        launch: LaunchId,
+        pending: &[Status],
+        status: &Status,
+        mut converted: v1::TaskStatus,
+    ) -> Result<(), Gone> {
+        if is_hidden(status, self.knows_killing()) {
+            // The leader repeats the status, so it is acknowledged later.
+            if covers_visible(status, pending, self.knows_killing()) {
+                return Ok(());
+            }
             let acks = vec![Ack { launch, master_seq: status.master_seq, task_seq: status.task_seq }];
             let (driver, sight, call) =
                 (self.adapter.driver.clone(), self.sight.clone(), self.session.header);
             // Waiting for each commit would slow down the stream when many tasks are killed.
             tokio::spawn(async move { driver.call(sight, Call::Acknowledge { call, acks }).await });
             return Ok(());
+        }
+        if converted.state() == State::TaskKilling && !self.knows_killing() {
+            converted.set_state(State::TaskRunning);
         }
         self.send(&update(v1::TaskStatus { uuid: Some(ids::uuid(launch, status)), ..converted })).await
     }
@@ -263,5 +276,38 @@ impl Pump {
                 Err(_) => {}
             }
         }
+    }
+}
+
+/// Whether Mesos would not send this status. An executor's RUNNING is recorded as KILLING after a kill order.
+fn is_hidden(status: &Status, knows_killing: bool) -> bool {
+    let is_from_executor = status.source == Source::Task
+        || matches!(status.payload, Payload::Data(_) | Payload::MesosDetails(_));
+    status.state == TaskState::Staging
+        || (status.state == TaskState::Killing && !knows_killing && !is_from_executor)
+}
+
+/// Whether acknowledging `status` would also acknowledge one that the client may not have received.
+fn covers_visible(status: &Status, pending: &[Status], knows_killing: bool) -> bool {
+    pending.iter().any(|earlier| earlier.position() < status.position() && !is_hidden(earlier, knows_killing))
+}
+
+#[cfg(test)]
+mod tests {
+    use proffer_types::Reason;
+
+    use super::*;
+
+    #[test]
+    fn hiding_killing_loses_no_status_of_an_executor() {
+        let pending = [
+            (1, TaskState::Running, Source::Task),
+            (2, TaskState::Killing, Source::Agent),
+            (3, TaskState::Killing, Source::Task),
+        ]
+        .map(|(task_seq, state, source)| Status { task_seq, ..Status::new(state, Reason::None, source) });
+        assert_eq!(pending.each_ref().map(|status| is_hidden(status, false)), [false, true, false]);
+        assert!(covers_visible(&pending[1], &pending, false));
+        assert!(!covers_visible(&pending[1], &pending[1..], false));
     }
 }
