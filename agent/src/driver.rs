@@ -6,12 +6,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use proffer_containerizer::{self as containers, Containerizer, GcPolicy};
 use proffer_support::telemetry::service;
 use proffer_types::RequestId;
+use proffer_types::agent::firewall::Chain;
 use proffer_types::event::AgentOrder;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use crate::core::{Core, ExecutorRefusal, Inventory, NodeMemory, Oversubscription, Sample};
+use crate::core::{Accepted, Core, ExecutorRefusal, Inventory, NodeMemory, Oversubscription, Sample};
 use crate::data::Wish;
 use crate::effects::{Effects, Error, Stream};
 use crate::executors::{Answer, Ears, Refusal, Said, Served};
@@ -37,7 +38,7 @@ enum Question {
     View(oneshot::Sender<View>),
     Figures(oneshot::Sender<Figures>),
     Alive(oneshot::Sender<()>),
-    Firewall(Option<String>),
+    Firewall(Vec<Chain>),
     Devices(Box<Inventory>),
     Usage(Oversubscription, Vec<Sample>, NodeMemory),
     Stop,
@@ -72,7 +73,7 @@ impl Handle {
     }
 
     /// Passes on which firewall chains drop container traffic. Blocks, so it must not be called from async code.
-    pub(crate) fn report_firewall(&self, chains: Option<String>) {
+    pub(crate) fn report_firewall(&self, chains: Vec<Chain>) {
         let _ = self.questions.blocking_send(Question::Firewall(chains));
     }
 
@@ -154,7 +155,7 @@ pub struct Driver {
     wished: mpsc::Receiver<Wish>,
     executors: Ears,
     /// Answers to executors. They are sent after the next checkpoint.
-    answers: Vec<(Answer<()>, Result<(), Refusal>)>,
+    answers: Vec<(Answer<Accepted>, Result<Accepted, Refusal>)>,
     wanted: watch::Sender<bool>,
     begun: Instant,
 }
@@ -303,7 +304,7 @@ impl Driver {
         match news {
             News::Resolved { launch, digest } => self.core.on_image_resolved(launch, digest),
             News::Making { launch, message } => self.core.on_making(launch, message),
-            News::Networks(attributes) => self.core.on_networks(attributes),
+            News::Networks(underlay) => self.core.on_networks(underlay),
             News::Made { launch, need, made } => {
                 if let crate::make::Made::Attachment(named) = &made {
                     self.core.on_attached(launch, named.address);
@@ -339,7 +340,13 @@ impl Driver {
                     // Dropping the guard closes the stream.
                     return Ok(());
                 }
-                self.effects.open_stream(Stream { number, address, outbound, _guard: guard });
+                self.effects.open_stream(Stream {
+                    number,
+                    address,
+                    outbound,
+                    overflow: Default::default(),
+                    _guard: guard,
+                });
                 self.core.on_local_address(local);
                 self.core.on_connected(fresh_instance());
             }
@@ -435,8 +442,8 @@ impl Driver {
                 let lease = taken.map(|()| self.effects.served.lease(executor, stream));
                 let _ = answer.send(lease.map_err(Refusal::Core));
             }
-            Said::Updates { executor, updates, answer } => {
-                let taken = self.core.on_executor_updates(executor, updates);
+            Said::Updates { executor, updates, allow_partial, answer } => {
+                let taken = self.core.on_executor_updates(executor, updates, allow_partial);
                 if let Err(why @ ExecutorRefusal::Misbehaved(_)) = &taken {
                     tracing::warn!(launch.id = executor.0, %why, "an executor violated the protocol");
                 }
@@ -447,7 +454,7 @@ impl Driver {
                     true => self.core.on_executor_message(executor, data).map_err(Refusal::Core),
                     false => Err(Refusal::Full),
                 };
-                self.answers.push((answer, taken));
+                let _ = answer.send(taken);
             }
             Said::Peer { executor, pid, answer } => {
                 let _ = answer.send(self.effects.containerizer.holds(executor, pid));

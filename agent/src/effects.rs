@@ -1,5 +1,6 @@
 //! Performs the core's effects, strictly in order.
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use proffer_containerizer::{ContainerSpec, Containerizer, InstanceId};
 use proffer_types::event::{AgentReport, DataAction, LaunchKind};
 use proffer_types::executor::ExecutorEvent;
 use proffer_types::record::LaunchOrder;
-use proffer_types::{AgentId, CellTag, Epoch, LaunchId, limits};
+use proffer_types::{AgentId, CellTag, Epoch, ErrorReason, LaunchId, limits};
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_item::Item;
 use proffer_wire::to_proto;
@@ -32,6 +33,9 @@ const REPORTS_MAX: usize = 256;
 const MESSAGE_BYTES: usize = 128 << 10;
 /// Most bytes of a listing in one message. Masters accept messages of up to 4 MiB.
 const LISTING_BYTES: usize = 1 << 20;
+/// How often a full stream is tried again, and for how long.
+const SEND_RETRY: Duration = Duration::from_millis(20);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Data connections for operators (logs, exec, files) at once.
 const READERS_MAX: usize = 128;
 /// Connections opened at once only to answer that there are too many.
@@ -55,8 +59,32 @@ pub(crate) struct Stream {
     pub(crate) number: u64,
     pub(crate) address: String,
     pub(crate) outbound: mpsc::Sender<pb::AgentMessage>,
+    pub(crate) overflow: Overflow,
     /// Closes the stream when it is dropped.
     pub(crate) _guard: oneshot::Sender<()>,
+}
+
+/// Messages that wait for room in the stream. A new session sends all backlogs at once, which may not fit.
+#[derive(Default)]
+pub(crate) struct Overflow {
+    messages: VecDeque<pb::AgentMessage>,
+    /// Since when none has found room.
+    stalled_since: Option<Instant>,
+}
+
+impl Overflow {
+    /// Sends what fits. Returns false if the master has stopped reading.
+    fn drain(&mut self, outbound: &mpsc::Sender<pb::AgentMessage>, now: Instant) -> bool {
+        while let Some(message) = self.messages.pop_front() {
+            // If the stream is closed, the driver will hear of it.
+            if let Err(mpsc::error::TrySendError::Full(message)) = outbound.try_send(message) {
+                self.messages.push_front(message);
+                return now - *self.stalled_since.get_or_insert(now) < SEND_TIMEOUT;
+            }
+            self.stalled_since = None;
+        }
+        true
+    }
 }
 
 /// Everything that effects act on: the work directory, the containerizer, the streams.
@@ -324,7 +352,7 @@ impl Effects {
         };
         let busy = || {
             data::Refusal::new(
-                "BUSY",
+                ErrorReason::Busy,
                 format!("the agent is already serving {READERS_MAX} clients: retry later"),
             )
         };
@@ -362,25 +390,23 @@ impl Effects {
     /// Sends the waiting reports.
     fn flush(&mut self, core: &mut Core) {
         let reports = std::mem::take(&mut self.reports);
-        let Some(stream) = &self.stream else { return };
+        let Some(stream) = &mut self.stream else { return };
         let mut messages = messages(core.identity().agent, core.session_epoch(), &reports);
         for item in messages.iter_mut().flat_map(|message| &mut message.items) {
             if let Some(Item::Pong(pong)) = &mut item.item {
                 pong.figures = Some(self.meter.figures(core));
             }
         }
-        self.batching.sent(&reports, Instant::now());
-        for message in messages {
-            if let Err(error) = stream.outbound.try_send(message) {
-                // If the stream is closed, the driver will hear of it. If it is full, the master does not read: the
-                // next session sends everything again.
-                if matches!(error, mpsc::error::TrySendError::Full(_)) {
-                    tracing::warn!(master = stream.address, "the master is not reading: closing the session");
-                    self.close_stream();
-                    core.on_session_lost();
-                }
-                return;
-            }
+        let now = Instant::now();
+        self.batching.sent(&reports, now);
+        stream.overflow.messages.extend(messages);
+        if !stream.overflow.drain(&stream.outbound, now) {
+            // The next session sends everything again.
+            tracing::warn!(master = stream.address, "the master is not reading: closing the session");
+            self.close_stream();
+            core.on_session_lost();
+        } else if !stream.overflow.messages.is_empty() {
+            self.send_at = Some(now + SEND_RETRY);
         }
     }
 }
@@ -463,6 +489,18 @@ mod tests {
     use super::*;
 
     /// A master ends the session if a message has more than 4 MiB.
+    #[test]
+    fn a_full_stream_is_given_up_only_without_progress() {
+        let ((outbound, mut sent), start) = (mpsc::channel(1), Instant::now());
+        let messages = (0..9).map(|agent_id| pb::AgentMessage { agent_id, ..Default::default() }).collect();
+        let mut overflow = Overflow { messages, stalled_since: None };
+        for n in 0..3 {
+            assert!(overflow.drain(&outbound, start + SEND_TIMEOUT * n));
+            assert_eq!(sent.try_recv().unwrap().agent_id, u64::from(n));
+        }
+        assert_eq!([3, 4].map(|n| overflow.drain(&outbound, start + SEND_TIMEOUT * n)), [true, false]);
+    }
+
     #[test]
     fn much_that_is_held_is_listed_in_parts() {
         let status = Status {

@@ -15,8 +15,8 @@ use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use proffer_containerizer::{Containerizer, NotThere};
-use proffer_types::LaunchId;
 use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
+use proffer_types::{ErrorReason, LaunchId};
 use proffer_wire::executor::v1 as pb;
 use proffer_wire::executor::v1::executor_service_server::{ExecutorService, ExecutorServiceServer};
 use proffer_wire::{from_proto, status, to_proto};
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Response, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::core::ExecutorRefusal;
+use crate::core::{Accepted, ExecutorRefusal};
 
 /// Connections of one executor at once, and calls on each: with the largest message they bound what it makes the agent
 /// hold to 16 MiB.
@@ -48,6 +48,8 @@ const EVENTS_PER_MESSAGE: usize = 16;
 const SAID_WAITING: usize = 64;
 /// Before a socket that is not there is asked for again, and after a failed accept.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The retry delay for a call that has met a full backlog.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 /// How long the connections of an executor that has ended are kept.
 const LINGER: Duration = Duration::from_secs(1);
 /// What an executor may say in a second, and at once after a while of silence. A status is a record of the checkpoint
@@ -67,7 +69,12 @@ pub(crate) enum Said {
         answer: Answer<Lease>,
     },
     /// What became of tasks.
-    Updates { executor: LaunchId, updates: Vec<ExecutorUpdate>, answer: Answer<()> },
+    Updates {
+        executor: LaunchId,
+        updates: Vec<ExecutorUpdate>,
+        allow_partial: bool,
+        answer: Answer<Accepted>,
+    },
     /// Bytes for the scheduler.
     Message { executor: LaunchId, data: Vec<u8>, answer: Answer<()> },
     /// Somebody connects: is it of the container?
@@ -352,14 +359,27 @@ impl ExecutorService for Service {
         request: Request<pb::UpdateRequest>,
     ) -> Result<Response<pb::UpdateResponse>, Status> {
         let mut request = request.into_inner();
+        let allow_partial = request.allow_partial;
         // Parsing would cut them without a mark.
         request.statuses.iter_mut().for_each(|status| crate::core::truncate(&mut status.message));
         let updates =
             from_proto::executor_updates(request, self.data_max).map_err(|e| status::malformed(&e))?;
-        self.spend(|budget, now| budget.statuses.take(STATUSES, updates.len() as f64, now))?;
-        let executor = self.executor;
-        self.ask(|answer| Said::Updates { executor, updates, answer }).await?;
-        Ok(Response::new(pb::UpdateResponse {}))
+        let (executor, count) = (self.executor, updates.len());
+        self.spend(|budget, now| budget.statuses.take(STATUSES, count as f64, now))?;
+        let Accepted { stored, deferred } =
+            self.ask(|answer| Said::Updates { executor, updates, allow_partial, answer }).await?;
+        if !deferred.is_empty() {
+            // Otherwise the retries for one task would use up the rate of all. The call itself is not free.
+            self.budget.lock().expect("no panic while it is held").statuses.taken -=
+                (count - stored - 1) as f64;
+            if !allow_partial {
+                let why = "a task's status backlog is full, because the masters are unreachable or the framework \
+                           has not acknowledged earlier statuses: repeat the call";
+                return Err(busy(BACKLOG_PAUSE, why));
+            }
+        }
+        let deferred = deferred.into_iter().map(|(launch, seq)| (launch.0, seq)).collect();
+        Ok(Response::new(pb::UpdateResponse { deferred }))
     }
 
     async fn send_message(
@@ -413,7 +433,7 @@ fn refused(refusal: &Refusal) -> Status {
     match refusal {
         Refusal::Core(why @ ExecutorRefusal::Unsubscribed) => Status::unavailable(why.to_string()),
         Refusal::Core(why) => {
-            let details = ErrorDetails::with_error_info("EXECUTOR_ENDING", status::DOMAIN, []);
+            let details = ErrorDetails::with_error_info(ErrorReason::ExecutorEnding, status::DOMAIN, []);
             Status::with_error_details(Code::FailedPrecondition, why.to_string(), details)
         }
         Refusal::Full => busy(PAUSE, "too many messages are queued for the masters"),
@@ -421,7 +441,7 @@ fn refused(refusal: &Refusal) -> Status {
 }
 
 fn busy(wait: Duration, why: &str) -> Status {
-    let mut details = ErrorDetails::with_error_info("BUSY", status::DOMAIN, []);
+    let mut details = ErrorDetails::with_error_info(ErrorReason::Busy, status::DOMAIN, []);
     details.set_retry_info(Some(wait));
     Status::with_error_details(Code::ResourceExhausted, why, details)
 }

@@ -41,7 +41,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Why there is no session is logged again after this time, and sooner if the reason has changed.
 const COMPLAIN: Duration = Duration::from_secs(60);
 const COMPLAIN_CHANGED: Duration = Duration::from_secs(5);
-/// Messages to the master that may be queued. The driver never blocks: it closes a stream whose queue is full, and
+/// Messages to the master that may be queued. The driver never blocks: it closes a stream whose queue stays full, and
 /// sends everything again on the next.
 const OUTBOUND_MESSAGES: usize = 1_024;
 /// Largest message accepted: the default of other gRPC clients, which masters stay below.

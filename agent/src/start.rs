@@ -75,11 +75,13 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let mut info = AgentInfo {
         hostname,
         resources,
-        attributes: config.attributes.clone(),
+        attributes: config.usable_attributes(),
         features: features(containerizer.isolation(), disk.is_some()),
         isolation: containerizer.isolation().to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         address: config.advertise,
+        consents: config.devices.consents.iter().cloned().collect(),
+        conditions: Box::default(),
     };
     info.features.extend(config.oversubscribe.map(|_| features::REVOCABLE.to_owned()));
     if dns.has_server() {
@@ -92,7 +94,6 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let volume_store = volumes::Store::new(&config.work_dir, &config.volume_disks);
     let disks = volumes::offered(&config.volume_disks, &volume_store)?;
     info.resources.add(&if config.public { disks.reserved_for(&Role::public()) } else { disks })?;
-    info.features.extend(config.devices.features());
     let mut scanner = (options.isolation == Isolation::Linux).then(|| {
         devices::Scanner::new(config.devices.clone(), config.public.then(Role::public), &config.work_dir)
     });
@@ -279,6 +280,7 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
         features::EXECUTOR,
         features::EXEC_USER,
         features::MESOS_EXECUTOR,
+        features::STATUS_BACKLOG,
     ];
     let contained = [features::CONTAINMENT, features::IMAGES, features::VOLUMES, features::DOWNLOADS]
         .into_iter()

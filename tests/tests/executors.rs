@@ -313,3 +313,43 @@ async fn who_floods_is_told_to_wait() {
     ran_on();
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
+
+#[tokio::test]
+async fn accepted_statuses_outlast_an_outage_of_framework_master_and_agent() {
+    let program = Visible::program("proffer-test-program");
+    let (mut cluster, mut framework) = cluster(Options { masters: 1, ..Options::default() }).await;
+    let chatty = task_of(&[program.path(), "chatty"], "cpus:0.01;mem:4MiB", "300");
+    let names = launch_array(&mut framework, "t", &chatty, 2).await;
+    // From here on the framework reads no events, and so acknowledges none.
+    let accepted = |cluster: &Cluster, name: &str| -> Option<u32> {
+        fs::read_to_string(sandbox(cluster, name)?.join(name)).ok()?.parse().ok()
+    };
+    until_true("full backlogs", LIMIT, || names.iter().all(|name| accepted(&cluster, name) >= Some(72)))
+        .await;
+    cluster.masters[0].kill();
+    cluster.agents[0].kill();
+    cluster.agents[0].start();
+    cluster.masters[0].start();
+    framework.kill("t-1").await;
+    until("the resources of the killed task", LIMIT, async || {
+        cluster.admin().agents().await.ok().filter(|agents| agents[0].used.cpus_milli() == 210).map(drop)
+    })
+    .await;
+    assert_eq!(accepted(&cluster, "t-2"), Some(72), "back-pressure");
+
+    let options = proffer_client::Options { framework: Some(framework.id()), ..Default::default() };
+    let mut successor = Framework::connect_with(&cluster.addresses(), info("executors"), options).await;
+    let ends = |f: &Framework| f.told.iter().filter(|(.., status)| status.state.is_terminal()).count();
+    successor.until("both ends", LIMIT, |f| (ends(f) == 2).then_some(())).await;
+    assert_eq!(accepted(&cluster, "t-2"), Some(300));
+    for name in &names {
+        let told = successor.told.iter().filter(|(task, ..)| task.as_str() == name);
+        let numbers = told.filter_map(|(.., status)| String::from_utf8_lossy(&status.data).parse().ok());
+        let expected = 1..=accepted(&cluster, name).expect("its file");
+        assert_eq!(numbers.collect::<Vec<u32>>(), expected.collect::<Vec<_>>(), "{name}");
+    }
+    successor.handle.teardown().await.expect("committed");
+    cluster.all_free(LIMIT).await;
+    ran_on();
+    assert_eq!(cluster.end(), Vec::<String>::new());
+}

@@ -2,6 +2,7 @@
 
 use proffer_types::ExecutorId;
 use proffer_types::executor::ExecutorUpdate;
+use proffer_types::record::Backlog;
 
 use super::*;
 
@@ -38,7 +39,7 @@ impl Story {
     }
 
     fn updates(&mut self, updates: Vec<ExecutorUpdate>) -> Vec<String> {
-        self.core.on_executor_updates(EXECUTOR, updates).unwrap();
+        self.core.on_executor_updates(EXECUTOR, updates, true).unwrap();
         self.effects()
     }
 
@@ -93,7 +94,7 @@ fn an_executor_from_launch_to_end() {
     assert_eq!(story.status_of(61).message, "its executor has terminated: it exited with code 7");
     let late = story.orders(5, vec![task(4, 62)]);
     assert_eq!(late.last().unwrap(), "send 62 1:DROPPED(executor_ended)");
-    let refused = story.core.on_executor_updates(EXECUTOR, vec![update(61, 1, TaskState::Running)]);
+    let refused = story.core.on_executor_updates(EXECUTOR, vec![update(61, 1, TaskState::Running)], true);
     assert_eq!(refused, Err(ExecutorRefusal::Ending));
 }
 
@@ -240,7 +241,7 @@ fn who_lies_is_ended_with_its_tasks() {
         // 70 is a task of its own.
         story.orders(5, vec![task(2, 60), task(3, 61)]);
         story.launch(4, 70);
-        let refused = story.core.on_executor_updates(EXECUTOR, lie);
+        let refused = story.core.on_executor_updates(EXECUTOR, lie, true);
         assert_eq!(refused, Err(ExecutorRefusal::Misbehaved(what.into())));
         let effects = story.effects();
         assert_eq!(
@@ -254,7 +255,7 @@ fn who_lies_is_ended_with_its_tasks() {
             ]
         );
         assert_eq!(
-            story.core.on_executor_updates(EXECUTOR, vec![update(61, 1, TaskState::Running)]),
+            story.core.on_executor_updates(EXECUTOR, vec![update(61, 1, TaskState::Running)], true),
             Err(ExecutorRefusal::Ending)
         );
         // A crash in between does not excuse it.
@@ -354,7 +355,7 @@ fn a_rewritten_checkpoint_says_the_same_of_executors() {
     let mut story = Story::with_executor();
     story.orders(5, vec![task(2, 60), task(3, 61), task(4, 62)]);
     story.updates(vec![update(60, 1, TaskState::Running), update(61, 4, TaskState::Finished)]);
-    story.core.on_executor_updates(EXECUTOR, vec![update(99, 1, TaskState::Running)]).unwrap_err();
+    story.core.on_executor_updates(EXECUTOR, vec![update(99, 1, TaskState::Running)], true).unwrap_err();
     story.effects();
     let of = |records: Vec<Record>| {
         let mut core = Core::recover(config(1), story.identity.clone(), records, RequestId(1));
@@ -378,7 +379,7 @@ fn who_repeats_itself_before_it_subscribes_is_no_liar() {
     story.event(started(50));
     story.attach(5);
     assert_eq!(story.orders(5, vec![confirm(60, 1)]), ["write forgotten 60"]);
-    let early = story.core.on_executor_updates(EXECUTOR, over.clone());
+    let early = story.core.on_executor_updates(EXECUTOR, over.clone(), true);
     assert_eq!(early, Err(ExecutorRefusal::Unsubscribed));
     assert_eq!(story.effects(), [""; 0]);
     story.subscribe(1, &[60]);
@@ -388,7 +389,7 @@ fn who_repeats_itself_before_it_subscribes_is_no_liar() {
 #[test]
 fn a_condemned_executor_is_ended_under_a_supervisor_that_hangs() {
     let mut story = Story::with_executor();
-    story.core.on_executor_updates(EXECUTOR, vec![update(99, 1, TaskState::Running)]).unwrap_err();
+    story.core.on_executor_updates(EXECUTOR, vec![update(99, 1, TaskState::Running)], true).unwrap_err();
     story.effects();
     story.restart();
     assert_eq!(story.effects(), ["recover [50]"]);
@@ -425,4 +426,74 @@ fn a_task_that_arrives_after_its_executor_failed_to_start_reports_why() {
         assert_eq!((over.state, over.reason), (TaskState::Failed, Reason::ExecFailed));
         assert_eq!(over.message, "its executor has terminated: no such file");
     }
+}
+
+fn progress(launch: u64, seqs: std::ops::RangeInclusive<u32>) -> Vec<ExecutorUpdate> {
+    seqs.map(|seq| update(launch, seq, TaskState::Running)).collect()
+}
+
+impl Story {
+    /// With the tasks 60, whose backlog is full, 61 and 62.
+    fn with_backlog() -> Self {
+        let mut story = Self::with_executor();
+        story.orders(5, vec![task(2, 60), task(3, 61), task(4, 62)]);
+        assert_eq!(story.deferred(progress(60, 1..=100), true), [(60, 65)]);
+        story
+    }
+
+    fn deferred(&mut self, updates: Vec<ExecutorUpdate>, allow_partial: bool) -> Vec<(u64, u32)> {
+        let accepted = self.core.on_executor_updates(EXECUTOR, updates, allow_partial).unwrap();
+        self.effects();
+        accepted.deferred.into_iter().map(|(launch, seq)| (launch.0, seq)).collect()
+    }
+}
+
+#[test]
+fn a_backlog_is_limited_per_task_by_count_and_bytes() {
+    let mut story = Story::with_backlog();
+    let mut updates = progress(61, 1..=9);
+    updates.iter_mut().for_each(|update| update.data = vec![1; Backlog::RUNNING.bytes / 4]);
+    updates.extend([progress(60, 65..=99), progress(62, 1..=9)].concat());
+    assert_eq!(story.deferred(updates, true), [(60, 65), (61, 6)]);
+    story.orders(5, vec![confirm(60, 10)]);
+    assert_eq!(story.deferred(progress(60, 1..=99), true), [(60, 75)]);
+}
+
+#[test]
+fn a_backlog_survives_a_restart_and_the_listing_skips_none_of_it() {
+    for is_rewritten in [false, true] {
+        let mut story = Story::with_backlog();
+        if is_rewritten {
+            story.records = story.core.records();
+        }
+        story.restart();
+        let mut sent = story.attach(6);
+        sent.retain(|effect| effect.starts_with("send 60"));
+        assert_eq!(sent, (1..=64).map(|seq| format!("send 60 {seq}:RUNNING")).collect::<Vec<_>>());
+        assert!(story.orders(6, vec![AgentOrder::SendListing])[0].contains("60 1:RUNNING"));
+    }
+}
+
+#[test]
+fn a_task_with_a_full_backlog_can_end() {
+    let mut story = Story::with_backlog();
+    let rest = [progress(60, 65..=100), vec![update(60, 101, TaskState::Finished)]].concat();
+    assert_eq!(story.deferred(rest, true), []);
+
+    let mut story = Story::with_backlog();
+    let kill =
+        AgentOrder::Kill { agent_seq: 5, launch: LaunchId(60), grace_ms: 0, reason: Reason::KillRequested };
+    story.orders(5, vec![kill]);
+    assert_eq!(story.deferred(progress(60, 65..=999), true), [(60, 512)]);
+    story.updates(vec![update(60, 1_000, TaskState::Killed)]);
+    assert_eq!(story.status_of(60).state, TaskState::Killed);
+}
+
+#[test]
+fn a_refused_call_stores_only_tasks_that_end() {
+    let mut story = Story::with_backlog();
+    let updates = [progress(61, 1..=1), progress(60, 65..=66), vec![update(62, 1, TaskState::Finished)]];
+    assert_eq!(story.deferred(updates.concat(), false), [(60, 65), (61, 1)]);
+    assert_eq!(story.status_of(62).state, TaskState::Finished);
+    assert_eq!(story.deferred(progress(61, 1..=1_000), false), [], "a call that is too large ever to fit");
 }

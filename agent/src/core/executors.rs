@@ -11,12 +11,14 @@
 //!                          └────► condemned ◄┘
 //! ```
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use proffer_types::container::Burst;
 use proffer_types::event::LaunchKind;
 use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
 use proffer_types::limits::KILL_GRACE_MS;
 use proffer_types::recent::Recent;
-use proffer_types::record::Status;
+use proffer_types::record::{Backlog, Status};
 use proffer_types::resources::bytes;
 use proffer_types::{LaunchId, Reason, Source, TaskState};
 
@@ -68,6 +70,15 @@ pub enum ExecutorRefusal {
     /// It has just said what cannot be, and is ended for that.
     #[error("{0}: this executor is being stopped")]
     Misbehaved(String),
+}
+
+/// What the agent did with the statuses of one call.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Accepted {
+    /// How many are stored.
+    pub stored: usize,
+    /// For each task with others, the `seq` of the first status that the executor must report again.
+    pub deferred: BTreeMap<LaunchId, u32>,
 }
 
 impl Core {
@@ -144,29 +155,58 @@ impl Core {
 
     /// An executor says what becomes of its tasks. What it says before it says something wrong holds.
     ///
+    /// Without `allow_partial`, the executor cannot tell what a refused call has stored, and may use its numbers for other
+    /// statuses. So the call is stored whole if every task has any room. Otherwise only tasks that end in it are stored.
+    ///
     /// # Errors
     /// If the executor must not speak any more.
     pub fn on_executor_updates(
         &mut self,
         executor: LaunchId,
         updates: Vec<ExecutorUpdate>,
-    ) -> Result<(), ExecutorRefusal> {
+        allow_partial: bool,
+    ) -> Result<Accepted, ExecutorRefusal> {
         self.hears(executor)?;
         // It may repeat the end of a task that was confirmed and forgotten before an agent's restart: whose that was is
         // known from the list of launches that it subscribes with.
         if self.links.get(&executor).is_none_or(|link| !link.subscribed) {
             return Err(ExecutorRefusal::Unsubscribed);
         }
-        let ends = updates.iter().any(|update| update.state.is_terminal());
+        let terminal = updates.iter().filter(|update| update.state.is_terminal());
+        let ending: BTreeSet<LaunchId> = terminal.map(|update| update.launch).collect();
+        let mut accepted = Accepted::default();
+        if !allow_partial {
+            let full = updates.iter().rev().filter(|update| self.must_defer(executor, update, &ending));
+            accepted.deferred.extend(full.map(|update| (update.launch, update.seq)));
+        }
+        let is_refused = !accepted.deferred.is_empty();
         for update in updates {
+            let launch = update.launch;
+            if accepted.deferred.contains_key(&launch)
+                || (is_refused && !ending.contains(&launch))
+                || (allow_partial && self.must_defer(executor, &update, &ending))
+            {
+                accepted.deferred.entry(launch).or_insert(update.seq);
+                continue;
+            }
+            accepted.stored += 1;
             if let Err(what) = self.on_executor_update(executor, update) {
                 return Err(self.misbehaved(executor, what));
             }
         }
-        if ends {
+        if !ending.is_empty() {
             self.resize(executor);
         }
-        Ok(())
+        Ok(accepted)
+    }
+
+    /// Whether a status has no room in its task's backlog. `ending` are the tasks with a terminal status in the same call.
+    fn must_defer(&self, executor: LaunchId, update: &ExecutorUpdate, ending: &BTreeSet<LaunchId>) -> bool {
+        let own = self.held.get(&update.launch).filter(|task| task.executor() == Some(executor));
+        let Some(task) = own.filter(|task| update.seq > task.heard && !task.forget) else { return false };
+        let is_ending = task.kill.or(self.held[&executor].kill).is_some() || ending.contains(&update.launch);
+        let limit = if is_ending { Backlog::ENDING } else { Backlog::RUNNING };
+        !update.state.is_terminal() && task.updates.has_reached(limit)
     }
 
     fn on_executor_update(&mut self, executor: LaunchId, update: ExecutorUpdate) -> Result<(), String> {

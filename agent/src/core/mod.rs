@@ -37,9 +37,8 @@ pub(crate) mod stories;
 pub use container::{Place, container_spec, executor_task, is_mesos_executor};
 pub(crate) use devices::amount as device_amount;
 pub use devices::{Device, DeviceGrant, DeviceMount, Edits, Inventory, Pool};
-pub use executors::ExecutorRefusal;
+pub use executors::{Accepted, ExecutorRefusal};
 pub use idle::{NodeMemory, Oversubscription, Sample};
-pub(crate) use offer::one_line;
 pub use proffer_containerizer::Need;
 pub use session::{Disconnect, Fatal, Identity};
 pub use task::{HeldView, Phase};
@@ -55,9 +54,7 @@ use proffer_types::event::{AgentOrder, AgentReport, DataAction};
 use proffer_types::executor::ExecutorEvent;
 use proffer_types::record::{LaunchOrder, Status};
 use proffer_types::task::KillOrder;
-use proffer_types::{
-    AgentInfo, AttributeValue, BootId, Epoch, FrameworkId, LaunchId, Reason, RequestId, Source, TaskState,
-};
+use proffer_types::{AgentInfo, BootId, Epoch, FrameworkId, LaunchId, Reason, RequestId, Source, TaskState};
 
 use executors::Link;
 use session::Session;
@@ -181,10 +178,6 @@ pub struct Core {
     problem: Option<String>,
     /// Whether the advertised address follows the route to the masters.
     detects_address: bool,
-    /// The firewall chains that drop container traffic, as an attribute's value.
-    firewall: Option<AttributeValue>,
-    /// The attributes by which the masters learn what named networks need to know of the node.
-    networks: BTreeMap<String, AttributeValue>,
     /// What the last Hello said of the node.
     offered: AgentInfo,
     /// When a session was last ended only to change the offer.
@@ -229,8 +222,6 @@ impl Core {
             wall_ms: 0,
             problem: None,
             detects_address: false,
-            firewall: None,
-            networks: BTreeMap::new(),
             offered: AgentInfo::default(),
             renewed_ms: None,
             rests_until_ms: 0,
@@ -347,7 +338,7 @@ impl Core {
     /// may have been replaced by an older version since.
     fn unsupported(&self, task: &Task) -> Option<Status> {
         let needs = task.order.iter().flat_map(|order| &order.spec.needs).map(String::as_str);
-        let missing: Vec<&str> = needs.filter(|need| !self.info.features.contains(*need)).collect();
+        let missing: Vec<&str> = needs.filter(|need| !self.info.satisfies(need)).collect();
         if missing.is_empty() {
             return None;
         }
@@ -718,10 +709,7 @@ impl Core {
     }
 
     fn listing(&self) -> Vec<Held> {
-        self.held
-            .iter()
-            .map(|(&launch, task)| Held { launch, status: task.updates.newest_or_staging() })
-            .collect()
+        self.held.iter().map(|(&launch, task)| Held { launch, status: task.updates.listed() }).collect()
     }
 
     fn digest(&self) -> u64 {

@@ -361,15 +361,15 @@ impl World {
             }
             3 if how > 240 => {
                 let lie = ExecutorUpdate::new(LaunchId(u64::MAX), 1, TaskState::Running);
-                core.on_executor_updates(executor, vec![lie]).expect_err("a lie");
+                core.on_executor_updates(executor, vec![lie], true).expect_err("a lie");
                 executing.over = true;
             }
             3 | 4 => some.into_iter().for_each(|launch| executing.say(launch, TaskState::Running)),
             5 => some.into_iter().for_each(|launch| executing.say(launch, TaskState::Finished)),
             // It may do so before it notices that the agent has restarted.
             _ => {
-                let taken = core.on_executor_updates(executor, executing.unanswered.clone());
-                self.calling = taken.is_ok().then_some(executor);
+                let taken = core.on_executor_updates(executor, executing.unanswered.clone(), true);
+                self.calling = taken.is_ok_and(|taken| taken.deferred.is_empty()).then_some(executor);
             }
         }
     }

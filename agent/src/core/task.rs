@@ -96,6 +96,7 @@ pub(super) struct Task {
 impl Task {
     pub(super) fn new(order: Option<LaunchOrder>, phase: Phase) -> Self {
         let needs = order.as_ref().map(|order| Need::of(&order.spec));
+        let has_executor = order.as_ref().is_some_and(|order| matches!(order.kind, LaunchKind::TaskOf(_)));
         Self {
             provision: Provision::resumed(needs.unwrap_or_default()),
             image: order.as_ref().and_then(needs::pinned),
@@ -106,7 +107,7 @@ impl Task {
             kill: None,
             eviction: None,
             forget: false,
-            updates: Updates::default(),
+            updates: Updates::new(has_executor),
             heard: 0,
             condemned: None,
         }

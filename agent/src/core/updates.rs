@@ -3,18 +3,29 @@
 use std::collections::VecDeque;
 
 use proffer_types::limits::{MESSAGE_BYTES_MAX, PENDING_STATUSES_MAX};
-use proffer_types::record::Status;
+use proffer_types::record::{Backlog, Status};
 use proffer_types::{Reason, Source, TaskState};
 
-/// The statuses of one launch. At most [`PENDING_STATUSES_MAX`] wait at once: who says more, with no master to hear
-/// it, says the newest.
+/// The statuses of one launch. Of a container's, only the newest [`PENDING_STATUSES_MAX`] are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Updates {
     newest: Option<Status>,
     unconfirmed: VecDeque<Status>,
+    /// They come from an executor, so none may be skipped. Back-pressure bounds them.
+    is_lossless: bool,
 }
 
 impl Updates {
+    pub(super) fn new(is_lossless: bool) -> Self {
+        Self { is_lossless, ..Self::default() }
+    }
+
+    /// Whether the unconfirmed statuses have reached `limit`.
+    pub(super) fn has_reached(&self, limit: Backlog) -> bool {
+        let count = self.unconfirmed.len();
+        count >= limit.statuses || limit.fitting(self.unconfirmed.iter()) < count
+    }
+
     /// The number of the newest status; 0 if there is none.
     pub(super) fn task_seq(&self) -> u32 {
         self.newest.as_ref().map_or(0, |s| s.task_seq)
@@ -35,9 +46,14 @@ impl Updates {
         self.newest.as_ref()
     }
 
-    /// The newest status, or the one that is true before the first: it waits to be set up.
-    pub(super) fn newest_or_staging(&self) -> Status {
-        self.newest.clone().unwrap_or_else(|| Status::new(TaskState::Staging, Reason::None, Source::Agent))
+    /// The status for the listing. The masters ignore all earlier ones from then on, so an executor's task lists its
+    /// oldest, and the rest follow once the session is open.
+    pub(super) fn listed(&self) -> Status {
+        let oldest = self.unconfirmed.front().filter(|_| self.is_lossless);
+        oldest
+            .or(self.newest())
+            .cloned()
+            .unwrap_or_else(|| Status::new(TaskState::Staging, Reason::None, Source::Agent))
     }
 
     /// Numbers a new status and keeps it. Nothing may follow a final one. `address` is the task's in a named network, and
@@ -76,7 +92,7 @@ impl Updates {
         truncate(&mut status.message);
         // Only the last of many results of a check is worth telling.
         let check = |s: &Status| s.reason == Reason::CheckChanged && s.state == status.state;
-        if check(&status) && self.unconfirmed.back().is_some_and(check) {
+        if !self.is_lossless && check(&status) && self.unconfirmed.back().is_some_and(check) {
             self.unconfirmed.pop_back();
         }
         self.restore(status.clone());
@@ -87,10 +103,12 @@ impl Updates {
     pub(super) fn restore(&mut self, status: Status) {
         self.newest = Some(status.clone());
         self.unconfirmed.push_back(status);
-        // The first is never the final one, which is the last.
-        while self.unconfirmed.len() > PENDING_STATUSES_MAX {
-            self.unconfirmed.pop_front();
-        }
+        // The checkpoint does not record confirmations. Whatever its replay adds beyond `Backlog::MAX` was confirmed.
+        let kept = match self.is_lossless {
+            true => Backlog::MAX.fitting(self.unconfirmed.iter().rev()),
+            false => PENDING_STATUSES_MAX,
+        };
+        self.unconfirmed.drain(..self.unconfirmed.len().saturating_sub(kept));
     }
 
     /// Lets go of what is committed.

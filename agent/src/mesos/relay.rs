@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use proffer_client::executor::{Executor, ExecutorTask, Handle, Status, Subscribed};
+use proffer_client::executor::{Executor, ExecutorTask, Handle, Status, Subscribed, UpdateError};
 use proffer_mesos_wire::Media;
 use proffer_mesos_wire::v1::executor::event::{self, Type};
 use proffer_mesos_wire::v1::executor::{Event, Handover, call};
@@ -185,6 +185,10 @@ impl Relay {
                 && let Err(error) = handle.update_unchecked(launch, status).await
             {
                 eprintln!("proffer: ignoring a status of task {}: {error}", id.value);
+                // An impossible status must not be repeated. Any other is not stored, and must not be acknowledged.
+                if !matches!(error, UpdateError::Impossible { .. }) {
+                    return;
+                }
             }
             let mut state = relay.lock();
             state.storing.remove(&uuid);

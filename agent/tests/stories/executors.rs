@@ -178,11 +178,11 @@ async fn what_an_executor_may_not_is_refused() {
     let mut client = client(&socket).await;
     let mut events = client.subscribe(exec::SubscribeRequest::default()).await.unwrap().into_inner();
     assert_eq!(status(&mut master).await, (101, 2, TaskState::Running));
-    let update = |statuses| exec::UpdateRequest { statuses };
+    let update = |statuses| exec::UpdateRequest { statuses, allow_partial: false };
     client.update(update(vec![running(210, 1)])).await.unwrap();
     assert_eq!(status(&mut master).await, (210, 1, TaskState::Running));
 
-    // A flood: what is too much is refused and said to be, the rest arrives, and none of it waits anywhere.
+    // A flood: what is too much is refused and said to be, and the rest is kept.
     let mut refused = 0;
     let mut seq = 1;
     while refused < 3 {
@@ -204,7 +204,7 @@ async fn what_an_executor_may_not_is_refused() {
     let large = update(vec![exec::Status { message: "x".repeat(300 << 10), ..running(210, seq + 1) }]);
     assert_eq!(client.update(large).await.unwrap_err().code(), tonic::Code::OutOfRange);
     let held = agent.view().await.launches;
-    assert!(held.iter().all(|launch| launch.unconfirmed <= 8), "{held:?}");
+    assert!(held.iter().all(|launch| launch.unconfirmed <= 1_001), "{held:?}");
 
     // A lie: it is told so, ended, and hears nothing more.
     let lie = tokio::time::timeout(Duration::from_secs(30), async {

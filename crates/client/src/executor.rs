@@ -38,7 +38,7 @@ use hyper_util::rt::TokioIo;
 use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
 use proffer_types::limits::{EXECUTOR_MESSAGE_BYTES_MAX, EXECUTOR_UPDATES_MAX, STATUS_DATA_BYTES_MAX};
 use proffer_types::recent::Recent;
-use proffer_types::{AgentId, ClusterId, ExecutorId, FrameworkId, LaunchId, TaskState};
+use proffer_types::{AgentId, ClusterId, ErrorReason, ExecutorId, FrameworkId, LaunchId, TaskState};
 use proffer_wire::executor::v1 as pb;
 use proffer_wire::executor::v1::executor_service_client::ExecutorServiceClient;
 use proffer_wire::http2::CONNECTION_WINDOW;
@@ -46,7 +46,7 @@ use proffer_wire::status::Problem;
 use proffer_wire::{from_proto, to_proto};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::{Channel, Endpoint};
 
 pub use proffer_types::executor::ExecutorTask;
@@ -65,6 +65,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Retry delay if the agent does not name one.
 const RETRY: Duration = Duration::from_millis(100);
+/// How long a terminal status waits behind statuses of which the agent accepts none. The task holds its resources meanwhile.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A call without an answer in this time is repeated on a new connection.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -186,6 +188,10 @@ pub struct Handle {
 impl Handle {
     /// Reports a task's new status. Returns when the agent has stored it. Statuses are sent in the order in which the
     /// returned futures are first polled.
+    ///
+    /// This waits while the task's backlog on the agent is full; other tasks are not delayed. If the task's terminal
+    /// status is queued and the agent has accepted nothing for a minute, the statuses before it fail with
+    /// [`UpdateError::UnknownLaunch`], so that the task can end.
     pub async fn update(&self, launch: LaunchId, status: Status) -> Result<(), UpdateError> {
         if status.data.len() > STATUS_DATA_BYTES_MAX {
             return Err(UpdateError::TooLong);
@@ -213,7 +219,7 @@ impl Handle {
         result.await.map_err(|_| gone())?
     }
 
-    /// Ends [`run`] after all earlier reports are stored.
+    /// Ends [`run`] after all earlier reports are stored, or have waited for a minute at a full backlog.
     pub fn stop(&self) {
         self.stop.notify_one();
     }
@@ -241,7 +247,7 @@ pub async fn run(executor: impl Executor) -> Result<(), Ended> {
 pub async fn run_at(socket: &Path, mut executor: impl Executor) -> Result<(), Ended> {
     let (to_driver, commands) = mpsc::channel(ASKED_MAX);
     let handle = Handle { commands: to_driver, stop: std::sync::Arc::default() };
-    let mut driver = Driver { handle, commands, tasks: Tasks::default(), stopping: false };
+    let mut driver = Driver { handle, commands, tasks: Tasks::default() };
     let mut backoff = BACKOFF_MIN;
     loop {
         match driver.session(socket, &mut executor).await {
@@ -263,6 +269,8 @@ struct Tasks {
     done: Recent<LaunchId>,
     /// Not yet answered, in order.
     queue: VecDeque<(ExecutorUpdate, oneshot::Sender<Result<(), UpdateError>>)>,
+    /// [`Handle::stop`] was called.
+    stopping: bool,
 }
 
 /// What was said of a task.
@@ -270,11 +278,21 @@ struct Tasks {
 struct Said {
     seq: u32,
     state: Option<TaskState>,
+    stall: Option<Stall>,
+}
+
+/// The agent defers a task's statuses, because its backlog is full.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    /// The first deferred status, and when it was first deferred.
+    seq: u32,
+    since: Instant,
+    retry_at: Instant,
 }
 
 impl Default for Tasks {
     fn default() -> Self {
-        Self { live: BTreeMap::new(), done: Recent::new(DONE_MAX), queue: VecDeque::new() }
+        Self { live: BTreeMap::new(), done: Recent::new(DONE_MAX), queue: VecDeque::new(), stopping: false }
     }
 }
 
@@ -312,27 +330,70 @@ impl Tasks {
         }
         said.seq += 1;
         said.state = Some(state);
+        if state.is_terminal() {
+            // The agent has more room for a task that ends, and `STALL_TIMEOUT` counts from here.
+            said.stall = None;
+        }
         Ok(ExecutorUpdate { launch, seq: said.seq, state, message, exit_code, signal, healthy, ready, data })
     }
 
-    /// The first statuses that wait, as many as go into one message.
-    fn next(&self) -> Vec<ExecutorUpdate> {
+    /// The first statuses that are due, as many as go into one message. Retries come last, and those that have waited
+    /// longest first among them, so that no task's backlog keeps another task out.
+    fn next(&self, now: Instant) -> Vec<ExecutorUpdate> {
+        let all = self.queue.iter().map(|(update, _)| (self.retry_at(update.launch), update));
+        let fresh = all.clone().filter(|(at, _)| at.is_none());
+        let mut due: Vec<_> = fresh.take(EXECUTOR_UPDATES_MAX).collect();
+        if due.len() < EXECUTOR_UPDATES_MAX {
+            due.extend(all.filter(|(at, _)| at.is_some_and(|at| at <= now)));
+        }
+        // A task's statuses stay together: the agent has more room for those that come with their terminal one.
+        due.sort_by_key(|(at, update)| at.map(|at| (at, update.launch)));
         let mut bytes = 0;
-        let fits = |(update, _): &&(ExecutorUpdate, _)| {
+        let fits = |update: &&ExecutorUpdate| {
             bytes += update.message.len() + update.data.len() + 64;
             bytes <= UPDATE_BYTES
         };
-        let first = self.queue.iter().take(EXECUTOR_UPDATES_MAX).take_while(fits);
-        first.map(|(update, _)| update.clone()).collect()
+        due.into_iter()
+            .map(|(_, update)| update)
+            .take(EXECUTOR_UPDATES_MAX)
+            .take_while(fits)
+            .cloned()
+            .collect()
     }
 
-    /// The first `count` statuses are written down.
-    fn written(&mut self, count: usize) {
-        for (update, answer) in self.queue.drain(..count) {
-            let _ = answer.send(Ok(()));
-            if update.state.is_terminal() {
-                self.live.remove(&update.launch);
-                self.done.insert(update.launch);
+    fn retry_at(&self, launch: LaunchId) -> Option<Instant> {
+        Some(self.live.get(&launch)?.stall?.retry_at)
+    }
+
+    /// The agent has responded to a call with the statuses `sent`.
+    fn answered(&mut self, sent: &[ExecutorUpdate], response: &pb::UpdateResponse, now: Instant) {
+        let mut stored: BTreeMap<_, _> = sent.iter().map(|update| (update.launch, update.seq)).collect();
+        let mut abandoned = Vec::new();
+        for (launch, last) in &mut stored {
+            let Some(said) = self.live.get_mut(launch) else { continue };
+            let before = said.stall.take();
+            let Some(&seq) = response.deferred.get(&launch.0) else { continue };
+            let since = before.filter(|stall| stall.seq == seq).map_or(now, |stall| stall.since);
+            said.stall =
+                Some(Stall { seq, since, retry_at: now + (now - since).clamp(BACKOFF_MIN, BACKOFF_MAX) });
+            let has_ended = self.stopping || said.state.is_some_and(TaskState::is_terminal);
+            if has_ended && now - since >= STALL_TIMEOUT {
+                abandoned.push(*launch);
+            }
+            *last = seq.saturating_sub(1);
+        }
+        for (update, answer) in std::mem::take(&mut self.queue) {
+            let (launch, is_terminal) = (update.launch, update.state.is_terminal());
+            if stored.get(&launch).is_some_and(|last| update.seq <= *last) {
+                let _ = answer.send(Ok(()));
+                if is_terminal {
+                    self.live.remove(&launch);
+                    self.done.insert(launch);
+                }
+            } else if !is_terminal && abandoned.contains(&launch) {
+                let _ = answer.send(Err(UpdateError::UnknownLaunch(launch)));
+            } else {
+                self.queue.push_back((update, answer));
             }
         }
     }
@@ -350,7 +411,6 @@ struct Driver {
     handle: Handle,
     commands: mpsc::Receiver<Command>,
     tasks: Tasks,
-    stopping: bool,
 }
 
 impl Driver {
@@ -363,10 +423,17 @@ impl Driver {
         let mut stream = client.subscribe(request).await.map_err(|s| ended(&s, false))?.into_inner();
         let mut saying: Option<Saying> = None;
         loop {
-            if saying.is_none() && !self.tasks.queue.is_empty() {
-                saying = Some(Saying::begin(&client, self.tasks.next()));
+            let now = Instant::now();
+            // Looking at a long queue after each of many commands would take quadratic time.
+            for _ in 0..self.commands.len() {
+                let Ok(command) = self.commands.try_recv() else { break };
+                self.on_command(command, &client);
             }
-            if self.stopping && self.tasks.queue.is_empty() && self.commands.is_empty() {
+            if saying.is_none() {
+                saying = Saying::begin_after(Duration::ZERO, &client, self.tasks.next(now));
+            }
+            let is_stalled = saying.is_none() && !self.tasks.queue.is_empty();
+            if self.tasks.stopping && self.tasks.queue.is_empty() && self.commands.is_empty() {
                 return Ok(());
             }
             tokio::select! {
@@ -375,11 +442,11 @@ impl Driver {
                 said = Saying::wait(&mut saying) => {
                     saying = None;
                     match said {
-                        Ok(count) => self.tasks.written(count),
+                        Ok((sent, response)) => self.tasks.answered(&sent, &response, Instant::now()),
                         Err(status) => match Problem::from_status(&status) {
                             Problem::Busy { retry_ms, .. } => {
                                 let wait = Duration::from_millis(retry_ms).max(RETRY);
-                                saying = Some(Saying::begin_after(wait, &client, self.tasks.next()));
+                                saying = Saying::begin_after(wait, &client, self.tasks.next(Instant::now()));
                             }
                             _ => return Err(ended(&status, true)),
                         },
@@ -397,7 +464,8 @@ impl Driver {
                     Ok(None) => return Err(lost(true)("the stream ended".into())),
                     Err(status) => return Err(ended(&status, true)),
                 },
-                () = self.handle.stop.notified() => self.stopping = true,
+                () = self.handle.stop.notified() => self.tasks.stopping = true,
+                () = sleep_until(now + BACKOFF_MIN), if is_stalled => {}
             }
         }
     }
@@ -442,41 +510,40 @@ impl Driver {
     }
 }
 
-/// A call that says statuses.
+/// The statuses of a call, and the agent's response.
+type Answered = (Vec<ExecutorUpdate>, pb::UpdateResponse);
+
+/// A call that reports statuses.
 struct Saying {
-    count: usize,
-    call: tokio::task::JoinHandle<Result<(), tonic::Status>>,
+    call: tokio::task::JoinHandle<Result<Answered, tonic::Status>>,
 }
 
 impl Saying {
-    fn begin(client: &ExecutorServiceClient<Channel>, updates: Vec<ExecutorUpdate>) -> Self {
-        Self::begin_after(Duration::ZERO, client, updates)
-    }
-
+    /// `None` if there is nothing to report.
     fn begin_after(
         wait: Duration,
         client: &ExecutorServiceClient<Channel>,
         updates: Vec<ExecutorUpdate>,
-    ) -> Self {
-        let (count, mut client) = (updates.len(), client.clone());
+    ) -> Option<Self> {
+        if updates.is_empty() {
+            return None;
+        }
+        let mut client = client.clone();
         let call = tokio::spawn(async move {
             sleep(wait).await;
-            let call = client.update(to_proto::executor_updates(&updates));
-            match tokio::time::timeout(CALL_TIMEOUT, call).await {
-                Ok(answered) => answered.map(drop),
+            let request = pb::UpdateRequest { allow_partial: true, ..to_proto::executor_updates(&updates) };
+            match tokio::time::timeout(CALL_TIMEOUT, client.update(request)).await {
+                Ok(response) => Ok((updates, response?.into_inner())),
                 Err(_) => Err(tonic::Status::unavailable("no answer")),
             }
         });
-        Self { count, call }
+        Some(Self { call })
     }
 
     /// Waits for the call that is under way, for ever without one.
-    async fn wait(saying: &mut Option<Self>) -> Result<usize, tonic::Status> {
+    async fn wait(saying: &mut Option<Self>) -> Result<Answered, tonic::Status> {
         let Some(saying) = saying else { return std::future::pending().await };
-        match (&mut saying.call).await {
-            Ok(result) => result.map(|()| saying.count),
-            Err(_) => Err(tonic::Status::unavailable("the call was cancelled")),
-        }
+        (&mut saying.call).await.unwrap_or_else(|_| Err(tonic::Status::unavailable("the call was cancelled")))
     }
 }
 
@@ -499,7 +566,7 @@ async fn connect(socket: &Path) -> Result<Channel, String> {
 
 fn ended(status: &tonic::Status, served: bool) -> Lost {
     match Problem::from_status(status) {
-        Problem::Refused { reason, .. } if reason == "EXECUTOR_ENDING" => Lost::Over(Ended::Ending),
+        Problem::Refused { reason, .. } if reason == ErrorReason::ExecutorEnding => Lost::Over(Ended::Ending),
         problem => Lost::Session { served, why: problem.to_string() },
     }
 }
@@ -543,9 +610,7 @@ mod tests {
         assert!(matches!(after, Err(UpdateError::Impossible { before: Some(TaskState::Finished), .. })));
         assert!(say(&mut tasks, 2, Status::new(TaskState::Dropped)).is_err());
         say(&mut tasks, 2, Status::new(TaskState::Running)).unwrap();
-        let numbers: Vec<_> = tasks.next().iter().map(|update| (update.launch.0, update.seq)).collect();
-        assert_eq!(numbers, [(1, 1), (2, 1)]);
-        tasks.written(2);
+        assert_eq!(call(&mut tasks, Instant::now(), &[]), [(1, 1), (2, 1)]);
         assert_eq!(tasks.live.keys().collect::<Vec<_>>(), [&LaunchId(2)]);
         assert!(tasks.take_new(vec![task(1)]).is_empty(), "its end was said");
     }
@@ -565,9 +630,47 @@ mod tests {
             let data = vec![0; STATUS_DATA_BYTES_MAX];
             say(&mut tasks, 1, Status { data, ..Status::new(TaskState::Running) }).unwrap();
         }
-        let first = tasks.next().len();
+        let first = call(&mut tasks, Instant::now(), &[]).len();
         assert!(first > 10 && first < 100, "{first}");
-        tasks.written(first);
-        assert_eq!(tasks.next()[0].seq, first as u32 + 1);
+        assert_eq!(tasks.next(Instant::now())[0].seq, first as u32 + 1);
+    }
+
+    /// Makes a call to which the agent responds with `deferred`. Returns the launch and `seq` of what was sent.
+    fn call(tasks: &mut Tasks, now: Instant, deferred: &[(u64, u32)]) -> Vec<(u64, u32)> {
+        let sent = tasks.next(now);
+        tasks.answered(&sent, &pb::UpdateResponse { deferred: deferred.iter().copied().collect() }, now);
+        sent.iter().map(|update| (update.launch.0, update.seq)).collect()
+    }
+
+    #[test]
+    fn deferred_statuses_are_retried_and_do_not_delay_other_tasks() {
+        let (mut tasks, now) = (Tasks::default(), Instant::now());
+        tasks.take_new(vec![task(1), task(2)]);
+        for _ in 0..2 * EXECUTOR_UPDATES_MAX {
+            say(&mut tasks, 1, Status::new(TaskState::Running)).unwrap();
+        }
+        call(&mut tasks, now, &[(1, 3)]);
+        assert_eq!(call(&mut tasks, now, &[]), []);
+        say(&mut tasks, 2, Status::new(TaskState::Finished)).unwrap();
+        assert_eq!(call(&mut tasks, now + BACKOFF_MAX, &[(1, 3)])[..3], [(2, 1), (1, 3), (1, 4)]);
+        assert!(tasks.done.contains(&LaunchId(2)));
+    }
+
+    #[test]
+    fn only_the_end_of_a_task_abandons_stalled_statuses() {
+        let (mut tasks, start) = (Tasks::default(), Instant::now());
+        let at = |timeouts| start + STALL_TIMEOUT * timeouts;
+        tasks.take_new(vec![task(1)]);
+        say(&mut tasks, 1, Status::new(TaskState::Running)).unwrap();
+        let (answer, mut second) = oneshot::channel();
+        tasks.say(LaunchId(1), Status::new(TaskState::Running), answer);
+        call(&mut tasks, at(0), &[(1, 1)]);
+        call(&mut tasks, at(1), &[(1, 1)]);
+        say(&mut tasks, 1, Status::new(TaskState::Killed)).unwrap();
+        call(&mut tasks, at(2), &[(1, 1)]);
+        assert_eq!(call(&mut tasks, at(3), &[(1, 2)]).len(), 3);
+        assert_eq!(call(&mut tasks, at(4), &[(1, 2)]), [(1, 2), (1, 3)], "progress restarts the timeout");
+        assert_eq!(second.try_recv(), Ok(Err(UpdateError::UnknownLaunch(LaunchId(1)))));
+        assert_eq!(call(&mut tasks, at(5), &[]), [(1, 3)]);
     }
 }

@@ -59,3 +59,5 @@ pub const MESOS_EXECUTOR: &str = "mesos_executor";
 pub const NAMED_NETWORKS: &str = "named_networks";
 /// Shared devices, capabilities and privileged tasks.
 pub const HOST_ACCESS: &str = "host_access";
+/// Back-pressure on executors whose statuses the masters do not confirm.
+pub const STATUS_BACKLOG: &str = "status_backlog";

@@ -11,7 +11,8 @@ pub const SECRETS_PER_TASK_MAX: usize = 32;
 /// What all files that are delivered with a task may hold, in bytes. It does not count as part of the spec.
 pub const TASK_FILES_BYTES_MAX: usize = 64 << 10;
 /// Most unacknowledged statuses kept for a task: one for each state it can pass through and the returns from
-/// UNREACHABLE; more than this is a flapping agent, and the oldest non-terminal ones are dropped.
+/// UNREACHABLE; more than this is a flapping agent, and the oldest non-terminal ones are dropped. A task of a custom
+/// executor keeps more.
 pub const PENDING_STATUSES_MAX: usize = 8;
 /// Most answers of a session that the cluster keeps until the client says it has seen them.
 pub const OPEN_CALLS_MAX: usize = 1_024;

@@ -98,7 +98,7 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         }
     }
     let good: Vec<&Counts> = results.values().filter_map(|r| r.as_ref().ok()).collect();
-    let columns: [Column; 52] = [
+    let columns: [Column; 53] = [
         ("events", |c| c.events),
         ("leaderships", |c| c.leaderships),
         ("master crashes", |c| c.crashes),
@@ -151,6 +151,7 @@ fn report(results: &std::collections::BTreeMap<u64, Result<Counts, String>>) -> 
         ("blocks moved", |c| c.blocks_moved),
         ("networks removed", |c| c.networks_removed),
         ("launches with GPUs", |c| c.gpu_users),
+        ("full status backlogs", |c| c.deferrals),
     ];
     println!("{:<20}{:>12}{:>12}{:>12}{:>14}", "per seed", "min", "median", "max", "sum");
     for (name, column) in columns {

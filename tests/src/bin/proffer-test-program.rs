@@ -3,13 +3,14 @@
 //! As an executor, by the protocol alone: `silent` never subscribes, `exits` ends with 7 when it is handed a task, the
 //! lies (`stranger`, `backwards`, `forgets`) say what cannot be, `floods` says far more than is taken, and `stuck` ends
 //! for nobody. As a task: `health PORT FILE` serves gRPC health, SERVING while FILE is there; `escape CANARY` tries to get
-//! out, and says how that went.
+//! out, and says how that went. `chatty` is an executor on the SDK that reports numbered statuses.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use proffer_types::TaskState;
+use proffer_client::executor::{Executor, ExecutorTask, Handle, Status, run};
+use proffer_types::{LaunchId, TaskState};
 use proffer_wire::executor::v1 as pb;
 use proffer_wire::executor::v1::event::Event;
 use proffer_wire::executor::v1::executor_service_client::ExecutorServiceClient;
@@ -35,6 +36,7 @@ async fn serve(args: &[&str]) -> ExitCode {
     let ended = match args[..] {
         ["silent"] => std::future::pending().await,
         ["health", port, file] => health(port, file.into()).await,
+        ["chatty"] => run(Chatty).await.map(|()| ExitCode::SUCCESS).map_err(Into::into),
         [mode] => executor(mode).await,
         _ => Err("usage: proffer-test-program MODE [ARG…]".into()),
     };
@@ -44,6 +46,36 @@ async fn serve(args: &[&str]) -> ExitCode {
             eprintln!("{error}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// Reports as many statuses as a task's data says. The file with the task's name has the last accepted number.
+struct Chatty;
+
+impl Executor for Chatty {
+    fn on_launch(&mut self, handle: &Handle, tasks: Vec<ExecutorTask>) {
+        for ExecutorTask { launch, task_id, data, .. } in tasks {
+            let handle = handle.clone();
+            let sandbox = PathBuf::from(std::env::var_os("PROFFER_SANDBOX").expect("a sandbox"));
+            tokio::spawn(async move {
+                for n in 1..=String::from_utf8_lossy(&data).parse::<u32>().expect("a count") {
+                    let data = n.to_string().into_bytes();
+                    handle.update(launch, Status { data, ..Status::new(TaskState::Running) }).await?;
+                    std::fs::write(sandbox.join(task_id.as_str()), n.to_string())
+                        .expect("a writable sandbox");
+                }
+                handle.update(launch, Status::new(TaskState::Finished)).await
+            });
+        }
+    }
+
+    fn on_kill(&mut self, handle: &Handle, launch: LaunchId, _: Duration) {
+        let handle = handle.clone();
+        tokio::spawn(async move { handle.update(launch, Status::new(TaskState::Killed)).await });
+    }
+
+    fn on_shutdown(&mut self, handle: &Handle, _: Duration) {
+        handle.stop();
     }
 }
 
@@ -83,7 +115,7 @@ async fn executor(mode: &str) -> Result<ExitCode, Problem> {
 }
 
 async fn on_task(client: &mut Client, mode: &str, launch: u64) -> Result<Option<ExitCode>, Problem> {
-    let update = |statuses| pb::UpdateRequest { statuses };
+    let update = |statuses| pb::UpdateRequest { statuses, allow_partial: false };
     client.update(update(vec![status(launch, 1, TaskState::Running)])).await?;
     match mode {
         "exits" => return Ok(Some(ExitCode::from(7))),
@@ -110,7 +142,7 @@ async fn flood(client: &mut Client, launch: u64) -> Result<(), Problem> {
     while start.elapsed() < Duration::from_secs(if refused == 0 { 60 } else { 3 }) {
         let statuses = (1..=500)
             .map(|n| pb::Status { data: vec![7; 256].into(), ..status(launch, seq + n, TaskState::Running) });
-        match client.update(pb::UpdateRequest { statuses: statuses.collect() }).await {
+        match client.update(pb::UpdateRequest { statuses: statuses.collect(), allow_partial: false }).await {
             Ok(_) => seq += 500,
             Err(status) if status.code() == tonic::Code::ResourceExhausted => refused += 1,
             Err(status) => return Err(status.into()),
@@ -126,7 +158,7 @@ async fn flood(client: &mut Client, launch: u64) -> Result<(), Problem> {
             message: format!("refused {refused} times"),
             ..status(launch, seq + 1, TaskState::Finished)
         };
-        match client.update(pb::UpdateRequest { statuses: vec![said] }).await {
+        match client.update(pb::UpdateRequest { statuses: vec![said], allow_partial: false }).await {
             Ok(_) => return Ok(()),
             Err(status) if status.code() == tonic::Code::ResourceExhausted => {
                 tokio::time::sleep(Duration::from_millis(100)).await;

@@ -130,6 +130,7 @@ impl World {
             features: [
                 features::TASK_GROUP,
                 features::EXECUTOR,
+                features::STATUS_BACKLOG,
                 features::CHECKS,
                 features::CONTAINMENT,
                 features::IMAGES,

@@ -120,6 +120,8 @@ pub struct Counts {
     pub networks_removed: u64,
     /// Launches that started with GPUs.
     pub gpu_users: u64,
+    /// Calls of executors that met a full backlog.
+    pub deferrals: u64,
     /// Hash over the whole history.
     pub trace: u64,
 }
@@ -156,6 +158,7 @@ pub(crate) struct Checker {
     messages: BTreeMap<(usize, u64, LaunchId), u64>,
     /// How many nodes each join token may let in.
     pub(crate) join_tokens: BTreeMap<TokenId, u32>,
+    pub(crate) statuses: super::statuses::Statuses,
     pub(crate) writes: super::store::Writes,
     pub(crate) creates: super::claims::Creates,
     pub(crate) absences: super::sharing::Absences,
@@ -216,6 +219,7 @@ impl Checker {
         self.counts.updates += u64::from(update);
         let (state, position) = (view.status.state, view.status.position());
         if update {
+            self.statuses.on_update(view);
             let before = self.told.insert((framework, life, view.launch), position);
             let grows = before.is_none_or(|before| before < position);
             assert!(grows, "{:?} was told at {before:?}, then at {position:?}", view.launch);

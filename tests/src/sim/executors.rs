@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proffer_types::executor::{ExecutorEvent, ExecutorUpdate};
 use proffer_types::record::LaunchOrder;
-use proffer_types::{LaunchId, TaskState};
+use proffer_types::{LaunchId, TaskState, level};
 
 use super::world::{Happening, World};
 
@@ -13,6 +13,8 @@ use super::world::{Happening, World};
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Nature {
     Good,
+    /// Reports bursts of statuses that exceed a backlog.
+    Chatty,
     /// Never subscribes.
     Deaf,
     /// Sends an impossible status at some time.
@@ -59,6 +61,7 @@ impl Run {
         self.seq += 1;
         self.state = state;
         let mut update = ExecutorUpdate::new(launch, self.seq, state);
+        update.data = self.seq.to_be_bytes().into();
         change(&mut update);
         self.unsaid.push(update);
     }
@@ -96,6 +99,7 @@ impl World {
         let nature = match self.rng.below(20) {
             0 if !self.calm => Nature::Deaf,
             1 if !self.calm => Nature::Liar,
+            2..=6 => Nature::Chatty,
             _ => Nature::Good,
         };
         self.checker.counts.executors += 1;
@@ -226,6 +230,9 @@ impl World {
                 Said::Event(ExecutorEvent::Subscribed { .. } | ExecutorEvent::Launch(_)) => {}
             }
         }
+        if self.checker.newest.level() >= level::V0_5 {
+            self.checker.statuses.covered.extend(&started);
+        }
         started.into_iter().for_each(|task| self.checker.on_started(task));
         over.into_iter().for_each(|task| self.checker.on_ended(task, None));
     }
@@ -244,6 +251,9 @@ impl World {
                     run.say(*task, state, |update| update.exit_code = Some(code));
                     over.push((*task, Some(code)));
                 }
+                3..=6 if program.nature == Nature::Chatty && run.seq < 150 => {
+                    (0..70).for_each(|_| run.say(*task, TaskState::Running, |_| {}));
+                }
                 3..=20 => run.say(*task, TaskState::Running, |update| update.healthy = Some(dice % 2 == 0)),
                 _ => {}
             }
@@ -260,10 +270,15 @@ impl World {
         if program.nature == Nature::Liar && lies {
             updates.push(ExecutorUpdate::new(LaunchId(1), 1, TaskState::Running));
         }
-        let said: Vec<(LaunchId, u32)> = updates.iter().map(|update| (update.launch, update.seq)).collect();
+        let mut said: Vec<(LaunchId, u32)> =
+            updates.iter().map(|update| (update.launch, update.seq)).collect();
         let life = self.agents[n].life;
         let Some(live) = &mut self.agents[n].live else { return };
-        let result = live.core.on_executor_updates(launch, updates);
+        let result = live.core.on_executor_updates(launch, updates, launch.0.is_multiple_of(2));
+        if let Ok(accepted) = &result {
+            said.retain(|(task, seq)| accepted.deferred.get(task).is_none_or(|first| seq < first));
+            self.checker.counts.deferrals += u64::from(!accepted.deferred.is_empty());
+        }
         self.flush_agent(n);
         // The agent confirms after its checkpoint is written; the confirmation may be lost.
         let answered = self.agents[n].live.is_some() && self.agents[n].life == life && result.is_ok();
@@ -272,6 +287,7 @@ impl World {
         };
         for (task, seq) in said {
             let Some(run) = program.tasks.get_mut(&task) else { continue };
+            self.checker.statuses.accepted.insert(task, seq);
             run.unsaid.retain(|update| update.seq > seq);
             if run.unsaid.is_empty() && run.state.is_terminal() {
                 program.tasks.remove(&task);

@@ -25,6 +25,7 @@ mod replicas;
 mod revocable;
 mod sharing;
 mod specs;
+mod statuses;
 mod store;
 mod volumes;
 mod world;

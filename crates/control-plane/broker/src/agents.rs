@@ -411,8 +411,7 @@ impl Broker {
             self.effects.push(Effect::ToAgent { connection, order: AgentOrder::Forget { launch: *launch } });
         }
         for (launch, task_seq) in what.confirm {
-            let order = AgentOrder::Confirm { launch: *launch, task_seq: *task_seq };
-            self.effects.push(Effect::ToAgent { connection, order });
+            self.send_confirm(registry, agent, *launch, *task_seq);
         }
         let orders = registry.orders_for(agent, seen);
         for order in grouped(orders.iter().filter_map(|order| agent_order(registry, order))) {
@@ -444,8 +443,15 @@ impl Broker {
         }
     }
 
-    pub(crate) fn send_confirm(&mut self, agent: AgentId, launch: LaunchId, task_seq: u32) {
+    pub(crate) fn send_confirm(
+        &mut self,
+        registry: &Registry,
+        agent: AgentId,
+        launch: LaunchId,
+        reported: u32,
+    ) {
         let Some(connection) = self.agent_connection(agent) else { return };
+        let task_seq = registry.confirmable(launch, reported);
         self.effects.push(Effect::ToAgent { connection, order: AgentOrder::Confirm { launch, task_seq } });
     }
 

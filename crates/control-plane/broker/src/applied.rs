@@ -183,7 +183,7 @@ impl Broker {
                 }
             }
             Change::StatusConfirmed { launch, agent, task_seq } => {
-                self.send_confirm(*agent, *launch, *task_seq)
+                self.send_confirm(registry, *agent, *launch, *task_seq)
             }
             Change::ResourcesReturned { framework, role, agent, resources, .. } => {
                 // The allocator has already forgotten the tasks of a removed agent.

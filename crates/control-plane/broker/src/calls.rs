@@ -187,10 +187,12 @@ impl Broker {
             }
             Call::AgentStatuses { connection, mut statuses } => {
                 self.heard(connection);
+                statuses.retain(|(launch, status)| !registry.repeats_backlog(*launch, status));
                 statuses
                     .iter_mut()
                     .for_each(|(launch, status)| rights::admit_status(registry, *launch, status));
-                if let Some((agent, attachment)) = self.agent_of(connection) {
+                if let Some((agent, attachment)) = self.agent_of(connection).filter(|_| !statuses.is_empty())
+                {
                     // The agent sends each status once per session. If this is rejected or lost, it must connect again.
                     let waiting = Waiting { replies: Vec::new(), then: Then::Agent { connection } };
                     self.propose(caller, Command::Statuses { agent, attachment, statuses }, waiting);

@@ -9,6 +9,7 @@
 
 mod access;
 mod apply;
+mod backlog;
 mod change;
 mod check;
 mod claims;

@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named() {
-        let request = |status: pb::Status| pb::UpdateRequest { statuses: vec![status] };
+        let request = |status: pb::Status| pb::UpdateRequest { statuses: vec![status], allow_partial: false };
         let good = pb::Status { launch_id: 1, seq: 1, state: 3, ..pb::Status::default() };
         let cases = [
             (pb::Status { launch_id: 0, ..good.clone() }, "statuses[0].launch_id"),
@@ -215,7 +215,7 @@ mod tests {
             let error = executor_updates(request(status)).unwrap_err().to_string();
             assert!(error.contains(field), "{error}");
         }
-        let many = pb::UpdateRequest { statuses: vec![good; EXECUTOR_UPDATES_MAX + 1] };
+        let many = pb::UpdateRequest { statuses: vec![good; EXECUTOR_UPDATES_MAX + 1], allow_partial: false };
         assert!(executor_updates(many).unwrap_err().to_string().contains("1024"));
         let data = vec![0; EXECUTOR_MESSAGE_BYTES_MAX + 1].into();
         assert!(executor_message(pb::SendMessageRequest { data }).is_err());

@@ -70,5 +70,5 @@ pub fn executor_updates(updates: &[ExecutorUpdate]) -> pb::UpdateRequest {
         ready: update.ready,
         data: Bytes::copy_from_slice(&update.data),
     };
-    pb::UpdateRequest { statuses: updates.iter().map(status).collect() }
+    pb::UpdateRequest { statuses: updates.iter().map(status).collect(), allow_partial: false }
 }

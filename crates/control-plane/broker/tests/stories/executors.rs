@@ -15,7 +15,7 @@ fn name() -> ExecutorId {
 }
 
 /// Launches a task with a new executor; returns the launches of both, the executor's first.
-fn launch(h: &mut Harness, framework: &mut TestFramework) -> (LaunchId, LaunchId) {
+pub(crate) fn launch(h: &mut Harness, framework: &mut TestFramework) -> (LaunchId, LaunchId) {
     let executor = ExecutorSpec { id: name(), spec: Arc::new(spec("cpus:1;mem:1GiB")) };
     let spec = TaskSpec { argv: Vec::new(), executor: Some(executor), ..spec("cpus:1;mem:1GiB") };
     let launch = Launch { spec: Arc::new(spec), tasks: vec![Ok(task("t"))] };

@@ -3,6 +3,7 @@
 mod access;
 mod agents;
 mod answers;
+mod backlog;
 mod demand;
 mod executors;
 mod frameworks;

@@ -101,6 +101,9 @@ impl Step<'_> {
             return Err(Rejection::Stale);
         }
         for (launch, status) in statuses {
+            if self.state.skips_backlog(*launch, status) {
+                continue;
+            }
             let task = self.state.task(*launch);
             if task.is_some_and(|task| task.agent == agent && is_news(task, status)) {
                 self.agent_status(*launch, status);

@@ -131,6 +131,7 @@ impl Step<'_> {
             if !task.pending.first().is_some_and(|status| seen(status.position())) {
                 continue;
             }
+            self.confirm_withheld(launch);
             let Some(task) = self.state.tasks.get_mut(&launch) else { continue };
             task.pending.retain(|status| !seen(status.position()));
             // Most tasks have nothing pending for most of their life.

@@ -2,7 +2,7 @@
 
 use proffer_types::event::LaunchKind;
 use proffer_types::limits::{KILL_GRACE_MAX_MS, MESSAGE_BYTES_MAX, PENDING_STATUSES_MAX};
-use proffer_types::record::{AgentStatus, Status, Task};
+use proffer_types::record::{AgentStatus, Payload, Status, Task};
 use proffer_types::task::KillOrder;
 use proffer_types::{AgentId, FrameworkId, LaunchId, Reason, Source, TaskState};
 
@@ -59,7 +59,11 @@ impl Step<'_> {
     pub(super) fn repeat_agent_status(&mut self, launch: LaunchId) {
         let Some(task) = self.state.task(launch) else { return };
         let nothing = || Status::new(TaskState::Staging, Reason::None, Source::Master);
-        let last = task.agent_status().cloned().unwrap_or_else(nothing);
+        let mut last = task.agent_status().cloned().unwrap_or_else(nothing);
+        // The status with this data is still pending, or was acknowledged.
+        if self.state.keeps_backlog(task) {
+            last.payload = Payload::None;
+        }
         let status = Status {
             master_seq: task.status.master_seq.saturating_add(1),
             reason: Reason::AgentReturned,
@@ -80,6 +84,8 @@ impl Step<'_> {
         let framework = task.framework;
         // Frameworks get no statuses of executors, only their end and the statuses of their tasks.
         let acknowledged = task.is_executor() || self.state.acknowledges_for(framework);
+        // A backlog outlasts a downgrade of its agent.
+        let keeps_backlog = self.state.keeps_backlog(task) || task.pending.len() > PENDING_STATUSES_MAX;
         let wall_ms = if status.wall_ms > 0 { status.wall_ms } else { self.entry.wall_ms };
         let Some(task) = self.state.tasks.get_mut(&launch) else { return };
         let (from, agent) = (task.status.state, task.agent);
@@ -95,7 +101,9 @@ impl Step<'_> {
             }
             task.pending.reserve_exact(1);
             task.pending.push(status.clone());
-            if task.pending.len() > PENDING_STATUSES_MAX {
+            if keeps_backlog {
+                crate::backlog::trim(&mut task.pending);
+            } else if task.pending.len() > PENDING_STATUSES_MAX {
                 // This never drops the terminal status, which is always the last.
                 task.pending.remove(0);
             }
@@ -191,6 +199,13 @@ impl Step<'_> {
         }
     }
 
+    /// Lets the leader confirm more of a backlog. Call it before an acknowledgement shortens the backlog.
+    pub(super) fn confirm_withheld(&mut self, launch: LaunchId) {
+        if let Some(task) = self.state.withholding(launch) {
+            self.tell(Change::StatusConfirmed { launch, agent: task.agent, task_seq: agent_task_seq(task) });
+        }
+    }
+
     /// Acknowledges all statuses of a framework.
     pub(super) fn acknowledge_all(&mut self, framework: FrameworkId) {
         let pending: Vec<(LaunchId, bool)> = (self.state.tasks_of_framework(framework))
@@ -198,6 +213,7 @@ impl Step<'_> {
             .map(|task| (task.launch_id, task.is_terminal()))
             .collect();
         for (launch, terminal) in pending {
+            self.confirm_withheld(launch);
             if let Some(task) = self.state.tasks.get_mut(&launch) {
                 task.pending = Vec::new();
             }

@@ -7,8 +7,8 @@ use proffer_types::limits::{
     COMPLETED_FRAMEWORKS_MAX, FINISHED_TASKS_MAX, FINISHED_TASKS_PER_FRAMEWORK, GONE_AGENTS_MAX,
     OPEN_CALLS_MAX, PENDING_STATUSES_MAX, WINDOWS_MAX,
 };
-use proffer_types::record::{Status, Task};
-use proffer_types::{Agent, AgentId, AgentService, Framework, FrameworkState, Resources, TaskState};
+use proffer_types::record::{Backlog, Status, Task};
+use proffer_types::{Agent, AgentId, AgentService, Framework, FrameworkState, Resources, TaskState, level};
 
 use super::{Difference, Violation, ensure};
 use crate::Registry;
@@ -127,7 +127,9 @@ impl Registry {
         ensure("the newest status is the last pending one", newest, || format!("{id:?}"))?;
         let early = task.pending.iter().rev().skip(1).any(|status| status.state.is_terminal());
         ensure("nothing follows a terminal status", !early, || format!("{id:?}"))?;
-        ensure("pending statuses are few", task.pending.len() <= PENDING_STATUSES_MAX, || format!("{id:?}"))?;
+        let has_backlog = self.level() >= level::V0_5 && task.spec.executor.is_some();
+        let most = if has_backlog { Backlog::MAX.statuses } else { PENDING_STATUSES_MAX };
+        ensure("pending statuses are few", task.pending.len() <= most, || format!("{id:?}"))?;
         ensure("a status counts the agent's statuses", agent_task_seq(task) <= task.status.task_seq, || {
             format!("{id:?}")
         })?;
