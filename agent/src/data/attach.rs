@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::sync::OnceLock;
 
 use proffer_containerizer::resize;
-use proffer_types::LaunchId;
+use proffer_types::{ErrorReason, LaunchId};
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::admin::v1::attach_request::Message as Said;
 use proffer_wire::admin::v1::attach_response::Message as Told;
@@ -33,7 +33,7 @@ pub(super) async fn run<L: Logs>(
     requests: &mut Streaming<DataRequest>,
 ) -> Result<(), Gone> {
     let Some(Said::Start(start)) = first.message else {
-        return outbound.refuse(Refusal::new("INVALID", "an attach begins with `start`")).await;
+        return outbound.refuse(Refusal::new(ErrorReason::Invalid, "an attach begins with `start`")).await;
     };
     let wake = tools.wakers.subscribe(tools.container, tools.logs_dir.as_deref());
     // Before the terminal is touched: what its new size makes the program say belongs to what is shown.
@@ -63,7 +63,9 @@ pub(super) async fn run<L: Logs>(
         () = outbound.closed() => return Err(Gone),
     };
     if let Some(error) = unread {
-        return outbound.refuse(Refusal::new("IO_ERROR", format!("the task's output: {error}"))).await;
+        return outbound
+            .refuse(Refusal::new(ErrorReason::IoError, format!("the task's output: {error}")))
+            .await;
     }
     tell(outbound, Told::End(admin::AttachEnd {}), true).await
 }

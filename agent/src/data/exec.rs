@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use proffer_containerizer::{ExecEvent, ExecId, Stdio, resize};
-use proffer_types::LaunchId;
+use proffer_types::{ErrorReason, LaunchId};
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::admin::v1::exec_request::Message as Said;
 use proffer_wire::admin::v1::exec_response::Message as Told;
@@ -45,7 +45,7 @@ pub(super) async fn run(
     requests: &mut Streaming<DataRequest>,
 ) -> Result<(), Gone> {
     let Some(Said::Start(start)) = first.message else {
-        return outbound.refuse(Refusal::new("INVALID", "an exec begins with `start`")).await;
+        return outbound.refuse(Refusal::new(ErrorReason::Invalid, "an exec begins with `start`")).await;
     };
     let command = match from_proto::exec_start(&start) {
         Ok(command) => command,
@@ -56,7 +56,7 @@ pub(super) async fn run(
     wishes.send(Wish::Exec { launch, command, events: events_in, reply }).await.map_err(|_| Gone)?;
     let Ok(exec) = named.await else {
         return outbound
-            .refuse(Refusal::new("TASK_NOT_RUNNING", "the task is not running on its agent"))
+            .refuse(Refusal::new(ErrorReason::TaskNotRunning, "the task is not running on its agent"))
             .await;
     };
     let mut program = Program { exec, wishes: wishes.clone(), ended: false };
@@ -73,7 +73,7 @@ pub(super) async fn run(
         Err(error) => {
             return outbound
                 .refuse(Refusal::new(
-                    "IO_ERROR",
+                    ErrorReason::IoError,
                     format!("cannot use the command's standard streams: {error}"),
                 ))
                 .await;

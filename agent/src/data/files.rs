@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use proffer_types::ErrorReason;
 use proffer_types::limits::PAGE_ROWS_MAX;
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::admin::v1::FileItem;
@@ -18,7 +19,7 @@ use super::{CHUNK_BYTES, Gone, Outbound, Refusal, blocking, next_ask};
 
 impl From<Malformed> for Refusal {
     fn from(error: Malformed) -> Self {
-        Self::new("INVALID", error.to_string())
+        Self::new(ErrorReason::Invalid, error.to_string())
     }
 }
 
@@ -96,7 +97,7 @@ pub(super) async fn write(
     requests: &mut Streaming<DataRequest>,
 ) -> Result<(), Gone> {
     let Some(start) = first.start else {
-        return outbound.refuse(Refusal::new("INVALID", "start: must be given")).await;
+        return outbound.refuse(Refusal::new(ErrorReason::Invalid, "start: must be given")).await;
     };
     let begun = blocking(move || -> Result<Writing, Refusal> {
         let path = from_proto::sandbox_path(&start.path, "start.path")?;
@@ -126,7 +127,7 @@ pub(super) async fn write(
             Some(Ask::WriteFiles(more)) => items = more.items,
             Some(_) => {
                 return outbound
-                    .refuse(Refusal::new("INVALID", "received a message that is not a file"))
+                    .refuse(Refusal::new(ErrorReason::Invalid, "received a message that is not a file"))
                     .await;
             }
             None => return Err(Gone),

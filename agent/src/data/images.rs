@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proffer_images::{Pinned, Prune, Store};
+use proffer_types::ErrorReason;
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use tokio::sync::watch;
@@ -12,7 +13,7 @@ use super::{Gone, Outbound, Refusal, blocking};
 use crate::make::{Images, PULL_PREFIX, Unmade, words};
 
 fn refusal(error: impl Into<Unmade>) -> Refusal {
-    Refusal::new("IMAGE_FAILED", error.into().to_string())
+    Refusal::new(ErrorReason::ImageFailed, error.into().to_string())
 }
 
 pub(super) async fn list(images: &Images, outbound: &Outbound) -> Result<(), Gone> {

@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proffer_types::LaunchId;
 use proffer_types::event::DataAction;
+use proffer_types::{ErrorReason, LaunchId};
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_service_client::AgentServiceClient;
@@ -118,12 +118,12 @@ pub(crate) struct Ticket<L> {
 /// Why something is not done, in a word for programs and a sentence for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Refusal {
-    pub(crate) code: &'static str,
+    pub(crate) code: ErrorReason,
     pub(crate) message: String,
 }
 
 impl Refusal {
-    pub(crate) fn new(code: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(code: ErrorReason, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 }
@@ -237,13 +237,15 @@ async fn act<L: Logs>(
         Err(refusal) => return outbound.refuse(refusal).await,
     };
     if request.launch_id != launch.0 {
-        return outbound.refuse(Refusal::new("INVALID", "the ticket is for another launch")).await;
+        return outbound.refuse(Refusal::new(ErrorReason::Invalid, "the ticket is for another launch")).await;
     }
     match (ticket.action, request.ask.clone()) {
         (DataAction::ReadLogs, None) => {
             let range = match from_proto::data_request(request) {
                 Ok((_, range)) => range,
-                Err(error) => return outbound.refuse(Refusal::new("INVALID", error.to_string())).await,
+                Err(error) => {
+                    return outbound.refuse(Refusal::new(ErrorReason::Invalid, error.to_string())).await;
+                }
             };
             let wake = tools.wakers.subscribe(tools.container, tools.logs_dir.as_deref());
             // The end of the master's side, or anything else it says, ends the reading.
@@ -283,7 +285,7 @@ async fn act<L: Logs>(
         (DataAction::ProbeNetwork, Some(Ask::ProbeNetwork(probe))) => {
             match tools.networks.probe(probe.agent_ids).await {
                 Ok(results) => outbound.answer(pb::data_chunk::Answer::ProbeNetwork(results), true).await,
-                Err(why) => outbound.refuse(Refusal::new("NOT_NOW", why)).await,
+                Err(why) => outbound.refuse(Refusal::new(ErrorReason::NotNow, why)).await,
             }
         }
         (DataAction::BackupVolume, Some(Ask::BackupVolume(backup))) => tokio::select! {
@@ -293,7 +295,11 @@ async fn act<L: Logs>(
         (DataAction::RestoreVolume, Some(Ask::RestoreVolume(first))) => {
             volumes::restore(&tools.volumes, first, outbound, requests).await
         }
-        _ => outbound.refuse(Refusal::new("INVALID", "the ticket is not valid for this request")).await,
+        _ => {
+            outbound
+                .refuse(Refusal::new(ErrorReason::Invalid, "the ticket is not valid for this request"))
+                .await
+        }
     }
 }
 

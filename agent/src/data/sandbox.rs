@@ -14,6 +14,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use proffer_types::ErrorReason;
 use proffer_wire::admin::v1::file_item::Item;
 use proffer_wire::admin::v1::{FileEntry, FileHead, FileItem, FileKind, FileSkipped, FilesEnd};
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec};
@@ -62,15 +63,15 @@ pub(super) enum Error {
 }
 
 impl Error {
-    fn code(&self) -> &'static str {
+    fn code(&self) -> ErrorReason {
         match self {
-            Self::NoSandbox | Self::NotFound(_) => "NO_SUCH_FILE",
-            Self::Link(_) | Self::Outside(_) | Self::Foreign(_) => "UNSAFE_PATH",
-            Self::NotADirectory(_) => "NOT_A_DIRECTORY",
-            Self::IsADirectory(_) => "IS_A_DIRECTORY",
-            Self::Special(_) => "NOT_REGULAR",
-            Self::OutOfPlace(_) => "INVALID",
-            Self::Io { .. } => "IO_ERROR",
+            Self::NoSandbox | Self::NotFound(_) => ErrorReason::NoSuchFile,
+            Self::Link(_) | Self::Outside(_) | Self::Foreign(_) => ErrorReason::UnsafePath,
+            Self::NotADirectory(_) => ErrorReason::NotADirectory,
+            Self::IsADirectory(_) => ErrorReason::IsADirectory,
+            Self::Special(_) => ErrorReason::NotRegular,
+            Self::OutOfPlace(_) => ErrorReason::Invalid,
+            Self::Io { .. } => ErrorReason::IoError,
         }
     }
 }

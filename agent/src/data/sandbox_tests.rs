@@ -185,7 +185,7 @@ fn hostile_files_are_left_out() {
         ("../proffer-outside", "UNSAFE_PATH"),
         ("d/nothing", "NO_SUCH_FILE"),
     ] {
-        assert_eq!(tree.read(path).unwrap_err().code(), code, "{path}");
+        assert_eq!(tree.read(path).unwrap_err().code().name(), code, "{path}");
     }
     // They are listed as what they are.
     let (entries, _, _) = tree.sandbox().list(Path::new("d"), 99, &[]).unwrap();
@@ -207,7 +207,7 @@ fn hard_links_lead_nowhere() {
     std::os::unix::fs::chown(tree.dir.path(), Some(65_534), Some(65_534)).unwrap();
     let secret = tree.outside.path().join("secret");
     fs::hard_link(&secret, tree.at("linked")).unwrap();
-    assert_eq!(tree.read("linked").unwrap_err().code(), "UNSAFE_PATH");
+    assert_eq!(tree.read("linked").unwrap_err().code().name(), "UNSAFE_PATH");
     tree.write("linked", "x", vec![file(""), data("mine"), end()]).unwrap();
     assert_eq!(fs::read_to_string(&secret).unwrap(), "SECRET");
     assert_eq!(fs::read_to_string(tree.at("linked")).unwrap(), "mine");
@@ -252,7 +252,7 @@ fn nothing_is_put_elsewhere() {
     symlink(tree.outside.path().join("secret"), tree.at("link")).unwrap();
     fs::create_dir(tree.at("d")).unwrap();
     let one = || vec![file(""), data("x"), end()];
-    let code = |result: Result<FilesEnd, Error>| result.unwrap_err().code();
+    let code = |result: Result<FilesEnd, Error>| result.unwrap_err().code().name();
     assert_eq!(code(tree.write("out/secret", "x", one())), "UNSAFE_PATH");
     assert_eq!(code(tree.write("out/x/y", "x", one())), "UNSAFE_PATH");
     assert_eq!(code(tree.write("none/x", "x", one())), "NO_SUCH_FILE");
@@ -304,7 +304,10 @@ fn races_are_lost() {
                 read += usize::from(text.contains("mine"));
             }
             Err(error) => {
-                assert!(matches!(error.code(), "UNSAFE_PATH" | "NO_SUCH_FILE" | "IO_ERROR"), "{error}");
+                assert!(
+                    matches!(error.code().name(), "UNSAFE_PATH" | "NO_SUCH_FILE" | "IO_ERROR"),
+                    "{error}"
+                );
                 refused += 1;
             }
         }

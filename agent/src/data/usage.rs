@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use nix::time::ClockId;
 use proffer_containerizer::Usage;
-use proffer_types::{FrameworkId, LaunchId, TaskId};
+use proffer_types::{ErrorReason, FrameworkId, LaunchId, TaskId};
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use proffer_wire::from_proto;
@@ -47,7 +47,7 @@ pub(super) async fn watch(
 ) -> Result<(), Gone> {
     let interval = match from_proto::usage_interval(request.interval_ms) {
         Ok(interval) => interval.map(Duration::from_millis),
-        Err(error) => return outbound.refuse(Refusal::new("INVALID", error.to_string())).await,
+        Err(error) => return outbound.refuse(Refusal::new(ErrorReason::Invalid, error.to_string())).await,
     };
     loop {
         measure(wishes, outbound, interval.is_none()).await?;

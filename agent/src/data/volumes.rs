@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use proffer_disks::volumes::Transfer;
 use proffer_images::{RestoreError, Totals};
+use proffer_types::ErrorReason;
 use proffer_types::volume::{VolumeInfo, VolumeName};
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::agent::v1::DataRequest;
@@ -23,12 +24,13 @@ use crate::volumes::{Lease, Volumes};
 const STALL_MAX: Duration = Duration::from_secs(300);
 
 async fn lease(volumes: &Volumes, name: &str, uid: u64, transfer: Transfer) -> Result<Lease, Refusal> {
-    let name: VolumeName = name.parse().map_err(|why| Refusal::new("INVALID", format!("name: {why}")))?;
-    volumes.begin(&name, uid, transfer).await.map_err(|why| Refusal::new("VOLUME_NOT_COPIED", why))
+    let name: VolumeName =
+        name.parse().map_err(|why| Refusal::new(ErrorReason::Invalid, format!("name: {why}")))?;
+    volumes.begin(&name, uid, transfer).await.map_err(|why| Refusal::new(ErrorReason::VolumeNotCopied, why))
 }
 
 fn failed(error: impl ToString) -> Refusal {
-    Refusal::new("VOLUME_NOT_COPIED", error.to_string())
+    Refusal::new(ErrorReason::VolumeNotCopied, error.to_string())
 }
 
 fn totals(Totals { files, bytes }: Totals) -> Option<admin::VolumeTotals> {
@@ -108,7 +110,9 @@ pub(super) async fn restore(
         let input = Box::new(Pieces { current: first.data, received });
         let sum = proffer_images::restore(input, staged.open().map_err(failed)?, lease.volume.bytes);
         let sum = sum.map_err(|error| match error {
-            RestoreError::TooLarge | RestoreError::Full => Refusal::new("VOLUME_FULL", error.to_string()),
+            RestoreError::TooLarge | RestoreError::Full => {
+                Refusal::new(ErrorReason::VolumeFull, error.to_string())
+            }
             error => failed(error),
         })?;
         staged.commit().map_err(failed)?;

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use proffer_client::admin::Error as AdminError;
-use proffer_client::interactive;
 use proffer_client::{CallError, ConnectError, Ended, Refused, RefusedKind};
+use proffer_types::ErrorReason;
 
 /// The documented exit codes of failures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +133,11 @@ impl From<CallError> for Failure {
 fn code_of(refused: &Refused) -> Code {
     match refused.kind {
         // The call itself is right, and may succeed later.
-        _ if matches!(refused.reason.as_str(), "AGENT_UNREACHABLE" | interactive::CONNECTION_LOST) => {
+        _ if matches!(
+            ErrorReason::from_name(&refused.reason),
+            Some(ErrorReason::AgentUnreachable | ErrorReason::ConnectionLost)
+        ) =>
+        {
             Code::Unavailable
         }
         RefusedKind::Invalid | RefusedKind::OutOfRange => Code::Usage,

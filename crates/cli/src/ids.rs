@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_client::rows::{TaskFilter, TaskRow};
-use proffer_types::{AgentId, CellTag, FrameworkId, TaskId};
+use proffer_types::{AgentId, CellTag, ErrorReason, FrameworkId, TaskId};
 
 use crate::cmd::Cluster;
 use crate::fail::{Code, Failure};
@@ -89,9 +89,10 @@ pub(crate) async fn agent(cluster: &Cluster, given: &str, how: Use) -> Result<Ag
         match cluster.admin.agent(id).await {
             Ok(row) if cell.is_none_or(|cell| cell == cluster.cell()) => return Ok(row.id),
             Ok(_) => return Err(other_cell("agent", given, cluster.cell())),
-            Err(error) if error.refused().is_some_and(|refused| refused.reason == "AGENT_GONE") => {
+            Err(error) if error.refused().is_some_and(|refused| refused.reason == ErrorReason::AgentGone) => {
                 let what = format!("agent {} is gone: an operator has removed it", text::clean(given));
-                return Err(Failure::new(Code::NotFound, what).next(proffer_records::advice("AGENT_GONE")));
+                return Err(Failure::new(Code::NotFound, what)
+                    .next(proffer_records::advice(ErrorReason::AgentGone.name())));
             }
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error.into()),

@@ -11,6 +11,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use proffer_identity::Why;
 use proffer_identity::client::Client;
+use proffer_types::ErrorReason;
 use proffer_wire::http2::CONNECTION_WINDOW;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -145,7 +146,7 @@ pub(crate) fn credentials_for(given: Option<&Credentials>) -> Result<Option<Cred
     credentials::or_own(given).map_err(|why| {
         Failure::Refused(Refused {
             kind: RefusedKind::Denied,
-            reason: "INVALID_TOKEN".into(),
+            reason: ErrorReason::InvalidToken.into(),
             message: format!("{TOKEN_VARIABLE}: {why}"),
         })
     })

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proffer_types::ErrorReason;
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::from_proto;
 use proffer_wire::rows::EventRow;
@@ -111,15 +112,18 @@ impl EventReader {
 fn resync(message: &str) -> Error {
     let message =
         if message.is_empty() { "some events were missed and are no longer retained" } else { message };
-    let refused =
-        Refused { kind: RefusedKind::Precondition, reason: "RESYNC".into(), message: message.into() };
+    let refused = Refused {
+        kind: RefusedKind::Precondition,
+        reason: ErrorReason::Resync.into(),
+        message: message.into(),
+    };
     Error::Refused { what: WHAT, refused }
 }
 
 /// A refused opening says nothing of pages.
 fn named(error: Error) -> Error {
     match error {
-        Error::Refused { refused, .. } if refused.reason == "RESYNC" => {
+        Error::Refused { refused, .. } if refused.reason == ErrorReason::Resync => {
             resync("earlier events are no longer retained")
         }
         other => other,

@@ -2,6 +2,7 @@
 
 use std::error::Error as _;
 
+use proffer_types::ErrorReason;
 use proffer_wire::InvalidField;
 use proffer_wire::status::Problem;
 use tonic::{Code, Status};
@@ -44,13 +45,17 @@ pub(crate) fn failure(status: &Status) -> Failure {
         Problem::Busy { retry_ms, .. } => Failure::Busy { retry_after_ms: retry_ms },
         Problem::SessionFenced => Failure::Fenced,
         Problem::FrameworkCompleted => Failure::Completed(COMPLETED.into()),
-        Problem::InvalidOffer { message } => decided(RefusedKind::Precondition, "INVALID_OFFER", message),
-        Problem::Invalid { fields, message } => {
-            decided(RefusedKind::Invalid, "INVALID_FIELD", with_fields(message, fields))
+        Problem::InvalidOffer { message } => {
+            decided(RefusedKind::Precondition, ErrorReason::InvalidOffer.name(), message)
         }
-        Problem::Unsupported { message } => decided(RefusedKind::Unimplemented, "UNSUPPORTED", message),
+        Problem::Invalid { fields, message } => {
+            decided(RefusedKind::Invalid, ErrorReason::InvalidField.name(), with_fields(message, fields))
+        }
+        Problem::Unsupported { message } => {
+            decided(RefusedKind::Unimplemented, ErrorReason::Unsupported.name(), message)
+        }
         Problem::NotFound { reason, message } => decided(RefusedKind::NotFound, &reason, message),
-        Problem::Denied { message } => decided(RefusedKind::Denied, "DENIED", message),
+        Problem::Denied { message } => decided(RefusedKind::Denied, ErrorReason::Denied.name(), message),
         Problem::Resync { .. } => Failure::Resync,
         problem @ Problem::Replaced => Failure::Transport(problem.to_string()),
         Problem::Refused { reason, message } => match kind(status.code()) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proffer_types::{AgentId, FrameworkId, TaskId};
+use proffer_types::{AgentId, ErrorReason, FrameworkId, TaskId};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -33,7 +33,7 @@ pub const DATA_BYTES_MAX: usize = 64 << 10;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason of an error that is no refusal: the connection was lost or could not be opened.
-pub const CONNECTION_LOST: &str = "CONNECTION_LOST";
+pub const CONNECTION_LOST: &str = ErrorReason::ConnectionLost.name();
 
 /// A terminal's size in characters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proffer_types::{FrameworkId, TaskId};
+use proffer_types::{ErrorReason, FrameworkId, TaskId};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::messages::{LogChunk, LogRange, LogStream, OUTPUT_GONE};
 use proffer_wire::to_proto;
@@ -141,7 +141,7 @@ fn is_passing(error: &Error) -> bool {
         Error::Unavailable { .. } => true,
         // The framework and the task have words of their own; plain NOT_FOUND is the connection to the agent.
         Error::Refused { refused: Refused { kind, reason, .. }, .. } => {
-            *kind == RefusedKind::Precondition && reason != OUTPUT_GONE || reason == "NOT_FOUND"
+            *kind == RefusedKind::Precondition && reason != OUTPUT_GONE || *reason == ErrorReason::NotFound
         }
         Error::Malformed { .. } | Error::Random(_) => false,
     }

@@ -10,7 +10,8 @@ use proffer_types::demand::Demand;
 use proffer_types::limits::OPEN_CALLS_MAX;
 use proffer_types::resources::Attribution;
 use proffer_types::{
-    AgentId, ClusterId, ExecutorId, FrameworkId, FrameworkInfo, OfferId, RequestId, Role, SessionId, TaskId,
+    AgentId, ClusterId, ErrorReason, ExecutorId, FrameworkId, FrameworkInfo, OfferId, RequestId, Role,
+    SessionId, TaskId,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -507,7 +508,7 @@ impl EventStream {
 fn check_demand(demand: &Demand) -> Result<(), Refused> {
     demand.validate().map_err(|error| Refused {
         kind: RefusedKind::Invalid,
-        reason: "INVALID_FIELD".into(),
+        reason: ErrorReason::InvalidField.into(),
         message: format!("demand.{error}"),
     })
 }

@@ -7,6 +7,7 @@ use proffer_registry::Registry;
 use proffer_types::call::{MasterChange, MasterNews};
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
+use proffer_types::states::Standing;
 use proffer_types::{Master, MasterId, level};
 
 /// The most masters, those that only receive the log among them. Five vote at most in practice: each further one makes
@@ -247,12 +248,12 @@ pub(super) fn members(masters: Vec<Master>) -> BTreeMap<u64, Member> {
 }
 
 /// What a master is in the cluster.
-pub(super) fn standing(master: &Master, conf: &Conf) -> &'static str {
+pub(super) fn standing(master: &Master, conf: &Conf) -> Standing {
     if master.leaves {
-        "leaving"
+        Standing::Leaving
     } else if conf.voters.contains(&master.id.0) {
-        "voter"
+        Standing::Voter
     } else {
-        "learner"
+        Standing::Learner
     }
 }

@@ -10,6 +10,7 @@ use proffer_registry::Registry;
 use proffer_types::call::{Call, ConnectionId, ReplyId};
 use proffer_types::command::AdminId;
 use proffer_types::event::{AgentOrder, FrameworkEvent, Refused, Reply, StreamEnd};
+use proffer_types::states::Standing;
 use proffer_types::{AgentId, Caller, ClusterId, Epoch, FrameworkId, Master, MasterId, Sight, level};
 use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
@@ -586,7 +587,9 @@ impl Driver {
                 id,
                 address: self.address_of(id).unwrap_or_else(|| master.address.clone()),
                 leads: if own { Some(true) } else { peer.filter(|p| p.connected).map(|_| false) },
-                standing: status.as_ref().map_or("voter", |status| masters::standing(master, &status.conf)),
+                standing: status
+                    .as_ref()
+                    .map_or(Standing::Voter, |status| masters::standing(master, &status.conf)),
                 level: if own { level::KNOWN } else { peer.map_or(0, |peer| peer.level.into()) },
                 index: match (own, peer) {
                     (true, _) => status.as_ref().map_or(0, |s| s.last_index),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_support::telemetry::metrics::Catalogue;
 use proffer_types::resources::ScalarKind;
+use proffer_types::states::{FrameworkPhase, Reachability};
 use proffer_types::{AgentId, AgentService, TaskState};
 
 use crate::driver::{Figures, View};
@@ -79,14 +80,14 @@ fn counts(list: &mut Catalogue, Snapshot { registry, view, .. }: &Snapshot) {
     registry.tasks().for_each(|task| *by_state.entry(task.status.state.name()).or_default() += 1);
     by_state.iter().for_each(|(state, count)| tasks.set(&[state], *count as f64));
     let mut by_state: BTreeMap<&str, u64> =
-        ["CONNECTED", "DISCONNECTED", "COMPLETED"].map(|state| (state, 0)).into();
+        FrameworkPhase::ALL.iter().map(|state| (state.name(), 0)).collect();
     for framework in registry.frameworks() {
-        *by_state.entry(rows::framework_state(framework)).or_default() += 1;
+        *by_state.entry(rows::framework_state(framework).name()).or_default() += 1;
     }
     by_state.iter().for_each(|(state, count)| frameworks.set(&[state], *count as f64));
     let reachable = registry.agents().filter(|agent| agent.is_reachable()).count();
-    agents.set(&["REACHABLE"], reachable as f64);
-    agents.set(&["UNREACHABLE"], (registry.agents_len() - reachable) as f64);
+    agents.set(&[Reachability::Reachable.name()], reachable as f64);
+    agents.set(&[Reachability::Unreachable.name()], (registry.agents_len() - reachable) as f64);
     let service = list.gauges(
         "proffer_agents_by_service",
         &["service"],

@@ -303,7 +303,7 @@ impl World {
         run.goal.waits = self.below(2) == 0;
         let plan = decide(&self.fleet(), &run.machines, &run.goal);
         for obstacle in plan.kept.values() {
-            self.see(obstacle.state());
+            self.see(obstacle.state().name());
         }
         for (name, machine) in &self.cloud {
             let Some(agent) = machine.agent.filter(|agent| plan.drain.contains(agent)) else { continue };

@@ -17,7 +17,8 @@ use proffer_types::access::AccessOrder;
 use proffer_types::call::Call;
 use proffer_types::command::Rejection;
 use proffer_types::limits::DURATION_MAX_MS;
-use proffer_types::{Action, Epoch, Sight, level};
+use proffer_types::states::ScalingState;
+use proffer_types::{Action, Epoch, ErrorReason, Sight, level};
 use proffer_wire::malformed::{InvalidField, Malformed};
 use proffer_wire::scaling::v1 as pb;
 use proffer_wire::status;
@@ -91,7 +92,7 @@ impl Scaler {
         }
         let Some(config) = &self.config else {
             let text = "the leader has no provider: set `provider` in the configuration of every master";
-            return Err(status::status(Code::FailedPrecondition, "NO_PROVIDER", text.into(), &[]));
+            return Err(status::status(Code::FailedPrecondition, ErrorReason::NoProvider, text.into(), &[]));
         };
         if let Some(limits) = config.autoscale.filter(|limits| !(limits.min..=limits.max).contains(&target)) {
             let reason = format!("must be {} to {}, the limits of autoscaling", limits.min, limits.max);
@@ -115,11 +116,11 @@ impl Scaler {
         let latest = self.latest.borrow().clone().filter(|latest| latest.order.epoch == state.epoch);
         let limits = self.config.as_ref().and_then(|config| config.autoscale);
         let (word, error) = match latest.as_ref().map(|latest| &latest.result) {
-            None if self.config.is_none() => ("NO_PROVIDER", ""),
-            None => ("IDLE", ""),
-            Some(None) => ("SCALING", ""),
-            Some(Some(Ok(()))) => ("DONE", ""),
-            Some(Some(Err(why))) => ("FAILED", why.as_str()),
+            None if self.config.is_none() => (ScalingState::NoProvider, ""),
+            None => (ScalingState::Idle, ""),
+            Some(None) => (ScalingState::Scaling, ""),
+            Some(Some(Ok(()))) => (ScalingState::Done, ""),
+            Some(Some(Err(why))) => (ScalingState::Failed, why.as_str()),
         };
         Ok(pb::Scaling {
             state: word.into(),

@@ -10,6 +10,7 @@ use proffer_types::access::{AccessOrder, JoinToken, MachineRecord, NodeKind, Tok
 use proffer_types::call::Call;
 use proffer_types::command::AdminId;
 use proffer_types::maintenance::{Moment, ServiceOrder};
+use proffer_types::states::MachineState;
 use proffer_types::{Action, AgentId, ClusterTime, Epoch, RequestId, Sight, level};
 use proffer_wire::scaling::v1 as pb;
 use proffer_wire::status;
@@ -314,15 +315,15 @@ pub(super) fn record(registry: &Registry, name: &str) -> MachineRecord {
 
 fn progress(machines: &BTreeSet<String>, plan: &Plan) -> Vec<pb::Machine> {
     let stages = [
-        (&plan.create, "CREATING"),
-        (&plan.joining, "JOINING"),
-        (&plan.draining, "DRAINING"),
-        (&plan.delete, "DELETING"),
+        (&plan.create, MachineState::Creating),
+        (&plan.joining, MachineState::Joining),
+        (&plan.draining, MachineState::Draining),
+        (&plan.delete, MachineState::Deleting),
     ];
     let machine = |name: &String| {
-        let otherwise = plan.kept.get(name).map_or("READY", |obstacle| obstacle.state());
+        let otherwise = plan.kept.get(name).map_or(MachineState::Ready, |obstacle| obstacle.state());
         let state =
-            stages.iter().find(|(names, _)| names.contains(name)).map_or(otherwise, |(_, state)| state);
+            stages.iter().find(|(names, _)| names.contains(name)).map_or(otherwise, |(_, state)| *state);
         pb::Machine { name: name.clone(), state: state.into() }
     };
     machines.iter().chain(&plan.create).map(machine).collect()

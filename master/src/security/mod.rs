@@ -25,7 +25,7 @@ use proffer_identity::{Credentials, Trust};
 use proffer_registry::Access;
 use proffer_types::access::{KeyId, Protection};
 use proffer_types::maintenance::Moment;
-use proffer_types::{CallerKind, ClusterId, ClusterTime, MasterId};
+use proffer_types::{CallerKind, ClusterId, ClusterTime, ErrorReason, MasterId};
 use proffer_wire::status;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
@@ -184,7 +184,7 @@ impl Security {
                  let another master lead with `proffer master transfer`",
                 self.settings.master.0
             );
-            status::status(Code::FailedPrecondition, "AUDIT_UNWRITABLE", text, &[])
+            status::status(Code::FailedPrecondition, ErrorReason::AuditUnwritable, text, &[])
         })
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{AgentOrder, AgentReport, Refused, StreamEnd};
 use proffer_types::record::{Status as TaskStatus, Task};
-use proffer_types::{AgentId, CallerKind, Epoch, LaunchId, Sight};
+use proffer_types::{AgentId, CallerKind, Epoch, ErrorReason, LaunchId, Sight};
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_service_server::AgentService;
 use proffer_wire::{from_proto, status, to_proto};
@@ -84,11 +84,9 @@ impl AgentService for Agents {
             let secret = registry.access().secret(role, name).ok_or_else(|| {
                 status::refused(&Refused::NotFound { what: format!("the secret {role}/{name}") })
             })?;
-            let value = self
-                .keeper
-                .open_secret(secret)
-                .await
-                .map_err(|refusal| status::status(Code::Unavailable, "KEYS", refusal.to_string(), &[]))?;
+            let value = self.keeper.open_secret(secret).await.map_err(|refusal| {
+                status::status(Code::Unavailable, ErrorReason::Keys, refusal.to_string(), &[])
+            })?;
             values.push(value.into());
         }
         Ok(Response::new(pb::GetSecretsResponse { values }))
@@ -98,8 +96,9 @@ impl AgentService for Agents {
         &self,
         request: Request<Streaming<pb::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let opening = Opening::begin(&self.openings)
-            .ok_or_else(|| status::busy("BUSY", "too many agents are opening sessions".into(), RETRY_MS))?;
+        let opening = Opening::begin(&self.openings).ok_or_else(|| {
+            status::busy(ErrorReason::Busy, "too many agents are opening sessions".into(), RETRY_MS)
+        })?;
         let client = connection(&request)?;
         self.handle.signals().agent_request();
         // Only a leader has sessions, and a session belongs to one leadership.
@@ -139,7 +138,7 @@ impl AgentService for Agents {
         let void = || {
             status::status(
                 Code::NotFound,
-                "UNKNOWN_TICKET",
+                ErrorReason::UnknownTicket,
                 "the ticket is invalid or already used".into(),
                 &[],
             )
@@ -291,7 +290,7 @@ impl Listener {
 }
 
 fn out_of_place(text: &str) -> Status {
-    status::status(Code::FailedPrecondition, "OUT_OF_PLACE", text.to_owned(), &[])
+    status::status(Code::FailedPrecondition, ErrorReason::OutOfPlace, text.to_owned(), &[])
 }
 
 /// Tells an agent what the driver has for it.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use proffer_types::ErrorReason;
 use proffer_wire::status;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
@@ -77,7 +78,11 @@ impl Held {
     /// Counts more bytes, if there is room for them.
     pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Status> {
         if !self.budget.take(bytes) {
-            return Err(status::busy("BUSY", "too many large requests are in flight".into(), RETRY_MS));
+            return Err(status::busy(
+                ErrorReason::Busy,
+                "too many large requests are in flight".into(),
+                RETRY_MS,
+            ));
         }
         self.bytes += bytes;
         Ok(())
@@ -175,7 +180,11 @@ impl Limited {
         }
         if step.held > 0 {
             if !self.budget.take(step.held) {
-                return Err(status::busy("BUSY", "too many large messages are in flight".into(), RETRY_MS));
+                return Err(status::busy(
+                    ErrorReason::Busy,
+                    "too many large messages are in flight".into(),
+                    RETRY_MS,
+                ));
             }
             self.held += step.held;
         }

@@ -1,5 +1,6 @@
 //! What an agent holds, put together of the messages in which it lists it.
 
+use proffer_types::ErrorReason;
 use proffer_types::command::Held;
 use proffer_wire::status;
 use tonic::Status;
@@ -31,7 +32,7 @@ impl Listing {
         let bytes = sizes.sum();
         if !self.budget.take(bytes) {
             let text = "the master has no memory left for task lists from reconnecting agents";
-            return Err(status::busy("BUSY", text.into(), RETRY_MS));
+            return Err(status::busy(ErrorReason::Busy, text.into(), RETRY_MS));
         }
         self.bytes += bytes;
         self.held.append(&mut part);

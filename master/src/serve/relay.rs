@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use proffer_types::access::{AccessOrder, Protection};
 use proffer_types::event::{DataAction, Refused};
-use proffer_types::{Action, AgentId, FrameworkId, LaunchId, Sight, TaskId};
+use proffer_types::{Action, AgentId, ErrorReason, FrameworkId, LaunchId, Sight, TaskId};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::agent::v1 as agent_pb;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use proffer_wire::agent::v1::data_request::Ask;
-use proffer_wire::messages::OUTPUT_GONE;
 use proffer_wire::{from_proto, status};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
@@ -41,7 +40,7 @@ pub(super) async fn first<T>(inbound: &mut Streaming<T>) -> Result<T, Status> {
 }
 
 pub(super) fn out_of_place(text: &str) -> Status {
-    status::status(Code::InvalidArgument, "OUT_OF_PLACE", text.to_owned(), &[])
+    status::status(Code::InvalidArgument, ErrorReason::OutOfPlace, text.to_owned(), &[])
 }
 
 /// The task that a message names.
@@ -136,7 +135,7 @@ impl Relay {
     pub(super) async fn open_with(&self, sight: Sight, order: DataOrder) -> Result<Link, Status> {
         let full = |_| {
             let text = format!("this master is already relaying {LINKS_MAX} connections to agents");
-            status::busy("BUSY", text, RETRY_MS)
+            status::busy(ErrorReason::Busy, text, RETRY_MS)
         };
         let place = self.places.clone().try_acquire_owned().map_err(full)?;
         self.note(&sight, &order).await.map_err(|refused| status::refused(&refused))?;
@@ -257,7 +256,7 @@ pub(super) async fn answer<T>(mut link: Link, pick: fn(Answer) -> Option<T>) -> 
 
 fn agent_lost() -> Status {
     let text = "the connection to the agent was lost or could not be established: try again".to_owned();
-    status::status(Code::Unavailable, "AGENT_LOST", text, &[])
+    status::status(Code::Unavailable, ErrorReason::AgentLost, text, &[])
 }
 
 /// The chunk, unless it tells why there is none.
@@ -265,13 +264,14 @@ fn faultless(chunk: agent_pb::DataChunk) -> Result<agent_pb::DataChunk, Status> 
     if chunk.error.is_empty() {
         return Ok(chunk);
     }
-    let (code, reason) = match chunk.error_code.as_str() {
-        "" => (Code::FailedPrecondition, "LOGS_UNREADABLE"),
-        "BUSY" => return Err(status::busy("BUSY", chunk.error, RETRY_MS)),
-        word @ ("NO_SUCH_FILE" | OUTPUT_GONE) => (Code::NotFound, word),
-        "INVALID" => (Code::InvalidArgument, "INVALID_FIELD"),
-        "UNSUPPORTED" => (Code::Unimplemented, "UNSUPPORTED"),
-        word => (Code::FailedPrecondition, word),
+    let word = chunk.error_code.as_str();
+    let (code, reason) = match ErrorReason::from_name(word) {
+        _ if word.is_empty() => (Code::FailedPrecondition, ErrorReason::LogsUnreadable.name()),
+        Some(ErrorReason::Busy) => return Err(status::busy(ErrorReason::Busy, chunk.error, RETRY_MS)),
+        Some(ErrorReason::NoSuchFile | ErrorReason::OutputGone) => (Code::NotFound, word),
+        Some(ErrorReason::Invalid) => (Code::InvalidArgument, ErrorReason::InvalidField.name()),
+        Some(ErrorReason::Unsupported) => (Code::Unimplemented, word),
+        _ => (Code::FailedPrecondition, word),
     };
     Err(status::status(code, reason, chunk.error, &[]))
 }

@@ -7,7 +7,7 @@ use proffer_types::access::Protection;
 use proffer_types::event::AgentOrder;
 use proffer_types::limits::STATE_PUT_BYTES_MAX;
 use proffer_types::record::{LaunchOrder, TaskSpec};
-use proffer_types::{Action, Object, Role};
+use proffer_types::{Action, ErrorReason, Object, Role};
 use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::sealed::{VALUES_MAX, from_text, is_sealable, split, wrap};
 use proffer_wire::status;
@@ -56,8 +56,8 @@ pub(super) async fn unseal(
     authorize(connection, role)?;
     let value = keeper.data_keys().await.map_err(refused)?.and_then(|keys| keys.open(role, ciphertext));
     let why = "the value is damaged, or was sealed by another cluster or with a key that is newer than the restored backup";
-    let value =
-        value.ok_or_else(|| status::status(Code::FailedPrecondition, "UNSEALABLE", why.into(), &[]))?;
+    let value = value
+        .ok_or_else(|| status::status(Code::FailedPrecondition, ErrorReason::Unsealable, why.into(), &[]))?;
     Ok(pb::UnsealResponse { value: value.to_vec().into() })
 }
 
@@ -72,10 +72,9 @@ pub(super) async fn open_launches(keeper: &Keeper, orders: &mut [AgentOrder]) ->
     });
     let launches = Vec::from_iter(launches.filter(|launch| has_sealed(&launch.spec)));
     if !launches.is_empty()
-        && let Some(keys) = keeper
-            .data_keys()
-            .await
-            .map_err(|refusal| status::status(Code::Unavailable, "KEYS", refusal.to_string(), &[]))?
+        && let Some(keys) = keeper.data_keys().await.map_err(|refusal| {
+            status::status(Code::Unavailable, ErrorReason::Keys, refusal.to_string(), &[])
+        })?
     {
         for launch in launches {
             open_spec(&keys, launch.role.as_str(), Arc::make_mut(&mut launch.spec));

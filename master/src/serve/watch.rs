@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use proffer_types::Sight;
+use proffer_types::{ErrorReason, Sight};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::{status, to_proto};
 use tokio::sync::watch;
@@ -99,5 +99,5 @@ pub(super) fn leaders(leader: watch::Receiver<Leader>) -> Leaders {
 /// The status for a reader that has missed something.
 pub(super) fn resync(lost: &Lost) -> Status {
     let index = lost.floor.index.to_string();
-    status::status(Code::Aborted, "RESYNC", lost.to_string(), &[("kept_after", &index)])
+    status::status(Code::Aborted, ErrorReason::Resync, lost.to_string(), &[("kept_after", &index)])
 }

@@ -8,7 +8,8 @@ use proffer_client::explain::ExplainSubject;
 use proffer_client::rows::{AgentRow, TaskFilter};
 use proffer_client::volumes::VolumeFilter;
 use proffer_records::Loss;
-use proffer_types::{AgentId, TaskState};
+use proffer_types::states::MaintenanceState;
+use proffer_types::{AgentId, ErrorReason, TaskState};
 
 use super::Cluster;
 use crate::args::{AgentVerb, DrainArgs};
@@ -99,7 +100,7 @@ async fn drain(cluster: &Cluster, args: DrainArgs, out: &Out) -> Result<(), Fail
     let planned = args.at;
     let text = move |row: &AgentRow, agent: String| match (planned, &row.drain) {
         (Some(at), _) => format!("{agent} will be empty from {} on", text::time(at)),
-        (None, Some(drain)) if row.service == "DRAINING" => {
+        (None, Some(drain)) if row.service == MaintenanceState::Draining => {
             format!("{agent} is being drained: {} by {}", left(row.live_tasks), text::time(drain.deadline_ms))
         }
         _ => format!("{agent} is drained: it had no tasks"),
@@ -115,13 +116,13 @@ async fn wait(cluster: &Cluster, id: AgentId, out: &Out) -> Result<(), Failure> 
         let row = match cluster.admin.agent(id).await {
             Ok(row) => row,
             // It was drained to be removed, and is.
-            Err(error) if error.refused().is_some_and(|refused| refused.reason == "AGENT_GONE") => {
+            Err(error) if error.refused().is_some_and(|refused| refused.reason == ErrorReason::AgentGone) => {
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
         };
-        match (row.service.as_str(), &row.drain) {
-            ("DRAINING", Some(drain)) => {
+        match (MaintenanceState::from_name(&row.service), &row.drain) {
+            (Some(MaintenanceState::Draining), Some(drain)) => {
                 let tasks = if row.live_tasks == 1 { "task" } else { "tasks" };
                 let holders = holders(cluster, id).await?;
                 let progress = format!("{agent}: {} {tasks} left{holders}", row.live_tasks);
@@ -130,7 +131,7 @@ async fn wait(cluster: &Cluster, id: AgentId, out: &Out) -> Result<(), Failure> 
                 }
                 said = progress;
             }
-            ("DRAINED", _) => {
+            (Some(MaintenanceState::Drained), _) => {
                 return report(cluster, id, out, |_, agent| format!("{agent} is drained")).await;
             }
             _ => {
@@ -185,21 +186,21 @@ fn refused(cluster: &Cluster, id: AgentId, error: Error) -> Failure {
     let agent = id.text(cluster.cell());
     let reason = error.refused().map(|refused| refused.reason.clone()).unwrap_or_default();
     let failure = Failure::from(error);
-    let next = match reason.as_str() {
-        "AGENT_DRAINING" => format!(
+    let next = match ErrorReason::from_name(&reason) {
+        Some(ErrorReason::AgentDraining) => format!(
             "check the progress with `proffer agent show {agent}`, or stop it with `proffer agent reactivate {agent}`"
         ),
-        "AGENT_DRAINED" | "AGENT_DEACTIVATED" => {
+        Some(ErrorReason::AgentDrained | ErrorReason::AgentDeactivated) => {
             format!("resume scheduling with `proffer agent reactivate {agent}`")
         }
-        "AGENT_ACTIVE" => format!("see it with `proffer agent show {agent}`"),
-        "AGENT_CONNECTED" => {
+        Some(ErrorReason::AgentActive) => format!("see it with `proffer agent show {agent}`"),
+        Some(ErrorReason::AgentConnected) => {
             format!("drain it with `proffer agent drain {agent} --gone`, then stop it")
         }
-        "AGENT_HAS_TASKS" => {
+        Some(ErrorReason::AgentHasTasks) => {
             format!("if the node will never return, confirm with `proffer agent gone {agent} --yes`")
         }
-        "WINDOW_OVERLAPS" | "TOO_MANY_WINDOWS" => format!(
+        Some(ErrorReason::WindowOverlaps | ErrorReason::TooManyWindows) => format!(
             "`proffer agent show {agent}` lists its maintenance windows; `proffer agent reactivate {agent} --windows` \
              cancels them all"
         ),

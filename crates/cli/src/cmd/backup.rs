@@ -10,7 +10,7 @@ use proffer_client::backups::{BackupPiece, BackupReader, VolumeTotals};
 use proffer_client::interactive::DATA_BYTES_MAX;
 use proffer_client::orders::CreateVolumeRequest;
 use proffer_records::Volume;
-use proffer_types::volume::Labels;
+use proffer_types::volume::{Labels, VolumeState};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -177,15 +177,15 @@ pub(super) async fn restore(cluster: &Cluster, args: RestoreArgs, out: &Out) -> 
         }
         Ok::<_, Failure>(writer.finish().await?)
     };
-    let totals = sent.await.map_err(|failure| match target.state.as_str() {
-        "RESTORING" => failure.next(format!(
+    let totals = sent.await.map_err(|failure| match VolumeState::from_name(&target.state) {
+        Some(VolumeState::Restoring) => failure.next(format!(
             "the volume stays RESTORING: run this command again, or `proffer volume destroy {name}` to give up or to \
              choose another size or agent"
         )),
         _ => failure,
     })?;
     let deadline = Instant::now() + READY_TIMEOUT;
-    while volume::read(cluster, name).await?.state == "RESTORING" {
+    while volume::read(cluster, name).await?.state == VolumeState::Restoring {
         if Instant::now() > deadline {
             let what =
                 format!("the agent has restored volume {name}, but has not reported it to the masters yet");
@@ -206,13 +206,18 @@ async fn target(cluster: &Cluster, args: &RestoreArgs, about: Option<About>) -> 
         None => None,
     };
     let replaced = match volume::read(cluster, name).await {
-        Ok(mut old) if matches!(old.state.as_str(), "MISSING" | "LOST") => {
+        Ok(mut old)
+            if matches!(
+                VolumeState::from_name(&old.state),
+                Some(VolumeState::Missing | VolumeState::Lost)
+            ) =>
+        {
             let own =
                 about.iter().flat_map(|it| it.labels.clone()).filter(|(key, _)| key.starts_with(DATA_LABELS));
             old.row.labels.extend(own);
             Some(About { bytes: old.size_bytes, shared: old.shared, labels: old.row.labels })
         }
-        Ok(old) if old.state == "DESTROYING" => None,
+        Ok(old) if old.state == VolumeState::Destroying => None,
         Ok(existing) => {
             let row = &existing.row;
             let differences = [

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proffer_client::scaling::{self, ScaleClusterRequest};
 use proffer_records::Scaling;
+use proffer_types::states::ScalingState;
 
 use super::Cluster;
 use crate::args::Format;
@@ -49,7 +50,7 @@ async fn scale(
 ) -> Result<(), Failure> {
     let mut state = Scaling::from(scaling::scale(&cluster.admin, request).await?);
     let mut shown = String::new();
-    while !detach && state.state == "SCALING" {
+    while !detach && state.state == ScalingState::Scaling {
         if !out.is_quiet() && !state.activity().is_empty() && summary(&state) != shown {
             shown = summary(&state);
             tell!("{shown}");
@@ -89,11 +90,13 @@ fn summary(state: &Scaling) -> String {
     let goal = state
         .target
         .map_or_else(|| "removing drained machines".into(), |n| format!("scaling to {}", agents(n)));
-    match (state.state.as_str(), &state.error, state.activity()) {
-        ("NO_PROVIDER", ..) => "the leader has no provider: see the master setting `provider`".into(),
+    match (ScalingState::from_name(&state.state), &state.error, state.activity()) {
+        (Some(ScalingState::NoProvider), ..) => {
+            "the leader has no provider: see the master setting `provider`".into()
+        }
         (_, Some(error), _) => format!("{goal} failed: {}", clean(error)),
-        ("SCALING", _, activity) if activity.is_empty() => goal,
-        ("SCALING", _, activity) => format!("{goal}: {activity}"),
+        (Some(ScalingState::Scaling), _, activity) if activity.is_empty() => goal,
+        (Some(ScalingState::Scaling), _, activity) => format!("{goal}: {activity}"),
         _ => format!("the cluster has {}", agents(state.agents)),
     }
 }

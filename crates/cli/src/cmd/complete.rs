@@ -8,6 +8,7 @@ use clap::{Arg, Command};
 use proffer_client::rows::{TaskFilter, TaskRow};
 use proffer_client::{AdminClient, interactive::FileKind};
 use proffer_types::TaskState;
+use proffer_types::volume::VolumeState;
 
 use super::{Cluster, package};
 use crate::args::{Cli, Shell};
@@ -303,8 +304,9 @@ async fn live(place: &Place<'_>, arg: &str) -> Vec<(String, String)> {
                     None => return Vec::new(),
                 };
                 let rows = cluster.admin.volumes(&Default::default()).await.unwrap_or_default();
-                let rows =
-                    rows.into_iter().filter(|row| place.verb != "volume adopt" || row.state == "UNCLAIMED");
+                let rows = rows
+                    .into_iter()
+                    .filter(|row| place.verb != "volume adopt" || row.state == VolumeState::Unclaimed);
                 rows.filter(|row| is_plain(&row.name))
                     .map(|row| (format!("{before}{}", row.name), row.state))
                     .collect()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proffer_client::EventReader;
+use proffer_types::ErrorReason;
 
 use super::Cluster;
 use crate::fail::{Code, Failure};
@@ -45,7 +46,7 @@ pub(crate) async fn events(
                 Err(error) => break error,
             }
         };
-        let missed = error.refused().is_some_and(|refused| refused.reason == "RESYNC");
+        let missed = error.refused().is_some_and(|refused| refused.reason == ErrorReason::Resync);
         if !missed {
             return Err(error.into());
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use proffer_client::admin::Error;
 use proffer_client::rows::AgentRow;
+use proffer_types::states::Reachability;
 use serde_json::{Value, json};
 
 use super::Cluster;
@@ -25,7 +26,7 @@ pub(crate) async fn image(cluster: &Cluster, verb: ImageVerb, out: &Out) -> Resu
 async fn agents(cluster: &Cluster, given: &[String]) -> Result<Vec<AgentRow>, Failure> {
     if given.is_empty() {
         let all = cluster.admin.agents().await?;
-        return Ok(all.into_iter().filter(|row| row.state != "UNREACHABLE").collect());
+        return Ok(all.into_iter().filter(|row| row.state != Reachability::Unreachable).collect());
     }
     let mut rows = Vec::with_capacity(given.len());
     for given in given {

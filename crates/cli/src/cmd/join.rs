@@ -14,8 +14,8 @@ use proffer_identity::keyring::Keyring;
 use proffer_identity::seal::{self, ClusterKey};
 use proffer_identity::token::{Kind, Token, TokenError};
 use proffer_identity::{Trust, Why};
-use proffer_types::MasterId;
 use proffer_types::access::Authority;
+use proffer_types::{ErrorReason, MasterId};
 use tokio::task::JoinSet;
 use tokio_rustls::rustls;
 use toml::Value;
@@ -34,7 +34,7 @@ use crate::render::{Out, tell};
 /// Clocks that differ by more are worth a word.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
 /// A token of the other kind than the node is already.
-const OTHER_KIND: [&str; 2] = ["NODE_OF_OTHER_KIND", "JOIN_TOKEN_FOR_OTHER"];
+const OTHER_KIND: [ErrorReason; 2] = [ErrorReason::NodeOfOtherKind, ErrorReason::JoinTokenForOther];
 
 pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     node::needs_root(&args.places, "join")?;
@@ -226,7 +226,7 @@ async fn ask(args: &JoinArgs, token: &str, before: &Before) -> Result<(Joined, K
 }
 
 fn is_for_other(error: &admin::Error) -> bool {
-    error.refused().is_some_and(|refused| OTHER_KIND.contains(&refused.reason.as_str()))
+    error.refused().is_some_and(|refused| OTHER_KIND.iter().any(|reason| refused.reason == *reason))
 }
 
 fn refused(error: JoinError, this: &str) -> Failure {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proffer_client::rows::MasterRow;
 use proffer_types::MasterId;
+use proffer_types::states::MasterRole;
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
@@ -50,7 +51,7 @@ pub(super) async fn transfer(
     cluster: &Cluster,
     to: Option<MasterId>,
 ) -> Result<(Vec<MasterRow>, String), Failure> {
-    let leader = |masters: &[MasterRow]| masters.iter().find(|m| m.role == "leader").map(|m| m.id);
+    let leader = |masters: &[MasterRow]| masters.iter().find(|m| m.role == MasterRole::Leader).map(|m| m.id);
     let before = leader(&cluster.admin.masters().await?);
     cluster.admin.transfer_leadership(to).await?;
     let deadline = Instant::now() + TRANSFER_PATIENCE;

@@ -9,8 +9,8 @@ use proffer_client::orders::{
 };
 use proffer_client::volumes::VolumeFilter;
 use proffer_records::{Loss, Reservation, Volume, affected};
-use proffer_types::volume::VolumeName;
-use proffer_types::{AgentId, Resources};
+use proffer_types::volume::{VolumeName, VolumeState};
+use proffer_types::{AgentId, ErrorReason, Resources};
 use tokio::time::Instant;
 
 use super::{Cluster, confirm};
@@ -131,14 +131,15 @@ pub(super) async fn choose(cluster: &Cluster, copy: &OneCopy) -> Result<Volume, 
     let mut found = list(cluster, &filter).await?;
     found
         .retain(|volume| volume.name == name && copy.agent.as_ref().is_none_or(|given| is_on(volume, given)));
-    if found.iter().any(|volume| volume.state != "DESTROYING") {
-        found.retain(|volume| volume.state != "DESTROYING");
+    if found.iter().any(|volume| volume.state != VolumeState::Destroying) {
+        found.retain(|volume| volume.state != VolumeState::Destroying);
     }
     match &found[..] {
         [] => {
             let place = copy.agent.as_ref().map(|agent| format!(" on agent {}", text::clean(agent)));
             let what = format!("there is no volume {name}{}", place.unwrap_or_default());
-            Err(Failure::new(Code::NotFound, what).next(proffer_records::advice("UNKNOWN_VOLUME")))
+            Err(Failure::new(Code::NotFound, what)
+                .next(proffer_records::advice(ErrorReason::UnknownVolume.name())))
         }
         [first, rest @ ..] if rest.iter().all(|other| other.agent_id == first.agent_id) => Ok(first.clone()),
         _ => {
@@ -155,10 +156,10 @@ async fn created(cluster: &Cluster, name: &VolumeName, out: &Out) -> Result<(), 
     let deadline = Instant::now() + AGENT_TIMEOUT;
     loop {
         let volume = read(cluster, name).await?;
-        if volume.state == "READY" {
+        if volume.state == VolumeState::Ready {
             return report(out, &volume, "created");
         }
-        let is_pending = volume.state == "CREATING" && volume.message.is_empty();
+        let is_pending = volume.state == VolumeState::Creating && volume.message.is_empty();
         if !is_pending || !volume.agent_connected || Instant::now() > deadline {
             let why =
                 if volume.message.is_empty() { "the agent has not confirmed it" } else { &volume.message };
@@ -198,7 +199,7 @@ async fn destroy(cluster: &Cluster, copy: &OneCopy, yes: bool, out: &Out) -> Res
     let deadline = Instant::now() + AGENT_TIMEOUT;
     let left = loop {
         let volumes = list(cluster, &filter).await?;
-        match volumes.into_iter().find(|one| one.name == name && one.state == "DESTROYING") {
+        match volumes.into_iter().find(|one| one.name == name && one.state == VolumeState::Destroying) {
             Some(left) if left.agent_connected && left.message.is_empty() && Instant::now() < deadline => {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

@@ -17,6 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use proffer_client::admin;
+use proffer_types::ErrorReason;
 
 use crate::args::access::Places;
 use crate::fail::{Code, Failure};
@@ -39,10 +40,12 @@ pub(crate) async fn with_progress<T>(out: &Out, what: &str, step: impl Future<Ou
 
 /// Whether the masters refused a call because this machine's key was revoked.
 pub(crate) fn is_revoked(error: &admin::Error) -> bool {
-    error.refused().is_some_and(|refused| match refused.reason.as_str() {
-        "NODE_REVOKED" => true,
+    error.refused().is_some_and(|refused| match ErrorReason::from_name(&refused.reason) {
+        Some(ErrorReason::NodeRevoked) => true,
         // A member that missed a CA rotation gets the same reason, and other advice.
-        "KEY_REVOKED" => ["was revoked", "proffer reset"].iter().any(|words| refused.message.contains(words)),
+        Some(ErrorReason::KeyRevoked) => {
+            ["was revoked", "proffer reset"].iter().any(|words| refused.message.contains(words))
+        }
         _ => false,
     })
 }

@@ -3,6 +3,7 @@
 use comfy_table::Color;
 use proffer_records::{Agent, Executor, Framework, Image, Master, Offer, Task};
 use proffer_types::TaskState;
+use proffer_types::states::{FrameworkPhase, MaintenanceState, MasterRole, Reachability};
 use serde_json::Value;
 
 use super::{Cell, Record, text};
@@ -172,10 +173,12 @@ impl Record for Agent {
 
     fn row(&self, now_ms: u64) -> Vec<Cell> {
         let of = |used: String, total: String| format!("{used}/{total}");
-        let state = match (self.state.as_str(), self.service.as_str()) {
-            ("REACHABLE", "ACTIVE") => Cell::new("REACHABLE").fg(Color::Green),
-            ("REACHABLE", service) => Cell::new(text::clean(service)).fg(Color::Yellow),
-            (state, _) => Cell::new(text::clean(state)).fg(Color::Red),
+        let state = match Reachability::from_name(&self.state) {
+            Some(Reachability::Reachable) if self.service == MaintenanceState::Active => {
+                Cell::new(&self.state).fg(Color::Green)
+            }
+            Some(Reachability::Reachable) => Cell::new(text::clean(&self.service)).fg(Color::Yellow),
+            _ => Cell::new(text::clean(&self.state)).fg(Color::Red),
         };
         vec![
             Cell::new(&self.agent_id),
@@ -260,9 +263,9 @@ impl Record for Framework {
         vec![
             Cell::new(&self.framework_id),
             Cell::new(text::or_dash(text::clean(&self.name))),
-            match self.state.as_str() {
-                "CONNECTED" => state.fg(Color::Green),
-                "DISCONNECTED" => state.fg(Color::Yellow),
+            match FrameworkPhase::from_name(&self.state) {
+                Some(FrameworkPhase::Connected) => state.fg(Color::Green),
+                Some(FrameworkPhase::Disconnected) => state.fg(Color::Yellow),
                 _ => state,
             },
             Cell::new(text::clean(&self.roles.join(","))),
@@ -366,9 +369,9 @@ impl Record for Master {
         vec![
             Cell::new(self.id),
             Cell::new(text::clean(&self.addr)),
-            match self.role.as_str() {
-                "leader" => role.fg(Color::Green),
-                "unknown" => role.fg(Color::Red),
+            match MasterRole::from_name(&self.role) {
+                Some(MasterRole::Leader) => role.fg(Color::Green),
+                Some(MasterRole::Unknown) => role.fg(Color::Red),
                 _ => role,
             },
             Cell::new(text::clean(&self.standing)),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use comfy_table::Color;
 use proffer_records::{Reservation, Volume};
 use proffer_types::Resources;
+use proffer_types::volume::VolumeState;
 
 use super::{Cell, Record, text};
 
@@ -19,9 +20,9 @@ impl Record for Volume {
     }
 
     fn row(&self, _now_ms: u64) -> Vec<Cell> {
-        let colour = match self.state.as_str() {
-            "READY" if self.agent_connected => Color::Green,
-            "MISSING" | "LOST" => Color::Red,
+        let colour = match VolumeState::from_name(&self.state) {
+            Some(VolumeState::Ready) if self.agent_connected => Color::Green,
+            Some(VolumeState::Missing | VolumeState::Lost) => Color::Red,
             _ => Color::Yellow,
         };
         let tasks = match &self.users[..] {

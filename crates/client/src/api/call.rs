@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use proffer_types::ErrorReason;
 use proffer_wire::proxy::v1 as pb;
 use proffer_wire::proxy::v1::proxy_service_client::ProxyServiceClient;
 use tokio::time::{Instant, sleep, timeout};
@@ -36,9 +37,10 @@ impl BodyReader {
         }
         match self.rest.message().await {
             Ok(piece) => Ok(piece.map(|piece| piece.data)),
-            Err(status) => {
-                Err(refusal("INTERRUPTED", format!("the response was interrupted: {}", status.message())))
-            }
+            Err(status) => Err(refusal(
+                ErrorReason::Interrupted,
+                format!("the response was interrupted: {}", status.message()),
+            )),
         }
     }
 }
@@ -76,7 +78,7 @@ impl AdminClient {
         if request.body.len() > BODY_BYTES_MAX {
             let (bytes, most) = (request.body.len(), BODY_BYTES_MAX >> 20);
             return Err(refusal(
-                "TOO_LARGE",
+                ErrorReason::TooLarge,
                 format!("the request has {bytes} bytes; the limit is {most} MiB"),
             ));
         }
@@ -97,14 +99,21 @@ impl AdminClient {
                 Err(status) => status,
             };
             let (reason, pause) = match failure(&status) {
-                Failure::Refused(refused) if refused.reason == "NOT_SERVING" => ("NOT_SERVING", RETRY_PAUSE),
+                Failure::Refused(refused) if refused.reason == ErrorReason::NotServing => {
+                    (ErrorReason::NotServing, RETRY_PAUSE)
+                }
                 Failure::Refused(refused) => return Err(Error::Refused { what: WHAT, refused }),
-                Failure::NotLeader { .. } => ("NOT_LEADER", RETRY_PAUSE),
-                Failure::Busy { retry_after_ms } => ("BUSY", Duration::from_millis(retry_after_ms)),
-                _ if is_read => ("INTERRUPTED", RETRY_PAUSE),
+                Failure::NotLeader { .. } => (ErrorReason::NotLeader, RETRY_PAUSE),
+                Failure::Busy { retry_after_ms } => {
+                    (ErrorReason::Busy, Duration::from_millis(retry_after_ms))
+                }
+                _ if is_read => (ErrorReason::Interrupted, RETRY_PAUSE),
                 _ => {
                     let advice = "The request may have taken effect: check before you retry";
-                    return Err(refusal("OUTCOME_UNKNOWN", format!("{}. {advice}", status.message())));
+                    return Err(refusal(
+                        ErrorReason::OutcomeUnknown,
+                        format!("{}. {advice}", status.message()),
+                    ));
                 }
             };
             if Instant::now() + pause >= until {
@@ -132,7 +141,7 @@ fn is_read(method: &str) -> bool {
     matches!(method, "GET" | "HEAD")
 }
 
-fn refusal(reason: &str, message: String) -> Error {
+fn refusal(reason: ErrorReason, message: String) -> Error {
     let refused = Refused { kind: RefusedKind::Precondition, reason: reason.into(), message };
     Error::Refused { what: WHAT, refused }
 }

@@ -25,8 +25,8 @@ use std::sync::Arc;
 use proffer_types::command::Ack;
 use proffer_types::task::{Reason, Source};
 use proffer_types::{
-    AgentId, Epoch, FrameworkId, FrameworkInfo, OfferId, RequestId, Role, SessionId, Status, TaskId,
-    TaskState, limits,
+    AgentId, Epoch, ErrorReason, FrameworkId, FrameworkInfo, OfferId, RequestId, Role, SessionId, Status,
+    TaskId, TaskState, limits,
 };
 
 pub use plan::{Definitions, Plan, Step};
@@ -347,7 +347,7 @@ impl Core {
                 self.infos_tried += 1;
                 self.seek.failed(now, dial, false, 0, text);
             }
-            Failure::Refused(refused) if refused.reason == "FRAMEWORK_ACTIVE" => {
+            Failure::Refused(refused) if refused.reason == ErrorReason::FrameworkActive => {
                 self.seek.stand_by(now, dial, STANDBY_MS, text);
             }
             Failure::Refused(refused) => return self.end(Ended::Refused(refused)),
@@ -715,7 +715,7 @@ fn failure_text(failure: &Failure) -> String {
         Failure::NotLeader { leader: Some(leader) } => format!("is not the leader; redirects to {leader}"),
         Failure::NotLeader { leader: None } => "is not the leader and knows no leader".into(),
         Failure::OutcomeUnknown => "lost its leadership".into(),
-        Failure::Fenced => "SESSION_FENCED".into(),
+        Failure::Fenced => ErrorReason::SessionFenced.into(),
         Failure::Completed(why) => format!("the framework is completed: {why}"),
         Failure::Resync => "disconnected a slow reader".into(),
         Failure::Busy { retry_after_ms } => format!("busy, retry after {retry_after_ms} ms"),

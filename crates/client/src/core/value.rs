@@ -6,8 +6,8 @@ use std::sync::Arc;
 use proffer_types::command::Ack;
 use proffer_types::store::{StatePage, StateWrite};
 use proffer_types::{
-    AgentId, AttributeValue, ClusterId, Epoch, ExecutorId, FrameworkId, FrameworkInfo, LaunchId, OfferId,
-    RequestId, Resources, Role, SessionId, Status, TaskId, TaskLaunch, TaskSpec,
+    AgentId, AttributeValue, ClusterId, Epoch, ErrorReason, ExecutorId, FrameworkId, FrameworkInfo, LaunchId,
+    OfferId, RequestId, Resources, Role, SessionId, Status, TaskId, TaskLaunch, TaskSpec,
 };
 pub use proffer_wire::messages::Unavailability;
 
@@ -250,7 +250,7 @@ pub struct Refused {
 impl Refused {
     /// Whether a key of [`Handle::put_state`](crate::Handle::put_state) did not have the expected revision.
     pub fn is_state_conflict(&self) -> bool {
-        self.reason == "STATE_CONFLICT"
+        self.reason == ErrorReason::StateConflict
     }
 }
 

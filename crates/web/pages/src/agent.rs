@@ -6,6 +6,7 @@ use askama::Template;
 use proffer_records::{Agent, Loss, Task, Window, affected};
 use proffer_types::limits::AGENT_EXPIRY_MS;
 use proffer_types::resources::ScalarKind;
+use proffer_types::states::{MaintenanceState, Reachability};
 
 use crate::agents::attributes;
 use crate::data::{AgentPage, Amount, Frame};
@@ -87,12 +88,12 @@ struct Held {
 /// `/ui/agents/ID`.
 pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
     let (agent, now) = (&data.agent, frame.now_ms);
-    let reachable = agent.state == "REACHABLE";
+    let reachable = agent.state == Reachability::Reachable;
     let mut sub = vec![Word::text("Registered "), Word::past(&agent.registered_at, now), Word::text(".")];
     if reachable {
-        let takes = match agent.service.as_str() {
+        let takes = match MaintenanceState::from_name(&agent.service) {
             _ if !agent.connected => "Not connected to the leader. ",
-            "ACTIVE" => "Accepting new tasks. ",
+            Some(MaintenanceState::Active) => "Accepting new tasks. ",
             _ => "Not accepting new tasks. ",
         };
         sub.insert(0, Word::text(takes));
@@ -123,8 +124,11 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
         all: url::query("/ui/tasks", &[("agent", &agent.agent_id)]),
         offers: data.offers.iter().map(offer).collect(),
         service: service(agent),
-        active: agent.service == "ACTIVE",
-        drains: matches!(agent.service.as_str(), "ACTIVE" | "DEACTIVATED"),
+        active: agent.service == MaintenanceState::Active,
+        drains: matches!(
+            MaintenanceState::from_name(&agent.service),
+            Some(MaintenanceState::Active | MaintenanceState::Deactivated)
+        ),
         here: url::agent(&agent.agent_id),
         why: Why::new("Offer status", &data.why, now),
         facts: facts(agent, now),
@@ -146,7 +150,7 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
 fn service(agent: &Agent) -> Vec<String> {
     let mut said = Vec::new();
     if let Some(drain) = &agent.drain {
-        if agent.service == "DRAINING" {
+        if agent.service == MaintenanceState::Draining {
             let tasks = things(agent.live_tasks, "task");
             let left = span(drain.remaining_ms);
             said.push(format!(

@@ -2,6 +2,7 @@
 
 use askama::Template;
 use proffer_records::{Agent, AgentCounts};
+use proffer_types::states::{MaintenanceState, Reachability, ScalingState};
 
 use crate::columns::{Column, columns};
 use crate::data::{Agents, Amount, Frame};
@@ -86,11 +87,11 @@ pub fn agents(frame: &Frame, data: &Agents) -> Page {
         (_, total) => things(total, "agent"),
     };
     let states = [
-        ("REACHABLE", "Reachable"),
-        ("UNREACHABLE", "Unreachable"),
-        ("DEACTIVATED", "Deactivated"),
-        ("DRAINING", "Draining"),
-        ("DRAINED", "Drained"),
+        (Reachability::Reachable.name(), "Reachable"),
+        (Reachability::Unreachable.name(), "Unreachable"),
+        (MaintenanceState::Deactivated.name(), "Deactivated"),
+        (MaintenanceState::Draining.name(), "Draining"),
+        (MaintenanceState::Drained.name(), "Drained"),
     ];
     let states = states.into_iter().map(|(value, text)| (value.to_owned(), text.to_owned()));
     let nothing = (UNGROUPED.to_owned(), "None".to_owned());
@@ -124,7 +125,9 @@ pub fn agents(frame: &Frame, data: &Agents) -> Page {
         top: Top::new(frame, Place::Agents, "Agents"),
         title,
         sub: sub.trim().to_owned(),
-        scales: frame.may_act && !matches!(data.scaling.state.as_str(), "" | "NO_PROVIDER"),
+        scales: frame.may_act
+            && !data.scaling.state.is_empty()
+            && data.scaling.state != ScalingState::NoProvider,
         goal: match data.scaling.target {
             Some(target) => format!("Scaling to {}", things(target, "agent")),
             None => "Removing drained machines".into(),

@@ -7,6 +7,7 @@ use proffer_records::{
 };
 use proffer_types::Resources;
 use proffer_types::resources::ScalarKind;
+use proffer_types::volume::VolumeState;
 
 /// What every page has around its own content.
 #[derive(Clone, Debug)]
@@ -417,11 +418,14 @@ impl Group {
     pub fn has(self, volume: &Volume) -> bool {
         match self {
             Self::All => true,
-            Self::Idle => volume.state == "READY" && !volume.in_use,
+            Self::Idle => volume.state == VolumeState::Ready && !volume.in_use,
             Self::Orphans => volume.orphan,
-            Self::Unclaimed => volume.state == "UNCLAIMED",
+            Self::Unclaimed => volume.state == VolumeState::Unclaimed,
             Self::Problems => {
-                matches!(volume.state.as_str(), "MISSING" | "LOST") || !volume.message.is_empty()
+                matches!(
+                    VolumeState::from_name(&volume.state),
+                    Some(VolumeState::Missing | VolumeState::Lost)
+                ) || !volume.message.is_empty()
             }
         }
     }

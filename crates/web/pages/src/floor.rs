@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_records::Agent;
+use proffer_types::states::Reachability;
 
 use crate::data::Agents;
 use crate::format::percent;
@@ -69,7 +70,7 @@ fn filled(data: &Agents, agents: &[&Agent], colours: &Palette<'_>) -> Vec<(&'sta
     for (index, agent) in agents.iter().enumerate() {
         let roles = data.roles.get(&agent.agent_id);
         let most = roles.and_then(|roles| roles.iter().max_by_key(|(_, held)| held.cpus_milli));
-        let (class, height) = if agent.state == "REACHABLE" {
+        let (class, height) = if agent.state == Reachability::Reachable {
             let height = visible(agent.row.used.cpus_milli(), agent.row.total.cpus_milli(), HEIGHT, 1);
             (most.map_or("u", |(role, _)| colours.colour(role)), height)
         } else {

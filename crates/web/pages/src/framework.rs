@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use askama::Template;
 use proffer_records::{Framework, Offer};
 use proffer_types::Resources;
+use proffer_types::states::FrameworkPhase;
 
 use crate::data::{Frame, FrameworkPage};
 use crate::format::{amounts, count, share, span, things};
@@ -74,7 +75,7 @@ pub fn framework(frame: &Frame, data: &FrameworkPage) -> Page {
         state: look::framework(framework),
         sub,
         away: away(framework),
-        teardown: if framework.state == "COMPLETED" || !frame.may_act {
+        teardown: if framework.state == FrameworkPhase::Completed || !frame.may_act {
             String::new()
         } else {
             format!("{here}/teardown")
@@ -109,11 +110,11 @@ fn away(framework: &Framework) -> String {
         1 => "Its task keeps running.".into(),
         tasks => format!("Its {} tasks keep running.", count(tasks)),
     };
-    match (framework.state.as_str(), framework.remaining_ms) {
-        ("DISCONNECTED", Some(ms)) => {
+    match (FrameworkPhase::from_name(&framework.state), framework.remaining_ms) {
+        (Some(FrameworkPhase::Disconnected), Some(ms)) => {
             format!("{tasks} The framework is torn down unless it reconnects within {}.", span(ms))
         }
-        ("DISCONNECTED", None) if !framework.ends_with_tasks => tasks,
+        (Some(FrameworkPhase::Disconnected), None) if !framework.ends_with_tasks => tasks,
         _ => String::new(),
     }
 }

@@ -1,6 +1,7 @@
 //! All frameworks.
 
 use askama::Template;
+use proffer_types::states::FrameworkPhase;
 
 use crate::columns::{Column, columns};
 use crate::data::{Frame, FrameworkRow, Frameworks};
@@ -43,7 +44,8 @@ pub fn frameworks(frame: &Frame, data: &Frameworks) -> Page {
     let mut sub = "Frameworks accept resource offers and launch tasks.".to_owned();
     if rows == data.frameworks.len() as u64 {
         let connected =
-            data.frameworks.iter().filter(|row| row.framework.state == "CONNECTED").count() as u64;
+            data.frameworks.iter().filter(|row| row.framework.state == FrameworkPhase::Connected).count()
+                as u64;
         let are = if connected == 1 { "is" } else { "are" };
         sub.push_str(&format!(" {} {are} connected.", count(connected)));
     }
@@ -77,9 +79,9 @@ fn row(row: &FrameworkRow) -> Row {
         share,
         tasks: count(framework.live_tasks),
         offers: if row.offers == 0 { NONE.into() } else { count(row.offers) },
-        now: match framework.state.as_str() {
-            "DISCONNECTED" if framework.ends_with_tasks => "All tasks launched".into(),
-            "DISCONNECTED" => "Waiting for its scheduler".into(),
+        now: match FrameworkPhase::from_name(&framework.state) {
+            Some(FrameworkPhase::Disconnected) if framework.ends_with_tasks => "All tasks launched".into(),
+            Some(FrameworkPhase::Disconnected) => "Waiting for its scheduler".into(),
             _ => row.why.summary.clone(),
         },
     }

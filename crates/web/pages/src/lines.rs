@@ -2,6 +2,7 @@
 
 use askama::Template;
 use proffer_records::Event;
+use proffer_types::TaskState;
 
 use crate::format::{clock, moment};
 use crate::look;
@@ -48,19 +49,19 @@ fn words(event: &Event, sees_agents: bool) -> Vec<Word> {
     match (change(event), &event.framework_id) {
         (Some(rest), Some(framework)) => {
             let failure = rest.strip_prefix(FAILED_CHECK);
-            let verb = match event.state.as_str() {
+            let verb = match TaskState::from_name(&event.state) {
                 _ if failure.is_some() => "failed a check:",
-                "STARTING" => "is starting",
-                "RUNNING" => "is running",
-                "KILLING" => "is being killed",
-                "FINISHED" => "finished",
-                "FAILED" => "failed",
-                "KILLED" => "was killed",
-                "DROPPED" => "was dropped",
-                "STAGING" => "is staging",
-                "UNREACHABLE" => "is unreachable",
-                "ERROR" => "was rejected",
-                "GONE_BY_OPERATOR" => "is gone",
+                Some(TaskState::Starting) => "is starting",
+                Some(TaskState::Running) => "is running",
+                Some(TaskState::Killing) => "is being killed",
+                Some(TaskState::Finished) => "finished",
+                Some(TaskState::Failed) => "failed",
+                Some(TaskState::Killed) => "was killed",
+                Some(TaskState::Dropped) => "was dropped",
+                Some(TaskState::Staging) => "is staging",
+                Some(TaskState::Unreachable) => "is unreachable",
+                Some(TaskState::Error) => "was rejected",
+                Some(TaskState::GoneByOperator) => "is gone",
                 _ => return linked(&event.text, event, sees_agents),
             };
             let link = Word::link(crate::names::or_id(&event.task_id), url::task(framework, &event.task_id));

@@ -5,6 +5,11 @@ use std::collections::BTreeMap;
 use proffer_marathon::status::Status;
 use proffer_packages::plan::records::PodState;
 use proffer_records::{Agent, Framework, Volume};
+use proffer_types::TaskState;
+use proffer_types::states::{
+    FrameworkPhase, JobState, MaintenanceState, MasterRole, Reachability, VolumeUse,
+};
+use proffer_types::volume::VolumeState;
 
 use crate::data::Frame;
 
@@ -54,18 +59,18 @@ pub(crate) const WARN: &str = "warn";
 const PAST: &str = "past";
 
 /// The states of tasks in the order in which they are listed.
-pub(crate) const TASK_STATES: [&str; 11] = [
-    "RUNNING",
-    "STAGING",
-    "STARTING",
-    "KILLING",
-    "UNREACHABLE",
-    "FAILED",
-    "ERROR",
-    "KILLED",
-    "DROPPED",
-    "GONE_BY_OPERATOR",
-    "FINISHED",
+pub(crate) const TASK_STATES: [TaskState; 11] = [
+    TaskState::Running,
+    TaskState::Staging,
+    TaskState::Starting,
+    TaskState::Killing,
+    TaskState::Unreachable,
+    TaskState::Failed,
+    TaskState::Error,
+    TaskState::Killed,
+    TaskState::Dropped,
+    TaskState::GoneByOperator,
+    TaskState::Finished,
 ];
 
 /// A state as it is shown.
@@ -85,18 +90,18 @@ impl State {
 }
 
 pub(crate) fn task(state: &str) -> State {
-    let look = match state {
-        "STAGING" => ("", DOTTED),
-        "STARTING" => ("", HALF),
-        "RUNNING" => ("", DISC),
-        "KILLING" => ("", MINUS),
-        "UNREACHABLE" => (WARN, LOST),
-        "FINISHED" => (PAST, TICK),
-        "FAILED" => (BAD, CROSS),
-        "KILLED" => (PAST, SQUARE),
-        "ERROR" => (BAD, DIAMOND),
-        "DROPPED" => (WARN, FALLEN),
-        "GONE_BY_OPERATOR" => (WARN, DASH),
+    let look = match TaskState::from_name(state) {
+        Some(TaskState::Staging) => ("", DOTTED),
+        Some(TaskState::Starting) => ("", HALF),
+        Some(TaskState::Running) => ("", DISC),
+        Some(TaskState::Killing) => ("", MINUS),
+        Some(TaskState::Unreachable) => (WARN, LOST),
+        Some(TaskState::Finished) => (PAST, TICK),
+        Some(TaskState::Failed) => (BAD, CROSS),
+        Some(TaskState::Killed) => (PAST, SQUARE),
+        Some(TaskState::Error) => (BAD, DIAMOND),
+        Some(TaskState::Dropped) => (WARN, FALLEN),
+        Some(TaskState::GoneByOperator) => (WARN, DASH),
         _ => ("", RING),
     };
     State::new(state, look)
@@ -104,13 +109,14 @@ pub(crate) fn task(state: &str) -> State {
 
 /// Out of contact, out of service, or neither.
 pub(crate) fn agent(agent: &Agent) -> State {
-    let reachable = agent.state == "REACHABLE";
-    let word = if reachable && agent.service != "ACTIVE" { &agent.service } else { &agent.state };
-    let look = match word.as_str() {
-        "REACHABLE" => ("", DISC),
-        "UNREACHABLE" => (WARN, LOST),
-        "DRAINING" => (WARN, FALLEN),
-        "DRAINED" | "DEACTIVATED" => (PAST, MINUS),
+    let reachable = agent.state == Reachability::Reachable;
+    let word =
+        if reachable && agent.service != MaintenanceState::Active { &agent.service } else { &agent.state };
+    let look = match (Reachability::from_name(word), MaintenanceState::from_name(word)) {
+        (Some(Reachability::Reachable), _) => ("", DISC),
+        (Some(Reachability::Unreachable), _) => (WARN, LOST),
+        (_, Some(MaintenanceState::Draining)) => (WARN, FALLEN),
+        (_, Some(MaintenanceState::Drained | MaintenanceState::Deactivated)) => (PAST, MINUS),
         _ => ("", RING),
     };
     State::new(word, look)
@@ -118,11 +124,13 @@ pub(crate) fn agent(agent: &Agent) -> State {
 
 pub(crate) fn framework(framework: &Framework) -> State {
     let state = framework.state.as_str();
-    let look = match state {
+    let look = match FrameworkPhase::from_name(state) {
         // `proffer run --detach` has no scheduler by design.
-        "DISCONNECTED" if framework.ends_with_tasks => return State::new("detached", ("", RING)),
-        "CONNECTED" => ("", DISC),
-        "COMPLETED" => ("", TICK),
+        Some(FrameworkPhase::Disconnected) if framework.ends_with_tasks => {
+            return State::new("detached", ("", RING));
+        }
+        Some(FrameworkPhase::Connected) => ("", DISC),
+        Some(FrameworkPhase::Completed) => ("", TICK),
         _ => (PAST, RING),
     };
     State::new(state, look)
@@ -142,17 +150,17 @@ pub(crate) fn service(status: Status) -> State {
 
 /// By the status of a job, of a run, or of a scheduled time without a run.
 pub(crate) fn job(status: &str) -> State {
-    let look = match status {
-        "WAITING" => ("", GLASS),
-        "STARTING" => ("", HALF),
-        "ACTIVE" => ("", DISC),
-        "STOPPING" => ("", MINUS),
-        "SUCCEEDED" => (PAST, TICK),
-        "FAILED" => (BAD, CROSS),
-        "OVERDUE" => (BAD, WARNING),
-        "MISSED" | "SKIPPED" => (WARN, DASH),
-        "SCHEDULED" => ("", DOTTED),
-        "PAUSED" => (PAST, MINUS),
+    let look = match JobState::from_name(status) {
+        Some(JobState::Waiting) => ("", GLASS),
+        Some(JobState::Starting) => ("", HALF),
+        Some(JobState::Active) => ("", DISC),
+        Some(JobState::Stopping) => ("", MINUS),
+        Some(JobState::Succeeded) => (PAST, TICK),
+        Some(JobState::Failed) => (BAD, CROSS),
+        Some(JobState::Overdue) => (BAD, WARNING),
+        Some(JobState::Missed | JobState::Skipped) => (WARN, DASH),
+        Some(JobState::Scheduled) => ("", DOTTED),
+        Some(JobState::Paused) => (PAST, MINUS),
         _ => (PAST, RING),
     };
     State::new(status, look)
@@ -177,22 +185,23 @@ pub(crate) fn leaving(word: &str) -> State {
 }
 
 pub(crate) fn volume(volume: &Volume) -> State {
-    match volume.state.as_str() {
-        "READY" => reservation(!volume.in_use),
-        state => volume_state(state),
+    match VolumeState::from_name(&volume.state) {
+        Some(VolumeState::Ready) => reservation(!volume.in_use),
+        _ => volume_state(&volume.state),
     }
 }
 
 /// Also the states that a service gives its volumes.
 pub(crate) fn volume_state(state: &str) -> State {
-    let look = match state {
-        "ATTACHED" => ("", DISC),
-        "CREATING" => ("", DOTTED),
-        "RESTORING" => (WARN, HALF),
-        "DESTROYING" | "WIPING" => (PAST, MINUS),
-        "UNCLAIMED" => (WARN, DIAMOND),
-        "MISSING" => (BAD, CROSS),
-        "LOST" => (BAD, LOST),
+    let look = match VolumeState::from_name(state) {
+        _ if state == VolumeUse::Attached => ("", DISC),
+        _ if state == VolumeUse::Wiping => (PAST, MINUS),
+        Some(VolumeState::Creating) => ("", DOTTED),
+        Some(VolumeState::Restoring) => (WARN, HALF),
+        Some(VolumeState::Destroying) => (PAST, MINUS),
+        Some(VolumeState::Unclaimed) => (WARN, DIAMOND),
+        Some(VolumeState::Missing) => (BAD, CROSS),
+        Some(VolumeState::Lost) => (BAD, LOST),
         _ => (PAST, RING),
     };
     State::new(state, look)
@@ -204,10 +213,10 @@ pub(crate) fn reservation(idle: bool) -> State {
 
 /// By the word that masters use for one another, or a sentence about one.
 pub(crate) fn master(role: &str) -> State {
-    match role {
-        "leader" => State::new(role, ("", CROWN)),
-        "follower" | "candidate" => State::new(role, ("", RING)),
-        "unknown" => State::new("unreachable", (WARN, LOST)),
+    match MasterRole::from_name(role) {
+        Some(MasterRole::Leader) => State::new(role, ("", CROWN)),
+        Some(MasterRole::Follower | MasterRole::Candidate) => State::new(role, ("", RING)),
+        Some(MasterRole::Unknown) => State::new("unreachable", (WARN, LOST)),
         _ => State::new(role, (PAST, RING)),
     }
 }
@@ -294,7 +303,7 @@ mod tests {
 
     #[test]
     fn every_state_has_a_shape_of_its_own() {
-        let mut icons: Vec<&str> = TASK_STATES.iter().map(|state| task(state).icon).collect();
+        let mut icons: Vec<&str> = TASK_STATES.iter().map(|state| task(state.name()).icon).collect();
         icons.sort_unstable();
         icons.dedup();
         assert_eq!(icons.len(), TASK_STATES.len());

@@ -2,6 +2,7 @@
 
 use askama::Template;
 use proffer_records::Master;
+use proffer_types::states::{MasterRole, Standing};
 
 use crate::data::{Frame, Masters};
 use crate::format::{count, things};
@@ -48,9 +49,9 @@ pub fn masters(frame: &Frame, data: &Masters) -> Page {
         Row {
             id: master.id,
             address: master.addr.clone(),
-            note: match master.standing.as_str() {
-                "learner" => "Learner: replicates the log but does not vote.",
-                "leaving" => "Leaving once another master replaces it.",
+            note: match Standing::from_name(&master.standing) {
+                Some(Standing::Learner) => "Learner: replicates the log but does not vote.",
+                Some(Standing::Leaving) => "Leaving once another master replaces it.",
                 _ => "",
             },
             state: look::master(&master.role),
@@ -59,7 +60,7 @@ pub fn masters(frame: &Frame, data: &Masters) -> Page {
             width: END - scaled(behind, window, END),
         }
     };
-    let silent = data.masters.iter().filter(|master| master.role == "unknown");
+    let silent = data.masters.iter().filter(|master| master.role == MasterRole::Unknown);
     let title = if data.leader_id == 0 {
         "No leader".into()
     } else {
@@ -86,8 +87,8 @@ fn newest(masters: &[Master]) -> u64 {
 /// How far the log of `master` is behind that of the first of them.
 pub(crate) fn lag(master: &Master, masters: &[Master]) -> String {
     match newest(masters).saturating_sub(master.index) {
-        _ if master.role == "leader" => "Leader".into(),
-        _ if master.role == "unknown" => "Unreachable".into(),
+        _ if master.role == MasterRole::Leader => "Leader".into(),
+        _ if master.role == MasterRole::Unknown => "Unreachable".into(),
         0 => "In sync".into(),
         behind => format!("{} behind", count(behind)),
     }

@@ -2,7 +2,8 @@
 
 use askama::Template;
 use proffer_records::{Framework, Master};
-use proffer_types::Resources;
+use proffer_types::states::MasterRole;
+use proffer_types::{Resources, TaskState};
 
 use crate::data::{Amount, Frame, Notice, NoticeKind, Overview, Sample};
 use crate::format::{bytes, count, cpus, percent, things, with_unit};
@@ -91,7 +92,7 @@ pub fn overview(frame: &Frame, data: &Overview) -> Page {
         let start = format!("proffer-agent --masters {}", shell(&masters.join(",")));
         return Page::of(&Welcome { top, start });
     }
-    let running = data.status.tasks.get("RUNNING").copied().unwrap_or(0);
+    let running = data.status.tasks.get(TaskState::Running.name()).copied().unwrap_or(0);
     let reachable = things(frame.agents.reachable.into(), "agent");
     let title = match running {
         0 => format!("No tasks running on {reachable}"),
@@ -180,15 +181,15 @@ fn pool(frame: &Frame, data: &Overview) -> Vec<Figure> {
 
 /// Tasks by state. The longest bar is that of the largest number among those that have one.
 fn tallies(data: &Overview) -> Vec<Tally> {
-    let number = |state: &str| data.status.tasks.get(state).copied().unwrap_or(0);
-    let drawn = |state: &str| state != "FINISHED";
-    let most = TASK_STATES.iter().filter(|state| drawn(state)).map(|state| number(state)).max().unwrap_or(0);
-    let shown = TASK_STATES.iter().filter(|state| **state == "RUNNING" || number(state) > 0);
-    let tally = |state: &&str| {
+    let number = |state: TaskState| data.status.tasks.get(state.name()).copied().unwrap_or(0);
+    let drawn = |state: TaskState| state != TaskState::Finished;
+    let most = TASK_STATES.into_iter().filter(|state| drawn(*state)).map(number).max().unwrap_or(0);
+    let shown = TASK_STATES.into_iter().filter(|state| *state == TaskState::Running || number(*state) > 0);
+    let tally = |state: TaskState| {
         let number = number(state);
         Tally {
-            state: look::task(state),
-            href: url::query("/ui/tasks", &[("state", state)]),
+            state: look::task(state.name()),
+            href: url::query("/ui/tasks", &[("state", state.name())]),
             number: count(number),
             meter: drawn(state).then(|| Meter::new(count(number), most, &[("u", number)])),
         }
@@ -197,7 +198,8 @@ fn tallies(data: &Overview) -> Vec<Tally> {
 }
 
 fn master(master: &Master, data: &Overview) -> (State, String, String) {
-    let lag = if master.role == "leader" { String::new() } else { lag(master, &data.status.masters) };
+    let lag =
+        if master.role == MasterRole::Leader { String::new() } else { lag(master, &data.status.masters) };
     (look::master(&master.role), master.addr.clone(), lag)
 }
 

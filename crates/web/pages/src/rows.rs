@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_records::{Offer, Task, outcome};
+use proffer_types::Reason;
 
 use crate::columns::{Column, columns};
 use crate::data::Frame;
@@ -81,7 +82,7 @@ impl TaskRow {
             _ if task.preempted_for.is_some() => task.why(),
             (false, Some(false), _) => "unhealthy".into(),
             (false, _, Some(false)) => "not ready".into(),
-            _ if task.reason == Some("check_changed") => String::new(),
+            _ if task.reason == Some(Reason::CheckChanged.name()) => String::new(),
             _ => outcome(
                 task.reason.unwrap_or_default(),
                 task.exit_code.filter(|code| *code != 0),

@@ -1,6 +1,7 @@
 //! How a task got where it is.
 
 use proffer_records::Event;
+use proffer_types::TaskState;
 
 use crate::format::{clock, moment, took};
 use crate::lines::{after_name, change, linked};
@@ -26,7 +27,8 @@ pub(crate) fn steps(timeline: &[Event], now_ms: u64, sees_agents: bool) -> Vec<S
             _ => String::new(),
         };
         before = at.or(before);
-        let state = if event.kind.ends_with("KILL_ORDERED") { "KILLING" } else { &event.state };
+        let state =
+            if event.kind.ends_with("KILL_ORDERED") { TaskState::Killing.name() } else { &event.state };
         Step {
             state: look::task(state),
             at: event.at.clone(),

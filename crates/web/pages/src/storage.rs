@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_records::{Reservation, Volume};
+use proffer_types::volume::VolumeState;
 
 use crate::data::Frame;
 use crate::format::{NONE, amounts, bytes, count};
@@ -33,7 +34,7 @@ impl VolumeRow {
             Some(used) => format!("{} of {}", bytes(used), bytes(volume.size_bytes)),
             None => bytes(volume.size_bytes),
         };
-        let is_away = !volume.agent_connected && volume.state != "LOST";
+        let is_away = !volume.agent_connected && volume.state != VolumeState::Lost;
         let notes = [
             (is_away, "agent disconnected"),
             (is_over(volume), "exceeds its size"),
@@ -81,7 +82,7 @@ pub(crate) fn meter(volume: &Volume, label: String) -> Meter {
 /// A removed agent has no page.
 pub(crate) fn agent(volume: &Volume, frame: &Frame) -> Word {
     let link = Word::agent(&volume.hostname, &volume.agent_id, frame);
-    if volume.state == "LOST" { Word::text(link.text) } else { link }
+    if volume.state == VolumeState::Lost { Word::text(link.text) } else { link }
 }
 
 pub(crate) fn users(volume: &Volume) -> impl Iterator<Item = Word> {
@@ -91,7 +92,7 @@ pub(crate) fn users(volume: &Volume) -> impl Iterator<Item = Word> {
 }
 
 pub(crate) fn volume_owner(volume: &Volume) -> Vec<Word> {
-    if volume.state == "UNCLAIMED" {
+    if volume.state == VolumeState::Unclaimed {
         return vec![Word::text(NONE)];
     }
     owner(volume.framework_id.as_deref(), volume.framework_name.as_deref(), volume.orphan)

@@ -3,6 +3,7 @@
 use askama::Template;
 use askama::filters::Safe;
 use proffer_records::{Explanation, Task, meaning, outcome};
+use proffer_types::{Reason, TaskState};
 
 use crate::data::{File, Frame, Mount, Output, TaskPage};
 use crate::format::{NONE, bytes, cpus, exact, moment, took};
@@ -86,7 +87,7 @@ pub fn task(frame: &Frame, data: &TaskPage) -> Page {
         sub: story(task, frame),
         trouble: trouble(task),
         kill: if ended || !frame.may_act { String::new() } else { format!("{here}/kill") },
-        terminal: if data.may_enter && task.state == "RUNNING" {
+        terminal: if data.may_enter && task.state == TaskState::Running {
             format!("{here}/terminal")
         } else {
             String::new()
@@ -157,11 +158,11 @@ fn story(task: &Task, frame: &Frame) -> Vec<Word> {
     let (host, now_ms) = (Word::agent(&task.hostname, &task.agent_id, frame), frame.now_ms);
     let started = task.started_at.as_deref();
     let age = |at: &str| Word::age(at, now_ms);
-    match (task.state, started, task.finished_at.as_deref()) {
-        ("UNREACHABLE", ..) => {
+    match (TaskState::from_name(task.state), started, task.finished_at.as_deref()) {
+        (Some(TaskState::Unreachable), ..) => {
             vec![host, Word::text(" is unreachable. The task may still be running there.")]
         }
-        ("KILLING", ..) => vec![Word::text("Being killed on "), host, Word::text(".")],
+        (Some(TaskState::Killing), ..) => vec![Word::text("Being killed on "), host, Word::text(".")],
         (_, Some(started), None) => {
             let check = match (task.healthy, task.ready) {
                 (Some(false), _) => ". The health check is failing.",
@@ -214,10 +215,11 @@ fn trouble(task: &Task) -> Option<(String, String, String)> {
     // The manual goes on with details, and quotes names with backticks.
     let first = what.split(". ").next().unwrap_or_default();
     let bare = |text: &str| statement(&without_links(text).replace('`', ""));
-    let what = match task.reason {
-        Some(reason @ ("exit_code" | "signal")) if !failing => {
-            statement(&format!("the task failed with {}", outcome(reason, task.exit_code, task.signal)))
-        }
+    let what = match task.reason.and_then(Reason::from_name) {
+        Some(reason @ (Reason::ExitCode | Reason::Signal)) if !failing => statement(&format!(
+            "the task failed with {}",
+            outcome(reason.name(), task.exit_code, task.signal)
+        )),
         _ => bare(first),
     };
     Some((what, statement(&task.message), bare(advice)))
@@ -238,7 +240,7 @@ fn without_links(mut markdown: &str) -> String {
 
 /// A link to the first TCP port of a running task. It needs the agent's address: a host name may not resolve for the reader.
 fn first_port(task: &Task) -> Option<Word> {
-    task.agent_address.as_ref().filter(|_| task.state == "RUNNING")?;
+    task.agent_address.as_ref().filter(|_| task.state == TaskState::Running)?;
     let port = match task.published_ports.as_slice() {
         [] => task.ports.first()?[0],
         published => published.iter().find(|port| port.protocol == "tcp")?.host_port.into(),

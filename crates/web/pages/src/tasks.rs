@@ -1,6 +1,7 @@
 //! All tasks, and those that a filter lets through.
 
 use askama::Template;
+use proffer_types::TaskState;
 use proffer_types::limits::FINISHED_TASKS_PER_FRAMEWORK;
 
 use crate::data::{Frame, Matches, Pages, TaskFilter, Tasks};
@@ -77,7 +78,7 @@ pub fn tasks(frame: &Frame, data: &Tasks) -> Page {
     Page::of(&View {
         top: Top::new(frame, Place::Tasks, "Tasks"),
         title,
-        running: count(data.states.get("RUNNING").copied().unwrap_or(0)),
+        running: count(data.states.get(TaskState::Running.name()).copied().unwrap_or(0)),
         kept: count(FINISHED_TASKS_PER_FRAMEWORK as u64),
         frameworks: choices(data.frameworks.iter().cloned(), &filter.framework),
         roles: choices(roles, &filter.role),
@@ -141,10 +142,13 @@ fn picks(data: &Tasks, all: u64, sort: &str) -> Vec<Pick> {
         here: filter.state.is_empty(),
     };
     let number = |state: &str| data.states.get(state).copied().unwrap_or(0);
-    let shown = TASK_STATES.iter().filter(|state| number(state) > 0 || **state == filter.state);
-    let pick = |state: &&str| {
+    let shown = TASK_STATES
+        .into_iter()
+        .map(TaskState::name)
+        .filter(|state| number(state) > 0 || *state == filter.state);
+    let pick = |state: &str| {
         let look = look::task(state);
-        let here = **state == filter.state;
+        let here = state == filter.state;
         Pick { href: href(state), icon: look.icon, word: look.word, number: count(number(state)), here }
     };
     std::iter::once(first).chain(shown.map(pick)).collect()

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_records::Agent;
+use proffer_types::states::{MaintenanceState, Reachability};
 
 use crate::agents::attribute;
 use crate::data::{Agents, Amount};
@@ -103,7 +104,8 @@ fn tile(agent: &Agent, roles: Option<&BTreeMap<String, Amount>>, colours: &Palet
         cpus: lane(|amount| amount.cpus_milli),
         memory: lane(|amount| amount.memory_bytes),
         foot,
-        away: (agent.state != "REACHABLE" || agent.service != "ACTIVE").then(|| look::agent(agent)),
+        away: (agent.state != Reachability::Reachable || agent.service != MaintenanceState::Active)
+            .then(|| look::agent(agent)),
     }
 }
 

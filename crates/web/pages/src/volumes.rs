@@ -2,6 +2,7 @@
 
 use askama::Template;
 use proffer_records::Volume;
+use proffer_types::volume::VolumeState;
 
 use crate::columns::{Column, columns};
 use crate::data::{Frame, Group, VolumeFilter, Volumes};
@@ -113,7 +114,7 @@ pub fn volume(frame: &Frame, volume: &Volume) -> Page {
     let size = bytes(volume.size_bytes);
     let kind = if volume.shared { "Shared" } else { "Exclusive" };
     let sub = [Word::text(format!("{kind}, {size} on ")), storage::agent(volume, frame), Word::text(".")];
-    let is_away = !volume.agent_connected && volume.state != "LOST";
+    let is_away = !volume.agent_connected && volume.state != VolumeState::Lost;
     let trouble = [
         Some(volume.message.clone()).filter(|message| !message.is_empty()),
         is_away.then(|| "its agent is not connected, so this is its last known state".into()),
@@ -132,7 +133,7 @@ pub fn volume(frame: &Frame, volume: &Volume) -> Page {
         Some(false) => "Not enforced on this file system",
         None => "",
     };
-    let created = if volume.state == "UNCLAIMED" {
+    let created = if volume.state == VolumeState::Unclaimed {
         Word::default()
     } else {
         Word::past(&volume.created_at, frame.now_ms)

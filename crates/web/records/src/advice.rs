@@ -1,31 +1,37 @@
 //! What to do about an error.
 
+use proffer_types::ErrorReason;
+
 /// What to do next, by the reason that a master gives for an error; empty where the message says it all.
 pub fn advice(reason: &str) -> &'static str {
-    match reason {
-        "TASK_NOT_RUNNING" => "check its state with `proffer task show`",
-        "NO_SUCH_FILE" => "list the files with `proffer task files`",
-        "AGENT_UNREACHABLE" => "check the agent with `proffer agent list`",
-        "CONNECTION_LOST" => {
+    match ErrorReason::from_name(reason) {
+        Some(ErrorReason::TaskNotRunning) => "check its state with `proffer task show`",
+        Some(ErrorReason::NoSuchFile) => "list the files with `proffer task files`",
+        Some(ErrorReason::AgentUnreachable) => "check the agent with `proffer agent list`",
+        Some(ErrorReason::ConnectionLost) => {
             "retry; `proffer status` and `proffer agent list` show which nodes are reachable"
         }
-        "AGENT_DRAINING" | "AGENT_DRAINED" => {
+        Some(ErrorReason::AgentDraining | ErrorReason::AgentDrained) => {
             "`proffer agent show` shows the progress; `proffer agent reactivate` returns the agent to service"
         }
-        "AGENT_DEACTIVATED" => {
+        Some(ErrorReason::AgentDeactivated) => {
             "`proffer agent drain` evicts its tasks; `proffer agent reactivate` returns the agent to service"
         }
-        "AGENT_ACTIVE" => "inspect it with `proffer agent show`",
-        "AGENT_GONE" | "UNKNOWN_AGENT" => {
+        Some(ErrorReason::AgentActive) => "inspect it with `proffer agent show`",
+        Some(ErrorReason::AgentGone | ErrorReason::UnknownAgent) => {
             "`proffer agent list` shows the agents; a node that rejoins gets a new ID"
         }
-        "AGENT_CONNECTED" => "stop its agent first, or evict its tasks with `proffer agent drain --gone`",
-        "AGENT_HAS_TASKS" => "if the node will never return, confirm with `proffer agent gone --yes`",
-        "WINDOW_PAST" => "to drain it now, omit `--at` and `--for`",
-        "WINDOW_OVERLAPS" | "TOO_MANY_WINDOWS" => {
+        Some(ErrorReason::AgentConnected) => {
+            "stop its agent first, or evict its tasks with `proffer agent drain --gone`"
+        }
+        Some(ErrorReason::AgentHasTasks) => {
+            "if the node will never return, confirm with `proffer agent gone --yes`"
+        }
+        Some(ErrorReason::WindowPast) => "to drain it now, omit `--at` and `--for`",
+        Some(ErrorReason::WindowOverlaps | ErrorReason::TooManyWindows) => {
             "`proffer agent show` lists the maintenance windows; `proffer agent reactivate --windows` cancels all of them"
         }
-        "UNKNOWN_VOLUME" => "`proffer volume list` shows the volumes that you may view",
+        Some(ErrorReason::UnknownVolume) => "`proffer volume list` shows the volumes that you may view",
         _ => "",
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_types::CellTag;
+use proffer_types::states::FrameworkPhase;
 use proffer_wire::rows::{FrameworkRow, OfferRow};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -41,7 +42,7 @@ impl Framework {
     pub fn is_built_in(&self) -> bool {
         self.name == proffer_types::framework::SERVICES_NAME
             && self.failover_timeout_ms == proffer_types::limits::FAILOVER_TIMEOUT_MAX_MS
-            && self.state != "COMPLETED"
+            && self.state != FrameworkPhase::Completed
     }
 
     pub fn new(row: FrameworkRow, cell: CellTag) -> Self {

@@ -1,5 +1,7 @@
 //! What the reason of a task's state means.
 
+use proffer_types::Reason;
+
 /// The manual's page about reasons, so that the same words are shown everywhere.
 const MANUAL: &str = include_str!("../../../../docs/troubleshooting.md");
 
@@ -16,12 +18,12 @@ pub fn meaning(reason: &str) -> Option<(&'static str, &'static str)> {
 
 /// A status's reason, exit code and signal in a few words: `exit code 7`, `out of memory, signal 9 (SIGKILL)`.
 pub fn outcome(reason: &str, exit_code: Option<i32>, signal: Option<i32>) -> String {
-    let reason = match reason {
-        "exit_code" if exit_code.is_some() => String::new(),
-        "signal" if signal.is_some() => String::new(),
-        "oom" => "out of memory".into(),
-        "max_completion_time" => "time limit exceeded".into(),
-        other => other.replace('_', " "),
+    let reason = match Reason::from_name(reason) {
+        Some(Reason::ExitCode) if exit_code.is_some() => String::new(),
+        Some(Reason::Signal) if signal.is_some() => String::new(),
+        Some(Reason::OutOfMemory) => "out of memory".into(),
+        Some(Reason::MaxCompletion) => "time limit exceeded".into(),
+        _ => reason.replace('_', " "),
     };
     let end = match (signal, exit_code) {
         (Some(signal), _) => match SIGNALS.iter().find(|(number, _)| *number == signal) {
@@ -50,8 +52,6 @@ const SIGNALS: [(i32, &str); 10] = [
 
 #[cfg(test)]
 mod tests {
-    use proffer_types::Reason;
-
     use super::*;
 
     #[test]

@@ -1,5 +1,6 @@
 //! The progress of `proffer cluster scale`.
 
+use proffer_types::states::MachineState;
 use proffer_wire::scaling::v1 as pb;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -34,32 +35,32 @@ pub struct Machine {
 }
 
 /// The states of kept machines, with the cause and the remedy.
-const KEPT: [(&str, &str); 6] = [
+const KEPT: [(MachineState, &str); 6] = [
     (
-        "HAS_VOLUMES",
+        MachineState::HasVolumes,
         "it holds persistent volumes; `proffer volume list` shows them, and `proffer volume destroy` deletes one",
     ),
     (
-        "MAINTENANCE",
+        MachineState::Maintenance,
         "its agent is drained or deactivated for maintenance; allow its deletion with `proffer agent reactivate AGENT_ID`",
     ),
     (
-        "UNREPORTED",
+        MachineState::Unreported,
         "its agent is disconnected or has not reported its volumes; start it, or if it is lost, run `proffer agent gone \
          AGENT_ID`",
     ),
     (
-        "UNKNOWN",
+        MachineState::Unknown,
         "the masters have no record of what it holds, as after a restore; run `proffer join` on it, or delete it with your \
          cloud's tools",
     ),
     (
-        "AGENT_GONE",
+        MachineState::AgentGone,
         "its agent was removed, and may have left volumes; start the agent and `proffer volume adopt` them, or delete the \
          machine with your cloud's tools",
     ),
     (
-        "OTHER_HOSTNAME",
+        MachineState::OtherHostname,
         "its agent has another host name, which `proffer auth status` shows; correct that and restart the agent",
     ),
 ];
@@ -69,7 +70,7 @@ const NAMES_MAX: usize = 5;
 impl Scaling {
     /// Why machines were kept instead of deleted, and what to do about it: one line for each cause.
     pub fn kept(&self) -> Vec<String> {
-        let line = |(state, advice): (&str, &str)| {
+        let line = |(state, advice): (MachineState, &str)| {
             let machines = self.machines.iter().filter(|machine| machine.state == state);
             let names: Vec<&str> = machines.map(|machine| machine.name.as_str()).collect();
             let (shown, rest) = names.split_at(names.len().min(NAMES_MAX));
@@ -81,10 +82,13 @@ impl Scaling {
 
     /// The machines that are changing, as in `2 joining, 1 draining`; empty if none are.
     pub fn activity(&self) -> String {
-        let counted = ["CREATING", "JOINING", "DRAINING", "DELETING"].into_iter().filter_map(|state| {
-            let count = self.machines.iter().filter(|machine| machine.state == state).count();
-            (count > 0).then(|| format!("{count} {}", state.to_lowercase()))
-        });
+        let counted =
+            [MachineState::Creating, MachineState::Joining, MachineState::Draining, MachineState::Deleting]
+                .into_iter()
+                .filter_map(|state| {
+                    let count = self.machines.iter().filter(|machine| machine.state == state).count();
+                    (count > 0).then(|| format!("{count} {}", state.name().to_lowercase()))
+                });
         counted.collect::<Vec<_>>().join(", ")
     }
 }

@@ -1,8 +1,8 @@
 //! Tasks and executors.
 
-use proffer_types::CellTag;
 use proffer_types::ports::PortMapping;
 use proffer_types::preemption::Reclaim;
+use proffer_types::{CellTag, Reason};
 use proffer_wire::rows::{ExecutorRow, TaskRow};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -228,11 +228,11 @@ impl Task {
                 _ => {}
             }
         }
-        match (self.exit_code, self.signal, self.reason) {
-            (Some(code), _, Some("exit_code") | None) if code != 0 => format!("exit {code}"),
-            (_, Some(signal), Some("signal") | None) => format!("signal {signal}"),
-            (_, _, Some(reason)) => reason.to_owned(),
-            _ => String::new(),
+        let reason = self.reason.unwrap_or_default();
+        match (self.exit_code, self.signal, Reason::from_name(reason)) {
+            (Some(code), _, Some(Reason::ExitCode | Reason::None)) if code != 0 => format!("exit {code}"),
+            (_, Some(signal), Some(Reason::Signal | Reason::None)) => format!("signal {signal}"),
+            _ => reason.to_owned(),
         }
     }
 }

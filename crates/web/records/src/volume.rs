@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proffer_types::volume::VolumeState;
 use proffer_types::{AgentId, CellTag, FrameworkId, Resources};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::from_proto;
@@ -92,15 +93,15 @@ impl Volume {
 
     /// Who created it.
     pub fn owner(&self) -> String {
-        match self.state.as_str() {
-            "UNCLAIMED" => "-".into(),
+        match VolumeState::from_name(&self.state) {
+            Some(VolumeState::Unclaimed) => "-".into(),
             _ => owner(self.framework_id.as_deref(), self.framework_name.as_deref(), self.orphan),
         }
     }
 
     /// Its state with what qualifies it, such as `READY, in use`.
     pub fn status(&self) -> String {
-        let is_away = !self.agent_connected && self.state != "LOST";
+        let is_away = !self.agent_connected && self.state != VolumeState::Lost;
         let notes = [(true, self.state.as_str()), (self.in_use, "in use"), (is_away, "agent disconnected")];
         notes.iter().filter(|(holds, _)| *holds).map(|(_, note)| *note).collect::<Vec<_>>().join(", ")
     }
@@ -117,20 +118,24 @@ impl Volume {
     pub fn advice(&self) -> Option<String> {
         let name = &self.name;
         let replace = format!("`proffer volume restore {name} FILE` or `proffer volume destroy {name}`");
-        Some(match self.state.as_str() {
-            "MISSING" => {
+        Some(match VolumeState::from_name(&self.state) {
+            Some(VolumeState::Missing) => {
                 format!("its agent cannot find the data: put it back or mount its disk, or run {replace}")
             }
-            "LOST" => {
+            Some(VolumeState::Lost) => {
                 format!("its agent was removed: rejoin that node and adopt the volume, or run {replace}")
             }
-            "RESTORING" => format!("its restore has not finished: if it was interrupted, run {replace}"),
-            "UNCLAIMED" => {
+            Some(VolumeState::Restoring) => {
+                format!("its restore has not finished: if it was interrupted, run {replace}")
+            }
+            Some(VolumeState::Unclaimed) => {
                 format!(
                     "its agent has the data, but the masters have no record: run `proffer volume adopt {name}`"
                 )
             }
-            "DESTROYING" => "it was destroyed, and its agent has not deleted the data yet".into(),
+            Some(VolumeState::Destroying) => {
+                "it was destroyed, and its agent has not deleted the data yet".into()
+            }
             _ => return None,
         })
     }
@@ -220,7 +225,8 @@ pub enum Loss {
 
 /// What to show before an action that affects these volumes: its consequence, then one line for each. Empty for none.
 pub fn affected(volumes: &[Volume], loss: Loss) -> Vec<String> {
-    let volumes: Vec<&Volume> = volumes.iter().filter(|volume| volume.state != "DESTROYING").collect();
+    let volumes: Vec<&Volume> =
+        volumes.iter().filter(|volume| volume.state != VolumeState::Destroying).collect();
     let count = match volumes.len() {
         0 => return Vec::new(),
         1 => "1 persistent volume".to_owned(),

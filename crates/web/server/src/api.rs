@@ -5,7 +5,7 @@ use http::header;
 use http::request::Parts;
 use proffer_queries::seen::Seen;
 use proffer_records as view;
-use proffer_types::{CellTag, TaskState};
+use proffer_types::{CellTag, ErrorReason, TaskState};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::explain_request::Subject;
 use proffer_wire::from_proto;
@@ -76,13 +76,17 @@ impl Asked {
         let kind =
             parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
         if !kind.trim_start().to_ascii_lowercase().starts_with("application/json") {
-            return Err(Problem::new(415, "NOT_JSON", "the request needs `Content-Type: application/json`"));
+            return Err(Problem::new(
+                415,
+                ErrorReason::NotJson,
+                "the request needs `Content-Type: application/json`",
+            ));
         }
         if body.is_empty() {
             return Ok(Map::new());
         }
         serde_json::from_slice(body)
-            .map_err(|error| Problem::new(400, "NOT_JSON", format!("the body: {error}")))
+            .map_err(|error| Problem::new(400, ErrorReason::NotJson, format!("the body: {error}")))
     }
 }
 
@@ -125,7 +129,8 @@ pub(super) async fn task(asked: Asked) -> Result<One<view::Task>, Fault> {
 
 pub(super) async fn run(asked: Asked) -> Result<One<view::Launched>, Fault> {
     let task = serde_json::from_value(Value::Object(asked.object()?));
-    let task = task.map_err(|error| Problem::new(400, "INVALID_FIELD", format!("the body: {error}")))?;
+    let task =
+        task.map_err(|error| Problem::new(400, ErrorReason::InvalidField, format!("the body: {error}")))?;
     Ok(One(super::run::run(&asked.web, &asked.connection, &asked.parts, task).await?))
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use proffer_records::Event;
-use proffer_types::{CellTag, Sight};
+use proffer_types::{CellTag, ErrorReason, Sight};
 use proffer_wire::from_proto;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -130,7 +130,7 @@ fn start(headers: &HeaderMap, query: &Query) -> Result<Option<Cursor>, Problem> 
 }
 
 fn gone(lost: &Lost) -> Problem {
-    let problem = Problem::new(410, "RESYNC", lost.to_string());
+    let problem = Problem::new(410, ErrorReason::Resync, lost.to_string());
     problem.advice(format!("start with after={}, or omit it to get all retained events", lost.floor.index))
 }
 

@@ -2,6 +2,7 @@
 
 use axum::Extension;
 use axum::response::Response;
+use proffer_types::ErrorReason;
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
 use proffer_types::text::parse_duration_ms;
@@ -68,7 +69,7 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
         ["deployments", action] => {
             return Box::pin(service_actions::act(web, connection, &format!("/{action}"), body)).await;
         }
-        _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
+        _ => return Err(Problem::new(404, ErrorReason::UnknownRoute, "there is no such form").into()),
     };
     let (_place, order) = (connection.admit(rpc)?, orders::of(rpc));
     let mut given = orders::subject(&registry, order, parts[1..].to_vec())?;

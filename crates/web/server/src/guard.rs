@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use http::header::{HOST, ORIGIN};
 use http::request::Parts;
 use http::{HeaderMap, Method};
+use proffer_types::ErrorReason;
 
 use super::problem::Problem;
 
@@ -33,15 +34,15 @@ impl Hosts {
     /// Refuses what another website has sent, reads too.
     pub(super) fn check(&self, request: &Parts, is_encrypted: bool) -> Result<(), Problem> {
         let Some(host) = host(request) else {
-            return Err(Problem::new(400, "NO_HOST", "the request has no Host header"));
+            return Err(Problem::new(400, ErrorReason::NoHost, "the request has no Host header"));
         };
         if !self.has(host) {
             let host: String = host.chars().take(100).collect();
             let detail = format!("the host name `{host}` is not allowed for this master");
             let advice = "use the master's IP address, or add the name to --web-hosts";
-            return Err(Problem::new(421, "UNKNOWN_HOST", detail).advice(advice));
+            return Err(Problem::new(421, ErrorReason::UnknownHost, detail).advice(advice));
         }
-        let foreign = Problem::new(403, "FOREIGN_ORIGIN", "the request comes from another website");
+        let foreign = Problem::new(403, ErrorReason::ForeignOrigin, "the request comes from another website");
         if let Some(origin) = text(&request.headers, ORIGIN.as_str()) {
             // A page that was loaded in plaintext could have been forged on the way.
             let from = origin

@@ -1,6 +1,6 @@
 //! Objects as they are named in addresses: by their id, or by a name that only one of them has.
 
-use proffer_types::{AgentId, FrameworkId};
+use proffer_types::{AgentId, ErrorReason, FrameworkId};
 
 use super::problem::Problem;
 use proffer_queries::seen::Seen;
@@ -19,7 +19,7 @@ pub(super) fn framework(registry: &Seen, given: &str) -> Result<FrameworkId, Pro
     };
     let live: Vec<FrameworkId> = named(false).take(2).collect();
     let found = if live.is_empty() { named(true).take(2).collect() } else { live };
-    one("framework", "UNKNOWN_FRAMEWORK", given, &found)
+    one("framework", ErrorReason::UnknownFramework, given, &found)
 }
 
 /// The agent with this id or host name.
@@ -35,10 +35,11 @@ pub(super) fn agent(registry: &Seen, given: &str) -> Result<AgentId, Problem> {
     {
         let since = proffer_records::text::time(gone.since.wall_ms);
         let what = format!("agent `{given}` is gone: an operator removed it at {since}");
-        return Err(Problem::new(404, "AGENT_GONE", what).advice(proffer_records::advice("AGENT_GONE")));
+        return Err(Problem::new(404, ErrorReason::AgentGone, what)
+            .advice(proffer_records::advice(ErrorReason::AgentGone.name())));
     }
     let named = registry.agents().filter(|agent| agent.info.hostname == given).map(|agent| agent.id);
-    one("agent", "UNKNOWN_AGENT", given, &named.take(2).collect::<Vec<_>>())
+    one("agent", ErrorReason::UnknownAgent, given, &named.take(2).collect::<Vec<_>>())
 }
 
 /// The same, or the ID of a removed agent, whose volumes are still listed.
@@ -47,13 +48,14 @@ pub(super) fn agent_even_if_gone(registry: &Seen, given: &str) -> Result<AgentId
     gone.map_or_else(|| agent(registry, given), Ok)
 }
 
-fn one<I: Copy>(what: &str, reason: &str, given: &str, found: &[I]) -> Result<I, Problem> {
+fn one<I: Copy>(what: &str, reason: ErrorReason, given: &str, found: &[I]) -> Result<I, Problem> {
     let given: String = given.chars().take(100).collect();
     match found {
         [one] => Ok(*one),
         [] => Err(Problem::new(404, reason, format!("there is no {what} `{given}`"))),
         _ => {
-            let problem = Problem::new(409, "AMBIGUOUS", format!("several {what}s are named `{given}`"));
+            let problem =
+                Problem::new(409, ErrorReason::Ambiguous, format!("several {what}s are named `{given}`"));
             Err(problem.advice("use the ID"))
         }
     }

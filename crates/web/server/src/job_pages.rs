@@ -8,6 +8,7 @@ use proffer_jobs::status::{Explanation, Job, JobDetail, Run, Status};
 use proffer_pages::data::{Frame, Notice, NoticeKind};
 use proffer_pages::{self as html, JobPage, Jobs, Page, RunPage, job_url, run_url};
 use proffer_queries::seen::Seen;
+use proffer_types::{ErrorReason, TaskState};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -30,7 +31,9 @@ struct JobList {
 fn segment(id: &str) -> Result<&str, Problem> {
     let is_plain = id.starts_with(|c: char| c.is_ascii_alphanumeric())
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
-    is_plain.then_some(id).ok_or_else(|| Problem::new(404, "UNKNOWN_JOB", "there is no such job or run"))
+    is_plain
+        .then_some(id)
+        .ok_or_else(|| Problem::new(404, ErrorReason::UnknownJob, "there is no such job or run"))
 }
 
 /// `/ui/jobs`.
@@ -120,7 +123,7 @@ pub(super) async fn run(
         framework: &data.run.framework,
         task: data.shown.as_ref().map_or("", |attempt| &attempt.task),
         log: &asked.log,
-        has_failed: data.shown.as_ref().is_some_and(|attempt| attempt.state == "FAILED"),
+        has_failed: data.shown.as_ref().is_some_and(|attempt| attempt.state == TaskState::Failed),
     };
     data.output = output(web, connection, registry, &mut frame, shown, asked.live).await;
     frame.may_act = may_act(connection, Some(&job.role));
@@ -146,7 +149,7 @@ pub(super) async fn act(
             let query = if field(body, "stop").is_empty() { "" } else { "?stop=true" };
             (Request::new("DELETE", &format!("{path}{query}")), Some("/ui/jobs".into()))
         }
-        _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
+        _ => return Err(Problem::new(404, ErrorReason::UnknownRoute, "there is no such form").into()),
     };
     let result: Value = send(web, connection, request).await.map_err(titled)?.parse()?;
     Ok(lead_to(&next.unwrap_or_else(|| run_url(id, result["id"].as_str().unwrap_or_default()))))

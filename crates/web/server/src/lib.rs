@@ -57,7 +57,7 @@ use hyper::body::Incoming;
 use proffer_pages::Typed;
 use proffer_records::{NodeUsage, TaskUsage, Usage};
 use proffer_types::event::Refused;
-use proffer_types::{Action, AgentId, CellTag, Object, Sight};
+use proffer_types::{Action, AgentId, CellTag, ErrorReason, Object, Sight};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::status::{self, Problem as Cause};
 use tokio::time::timeout;
@@ -77,10 +77,6 @@ use routes::Call;
 pub use session::{token, token_or_password};
 use token::Tokens;
 
-/// The reason given while there is no leader.
-const NO_LEADER: &str = "NO_LEADER";
-/// The reason given to whoever comes in plaintext where that is refused.
-const TLS_REQUIRED: &str = "TLS_REQUIRED";
 /// The largest body that a request may have: a form, or the fields of an action.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// The same for a new task: 64 KiB each of spec and files, which grow when encoded as JSON.
@@ -187,7 +183,7 @@ impl Web {
         let is_page = parts.uri.path().starts_with("/ui") || parts.uri.path() == "/";
         let mut response = match answer {
             Ok(response) => response,
-            Err(problem) if parts.uri.path() == live::STREAM && problem.reason == NO_LEADER => {
+            Err(problem) if parts.uri.path() == live::STREAM && problem.reason == ErrorReason::NoLeader => {
                 live::leaderless()
             }
             Err(problem) if is_page && problem.status == 401 => {
@@ -196,9 +192,9 @@ impl Web {
             Err(problem) if unsent::can_retry(&problem, &typed) => {
                 unsent::refused(&self, &problem, &typed, &session::wanted(&parts))
             }
-            Err(problem) if is_page && problem.reason == NO_LEADER => self.no_leader(),
+            Err(problem) if is_page && problem.reason == ErrorReason::NoLeader => self.no_leader(),
             // In a browser that gets nothing else from here.
-            Err(problem) if is_page && problem.reason == TLS_REQUIRED => {
+            Err(problem) if is_page && problem.reason == ErrorReason::TlsRequired => {
                 plain(StatusCode::BAD_REQUEST, &format!("{}\n", problem.detail))
             }
             Err(problem) if is_page => {
@@ -237,10 +233,10 @@ impl Web {
             _ => {}
         }
         self.hosts.check(parts, connection.is_encrypted())?;
-        if identified.as_ref().is_err_and(|stranger| status::reason(stranger) == TLS_REQUIRED) {
+        if identified.as_ref().is_err_and(|stranger| status::reason(stranger) == ErrorReason::TlsRequired) {
             let (host, path) = (guard::host(parts).unwrap_or_default(), parts.uri.path());
             let detail = format!("this cluster requires TLS: use https://{host}{path}");
-            return Err(Problem::new(400, TLS_REQUIRED, detail));
+            return Err(Problem::new(400, ErrorReason::TlsRequired, detail));
         }
         if let Some(name) = parts.uri.path().strip_prefix("/ui/assets/") {
             return pages::asset(name);
@@ -280,7 +276,7 @@ impl Web {
         let body = body.ok().and_then(Result::ok).ok_or_else(|| {
             let (most, time) = (most >> 10, BODY_TIMEOUT.as_secs());
             let detail = format!("the body is larger than {most} KiB, or was not sent within {time} s");
-            Problem::new(413, "TOO_LARGE", detail)
+            Problem::new(413, ErrorReason::TooLarge, detail)
         })?;
         let body = body.to_bytes();
         if is_form {
@@ -310,14 +306,17 @@ impl Web {
             match forward::to_leader(self, &address, connection, parts, body.clone(), ANSWER_TIMEOUT).await {
                 Forwarded::Answered(response) => return Ok(response),
                 Forwarded::Unanswered if parts.method == Method::POST => {
-                    let problem =
-                        Problem::new(503, "OUTCOME_UNKNOWN", "the leader was lost before it responded");
+                    let problem = Problem::new(
+                        503,
+                        ErrorReason::OutcomeUnknown,
+                        "the leader was lost before it responded",
+                    );
                     return Err(problem.advice("check whether the request took effect before you retry"));
                 }
                 Forwarded::NotSent | Forwarded::Unanswered => leader = forward::known(&*self.master).await,
             }
         }
-        let problem = Problem::new(503, NO_LEADER, "the cluster has no leader");
+        let problem = Problem::new(503, ErrorReason::NoLeader, "the cluster has no leader");
         Err(problem
             .advice("retry: an election takes less than a second if a majority of the masters is running"))
     }
@@ -369,7 +368,7 @@ impl Web {
             let (node, tasks) = usage_between(&before, &now, &id.text(cell), cell);
             return Ok(Usage { agents: vec![NodeUsage { hostname, ..node }], tasks });
         }
-        Err(Problem::new(503, "AGENT_LOST", "the agent stopped reporting usage").into())
+        Err(Problem::new(503, ErrorReason::AgentLost, "the agent stopped reporting usage").into())
     }
 }
 
@@ -400,7 +399,8 @@ fn usage_between(before: &Sample, now: &Sample, agent: &str, cell: CellTag) -> (
 async fn metrics(Extension(Call { web, connection, .. }): Extension<Call>) -> Result<Response, Fault> {
     connection.may(Action::ViewCluster, Object::Any)?;
     let text = web.master.metrics(connection.sight()).await;
-    let text = text.ok_or_else(|| Problem::new(503, "STOPPING", "this master is shutting down"))?;
+    let text =
+        text.ok_or_else(|| Problem::new(503, ErrorReason::Stopping, "this master is shutting down"))?;
     Ok(([(header::CONTENT_TYPE, proffer_support::telemetry::metrics::CONTENT_TYPE)], text).into_response())
 }
 

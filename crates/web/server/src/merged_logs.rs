@@ -8,6 +8,7 @@ use proffer_marathon::status::ServiceDetail;
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, Labelled, MergedLogs, Page};
 use proffer_queries::seen::Seen;
+use proffer_types::TaskState;
 use proffer_types::text::hex;
 use proffer_wire::admin::v1 as pb;
 use sha2::{Digest, Sha256};
@@ -34,7 +35,9 @@ const POLL: Duration = Duration::from_secs(2);
 
 /// The tasks that have output: those that have started, or else the last one that failed.
 fn tasks(detail: &ServiceDetail) -> Vec<&str> {
-    let started = detail.tasks.iter().filter(|task| !matches!(&*task.state, "STAGING" | "UNREACHABLE"));
+    let started = detail.tasks.iter().filter(|task| {
+        !matches!(TaskState::from_name(&task.state), Some(TaskState::Staging | TaskState::Unreachable))
+    });
     let ids = Vec::from_iter(started.map(|task| task.id.as_str()));
     if ids.is_empty() {
         detail.last_failure.iter().map(|failure| failure.task.as_str()).collect()

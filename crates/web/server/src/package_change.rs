@@ -6,6 +6,7 @@ use proffer_packages::plan::records::{Detail, Preview};
 use proffer_packages::{Package, Setting, merge};
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, PackageAction, PackageChange, Page, PodVerb, service_url};
+use proffer_types::ErrorReason;
 use proffer_types::text::hex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -44,13 +45,13 @@ pub(super) async fn submit(
         Ok(_) if field(body, "reviewed") != form.digest => {
             let problem = Problem::new(
                 409,
-                "NOT_REVIEWED",
+                ErrorReason::NotReviewed,
                 "nothing was changed yet: the form or the package differs from the last preview",
             );
             Some(problem.advice("check what will change, and submit it again"))
         }
         Ok(_) if form.is_destructive() && field(body, "name") != form.name => Some(
-            Problem::new(400, "NOT_CONFIRMED", "nothing was changed")
+            Problem::new(400, ErrorReason::NotConfirmed, "nothing was changed")
                 .advice(format!("type {} to confirm", form.name)),
         ),
         Ok(request) => {
@@ -76,7 +77,7 @@ async fn preview(
 ) -> Result<(PackageChange, Result<Request, Problem>), Fault> {
     let Installed { detail, fingerprint, .. } = get(web, connection, &api_path(name)?).await?;
     if detail.given.is_null() {
-        return Err(Problem::new(403, "DENIED", "your account may not change this package").into());
+        return Err(Problem::new(403, ErrorReason::Denied, "your account may not change this package").into());
     }
     let (mut form, package) = fill(&detail, path.strip_suffix(&["submit"]).unwrap_or(path), submitted)?;
     let dry_run = async {
@@ -112,7 +113,7 @@ fn fill(
     path: &[&str],
     submitted: Option<&[u8]>,
 ) -> Result<(PackageChange, Package), Problem> {
-    let unknown = || Problem::new(404, "UNKNOWN_ROUTE", "there is no such page");
+    let unknown = || Problem::new(404, ErrorReason::UnknownRoute, "there is no such page");
     let mut package =
         Package::from_files(detail.files.clone()).map_err(|error| invalid("package", &error.message))?;
     let mut free = Vec::new();
@@ -129,7 +130,11 @@ fn fill(
         ["options"] => PackageAction::Options,
         ["upgrade"] => {
             let same = || {
-                Problem::new(409, "UP_TO_DATE", "the built-in catalog has no other version of this package")
+                Problem::new(
+                    409,
+                    ErrorReason::UpToDate,
+                    "the built-in catalog has no other version of this package",
+                )
             };
             package = upgrade(detail).ok_or_else(same)?.clone();
             PackageAction::Upgrade

@@ -11,6 +11,7 @@ use proffer_packages::template::{Escape, render};
 use proffer_packages::{About, Package, Setting};
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, Catalog, InstallForm, Page, service_url};
+use proffer_types::ErrorReason;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -51,7 +52,9 @@ pub(super) async fn catalog(web: &Web, connection: &Connection, frame: &Frame, q
 
 fn find(name: &str) -> Result<&'static Package, Problem> {
     let found = BUILT_IN.iter().find(|package| package.about().name == name);
-    found.ok_or_else(|| Problem::new(404, "UNKNOWN_PACKAGE", "the built-in catalog has no such package"))
+    found.ok_or_else(|| {
+        Problem::new(404, ErrorReason::UnknownPackage, "the built-in catalog has no such package")
+    })
 }
 
 /// The built-in version of an installation's package, if its files differ.
@@ -194,7 +197,7 @@ pub(super) async fn install(
     if form.needs_cli {
         return Err(Problem::new(
             409,
-            "NEEDS_CLI",
+            ErrorReason::NeedsCli,
             "only `proffer package install` can install this package",
         )
         .into());
@@ -223,7 +226,11 @@ pub(super) fn api_path(id: &str) -> Result<String, Problem> {
         !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     if !name.split('.').all(is_label) {
-        return Err(Problem::new(404, "UNKNOWN_PACKAGE", "no package is installed under this name"));
+        return Err(Problem::new(
+            404,
+            ErrorReason::UnknownPackage,
+            "no package is installed under this name",
+        ));
     }
     Ok(format!("/packages/{name}"))
 }

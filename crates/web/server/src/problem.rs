@@ -2,6 +2,7 @@
 
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
+use proffer_types::ErrorReason;
 use proffer_wire::status::Problem as Cause;
 use serde::Serialize;
 use tonic::{Code, Status};
@@ -69,14 +70,14 @@ impl From<Status> for Problem {
             _ => 500,
         };
         let (reason, retry) = match Cause::from_status(&status) {
-            Cause::NotLeader { .. } => ("NOT_LEADER".to_owned(), None),
-            Cause::OutcomeUnknown { .. } => ("OUTCOME_UNKNOWN".into(), None),
-            Cause::Busy { retry_ms, .. } => ("BUSY".into(), Some(retry_ms)),
-            Cause::Invalid { .. } => ("INVALID_FIELD".into(), None),
+            Cause::NotLeader { .. } => (String::from(ErrorReason::NotLeader), None),
+            Cause::OutcomeUnknown { .. } => (ErrorReason::OutcomeUnknown.into(), None),
+            Cause::Busy { retry_ms, .. } => (ErrorReason::Busy.into(), Some(retry_ms)),
+            Cause::Invalid { .. } => (ErrorReason::InvalidField.into(), None),
             Cause::NotFound { reason, .. } | Cause::Refused { reason, .. } => (reason, None),
-            Cause::Denied { .. } => ("DENIED".into(), None),
-            Cause::Resync { .. } => ("RESYNC".into(), None),
-            Cause::Unsupported { .. } => ("UNSUPPORTED".into(), None),
+            Cause::Denied { .. } => (ErrorReason::Denied.into(), None),
+            Cause::Resync { .. } => (ErrorReason::Resync.into(), None),
+            Cause::Unsupported { .. } => (ErrorReason::Unsupported.into(), None),
             _ => (String::new(), None),
         };
         let mut problem =

@@ -1,5 +1,6 @@
 //! The query of a request, read by the parameters that its route takes.
 
+use proffer_types::ErrorReason;
 use proffer_wire::operations::{Field, Kind};
 
 use super::problem::Problem;
@@ -74,7 +75,7 @@ impl Query {
 }
 
 pub(super) fn invalid(name: &str, why: &str) -> Problem {
-    Problem::new(400, "INVALID_FIELD", format!("{name}: {why}"))
+    Problem::new(400, ErrorReason::InvalidField, format!("{name}: {why}"))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Request, header};
 use proffer_records::NewTask;
+use proffer_types::ErrorReason;
 use proffer_wire::operations::{Field, ORDERS, Rpc};
 use tower::ServiceExt;
 use utoipa::openapi::HttpMethod;
@@ -217,7 +218,7 @@ fn decoded(parts: &Parts, path: Result<RawPathParams, RawPathParamsRejection>) -
 }
 
 fn unknown(parts: &Parts) -> Fault {
-    let problem = Problem::new(404, "UNKNOWN_ROUTE", "there is no such route");
+    let problem = Problem::new(404, ErrorReason::UnknownRoute, "there is no such route");
     Fault::Problem(match parts.uri.path().split('/').nth(1) {
         Some("api") => problem.advice(format!("{DOCUMENT} lists all routes")),
         _ => problem.advice(format!("see {DOCUMENT}; anything else on this port is gRPC")),
@@ -226,7 +227,7 @@ fn unknown(parts: &Parts) -> Fault {
 
 fn router() -> Router {
     let Api { routes, document } = rest();
-    let wrong_method = |detail: &str| Fault::from(Problem::new(405, "METHOD", detail));
+    let wrong_method = |detail: &str| Fault::from(Problem::new(405, ErrorReason::Method, detail));
     let document = document.json();
     let page = || get(pages::serve).fallback(move || async move { wrong_method("pages only accept GET") });
     let router = routes.into_iter().fold(Router::new(), |router, (path, (methods, names))| {

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, Page, Secret, Secrets};
-use proffer_types::{Action, Object, Sight};
+use proffer_types::{Action, ErrorReason, Object, Sight};
 use proffer_wire::access::v1::access_service_client::AccessServiceClient;
 use proffer_wire::access::v1::change_access_request::Order;
 use proffer_wire::access::v1::{ChangeAccessRequest, DeleteSecret, GetAccessRequest, PutSecret};
@@ -78,7 +78,7 @@ async fn change(call: &Call, action: &str, full_name: &str) -> Result<(), Fault>
             {
                 let problem = Problem::new(
                     409,
-                    "EXISTS",
+                    ErrorReason::Exists,
                     format!("the secret {full_name} exists, and was not changed"),
                 );
                 return Err(problem
@@ -87,7 +87,7 @@ async fn change(call: &Call, action: &str, full_name: &str) -> Result<(), Fault>
             }
             Order::PutSecret(PutSecret { role, name, value: value.into_bytes().into() })
         }
-        _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
+        _ => return Err(Problem::new(404, ErrorReason::UnknownRoute, "there is no such form").into()),
     };
     let cluster_time_ms = web.master.seen(Sight::master()).await?.time().0;
     let id = AdminCall { request_id: forms::request_id(call)?.to_vec().into(), cluster_time_ms };

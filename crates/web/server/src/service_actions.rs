@@ -8,6 +8,7 @@ use proffer_marathon::preview::{Preview, basis};
 use proffer_marathon::status::Service;
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, ActionForm, Page, Verb};
+use proffer_types::ErrorReason;
 use serde_json::{Value, json};
 
 use super::problem::Problem;
@@ -42,7 +43,7 @@ fn request(form: &ActionForm) -> Result<Request, Problem> {
 
 fn deployment_path(id: &str) -> Result<String, Problem> {
     if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-        return Err(Problem::new(409, "NO_DEPLOYMENT", "the deployment has already ended"));
+        return Err(Problem::new(409, ErrorReason::NoDeployment, "the deployment has already ended"));
     }
     Ok(format!("/deployments/{id}"))
 }
@@ -123,7 +124,7 @@ pub(super) async fn dialogs(
 }
 
 fn unknown_form() -> Problem {
-    Problem::new(404, "UNKNOWN_ROUTE", "there is no such form")
+    Problem::new(404, ErrorReason::UnknownRoute, "there is no such form")
 }
 
 fn verb(name: &str) -> Result<Verb, Problem> {

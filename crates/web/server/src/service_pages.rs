@@ -10,7 +10,7 @@ use proffer_client::api::Request;
 use proffer_marathon::status::{Service, ServiceDetail, Status, VersionInfo};
 use proffer_pages::data::{Frame, Output};
 use proffer_pages::{self as html, GroupSums, Page, ServicePage, Services, service_url};
-use proffer_types::{Action, Object, Role};
+use proffer_types::{Action, ErrorReason, Object, Role};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -50,13 +50,13 @@ impl Reply {
         if self.status >= 300 {
             let (message, fields) = self.error();
             let fields = fields.iter().map(|(path, why)| format!("{path} {why}").trim().to_owned());
-            let problem = Problem::new(self.status, "REFUSED", message);
+            let problem = Problem::new(self.status, ErrorReason::Refused, message);
             return Err(problem.advice(fields.collect::<Vec<_>>().join("; ")));
         }
         serde_json::from_slice(&self.body).map_err(|error| {
             Problem::new(
                 502,
-                "BAD_RESPONSE",
+                ErrorReason::BadResponse,
                 format!("cannot parse the response of proffer-services: {error}"),
             )
         })
@@ -98,7 +98,7 @@ pub(super) async fn send(web: &Web, connection: &Connection, mut request: Reques
             if body.len() > RESPONSE_BYTES_MAX {
                 return Err(Problem::new(
                     502,
-                    "BAD_RESPONSE",
+                    ErrorReason::BadResponse,
                     "the response of proffer-services is too large",
                 )
                 .into());
@@ -107,7 +107,8 @@ pub(super) async fn send(web: &Web, connection: &Connection, mut request: Reques
         Ok::<_, Fault>(Reply { status, body: body.into() })
     };
     let patience = if method == Method::GET { READ_TIMEOUT } else { 2 * READ_TIMEOUT + wait };
-    let late = |_| Problem::new(504, "OUTCOME_UNKNOWN", "proffer-services did not respond in time").into();
+    let late =
+        |_| Problem::new(504, ErrorReason::OutcomeUnknown, "proffer-services did not respond in time").into();
     timeout(patience, exchange).await.map_err(late).and_then(|reply| reply).map_err(|fault| match fault {
         Fault::Problem(problem) => service::gateway_problem(problem, &method).into(),
         other => other,
@@ -133,7 +134,7 @@ pub(super) fn api_path(id: &str) -> Result<String, Problem> {
 }
 
 fn unknown_service() -> Problem {
-    Problem::new(404, "UNKNOWN_SERVICE", "there is no such service")
+    Problem::new(404, ErrorReason::UnknownService, "there is no such service")
 }
 
 pub(super) async fn detail(web: &Web, connection: &Connection, id: &str) -> Result<ServiceDetail, Fault> {

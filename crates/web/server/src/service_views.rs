@@ -7,6 +7,7 @@ use proffer_marathon::preview::Field;
 use proffer_marathon::status::{Deployment, Service, Status};
 use proffer_pages::data::{Frame, Matches, Notice, NoticeKind};
 use proffer_pages::{self as html, Comparison, Page, service_url};
+use proffer_types::ErrorReason;
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -68,7 +69,7 @@ pub(super) async fn versions(
 async fn all(web: &Web, connection: &Connection) -> Result<Vec<Service>, String> {
     match timeout(PATIENCE, Box::pin(get::<ServiceList>(web, connection, "/services"))).await {
         Ok(Ok(list)) => Ok(list.services),
-        Ok(Err(Fault::Problem(problem))) if problem.reason == "NO_SUCH_SERVICE" => Ok(Vec::new()),
+        Ok(Err(Fault::Problem(problem))) if problem.reason == ErrorReason::NoSuchService => Ok(Vec::new()),
         Ok(Err(Fault::Problem(problem))) => Err(sentences(&problem)),
         _ => Err("proffer-services did not respond in time.".into()),
     }

@@ -9,7 +9,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use proffer_pages::data::SignIn;
 use proffer_pages::{self as html, Typed};
-use proffer_types::CallerKind;
+use proffer_types::{CallerKind, ErrorReason};
 
 use super::forward::FORWARDED;
 use super::pages::page_response;
@@ -63,8 +63,8 @@ pub(super) fn instead(parts: &Parts, reason: &str, typed: Typed) -> Response {
     if from_elsewhere && parts.method == Method::GET && parts.uri.path() != SIGN_IN {
         return page_response(StatusCode::OK, html::come_in(&form_url(&to)));
     }
-    let problem = match reason {
-        "TOKEN_REQUIRED" => "",
+    let problem = match ErrorReason::from_name(reason) {
+        Some(ErrorReason::TokenRequired) => "",
         _ => "Your session has expired, was revoked, or was started from another IP address.",
     };
     page(StatusCode::UNAUTHORIZED, parts, to, problem.to_owned(), typed)

@@ -6,6 +6,7 @@ use proffer_marathon::status::Service;
 use proffer_pages::data::{RoleRow, Sort};
 use proffer_types::record::Task;
 use proffer_types::resources::ScalarKind;
+use proffer_types::states::{FrameworkPhase, Reachability};
 use proffer_types::{Agent, Framework};
 
 use super::problem::Problem;
@@ -126,8 +127,8 @@ pub(super) fn agents(view: &View, agents: &mut [&Agent], sort: &Sort) {
     agents.sort_by(|a, b| natural(&a.info.hostname, &b.info.hostname).then(a.id.cmp(&b.id)));
     by(agents, sort, |agent| {
         Some(match sort.key.as_str() {
-            "state" if !agent.is_reachable() => Key::Text("UNREACHABLE"),
-            "state" if agent.takes_tasks() => Key::Text("REACHABLE"),
+            "state" if !agent.is_reachable() => Key::Text(Reachability::Unreachable.name()),
+            "state" if agent.takes_tasks() => Key::Text(Reachability::Reachable.name()),
             "state" => Key::Text(agent.service.name()),
             "name" => Key::Text(&agent.info.hostname),
             "tasks" => Key::Number(view.registry.tasks_on_agent(agent.id).count() as u64),
@@ -151,11 +152,12 @@ pub(super) fn frameworks(
     by(frameworks, sort, |framework| {
         Some(match sort.key.as_str() {
             "state"
-                if framework.info.ends_with_tasks && rows::framework_state(framework) == "DISCONNECTED" =>
+                if framework.info.ends_with_tasks
+                    && rows::framework_state(framework) == FrameworkPhase::Disconnected =>
             {
                 Key::Text("DETACHED")
             }
-            "state" => Key::Text(rows::framework_state(framework)),
+            "state" => Key::Text(rows::framework_state(framework).name()),
             "name" => Key::Text(&framework.info.name),
             "share" => Key::Number(share(framework)),
             "tasks" => Key::Number(view.registry.live_tasks(framework)),

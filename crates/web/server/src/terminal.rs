@@ -16,7 +16,7 @@ use proffer_pages::data::Frame;
 use proffer_pages::{self as html, Page};
 use proffer_queries::seen::Seen;
 use proffer_queries::{View, rows};
-use proffer_types::{Caller, TaskId};
+use proffer_types::{Caller, ErrorReason, TaskId};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::exec_request::Message as Input;
 use proffer_wire::admin::v1::exec_response::Message as Output;
@@ -90,7 +90,7 @@ pub(super) async fn act(
             };
             open(call, start).await
         }
-        _ => Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
+        _ => Err(Problem::new(404, ErrorReason::UnknownRoute, "there is no such form").into()),
     }
 }
 
@@ -154,7 +154,7 @@ fn outcome(end: pb::ExecEnd) -> String {
 }
 
 async fn input(Call { web, connection, body, .. }: &Call, size: pb::TerminalSize) -> Result<Response, Fault> {
-    let closed = || Problem::new(410, "SESSION_CLOSED", "this terminal is closed");
+    let closed = || Problem::new(410, ErrorReason::SessionClosed, "this terminal is closed");
     let session = web.terminals.lock().get(&field(body, "session")).cloned();
     // A caller includes the revision of its account, so input also ends when the account's grants change.
     let (_, input) = session.filter(|(owner, _)| owner == connection.sight().caller()).ok_or_else(closed)?;
@@ -162,7 +162,7 @@ async fn input(Call { web, connection, body, .. }: &Call, size: pb::TerminalSize
         forms::typed(body, "data").filter(|data| !data.is_empty()).map(|data| Input::Input(data.into()));
     for message in [Input::Resize(size)].into_iter().chain(typed) {
         let sent = timeout(INPUT_TIMEOUT, input.send(pb::ExecRequest { message: Some(message) })).await;
-        sent.map_err(|_| Problem::new(408, "NOT_READING", "the program does not read its input"))?
+        sent.map_err(|_| Problem::new(408, ErrorReason::NotReading, "the program does not read its input"))?
             .map_err(|_| closed())?;
     }
     Ok(StatusCode::NO_CONTENT.into_response())

@@ -1,5 +1,6 @@
 //! The secret in each form, without which it changes nothing: another website can send a form, but cannot read one.
 
+use proffer_types::ErrorReason;
 use sha2::{Digest, Sha256};
 
 use super::problem::Problem;
@@ -27,8 +28,11 @@ impl Tokens {
     pub(super) fn check(&self, token: &str, path: &str) -> Result<[u8; 16], Problem> {
         let known = token.split_at_checked(16).is_some_and(|(nonce, seal)| self.seal(nonce) == seal);
         if !known {
-            let problem =
-                Problem::new(403, "STALE_FORM", "the form has expired, or comes from another website");
+            let problem = Problem::new(
+                403,
+                ErrorReason::StaleForm,
+                "the form has expired, or comes from another website",
+            );
             return Err(problem.advice("reload the page and retry"));
         }
         let digest = Sha256::new().chain_update(self.0).chain_update(token).chain_update(path).finalize();

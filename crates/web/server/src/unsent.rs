@@ -4,6 +4,7 @@ use axum::response::Response;
 use http::StatusCode;
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, Page, Typed};
+use proffer_types::ErrorReason;
 
 use super::pages::page_response;
 use super::problem::Problem;
@@ -34,7 +35,7 @@ pub(super) async fn page(
 
 /// Whether a form may succeed when it is corrected, or sent again later.
 pub(super) fn can_retry(problem: &Problem, typed: &Typed) -> bool {
-    let is_final = matches!(problem.status, 403..=405) && problem.reason != "STALE_FORM";
+    let is_final = matches!(problem.status, 403..=405) && problem.reason != ErrorReason::StaleForm;
     !typed.fields.is_empty() && !is_final
 }
 

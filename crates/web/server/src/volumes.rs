@@ -11,7 +11,7 @@ use proffer_records::{Reservation, Volume};
 use proffer_types::record::Task;
 use proffer_types::text::parse_bytes;
 use proffer_types::volume::{PersistentVolume, VolumeState};
-use proffer_types::{Action, Object, Role, Sight};
+use proffer_types::{Action, ErrorReason, Object, Role, Sight};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::operations::{Given, Rpc, Value};
 
@@ -176,7 +176,7 @@ pub(super) fn gather(
 
 /// The disk space that a volume has on an agent of the cluster.
 fn held(volume: &Volume) -> u64 {
-    if volume.state == "LOST" { 0 } else { volume.size_bytes }
+    if volume.state == VolumeState::Lost { 0 } else { volume.size_bytes }
 }
 
 /// The volume `ROLE/NAME`, on this agent unless that is empty. Of several copies, the masters' own record is preferred.
@@ -191,7 +191,7 @@ fn find<'a>(view: &'a View, name: &str, agent: &str) -> Result<&'a PersistentVol
     let name: String = name.chars().take(300).collect();
     found
         .min_by_key(rank)
-        .ok_or_else(|| Problem::new(404, "UNKNOWN_VOLUME", format!("there is no volume `{name}`")))
+        .ok_or_else(|| Problem::new(404, ErrorReason::UnknownVolume, format!("there is no volume `{name}`")))
 }
 
 /// `/ui/volumes/ROLE/NAME`.
@@ -213,7 +213,7 @@ pub(super) async fn act(
         [name @ .., "destroy"] => (Rpc::DestroyVolume, name.join("/")),
         [name @ .., "adopt"] => (Rpc::AdoptVolume, name.join("/")),
         [name @ .., "grow"] => (Rpc::GrowVolume, name.join("/")),
-        _ => return Err(Problem::new(404, "UNKNOWN_ROUTE", "there is no such form").into()),
+        _ => return Err(Problem::new(404, ErrorReason::UnknownRoute, "there is no such form").into()),
     };
     let _place = connection.admit(rpc)?;
     let view = web.master.view(connection.sight()).await?;
@@ -232,8 +232,11 @@ pub(super) async fn act(
 fn change(view: &View, rpc: Rpc, name: &str, form: &[u8]) -> Result<Given, Problem> {
     let volume = find(view, name, &field(form, "agent"))?;
     if field(form, "uid") != volume.info.uid.to_string() {
-        let problem =
-            Problem::new(409, "STALE_FORM", "another volume has this name now, so nothing was changed");
+        let problem = Problem::new(
+            409,
+            ErrorReason::StaleForm,
+            "another volume has this name now, so nothing was changed",
+        );
         return Err(problem.advice("reload the page"));
     }
     if rpc == Rpc::DestroyVolume && field(form, "name") != name {

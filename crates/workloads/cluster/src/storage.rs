@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_marathon::Claim;
 use proffer_types::resources::ScalarKind::Disk;
-use proffer_types::{AgentId, Resources, Role};
+use proffer_types::{AgentId, Resources, Role, volume};
 
 use crate::{Accepts, Pools, add, pool, quantities};
 
@@ -78,24 +78,26 @@ pub enum VolumeState {
 }
 
 impl VolumeState {
-    const ALL: [(Self, &'static str); 6] = [
-        (Self::Ready, "READY"),
-        (Self::Restoring, "RESTORING"),
-        (Self::Missing, "MISSING"),
-        (Self::Lost, "LOST"),
-        (Self::Unclaimed, "UNCLAIMED"),
-        (Self::Destroying, "DESTROYING"),
+    const ALL: [(Self, volume::VolumeState); 6] = [
+        (Self::Ready, volume::VolumeState::Ready),
+        (Self::Restoring, volume::VolumeState::Restoring),
+        (Self::Missing, volume::VolumeState::Missing),
+        (Self::Lost, volume::VolumeState::Lost),
+        (Self::Unclaimed, volume::VolumeState::Unclaimed),
+        (Self::Destroying, volume::VolumeState::Destroying),
     ];
 
     /// The masters' name for it.
     pub fn name(self) -> &'static str {
-        Self::ALL[self as usize].1
+        Self::ALL[self as usize].1.name()
     }
 
     /// Reads the masters' name. An unknown state counts as missing, so that nothing starts on it or replaces it.
     pub fn named(name: &str) -> Self {
-        let name = if name == "CREATING" { "READY" } else { name };
-        Self::ALL.iter().find(|it| it.1 == name).map_or(Self::Missing, |it| it.0)
+        if name == volume::VolumeState::Creating {
+            return Self::Ready;
+        }
+        Self::ALL.iter().find(|it| name == it.1).map_or(Self::Missing, |it| it.0)
     }
 
     /// Whether it is offered, and so can be destroyed.

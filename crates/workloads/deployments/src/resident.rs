@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use proffer_marathon::status::Cause;
 use proffer_marathon::{PathId, Service, Spec};
+use proffer_types::states::VolumeUse;
 use serde::{Deserialize, Serialize};
 
 use crate::assess::{Assessment, Member, Mode};
@@ -300,9 +301,11 @@ pub fn volumes<'a>(
     let state = |owner: &Owner, volume: &Volume| {
         let is_claimed = spec.is_some_and(|spec| spec.claims().any(|it| owner.volume(it) == volume.name));
         match volume.state {
-            _ if facts.dooms(volume) => "WIPING",
-            VolumeState::Ready if is_claimed && facts.order[..size].contains(&owner.number) => "ATTACHED",
-            VolumeState::Ready => "DETACHED",
+            _ if facts.dooms(volume) => VolumeUse::Wiping.name(),
+            VolumeState::Ready if is_claimed && facts.order[..size].contains(&owner.number) => {
+                VolumeUse::Attached.name()
+            }
+            VolumeState::Ready => VolumeUse::Detached.name(),
             state => state.name(),
         }
     };

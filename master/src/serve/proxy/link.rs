@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
-use proffer_types::SessionId;
+use proffer_types::{ErrorReason, SessionId};
 use proffer_web::proxy::STALL;
 use proffer_wire::proxy::v1 as pb;
 use proffer_wire::proxy::v1::serve_request::Message as Up;
@@ -162,7 +162,8 @@ pub(super) async fn write(
     mut queued: mpsc::Receiver<Queued>,
     out: &mpsc::Sender<Result<pb::ServeResponse, Status>>,
 ) -> Result<(), Status> {
-    let stalled = || status::status(Code::Aborted, "RESYNC", "the framework reads too slowly".into(), &[]);
+    let stalled =
+        || status::status(Code::Aborted, ErrorReason::Resync, "the framework reads too slowly".into(), &[]);
     let send = |message| async move {
         let sent = timeout(STALL, out.send(Ok(pb::ServeResponse { message: Some(message) }))).await;
         sent.ok().and_then(Result::ok).ok_or_else(stalled)

@@ -8,7 +8,8 @@ use proffer_client::AdminClient;
 use proffer_client::access::{self, GetAccessResponse, Order, ReplaceKeys, RevokeNode};
 use proffer_client::rows::MasterRow;
 use proffer_identity::authority::cut_off_by_rotation;
-use proffer_types::{AgentId, MasterId};
+use proffer_types::states::{MasterRole, Standing};
+use proffer_types::{AgentId, ErrorReason, MasterId};
 use tokio::time::{Instant, sleep};
 
 use super::KEY_DIGITS;
@@ -69,7 +70,8 @@ pub(crate) async fn revoke_agent(
         if is_gone(&error) {
             return Ok(id);
         }
-        let is_connected = error.refused().is_some_and(|refused| refused.reason == "AGENT_CONNECTED");
+        let is_connected =
+            error.refused().is_some_and(|refused| refused.reason == ErrorReason::AgentConnected);
         if !is_connected || Instant::now() > deadline {
             return Err(unfinished(error.into(), &format!("the key of agent {agent} is revoked")));
         }
@@ -78,7 +80,7 @@ pub(crate) async fn revoke_agent(
 }
 
 fn is_gone(error: &proffer_client::admin::Error) -> bool {
-    error.is_not_found() || error.refused().is_some_and(|refused| refused.reason == "AGENT_GONE")
+    error.is_not_found() || error.refused().is_some_and(|refused| refused.reason == ErrorReason::AgentGone)
 }
 
 fn unfinished(failure: Failure, done: &str) -> Failure {
@@ -107,10 +109,10 @@ pub(crate) async fn revoke_master(
         return Err(Failure::new(Code::NotFound, format!("this cluster knows no master {}", id.0))
             .next("`proffer auth status` lists all masters, including removed ones"));
     }
-    if member.as_ref().is_some_and(|master| master.role == "leader") {
+    if member.as_ref().is_some_and(|master| master.role == MasterRole::Leader) {
         transfer(cluster, None).await?;
     }
-    if member.is_some_and(|master| master.standing != "leaving") {
+    if member.is_some_and(|master| master.standing != Standing::Leaving) {
         masters = admin.remove_master(id).await?;
     }
     for key in keys {
@@ -126,7 +128,10 @@ pub(crate) async fn revoke_master(
                 if failure.code == Code::Denied { as_rotated_root(cluster, &known).await } else { None };
             let rows = rotated
                 .ok_or_else(|| unfinished(failure, &format!("master {} is removed and revoked", id.0)))?;
-            rows.iter().filter(|row| row.id != id && row.role == "unknown").map(|row| row.id.0).collect()
+            rows.iter()
+                .filter(|row| row.id != id && row.role == MasterRole::Unknown)
+                .map(|row| row.id.0)
+                .collect()
         }
     };
     announce(id, &known, &left_out, out);

@@ -19,6 +19,7 @@ use std::time::Duration;
 use proffer_client::api::Request;
 use proffer_client::rows::TaskFilter;
 use proffer_client::{AdminClient, credentials};
+use proffer_types::states::FrameworkPhase;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -256,7 +257,8 @@ impl Dev {
     async fn end_tasks(&self) {
         let admin = AdminClient::new(&self.layout.masters()).with_deadline(Duration::from_secs(2));
         let Ok(frameworks) = admin.frameworks(true).await else { return };
-        let completed = |framework: &&proffer_client::rows::FrameworkRow| framework.state != "COMPLETED";
+        let completed =
+            |framework: &&proffer_client::rows::FrameworkRow| framework.state != FrameworkPhase::Completed;
         for framework in frameworks.iter().filter(completed) {
             if framework.info.name != SERVICES || !self.layout.is_kept() {
                 drop(admin.teardown(framework.id).await);

@@ -2,7 +2,7 @@
 
 use proffer_client::AdminClient;
 use proffer_client::interactive::AttachEvent;
-use proffer_types::{FrameworkId, TaskId};
+use proffer_types::{ErrorReason, FrameworkId, TaskId};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::terminal::{self, Raw};
@@ -22,7 +22,9 @@ pub(crate) fn check(instead: &str) -> Result<(), Failure> {
 pub(crate) async fn pass(admin: &AdminClient, framework: FrameworkId, task: &TaskId) -> Result<(), Failure> {
     let (hand, mut output) = match admin.attach(framework, task, Some(terminal::size())).await {
         // It has ended already.
-        Err(error) if error.refused().is_some_and(|refused| refused.reason == "TASK_NOT_RUNNING") => {
+        Err(error)
+            if error.refused().is_some_and(|refused| refused.reason == ErrorReason::TaskNotRunning) =>
+        {
             return Ok(());
         }
         joined => joined?,

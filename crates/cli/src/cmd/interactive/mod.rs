@@ -11,7 +11,7 @@ pub(crate) mod terminal;
 use std::time::Duration;
 
 use proffer_client::admin::Error;
-use proffer_types::{FrameworkId, TaskId, TaskState};
+use proffer_types::{ErrorReason, FrameworkId, TaskId, TaskState};
 use tokio::time::{Instant, sleep};
 
 use super::Cluster;
@@ -30,7 +30,9 @@ async fn once_running<T>(
     let began = Instant::now();
     loop {
         let error = match begin().await {
-            Err(error) if error.refused().is_some_and(|refused| refused.reason == "TASK_NOT_RUNNING") => {
+            Err(error)
+                if error.refused().is_some_and(|refused| refused.reason == ErrorReason::TaskNotRunning) =>
+            {
                 error
             }
             other => return other,

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Instant;
 
 use proffer_jobs::status::{Attempt, Run, Runs, Status};
-use proffer_types::{FrameworkId, TaskId};
+use proffer_types::{FrameworkId, TaskId, TaskState};
 
 use super::call;
 use super::wait::{has_ended, poll};
@@ -25,7 +25,7 @@ pub(super) async fn logs(cluster: &Cluster, args: JobLogsArgs) -> Result<(), Fai
     let attempt = loop {
         let chosen = choose(&run, args.index, args.attempt);
         let may_start = !has_ended(&run) && args.index.is_none_or(|index| index <= run.size);
-        match chosen.filter(|attempt| attempt.state != "STAGING") {
+        match chosen.filter(|attempt| attempt.state != TaskState::Staging) {
             Some(attempt) => break attempt,
             None if may_start && args.output.follow => {}
             None => return Err(missing(&run, &args)),

@@ -9,6 +9,7 @@ use proffer_client::access::{Joined, MasterKeys};
 use proffer_client::rows::MasterRow;
 use proffer_identity::keyring::Keyring;
 use proffer_types::MasterId;
+use proffer_types::states::{MasterRole, Standing};
 use tokio::time::{Instant, sleep};
 use toml::Value;
 
@@ -124,7 +125,7 @@ fn check_identity(args: &JoinArgs, before: &Before, joined: &Joined, id: MasterI
 fn check_member(args: &JoinArgs, before: &Before, own: &MasterRow) -> Result<(), Failure> {
     let id = own.id.0;
     let reset = reset::command(Daemon::Master, &args.places, &before.data_dir);
-    if own.standing == "leaving" {
+    if own.standing == Standing::Leaving {
         return Err(Failure::new(Code::Conflict, format!("this machine is master {id}, which was removed"))
             .next(format!("run `{reset}`, then join again")));
     }
@@ -201,8 +202,9 @@ fn replaced(
     advertise: &str,
     masters: &[MasterRow],
 ) -> Result<Option<MasterId>, Failure> {
-    let in_the_way =
-        |row: &&MasterRow| row.addr == advertise && row.standing != "leaving" && Some(row.id.0) != wanted;
+    let in_the_way = |row: &&MasterRow| {
+        row.addr == advertise && row.standing != Standing::Leaving && Some(row.id.0) != wanted
+    };
     if let Some(old) = masters.iter().find(in_the_way).map(|row| row.id.0) {
         return Err(Failure::new(Code::Conflict, format!("{advertise} is the address of master {old}")).next(format!(
             "if this machine takes its place, run this again with --replace {old}; otherwise with another --advertise"
@@ -316,12 +318,12 @@ async fn settle(admin: &AdminClient, id: MasterId) -> String {
 }
 
 fn settled(id: MasterId, masters: &[MasterRow]) -> Option<String> {
-    let own = masters.iter().find(|row| row.id == id && row.role != "unknown")?;
-    let stay = masters.iter().filter(|row| row.standing != "leaving").count();
-    if own.standing != "learner" {
+    let own = masters.iter().find(|row| row.id == id && row.role != MasterRole::Unknown)?;
+    let stay = masters.iter().filter(|row| row.standing != Standing::Leaving).count();
+    if own.standing != Standing::Learner {
         return (stay == masters.len() || stay.is_multiple_of(2)).then(String::new);
     }
-    let down = masters.iter().find(|row| row.role == "unknown" && row.standing == "voter");
+    let down = masters.iter().find(|row| row.role == MasterRole::Unknown && row.standing == Standing::Voter);
     let or =
         down.map(|row| format!(", or after `proffer master remove {0}` if master {0} is lost", row.id.0));
     let notice = format!("; it becomes a voter when one more master joins{}", or.unwrap_or_default());

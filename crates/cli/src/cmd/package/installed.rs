@@ -9,6 +9,7 @@ use proffer_packages::client::{Argument, Command, Exec, Kind, Run, words};
 use proffer_packages::plan::records::{Detail, State};
 use proffer_packages::template::{Escape, render};
 use proffer_packages::{Package, merge};
+use proffer_types::ErrorReason;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
@@ -119,7 +120,7 @@ async fn may_be_installed(cluster: &Cluster, name: &str) -> bool {
             response.status == 503 || body["state"] == json!(State::Installed)
         }
         Err(error) => {
-            if error.refused().is_none_or(|refused| refused.reason != "NO_SUCH_SERVICE") {
+            if error.refused().is_none_or(|refused| refused.reason != ErrorReason::NoSuchService) {
                 tell!(
                     "proffer: cannot check whether `{name}` is an installed package: {}",
                     clean(&error.to_string())

@@ -8,6 +8,7 @@ use proffer_client::node::NodeKeys;
 use proffer_client::rows::MasterRow;
 use proffer_client::{AdminClient, admin};
 use proffer_identity::keyring::Keyring;
+use proffer_types::states::{MasterRole, Standing};
 
 use super::{LocalAgent, LocalMaster};
 use crate::args::access::Places;
@@ -83,12 +84,13 @@ fn members(places: &Places, master: &LocalMaster) -> (Option<u64>, Vec<String>) 
 /// A removed master keeps its vote until it is replaced. It may go before that if the others have a quorum.
 fn judge_master(id: u64, masters: &[MasterRow]) -> Result<(), Failure> {
     let Some(own) = masters.iter().find(|master| master.id.0 == id) else { return Ok(()) };
-    if own.standing != "leaving" {
+    if own.standing != Standing::Leaving {
         return Err(Failure::new(Code::Conflict, format!("master {id} is still a member of its cluster"))
             .next(format!("run `proffer master remove {id}` first, or pass --force")));
     }
-    let voters = masters.iter().filter(|master| master.standing != "learner");
-    let others_up = voters.clone().filter(|master| master.id != own.id && master.role != "unknown").count();
+    let voters = masters.iter().filter(|master| master.standing != Standing::Learner);
+    let others_up =
+        voters.clone().filter(|master| master.id != own.id && master.role != MasterRole::Unknown).count();
     if others_up * 2 > voters.count() {
         return Ok(());
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use proffer_client::api::{Request, Response};
 use proffer_marathon::PathId;
 use proffer_marathon::status::{Deployment, Service};
+use proffer_types::ErrorReason;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -33,18 +34,25 @@ pub(crate) async fn call<T: DeserializeOwned>(cluster: &Cluster, request: Reques
         match result {
             Ok(response) if response.status == 503 && request.method == "GET" && retry => {}
             Ok(response) => break response,
-            Err(error) => match error.refused().map(|refused| (refused.reason.as_str(), &refused.message)) {
-                // The request has not reached the daemon, so a write is safe to retry too.
-                Some(("NO_SUCH_SERVICE" | "NOT_SERVING", _)) if retry => {}
-                Some((
-                    "NO_SUCH_SERVICE" | "NOT_SERVING" | "OUTCOME_UNKNOWN" | "INTERRUPTED" | "NOT_LEADER"
-                    | "BUSY",
-                    message,
-                )) => {
-                    return Err(Failure::new(Code::Unavailable, clean(message)));
+            Err(error) => {
+                match error.refused().and_then(|it| Some((ErrorReason::from_name(&it.reason)?, &it.message)))
+                {
+                    // The request has not reached the daemon, so a write is safe to retry too.
+                    Some((ErrorReason::NoSuchService | ErrorReason::NotServing, _)) if retry => {}
+                    Some((
+                        ErrorReason::NoSuchService
+                        | ErrorReason::NotServing
+                        | ErrorReason::OutcomeUnknown
+                        | ErrorReason::Interrupted
+                        | ErrorReason::NotLeader
+                        | ErrorReason::Busy,
+                        message,
+                    )) => {
+                        return Err(Failure::new(Code::Unavailable, clean(message)));
+                    }
+                    _ => return Err(error.into()),
                 }
-                _ => return Err(error.into()),
-            },
+            }
         }
         if !notified && started.elapsed() > Duration::from_secs(1) {
             notified = true;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use proffer_marathon::InstanceName;
 use proffer_marathon::status::{ServiceDetail, Task};
+use proffer_types::TaskState;
 
 use super::logs::{framework, short, task_id};
 use crate::args::service::ServiceExecArgs;
@@ -31,7 +32,11 @@ fn choose<'a>(
     container: Option<&str>,
 ) -> Result<&'a Task, Failure> {
     let id = clean(&detail.service.id);
-    let running = || detail.tasks.iter().filter(|task| matches!(&*task.state, "RUNNING" | "STARTING"));
+    let running = || {
+        detail.tasks.iter().filter(|task| {
+            matches!(TaskState::from_name(&task.state), Some(TaskState::Running | TaskState::Starting))
+        })
+    };
     let containers: BTreeSet<&str> = running().filter_map(|task| task.container.as_deref()).collect();
     if container.is_none() && containers.len() > 1 {
         let names = clean(&Vec::from_iter(containers).join(", "));
@@ -48,7 +53,12 @@ fn choose<'a>(
         .filter(|task| instance.is_none_or(|given| is_instance(task, given)))
         .filter(|task| container.is_none() || task.container.as_deref() == container)
         .min_by_key(|task| {
-            (task.state != "RUNNING", task.healthy == Some(false), task.ready == Some(false), !task.current)
+            (
+                task.state != TaskState::Running,
+                task.healthy == Some(false),
+                task.ready == Some(false),
+                !task.current,
+            )
         });
     found.ok_or_else(|| match Vec::from_iter(running().take(20).map(name)).join(", ") {
         all if all.is_empty() => Failure::new(Code::Conflict, format!("no instance of {id} is running"))

@@ -41,7 +41,9 @@ pub(super) async fn logs(cluster: &Cluster, args: ServiceLogsArgs) -> Result<(),
 
 /// The tasks that have output: those that have started, or else the last one that failed.
 fn tasks(detail: &ServiceDetail) -> Vec<String> {
-    let started = detail.tasks.iter().filter(|task| !matches!(&*task.state, "STAGING" | "UNREACHABLE"));
+    let started = detail.tasks.iter().filter(|task| {
+        !matches!(TaskState::from_name(&task.state), Some(TaskState::Staging | TaskState::Unreachable))
+    });
     let mut ids: Vec<String> = started.map(|task| task.id.clone()).collect();
     if ids.is_empty() {
         ids.extend(detail.last_failure.iter().map(|failure| failure.task.clone()));

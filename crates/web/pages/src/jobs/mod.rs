@@ -5,6 +5,7 @@ mod list;
 mod run;
 
 use proffer_jobs::status::{Attempt, Job, Kind, Run, Status, Waiting};
+use proffer_types::states::JobState;
 
 use crate::format::{count, took};
 use crate::look::{self, State, statement};
@@ -29,11 +30,11 @@ pub fn run_url(job: &str, run: &str) -> String {
 /// The status by which a job is listed, counted and filtered.
 pub fn job_status(job: &Job) -> &'static str {
     match job {
-        Job { paused: true, .. } => "PAUSED",
-        Job { overdue: true, .. } => "OVERDUE",
-        Job { active_runs: 1.., .. } => "ACTIVE",
-        Job { next_run_at: Some(_), .. } => "SCHEDULED",
-        _ => "IDLE",
+        Job { paused: true, .. } => JobState::Paused.name(),
+        Job { overdue: true, .. } => JobState::Overdue.name(),
+        Job { active_runs: 1.., .. } => JobState::Active.name(),
+        Job { next_run_at: Some(_), .. } => JobState::Scheduled.name(),
+        _ => JobState::Idle.name(),
     }
 }
 
@@ -43,12 +44,12 @@ fn has_ended(run: &Run) -> bool {
 
 fn run_state(run: &Run) -> State {
     look::job(match run.status {
-        Status::Success => "SUCCEEDED",
-        Status::Failed => "FAILED",
-        _ if run.stopping => "STOPPING",
-        Status::Initial => "WAITING",
-        Status::Starting => "STARTING",
-        Status::Active => "ACTIVE",
+        Status::Success => JobState::Succeeded.name(),
+        Status::Failed => JobState::Failed.name(),
+        _ if run.stopping => JobState::Stopping.name(),
+        Status::Initial => JobState::Waiting.name(),
+        Status::Starting => JobState::Starting.name(),
+        Status::Active => JobState::Active.name(),
     })
 }
 

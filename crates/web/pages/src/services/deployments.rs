@@ -2,6 +2,7 @@
 
 use askama::Template;
 use proffer_marathon::status::{Cause, Deployment, DeploymentState, Progress};
+use proffer_types::TaskState;
 
 use super::{ACTION, service_url};
 use crate::data::Frame;
@@ -114,7 +115,11 @@ fn running(deployment: &Deployment, now: u64) -> Running<'_> {
 fn ended(deployment: &Deployment, now: u64) -> Ended {
     let changes = Vec::from_iter(deployment.services.iter().map(|it| format!("{} {}", it.action, it.id)));
     Ended {
-        state: look::task(if deployment.state == DeploymentState::Failed { "FAILED" } else { "FINISHED" }),
+        state: look::task(if deployment.state == DeploymentState::Failed {
+            TaskState::Failed.name()
+        } else {
+            TaskState::Finished.name()
+        }),
         changes: capital(&some_of(&changes)),
         reason: statement(deployment.reason.as_deref().unwrap_or_default()),
         started: started(deployment, now),

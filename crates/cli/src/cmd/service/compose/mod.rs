@@ -9,6 +9,7 @@ use proffer_client::networks::NewNetwork;
 use proffer_compose::{Project, Step};
 use proffer_marathon::preview::Preview;
 use proffer_marathon::status::{Changed, ServiceDetail};
+use proffer_types::access::Protection;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -160,7 +161,7 @@ async fn require_secured(cluster: &Cluster, project: &Project) -> Result<(), Fai
         return Ok(());
     }
     // Only a secured cluster denies the request.
-    if access::get(&cluster.admin).await.is_ok_and(|access| access.encryption == "off") {
+    if access::get(&cluster.admin).await.is_ok_and(|access| access.encryption == Protection::Off) {
         return Err(Failure::new(Code::Usage, "the project has secrets, which need a secured cluster")
             .next("use one, such as `proffer dev --secure`, or pass the values in environment"));
     }
