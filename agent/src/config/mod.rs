@@ -13,8 +13,8 @@ use proffer_support::telemetry::Format;
 use proffer_types::event::{AgentReport, Hello};
 use proffer_types::limits::{EXECUTOR_REGISTRATION_MS, KILL_GRACE_MAX_MS};
 use proffer_types::resources::parse_bytes;
-use proffer_types::text;
 use proffer_types::{AgentInfo, AttributeValue, BootId, Epoch, RequestId, Resources, Role};
+use proffer_types::{legacy, text};
 use proffer_wire::{from_proto, to_proto};
 
 use crate::core::Oversubscription;
@@ -279,6 +279,19 @@ impl Config {
 }
 
 impl Config {
+    /// The attributes without those that clients and older masters would take for the agent's own report. Those are no
+    /// error, so that an agent that has one still starts after an upgrade.
+    pub(crate) fn usable_attributes(&self) -> BTreeMap<String, AttributeValue> {
+        let (reserved, usable): (BTreeMap<_, _>, _) =
+            self.attributes.clone().into_iter().partition(|(name, _)| legacy::agent::is_reserved(name));
+        for name in reserved.keys() {
+            tracing::warn!(
+                "the attribute {name} is ignored, because only the agent sets it: rename it in --attributes"
+            );
+        }
+        usable
+    }
+
     /// Reads what this agent will say of its node as a master does, which would refuse an agent with such settings.
     fn check_offer(&self) -> Result<(), String> {
         let resources = self.resources.clone().unwrap_or_default();
@@ -587,6 +600,13 @@ mod tests {
         ] {
             assert!(resolve(&[], wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn an_operator_cannot_set_a_condition() {
+        let given = "network_failure:x;network_mtu:1000;device_problem.1:x;cannot_start_tasks:x;network:fast";
+        let config = resolve(&["--attributes", given], "").unwrap();
+        assert_eq!(Vec::from_iter(config.usable_attributes().into_keys()), ["network"]);
     }
 
     #[test]

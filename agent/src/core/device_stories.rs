@@ -158,7 +158,8 @@ fn a_declared_count_is_a_limit() {
 fn privileges_and_shared_devices_need_the_agents_consent() {
     let mut story = Story::open();
     let consent = Consent { device: None, roles: Subtree::parse("eng").unwrap() };
-    story.core.info.features.extend([features::HOST_ACCESS.to_owned(), consent.feature()]);
+    story.core.info.features.insert(features::HOST_ACCESS.to_owned());
+    story.core.info.consents.insert(consent);
     let mut outcome = |launch: u64, role: &str, access: &HostAccess| {
         let mut order = LaunchOrder { role: Role::new(role).unwrap(), ..order(launch, launch) };
         Arc::make_mut(&mut order.spec).set_host_access(access);

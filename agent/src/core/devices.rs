@@ -69,8 +69,10 @@ pub struct Inventory {
     pub reserved_for: Option<Role>,
     /// Each shared device, or why it cannot be used.
     pub shared: BTreeMap<String, Result<Vec<Arc<Edits>>, String>>,
-    /// Models and problems. The agent's configured attributes take precedence.
+    /// The GPUs' model and memory. The agent's configured attributes take precedence.
     pub attributes: BTreeMap<String, AttributeValue>,
+    /// Why devices are not offered.
+    pub problems: Vec<String>,
 }
 
 /// An exclusive device of a launch. The checkpoint has it as JSON.
@@ -208,7 +210,7 @@ impl Core {
     fn refusal(&self, order: &LaunchOrder) -> Option<String> {
         let (access, inventory) = (&order.spec.host_access, &self.devices.inventory);
         if let Some(lacking) =
-            access.consents(&order.role).iter().find(|it| !it.is_given(&self.info.features))
+            access.consents(&order.role).iter().find(|it| !it.is_given(&self.info.consents))
         {
             return Some(format!("this agent does not {}", lacking.lack()));
         }

@@ -7,17 +7,14 @@
 use core::net::IpAddr;
 use std::collections::BTreeMap;
 
-use proffer_types::agent::{TASKS_HOLD_MORE, firewall};
-use proffer_types::limits::NAME_BYTES_MAX;
-use proffer_types::network::{FAILURE_ATTRIBUTE, MTU_ATTRIBUTE, OVERLAP_ATTRIBUTE};
+use proffer_types::agent::firewall::Chain;
+use proffer_types::agent::{Underlay, one_line};
 use proffer_types::resources::{Attribution, Quantities, ScalarKind};
-use proffer_types::{AgentInfo, AttributeValue, Resources};
+use proffer_types::{AgentInfo, Resources};
 
 use super::session::{Disconnect, Session};
 use super::{Core, Phase};
 
-/// The attribute by which people see why an agent offers nothing. Old masters and clients show attributes too.
-const PROBLEM: &str = "cannot_start_tasks";
 /// Between two sessions that are opened only because the offer has changed (milliseconds): many tasks may end together.
 const PAUSE_MS: u64 = 500;
 
@@ -30,15 +27,14 @@ impl Core {
         }
         if let Some(problem) = &self.problem {
             info.resources = Resources::new();
-            info.attributes.insert(PROBLEM.to_owned(), AttributeValue::Text(one_line(problem)));
+            info.conditions.cannot_start_tasks = Some(one_line(problem));
         }
-        info.attributes.extend(self.firewall.clone().map(|chains| (firewall::ATTRIBUTE.to_owned(), chains)));
-        info.attributes.extend(self.networks.clone());
+        info.conditions.device_problems.clone_from(&self.devices.inventory.problems);
         let held = self.held.values().filter(|task| task.phase != Phase::Ended && !task.forget);
         let (total, over) =
             cover(&info.resources, held.filter_map(|task| Some(&task.order.as_ref()?.resources)));
-        if self.problem.is_none() && !over.is_empty() {
-            info.attributes.insert(TASKS_HOLD_MORE.to_owned(), AttributeValue::Text(over.join(", ")));
+        if self.problem.is_none() {
+            info.conditions.tasks_hold_more = over.into_iter().map(str::to_owned).collect();
         }
         info.resources = total;
         info
@@ -68,26 +64,21 @@ impl Core {
         }
     }
 
-    /// The firewall chains that drop container traffic have changed. `chains` is the value of [`firewall::ATTRIBUTE`].
-    pub fn on_firewall(&mut self, chains: Option<String>) {
-        self.firewall = chains.map(AttributeValue::Text);
+    /// The firewall chains that drop container traffic have changed.
+    pub fn on_firewall(&mut self, chains: Vec<Chain>) {
+        self.info.conditions.firewall_drops = chains;
         self.report_network();
     }
 
     /// What named networks need to know of the node has changed.
-    pub fn on_networks(&mut self, attributes: BTreeMap<String, AttributeValue>) {
-        self.networks = attributes;
+    pub fn on_networks(&mut self, underlay: Underlay) {
+        self.info.conditions.underlay = underlay;
         self.report_network();
     }
 
     pub(super) fn report_network(&mut self) {
-        let differs = |name: &str| {
-            self.offered.attributes.get(name)
-                != self.networks.get(name).or_else(|| self.info.attributes.get(name))
-        };
-        if self.offered.attributes.get(firewall::ATTRIBUTE) != self.firewall.as_ref()
-            || [MTU_ATTRIBUTE, OVERLAP_ATTRIBUTE, FAILURE_ATTRIBUTE].into_iter().any(differs)
-        {
+        let (reported, current) = (&self.offered.conditions, &self.info.conditions);
+        if reported.firewall_drops != current.firewall_drops || reported.underlay != current.underlay {
             self.renew_offer();
         }
     }
@@ -127,13 +118,6 @@ fn cover<'a>(own: &Resources, tasks: impl Iterator<Item = &'a Resources>) -> (Re
     (total, kinds.chain((!excess.ports().is_empty()).then_some("ports")).collect())
 }
 
-/// A text that masters take for an attribute's value.
-pub(crate) fn one_line(text: &str) -> String {
-    let mut line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    line.truncate(line.floor_char_boundary(NAME_BYTES_MAX));
-    line
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -163,12 +147,5 @@ mod tests {
         assert_eq!(cover(&own, [&held].into_iter()), (expected, Vec::new()));
         let held = r("cpus:2.5");
         assert_eq!(cover(&own, [&held].into_iter()), (r("cpus:2.5;ports(eng):[1-3]"), vec!["cpus"]));
-    }
-
-    #[test]
-    fn a_problem_fits_an_attribute() {
-        let long = format!("no\nspace {}", "ü".repeat(NAME_BYTES_MAX));
-        let line = one_line(&long);
-        assert!(line.starts_with("no space ü") && line.len() <= NAME_BYTES_MAX);
     }
 }

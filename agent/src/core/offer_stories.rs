@@ -1,6 +1,7 @@
 //! What the agent offers when it has less than its tasks hold, and when it can start none.
 
-use proffer_types::AttributeValue;
+use proffer_types::agent::Underlay;
+use proffer_types::agent::firewall::Chain;
 
 use super::*;
 
@@ -34,8 +35,7 @@ fn an_agent_with_fewer_resources_than_are_held_offers_the_rest() {
     story.core.on_connected(RequestId(1));
     let info = said(&mut story.core).expect("a hello");
     assert_eq!(info.resources.to_string(), "cpus:2;mem:64MiB;ports:[5-9]");
-    let more = AttributeValue::Text("cpus, mem".into());
-    assert_eq!(info.attributes.get("tasks_hold_more"), Some(&more));
+    assert_eq!(info.conditions.tasks_hold_more, ["cpus", "mem"]);
     story.orders(5, vec![welcome(2)]);
     assert_eq!(story.orders(5, vec![AgentOrder::Ping { n: 1 }]), ["pong 1"]);
 
@@ -44,6 +44,31 @@ fn an_agent_with_fewer_resources_than_are_held_offers_the_rest() {
     assert_eq!(over, ["write 100 2:FINISHED", "reconnect OfferChanged"]);
     story.core.on_connected(RequestId(1));
     assert_eq!(offered(&mut story.core).as_deref(), Some("cpus:1.5;mem:32MiB;ports:[5-9]"));
+}
+
+#[test]
+fn a_changed_condition_is_reported_once() {
+    let changes: [fn(&mut Core); 3] = [
+        |core| core.on_firewall(vec![Chain::new("ufw", "ip", "filter", "FORWARD")]),
+        |core| core.on_networks(Underlay { mtu: Some(9_000), ..Underlay::default() }),
+        |core| {
+            core.on_devices(crate::core::Inventory {
+                problems: vec!["no driver".into()],
+                ..Default::default()
+            })
+        },
+    ];
+    for change in changes {
+        let mut story = Story::open();
+        change(&mut story.core);
+        assert_eq!(story.effects(), ["reconnect OfferChanged"]);
+        story.core.on_connected(RequestId(1));
+        let info = said(&mut story.core).expect("a hello");
+        assert_eq!((info.attributes.len(), info.published_attributes().len()), (0, 1));
+        story.orders(5, vec![welcome(0)]);
+        change(&mut story.core);
+        assert_eq!(story.effects(), [""; 0]);
+    }
 }
 
 #[test]
@@ -57,8 +82,7 @@ fn an_agent_that_can_start_nothing_offers_nothing_until_it_can() {
     let effects = story.core.take_effects(&mut |_| InstanceId(1));
     let [Effect::Send(AgentReport::Hello(hello))] = effects.as_slice() else { panic!("{effects:?}") };
     assert_eq!(hello.info.resources, order(1, 100).resources, "its task goes on");
-    let said = AttributeValue::Text("the disk is full".into());
-    assert_eq!(hello.info.attributes.get("cannot_start_tasks"), Some(&said));
+    assert_eq!(hello.info.conditions.cannot_start_tasks.as_deref(), Some("the disk is full"));
     story.orders(5, vec![welcome(1)]);
 
     // Soon after the last time: not at once, so that many changes are one.

@@ -11,9 +11,8 @@ mod tests;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use proffer_types::host_access::PROBLEM_ATTRIBUTE;
+use proffer_types::Resources;
 use proffer_types::resources::milli;
-use proffer_types::{AttributeValue, Resources};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -29,14 +28,14 @@ const SCAN_PERIOD: Duration = Duration::from_secs(10);
 /// Checks that the configured resources have no more devices than the specs. Those that are unusable count, so that a broken
 /// driver does not keep the agent from starting.
 pub(crate) fn check_counts(inventory: &Inventory, configured: &Resources) -> Result<()> {
-    let problems: Vec<&str> = problems(inventory).collect();
-    for problem in &problems {
+    for problem in &inventory.problems {
         tracing::warn!("{problem}");
     }
     for (name, pool) in &inventory.pools {
         let (declared, found) = (device_amount(configured, name), pool.devices.len() as u64);
         if declared > found * 1_000 || !declared.is_multiple_of(1_000) {
-            let causes: String = problems.iter().flat_map(|problem| [". ", *problem]).collect();
+            let causes: String =
+                inventory.problems.iter().flat_map(|problem| [". ", problem.as_str()]).collect();
             bail!(
                 "resources: {name} is {}, but must be a whole number of at most the {found} devices in the CDI specs: lower \
                  it, or omit it to offer all{causes}",
@@ -45,13 +44,6 @@ pub(crate) fn check_counts(inventory: &Inventory, configured: &Resources) -> Res
         }
     }
     Ok(())
-}
-
-fn problems(inventory: &Inventory) -> impl Iterator<Item = &str> {
-    inventory.attributes.iter().filter_map(|(name, value)| match value {
-        AttributeValue::Text(text) if name.starts_with(PROBLEM_ATTRIBUTE) => Some(text.as_str()),
-        _ => None,
-    })
 }
 
 /// Scans periodically and after each check, and reports what differs from `known`.
@@ -76,7 +68,7 @@ pub(crate) async fn watch(mut scanner: Scanner, mut known: Inventory, driver: Ha
         scanner = returned;
         if inventory != known {
             tracing::info!("the node's devices have changed");
-            for problem in problems(&inventory).filter(|new| problems(&known).all(|old| old != *new)) {
+            for problem in inventory.problems.iter().filter(|new| !known.problems.contains(new)) {
                 tracing::warn!("{problem}");
             }
             known = inventory.clone();

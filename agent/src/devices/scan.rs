@@ -8,18 +8,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use proffer_containerizer::HostNode;
-use proffer_types::host_access::PROBLEM_ATTRIBUTE;
+use proffer_types::agent::{DEVICE_PROBLEMS_MAX, one_line};
 use proffer_types::{AttributeValue, Role};
 use rustix::fs::OFlags;
 
 use super::cdi::{self, Described};
 use super::check::{self, Checked, Report};
 use super::settings::{Offer, Settings};
-use crate::core::{Device, Edits, Inventory, Pool, one_line};
+use crate::core::{Device, Edits, Inventory, Pool};
 
 const SPEC_BYTES_MAX: u64 = 1 << 20;
-/// Each is an attribute of the agent.
-const PROBLEMS_MAX: usize = 9;
 const PCI_DEVICES: &str = "/sys/bus/pci/devices";
 /// In the work directory.
 const REPORTS_FILE: &str = "device-check.json";
@@ -110,7 +108,8 @@ impl Scanner {
         );
         let gpus: Vec<&Described> =
             offered.iter().filter(|(resource, _)| *resource == GPUS).map(|it| it.1).collect();
-        inventory.attributes = self.attributes(&gpus, problems);
+        inventory.attributes = self.attributes(&gpus);
+        inventory.problems = summarize(problems);
         inventory
     }
 
@@ -164,18 +163,8 @@ impl Scanner {
         }
     }
 
-    fn attributes(&self, gpus: &[&Described], mut problems: Vec<String>) -> BTreeMap<String, AttributeValue> {
+    fn attributes(&self, gpus: &[&Described]) -> BTreeMap<String, AttributeValue> {
         let mut attributes = BTreeMap::new();
-        let mut seen = BTreeSet::new();
-        problems.retain(|problem| seen.insert(problem.clone()));
-        if problems.len() > PROBLEMS_MAX {
-            problems[PROBLEMS_MAX - 1] =
-                format!("{} more problems with devices", problems.len() + 1 - PROBLEMS_MAX);
-        }
-        for (number, problem) in (1..=PROBLEMS_MAX).zip(&problems) {
-            attributes
-                .insert(format!("{PROBLEM_ATTRIBUTE}{number}"), AttributeValue::Text(one_line(problem)));
-        }
         // A GPU that has failed may report no model.
         let reports =
             gpus.iter().map(|gpu| self.report(gpu)).filter(|it| it.is_none_or(|report| report.healthy));
@@ -192,6 +181,17 @@ impl Scanner {
         }
         attributes
     }
+}
+
+/// The distinct problems, within the limits of a report.
+fn summarize(mut problems: Vec<String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    problems.retain(|problem| seen.insert(problem.clone()));
+    if problems.len() > DEVICE_PROBLEMS_MAX {
+        let more = problems.split_off(DEVICE_PROBLEMS_MAX - 1).len();
+        problems.push(format!("{more} more problems with devices"));
+    }
+    problems.iter().map(|problem| one_line(problem)).collect()
 }
 
 /// The specs in the order in which they take precedence, the weakest first.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use proffer_support::settings::{Reader, parse_dir};
 use proffer_types::access::Subtree;
 use proffer_types::host_access::{Consent, parse_device};
-use proffer_types::{Resources, names};
+use proffer_types::{Resources, legacy, names};
 
 use super::cdi;
 use crate::config::Containerizer;
@@ -28,7 +28,7 @@ pub(crate) struct Settings {
     /// `None` for NVIDIA's GPUs, if a spec has any.
     pub(super) offers: Option<Vec<Offer>>,
     /// The shared devices, and the roles that may be privileged.
-    pub(super) consents: Vec<Consent>,
+    pub(crate) consents: Vec<Consent>,
     pub(super) check: Option<String>,
     /// The kinds that `--resources` names, even with the amount 0.
     pub(super) declared: BTreeSet<String>,
@@ -87,11 +87,6 @@ impl Settings {
             );
         }
     }
-
-    /// The consents, as the agent advertises them.
-    pub(crate) fn features(&self) -> impl Iterator<Item = String> {
-        self.consents.iter().map(Consent::feature)
-    }
 }
 
 fn list<T>(text: &str, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
@@ -119,6 +114,7 @@ pub(super) fn parse_shared(text: &str) -> Result<Consent, String> {
 fn consent(device: Option<String>, roles: &str) -> Result<Consent, String> {
     let roles = Subtree::parse(roles).map_err(|why| format!("the role `{roles}` {why}"))?;
     let consent = Consent { device, roles };
-    names::check_name(&consent.feature()).map_err(|why| format!("the entry for {} {why}", consent.roles))?;
+    names::check_name(&legacy::agent::feature(&consent))
+        .map_err(|why| format!("the entry for {} {why}", consent.roles))?;
     Ok(consent)
 }

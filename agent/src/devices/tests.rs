@@ -9,7 +9,7 @@ use proffer_types::{AttributeValue, Resources};
 use serde_json::{Value, json};
 
 use super::settings::{parse_offer, parse_shared};
-use super::{Scanner, Settings, check, check_counts, problems, scan};
+use super::{Scanner, Settings, check, check_counts, scan};
 use crate::core::Inventory;
 
 /// Written by `nvidia-ctk cdi generate` 1.20.2, for a mock driver in /mnt/driver with two GPUs.
@@ -62,7 +62,7 @@ impl Node {
         let inventory = self.scanner.scan();
         let devices = inventory.pools.get(resource).into_iter().flat_map(|pool| &pool.devices);
         let usable = devices.filter(|device| device.is_usable).map(|device| device.name.clone()).collect();
-        (usable, problems(&inventory).collect::<Vec<_>>().join("\n"))
+        (usable, inventory.problems.join("\n"))
     }
 }
 

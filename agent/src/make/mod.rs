@@ -61,7 +61,7 @@ pub enum News {
     /// Of persistent volumes, which outlive launches.
     Volumes(volumes::Event),
     /// What named networks need to know of the node, as attributes.
-    Networks(BTreeMap<String, proffer_types::AttributeValue>),
+    Networks(proffer_types::agent::Underlay),
 }
 
 /// What was made.

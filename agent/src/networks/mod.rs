@@ -3,17 +3,16 @@
 pub(crate) mod cni;
 mod plan;
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_containerizer::overlay::{Findings, Plan, Reach, probe};
 use proffer_containerizer::{NamedAddress, Options, chain};
-use proffer_types::limits::NAME_BYTES_MAX;
-use proffer_types::network::{FAILURE_ATTRIBUTE, MTU_ATTRIBUTE, OVERLAP_ATTRIBUTE, UNDERLAY_MTU};
+use proffer_types::agent::{Underlay, one_line};
+use proffer_types::network::UNDERLAY_MTU;
 use proffer_types::record::{Assignment, LaunchOrder, Link};
-use proffer_types::{AgentId, AttributeValue, Reason};
+use proffer_types::{AgentId, Reason};
 use proffer_wire::agent::v1 as pb;
 use tokio::sync::{mpsc, watch};
 
@@ -59,7 +58,7 @@ impl Networks {
 
     async fn follow(self, options: Arc<Options>, discovery: Discovery, news: mpsc::UnboundedSender<News>) {
         let Some(mut records) = discovery.overlay() else { return };
-        let (mut agent, mut reported, mut is_clear) = (self.agent.subscribe(), BTreeMap::new(), false);
+        let (mut agent, mut reported, mut is_clear) = (self.agent.subscribe(), Underlay::default(), false);
         loop {
             let (id, address) =
                 (*agent.borrow_and_update(), discovery.names().and_then(|names| names.address));
@@ -76,13 +75,13 @@ impl Networks {
                 });
                 let Ok((plan, applied)) = applying.await else { return };
                 is_clear = is_empty && !applied.as_ref().is_ok_and(|found| found.is_installed);
-                let attributes = if is_empty { BTreeMap::new() } else { attributes(&applied) };
-                if attributes != reported {
+                let underlay = if is_empty { Underlay::default() } else { underlay(&applied) };
+                if underlay != reported {
                     if let Err(error) = &applied {
                         tracing::warn!(error, "cannot set up named networks; trying again");
                     }
-                    reported.clone_from(&attributes);
-                    let _ = news.send(News::Networks(attributes));
+                    reported.clone_from(&underlay);
+                    let _ = news.send(News::Networks(underlay));
                 }
                 self.installed.send_replace(Installed { plan, failure: applied.err() });
             }
@@ -167,23 +166,16 @@ pub(crate) fn assigned(order: &LaunchOrder) -> Option<Ipv4Addr> {
     order.assignment.as_ref()?.address()
 }
 
-/// What the masters need to know. A usual node has no attribute, because each change makes the agent reconnect.
-fn attributes(applied: &Result<Findings, String>) -> BTreeMap<String, AttributeValue> {
-    let findings = match applied {
-        Ok(findings) => findings,
-        Err(failure) => {
-            let text = failure[..failure.floor_char_boundary(NAME_BYTES_MAX)].replace(char::is_control, " ");
-            return [(FAILURE_ATTRIBUTE.to_owned(), AttributeValue::Text(text))].into();
-        }
-    };
-    let mtu = findings
-        .mtu
-        .filter(|mtu| *mtu != UNDERLAY_MTU)
-        .map(|mtu| AttributeValue::Milli(i64::from(mtu) * 1_000));
-    // A subnet takes at most 19 bytes. Where one is left out, launches fail on the agent instead of at Accept.
-    let overlaps: Vec<String> =
-        findings.overlaps.iter().take(NAME_BYTES_MAX / 19).map(ToString::to_string).collect();
-    let overlaps = (!overlaps.is_empty()).then(|| AttributeValue::Text(overlaps.join(" ")));
-    let all = [(MTU_ATTRIBUTE, mtu), (OVERLAP_ATTRIBUTE, overlaps)];
-    all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+/// What the masters need to know. A usual node reports nothing, because each change makes the agent reconnect.
+fn underlay(applied: &Result<Findings, String>) -> Underlay {
+    /// As many as older masters can store. Where one is left out, launches fail on the agent instead of at Accept.
+    const OVERLAPS_MAX: usize = 13;
+    match applied {
+        Ok(findings) => Underlay {
+            mtu: findings.mtu.filter(|mtu| *mtu != UNDERLAY_MTU),
+            overlaps: findings.overlaps.iter().take(OVERLAPS_MAX).copied().collect(),
+            failure: None,
+        },
+        Err(failure) => Underlay { failure: Some(one_line(failure)), ..Underlay::default() },
+    }
 }

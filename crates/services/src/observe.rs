@@ -7,7 +7,8 @@ use proffer_client::volumes::{Reservation, Volume, VolumeFilter};
 use proffer_client::{AdminClient, admin};
 use proffer_cluster::{Agent, Cluster, Holder, VolumeState, pools};
 use proffer_types::resources::milli;
-use proffer_types::{AgentId, AttributeValue, Quantities, Resources, Role};
+use proffer_types::states::{MaintenanceState, Reachability};
+use proffer_types::{AgentId, AttributeValue, Quantities, Resources, Role, legacy, volume};
 use proffer_wire::from_proto::reserved_amounts;
 
 /// The cluster, and the volumes with their labels.
@@ -39,6 +40,8 @@ fn agent(row: AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> A
         address: row.address.map_or_else(|| row.hostname.clone(), |address| address.to_string()),
         host: row.hostname,
         attributes: attributes(&row.attributes),
+        problem: legacy::agent::conditions(&row.attributes).cannot_start_tasks,
+        consents: legacy::agent::consents(&row.features),
         features: Some(row.features),
         uncontained: !row.isolation.starts_with("linux"),
         total: pools(&total),
@@ -48,9 +51,9 @@ fn agent(row: AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> A
         // A row has what tasks use of dynamic reservations among its unreserved amounts.
         lent: reservations.iter().fold(plain(&row.used), |rest, it| rest.without(&amounts(&it.used))),
         disconnected: !row.connected,
-        unreachable: row.state == "UNREACHABLE",
+        unreachable: row.state == Reachability::Unreachable,
         draining: row.drain.is_some(),
-        closed: row.service == "DEACTIVATED",
+        closed: row.service == MaintenanceState::Deactivated,
     }
 }
 
@@ -64,7 +67,7 @@ fn volume(row: &Volume) -> proffer_cluster::Volume {
         disk: given(&row.disk),
         bytes: row.size_bytes,
         state: VolumeState::named(&row.state),
-        problem: given(&row.message).filter(|_| row.state == "CREATING"),
+        problem: given(&row.message).filter(|_| row.state == volume::VolumeState::Creating),
     }
 }
 

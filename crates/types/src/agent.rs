@@ -1,23 +1,21 @@
 //! Agents: the nodes of the cluster.
 
+mod conditions;
 pub mod firewall;
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use conditions::{Conditions, DEVICE_PROBLEMS_MAX, Underlay, one_line};
+
 use crate::claim::Claims;
+use crate::host_access::Consent;
 use crate::maintenance::Window;
 use crate::resources::milli;
 use crate::text::parse_milli;
 use crate::{AgentId, AgentService, BootId, ClusterTime, LaunchId, RequestId, Resources, level};
-
-/// The attribute of an agent whose tasks hold more of some kinds than its node has: those kinds. It returned with less;
-/// the tasks go on, and nothing more of these kinds is offered until enough of them have ended.
-pub const TASKS_HOLD_MORE: &str = "tasks_hold_more";
-
-/// The attribute of an agent whose reserved resources are not offered, because not all masters support reservations.
-pub const RESERVATIONS_WITHHELD: &str = "reservations_withheld";
 
 /// The value of an agent's attribute.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -57,7 +55,7 @@ pub struct AgentInfo {
     pub hostname: String,
     /// Everything the node offers.
     pub resources: Resources,
-    /// Facts about the node, for placement.
+    /// Facts about the node. Clients and constraints see [`published_attributes`](Self::published_attributes).
     pub attributes: BTreeMap<String, AttributeValue>,
     /// Names of the task features that this agent understands; it is not offered for specs that need others.
     pub features: BTreeSet<String>,
@@ -67,6 +65,10 @@ pub struct AgentInfo {
     pub version: String,
     /// The address at which its tasks are reached. `None` before version 0.3 of the agent or the cluster.
     pub address: Option<IpAddr>,
+    /// The shared devices and privileges that it allows.
+    pub consents: BTreeSet<Consent>,
+    /// What is wrong or unusual on the node.
+    pub conditions: Box<Conditions>,
 }
 
 impl AgentInfo {

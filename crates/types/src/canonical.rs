@@ -277,7 +277,6 @@ impl Canonical for GoneAgent {
 
 in_order! {
     crate::task::KillOrder { grace_ms, agent_seq, reason }
-    AgentInfo { hostname, resources, attributes, features, isolation, version }
     Moment { at, wall_ms }
     Drain { since, deadline, grace_max_ms, then }
     Window { begins, length_ms, notice_ms, grace_max_ms }
@@ -484,6 +483,14 @@ impl Canonical for AttributeValue {
             Self::Text(text) => (0u8, text).encode(out),
             Self::Milli(milli) => (1u8, milli).encode(out),
         }
+    }
+}
+
+impl Canonical for AgentInfo {
+    fn encode(&self, out: &mut dyn Sink) {
+        (&self.hostname, &self.resources).encode(out);
+        (&*self.published_attributes(), &*self.published_features()).encode(out);
+        (&self.isolation, &self.version).encode(out);
     }
 }
 

@@ -9,8 +9,6 @@ use crate::access::Subtree;
 
 const DEVICES_MAX: usize = 16;
 const DEVICE_BYTES_MAX: usize = 128;
-/// The prefix of the attributes in which an agent reports why it does not offer a device.
-pub const PROBLEM_ATTRIBUTE: &str = "device_problem.";
 
 /// In the order of their numbers in <linux/capability.h>.
 const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP \
@@ -174,9 +172,9 @@ pub fn parse_device(text: &str) -> Result<String, String> {
     Ok(name.to_owned())
 }
 
-/// Something that an agent allows only to some roles. Agents list their consents among their features.
+/// Something that an agent allows only to some roles.
 #[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Consent {
     /// A shared device; `None` for elevated tasks.
     pub device: Option<String>,
@@ -184,33 +182,8 @@ pub struct Consent {
 }
 
 impl Consent {
-    /// `privileged` or `device:NAME`, followed by `@ROLE` unless it is for all roles. A feature cannot contain `/`.
-    pub fn feature(&self) -> String {
-        let escape = |text: &str| text.replace('%', "%25").replace('/', "%2F");
-        let what =
-            self.device.as_ref().map_or_else(|| "privileged".to_owned(), |name| format!("device:{name}"));
-        match &self.roles {
-            Subtree::All => escape(&what),
-            Subtree::Below(role) => escape(&format!("{what}@{role}")),
-        }
-    }
-
-    /// The inverse of [`feature`](Self::feature); `None` for other features.
-    pub fn from_feature(feature: &str) -> Option<Self> {
-        if !feature.starts_with("privileged") && !feature.starts_with("device:") {
-            return None;
-        }
-        let text = feature.replace("%2F", "/").replace("%25", "%");
-        let (what, roles) = match text.split_once('@') {
-            Some((what, role)) => (what, Subtree::Below(Role::new(role).ok()?)),
-            None => (text.as_str(), Subtree::All),
-        };
-        let device = if what == "privileged" { None } else { Some(what.strip_prefix("device:")?.to_owned()) };
-        Some(Self { device, roles })
-    }
-
-    /// Whether an agent with these features gives it.
-    pub fn is_given(&self, features: &BTreeSet<String>) -> bool {
+    /// Whether an agent with these consents gives it.
+    pub fn is_given(&self, consents: &BTreeSet<Self>) -> bool {
         // A team's tasks on public agents have a role of their own.
         let tenant = match &self.roles {
             Subtree::Below(role) => role.tenant(),
@@ -219,8 +192,7 @@ impl Consent {
         let covers = |roles: &Subtree| {
             roles.contains(&self.roles) || tenant.as_ref().is_some_and(|role| roles.covers(role))
         };
-        let mut given = features.iter().filter_map(|feature| Self::from_feature(feature));
-        given.any(|given| given.device == self.device && covers(&given.roles))
+        consents.iter().any(|given| given.device == self.device && covers(&given.roles))
     }
 
     /// What an agent that does not give it lacks, to follow "does not".
@@ -232,25 +204,18 @@ impl Consent {
     }
 }
 
-/// Whether an agent with these features has `wanted`, which may be a [`Consent`].
-#[doc(hidden)]
-pub fn has_feature(features: &BTreeSet<String>, wanted: &str) -> bool {
-    features.contains(wanted)
-        || Consent::from_feature(wanted).is_some_and(|consent| consent.is_given(features))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_consent_covers_a_subtree_of_roles_and_one_thing() {
-        let consent = |device: Option<&str>, roles: &str| {
-            Consent { device: device.map(str::to_owned), roles: Subtree::parse(roles).unwrap() }.feature()
+        let consent = |device: Option<&str>, roles: &str| Consent {
+            device: device.map(str::to_owned),
+            roles: Subtree::parse(roles).unwrap(),
         };
-        let features = BTreeSet::from([consent(None, "eng/ml"), consent(Some("/dev/fuse"), "/")]);
-        assert!(features.iter().all(|feature| crate::names::check_name(feature).is_ok()));
-        let has = |device: Option<&str>, role: &str| has_feature(&features, &consent(device, role));
+        let given = BTreeSet::from([consent(None, "eng/ml"), consent(Some("/dev/fuse"), "/")]);
+        let has = |device: Option<&str>, role: &str| consent(device, role).is_given(&given);
         assert!(has(None, "eng/ml") && has(None, "eng/ml/a") && has(None, "slave_public/eng/ml"));
         assert!(!has(None, "eng") && !has(None, "eng/mlx") && !has(None, "*"));
         assert!(has(Some("/dev/fuse"), "ops") && !has(Some("/dev/kvm"), "eng/ml"));

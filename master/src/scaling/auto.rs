@@ -99,7 +99,9 @@ fn within_limits(
 
 /// How many instances fit on an agent now.
 fn free_room(shape: &Shape, role: &Role, agent: &Agent) -> u64 {
-    let free = agent.free().filter(|_| shape.allows(agent.id, &agent.info.hostname, &agent.info.attributes));
+    let free = agent
+        .free()
+        .filter(|_| shape.allows(agent.id, &agent.info.hostname, &agent.info.published_attributes()));
     free.map_or(0, |free| shape.fits(&free.available_to(role)))
 }
 
@@ -108,7 +110,8 @@ fn new_room(shape: &Shape, role: &Role, model: &Agent) -> u64 {
     let info = &model.info;
     // A framework that avoids an empty machine has reasons of its own, and would avoid the next one too.
     let is_avoided = shape.avoid.contains(&model.id) && model.used.is_empty();
-    let suits = !is_avoided && shape.constraints.iter().all(|it| it.allows(&info.hostname, &info.attributes));
+    let suits = !is_avoided
+        && shape.constraints.iter().all(|it| it.allows(&info.hostname, &info.published_attributes()));
     if suits { shape.fits(&info.resources.available_to(role)) } else { 0 }
 }
 

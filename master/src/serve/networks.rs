@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proffer_types::agent::firewall;
 use proffer_types::event::{DataAction, Refused};
 use proffer_types::network::Peer;
-use proffer_types::{Agent, AttributeValue, Sight};
+use proffer_types::{Agent, Sight};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use proffer_wire::agent::v1::data_request::Ask;
@@ -58,13 +57,9 @@ pub(super) async fn check(
     let agent_ids: Vec<u64> =
         agents.values().filter(|agent| has_tunnel(agent)).map(|agent| agent.id.0).collect();
     for (&id, agent) in &agents {
-        if let Some(AttributeValue::Text(chains)) = agent.info.attributes.get(firewall::ATTRIBUTE) {
-            let explain = |chain: firewall::Chain<'_>| {
-                format!("{} and named networks; {}", chain.problem(), chain.remedy())
-            };
-            response.problems.extend(
-                firewall::decode(chains).map(|chain| problem(agent, None, "firewall", explain(chain))),
-            );
+        for chain in &agent.info.conditions.firewall_drops {
+            let text = format!("{} and named networks; {}", chain.problem(), chain.remedy());
+            response.problems.push(problem(agent, None, "firewall", text));
         }
         if let Some(obstacle) = network.obstacle(&agent.info) {
             response.problems.push(problem(agent, None, "unusable", obstacle));

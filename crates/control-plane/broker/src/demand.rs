@@ -56,7 +56,8 @@ impl Broker {
     /// Tells the allocator what constraints are matched against.
     pub(crate) fn describe(&mut self, registry: &Registry, agent: AgentId) {
         if let Some(info) = registry.agent(agent).map(|record| &record.info) {
-            let (hostname, attributes) = (info.hostname.clone(), info.attributes.clone().into());
+            let (hostname, attributes) =
+                (info.hostname.clone(), info.published_attributes().into_owned().into());
             self.tell(Event::AgentDescribed { agent, hostname, attributes });
         }
     }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use proffer_registry::Registry;
-use proffer_types::agent::RESERVATIONS_WITHHELD;
 use proffer_types::call::Call;
 use proffer_types::claim::Conversion;
 use proffer_types::command::{Operation, Refusal, Rejection};
@@ -11,8 +10,8 @@ use proffer_types::event::Refused;
 use proffer_types::framework::SERVICES_NAME;
 use proffer_types::record::{Payload, Status, TaskSpec};
 use proffer_types::{
-    Action, AgentInfo, AttributeValue, Attribution, FrameworkId, LaunchId, LaunchKind, Object, Role, Sight,
-    TaskId, TaskLaunch, legacy, level,
+    Action, AgentInfo, Attribution, FrameworkId, LaunchId, LaunchKind, Object, Role, Sight, TaskId,
+    TaskLaunch, legacy, level,
 };
 
 /// Checks a call of a framework. Only its owner speaks for it, and only while it has rights in all of its roles.
@@ -100,6 +99,10 @@ pub(crate) fn hold_back(level: u32, operations: &mut [Operation]) {
 
 /// Leaves out of an agent's description what not all masters know yet. Returns whether there was any.
 pub(crate) fn hold_back_agent(level: u32, info: &mut AgentInfo) -> bool {
+    if level < level::V0_5 {
+        // The leader must apply exactly what its followers read from the old encoding.
+        legacy::agent::decode(info);
+    }
     if info.level() <= level {
         return false;
     }
@@ -107,8 +110,7 @@ pub(crate) fn hold_back_agent(level: u32, info: &mut AgentInfo) -> bool {
     info.resources = info.resources.filter(Attribution::is_static);
     if info.resources.has_reservations() {
         info.resources = info.resources.filter(|attribution| attribution.role().is_none());
-        let why = "reserved resources are not offered until `proffer admin finish-upgrade`";
-        info.attributes.insert(RESERVATIONS_WITHHELD.to_owned(), AttributeValue::Text(why.to_owned()));
+        info.conditions.reservations_withheld = true;
     }
     true
 }

@@ -13,7 +13,7 @@ pub use rule::{Peer, PortRange, Rule};
 
 use crate::canonical::{Canonical, Sink};
 pub use crate::legacy::labels::PUBLISH_LABEL;
-use crate::{AgentId, AgentInfo, AttributeValue, Role, discovery};
+use crate::{AgentId, AgentInfo, Role, discovery};
 
 /// The most networks of a cluster.
 pub const NETWORKS_MAX: usize = 1_024;
@@ -33,12 +33,6 @@ pub const TUNNEL_PORT: u16 = 4_789;
 pub const TUNNEL_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 128, 0, 0), 9);
 /// The MTU of an agent that reports none.
 pub const UNDERLAY_MTU: u32 = 1_500;
-/// The attribute with an agent's MTU, if that is not [`UNDERLAY_MTU`].
-pub const MTU_ATTRIBUTE: &str = "network_mtu";
-/// The attribute that lists, separated by spaces, the node's own subnets that overlap a named network.
-pub const OVERLAP_ATTRIBUTE: &str = "network_overlaps";
-/// The attribute that says why an agent cannot take part in the overlay at all.
-pub const FAILURE_ATTRIBUTE: &str = "network_failure";
 /// Names that mean something else where a network is named.
 const RESERVED: [&str; 4] = ["host", "bridge", "none", "mesos-bridge"];
 
@@ -115,10 +109,6 @@ impl NamedNetwork {
 
     /// Why an agent cannot run its tasks, with the remedy.
     pub fn obstacle(&self, agent: &AgentInfo) -> Option<String> {
-        let text = |name| match agent.attributes.get(name) {
-            Some(AttributeValue::Text(text)) => Some(text.as_str()),
-            _ => None,
-        };
         if !agent.features.contains(crate::features::NAMED_NETWORKS) {
             return Some(
                 "the agent does not support named networks: it needs version 0.4, isolation `linux` and its DNS server".into(),
@@ -133,14 +123,14 @@ impl NamedNetwork {
                 ));
             }
         };
-        if let Some(failure) = text(FAILURE_ATTRIBUTE) {
-            return Some(failure.to_owned());
+        let underlay = &agent.conditions.underlay;
+        if let Some(failure) = &underlay.failure {
+            return Some(failure.clone());
         }
         if !agent.address.is_some_and(|address| address.is_ipv4()) {
             return Some("the overlay needs an IPv4 address: set the agent's --advertise".into());
         }
-        let mut own = text(OVERLAP_ATTRIBUTE)?.split(' ').filter_map(|word| word.parse().ok());
-        let own = own.find(|own| overlap(*own, overlay.subnet))?;
+        let own = underlay.overlaps.iter().find(|own| overlap(**own, overlay.subnet))?;
         Some(format!(
             "the node's route or bridge subnet {own} overlaps {}: remove the route, change the agent's --bridge-subnet, \
              or create the network with another subnet",
@@ -163,10 +153,8 @@ pub fn cni_feature(config: &str) -> String {
 
 /// The MTU of the link over which an agent reaches the others.
 pub fn underlay_mtu(agent: &AgentInfo) -> u32 {
-    let reported = agent.attributes.get(MTU_ATTRIBUTE).and_then(AttributeValue::as_milli);
-    let reported = reported.and_then(|milli| u32::try_from(milli / 1_000).ok());
     // The smallest one applies to all agents, so it must stay usable.
-    reported.map_or(UNDERLAY_MTU, |mtu| mtu.clamp(1_000, 65_000))
+    agent.conditions.underlay.mtu.map_or(UNDERLAY_MTU, |mtu| mtu.clamp(1_000, 65_000))
 }
 
 impl Overlay {

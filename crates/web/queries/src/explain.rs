@@ -9,14 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_broker::{Standing, Verdict};
 use proffer_pages::format::{clock, readable};
 use proffer_records::{Cause, Explanation, meaning, text};
-use proffer_types::agent::{RESERVATIONS_WITHHELD, TASKS_HOLD_MORE, firewall};
 use proffer_types::maintenance::{AfterDrain, Drain};
 use proffer_types::record::Task;
 use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::text::size;
 use proffer_types::{
-    Agent, AgentService, AgentState, AttributeValue, Framework, FrameworkId, FrameworkState, Resources, Role,
-    TaskState,
+    Agent, AgentService, AgentState, Framework, FrameworkId, FrameworkState, Resources, Role, TaskState,
 };
 
 use crate::rows;
@@ -495,23 +493,16 @@ pub fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict)]) ->
         let title = format!("It takes no tasks of the network {}", network.name);
         explanation.causes.push(cause("network", None, &title, &format!("On this node, {obstacle}.")));
     }
-    for (name, value) in &agent.info.attributes {
-        if let AttributeValue::Text(problem) = value
-            && name.starts_with(proffer_types::host_access::PROBLEM_ATTRIBUTE)
-        {
-            explanation.causes.push(cause(
-                "device",
-                None,
-                "It has a problem with devices",
-                &format!("{problem}."),
-            ));
-        }
+    for problem in &agent.info.conditions.device_problems {
+        explanation.causes.push(cause(
+            "device",
+            None,
+            "It has a problem with devices",
+            &format!("{problem}."),
+        ));
     }
-    let Some(AttributeValue::Text(chains)) = agent.info.attributes.get(firewall::ATTRIBUTE) else {
-        return explanation;
-    };
     let mut remedies = Vec::new();
-    for chain in firewall::decode(chains) {
+    for chain in &agent.info.conditions.firewall_drops {
         let text = format!("On this node, {}.", chain.problem());
         explanation.causes.push(cause("firewall", None, "A firewall drops container traffic", &text));
         remedies.push(format!("on the node, {}", chain.remedy()));
@@ -584,10 +575,10 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         };
         causes.push(cause("in_use", None, &title, &format!("They hold {}.", readable(&agent.used))));
     }
-    if let Some(AttributeValue::Text(kinds)) = agent.info.attributes.get(TASKS_HOLD_MORE) {
+    if !agent.info.conditions.tasks_hold_more.is_empty() {
         let text = format!(
             "It returned with less: {}. They keep running; these resources are not offered until enough tasks have exited.",
-            text::clean(kinds)
+            text::clean(&agent.info.conditions.tasks_hold_more.join(", "))
         );
         causes.push(cause("tasks_hold_more", None, "Its tasks hold more than it has", &text));
     }
@@ -595,7 +586,7 @@ fn offers_of_agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict
         let text = format!("Only frameworks in this role and its subroles are offered {}.", readable(&part));
         causes.push(cause("reserved", None, &format!("Reserved for {role}"), &text));
     }
-    let withholds = agent.info.attributes.contains_key(RESERVATIONS_WITHHELD);
+    let withholds = agent.info.conditions.reservations_withheld;
     if withholds {
         let text = "They need cluster version 7: run `proffer admin finish-upgrade`.";
         causes.push(cause("reserved", None, "Its reserved resources are not offered", text));

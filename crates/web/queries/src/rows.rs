@@ -10,6 +10,7 @@ use proffer_types::event::LaunchKind;
 use proffer_types::maintenance::{AfterDrain, Window};
 use proffer_types::record::Task;
 use proffer_types::resources::{AMOUNT_MAX, Custom, Quantities, Resources, ScalarKind};
+use proffer_types::states::{FrameworkPhase, MasterRole, Reachability};
 use proffer_types::{
     Agent, AgentId, AgentService, AgentState, ClusterTime, Framework, FrameworkId, FrameworkState, MasterId,
     TaskId, ports,
@@ -151,20 +152,20 @@ pub fn agent_row(view: &View, agent: &Agent, offered: &BTreeMap<AgentId, Resourc
         hostname: agent.info.hostname.clone(),
         address: agent.info.address,
         state: match agent.state {
-            AgentState::Reachable => "REACHABLE",
-            AgentState::Unreachable { .. } => "UNREACHABLE",
+            AgentState::Reachable => Reachability::Reachable,
+            AgentState::Unreachable { .. } => Reachability::Unreachable,
         }
         .into(),
         connected: view.connected.contains(&agent.id),
         total: agent.info.resources.clone(),
         used: agent.used.as_declared(),
         offered: offered.get(&agent.id).cloned().unwrap_or_default(),
-        attributes: agent.info.attributes.clone(),
+        attributes: agent.info.published_attributes().into_owned(),
         isolation: agent.info.isolation.clone(),
         version: agent.info.version.clone(),
         registered_ms: agent.registered_wall_ms,
         live_tasks: view.registry.tasks_on_agent(agent.id).count() as u64,
-        features: agent.info.features.clone(),
+        features: agent.info.published_features().into_owned(),
         service: agent.service.name().into(),
         drain: agent.service.drain().map(|drain| DrainRow {
             since_ms: drain.since.wall_ms,
@@ -206,11 +207,11 @@ pub fn agents_out(registry: &Seen) -> [u32; 3] {
 }
 
 /// The name of a framework's state.
-pub fn framework_state(framework: &Framework) -> &'static str {
+pub fn framework_state(framework: &Framework) -> FrameworkPhase {
     match framework.state {
-        FrameworkState::Connected => "CONNECTED",
-        FrameworkState::Disconnected { .. } => "DISCONNECTED",
-        FrameworkState::Completed { .. } => "COMPLETED",
+        FrameworkState::Connected => FrameworkPhase::Connected,
+        FrameworkState::Disconnected { .. } => FrameworkPhase::Disconnected,
+        FrameworkState::Completed { .. } => FrameworkPhase::Completed,
     }
 }
 
@@ -271,13 +272,13 @@ pub fn master_rows(view: &View) -> Vec<MasterRow> {
         id: MasterId(master.id),
         addr: master.address.clone(),
         role: match master.leads {
-            Some(true) => "leader",
-            Some(false) => "follower",
-            None => "unknown",
+            Some(true) => MasterRole::Leader,
+            Some(false) => MasterRole::Follower,
+            None => MasterRole::Unknown,
         }
         .into(),
         index: master.index,
-        standing: master.standing.into(),
+        standing: master.standing.name().into(),
         log_level: master.level,
     };
     view.masters.iter().map(row).collect()
@@ -305,7 +306,7 @@ pub fn summary(view: &View) -> StatusSummary {
         *summary.tasks.entry(task.status.state.name().to_owned()).or_default() += 1;
     }
     for framework in view.registry.frameworks() {
-        *summary.frameworks.entry(framework_state(framework).to_owned()).or_default() += 1;
+        *summary.frameworks.entry(framework_state(framework).into()).or_default() += 1;
     }
     let (total, used, offered) = sums(&view.registry, view.all_offers());
     summary.free = total.clone().less(&used).less(&offered).less(&idle_volumes(view)).resources();

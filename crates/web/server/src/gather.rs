@@ -11,6 +11,7 @@ use proffer_records as view;
 use proffer_records::{AgentCounts, Event, Explanation, Status};
 use proffer_types::record::Task;
 use proffer_types::resources::ScalarKind;
+use proffer_types::states::Reachability;
 use proffer_types::{
     Action, AgentId, AgentService, CellTag, Framework, FrameworkId, Object, Resources, TaskState,
 };
@@ -219,9 +220,11 @@ pub(super) struct AgentQuery {
 
 pub(super) fn agents(view: &View, query: AgentQuery, order: &Sort, link: impl Fn(usize) -> String) -> Agents {
     let mut attributes: Vec<String> = Vec::new();
-    for name in view.registry.agents().flat_map(|agent| agent.info.attributes.keys()) {
-        if !attributes.contains(name) {
-            attributes.push(name.clone());
+    for agent in view.registry.agents() {
+        for name in agent.info.published_attributes().keys() {
+            if !attributes.contains(name) {
+                attributes.push(name.clone());
+            }
         }
     }
     attributes.sort();
@@ -238,15 +241,14 @@ pub(super) fn agents(view: &View, query: AgentQuery, order: &Sort, link: impl Fn
     let mut found: Vec<&proffer_types::Agent> = view
         .registry
         .agents()
-        .filter(|agent| match query.state.as_str() {
-            "REACHABLE" => agent.is_reachable(),
-            "UNREACHABLE" => !agent.is_reachable(),
-            "" => true,
-            service => agent.service.name() == service,
+        .filter(|agent| match Reachability::from_name(&query.state) {
+            Some(Reachability::Reachable) => agent.is_reachable(),
+            Some(Reachability::Unreachable) => !agent.is_reachable(),
+            None => query.state.is_empty() || agent.service.name() == query.state,
         })
         .filter(|agent| {
             let attribute = |word: &str| {
-                agent.info.attributes.iter().any(|(name, value)| {
+                agent.info.published_attributes().iter().any(|(name, value)| {
                     let value = match value {
                         proffer_types::AttributeValue::Text(text) => text.to_lowercase(),
                         proffer_types::AttributeValue::Milli(milli) => (*milli as f64 / 1_000.0).to_string(),

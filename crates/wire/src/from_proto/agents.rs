@@ -9,10 +9,13 @@ use proffer_types::event::{
 };
 use proffer_types::limits::{EXECUTOR_MESSAGE_BYTES_MAX, SPEC_BYTES_MAX};
 use proffer_types::record::LaunchOrder;
-use proffer_types::{AgentId, AgentInfo, AttributeValue, Epoch, ExecutorId, FrameworkId, LaunchId, Reason};
+use proffer_types::{
+    AgentId, AgentInfo, AttributeValue, Epoch, ExecutorId, FrameworkId, LaunchId, Reason, legacy,
+};
 
 use prost::Message;
 
+use super::conditions::{check_consents, conditions, consents};
 use super::resources::{Attributions, resources};
 use super::tasks::{array, assignment, status, task_id, task_spec};
 use super::{boot_id, cluster_id, display_name, epoch, features, id, request_id, role, sixteen};
@@ -124,7 +127,11 @@ fn agent_info(info: Option<pb::AgentInfo>, at: &Path<'_>, problems: &mut Problem
     let isolation = display_name(info.isolation, at.field("isolation"), problems);
     let version = display_name(info.version, at.field("version"), problems);
     let address = address(&info.address, at.field("address"), problems);
-    Some(AgentInfo {
+    let has_fields = info.conditions.is_some();
+    let conditions = conditions(info.conditions, &at.field("conditions"), problems);
+    let consents = consents(info.consents, at, problems)?;
+    check_consents(&consents, at.field("consents"), problems)?;
+    let mut info = AgentInfo {
         hostname: hostname?,
         resources: resources?,
         attributes: attributes?,
@@ -132,7 +139,15 @@ fn agent_info(info: Option<pb::AgentInfo>, at: &Path<'_>, problems: &mut Problem
         isolation: isolation?,
         version: version?,
         address: address?,
-    })
+        consents,
+        conditions: conditions?,
+    };
+    if has_fields {
+        legacy::agent::strip(&mut info);
+    } else {
+        legacy::agent::decode(&mut info);
+    }
+    Some(info)
 }
 
 /// An agent's advertised address; `Some(None)` if it has none.
@@ -278,7 +293,7 @@ fn data_action(number: i32, at: Path<'_>, problems: &mut Problems) -> Option<Dat
 
 /// A kill's reason; a word of a later version becomes the plainest one.
 fn reason(word: &str) -> Reason {
-    Reason::ALL.iter().copied().find(|r| r.name() == word).unwrap_or(Reason::KillRequested)
+    Reason::from_name(word).unwrap_or(Reason::KillRequested)
 }
 
 fn refusal(given: pb::Refused, at: Path<'_>, problems: &mut Problems) -> Option<AgentRefusal> {

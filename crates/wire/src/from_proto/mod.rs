@@ -7,6 +7,7 @@ pub(crate) mod agents;
 pub(crate) mod calls;
 mod claim_orders;
 pub(crate) mod commands;
+mod conditions;
 pub(crate) mod container;
 pub(crate) mod demand;
 pub(crate) mod discovery;

@@ -15,6 +15,7 @@ use proffer_types::{
     FrameworkInfo, LaunchId, MasterId, Reason, RequestId, SessionId, Source, TaskState, legacy,
 };
 
+use super::conditions::{conditions, consents};
 use super::{container, role, sixteen, tasks, u128_of};
 use crate::log::v1 as pb;
 use crate::malformed::{Path, Problems};
@@ -296,7 +297,8 @@ pub(crate) fn agent_info(
         };
         attributes.insert(name, value);
     }
-    Some(AgentInfo {
+    let has_fields = given.conditions.is_some();
+    let mut info = AgentInfo {
         hostname: given.hostname,
         resources: resources(given.resources, at.field("resources"), problems)?,
         attributes,
@@ -304,7 +306,13 @@ pub(crate) fn agent_info(
         isolation: given.isolation,
         version: given.version,
         address: super::agents::address(&given.address, at.field("address"), problems)?,
-    })
+        consents: consents(given.consents, &at, problems)?,
+        conditions: conditions(given.conditions, &at.field("conditions"), problems)?,
+    };
+    if !has_fields {
+        legacy::agent::decode(&mut info);
+    }
+    Some(info)
 }
 
 pub(crate) fn framework_info(

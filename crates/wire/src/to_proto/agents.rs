@@ -8,6 +8,7 @@ use proffer_types::event::{AgentOrder, AgentRefusal, AgentReport, DataAction, He
 use proffer_types::record::{LaunchOrder, Status};
 use proffer_types::{AgentId, AgentInfo, AttributeValue, Epoch, LaunchId};
 
+use super::conditions::{conditions, consent};
 use super::{epoch, resources, sixteen, status, task_spec};
 use crate::agent::v1 as pb;
 use crate::common::v1 as common;
@@ -73,11 +74,13 @@ fn agent_info(info: &AgentInfo) -> pb::AgentInfo {
     pb::AgentInfo {
         hostname: info.hostname.clone(),
         resources: resources(&info.resources),
-        attributes: attributes(&info.attributes),
-        features: info.features.iter().cloned().collect(),
+        attributes: attributes(&info.published_attributes()),
+        features: info.published_features().iter().cloned().collect(),
         isolation: info.isolation.clone(),
         version: info.version.clone(),
         address: super::ip_address(info.address),
+        consents: info.consents.iter().map(consent).collect(),
+        conditions: Some(conditions(&info.conditions)),
     }
 }
 

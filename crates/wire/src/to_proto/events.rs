@@ -66,7 +66,7 @@ pub fn offers<'a>(offers: impl IntoIterator<Item = (&'a Offer, &'a AgentInfo)>) 
         claimed: resources(&offer.resources.filter(|attribution| !attribution.is_static())),
         hostname: info.hostname.clone(),
         address: super::ip_address(info.address),
-        attributes: attributes(&info.attributes),
+        attributes: attributes(&info.published_attributes()),
         unavailability: offer.unavailability.map(unavailability),
     };
     event(Event::Offers(pb::Offers { offers: offers.into_iter().map(offer).collect() }))

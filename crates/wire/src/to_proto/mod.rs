@@ -5,6 +5,7 @@ mod admin;
 pub(crate) mod agents;
 mod calls;
 pub(crate) mod commands;
+mod conditions;
 pub(crate) mod container;
 pub(crate) mod demand;
 pub(crate) mod discovery;

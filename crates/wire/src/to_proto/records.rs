@@ -1,6 +1,9 @@
 //! Parts that records of the log and of snapshots share.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use proffer_types::agent::Conditions;
 use proffer_types::command::CallId;
 use proffer_types::container::{Burst, Container};
 use proffer_types::host_access::HostAccess;
@@ -9,6 +12,7 @@ use proffer_types::record::{Payload, Status, TaskSpec};
 use proffer_types::resources::{Attribution, DiskKind, Ranges, Resources, ScalarKind};
 use proffer_types::{AgentInfo, AttributeValue, Caller, FrameworkInfo, LaunchId, legacy, level};
 
+use super::conditions::{conditions, consent};
 use super::{container, tasks};
 use crate::log::v1 as pb;
 
@@ -194,7 +198,7 @@ pub(crate) fn task_spec(spec: &TaskSpec, level: u32) -> pb::TaskSpec {
     }
 }
 
-pub(crate) fn agent_info(info: &AgentInfo) -> pb::AgentInfo {
+pub(crate) fn agent_info(info: &AgentInfo, level: u32) -> pb::AgentInfo {
     use pb::attribute_value::Value;
     let attribute = |value: &AttributeValue| pb::AttributeValue {
         value: Some(match value {
@@ -202,14 +206,22 @@ pub(crate) fn agent_info(info: &AgentInfo) -> pb::AgentInfo {
             AttributeValue::Milli(milli) => Value::Milli(*milli),
         }),
     };
+    let has_fields = level >= level::V0_5;
+    let (attributes, features) = match has_fields {
+        true => (Cow::Borrowed(&info.attributes), Cow::Borrowed(&info.features)),
+        false => (info.published_attributes(), info.published_features()),
+    };
     pb::AgentInfo {
         hostname: info.hostname.clone(),
         resources: Some(resources(&info.resources)),
-        attributes: info.attributes.iter().map(|(name, value)| (name.clone(), attribute(value))).collect(),
-        features: info.features.iter().cloned().collect(),
+        attributes: attributes.iter().map(|(name, value)| (name.clone(), attribute(value))).collect(),
+        features: features.iter().cloned().collect(),
         isolation: info.isolation.clone(),
         version: info.version.clone(),
         address: super::ip_address(info.address),
+        consents: info.consents.iter().filter(|_| has_fields).map(consent).collect(),
+        conditions: (has_fields && *info.conditions != Conditions::default())
+            .then(|| conditions(&info.conditions)),
     }
 }
 

@@ -620,7 +620,7 @@ fn a_status(state: TaskState) -> Status {
     Status { exit_code: Some(0), message: "m".into(), ..Status::new(state, Reason::None, Source::Task) }
 }
 
-fn order(spec: Arc<TaskSpec>) -> LaunchOrder {
+pub(crate) fn order(spec: Arc<TaskSpec>) -> LaunchOrder {
     LaunchOrder {
         assignment: None,
         agent_seq: 1,
@@ -652,6 +652,7 @@ fn agents_and_masters_understand_each_other() {
         features: ["x".to_owned()].into(),
         isolation: "linux".into(),
         version: "0.1.0".into(),
+        ..AgentInfo::default()
     };
     let hello = Hello {
         agent: Some(AgentId(2)),

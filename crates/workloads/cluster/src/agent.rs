@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_marathon::{Constraint, Operator};
+use proffer_types::host_access::Consent;
 use proffer_types::{AgentId, Quantities, Role};
 
 use crate::{Holder, Pools, Storage};
@@ -17,6 +18,10 @@ pub struct Agent {
     pub attributes: BTreeMap<String, String>,
     /// `None` while the agent is known only from an offer.
     pub features: Option<BTreeSet<String>>,
+    /// Known together with `features`.
+    pub consents: BTreeSet<Consent>,
+    /// Why it cannot start tasks, such as a full disk. It then advertises only the resources that its tasks hold.
+    pub problem: Option<String>,
     /// Whether its tasks have no mount namespace.
     pub uncontained: bool,
     pub total: Pools,
@@ -79,11 +84,6 @@ impl Agent {
     pub fn space(&self, disk: Option<&str>) -> u64 {
         let pools = disk.map_or(Some(&self.free), |disk| self.storage.disks.get(disk));
         pools.map_or(0, |pools| crate::Usable(crate::Accepts::UNRESERVED, pools).scalars()[2])
-    }
-
-    /// Why it cannot start tasks, such as a full disk. It then advertises only the resources that its tasks hold.
-    pub fn problem(&self) -> Option<&str> {
-        self.attributes.get("cannot_start_tasks").map(String::as_str)
     }
 
     /// Whether the agent's value passes a constraint. A task's `host` is an address, and tools copy it into constraints.

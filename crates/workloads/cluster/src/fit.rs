@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_marathon::{Claim, Constraint, Operator, Spec};
 use proffer_types::demand::Shape;
-use proffer_types::host_access::has_feature;
+use proffer_types::host_access::Consent;
 
 use crate::resources::GPUS;
 use crate::{
-    Accepts, Agent, AgentId, AgentState, Cluster, Pools, Scalars, Usable, allot, port_ranges, quantities,
-    scalars,
+    Accepts, Agent, AgentId, AgentState, Cluster, Pools, Requirement, Scalars, Usable, allot, port_ranges,
+    quantities, scalars,
 };
 
 /// Something that keeps an instance off an agent.
@@ -22,6 +22,7 @@ pub enum Short<'a> {
     /// The agent's value passes, but not with the instances that exist.
     Spread(&'a Constraint),
     Feature(&'a str),
+    Consent(&'a Consent),
     Unreachable,
     Maintenance,
     /// The agent cannot start tasks.
@@ -86,25 +87,30 @@ pub struct Fit<'a> {
     pub fixed_ports: Vec<u16>,
     pub dynamic_ports: u64,
     pub(crate) constraints: &'a [Constraint],
-    features: &'a [String],
+    required: &'a [Requirement],
     spreads: Vec<Spread<'a>>,
 }
 
 impl<'a> Fit<'a> {
     /// On unreserved resources. Constraints that count instances apply only after [`among`](Self::among).
-    pub fn new(wanted: Scalars, ports: u64, constraints: &'a [Constraint], features: &'a [String]) -> Self {
-        Self { wanted, dynamic_ports: ports, constraints, features, ..Self::default() }
+    pub fn new(
+        wanted: Scalars,
+        ports: u64,
+        constraints: &'a [Constraint],
+        required: &'a [Requirement],
+    ) -> Self {
+        Self { wanted, dynamic_ports: ports, constraints, required, ..Self::default() }
     }
 
     /// The same for an app or pod.
-    pub fn of(spec: &'a Spec, features: &'a [String]) -> Self {
+    pub fn of(spec: &'a Spec, required: &'a [Requirement]) -> Self {
         let (dynamic, fixed_ports): (Vec<_>, _) = spec
             .ports()
             .iter()
             .filter(|port| port.published)
             .map(|port| port.host_port)
             .partition(|port| *port == 0);
-        let fit = Self::new(scalars(spec.resources()), dynamic.len() as u64, spec.constraints(), features);
+        let fit = Self::new(scalars(spec.resources()), dynamic.len() as u64, spec.constraints(), required);
         Self { accepts: spec.into(), fixed_ports, ..fit }
     }
 
@@ -172,7 +178,7 @@ impl<'a> Fit<'a> {
             .fold(0, u64::saturating_add)
     }
 
-    /// The constraints and features that keep the next instance off `agent`, whatever is free there.
+    /// The constraints and requirements that keep the next instance off `agent`, whatever is free there.
     pub fn violations(&self, agent: &Agent) -> Vec<Short<'a>> {
         let mut shorts = Vec::new();
         let failing = self.constraints.iter().filter(|it| !agent.passes(it));
@@ -183,9 +189,12 @@ impl<'a> Fit<'a> {
             }
         }
         if let Some(known) = &agent.features {
-            shorts.extend(
-                self.features.iter().filter(|it| !has_feature(known, it)).map(|it| Short::Feature(it)),
-            );
+            shorts.extend(self.required.iter().filter_map(|it| match it {
+                Requirement::Feature(name) => (!known.contains(name)).then_some(Short::Feature(name)),
+                Requirement::Consent(consent) => {
+                    (!consent.is_given(&agent.consents)).then_some(Short::Consent(consent))
+                }
+            }));
         }
         shorts
     }
@@ -197,7 +206,7 @@ impl<'a> Fit<'a> {
         let foreign =
             usable.parts().next().is_none() && Usable(self.accepts, &agent.total).parts().next().is_none();
         // What such an agent advertises says nothing about its roles or its size.
-        let is_unable = agent.problem().is_some();
+        let is_unable = agent.problem.is_some();
         if foreign && !is_unable {
             shorts.push(Short::Role);
         }

@@ -6,6 +6,7 @@
 mod agent;
 mod demand;
 mod fit;
+mod requirement;
 mod resources;
 mod shortfall;
 mod storage;
@@ -19,6 +20,7 @@ pub use agent::{Agent, AgentState};
 pub use demand::Requests;
 pub use fit::{Fit, Short};
 pub use proffer_types::AgentId;
+pub use requirement::Requirement;
 pub use resources::{Accepts, Pools, Scalars, Usable, add, pool, pools, port_ranges, quantities, scalars};
 pub use shortfall::{Miss, Misses, space_for};
 pub use storage::{Holder, NewVolume, Storage, Volume, VolumeState, allot};

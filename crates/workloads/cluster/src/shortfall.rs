@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use proffer_marathon::status::Shortfall;
 use proffer_marathon::{Claim, Constraint, DiskType, Operator};
-use proffer_types::host_access::Consent;
 
 use crate::fit::counts_instances;
 use crate::resources::GPUS;
@@ -84,7 +83,10 @@ impl<'a> Misses<'a> {
             _ => None,
         })?;
         let excludes = |short: &Short| {
-            matches!(short, Short::Role | Short::Value(_) | Short::Spread(_) | Short::Feature(_))
+            matches!(
+                short,
+                Short::Role | Short::Value(_) | Short::Spread(_) | Short::Feature(_) | Short::Consent(_)
+            )
         };
         Some((constraint, self.misses.iter().position(|miss| !miss.shorts.iter().any(excludes))?))
     }
@@ -126,14 +128,14 @@ impl<'a> Misses<'a> {
                 format!("constraint {it}: the other instances are not on {}", value(it))
             }
             Short::Spread(it) => format!("constraint {it}: no further instance on {}", value(it)),
-            Short::Feature(name) => match Consent::from_feature(name) {
-                Some(consent) => format!("the agent does not {}", consent.lack()),
-                None => format!("the agent lacks the feature {name}"),
-            },
+            Short::Feature(name) => format!("the agent lacks the feature {name}"),
+            Short::Consent(consent) => format!("the agent does not {}", consent.lack()),
             Short::Unreachable => "the agent is unreachable".into(),
             Short::Maintenance if agent.draining => "the agent is being drained".into(),
             Short::Maintenance => "the agent takes no new tasks".into(),
-            Short::Unable => format!("the agent cannot start tasks: {}", agent.problem().unwrap_or_default()),
+            Short::Unable => {
+                format!("the agent cannot start tasks: {}", agent.problem.as_deref().unwrap_or_default())
+            }
             Short::Scalar(kind) => format!(
                 "{}: {} wanted, {} free, {} in all",
                 SCALARS[kind],
@@ -175,10 +177,8 @@ impl<'a> Misses<'a> {
             Short::Spread(it) => {
                 format!("an agent with another {}, or fewer instances", it.field().trim_start_matches('@'))
             }
-            Short::Feature(name) => match Consent::from_feature(name) {
-                Some(consent) => format!("an agent that is set up to {}", consent.lack()),
-                None => format!("an agent with the feature {name}"),
-            },
+            Short::Feature(name) => format!("an agent with the feature {name}"),
+            Short::Consent(consent) => format!("an agent that is set up to {}", consent.lack()),
             Short::Unreachable => format!("the return of {host}"),
             Short::Maintenance => format!("the reactivation of {host}"),
             Short::Unable => format!("a fix for what keeps {host} from starting tasks"),
@@ -244,7 +244,7 @@ impl Fit<'_> {
                 misses.push(Miss { agent, shorts });
                 continue;
             }
-            if agent.problem().is_some() {
+            if agent.problem.is_some() {
                 // Its size is unknown.
                 rooms.push((agent, size));
                 continue;

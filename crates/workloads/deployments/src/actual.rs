@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proffer_cluster::{Agent, AgentId, Cluster, Volume};
+use proffer_cluster::{Agent, AgentId, Cluster, Requirement, Volume};
 use proffer_marathon::{Claim, PathId, Version};
+use proffer_types::Reason;
 
 use crate::ids::scramble;
 use crate::volumes::{Volumes, by_owner};
@@ -34,7 +35,7 @@ pub struct Actual {
     /// Those of the last plan.
     pub(crate) chores: BTreeSet<Chore>,
     pub(crate) waiting: BTreeMap<(PathId, Version), Arc<Waiting>>,
-    needs: Arc<BTreeMap<(PathId, Version), Vec<String>>>,
+    needs: Arc<BTreeMap<(PathId, Version), Vec<Requirement>>>,
     /// For each configuration, the agent of the last instance that has run and ended, possibly between two plans.
     pub(crate) last_ran: Arc<BTreeMap<(PathId, Version), AgentId>>,
     /// What the masters report of quota for services that wait. Only explanations use it.
@@ -78,12 +79,12 @@ impl Actual {
             return None;
         }
         let was_broken = instance.is_broken();
-        let reason = report.reason.clone();
+        let (reason, word) = (Reason::from_name(&report.reason), report.reason.clone());
         instance.tasks[at].update(report);
         let ended = instance.tasks.iter().all(|task| task.state.is_terminal());
-        let failed = match (state, reason.as_str()) {
-            (_, "agent_draining" | "group_ended" | "group_not_started") => false,
-            (State::Killed, "unhealthy") => instance.stop.is_none(),
+        let failed = match (state, reason) {
+            (_, Some(Reason::AgentDraining | Reason::GroupEnded | Reason::GroupNotStarted)) => false,
+            (State::Killed, Some(Reason::Unhealthy)) => instance.stop.is_none(),
             // The other members of a pod may be reported, and the rest killed, before the one that failed.
             (State::Failed | State::Error, _) => {
                 let blamed = |it: &Task| it.id != task && matches!(it.state, State::Failed | State::Error);
@@ -93,7 +94,7 @@ impl Actual {
             (State::Finished, _) => ended && !was_broken && instance.stop.is_none(),
             _ => false,
         };
-        instance.tasks[at].bystander = reason.starts_with("group_");
+        instance.tasks[at].bystander = matches!(reason, Some(Reason::GroupEnded | Reason::GroupNotStarted));
         let failure = failed.then(|| {
             let message = instance.tasks[at].message.clone();
             Failure {
@@ -101,7 +102,7 @@ impl Actual {
                 agent,
                 host,
                 state,
-                message: if message.is_empty() { reason } else { message },
+                message: if message.is_empty() { word } else { message },
                 at_ms,
             }
         });
@@ -206,14 +207,14 @@ impl Actual {
         self.cluster.volumes.get(&owner.volume(claim))
     }
 
-    /// Records the features that an agent needs to run a configuration.
-    pub fn set_needs(&mut self, id: &PathId, config: Version, features: Vec<String>) {
+    /// Records the features and consents that an agent needs to run a configuration.
+    pub fn set_needs(&mut self, id: &PathId, config: Version, features: Vec<Requirement>) {
         if self.needs(id, config) != features {
             Arc::make_mut(&mut self.needs).insert((id.clone(), config), features);
         }
     }
 
-    pub(crate) fn needs(&self, id: &PathId, config: Version) -> &[String] {
+    pub(crate) fn needs(&self, id: &PathId, config: Version) -> &[Requirement] {
         self.needs.get(&(id.clone(), config)).map_or(&[], Vec::as_slice)
     }
 

@@ -23,7 +23,7 @@ impl<'a> Assessment<'a> {
         let active = self.members.iter().filter(|it| it.is_active());
         let active: BTreeSet<AgentId> = active.map(|it| it.instance.agent).collect();
         let is_home = |agent: &&Agent| {
-            let is_open = agent.takes_tasks() && agent.problem().is_none();
+            let is_open = agent.takes_tasks() && agent.problem.is_none();
             matches(&fit, agent) && !agent.unreachable && (is_open || active.contains(&agent.id))
         };
         let mut homes = Vec::from_iter(self.actual.agents().filter(is_home).map(|agent| agent.id));

@@ -59,7 +59,9 @@ impl Rejection {
     pub(crate) fn all_of(shorts: &[Short]) -> Vec<Self> {
         let reason = |short: &Short| match short {
             Short::Role => Self::UnfulfilledRole,
-            Short::Value(_) | Short::Spread(_) | Short::Feature(_) => Self::UnfulfilledConstraint,
+            Short::Value(_) | Short::Spread(_) | Short::Feature(_) | Short::Consent(_) => {
+                Self::UnfulfilledConstraint
+            }
             Short::Unreachable | Short::Maintenance | Short::Unable => Self::AgentMaintenance,
             Short::Scalar(0) => Self::InsufficientCpus,
             Short::Scalar(1) => Self::InsufficientMemory,

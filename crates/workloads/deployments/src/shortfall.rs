@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_cluster::{Agent, Fit, Miss, Misses, Short, Usable, scalars};
+use proffer_cluster::{Agent, Fit, Miss, Misses, Requirement, Short, Usable, scalars};
 use proffer_marathon::{Decimal, Sizing, Spec};
 
 use crate::assess::{Assessment, Mode};
@@ -75,7 +75,7 @@ pub fn can_ever_fit(spec: &Spec, actual: &Actual) -> Result<(), String> {
     ever_fits(spec, &[], actual)
 }
 
-pub(crate) fn ever_fits(spec: &Spec, features: &[String], actual: &Actual) -> Result<(), String> {
+pub(crate) fn ever_fits(spec: &Spec, features: &[Requirement], actual: &Actual) -> Result<(), String> {
     let size = u64::from(spec.instances().min(if spec.sizing() == Sizing::PerAgent { 1 } else { u32::MAX }));
     if size == 0 {
         return Ok(());

@@ -2,17 +2,16 @@
 
 use std::sync::OnceLock;
 
-use proffer_cluster::Fit;
+use proffer_cluster::{Fit, Requirement};
 use proffer_marathon::{
-    Artifact, Decimal, Docker, Env, Invalid, Labels, Mode, Network, PathId, Secrets, Spec, Warning,
-    duration_ms, nearest, parse_app,
+    Artifact, Decimal, Docker, Env, Invalid, Mode, Network, ParsedLabels, PathId, Secrets, Spec, Warning,
+    parse_app,
 };
 use proffer_types::Role;
-use proffer_types::text::quoted;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::limits;
+use crate::Policy;
 
 /// A job without its schedules.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +20,7 @@ pub struct Job {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
     #[serde(default)]
-    pub labels: Labels,
+    pub labels: ParsedLabels,
     #[serde(default)]
     pub(crate) dependencies: Vec<Dependency>,
     pub(crate) run: RunSpec,
@@ -58,7 +57,7 @@ pub(crate) struct RunSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     networks: Vec<Network>,
     placement: Placement,
-    restart: Restart,
+    pub(crate) restart: Restart,
     pub(crate) max_launch_delay: u32,
 }
 
@@ -148,15 +147,15 @@ enum Operator {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Restart {
-    policy: RestartPolicy,
+pub(crate) struct Restart {
+    pub(crate) policy: RestartPolicy,
     #[serde(skip_serializing_if = "Option::is_none")]
-    active_deadline_seconds: Option<u32>,
+    pub(crate) active_deadline_seconds: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-enum RestartPolicy {
+pub(crate) enum RestartPolicy {
     #[default]
     Never,
     OnFailure,
@@ -218,98 +217,10 @@ impl Layout {
     }
 }
 
-/// What the labels and the restart settings ask for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Policy {
-    pub layout: Layout,
-    /// The time limit of an attempt.
-    pub timeout_ms: Option<u64>,
-    /// `None` if nothing is retried, not even a preempted task.
-    pub(crate) retries: Option<u32>,
-    pub(crate) deadline_ms: Option<u64>,
-    pub(crate) delay_max_ms: u64,
-    pub(crate) parallelism: u32,
-    pub(crate) replaces: bool,
-    /// Whether the exit of rank 0 ends a gang.
-    pub(crate) leader_decides: bool,
-}
-
-const LABELS: [&str; 7] = [
-    "PROFFER_RETRIES",
-    "PROFFER_TIMEOUT",
-    "PROFFER_REPLACE",
-    "PROFFER_ARRAY",
-    "PROFFER_PARALLELISM",
-    "PROFFER_GANG",
-    "PROFFER_GANG_SUCCESS",
-];
-
 impl Job {
     /// The ids of the jobs that it depends on.
     pub fn parents(&self) -> impl Iterator<Item = &str> {
         self.dependencies.iter().map(|parent| parent.id.as_str())
-    }
-
-    fn label<T>(
-        &self,
-        key: &str,
-        expected: &str,
-        parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<Option<T>, Invalid> {
-        let read = |text: &String| {
-            let message = || format!("got {}, expected {expected}", quoted(text));
-            parse(&text.trim().to_lowercase())
-                .ok_or_else(|| Invalid::rule(format!("/labels/{key}"), message()))
-        };
-        self.labels.get(key).map(read).transpose()
-    }
-
-    pub(crate) fn policy(&self) -> Result<Policy, Invalid> {
-        let [retries, timeout, replace, array, parallelism, gang, success] = LABELS;
-        let number = |key, least: u32, most: u32| {
-            let parse = |text: &str| text.parse().ok().filter(|number| (least..=most).contains(number));
-            self.label(key, &format!("a number from {least} to {most}"), parse)
-        };
-        let layout = match (number(array, 1, limits::ARRAY)?, number(gang, 1, limits::GANG)?) {
-            (Some(_), Some(_)) => {
-                return Err(Invalid::rule(
-                    format!("/labels/{gang}"),
-                    format!("cannot be combined with {array}"),
-                ));
-            }
-            (Some(size), None) => Layout::Array(size),
-            (None, size) => size.map_or(Layout::Single, Layout::Gang),
-        };
-        for (key, needed) in [(parallelism, array), (success, gang)] {
-            if self.labels.contains_key(key) && !self.labels.contains_key(needed) {
-                return Err(Invalid::rule(format!("/labels/{key}"), format!("needs the label {needed}")));
-            }
-        }
-        let restart = &self.run.restart;
-        let unlimited = (restart.policy == RestartPolicy::OnFailure).then_some(u32::MAX);
-        let is_leader = |text: &str| ["all", "leader"].contains(&text).then_some(text == "leader");
-        Ok(Policy {
-            layout,
-            timeout_ms: self
-                .label(timeout, "a duration such as 1h30m", |it| duration_ms(it).filter(|ms| *ms > 0))?,
-            retries: number(retries, 0, 1_000_000)?.or(unlimited),
-            deadline_ms: restart.active_deadline_seconds.map(|seconds| u64::from(seconds) * 1_000),
-            delay_max_ms: u64::from(self.run.max_launch_delay) * 1_000,
-            parallelism: number(parallelism, 1, limits::ARRAY)?.unwrap_or(u32::MAX).min(limits::OPEN_INDEXES),
-            replaces: self.label(replace, "true or false", |text| text.parse().ok())?.unwrap_or(false),
-            leader_decides: self.label(success, "all or leader", is_leader)?.unwrap_or(false),
-        })
-    }
-
-    pub(crate) fn misspelled_labels(&self) -> impl Iterator<Item = Warning> {
-        let unknown =
-            |key: &&String| key.starts_with("PROFFER_") && key.len() < 64 && !LABELS.contains(&key.as_str());
-        self.labels.keys().filter(unknown).filter_map(|key| {
-            let begins_alike = || LABELS.into_iter().find(|label| label.get(..12) == key.get(..12));
-            let message =
-                format!("has no effect; did you mean `{}`?", nearest(key, &LABELS).or_else(begins_alike)?);
-            Some(Warning::new(format!("/labels/{}", key.escape_default()), message))
-        })
     }
 
     /// The app whose instance is an attempt of this job, so that both have the same rules and the same tasks.
@@ -321,11 +232,6 @@ impl Job {
         let (kind, docker) = run.docker.as_ref().map_or(("MESOS", ucr), |it| ("DOCKER", Some(json!(it))));
         let constraints =
             run.placement.constraints.iter().map(|it| json!([it.attribute, it.operator, it.value]));
-        let is_of_task = |(key, _): &(&String, &String)| {
-            use proffer_marathon::{ALIASES_LABEL, COPIED_DIRS_LABEL, FILE_LABEL, PROJECT_LABEL};
-            key.starts_with(FILE_LABEL)
-                || [ALIASES_LABEL, COPIED_DIRS_LABEL, PROJECT_LABEL].contains(&key.as_str())
-        };
         let app = json!({
             "id": format!("/{}", self.id.replace('.', "/")), "role": role.as_str(),
             "cpus": run.cpus, "mem": run.mem, "disk": run.disk, "gpus": run.gpus,
@@ -334,7 +240,7 @@ impl Job {
             "container": {"type": kind, "docker": docker, "volumes": run.volumes},
             "fetch": run.artifacts, "networks": run.networks, "portDefinitions": [],
             "constraints": Value::from_iter(constraints),
-            "labels": Value::from_iter(self.labels.iter().filter(is_of_task).map(|(key, text)| (key, text.as_str()))),
+            "labels": self.labels.of_tasks(),
         });
         let (app, warnings) = parse_app(&app, &PathId::root()).map_err(|invalid| self.relocate(invalid))?;
         Ok((app.into(), warnings.into_iter().map(|warning| self.relocated(warning)).collect()))
@@ -371,7 +277,7 @@ pub struct Definition {
     #[serde(with = "proffer_cluster::stored::role")]
     pub role: Role,
     /// What an agent must support to run it.
-    pub features: Vec<String>,
+    pub features: Vec<Requirement>,
     #[serde(skip)]
     meaning: OnceLock<Result<(Spec, Policy), Invalid>>,
 }

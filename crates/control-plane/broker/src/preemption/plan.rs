@@ -221,7 +221,9 @@ impl Planner<'_> {
             }
             self.scene.work += 1;
             let agent = self.scene.nodes[node].agent;
-            let allows = |shape: &Shape| shape.allows(agent.id, &agent.info.hostname, &agent.info.attributes);
+            let allows = |shape: &Shape| {
+                shape.allows(agent.id, &agent.info.hostname, &agent.info.published_attributes())
+            };
             if !matches!(piece, Piece::Instance(shape) if !allows(shape)) {
                 self.enqueue(role, piece, node, &mut queue);
             }

@@ -77,7 +77,7 @@ impl Placed {
             self.tell(Event::AgentDescribed {
                 agent,
                 hostname,
-                attributes: record.info.attributes.clone().into(),
+                attributes: record.info.published_attributes().into_owned().into(),
             });
             for task in registry.launches_on_agent(agent).filter(|task| !victims.contains(&task.launch_id)) {
                 self.tell(Event::Used(grant(
@@ -140,7 +140,7 @@ impl Placed {
 
     /// How many more tasks of a shape the constraints allow on an agent.
     fn room(&self, at: usize, batch: &Batch, shape: &Shape, agent: &Agent) -> u32 {
-        if !shape.allows(agent.id, &agent.info.hostname, &agent.info.attributes) {
+        if !shape.allows(agent.id, &agent.info.hostname, &agent.info.published_attributes()) {
             return 0;
         }
         let rooms = batch.max_per.iter().map(|(field, most)| {
@@ -208,5 +208,8 @@ impl Placed {
 }
 
 fn key(field: &str, agent: &Agent) -> Option<(String, String)> {
-    Some((field.to_owned(), value_of(field, &agent.info.hostname, &agent.info.attributes)?.into_owned()))
+    Some((
+        field.to_owned(),
+        value_of(field, &agent.info.hostname, &agent.info.published_attributes())?.into_owned(),
+    ))
 }

@@ -46,12 +46,30 @@ fn reservations_and_addresses_stay_out_of_the_log_until_the_upgrade_is_finished(
         hello.info.address = Some([10, 0, 0, 4].into());
         h.tell(Call::AgentHello { connection: new.connection, hello });
         let info = &h.registry.agent(new.id).expect("it is registered").info;
-        (info.resources.clone(), info.address.is_some(), info.attributes.len())
+        (info.resources.clone(), info.address.is_some(), info.conditions.reservations_withheld)
     };
-    assert_eq!(reconnect(&mut h, &mut new), (r("cpus:1"), false, 1));
+    assert_eq!(reconnect(&mut h, &mut new), (r("cpus:1"), false, true));
 
     finish_upgrade(&mut h);
     assert_eq!(h.streams[&new.connection].end, Some(StreamEnd::Resync));
     assert_eq!(h.streams[&old.connection].end, None);
-    assert_eq!(reconnect(&mut h, &mut new), (r("cpus:1;cpus(eng):2"), true, 0));
+    assert_eq!(reconnect(&mut h, &mut new), (r("cpus:1;cpus(eng):2"), true, false));
+}
+
+#[test]
+fn conditions_are_limited_to_their_old_encoding_until_the_upgrade_is_finished() {
+    let mut h = Harness::new();
+    let mut agent = h.agent("cpus:1");
+    let mut overlaps_kept = |h: &mut Harness| {
+        h.tell(Call::AgentGone { connection: agent.connection });
+        agent.connection = h.connection();
+        let mut hello = agent.hello(Some(agent.id));
+        hello.info.conditions.underlay.overlaps =
+            (100..140).map(|n| format!("10.100.{n}.0/24").parse().unwrap()).collect();
+        h.tell(Call::AgentHello { connection: agent.connection, hello });
+        h.registry.agent(agent.id).expect("it is registered").info.conditions.underlay.overlaps.len()
+    };
+    assert_eq!(overlaps_kept(&mut h), 16);
+    finish_upgrade(&mut h);
+    assert_eq!(overlaps_kept(&mut h), 40);
 }

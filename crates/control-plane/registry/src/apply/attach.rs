@@ -55,7 +55,7 @@ impl Step<'_> {
         let info_changed = before.hostname != after.hostname
             || before.address != after.address
             || before.resources != after.resources
-            || before.attributes != after.attributes;
+            || before.published_attributes() != after.published_attributes();
         let resolution = resolve(self.state, attach, rebooted, returned);
 
         let Some(record) = self.state.agents.get_mut(&attach.agent) else {

@@ -408,5 +408,5 @@ impl<'s, 'a> Plan<'s, 'a> {
 }
 
 fn knows(agent: &Agent, feature: &str) -> bool {
-    agent.info.features.contains(feature)
+    agent.info.satisfies(feature)
 }

@@ -4,9 +4,9 @@ use core::net::Ipv4Addr;
 use std::collections::BTreeSet;
 
 use proffer_types::network::{
-    ADDRESS_VARIABLE, Definition, Membership, NetworkOrder, OVERLAP_ATTRIBUTE, Peer, PortRange, Settings,
+    ADDRESS_VARIABLE, Definition, Membership, NetworkOrder, Peer, PortRange, Settings,
 };
-use proffer_types::{AttributeValue, Master, MasterId, features};
+use proffer_types::{Master, MasterId, features};
 
 use super::*;
 use crate::NetworkError;
@@ -45,7 +45,8 @@ impl Lab {
         self.attach_with(agent, |attach| {
             attach.info.address = Some([192, 0, 2, agent.0 as u8].into());
             attach.info.features.insert(features::NAMED_NETWORKS.into());
-            attach.info.attributes.insert(OVERLAP_ATTRIBUTE.into(), AttributeValue::Text(own_routes.into()));
+            attach.info.conditions.underlay.overlaps =
+                own_routes.split_whitespace().map(|route| route.parse().unwrap()).collect();
         });
         agent
     }

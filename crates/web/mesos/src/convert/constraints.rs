@@ -113,7 +113,8 @@ impl Constraint {
     }
 
     fn holds(&self, agent: &AgentInfo) -> bool {
-        let text = match self.attribute.as_ref().map(|name| agent.attributes.get(name)) {
+        let attributes = agent.published_attributes();
+        let text = match self.attribute.as_ref().map(|name| attributes.get(name)) {
             None => &agent.hostname,
             Some(None) => return self.negated,
             Some(Some(AttributeValue::Text(text))) => text,

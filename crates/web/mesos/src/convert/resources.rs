@@ -276,5 +276,5 @@ pub(crate) fn attributes(agent: &AgentInfo) -> Vec<v1::Attribute> {
         }
         attribute
     };
-    agent.attributes.iter().map(convert).collect()
+    agent.published_attributes().iter().map(convert).collect()
 }

@@ -143,8 +143,12 @@ fn agent(snapshot: &Snapshot, agent: &Agent, pid: Pid, offered: &BTreeMap<AgentI
         AttributeValue::Text(text) => json!(text),
         AttributeValue::Milli(milli) => json!(*milli as f64 / 1e3),
     };
-    let attributes: Map<_, _> =
-        agent.info.attributes.iter().map(|(name, value)| (name.clone(), attribute(value))).collect();
+    let attributes: Map<_, _> = agent
+        .info
+        .published_attributes()
+        .iter()
+        .map(|(name, value)| (name.clone(), attribute(value)))
+        .collect();
     let total = snapshot.visible(&agent.total());
     let reserved =
         total.reservations().into_iter().map(|(role, all)| (role.to_string(), json!(Summary::of(&all))));

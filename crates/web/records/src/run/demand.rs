@@ -1,10 +1,12 @@
 //! Which agents a run accepts, and the demand that it states. No I/O.
 
-use std::collections::BTreeMap;
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_types::AttributeValue;
 use proffer_types::constraint::Constraint;
 use proffer_types::demand::{COUNT_MAX, Demand, Shape};
+use proffer_types::host_access::Consent;
 use proffer_types::record::TaskSpec;
 
 use super::Request;
@@ -32,16 +34,16 @@ impl Placement {
     ///
     /// # Errors
     /// There are agents, and none allows them.
-    pub fn require_consent<'a>(
+    pub fn require_consent(
         &mut self,
         spec: &TaskSpec,
         role: &proffer_types::Role,
-        agents: impl Iterator<Item = (proffer_types::AgentId, &'a std::collections::BTreeSet<String>)>,
+        agents: impl Iterator<Item = (proffer_types::AgentId, impl Borrow<BTreeSet<Consent>>)>,
     ) -> Result<(), String> {
         let consents = spec.host_access.consents(role);
         let (mut lack, mut is_allowed) = (None, false);
-        for (agent, features) in agents.take_while(|_| !consents.is_empty()) {
-            match consents.iter().find(|consent| !consent.is_given(features)) {
+        for (agent, given) in agents.take_while(|_| !consents.is_empty()) {
+            match consents.iter().find(|consent| !consent.is_given(given.borrow())) {
                 Some(consent) => {
                     self.shape.avoid.insert(agent);
                     lack = Some(consent);

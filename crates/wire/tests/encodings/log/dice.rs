@@ -77,7 +77,7 @@ impl Dice {
         self.below(2) == 1
     }
 
-    fn maybe<T>(&mut self, make: impl FnOnce(&mut Self) -> T) -> Option<T> {
+    pub(crate) fn maybe<T>(&mut self, make: impl FnOnce(&mut Self) -> T) -> Option<T> {
         if self.flag() { Some(make(self)) } else { None }
     }
 
@@ -98,7 +98,7 @@ impl Dice {
         self.some(3, |dice| (dice.word(), dice.text())).into_iter().collect()
     }
 
-    fn of<T: Copy>(&mut self, all: &[T]) -> T {
+    pub(crate) fn of<T: Copy>(&mut self, all: &[T]) -> T {
         all[self.below(all.len() as u64) as usize]
     }
 
@@ -308,7 +308,7 @@ impl Dice {
             features: self.some(3, Self::word).into_iter().collect::<BTreeSet<_>>(),
             isolation: self.word(),
             version: self.text(),
-            address: None,
+            ..AgentInfo::default()
         }
     }
 

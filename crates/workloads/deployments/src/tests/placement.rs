@@ -173,11 +173,35 @@ fn the_explanation_lists_everything_that_is_short_and_the_smallest_remedy() {
 }
 
 #[test]
+fn a_stored_requirement_for_a_device_waits_for_an_agents_consent() {
+    let stored = json!(["checks", "device:%2Fdev%2Ffuse@eng%2Fml"]);
+    let required: Vec<proffer_cluster::Requirement> = serde_json::from_value(stored.clone()).unwrap();
+    assert_eq!(json!(required), stored);
+    let mut cluster = Cluster::new(0, 0);
+    cluster.put([app("/a", "a", 1, json!({}))]);
+    let config = cluster.desired.tree().get(&path("/a")).unwrap().last_config_change_at;
+    cluster.actual.set_needs(&path("/a"), config, required);
+    let sharing = |number, roles| {
+        let roles = proffer_types::access::Subtree::parse(roles).unwrap();
+        let consents =
+            [proffer_types::host_access::Consent { device: Some("/dev/fuse".into()), roles }].into();
+        Agent { features: Some(["checks".to_owned()].into()), consents, ..agent(number, 4, "*") }
+    };
+    cluster.masters.join(sharing(0, "ops"));
+    cluster.cycle();
+    let lack = "the agent does not share the device /dev/fuse with role eng/ml (--shared-devices)";
+    assert_eq!(cluster.why("/a").agents[0].short, [lack]);
+    cluster.masters.join(sharing(1, "eng"));
+    cluster.cycle();
+    assert_eq!(cluster.tasks.len(), 1);
+}
+
+#[test]
 fn agents_without_a_needed_feature_are_not_used() {
     let mut cluster = Cluster::new(0, 0);
     cluster.put([app("/a", "a", 1, json!({}))]);
     let config = cluster.desired.tree().get(&path("/a")).unwrap().last_config_change_at;
-    cluster.actual.set_needs(&path("/a"), config, vec!["images".into()]);
+    cluster.actual.set_needs(&path("/a"), config, vec![proffer_cluster::Requirement::feature("images")]);
     cluster.masters.join(Agent { features: Some(["checks".to_owned()].into()), ..agent(0, 4, "*") });
     cluster.cycle();
     let why = cluster.why("/a");
@@ -259,8 +283,8 @@ fn demand_is_stated_only_for_what_lacks_room() {
 
 #[test]
 fn an_agent_that_cannot_start_tasks_is_explained_by_its_problem() {
-    let attributes = [("cannot_start_tasks".to_owned(), "the disk is full".to_owned())].into();
-    let mut cluster = Cluster::with(vec![Agent { attributes, total: Pools::new(), ..agent(0, 4, "*") }], 1);
+    let problem = Some("the disk is full".to_owned());
+    let mut cluster = Cluster::with(vec![Agent { problem, total: Pools::new(), ..agent(0, 4, "*") }], 1);
     cluster.deploy(app("/a", "v1", 2, json!({})));
     let why = cluster.why("/a");
     assert!(

@@ -5,7 +5,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_cluster::{
-    Accepts, Cluster, Fit, Holder, NewVolume, Pools, Short, allot, port_ranges, quantities, space_for,
+    Accepts, Cluster, Fit, Holder, NewVolume, Pools, Requirement, Short, allot, port_ranges, quantities,
+    space_for,
 };
 use proffer_marathon::{Claim, DiskType, Persistent};
 use proffer_types::demand::Shape;
@@ -167,7 +168,7 @@ pub(crate) struct Placer<'a, 'b> {
     /// Without what the earlier pods take.
     cluster: Cluster,
     neighbors: BTreeMap<AgentId, Vec<&'a PodId>>,
-    features: OnceCell<BTreeMap<String, Vec<String>>>,
+    features: OnceCell<BTreeMap<String, Vec<Requirement>>>,
     /// The pods for which there was no room.
     pub(crate) lacking: Vec<Shape>,
     /// What all pods have yet to reserve, whether it fits or not.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Package;
-use proffer_cluster::{add, quantities};
+use proffer_cluster::{Requirement, add, quantities};
 use proffer_types::record::TaskSpec;
 use proffer_types::text::size;
 use proffer_types::{AgentId, Quantities, Role};
@@ -61,10 +61,10 @@ impl Installation {
     }
 
     /// The features that agents must have for the target release, by pod type.
-    pub(crate) fn features(&self) -> BTreeMap<String, Vec<String>> {
+    pub(crate) fn features(&self) -> BTreeMap<String, Vec<Requirement>> {
         let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (id, spec) in self.samples().unwrap_or_default() {
-            all.entry(id.kind).or_default().extend(spec.implied_needs().map(str::to_owned));
+            all.entry(id.kind).or_default().extend(spec.implied_needs().map(Requirement::feature));
         }
         all.into_iter().map(|(kind, features)| (kind, Vec::from_iter(features))).collect()
     }
