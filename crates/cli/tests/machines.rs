@@ -28,6 +28,8 @@ mod securing;
 mod site;
 #[path = "machines/tutorial.rs"]
 mod tutorial;
+#[path = "machines/upgrade.rs"]
+mod upgrade;
 
 use site::site;
 

@@ -7,7 +7,7 @@ use crate::site::site;
 
 const YOU: &str = "workstation";
 /// An image with BusyBox, which the node's agent may use.
-const IMAGE: &str = r#"mkdir -p root/bin /var/lib/images
+pub(crate) const IMAGE: &str = r#"mkdir -p root/bin /var/lib/images
 cp "$(command -v busybox)" root/bin/cat
 tar -C root -cf layer.tar .
 machine=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/') layer=$(sha256sum layer.tar | cut -d' ' -f1)
@@ -180,7 +180,7 @@ fn masters(you: &mut Operator<'_>) {
 }
 
 /// Waits until exactly these machines are masters, and all of them vote and are in contact.
-fn voters_are(you: &Operator<'_>, names: &[&str]) {
+pub(crate) fn voters_are(you: &Operator<'_>, names: &[&str]) {
     let expected: Vec<String> = names.iter().map(|name| format!("{name}.example:5050")).collect();
     you.until(YOU, "proffer master list -o json", |list| {
         let masters = list["masters"].as_array().expect("a list");
@@ -194,7 +194,7 @@ fn voters_are(you: &Operator<'_>, names: &[&str]) {
 }
 
 /// The agent on a machine, or null.
-fn agent<'a>(list: &'a Value, name: &str) -> &'a Value {
+pub(crate) fn agent<'a>(list: &'a Value, name: &str) -> &'a Value {
     let mut agents = list["agents"].as_array().expect("a list").iter();
     agents.find(|agent| agent["hostname"] == name).unwrap_or(&Value::Null)
 }

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use crate::net::Net;
 
 const PROFFER: &str = env!("CARGO_BIN_EXE_proffer");
-const PROGRAMS: [&str; 5] =
+pub(crate) const PROGRAMS: [&str; 5] =
     ["proffer", "proffer-master", "proffer-agent", "proffer-executor", "proffer-services"];
 /// What is a machine's own. The last lines keep its first process, which inherits the orphans, alive.
 const BEGIN: &str = r#"set -e
@@ -35,7 +35,7 @@ pub(crate) struct Machine {
     pub(crate) name: &'static str,
     pub(crate) address: String,
     pub(crate) dir: PathBuf,
-    bin: PathBuf,
+    pub(crate) bin: PathBuf,
     network: String,
     first: Child,
     pid: String,

@@ -10,6 +10,8 @@ use crate::{dist, fuzz, interrupt, java, sim, vm, workspace};
 
 /// How many seeds the part `sim` runs by default.
 const SEEDS: u64 = 1_000;
+/// nextest's flags for the part `upgrade`.
+const UPGRADE: [&str; 2] = ["--run-ignored=only", "--filterset=test(/^upgrade::/)"];
 
 /// A group of slow tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -28,6 +30,8 @@ pub(super) enum Part {
     Spark,
     /// The Debian package, in a virtual machine.
     Dist,
+    /// A rolling upgrade and a rollback, with the last release's programs in the directory `$PROFFER_RELEASED_BIN`.
+    Upgrade,
     /// A workflow of Toil from PyPI, through the Mesos API.
     Toil,
     /// Every fuzz target, for ten minutes each.
@@ -55,10 +59,14 @@ impl Part {
     fn test(self, seeds: Option<u64>) -> Result<Report> {
         let mut report = Report::default();
         match self {
-            Self::Stories => {
+            Self::Stories | Self::Upgrade => {
                 prerequisites::check(&[super::STORIES]);
                 let input = suites::Input { built: workspace::programs()?, packages: Vec::new(), long: true };
-                let flags = [&workspace::PACKAGES[..], &["--test=main"], &SLOW_STORIES].concat();
+                let (target, selection) = match self {
+                    Self::Upgrade => ("--test=machines", UPGRADE),
+                    _ => ("--test=main", SLOW_STORIES),
+                };
+                let flags = [&workspace::PACKAGES[..], &[target], &selection].concat();
                 queue::run(&queue::obtain()?, &flags, &input, &mut report)?;
             }
             Self::CgroupV2 => report = vm::build_and_test(&vm::Args::default())?,
