@@ -29,7 +29,7 @@ pub struct MasterView {
     /// Whether it leads; `None` if it is disconnected.
     pub leads: Option<bool>,
     /// `voter`, `learner` while it only receives the log, or `leaving`.
-    pub standing: &'static str,
+    pub standing: proffer_types::states::Standing,
     /// The highest log level that its program knows; 0 while that is unknown.
     pub level: u32,
     /// The newest log index that it is known to have.
