@@ -11,6 +11,7 @@ mod images;
 mod input;
 mod job_commands;
 mod jobs;
+mod labels;
 mod lifecycle;
 mod marathon;
 mod packages;

@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_queries::View;
 use proffer_registry::Registry;
 use proffer_types::access::{NodeRole, machine_name};
+use proffer_types::legacy::is_per_agent;
 use proffer_types::limits::GONE_AGENTS_MAX;
 use proffer_types::maintenance::AfterDrain;
+use proffer_types::states::MachineState;
 use proffer_types::volume::VolumeCondition;
 use proffer_types::{Agent, AgentId, AgentService, ClusterId, features};
 
@@ -42,14 +44,14 @@ pub(super) enum Obstacle {
 
 impl Obstacle {
     /// The state of such a machine in the API.
-    pub(super) fn state(self) -> &'static str {
+    pub(super) fn state(self) -> MachineState {
         match self {
-            Self::HasVolumes => "HAS_VOLUMES",
-            Self::Maintenance => "MAINTENANCE",
-            Self::Unreachable | Self::Unreported => "UNREPORTED",
-            Self::Unknown => "UNKNOWN",
-            Self::AgentGone => "AGENT_GONE",
-            Self::OtherHostname => "OTHER_HOSTNAME",
+            Self::HasVolumes => MachineState::HasVolumes,
+            Self::Maintenance => MachineState::Maintenance,
+            Self::Unreachable | Self::Unreported => MachineState::Unreported,
+            Self::Unknown => MachineState::Unknown,
+            Self::AgentGone => MachineState::AgentGone,
+            Self::OtherHostname => MachineState::OtherHostname,
         }
     }
 }
@@ -86,13 +88,6 @@ pub(super) fn prefix(cluster: ClusterId) -> String {
     format!("proffer-{:.8}-", cluster.to_string())
 }
 
-/// Whether a task belongs to a per-agent service. Every machine has those, so they are no reason to keep one.
-fn is_per_agent(spec: &proffer_types::record::TaskSpec) -> bool {
-    spec.env
-        .get("MARATHON_APP_LABEL_PROFFER_PER_AGENT")
-        .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
-}
-
 impl Node {
     fn of(agent: &Agent, registry: &Registry, view: &View) -> Self {
         let is_leaving = agent.service.drain().is_some_and(|drain| drain.then == AfterDrain::Remove);
@@ -115,6 +110,7 @@ impl Node {
                 _ => Stage::Staying,
             },
             obstacle: obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle)),
+            // Every machine has the per-agent services, so they are no reason to keep one.
             tasks: registry.launches_on_agent(agent.id).filter(|task| !is_per_agent(&task.spec)).count(),
         }
     }

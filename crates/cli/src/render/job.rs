@@ -6,8 +6,9 @@ use comfy_table::Color;
 use proffer_jobs::status::{
     Attempt, Explanation, Job, JobDetail, Kind, Omitted, Run, Runs, Schedule, Status, Waiting,
 };
+use proffer_types::states::JobState;
 
-use super::service::{one_line, optional, shortfalls, table_below};
+use super::service::{one_line, optional, setup_lines, shortfalls, table_below, tasks_below};
 use super::text::{self, clean, or_dash};
 use super::{Cell, Out, Record};
 use crate::args::Format;
@@ -31,11 +32,11 @@ fn status_cell(run: &Run) -> Cell {
 
 fn state(job: &Job) -> (&'static str, Color) {
     match job {
-        Job { paused: true, .. } => ("PAUSED", Color::DarkGrey),
-        Job { overdue: true, .. } => ("OVERDUE", Color::Red),
-        Job { active_runs: 1.., .. } => ("ACTIVE", Color::Cyan),
-        Job { next_run_at: Some(_), .. } => ("SCHEDULED", Color::Green),
-        _ => ("IDLE", Color::DarkGrey),
+        Job { paused: true, .. } => (JobState::Paused.name(), Color::DarkGrey),
+        Job { overdue: true, .. } => (JobState::Overdue.name(), Color::Red),
+        Job { active_runs: 1.., .. } => (JobState::Active.name(), Color::Cyan),
+        Job { next_run_at: Some(_), .. } => (JobState::Scheduled.name(), Color::Green),
+        _ => (JobState::Idle.name(), Color::DarkGrey),
     }
 }
 
@@ -224,6 +225,7 @@ pub(crate) fn next_runs(detail: &JobDetail) -> String {
 /// Prints a job with its next times and its last run.
 pub(crate) fn show_job(out: &Out, detail: &JobDetail) -> Result<(), Failure> {
     let mut lines = detail.job.details();
+    lines.extend(setup_lines(&detail.setup));
     lines.extend(next_times(detail).into_iter().map(|time| ("next run", time)));
     out.text(&out.show_text(detail, &detail.job.id, &lines))?;
     table_below(out, Run::COLUMNS, Run::OPTIONAL, detail.job.last_run.iter().map(|run| run.row(0)).collect())
@@ -243,7 +245,9 @@ pub(crate) fn show_run(out: &Out, run: &Run) -> Result<(), Failure> {
         ]
     });
     let index = if run.kind == Kind::Gang { "RANK" } else { "INDEX" };
-    table_below(out, &[index, "ATTEMPT", "STATE", "HOST", "TASK", "RESULT"], &["TASK"], rows.collect())
+    let titles = [index, "ATTEMPT", "STATE", "HOST", "TASK", "RESULT"];
+    let addresses = run.attempts.iter().map(|attempt| attempt.network_address.as_ref());
+    tasks_below(out, &titles, &["TASK"], rows.collect(), addresses)
 }
 
 /// Prints the runs of a job. A table has the times without a run between them.

@@ -3,7 +3,7 @@
 use comfy_table::Color;
 use proffer_marathon::Decimal;
 use proffer_marathon::status::{
-    self, Cause, Deployment, DeploymentState, Endpoint, Explanation, Progress, Service, ServiceDetail,
+    self, Cause, Deployment, DeploymentState, Endpoint, Explanation, Progress, Service, ServiceDetail, Setup,
     Status, VersionInfo, Volume,
 };
 
@@ -216,9 +216,37 @@ impl Record for Deployment {
     }
 }
 
+/// The lines that services and jobs share.
+pub(super) fn setup_lines(setup: &Setup) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::from_iter((setup.gpus > 0).then(|| ("gpus", setup.gpus.to_string())));
+    lines.extend(setup.project.as_ref().map(|name| ("project", clean(name))));
+    lines.extend(setup.network.as_ref().map(|name| ("network", clean(name))));
+    lines.extend((!setup.aliases.is_empty()).then(|| ("aliases", clean(&setup.aliases.join(", ")))));
+    lines.extend(setup.files.iter().map(|file| ("file", clean(&file.describe(text::size)))));
+    lines
+}
+
+/// Prints a table of tasks. If any has an address in a named network, the addresses follow the column `HOST`.
+pub(super) fn tasks_below<'a>(
+    out: &Out,
+    titles: &[&str],
+    droppable: &[&str],
+    mut rows: Vec<Vec<Cell>>,
+    addresses: impl Iterator<Item = Option<&'a String>> + Clone,
+) -> Result<(), Failure> {
+    let mut titles = titles.to_vec();
+    if addresses.clone().any(|address| address.is_some()) {
+        let at = titles.iter().position(|title| *title == "HOST").map_or(titles.len(), |host| host + 1);
+        titles.insert(at, "ADDRESS");
+        rows.iter_mut().zip(addresses).for_each(|(row, address)| row.insert(at, optional(address).into()));
+    }
+    table_below(out, &titles, droppable, rows)
+}
+
 /// Prints a service with its tasks.
 pub(crate) fn show_service(out: &Out, detail: &ServiceDetail) -> Result<(), Failure> {
     let mut lines = detail.service.details();
+    lines.extend(setup_lines(&detail.setup));
     if detail.explanation.cause != Cause::None {
         lines.push(("waiting", one_line(&detail.explanation.message)));
     }
@@ -254,7 +282,8 @@ pub(crate) fn show_service(out: &Out, detail: &ServiceDetail) -> Result<(), Fail
         ]
     });
     let titles = ["TASK", "STATE", "HEALTHY", "HOST", "PORTS", "CURRENT", "AGE"];
-    table_below(out, &titles, &["AGE"], rows.collect())?;
+    let addresses = detail.tasks.iter().map(|task| task.network_address.as_ref());
+    tasks_below(out, &titles, &["AGE"], rows.collect(), addresses)?;
     table_below(out, Volume::COLUMNS, Volume::OPTIONAL, detail.volumes.iter().map(|it| it.row(0)).collect())
 }
 

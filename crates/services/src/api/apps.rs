@@ -63,7 +63,7 @@ fn list(call: &Call) -> Reply {
     let apps = call.visible(Kind::App).filter(|app| {
         has("id", app.id().as_str())
             && has("cmd", app.spec.as_app().and_then(|app| app.cmd.as_deref()).unwrap_or_default())
-            && selector.as_ref().is_none_or(|selector| selector.matches(app.spec.labels()))
+            && selector.as_ref().is_none_or(|selector| selector.matches(&call.access.labels(app)))
     });
     let embed = Embed { counts: true, deployments: true, ..Embed::of(call) };
     ok(&wrap("apps", Value::from_iter(apps.map(|app| embed.render(call, app)))))

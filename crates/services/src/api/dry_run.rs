@@ -57,7 +57,7 @@ fn definition(tree: &Tree, id: &PathId) -> Value {
     tree.get(id).map_or(Value::Null, |service| service.spec.to_json())
 }
 
-/// The caller may change every service that differs, and so may read its environment.
+/// The caller may change every service that differs, and so may read its variables and files.
 fn preview(outcome: Outcome) -> Preview {
     let Outcome { deployment, old, new, .. } = &outcome;
     let service = |id: &PathId| {

@@ -9,7 +9,7 @@ use proffer_types::Reason;
 use serde_json::{Value, json};
 use tokio::time::{Instant, interval_at};
 
-use super::access::{Access, group_role, hide_environment};
+use super::access::{Access, group_role, redact};
 use super::call::Call;
 use super::change::Outcome;
 use super::fault::Fault;
@@ -139,7 +139,7 @@ fn render(access: &Access, event: &Event) -> Vec<Named> {
             if let Some(app) =
                 body.get_mut("appDefinition").filter(|_| !roles.iter().all(|it| access.changes(it)))
             {
-                hide_environment(app);
+                redact(app);
             }
             vec![(name, body)]
         }
@@ -230,4 +230,23 @@ fn of_notice(access: &Access, notice: &Notice) -> Option<Named> {
             access.sees(service.spec.role()).then(|| json!({"appId": service.id()}))?,
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use proffer_types::record::{Grant, Rights};
+    use proffer_types::{Caller};
+
+    use super::*;
+
+    #[test]
+    fn only_editors_get_files_in_events() {
+        let body = json!({"appDefinition": {"labels": {"PROFFER_FILE:a": "hunter2"}}});
+        let event = Event::Api { name: "api_post_event", roles: vec!["eng".into()], body };
+        for (grant, reads) in [("viewer:/", false), ("logs:eng", false), ("framework:eng", true)] {
+            let access =
+                Access::new(Caller::default(), Rights::Granted([Grant::parse(grant).unwrap()].into()));
+            assert_eq!(render(&access, &event)[0].1.to_string().contains("hunter2"), reads, "{grant}");
+        }
+    }
 }

@@ -83,7 +83,7 @@ impl<'a> JobCall<'a> {
         find(&self.snapshot.jobs, &self.call.access, id)
     }
 
-    pub(super) fn shows_env(&self, entry: &Entry) -> bool {
+    pub(super) fn is_editor(&self, entry: &Entry) -> bool {
         self.call.access.changes(entry.role().as_str())
     }
 
@@ -185,7 +185,7 @@ impl<'a> JobCall<'a> {
     }
 
     fn detail(&self, entry: &Entry) -> Response {
-        reply(200, &self.report().detail(entry, self.shows_env(entry)))
+        reply(200, &self.report().detail(entry, self.is_editor(entry)))
     }
 
     async fn save(&self, id: &str) -> Reply {

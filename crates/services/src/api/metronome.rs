@@ -74,7 +74,7 @@ fn schedule_of<'a>(entry: &'a Entry, id: &str) -> Result<&'a Scheduled, Fault> {
 
 impl JobCall<'_> {
     fn embedded(&self, entry: &Entry) -> Value {
-        metronome::job(&self.report(), entry, self.shows_env(entry), |what| self.call.embeds(what))
+        metronome::job(&self.report(), entry, self.is_editor(entry), |what| self.call.embeds(what))
     }
 
     /// Replaces the job `id`, or creates one.

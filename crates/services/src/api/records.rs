@@ -1,14 +1,14 @@
 //! Builds the records of `/proffer/v1`.
 
 use proffer_deployments::{Deployment, Instance, explain, progress, summary};
-use proffer_marathon::status::{Cause, Endpoint, Explanation, Failure, ServiceDetail, Task};
+use proffer_marathon::status::{Cause, Endpoint, Explanation, Failure, ServiceDetail, Setup, Task};
 use proffer_marathon::{PathId, Service};
 use proffer_types::discovery::names_of_path;
 
 use super::call::Call;
 use super::change::unfit;
 use super::tasks::host;
-use crate::View;
+use crate::{View, task_spec};
 
 pub(super) fn explanation(call: &Call, id: &PathId) -> Explanation {
     let own = explain(&call.view.desired, &call.view.actual, id, call.now);
@@ -51,8 +51,13 @@ pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {
     let (view, id) = (&call.view, service.id());
     let (desired, actual) = (&view.desired, &view.actual);
     let deployment = desired.deployment_of(id).filter(|deployment| call.access.sees_deployment(deployment));
+    let mut setup = Setup::of(&service.spec, call.access.changes(service.spec.role()));
+    if let Ok(Some(membership)) = task_spec::membership(&service.spec) {
+        setup.aliases = membership.aliases;
+    }
     ServiceDetail {
         service: summary(desired, actual, id, call.now).unwrap_or_default(),
+        setup,
         tasks: actual.instances(id).flat_map(|instance| tasks(view, service, instance)).collect(),
         volumes: super::volumes::records(view, service),
         endpoints: endpoints(view, service),
@@ -66,7 +71,7 @@ pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {
             at_ms: failure.at_ms,
         }),
         warnings: unfit(view, &service.spec).into_iter().chain(view.edge.problems(id)).collect(),
-        labels: service.spec.labels().clone(),
+        labels: call.access.labels(service),
         definition: call.access.definition(service),
         framework: view.framework.clone(),
     }
@@ -80,6 +85,7 @@ fn tasks(view: &View, service: &Service, instance: &Instance) -> Vec<Task> {
         agent: view.agent_text(instance.agent),
         host: view.actual.agent(instance.agent).map(|agent| agent.host.clone()).unwrap_or_default(),
         address: host(view, instance).to_owned(),
+        network_address: task.address.map(|ip| ip.to_string()),
         ports: task.ports.clone(),
         healthy: task.healthy,
         ready: task.ready,

@@ -117,10 +117,14 @@ async fn roll_back(call: &Call, id: &PathId) -> Result<Outcome, Fault> {
         return deployments::revert(call, deployment).await;
     }
     let versions = call.versions(Kind::Any, id).await?;
-    let earlier = versions.iter().find(|it| proffer_marathon::Spec::needs_restart(&it.spec, &current.spec));
+    let restarts = |it: &Service| proffer_marathon::Spec::needs_restart(&it.spec, &current.spec);
+    let earlier = versions.iter().find(|it| restarts(it) || it.spec.labels() != current.spec.labels());
     let mut earlier = Service::clone(earlier.ok_or_else(|| {
         Fault::new(409, format!("'{id}' has no earlier configuration: change its definition or remove it"))
     })?);
+    if !restarts(&earlier) {
+        earlier.last_config_change_at = current.last_config_change_at;
+    }
     earlier.spec.set_instances(current.spec.instances());
     call.restore(running.is_some() || call.flag("force", false)?, Arc::new(earlier)).await
 }

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use proffer_deployments::{Desired, Instance, Owner, volumes};
-use proffer_marathon::{PINNED_LABEL, PROJECT_LABEL, PathId, Service, Sizing, Spec, status};
+use proffer_marathon::labels::PINNED;
+use proffer_marathon::{PathId, Service, Sizing, Spec, status};
+use proffer_types::states::VolumeUse;
 use serde_json::{Value, json};
 
 use super::call::{Call, Kind};
@@ -45,7 +47,9 @@ pub(super) fn kept<'a>(
         let states = |desired| volumes(desired, &view.actual, service.id(), service.spec.role());
         let is_removed = next.tree().get(service.id()).is_none();
         for ((_, volume, before), (.., after)) in states(&view.desired).into_iter().zip(states(next)) {
-            if (is_removed && after != "WIPING") || (before, after) == ("ATTACHED", "DETACHED") {
+            if (is_removed && after != VolumeUse::Wiping)
+                || (before == VolumeUse::Attached && after == VolumeUse::Detached)
+            {
                 names.push(volume.name.clone());
             }
         }
@@ -57,7 +61,7 @@ pub(super) fn kept<'a>(
 pub(super) fn risk(spec: &Spec) -> Option<String> {
     let (id, size) = (spec.id(), spec.instances());
     if spec.is_resident() {
-        let is_split = size > 1 && spec.labels().contains_key(PROJECT_LABEL);
+        let is_split = size > 1 && spec.settings().project.is_some();
         return is_split
             .then(|| format!("each instance of {id} has its own volume, and a new one starts empty"));
     }
@@ -65,7 +69,7 @@ pub(super) fn risk(spec: &Spec) -> Option<String> {
     match spec.pinning() {
         None => Some(format!(
             "{id} writes to {path} on its agent, but a new instance can start beside the old one or on another agent; \
-             set the label {PINNED_LABEL} to true to prevent that, or to false to confirm it"
+             set the label {PINNED} to true to prevent that, or to false to confirm it"
         )),
         Some(true) if size > 1 => Some(format!(
             "instances of {id} on one agent share {path}, and those on other agents have separate data"
@@ -115,5 +119,6 @@ pub(super) async fn route(call: &Call, id: &PathId) -> Reply {
         .ok_or_else(|| Fault::rule("/instances", "expected a list of instance numbers"))?;
     wipe(call, numbers.iter().map(|number| (id.clone(), *number)).collect()).await?;
     let wiped = records(&call.view, service).into_iter().filter(|it| numbers.contains(&it.instance));
-    ok(&json!({"volumes": Vec::from_iter(wiped.map(|it| status::Volume { state: "WIPING".into(), ..it }))}))
+    let wiping = wiped.map(|it| status::Volume { state: VolumeUse::Wiping.into(), ..it });
+    ok(&json!({"volumes": Vec::from_iter(wiping)}))
 }

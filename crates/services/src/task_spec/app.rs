@@ -34,7 +34,7 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
     }
 
     set_resources(&mut task, "MARATHON_APP", [app.cpus, app.mem, app.disk], app.gpus);
-    if !marathon::has_plain_env(&app.labels) {
+    if !app.labels.settings().plain_env {
         port_variables(context, &mut task);
     }
     let is_docker = app.container.as_ref().is_some_and(|container| container.kind == ContainerType::Docker);

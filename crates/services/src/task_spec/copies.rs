@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use proffer_marathon::{COPIED_DIRS_LABEL, Labels, PROJECT_LABEL};
+use proffer_marathon::labels::Settings;
 use proffer_types::container::{Volume, VolumeSource};
 use proffer_types::limits::VOLUMES_MAX;
 use proffer_types::record::TaskSpec;
@@ -16,15 +16,11 @@ const DIRECTORY: &str = ".copies";
 const SHARED_DIRS: [&str; 3] = ["/", "/etc", "/mnt"];
 
 /// `task` must be valid, and stays so: what exceeds the limits of a spec remains in the root.
-pub(super) fn protect(task: TaskSpec, labels: &Labels) -> TaskSpec {
-    if task.container.files.is_empty()
-        || task.container.image.is_empty()
-        || !labels.contains_key(PROJECT_LABEL)
-    {
+pub(super) fn protect(task: TaskSpec, settings: &Settings) -> TaskSpec {
+    if task.container.files.is_empty() || task.container.image.is_empty() || settings.project.is_none() {
         return task;
     }
-    let listed = labels.get(COPIED_DIRS_LABEL).and_then(|list| serde_json::from_str(list).ok());
-    let mut dirs: Vec<String> = listed.unwrap_or_default();
+    let mut dirs = settings.copied_dirs.clone();
     dirs.retain(|dir| !SHARED_DIRS.contains(&dir.as_str()));
     // The outermost directory takes everything below it.
     dirs.sort();

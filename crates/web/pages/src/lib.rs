@@ -36,6 +36,7 @@ mod rows;
 mod secrets;
 mod services;
 mod session;
+mod setup;
 mod shortfalls;
 mod steps;
 mod storage;

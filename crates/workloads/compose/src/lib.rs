@@ -25,7 +25,6 @@ use std::path::{Path, PathBuf};
 use proffer_marathon::{PathId, Problem, Warning};
 use serde_json::{Value, json};
 
-pub use proffer_marathon::PROJECT_LABEL;
 pub use project::translate;
 
 /// The largest Compose file or file of variables.

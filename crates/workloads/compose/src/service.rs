@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_jobs::{Zones, parse_job};
-use proffer_marathon::{
-    ALIASES_LABEL, COPIED_DIRS_LABEL, FILE_LABEL, Invalid, PER_AGENT_LABEL, PLAIN_ENV_LABEL, PathId, Warning,
-    parse_app,
-};
+use proffer_marathon::{Invalid, PathId, Warning, labels, parse_app};
 use serde_json::{Value, json};
 
 use crate::field::{Field, quote};
@@ -16,7 +13,7 @@ use crate::project::Context;
 use crate::resources::{self, Parameters};
 use crate::storage::Storage;
 use crate::variables::Values;
-use crate::{Entry, PROJECT_LABEL, Published, Source, command, dotenv, job_id, keys};
+use crate::{Entry, Published, Source, command, dotenv, job_id, keys};
 
 const STOP_SECONDS: u64 = 10;
 
@@ -45,7 +42,7 @@ impl Service<'_> {
         let Task { fields: mut app, docker, volumes, mut labels } =
             self.task(context, false, instances.is_some_and(|count| count <= 1));
         if instances.is_none() {
-            labels.insert(PER_AGENT_LABEL.into(), "true".into());
+            labels.insert(labels::PER_AGENT.into(), "true".into());
         }
         if !matches!(self.restart().as_str(), "always" | "unless-stopped") {
             field
@@ -102,7 +99,7 @@ impl Service<'_> {
         }
         let restart = self.restart();
         if let Some(retries) = restart.strip_prefix("on-failure:") {
-            labels.insert("PROFFER_RETRIES".into(), retries.into());
+            labels.insert(labels::RETRIES.into(), retries.into());
         }
         let policy = if restart == "no" { "NEVER" } else { "ON_FAILURE" };
         overlay(&mut run, &json!({"docker": docker, "volumes": volumes, "restart": {"policy": policy}}));
@@ -153,7 +150,7 @@ impl Service<'_> {
         if let (true, Some(Value::Object(labels))) =
             (is_named && !self.aliases.is_empty(), definition.get_mut("labels"))
         {
-            labels.entry(ALIASES_LABEL).or_insert_with(|| self.aliases.join(",").into());
+            labels.entry(labels::ALIASES).or_insert_with(|| self.aliases.join(",").into());
         }
         definition
     }
@@ -217,13 +214,12 @@ impl Service<'_> {
         let given = [field.get("deploy").get("labels"), field.get("labels")].map(|labels| labels.entries());
         let given =
             given.into_iter().flatten().map(|(key, value)| (key.into(), value.text().unwrap_or_default()));
-        let mut labels = BTreeMap::from([(PLAIN_ENV_LABEL.to_owned(), "true".to_owned())]);
-        labels
-            .extend(given.chain(files.into_iter().map(|(path, text)| (format!("{FILE_LABEL}{path}"), text))));
+        let mut labels = BTreeMap::from([(labels::PLAIN_ENV.to_owned(), "true".to_owned())]);
+        labels.extend(given.chain(files.into_iter().map(|(path, text)| (labels::file(&path), text))));
         if !copied_dirs.is_empty() {
-            labels.insert(COPIED_DIRS_LABEL.into(), json!(copied_dirs).to_string());
+            labels.insert(labels::COPIED_DIRS.into(), json!(copied_dirs).to_string());
         }
-        labels.insert(PROJECT_LABEL.into(), context.project.name().into());
+        labels.insert(labels::PROJECT.into(), context.project.name().into());
         let mut docker = image(field);
         docker["parameters"] = json!(parameters.0);
         if field.get("privileged").flag() == Some(true) {

@@ -11,7 +11,7 @@ use crate::resident::Residents;
 use crate::rolling::{Bounds, Counts, step};
 use crate::{Actual, Change, Deployment, Desired, Instance, Route, Stop, Want, victims};
 
-/// The progress deadline of a service that has only `PROFFER_AUTO_REVERT`.
+/// The progress deadline of a service that reverts automatically and names none.
 const DEFAULT_DEADLINE_MS: u64 = 600_000;
 /// The default minimum healthy time of a service that has a deadline and no checks.
 const UNCHECKED_MIN_HEALTHY_MS: u64 = 5_000;

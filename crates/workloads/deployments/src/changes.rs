@@ -148,9 +148,8 @@ impl Desired {
 
     /// A rollback has no canaries, so it skips a version that needs promotion and has not replaced the stable one.
     fn rollback_target<'a>(&'a self, earlier: &'a Arc<Service>) -> &'a Arc<Service> {
-        let policy = earlier.spec.policy();
         let is_gated = |stable: &&Arc<Service>| {
-            (policy.blue_green || policy.canary > 0)
+            earlier.spec.policy().needs_promotion()
                 && stable.last_config_change_at != earlier.last_config_change_at
                 && stable.spec.instances().min(earlier.spec.instances()) > 0
         };
@@ -400,8 +399,9 @@ impl Desired {
                 }
                 _ => Action::Scale,
             };
-            let promoted =
-                !old.is_some_and(replaced) && self.unfinished(id).is_some_and(|(_, it)| it.canaries == 0);
+            // An upgrade that needed no promotion has had none, so canaries that are added to it still count.
+            let promoted = old.is_none_or(|old| !replaced(old) && old.spec.policy().needs_promotion())
+                && self.unfinished(id).is_some_and(|(_, it)| it.canaries == 0);
             let gated = action == Action::Restart
                 && stable.or(old).is_some_and(replaced)
                 && reverts.is_none()

@@ -170,7 +170,7 @@ pub(crate) enum Fitness {
     /// Its health checks have no result yet.
     Unchecked,
     NotReady,
-    /// Healthy for less than `PROFFER_MIN_HEALTHY`.
+    /// Healthy for less than its service's minimum healthy time.
     Recent,
     /// The edge proxy has not confirmed it.
     Joining,

@@ -8,10 +8,11 @@ fn time(ms: u64) -> String {
     cron::utc(ms, "%Y-%m-%dT%H:%M:%S%.3f+0000")
 }
 
-/// A job without its schedules. Like a task's, its environment is hidden from those who may only look.
-pub(crate) fn definition(entry: &Entry, shows_env: bool) -> Value {
+/// A job without its schedules. Viewers get neither its variables nor the text of its files.
+pub(crate) fn definition(entry: &Entry, is_editor: bool) -> Value {
     let mut job = entry.record.definition.job.clone();
-    if !shows_env {
+    if !is_editor {
+        job.labels = job.labels.visible(false).into();
         job.run.env.clear();
         job.run.docker.iter_mut().for_each(|docker| docker.parameters.retain(|it| it.key != "env"));
     }
@@ -28,8 +29,8 @@ pub fn schedule(scheduled: &Scheduled) -> Value {
 }
 
 /// `embeds` tells whether the request names `activeRuns`, `history` or `historySummary`.
-pub fn job(report: &Report, entry: &Entry, shows_env: bool, embeds: impl Fn(&str) -> bool) -> Value {
-    let (mut value, record) = (definition(entry, shows_env), &entry.record);
+pub fn job(report: &Report, entry: &Entry, is_editor: bool, embeds: impl Fn(&str) -> bool) -> Value {
+    let (mut value, record) = (definition(entry, is_editor), &entry.record);
     value["schedules"] = record.schedules.iter().map(schedule).collect();
     if embeds("activeRuns") {
         value["activeRuns"] = entry.active.iter().map(|active| run(report, active)).collect();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use proffer_marathon::labels::{REPLACE, Scope};
 use proffer_marathon::{Decimal, Invalid, InvalidKind, Warning, read_lenient};
 use proffer_types::Role;
 use proffer_types::text::quoted;
@@ -61,7 +62,8 @@ fn parse(value: &Value, id: Option<&str>, zones: &Zones) -> Result<Parsed, Inval
             "the members of a gang use the host's network; remove this",
         ));
     }
-    warnings.extend(more.into_iter().chain(job.misspelled_labels()).take(proffer_marathon::limits::PROBLEMS));
+    let misspelled = job.labels.misspelled(Scope::Jobs);
+    warnings.extend(more.into_iter().chain(misspelled).take(proffer_marathon::limits::PROBLEMS));
 
     let listed = match &value["schedules"] {
         Value::Null => &[][..],
@@ -81,7 +83,7 @@ fn parse(value: &Value, id: Option<&str>, zones: &Zones) -> Result<Parsed, Inval
             return Err(Invalid::rule(format!("{path}/id"), "another schedule has this id"));
         }
         if policy.replaces && schedule.concurrency_policy == Concurrency::Allow {
-            let message = "is ALLOW, so the label PROFFER_REPLACE has no effect; use FORBID";
+            let message = format!("is ALLOW, so the label {REPLACE} has no effect; use FORBID");
             warnings.push(Warning::new(format!("{path}/concurrencyPolicy"), message));
         }
         warnings.extend(more.into_iter().map(|warning| warning.under(&path)));

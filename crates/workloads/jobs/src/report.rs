@@ -1,6 +1,8 @@
 //! Builds the records of [`status`].
 
 use proffer_cluster::Cluster;
+use proffer_marathon::status::Setup;
+use proffer_types::states::JobState;
 use proffer_types::{AgentId, CellTag};
 use serde_json::json;
 
@@ -90,13 +92,15 @@ impl Report<'_> {
         }
     }
 
-    pub fn detail(&self, entry: &Entry, shows_env: bool) -> status::JobDetail {
-        let mut definition = metronome::definition(entry, shows_env);
+    pub fn detail(&self, entry: &Entry, is_editor: bool) -> status::JobDetail {
+        let mut definition = metronome::definition(entry, is_editor);
         definition["schedules"] = json!(entry.schedules());
+        let meaning = entry.record.definition.meaning();
         status::JobDetail {
             job: self.job(entry),
+            setup: meaning.map(|(spec, _)| Setup::of(spec, is_editor)).unwrap_or_default(),
             next_runs: self.next_times(entry),
-            labels: entry.record.definition.job.labels.clone(),
+            labels: entry.record.definition.job.labels.visible(is_editor),
             definition,
             framework: self.framework.to_owned(),
         }
@@ -107,7 +111,7 @@ impl Report<'_> {
         runs.sort_by_key(|run| std::cmp::Reverse(run.number));
         let omitted = entry.record.omissions.iter().rev().map(|it| status::Omitted {
             schedule: it.schedule.clone(),
-            status: if it.skipped.is_some() { "SKIPPED" } else { "MISSED" }.into(),
+            status: if it.skipped.is_some() { JobState::Skipped } else { JobState::Missed }.into(),
             scheduled_at: rfc3339(it.at_ms),
             count: it.count,
             message: it.message().to_owned(),
@@ -180,13 +184,16 @@ impl Report<'_> {
     }
 
     fn attempt(&self, run: &Run, attempt: Attempt) -> status::Attempt {
+        let name = TaskName { attempt: attempt.attempt, ..run.task(attempt.index) };
+        let live = self.tasks.0.get(&name).filter(|task| !task.has_ended());
         status::Attempt {
-            task: attempt.task(run),
+            task: name.to_string(),
             index: attempt.index,
             attempt: attempt.attempt,
             state: attempt.state,
             agent: AgentId(attempt.agent).text(self.cell),
             host: attempt.host,
+            network_address: live.and_then(|task| task.status.network_address()).map(|ip| ip.to_string()),
             launch: attempt.launch,
             exit_code: attempt.exit_code,
             reason: attempt.reason,

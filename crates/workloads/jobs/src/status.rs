@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_marathon::status::Shortfall;
+use proffer_marathon::status::{Setup, Shortfall};
 use serde::{Deserialize, Serialize};
 
 /// A row of the list of jobs.
@@ -50,10 +50,12 @@ pub enum Kind {
 pub struct JobDetail {
     #[serde(flatten)]
     pub job: Job,
+    #[serde(flatten)]
+    pub setup: Setup,
     /// The next three scheduled times.
     pub next_runs: Vec<String>,
     pub labels: BTreeMap<String, String>,
-    /// Metronome's JSON, with the schedules. `env` is hidden from those who may only look.
+    /// Metronome's JSON, with the schedules. Viewers get neither `env` nor the text of files.
     pub definition: serde_json::Value,
     /// The id of the framework that its tasks belong to.
     pub framework: String,
@@ -158,6 +160,8 @@ pub struct Attempt {
     /// The agent's id.
     pub agent: String,
     pub host: String,
+    /// Its own address in a named network, until it ends.
+    pub network_address: Option<String>,
     /// 0 if the launch was refused.
     pub launch: u64,
     pub exit_code: Option<i32>,

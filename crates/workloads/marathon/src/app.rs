@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::resident::parts;
 use crate::{
     Artifact, CommandCheck, Constraint, Decimal, Env, ExecutorResources, KillSelection, Labels, LinuxInfo,
-    Network, NetworkMode, PathId, Persistent, Protocol, PullConfig, ResourceLimits, Scheme, Secrets,
-    UnreachableStrategy, UpgradeStrategy,
+    Network, NetworkMode, ParsedLabels, PathId, Persistent, Protocol, PullConfig, ResourceLimits, Scheme,
+    Secrets, UnreachableStrategy, UpgradeStrategy,
 };
 
 /// A service whose instances are single containers. `Deserialize` reads stored JSON and validates nothing.
@@ -97,7 +97,7 @@ pub struct App {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task_kill_grace_period_seconds: Option<u32>,
     /// Metadata for tools, the edge proxy and deployments.
-    pub labels: Labels,
+    pub labels: ParsedLabels,
     /// The secrets that `env`, volumes and `pullConfig` refer to.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: Secrets,
@@ -141,7 +141,7 @@ impl Default for App {
             backoff_factor: Decimal::milli(1150),
             max_launch_delay_seconds: Decimal::whole(300),
             task_kill_grace_period_seconds: None,
-            labels: BTreeMap::new(),
+            labels: ParsedLabels::default(),
             secrets: BTreeMap::new(),
             tty: None,
         }

@@ -17,14 +17,6 @@ pub type Env = BTreeMap<String, EnvValue>;
 /// Secrets, by the name under which the definition refers to them.
 pub type Secrets = BTreeMap<String, Secret>;
 
-/// With this label set to `true`, a task gets neither `HOST` nor `PORT`, which many images take for the address to listen on.
-pub const PLAIN_ENV_LABEL: &str = "PROFFER_PLAIN_ENV";
-
-/// Whether [`PLAIN_ENV_LABEL`] is set.
-pub fn has_plain_env(labels: &Labels) -> bool {
-    labels.get(PLAIN_ENV_LABEL).is_some_and(|value| value.eq_ignore_ascii_case("true"))
-}
-
 /// The value of an environment variable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
@@ -120,9 +112,6 @@ pub struct Network {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
 }
-
-/// The label with a service's bare names in its named network, separated by commas.
-pub const ALIASES_LABEL: &str = "PROFFER_ALIASES";
 
 /// The name of the named network among `networks`.
 pub(crate) fn named(networks: &[Network]) -> Option<&str> {

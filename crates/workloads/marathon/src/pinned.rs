@@ -2,11 +2,6 @@
 
 use crate::{Mode, Spec};
 
-/// The label that marks a service or job as part of a Compose project.
-pub const PROJECT_LABEL: &str = "com.docker.compose.project";
-/// Whether the host directories that a service writes to hold its data: `true` or `false`.
-pub const PINNED_LABEL: &str = "PROFFER_PINNED";
-
 impl Spec {
     /// The first path on the agent that it mounts writable.
     pub fn written_host_path(&self) -> Option<&str> {
@@ -20,12 +15,10 @@ impl Spec {
         of_app.chain(of_pod).filter_map(Option::as_deref).find(|path| path.starts_with('/'))
     }
 
-    /// The value of [`PINNED_LABEL`], which is true by default in a Compose project. Marathon's definitions have no
+    /// Whether it asks to be pinned, which is the default in a Compose project. Marathon's definitions have no
     /// default: many mount a directory for logs, and rely on their upgrade strategy.
     pub fn pinning(&self) -> Option<bool> {
-        let labels = self.labels();
-        let given = labels.get(PINNED_LABEL).and_then(|text| text.trim().to_lowercase().parse().ok());
-        given.or_else(|| labels.contains_key(PROJECT_LABEL).then_some(true))
+        self.settings().pinned.or_else(|| self.settings().project.is_some().then_some(true))
     }
 
     /// Whether each instance stays on the agent of its host directory, and stops before its successor starts.

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Artifact, Command, CommandCheck, Constraint, Decimal, Env, ExecutorResources, KillSelection, Labels,
-    LinuxInfo, Network, NetworkMode, PathId, Persistent, PullConfig, ResourceLimits, Scheme, Secrets,
-    UnreachableStrategy, UpgradeStrategy,
+    LinuxInfo, Network, NetworkMode, ParsedLabels, PathId, Persistent, PullConfig, ResourceLimits, Scheme,
+    Secrets, UnreachableStrategy, UpgradeStrategy,
 };
 
 /// A service whose instances are groups of containers. `Deserialize` reads stored JSON and validates nothing.
@@ -18,7 +18,7 @@ pub struct Pod {
     pub id: PathId,
     /// Metadata for tools, the edge proxy and deployments.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: Labels,
+    pub labels: ParsedLabels,
     /// The Unix user of containers that name none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
@@ -57,7 +57,7 @@ impl Default for Pod {
     fn default() -> Self {
         Self {
             id: PathId::default(),
-            labels: BTreeMap::new(),
+            labels: ParsedLabels::default(),
             user: None,
             environment: BTreeMap::new(),
             containers: Vec::new(),
@@ -207,7 +207,7 @@ pub struct PodContainer {
     pub artifacts: Vec<Artifact>,
     /// Metadata.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub labels: Labels,
+    pub labels: ParsedLabels,
     /// How it stops.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lifecycle: Option<Lifecycle>,

@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use crate::common::named;
-use crate::invalid::quote;
+use crate::labels::{ParsedLabels, Settings};
 use crate::{
-    App, Backoff, Constraint, Decimal, KillSelection, Labels, NetworkMode, PathId, Pod, Problem, Protocol,
-    Secrets, UnreachableStrategy, UpgradeStrategy,
+    App, Backoff, Constraint, Decimal, KillSelection, Labels, NetworkMode, PathId, Pod, Protocol, Secrets,
+    UnreachableStrategy, UpgradeStrategy,
 };
 
 /// The definition of a service. Stored as `{"app": …}` or `{"pod": …}`.
@@ -72,67 +72,25 @@ pub struct Port<'a> {
     pub container: usize,
 }
 
-/// The deployment settings in a service's `PROFFER_*` labels. All are off by default.
+/// The deployment settings in a service's labels. All are off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DeployPolicy {
-    /// `PROFFER_PROGRESS_DEADLINE`: a deployment fails after this long without progress.
+    /// A deployment fails after this long without progress.
     pub progress_deadline_ms: Option<u64>,
-    /// `PROFFER_AUTO_REVERT`: a failed deployment is rolled back.
+    /// A failed deployment is rolled back.
     pub auto_revert: bool,
-    /// `PROFFER_CANARY`: how many new instances start before a deployment waits for promotion.
+    /// How many new instances start before a deployment waits for promotion.
     pub canary: u32,
-    /// `PROFFER_MIN_HEALTHY`: how long a new instance must be healthy before it counts.
+    /// How long a new instance must be healthy before it counts.
     pub min_healthy_ms: u64,
-    /// `PROFFER_BLUE_GREEN`: all new instances start, and the deployment waits for promotion before any old one stops.
+    /// All new instances start, and the deployment waits for promotion before any old one stops.
     pub blue_green: bool,
 }
 
 impl DeployPolicy {
-    pub(crate) const LABELS: [&str; 8] = [
-        "PROFFER_PROGRESS_DEADLINE",
-        "PROFFER_AUTO_REVERT",
-        "PROFFER_CANARY",
-        "PROFFER_MIN_HEALTHY",
-        "PROFFER_BLUE_GREEN",
-        crate::PER_AGENT_LABEL,
-        crate::sizing::AUTOSCALE_LABEL,
-        crate::PINNED_LABEL,
-    ];
-
-    /// The policy, and a problem for each label that was skipped because it is malformed.
-    pub(crate) fn parse(labels: &Labels) -> (Self, Vec<Problem>) {
-        let mut problems = Vec::new();
-        let mut read = |index: usize, expected: &str, parse: fn(&str) -> Option<u64>| {
-            let key = Self::LABELS[index];
-            let text = labels.get(key)?;
-            let value = parse(text.trim());
-            if value.is_none() {
-                problems.push(Problem::new(
-                    format!("/labels/{key}"),
-                    format!("got {}, expected {expected}", quote(text)),
-                ));
-            }
-            value
-        };
-        let flag: fn(&str) -> Option<u64> = |text| text.to_lowercase().parse::<bool>().ok().map(u64::from);
-        let policy = Self {
-            progress_deadline_ms: read(0, "a duration such as 10m", |text| {
-                duration_ms(text).filter(|ms| *ms > 0)
-            }),
-            auto_revert: read(1, "true or false", flag) == Some(1),
-            canary: read(2, "a number of instances", |text| text.parse::<u16>().ok().map(u64::from))
-                .unwrap_or(0) as u32,
-            min_healthy_ms: read(3, "a duration such as 10s", duration_ms).unwrap_or(0),
-            blue_green: read(4, "true or false", flag) == Some(1),
-        };
-        read(7, "true or false", flag);
-        if (policy.canary > 0 || policy.blue_green) && crate::validate::is_single_instance(labels) {
-            problems.push(Problem::new(
-                format!("/labels/{}", Self::LABELS[if policy.blue_green { 4 } else { 2 }]),
-                "starts a second instance, which the label MARATHON_SINGLE_INSTANCE_APP forbids",
-            ));
-        }
-        (policy, problems)
+    /// Whether an upgrade waits for promotion.
+    pub fn needs_promotion(self) -> bool {
+        self.canary > 0 || self.blue_green
     }
 }
 
@@ -288,8 +246,13 @@ impl Spec {
     }
 
     /// The service's labels.
-    pub fn labels(&self) -> &Labels {
+    pub fn labels(&self) -> &ParsedLabels {
         either!(self, it => &it.labels)
+    }
+
+    /// The settings in its labels.
+    pub fn settings(&self) -> &Settings {
+        self.labels().settings()
     }
 
     /// The secrets that it declares.
@@ -299,16 +262,17 @@ impl Spec {
 
     /// The deployment settings in its labels. A pinned service gets no additional instances.
     pub fn policy(&self) -> DeployPolicy {
-        let policy = DeployPolicy::parse(self.labels()).0;
+        let policy = self.settings().deploy;
         if self.is_pinned() { DeployPolicy { canary: 0, blue_green: false, ..policy } } else { policy }
     }
 
     /// Whether instances of `old` must be replaced to become instances of `new`.
     ///
     /// No task can notice the number of instances, the upgrade strategy, the kill selection, the backoff, the
-    /// dependencies or the unreachable strategy.
+    /// dependencies or the unreachable strategy. Each of the [`labels`](crate::labels) has its own rule.
     pub fn needs_restart(old: &Spec, new: &Spec) -> bool {
         match (old, new) {
+            _ if old.labels().restarting().ne(new.labels().restarting()) => true,
             (Self::App(old), Self::App(new)) => {
                 *old != App {
                     instances: old.instances,
@@ -319,13 +283,14 @@ impl Spec {
                     max_launch_delay_seconds: old.max_launch_delay_seconds,
                     dependencies: old.dependencies.clone(),
                     unreachable_strategy: old.unreachable_strategy,
+                    labels: old.labels.clone(),
                     ..new.clone()
                 }
             }
             (Self::Pod(old), Self::Pod(new)) => {
                 let placement = new.scheduling.placement.clone();
                 let scheduling = crate::Scheduling { placement, ..old.scheduling };
-                *old != Pod { scaling: old.scaling, scheduling, ..new.clone() }
+                *old != Pod { scaling: old.scaling, scheduling, labels: old.labels.clone(), ..new.clone() }
             }
             _ => true,
         }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::setup::{ConfigFile, Setup};
+
 /// A service's state in one word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -172,6 +174,9 @@ pub struct ServiceDetail {
     /// What a list shows.
     #[serde(flatten)]
     pub service: Service,
+    /// What each instance is given.
+    #[serde(flatten)]
+    pub setup: Setup,
     /// Its tasks; a pod has one per container and instance.
     pub tasks: Vec<Task>,
     /// Its persistent volumes, also those of instances that are scaled down.
@@ -186,7 +191,7 @@ pub struct ServiceDetail {
     pub last_failure: Option<Failure>,
     /// Problems that do not stop it, such as an ignored label.
     pub warnings: Vec<String>,
-    /// Its labels.
+    /// Its labels. Viewers get a placeholder for the text of a file.
     pub labels: BTreeMap<String, String>,
     /// Its definition in Marathon's JSON.
     pub definition: serde_json::Value,
@@ -210,6 +215,8 @@ pub struct Task {
     pub host: String,
     /// The agent's advertised address.
     pub address: String,
+    /// Its own address in a named network.
+    pub network_address: Option<String>,
     /// Its host ports, in the order of the definition.
     pub ports: Vec<u16>,
     /// The result of its health checks, if there is one.

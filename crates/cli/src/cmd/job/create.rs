@@ -1,5 +1,6 @@
 //! `proffer job create`: the flags of `run` as a Metronome job.
 
+use proffer_marathon::labels;
 use serde_json::{Value, json};
 
 use crate::args::RunArgs;
@@ -15,12 +16,12 @@ pub(super) fn definition(args: &CreateArgs) -> Result<Value, Failure> {
     let mut labels = app["labels"].take();
     let text = |number: Option<u32>| number.map(|number| number.to_string());
     for (name, value) in [
-        ("PROFFER_ARRAY", text(run.array)),
-        ("PROFFER_PARALLELISM", text(args.parallelism)),
-        ("PROFFER_GANG", text(args.gang)),
-        ("PROFFER_RETRIES", text(Some(run.retries).filter(|retries| *retries > 0))),
-        ("PROFFER_TIMEOUT", args.timeout.clone()),
-        ("PROFFER_REPLACE", (args.concurrency == Concurrency::Replace).then(|| "true".into())),
+        (labels::ARRAY, text(run.array)),
+        (labels::PARALLELISM, text(args.parallelism)),
+        (labels::GANG, text(args.gang)),
+        (labels::RETRIES, text(Some(run.retries).filter(|retries| *retries > 0))),
+        (labels::TIMEOUT, args.timeout.clone()),
+        (labels::REPLACE, (args.concurrency == Concurrency::Replace).then(|| "true".into())),
     ] {
         if let Some(value) = value {
             labels[name] = value.into();

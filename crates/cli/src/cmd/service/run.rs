@@ -191,7 +191,7 @@ pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Re
             Failure::new(Code::Usage, format!("the file for {} is not UTF-8 text", clean(&file.path)))
                 .next("use --download or --secret for binary files")
         })?;
-        app["labels"][format!("{}{}", proffer_marathon::FILE_LABEL, file.path)] = text.into();
+        app["labels"][proffer_marathon::labels::file(&file.path)] = text.into();
     }
     if !run.constraint.is_empty() {
         app["constraints"] = run.constraint.iter().map(constraint).collect();
@@ -230,7 +230,7 @@ pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Re
             _ => json!([{"mode": "container/bridge"}]),
         };
         if !run.alias.is_empty() {
-            app["labels"][proffer_marathon::ALIASES_LABEL] = run.alias.join(",").into();
+            app["labels"][proffer_marathon::labels::ALIASES] = run.alias.join(",").into();
         }
         app["container"]["portMappings"] = published.chain(any_ports).collect();
     }

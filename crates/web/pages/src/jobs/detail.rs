@@ -12,6 +12,7 @@ use crate::frame::{Place, Top};
 use crate::look::{self, Palette, State, statement};
 use crate::meter::visible;
 use crate::page::Page;
+use crate::setup;
 use crate::words::{Fact, Word, shell};
 
 /// The most bars of the chart, which is as many units wide.
@@ -165,12 +166,13 @@ fn facts(frame: &Frame, detail: &JobDetail) -> Vec<Fact> {
         Fact::text("CPUs", run["cpus"].as_f64().map(|cpus| cpus.to_string()).unwrap_or_default()),
         Fact::text("Memory", size("mem")),
         Fact::text("Disk", size("disk")),
+        setup::gpus(&detail.setup),
         Fact::id("Image", image.unwrap_or_default()),
         Fact::id(
             "Command",
             run["cmd"].as_str().map_or_else(|| Vec::from_iter(args).join(" "), str::to_owned),
         ),
     ];
-    facts.extend(detail.labels.iter().map(|(name, value)| Fact::id("Label", format!("{name}={value}"))));
+    facts.extend(setup::facts(&detail.setup, &detail.labels));
     Fact::said(facts)
 }

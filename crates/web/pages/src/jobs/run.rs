@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use askama::Template;
 use proffer_jobs::status::{Attempt, Kind, Run, Status, Waiting};
+use proffer_types::TaskState;
 
 use super::{Why, attempt_name, duration, has_ended, job_url, kind, outcome, output_url, run_state, run_url};
 use crate::data::{Frame, Output};
@@ -41,7 +42,7 @@ impl RunPage {
 }
 
 fn has_output(attempt: &Attempt) -> bool {
-    attempt.launch != 0 && attempt.state != "STAGING"
+    attempt.launch != 0 && attempt.state != TaskState::Staging
 }
 
 #[derive(Template)]
@@ -68,6 +69,7 @@ struct Row {
     /// Links to its output, if it has any.
     name: Word,
     agent: Word,
+    address: Option<String>,
     result: String,
     duration: Word,
 }
@@ -86,7 +88,7 @@ pub fn run(frame: &Frame, data: &RunPage) -> Page {
     );
     // Failures first, because a large run has more attempts than rows.
     let mut attempts = Vec::from_iter(&run.attempts);
-    attempts.sort_by_key(|attempt| (attempt.state == "FINISHED", attempt.completed_at.is_none()));
+    attempts.sort_by_key(|attempt| (attempt.state == TaskState::Finished, attempt.completed_at.is_none()));
     let log = data.shown.as_ref().map(|attempt| {
         let name = Word::link(attempt_name(run, attempt), url::task(&run.framework, &attempt.task));
         Log::new(name, &attempt.task, &data.output, attempt.completed_at.is_some(), &here)
@@ -122,6 +124,7 @@ fn row(frame: &Frame, run: &Run, attempt: &Attempt) -> Row {
         state: look::task(&attempt.state),
         name: Word::link(capital(&attempt_name(run, attempt)), href),
         agent: Word::agent(&attempt.host, &attempt.agent, frame),
+        address: attempt.network_address.clone(),
         result: match attempt.exit_code {
             Some(code) if attempt.message.is_empty() => format!("Exit code {code}."),
             _ if attempt.message.is_empty() => statement(&sentence(&attempt.reason)),

@@ -6,6 +6,8 @@ use askama::Template;
 use proffer_marathon::status::{
     Cause, Deployment, Endpoint, Explanation, Service, ServiceDetail, Task, VersionInfo, Volume,
 };
+use proffer_types::TaskState;
+use proffer_types::volume::VolumeState;
 
 use super::action::Form;
 use super::deployments::{Next, some_of, started, steering};
@@ -18,6 +20,7 @@ use crate::log::Log;
 use crate::look::{self, Palette, State, capital, sentence, statement};
 use crate::meter::Meter;
 use crate::page::Page;
+use crate::setup;
 use crate::shortfalls::Shortfalls;
 use crate::url;
 use crate::words::{Fact, Word, shell};
@@ -126,10 +129,9 @@ pub fn service(frame: &Frame, data: &ServicePage) -> Page {
     let service = &detail.service;
     let here = service_url(&service.id);
     let (meter, instances) = instances(service);
-    let udp: BTreeSet<(&str, u16)> = (detail.endpoints.iter().filter(|endpoint| endpoint.protocol == "udp"))
-        .filter_map(|endpoint| Some((endpoint.task.as_deref()?, endpoint.port)))
-        .collect();
-    let row = |task: &Task| task_row(frame, detail, task, &udp, &here);
+    let listeners =
+        detail.endpoints.iter().filter_map(|it| Some(((it.task.as_deref()?, it.port), it))).collect();
+    let row = |task: &Task| task_row(frame, detail, task, &listeners, &here);
     // The tasks of `/shop/web` have ids that start with `shop_web.`.
     let prefix = format!("{}.", service.id.trim_start_matches('/').replace('/', "_"));
     let names = detail.endpoints.iter().map(|endpoint| endpoint.dns.as_str());
@@ -263,35 +265,39 @@ fn task_row(
     frame: &Frame,
     detail: &ServiceDetail,
     task: &Task,
-    udp: &BTreeSet<(&str, u16)>,
+    listeners: &BTreeMap<(&str, u16), &Endpoint>,
     here: &str,
 ) -> TaskRow {
-    let state = match (task.state.as_str(), task.healthy, task.ready) {
-        ("RUNNING", Some(false), _) => {
+    let state = match (TaskState::from_name(&task.state), task.healthy, task.ready) {
+        (Some(TaskState::Running), Some(false), _) => {
             State { class: look::BAD, icon: look::WARNING, word: "Unhealthy".into() }
         }
-        ("RUNNING", _, Some(false)) => State { word: "Not ready".into(), ..look::task("STARTING") },
-        ("RUNNING", Some(true), _) => State { word: "Healthy".into(), ..look::task("RUNNING") },
-        (state, ..) => look::task(state),
+        (Some(TaskState::Running), _, Some(false)) => {
+            State { word: "Not ready".into(), ..look::task(TaskState::Starting.name()) }
+        }
+        (Some(TaskState::Running), Some(true), _) => {
+            State { word: "Healthy".into(), ..look::task(TaskState::Running.name()) }
+        }
+        _ => look::task(&task.state),
     };
-    let address = |port: &u16| {
-        links::address(
-            if udp.contains(&(task.id.as_str(), *port)) { "udp" } else { "tcp" },
-            &task.address,
-            *port,
-        )
+    let own = task.network_address.as_ref();
+    let address = |port: &u16| match listeners.get(&(task.id.as_str(), *port)) {
+        // A browser cannot reach an address in a named network.
+        Some(it) if own == Some(&it.address) => Word::text(links::endpoint(it).text),
+        Some(it) if it.protocol == "udp" => links::address("udp", &task.address, *port),
+        _ => links::address("tcp", &task.address, *port),
     };
+    let mut addresses = Vec::from_iter(task.ports.iter().map(address));
+    let is_missing = |own: &&String| !addresses.iter().any(|it| it.text.starts_with(&format!("{own}:")));
+    let bare = own.filter(is_missing).map(Word::text);
+    addresses.extend(bare);
     let earlier = (!task.current).then_some("earlier version");
     TaskRow {
         state,
         name: Word::link(crate::names::or_id(&task.id), url::task(&detail.framework, &task.id)),
         notes: earlier.into_iter().map(str::to_owned).collect(),
         agent: Word::agent(&task.host, &task.agent, frame),
-        addresses: if task.ports.is_empty() {
-            vec![Word::text(NONE)]
-        } else {
-            task.ports.iter().map(address).collect()
-        },
+        addresses: if addresses.is_empty() { vec![Word::text(NONE)] } else { addresses },
         age: task.started_ms.map_or_else(|| Word::text(NONE), |at| Word::age_of(at, frame.now_ms)),
         logs: url::query(here, &[("task", &task.id)]) + "#output",
     }
@@ -329,7 +335,7 @@ fn volume_row(frame: &Frame, volume: &Volume) -> VolumeRow {
         name: Word::link(volume.name.clone(), url::volume(&volume.name, &volume.agent)),
         place: format!("instance {}, {path}", volume.instance),
         size: bytes(volume.size_bytes),
-        agent: if volume.state == "LOST" { Word::text(agent.text) } else { agent },
+        agent: if volume.state == VolumeState::Lost { Word::text(agent.text) } else { agent },
     }
 }
 
@@ -364,12 +370,12 @@ fn facts(frame: &Frame, detail: &ServiceDetail) -> Vec<Fact> {
         Fact::text("CPUs", cpus(service.cpus_milli)),
         Fact::text("Memory", bytes(service.mem_bytes)),
         Fact::text("Disk", if service.disk_bytes == 0 { String::new() } else { bytes(service.disk_bytes) }),
+        setup::gpus(&detail.setup),
         Fact::id("Image", service.image.clone().unwrap_or_default()),
         Fact::id("Command", definition["cmd"].as_str().unwrap_or_default()),
     ];
     facts.extend(constraints);
-    // A label's name can be too long for the first column.
-    facts.extend(detail.labels.iter().map(|(name, value)| Fact::id("Label", format!("{name}={value}"))));
+    facts.extend(setup::facts(&detail.setup, &detail.labels));
     Fact::said(facts)
 }
 

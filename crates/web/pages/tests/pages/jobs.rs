@@ -21,6 +21,7 @@ pub(crate) fn job(text: Option<&str>) -> JobPage {
         state: state.into(),
         agent: or("agt_7f3a_c"),
         host: or("r2-node06"),
+        network_address: Some(or("10.64.0.7")),
         launch: 7,
         message: or(if state == "FAILED" { "exited with code 3" } else { "" }),
         started_at: Some(at("14:00:01")),
@@ -77,6 +78,7 @@ pub(crate) fn job(text: Option<&str>) -> JobPage {
     };
     let mut detail =
         JobDetail { job, labels: [(or("PROFFER_ARRAY"), or("4"))].into(), ..JobDetail::default() };
+    detail.setup = crate::services::setup(text);
     detail.definition["run"]["args"] = vec![or("render"), or("all frames")].into();
     detail.definition["run"]["mem"] = 512.into();
     let missed = Omitted {

@@ -65,6 +65,7 @@ pub(crate) fn service(text: Option<&str>) -> ServicePage {
             waiting: Some(or("no agent fits")),
             ..Service::default()
         },
+        setup: setup(text),
         tasks: vec![task(TASK, true, true), task("other", false, false)],
         volumes: vec![Volume {
             name: or("prod/web/shop_web.3.data"),
@@ -226,6 +227,44 @@ fn a_waiting_service_shows_the_cause_each_shortfall_and_what_helps() {
     }
     page.detail.explanation = Explanation::default();
     assert!(html(true, &page).contains(r#"id="why" hidden"#));
+}
+
+pub(crate) fn setup(text: Option<&str>) -> Setup {
+    let or = |usual: &str| text.unwrap_or(usual).to_owned();
+    let files = vec![ConfigFile { path: or("/etc/a.conf"), container: None, size_bytes: Some(2_048) }];
+    Setup {
+        gpus: 2,
+        network: Some(or("backend")),
+        aliases: vec![or("www")],
+        files,
+        project: Some(or("shop")),
+    }
+}
+
+#[test]
+fn services_and_jobs_show_their_setup_and_not_its_labels() {
+    let (mut page, Data { frame, mut job, .. }) = (service(None), Data::default());
+    page.detail.labels.insert("PROFFER_FILE:/etc/a.conf".into(), "hunter2".into());
+    job.detail.labels.clone_from(&page.detail.labels);
+    for html in [html(true, &page), pages::job(&frame, &job).parts().map(|(_, part)| part).collect()] {
+        for text in ["GPUs", "backend", "www", "/etc/a.conf (2", "HAPROXY_GROUP"] {
+            assert!(html.contains(text), "{text}: {html}");
+        }
+        assert!(!html.contains("hunter2"));
+    }
+}
+
+#[test]
+fn an_instance_shows_its_address_in_a_named_network() {
+    let mut page = service(None);
+    page.detail.tasks[0].network_address = Some("10.64.0.7".into());
+    assert!(html(true, &page).contains(">10.64.0.7<"));
+    page.detail.tasks.truncate(1);
+    page.detail.endpoints[0].address = "10.64.0.7".into();
+    assert!(
+        !html(true, &page).contains("10.0.2.6:31816"),
+        "an unpublished port is not at the agent's address"
+    );
 }
 
 #[test]

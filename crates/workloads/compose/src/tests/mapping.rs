@@ -120,9 +120,9 @@ fn the_projects_files_are_copied_and_other_paths_are_the_agents() {
         .file("site/css/a.css", "p {}")
         .variable("HOME", "/home/me");
     let app = machine.app("web");
-    let labels = serde_json::from_value(app["labels"].clone()).unwrap();
+    let labels: proffer_marathon::ParsedLabels = serde_json::from_value(app["labels"].clone()).unwrap();
     assert_eq!(
-        Vec::from_iter(proffer_marathon::files(&labels)),
+        Vec::from_iter(labels.files()),
         [("/a", "a $b"), ("/etc/b", "hello"), ("/www/css/a.css", "p {}"), ("/www/index.html", "hello")]
     );
     let expected = json!([

@@ -208,6 +208,23 @@ fn a_paused_deployment_neither_moves_nor_expires() {
 }
 
 #[test]
+fn a_change_of_the_canaries_applies_to_the_running_upgrade() {
+    let web = |canaries: &str| {
+        let mut more = strategy(1.0, 0.25);
+        more["labels"] = json!({"PROFFER_CANARY": canaries});
+        app("/web", "v2", 4, more)
+    };
+    let mut cluster = running(strategy(1.0, 0.25));
+    cluster.put([web("0")]);
+    let first = cluster.tasks_of("/web").into_iter().max().unwrap();
+    for (canaries, census) in [("1", "v1=4 v2=1"), ("2", "v1=4 v2=2"), ("0", "v2=4")] {
+        cluster.deploy(web(canaries));
+        assert_eq!(cluster.census(), census);
+        assert!(cluster.tasks_of("/web").contains(&first));
+    }
+}
+
+#[test]
 fn canaries_and_green_instances_wait_for_promotion() {
     for (label, value, waiting) in
         [("PROFFER_CANARY", "1", "v1=4 v2=1"), ("PROFFER_BLUE_GREEN", "true", "v1=4 v2=4")]

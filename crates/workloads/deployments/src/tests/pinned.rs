@@ -1,7 +1,8 @@
 //! Services that write to a host directory.
 
+use proffer_marathon::Spec;
+use proffer_marathon::labels::{PINNED, PROJECT};
 use proffer_marathon::status::{Cause, Status};
-use proffer_marathon::{PINNED_LABEL, PROJECT_LABEL, Spec};
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, agent};
@@ -11,7 +12,7 @@ use crate::*;
 
 /// A service of a Compose project, with the default strategies.
 fn db(cmd: &str, instances: u32, mut more: Value) -> Spec {
-    more["labels"][PROJECT_LABEL] = json!("shop");
+    more["labels"][PROJECT] = json!("shop");
     more["container"] = json!({"type": "MESOS", "volumes": [{"containerPath": "/data", "hostPath": "/srv/db", "mode": "RW"}]});
     app("/db", cmd, instances, more)
 }
@@ -82,7 +83,7 @@ fn a_launch_that_never_started_pins_nothing() {
 #[test]
 fn the_label_restores_rolling_upgrades() {
     let mut cluster = running();
-    cluster.put([db("v2", 1, json!({"labels": {PINNED_LABEL: "false"}}))]);
+    cluster.put([db("v2", 1, json!({"labels": {PINNED: "false"}}))]);
     assert_eq!(cluster.census(), "v1=1 v2=1");
     cluster.settle();
     assert!(cluster.store.is_empty());

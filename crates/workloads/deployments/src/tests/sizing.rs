@@ -85,6 +85,22 @@ fn the_count_follows_lasting_load_only() {
 }
 
 #[test]
+fn new_bounds_take_effect_without_a_restart() {
+    let (mut cluster, mut load) = (Cluster::new(2, 8), Load::default());
+    cluster.deploy(web("v1"));
+    for max in [6, 9, 3] {
+        let before = cluster.tasks_of("/web");
+        cluster.deploy(labelled("/web", "v1", "PROFFER_AUTOSCALE", &format!("max={max},cpu=50%")));
+        cluster.fail_over();
+        cluster.cycle();
+        (0..12).for_each(|_| load.review(&mut cluster, 9_000));
+        let after = cluster.tasks_of("/web");
+        let kept = before.iter().filter(|task| after.contains(task)).count();
+        assert_eq!((after.len(), kept), (max, before.len().min(max)));
+    }
+}
+
+#[test]
 fn bad_labels_are_refused_with_their_path() {
     for text in ["", "max=3", "min=4,max=3,cpu=0.5", "max=3,cpu=60", "max=3,cpus=1", "min=0,max=3,mem=1"] {
         let value = json!({"id": "a", "cmd": "x", "labels": {"PROFFER_AUTOSCALE": text}});

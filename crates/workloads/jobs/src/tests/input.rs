@@ -71,3 +71,20 @@ fn doubtful_input_gets_a_warning() {
         assert!(matches!(&warnings[..], [one] if one.to_string().contains(expected)), "{more}: {warnings:?}");
     }
 }
+
+#[test]
+fn only_editors_read_the_files_of_a_job() {
+    let mut world = World::new(0);
+    world.define(&job("a", "1", &json!({"labels": {"PROFFER_FILE:a.conf": "hunter2"}}))).unwrap();
+    for is_editor in [true, false] {
+        let bodies = world.report("a", |report, entry| {
+            [
+                json!(report.detail(entry, is_editor)),
+                crate::metronome::job(report, entry, is_editor, |_| true),
+            ]
+        });
+        assert_eq!(bodies.each_ref().map(|body| body.to_string().contains("hunter2")), [is_editor; 2]);
+        assert_eq!(bodies[0]["files"][0]["path"], "a.conf");
+        assert_eq!(world.define(&bodies[1]).is_ok(), is_editor);
+    }
+}

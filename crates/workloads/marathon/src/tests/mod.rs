@@ -1,6 +1,7 @@
 mod canonical;
 mod definitions;
 mod edits;
+mod labels;
 mod resident;
 mod values;
 

@@ -11,12 +11,13 @@ use serde::Serialize;
 
 use crate::id::is_label;
 use crate::invalid::{printable, quote};
-use crate::lenient::{Warnings, nearest};
+use crate::labels::{ParsedLabels, Scope};
+use crate::lenient::Warnings;
 use crate::parse::NETWORK_NAME;
 use crate::{
-    Artifact, Backoff, Command, CommandCheck, Constraint, ContainerResources, Decimal, DeployPolicy, Env,
-    EnvValue, Invalid, InvalidKind, Labels, Limit, LinuxInfo, Network, NetworkMode, Operator, PathId, Port,
-    Problem, PullConfig, ResourceLimits, Secrets, UnreachableStrategy, UpgradeStrategy, limits,
+    Artifact, Backoff, Command, CommandCheck, Constraint, ContainerResources, Decimal, Env, EnvValue,
+    Invalid, InvalidKind, Labels, Limit, LinuxInfo, Network, NetworkMode, Operator, PathId, Port, Problem,
+    PullConfig, ResourceLimits, Secrets, UnreachableStrategy, UpgradeStrategy, limits,
 };
 
 pub(crate) use {app::app, pod::pod};
@@ -132,7 +133,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    fn service(&mut self, id: &PathId, labels: &Labels, networks: &[Network]) {
+    fn service(&mut self, id: &PathId, labels: &ParsedLabels, networks: &[Network]) {
         self.require(!id.is_root(), "/id", "must not be empty or '/'");
         let reserved = matches!(id.name(), "restart" | "tasks" | "versions");
         self.require(
@@ -140,24 +141,17 @@ impl<'a> Rules<'a> {
             "/id",
             "must not end in restart, tasks or versions, which are routes of the API",
         );
-        self.problems.extend(DeployPolicy::parse(labels).1);
-        self.problems.extend(crate::Sizing::parse(labels).err());
+        self.problems.extend_from_slice(labels.problems());
+        self.placeholders("", labels);
         for key in labels.keys() {
             self.require(
                 !key.is_empty() && !key.contains(char::is_control),
                 "/labels",
                 "a key is empty or has a control character",
             );
-            if key.starts_with("PROFFER_")
-                && !key.starts_with(crate::FILE_LABEL)
-                && let Some(meant) =
-                    nearest(&printable(key), &DeployPolicy::LABELS).filter(|meant| meant != key)
-            {
-                self.warnings.add(
-                    format!("{}/labels/{}", self.prefix, printable(key)),
-                    format!("has no effect; did you mean '{meant}'?"),
-                );
-            }
+        }
+        for warning in labels.misspelled(Scope::Services) {
+            self.warnings.add(format!("{}{}", self.prefix, warning.path), warning.message);
         }
         for (name, secret) in self.secrets {
             self.require(
@@ -177,6 +171,10 @@ impl<'a> Rules<'a> {
                 "host and container/bridge networks have no name",
             ),
         }
+    }
+
+    fn placeholders(&mut self, at: &str, labels: &ParsedLabels) {
+        labels.placeholders().for_each(|it| self.refuse(&format!("{at}{}", it.path), it.message));
     }
 
     /// A port can name only the network that the service joins.

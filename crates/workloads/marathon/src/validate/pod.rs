@@ -9,6 +9,9 @@ use crate::{Claim, CommandCheck, Decimal, EndpointCheck, Invalid, IpcMode, Pod, 
 pub(crate) fn pod(pod: &Pod, prefix: &str, warnings: &Warnings) -> Result<(), Invalid> {
     let mut rules = Rules::new(pod, &pod.secrets, prefix, warnings)?;
     rules.service(&pod.id, &pod.labels, &pod.networks);
+    for (index, container) in pod.containers.iter().enumerate() {
+        rules.placeholders(&format!("/containers({index})"), &container.labels);
+    }
     rules.instances("/scaling/instances", pod.scaling.instances, &pod.labels);
     rules.user("/user", pod.user.as_deref());
     rules.env("/environment", &pod.environment);

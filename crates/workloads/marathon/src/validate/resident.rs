@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 
 use super::Rules;
 use crate::invalid::quote;
-use crate::{
-    Claim, Decimal, DeployPolicy, DiskType, Labels, Operator, PathId, UnreachableStrategy, UpgradeStrategy,
-    limits,
-};
+use crate::labels::{BLUE_GREEN, CANARY, ParsedLabels};
+use crate::{Claim, Decimal, DiskType, Operator, PathId, UnreachableStrategy, UpgradeStrategy, limits};
 
 /// A field's path and its value.
 type Field<'a, T> = (&'a str, T);
@@ -61,7 +59,7 @@ impl Rules<'_> {
     /// Refuses what would start a second task for an instance, or start it away from its volumes.
     pub(super) fn resident(
         &mut self,
-        labels: &Labels,
+        labels: &ParsedLabels,
         upgrade: Field<UpgradeStrategy>,
         unreachable: Field<UnreachableStrategy>,
         accepted: Field<&[String]>,
@@ -81,10 +79,8 @@ impl Rules<'_> {
             accepted.0,
             "persistent volumes belong to the service's role, and cannot use the resources of slave_public",
         );
-        let policy = DeployPolicy::parse(labels).0;
-        for (is_set, label) in
-            [(policy.canary > 0, "PROFFER_CANARY"), (policy.blue_green, "PROFFER_BLUE_GREEN")]
-        {
+        let policy = labels.settings().deploy;
+        for (is_set, label) in [(policy.canary > 0, CANARY), (policy.blue_green, BLUE_GREEN)] {
             let message = "starts additional instances, which a service with persistent volumes cannot have";
             self.require(!is_set, &format!("/labels/{label}"), message);
         }

@@ -1,11 +1,11 @@
 //! The services and jobs that a project created, and that its files no longer have.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use proffer_compose::{PROJECT_LABEL, Project, job_id};
+use proffer_compose::{Project, job_id};
 use proffer_jobs::status::JobDetail;
-use proffer_marathon::PathId;
 use proffer_marathon::status::{Changed, ServiceDetail};
+use proffer_marathon::{Labels, ParsedLabels, PathId};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -36,8 +36,9 @@ async fn call<T: DeserializeOwned>(
 impl Orphans {
     /// The project's group may be a team's, with services from other sources, so only those with its label count.
     pub(super) async fn find(cluster: &Cluster, project: &Project) -> Result<Self, Failure> {
-        let is_own = |labels: &BTreeMap<String, String>| {
-            labels.get(PROJECT_LABEL).is_some_and(|it| it == project.name())
+        // From the labels, because an older daemon sends no `project`.
+        let is_own = |labels: &Labels| {
+            ParsedLabels::from(labels.clone()).settings().project.as_deref() == Some(project.name())
         };
         let wanted =
             BTreeSet::from_iter(project.apps().chain(project.jobs()).filter_map(|it| it["id"].as_str()));
