@@ -2,11 +2,13 @@
 
 mod arrows;
 mod documented;
+mod encodings;
 mod examples;
 mod files;
 mod manual;
 mod plants;
 mod pure;
+mod states;
 
 use anyhow::Result;
 
@@ -14,10 +16,12 @@ use anyhow::Result;
 pub(crate) type Rule = (&'static str, fn() -> Result<Vec<String>>);
 
 /// All rules.
-pub(crate) const RULES: [Rule; 11] = [
+pub(crate) const RULES: [Rule; 13] = [
     ("crates depend in one direction", arrows::check),
     ("every crate takes the workspace's lints and versions", arrows::check_manifests),
     ("what decides does nothing", pure::check),
+    ("only the translating modules know the old encodings", encodings::check),
+    ("states and reasons are compared as enums", states::check),
     ("what a crate shows has documentation", documented::check),
     ("examples in documentation are tested", examples::check),
     ("files are short and name nothing of one machine", files::check),
