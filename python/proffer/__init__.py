@@ -6,7 +6,7 @@ The guide is docs/python.md. The generated protocol messages are in `proffer.com
 from . import aio, blocking
 from .errors import Closed, Completed, Ended, Fenced, NoLeader, OutcomeUnknown, ProfferError, Refused
 from .events import Disconnected, Event, Notice, Offers, Rescinded, Subscribed, Synced, Update
-from .model import Offer, Options, StateEntry, Task, TaskSpec, TaskState, command
+from .model import HostAccess, Membership, Offer, Options, StateEntry, Task, TaskSpec, TaskState, command
 from .plan import Plan
 
 __all__ = [
@@ -16,6 +16,8 @@ __all__ = [
     "Ended",
     "Event",
     "Fenced",
+    "HostAccess",
+    "Membership",
     "NoLeader",
     "Notice",
     "Offer",

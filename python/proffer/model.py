@@ -11,6 +11,8 @@ from proffer.common.v1 import common_pb2 as common
 from proffer.scheduler.v1 import scheduler_pb2 as pb
 
 TaskSpec: TypeAlias = common.TaskSpec
+Membership: TypeAlias = common.NetworkMembership
+HostAccess: TypeAlias = common.HostAccess
 MIB = 1 << 20
 
 
@@ -69,7 +71,7 @@ class Task:
     """Never used again, and greater for later launches."""
     agent_id: int
     status: common.Status
-    """Has `reason`, `message`, `exit_code`, `healthy` and more."""
+    """Has `reason`, `message`, `exit_code`, `healthy`, `checks`, `network_address`, `devices` and more."""
 
     @property
     def state(self) -> TaskState:
@@ -160,10 +162,13 @@ def command(
     env: Mapping[str, str] | None = None,
     image: str = "",
     volumes: Mapping[str, str] | None = None,
+    network: Membership | str | None = None,
+    host_access: HostAccess | None = None,
 ) -> TaskSpec:
     """Describes a task. A string is run by `sh -c`. `mem` and `disk` are MiB; `ports` come from `Offer.ports`.
 
     `volumes` maps paths to the persistent volumes (ROLE/NAME) that are mounted there, writable.
+    `network` is a named network. `host_access` has shared devices, capabilities and privileges.
     The result is a protocol message, so its other fields can be set afterwards.
     """
     spec = common.TaskSpec(argv=["sh", "-c", argv] if isinstance(argv, str) else argv, env=env)
@@ -178,6 +183,13 @@ def command(
         spec.container.image = image
     for path, volume in (volumes or {}).items():
         spec.container.persistent.add(volume=volume, path=path, writable=True)
+    if network:
+        spec.membership.CopyFrom(Membership(network=network) if isinstance(network, str) else network)
+    if host_access:
+        spec.host_access.CopyFrom(host_access)
+    if network or host_access:
+        # Masters before 0.5 would ignore the fields. This makes them refuse the task.
+        spec.needs.append("spec_fields")
     return spec
 
 

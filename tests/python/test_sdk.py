@@ -281,10 +281,23 @@ class Volumes(unittest.TestCase):
             self.assertIsNone(scheduler.accept(plan))
             self.assertIn("t", scheduler.tasks)
             self.assertEqual(getattr(scheduler.accept(plan), "reason", None), "INVALID_OFFER")
+            self.check_typed_fields(scheduler)
             scheduler.teardown()
         self.assertEqual(example("destroy"), "")
         self.assertEqual(cli("reservation", "list")["reservations"], [])
         until("the volume is gone", lambda: cli("volume", "list")["volumes"] == [])
+
+    def check_typed_fields(self, scheduler: blocking.Scheduler) -> None:
+        offers = (offer for event in scheduler if isinstance(event, proffer.Offers) for offer in event.offers)
+        plan = proffer.Plan(next(offers))
+        plan.launch("lost", proffer.command("true", network="nowhere"))
+        self.assertIn("network", str(scheduler.accept(plan)))
+        plan = proffer.Plan(next(offers))
+        plan.launch("device", proffer.command("true", host_access=proffer.HostAccess(devices=["/dev/fuse"])))
+        self.assertIsNone(scheduler.accept(plan))
+        tasks = (event.task for event in scheduler if isinstance(event, proffer.Update))
+        ended = next(task for task in tasks if task.id == "device" and task.state.is_terminal)
+        self.assertIn("does not share the device /dev/fuse", ended.status.message)
 
 
 class Simulated(unittest.TestCase):

@@ -79,6 +79,7 @@ pub use proffer_types::constraint::Constraint;
 pub use proffer_types::demand::{Demand, Shape};
 pub use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Vip};
 pub use proffer_types::extensible::{ContainerOptions, Permission, TaskDefinition, TaskStatus};
+pub use proffer_types::host_access::HostAccess;
 pub use proffer_types::store::{Expect, StateEntry, StatePage, StateWrite};
 pub use proffer_types::volume::{Labels, Mount, NewVolume, VolumeName};
 pub use proffer_wire::messages::{LogChunk, LogStream};

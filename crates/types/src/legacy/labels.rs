@@ -21,6 +21,9 @@ const PORTS_LABEL: &str = "proffer.network.ports";
 pub const PUBLISH_LABEL: &str = "proffer.network.publish";
 const NETWORK_LABELS: [&str; 4] = [NAME_LABEL, ALIASES_LABEL, PORTS_LABEL, PUBLISH_LABEL];
 
+/// A need that no agent has, so that masters that would ignore the typed fields refuse the task.
+const FIELDS_NEED: &str = "spec_fields";
+
 type Labels = BTreeMap<String, String>;
 /// A label that is wrong, and why.
 pub type BadLabel = (&'static str, String);
@@ -82,6 +85,7 @@ pub fn decode_request(spec: &mut TaskSpec, fields: Fields) -> Result<(), BadLabe
     if access.as_ref() != Ok(&spec.host_access) {
         spec.spelling.forget_host_access();
     }
+    spec.needs.retain(|need| need != FIELDS_NEED);
     spec.needs.extend(spec.spelling.needs().map(str::to_owned));
     simplify(spec);
     Ok(())
