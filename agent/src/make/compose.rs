@@ -261,7 +261,12 @@ fn system_files(
 
 #[cfg(test)]
 mod tests {
+    use proffer_containerizer::InstanceId;
+    use proffer_types::record::{Assignment, Link};
+    use proffer_types::{AgentId, CellTag};
+
     use super::*;
+    use crate::core::{Place, container_spec, stories};
 
     #[test]
     fn init_systems_are_recognised() {
@@ -279,6 +284,55 @@ mod tests {
 
     fn pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {
         list.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    /// An image's labels do not even reach [`OfImage`].
+    #[test]
+    fn variables_of_an_image_change_neither_the_container_nor_its_address() {
+        let forged = [
+            ("PROFFER_IP", "10.6.6.6"),
+            ("PROFFER_NETWORK_ID", "6"),
+            ("PROFFER_CNI_CONFIG", "other"),
+            ("proffer.privileged", "true"),
+            ("NVIDIA_VISIBLE_DEVICES", "all"),
+        ];
+        let mut order = stories::order(1, 1);
+        order
+            .assignment
+            .insert(Assignment { network: 7, link: Link::Overlay([10, 0, 0, 9].into()) }.into())
+            .export(&mut order.env);
+        let place = Place {
+            agent: AgentId(1),
+            address: None,
+            cell: CellTag(1),
+            sandbox: Path::new("/s"),
+            group: None,
+            executor_socket: None,
+        };
+        let with = |env| {
+            let files = ImageFiles {
+                layers: vec![],
+                uid: 0,
+                gid: 0,
+                groups: vec![],
+                usual: vec![],
+                files: vec![],
+                dirs: vec![],
+                secrets: vec![],
+                volumes: vec![],
+                bridge_names: None,
+            };
+            let image =
+                OfImage { argv: vec![], env, working_directory: "/".into(), stop_signal: None, files };
+            let mut spec =
+                image.complete(&order, container_spec(&order, InstanceId(1), place), Mounted::default());
+            spec.env.retain(|(name, _)| order.env.contains_key(name));
+            spec
+        };
+        for subset in 0..1 << forged.len() {
+            let env = pairs(&forged).into_iter().enumerate().filter(|(at, _)| subset >> at & 1 == 1);
+            assert_eq!(with(env.map(|(_, pair)| pair).collect()), with(Vec::new()));
+        }
     }
 
     #[test]

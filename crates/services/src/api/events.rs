@@ -234,8 +234,8 @@ fn of_notice(access: &Access, notice: &Notice) -> Option<Named> {
 
 #[cfg(test)]
 mod tests {
+    use proffer_types::Caller;
     use proffer_types::record::{Grant, Rights};
-    use proffer_types::{Caller};
 
     use super::*;
 

@@ -191,6 +191,38 @@ fn docker_labels_change_nothing() {
 }
 
 #[test]
+fn no_combination_of_labels_and_variables_changes_a_container() {
+    let variables =
+        [("PROFFER_IP", "10.6.6.6"), ("PROFFER_NETWORK_ID", "6"), ("PROFFER_CNI_CONFIG", "other")];
+    let settings = |task: &v1::TaskInfo| {
+        let spec = spec_on(&isolated(), task).unwrap();
+        (spec.container, spec.membership, spec.host_access, spec.user, spec.needs)
+    };
+    for plain in
+        [&confined("env", "A=b"), r#""container":{"type":"DOCKER","docker":{"image":"a"}}"#].map(task_info)
+    {
+        for seed in 0..300_u64 {
+            let (mut task, mut bits) = (plain.clone(), seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32);
+            for (key, value) in SETTINGS.into_iter().chain(variables) {
+                let parameters = &mut task.container.as_mut().unwrap().docker.as_mut().unwrap().parameters;
+                match ["label", "env", "task", "none"][bits as usize % 4] {
+                    "none" => {}
+                    "task" => task
+                        .labels
+                        .get_or_insert_default()
+                        .labels
+                        .push(v1::Label { key: key.into(), value: Some(value.into()) }),
+                    parameter => parameters
+                        .push(v1::Parameter { key: parameter.into(), value: format!("{key}={value}") }),
+                }
+                bits /= 4;
+            }
+            assert_eq!(settings(&task), settings(&plain), "seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn labels_and_discovery_are_kept_as_given() {
     let labels =
         r#""labels":{"labels":[{"key":"a","value":"1"},{"key":"a"},{"key":"mesos.task","value":"x"}]}"#;

@@ -1,7 +1,7 @@
 //! The log's and the snapshots' encoding: every kind there and back, every broken record refused, and what was written
 //! once stays readable.
 
-mod dice;
+pub(crate) mod dice;
 
 use std::path::Path;
 
