@@ -191,7 +191,7 @@ pub(crate) struct WaitArgs {
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
-    /// Replace a deployment that is still changing the same services.
+    /// Replace a deployment that is still changing the same services, or move a service away from its host directory.
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -173,6 +173,7 @@ pub(super) fn target(
         warnings.extend(unfit(view, &service.spec));
         warnings.extend(volumes::risk(&service.spec));
     }
+    warnings.extend(volumes::other_writers(old, &tree, access));
     warnings.extend(view.edge.warnings_for(&tree, &view.desired, &view.actual));
     Ok(Target { tree, named, warnings })
 }
@@ -214,7 +215,7 @@ impl Call {
         force: bool,
         edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault> + Send + 'static,
     ) -> Result<Outcome, Fault> {
-        let access = self.access.clone();
+        let (access, may_move) = (self.access.clone(), self.flag("force", false)?);
         // Without the list, a missing network is reported by the launches.
         let mentions = |key: &[u8]| self.incoming.request.body.windows(key.len()).any(|part| part == key);
         let may_join = mentions(b"\"networks\"") || mentions(b"\"ipAddress\"");
@@ -227,7 +228,7 @@ impl Call {
                 Some(why) => return Err(Fault::rule("/networks(0)/name", why)),
                 None => {}
             }
-            let request = Request { now, author: access.author(), force, named };
+            let request = Request { now, author: access.author(), force, may_move, named };
             let (desired, deployment) = view.desired.submit(tree, &request)?;
             Ok((desired, deployment, request.named, warnings))
         })
@@ -252,9 +253,9 @@ impl Call {
         force: bool,
         derive: impl FnOnce(&Desired, &Request) -> Result<(Desired, Arc<Deployment>), Fault> + Send + 'static,
     ) -> Result<Outcome, Fault> {
-        let access = self.access.clone();
+        let (access, may_move) = (self.access.clone(), self.flag("force", false)?);
         self.commit(force, move |view, now, force| {
-            let request = Request { now, author: access.author(), force, named: Vec::new() };
+            let request = Request { now, author: access.author(), force, may_move, named: Vec::new() };
             let (desired, deployment) = derive(&view.desired, &request)?;
             access.check_change(view.desired.tree(), desired.tree(), desired.options())?;
             Ok((desired, deployment, Vec::new(), Vec::new()))
@@ -380,6 +381,26 @@ mod tests {
         let expected =
             "/eng/web: /labels/HAPROXY_0_VHOST: another service already uses b.com; port 0 is not routed";
         assert_eq!(last.warnings, [expected]);
+    }
+
+    #[test]
+    fn a_new_writer_is_warned_of_one_in_another_project() {
+        let tree = |ids: &[&str]| {
+            let service = |id| {
+                let volumes = json!([{"containerPath": "/data", "hostPath": "/srv/db", "mode": "RW"}]);
+                let app = json!({"id": id, "cmd": "x", "labels": {"PROFFER_PINNED": "true"}, "container": {"volumes": volumes}});
+                let app = proffer_marathon::parse_app(&app, &PathId::root()).unwrap().0;
+                Arc::new(Service::new(app.into(), Default::default()))
+            };
+            Tree::from_parts(ids.iter().map(service), [])
+        };
+        let access = Access::new(Caller::default(), Rights::Open);
+        let warnings =
+            volumes::other_writers(&tree(&["/a/db"]), &tree(&["/a/db", "/a/web", "/b/db"]), &access);
+        assert!(
+            matches!(&warnings[..], [only] if only.starts_with("/b/db: /a/db also writes")),
+            "{warnings:?}"
+        );
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl From<Refusal> for Fault {
             }
             Refusal::TooMany => Self::new(403, refusal),
             Refusal::UnknownDeployment(_) => Self::new(404, refusal),
-            Refusal::NotPromotable(_) => Self::new(409, refusal),
+            Refusal::NotPromotable(_) | Refusal::Moves(_) => Self::new(409, refusal),
             Refusal::Invalid(invalid) => invalid.into(),
         }
     }

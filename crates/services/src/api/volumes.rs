@@ -1,13 +1,14 @@
 //! The persistent volumes of services: how they are shown, and `wipe`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_deployments::{Desired, Instance, Owner, volumes};
 use proffer_marathon::labels::PINNED;
-use proffer_marathon::{PathId, Service, Sizing, Spec, status};
+use proffer_marathon::{PathId, Service, Sizing, Spec, Tree, status};
 use proffer_types::states::VolumeUse;
 use serde_json::{Value, json};
 
+use super::access::Access;
 use super::call::{Call, Kind};
 use super::fault::{Fault, Reply, ok};
 use crate::View;
@@ -55,6 +56,29 @@ pub(super) fn kept<'a>(
         }
     }
     names
+}
+
+/// Warns of new services that write to the same path as one in another group, as when a project is added under a second name.
+pub(super) fn other_writers(old: &Tree, new: &Tree, access: &Access) -> Vec<String> {
+    let (mut writers, mut added) = (BTreeMap::new(), Vec::new());
+    for (id, service) in new.services() {
+        for path in service.spec.pinned_directories() {
+            if old.get(id).is_none() {
+                added.push((id, path));
+            } else if access.changes(service.spec.role()) {
+                writers.insert(path, id);
+            }
+        }
+    }
+    let warnings = added.into_iter().filter_map(|(id, path)| {
+        let other = writers.get(path).filter(|other| other.parent() != id.parent())?;
+        Some(format!(
+            "{id}: {other} also writes to {}; on one agent both write to the same files, and on two their data is \
+             separate. To rename a project, remove it before you add it again",
+            path.display()
+        ))
+    });
+    warnings.collect()
 }
 
 /// A warning if the definition can split its data or give it two writers, and its author may not expect that.

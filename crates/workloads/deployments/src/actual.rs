@@ -8,6 +8,7 @@ use proffer_marathon::{Claim, PathId, Version};
 use proffer_types::Reason;
 
 use crate::ids::scramble;
+use crate::sharing::{Affinity, Sharing};
 use crate::volumes::{Volumes, by_owner};
 use crate::{
     Chore, Failure, Instance, InstanceId, OfferStats, Owner, Plan, Report, Route, State, Stop, Task,
@@ -20,6 +21,7 @@ pub(crate) struct Waiting {
     /// What the last plan wanted, and how many instances were placed then.
     pub count: u32,
     pub placed: usize,
+    pub affinity: Affinity,
     pub offers: OfferStats,
 }
 
@@ -34,6 +36,7 @@ pub struct Actual {
     volumes: Arc<Volumes>,
     /// Those of the last plan.
     pub(crate) chores: BTreeSet<Chore>,
+    pub(crate) sharing: Arc<Sharing>,
     pub(crate) waiting: BTreeMap<(PathId, Version), Arc<Waiting>>,
     needs: Arc<BTreeMap<(PathId, Version), Vec<Requirement>>>,
     /// For each configuration, the agent of the last instance that has run and ended, possibly between two plans.
@@ -156,6 +159,7 @@ impl Actual {
             }
         }
         self.chores.clone_from(&plan.chores);
+        self.sharing.clone_from(&plan.sharing);
         let mut before = std::mem::take(&mut self.waiting);
         for want in &plan.wants {
             let key = want.key();
@@ -164,6 +168,9 @@ impl Actual {
             if (waiting.count, waiting.placed) != (want.count, want.placed.len()) {
                 let waiting = Arc::make_mut(&mut waiting);
                 (waiting.count, waiting.placed) = (want.count, want.placed.len());
+            }
+            if waiting.affinity != want.affinity {
+                Arc::make_mut(&mut waiting).affinity.clone_from(&want.affinity);
             }
             self.waiting.insert(key, waiting);
         }

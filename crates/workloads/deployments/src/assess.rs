@@ -9,7 +9,7 @@ use crate::instance::Fitness;
 use crate::pinned::Pin;
 use crate::resident::Residents;
 use crate::rolling::{Bounds, Counts, step};
-use crate::{Actual, Change, Deployment, Desired, Instance, Route, Stop, Want, victims};
+use crate::{Actual, Change, Deployment, Desired, Instance, Route, Sharing, Stop, Want, victims};
 
 /// The progress deadline of a service that reverts automatically and names none.
 const DEFAULT_DEADLINE_MS: u64 = 600_000;
@@ -123,7 +123,18 @@ enum Part {
     None,
 }
 
+/// Uses what the last plan has found out about shared directories.
 pub(crate) fn assess<'a>(
+    desired: &'a Desired,
+    actual: &'a Actual,
+    id: &'a PathId,
+    now: u64,
+) -> Assessment<'a> {
+    assess_with(&actual.sharing, desired, actual, id, now)
+}
+
+pub(crate) fn assess_with<'a>(
+    sharing: &Sharing,
     desired: &'a Desired,
     actual: &'a Actual,
     id: &'a PathId,
@@ -162,6 +173,7 @@ pub(crate) fn assess<'a>(
         Some(target) => it.decide(target),
         None => it.number_instances(0),
     }
+    it.follow_directories(sharing);
     it
 }
 
@@ -349,10 +361,18 @@ impl<'a> Assessment<'a> {
     }
 
     pub(crate) fn want(&mut self, service: &Arc<Service>, count: u32) {
-        let (placed, others, vacancies) = Default::default();
+        let (placed, others, vacancies, affinity) = Default::default();
         let avoided = self.desired.avoided(service, self.now);
-        let mut want =
-            Want { service: service.clone(), count, placed, others, avoided, vacancies, only: None };
+        let mut want = Want {
+            service: service.clone(),
+            count,
+            placed,
+            others,
+            avoided,
+            vacancies,
+            only: None,
+            affinity,
+        };
         for member in self.members.iter().filter(|member| !member.lost && !member.draining) {
             let same = member.instance.id.config() == service.last_config_change_at;
             if same { &mut want.placed } else { &mut want.others }.push(member.instance.agent);

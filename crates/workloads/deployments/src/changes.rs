@@ -23,6 +23,8 @@ pub struct Request {
     pub author: String,
     /// Whether to cancel the deployments that lock the same services.
     pub force: bool,
+    /// Whether pinned services may leave their data. Unlike `force`, no command implies it.
+    pub may_move: bool,
     /// The services that the request names. Those that are held are deployed even if they do not change.
     pub named: Vec<PathId>,
 }
@@ -43,6 +45,8 @@ pub enum Refusal {
     UnknownDeployment(String),
     /// The deployment cannot be promoted now, with the reason.
     NotPromotable(String),
+    /// A pinned service would leave its data or those that share it, or join an unrelated writer. With the message.
+    Moves(String),
     /// The resulting tree would break a rule.
     Invalid(Invalid),
 }
@@ -62,6 +66,7 @@ impl fmt::Display for Refusal {
             ),
             Self::UnknownDeployment(id) => write!(f, "Deployment '{id}' does not exist"),
             Self::NotPromotable(reason) => write!(f, "The deployment cannot be promoted: {reason}"),
+            Self::Moves(message) => f.write_str(message),
             Self::Invalid(invalid) => invalid.fmt(f),
         }
     }
@@ -338,6 +343,7 @@ impl Desired {
         if target != *self.tree {
             next.tree = Arc::new(target);
         }
+        next.transfer_pins(self, &changed, request)?;
         let exempt =
             deployment.reverts.is_some() || deployment.changes.values().all(|it| it.action == Action::Stop);
         let deployment = next.begin(deployment);

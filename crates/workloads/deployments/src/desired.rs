@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proffer_marathon::{Edit, Options, PathId, Service, Tree, Version};
 use serde::{Deserialize, Serialize};
 
+use crate::directories::Released;
 use crate::pinned::Pin;
 use crate::resident::Residency;
 use crate::{AgentId, Change, Deployment, Ended, Failure, InstanceId};
@@ -44,6 +45,9 @@ pub(crate) struct Facts {
     /// the service, as the directories do.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pins: Vec<Pin>,
+    /// Its former host directories, newest first, until another service takes them over.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub released: Vec<Released>,
     /// Its number of instances before a teardown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub suspended: Option<u32>,
@@ -52,8 +56,8 @@ pub(crate) struct Facts {
 impl Facts {
     /// Forgets the last deployment.
     pub(crate) fn release(&mut self, stable: Option<Version>) {
-        let Self { victims, residency, pins, suspended, .. } = std::mem::take(self);
-        *self = Self { stable, victims, residency, pins, suspended, ..Self::default() };
+        let Self { victims, residency, pins, released, suspended, .. } = std::mem::take(self);
+        *self = Self { stable, victims, residency, pins, released, suspended, ..Self::default() };
     }
 }
 

@@ -15,7 +15,9 @@ pub fn explain(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Exp
     let service = assess(desired, actual, id, now);
     let mut explanation = explain_assessed(desired, actual, &service, now);
     let pin = service.pin_note().filter(|_| explanation.cause == Cause::None);
-    for note in scaling(&service).into_iter().chain(pin) {
+    let sharing =
+        service.sharing_note().filter(|_| matches!(explanation.cause, Cause::None | Cause::NoAgentFits));
+    for note in scaling(&service).into_iter().chain(pin).chain(sharing) {
         append(&mut explanation, &note);
     }
     explanation
@@ -279,9 +281,10 @@ impl<'a> Explainer<'a> {
                 ..because(Cause::Volume, message, since, Some(misses.would_help()))
             };
         }
-        let is_pinned = want.only.is_some() && self.service.matching.is_none();
+        let has_home = want.affinity.agents.is_some() && want.affinity.unplaced.is_none();
+        let is_pinned = has_home || (want.only.is_some() && self.service.matching.is_none());
         let mut message = match want.only {
-            Some(_) if is_pinned => {
+            _ if is_pinned => {
                 format!("It does not fit on the agent with its data. {}.", misses.closest())
             }
             Some(_) => format!(

@@ -70,9 +70,18 @@ impl<'a> Assessment<'a> {
             self.desired.facts.get(self.id).is_some_and(|it| it.held.is_none() || it.before_turn);
         let may_start = is_active || stable.is_some() || (self.mode == Mode::Held && !before_turn);
         if may_start && !vacant.is_empty() {
-            let (placed, others, avoided, vacancies) = Default::default();
+            let (placed, others, avoided, vacancies, affinity) = Default::default();
             let (service, count) = (base.clone(), vacant.len() as u32);
-            self.request(Want { service, count, placed, others, avoided, vacancies, only: Some(vacant) });
+            self.request(Want {
+                service,
+                count,
+                placed,
+                others,
+                avoided,
+                vacancies,
+                only: Some(vacant),
+                affinity,
+            });
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proffer_marathon::status::Cause;
-use proffer_marathon::{Service, Spec};
+use proffer_marathon::{Constraint, Service, Spec};
 use serde::{Deserialize, Serialize};
 
 use crate::assess::{Assessment, Member, Mode};
@@ -13,25 +13,29 @@ use crate::rolling::{Bounds, Counts, step};
 use crate::{Actual, Agent, AgentId, Obstacle, Want, victims};
 
 /// How a user moves a pinned service.
-pub(crate) const MOVE: &str = "copying the directory to another agent, and adding the service again with the constraint \
-                               [\"hostname\", \"IS\", \"HOST\"] (in a Compose file, under x-proffer.constraints)";
+pub(crate) const MOVE: &str = "copying the directory to another agent, and adding the service again with --force and the \
+                               constraint [\"hostname\", \"IS\", \"HOST\"] (in a Compose file, under x-proffer.constraints)";
+
+pub(crate) fn host_constraints(spec: &Spec) -> impl Iterator<Item = &Constraint> {
+    spec.constraints().iter().filter(|it| it.field() == "@hostname")
+}
 
 /// The agent on which one instance has its data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Pin {
     #[serde(with = "proffer_cluster::stored::AgentNumber")]
-    agent: AgentId,
-    host: String,
+    pub agent: AgentId,
+    pub host: String,
     address: String,
 }
 
 impl Pin {
-    fn on(agent: &Agent) -> Self {
+    pub(crate) fn on(agent: &Agent) -> Self {
         Self { agent: agent.id, host: agent.host.clone(), address: agent.address.clone() }
     }
 
     /// A node that was removed and has joined again has a new id, and the same directories.
-    fn refreshed(&self, actual: &Actual) -> Self {
+    pub(crate) fn refreshed(&self, actual: &Actual) -> Self {
         let rejoined = || actual.agents().find(|agent| agent.host == self.host);
         match actual.agent(self.agent) {
             Some(_) => self.clone(),
@@ -40,13 +44,13 @@ impl Pin {
     }
 
     /// Only a constraint on the host name releases a pin. Attributes can change without the owner's consent.
-    fn suits(&self, spec: &Spec) -> bool {
+    pub(crate) fn suits(&self, spec: &Spec) -> bool {
         let agent = Agent { host: self.host.clone(), address: self.address.clone(), ..Agent::default() };
-        spec.constraints().iter().filter(|it| it.field() == "@hostname").all(|it| agent.passes(it))
+        host_constraints(spec).all(|it| agent.passes(it))
     }
 
     /// Why no instance can start there.
-    fn obstacle(&self, actual: &Actual, path: &str) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self, actual: &Actual, path: &str) -> Option<Obstacle> {
         let id = self.agent.0;
         let (cause, state, remedy) = match actual.agent(self.agent) {
             None => (Cause::Volume, "was removed", "joining that node again; or".to_owned()),
@@ -103,8 +107,9 @@ impl<'a> Assessment<'a> {
         let newest = self.target.filter(|_| writers.iter().any(|it| it.current)).map_or(service, |it| it);
         let config = newest.last_config_change_at;
         let ended = self.actual.last_ran.get(&(self.id.clone(), config)).filter(|_| newest.spec.is_pinned());
-        // The old pin stays until the move has succeeded, so that a mistyped host name can be rolled back.
-        if ended.is_some() || writers.iter().any(|it| it.instance.id.config() == config) {
+        // The old pin stays until the move has succeeded, so that a mistyped host name or a bad copy can be
+        // rolled back.
+        if writers.iter().any(|it| it.instance.id.config() == config && it.is_good()) {
             idle.iter()
                 .filter(|pin| !pin.suits(&newest.spec))
                 .for_each(|pin| drop(take(&mut self.pins, pin.agent)));
@@ -114,6 +119,16 @@ impl<'a> Assessment<'a> {
         unpinned.extend(ended.filter(is_new));
         let room = (self.size().max(1) as usize).saturating_sub(self.pins.len());
         self.pins.extend(unpinned.into_iter().filter_map(|id| self.actual.agent(id)).map(Pin::on).take(room));
+    }
+
+    /// The pins of a resident service follow its volumes. They are for the next writer of its directories.
+    pub(crate) fn adopt_resident(&mut self, service: &Service) {
+        if service.spec.pinned_directories().next().is_some() {
+            if self.good_new >= self.size().max(1) {
+                self.pins.retain(|pin| self.members.iter().any(|it| it.instance.agent == pin.agent));
+            }
+            self.adopt(service);
+        }
     }
 
     /// Keeps `size` instances of `service`. One starts only at a pin that has no other, not even an unreachable one.
@@ -165,6 +180,7 @@ impl<'a> Assessment<'a> {
                 avoided,
                 vacancies,
                 only: Some(agents),
+                affinity: Default::default(),
             });
         } else if without_pin > elsewhere {
             self.want(service, without_pin - elsewhere);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use proffer_cluster::{Accepts, Cluster, Fit, Usable, quantities, scalars};
-use proffer_marathon::{Resources, Service, Spec};
+use proffer_marathon::{PathId, Resources, Service, Spec};
 use proffer_types::Role;
 
 use crate::reserve::{Room, room};
@@ -78,7 +78,8 @@ pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) ->
     let slots: Vec<Slot> = offers.iter().enumerate().filter_map(slot).collect();
     let offered = slots.iter().map(|slot| slot.agent.id).collect();
     let has_gpus = slots.iter().any(|slot| slot.agent.has_gpus());
-    let mut placer = Placer { slots, offered, has_gpus, next: 0, launches: Vec::new() };
+    let mut placer =
+        Placer { slots, offered, has_gpus, next: 0, launches: Vec::new(), groups: BTreeSet::new() };
     if !placer.slots.is_empty() {
         wants.iter().for_each(|want| placer.place(want, &cluster, actual, now));
     }
@@ -132,6 +133,8 @@ struct Placer<'a> {
     /// Where the next service begins, so that services spread over the agents too.
     next: usize,
     launches: Vec<Launch>,
+    /// The groups with a shared directory that have just got their agent. The next plan sends the rest there.
+    groups: BTreeSet<PathId>,
 }
 
 impl<'a> Placer<'a> {
@@ -164,7 +167,11 @@ impl<'a> Placer<'a> {
         let (mut missing, public_role) = (want.count, crate::public_role(spec));
         let mut vacancies = want.vacancies.clone();
         let mut ordinals = crate::ids::unused_ordinals(actual, spec.id());
-        while missing > 0 && self.launches.len() < LAUNCHES_MAX {
+        let group = want.affinity.unplaced.as_ref();
+        while missing > 0
+            && self.launches.len() < LAUNCHES_MAX
+            && group.is_none_or(|it| !self.groups.contains(it))
+        {
             let turn = unranked.next();
             let Some((rank, turn)) =
                 turn.map(|turn| ((0, false, 0), turn)).or_else(|| Some(ranked.pop()?).map(|Reverse(it)| it))
@@ -184,6 +191,7 @@ impl<'a> Placer<'a> {
             }
             let is_better = |agent: &Agent| {
                 penalty(agent) < rank.0
+                    && want.allows(agent.id)
                     && !self.offered.contains(&agent.id)
                     && fit.lacks(agent, &agent.free).is_empty()
             };
@@ -229,6 +237,7 @@ impl<'a> Placer<'a> {
             }
             ranked.push(Reverse(((rank.0, rank.1, load + u32::from(is_new)), turn)));
             self.next = at + 1;
+            self.groups.extend(group.cloned());
             missing -= 1;
         }
         // The next instance of a pinned service may need an offer that is declined now.

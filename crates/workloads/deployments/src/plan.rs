@@ -7,10 +7,12 @@ use proffer_cluster::Fit;
 use proffer_marathon::{PathId, Service, Version};
 use proffer_types::Role;
 
-use crate::assess::{Assessment, Mode, assess, deadline_ms};
+use crate::assess::{Assessment, Mode, assess_with, deadline_ms};
 use crate::desired::Mark;
+use crate::directories::Released;
 use crate::explain::duration;
 use crate::resident::Vacancy;
+use crate::sharing::{Affinity, Sharing};
 use crate::{Actual, AgentId, Chore, Desired, InstanceId, Owner, PUBLIC_ROLE, Route, State, Stop, TaskId};
 
 /// Instances that should be launched.
@@ -30,6 +32,7 @@ pub struct Want {
     pub(crate) vacancies: Vec<Vacancy>,
     /// For a per-agent or pinned service: the agents that lack an instance.
     pub(crate) only: Option<BTreeSet<AgentId>>,
+    pub(crate) affinity: Affinity,
 }
 
 impl Want {
@@ -39,6 +42,7 @@ impl Want {
 
     pub(crate) fn allows(&self, agent: AgentId) -> bool {
         self.only.as_ref().is_none_or(|only| only.contains(&agent))
+            && self.affinity.agents.as_ref().is_none_or(|it| it.contains(&agent))
     }
 
     /// What its next instance needs.
@@ -84,6 +88,8 @@ pub struct Plan {
     pub revive: BTreeSet<Role>,
     /// When to plan again if nothing happens.
     pub wake_ms: Option<u64>,
+    /// Which services share host directories, for explanations.
+    pub sharing: Arc<Sharing>,
 }
 
 /// Decides what to do at the time `now`.
@@ -93,7 +99,7 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
         actual,
         now,
         next: desired.clone(),
-        plan: Plan::default(),
+        plan: Plan { sharing: Arc::new(Sharing::new(desired, actual)), ..Plan::default() },
         busy: BTreeSet::new(),
         overdue: BTreeMap::new(),
     };
@@ -105,7 +111,7 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
     let others = actual.services().chain(desired.facts.keys()).chain(idle.keys().copied());
     let removed: BTreeSet<&PathId> = others.filter(|id| desired.tree.get(id).is_none()).collect();
     for id in desired.tree.services().keys().chain(removed) {
-        let service = assess(desired, actual, id, now);
+        let service = assess_with(&planner.plan.sharing, desired, actual, id, now);
         planner.storage(&service, idle.get(id).map_or(&[], Vec::as_slice));
         planner.service(service);
     }
@@ -145,8 +151,14 @@ impl<'a> Planner<'a> {
             self.wake_at(at_ms);
         }
         self.stop(&service);
-        if service.pins != self.desired.facts.get(service.id).map_or(&[][..], |facts| &facts.pins) {
+        if service.pins != self.desired.pins(service.id) {
             self.next.change_facts(service.id, |facts| facts.pins.clone_from(&service.pins));
+        }
+        let exists = |it: &Released| {
+            it.pins.iter().any(|pin| self.actual.agent(pin.refreshed(self.actual).agent).is_some())
+        };
+        if self.desired.facts.get(service.id).is_some_and(|facts| !facts.released.iter().all(exists)) {
+            self.next.change_facts(service.id, |facts| facts.released.retain(exists));
         }
         let is_resized = self.follow_agents(&service);
         if let Some((deployment, change)) = service.change {
@@ -161,8 +173,11 @@ impl<'a> Planner<'a> {
         }
         for want in service.wants {
             let known = self.actual.waiting.get(&want.key());
-            let grown =
-                known.is_none_or(|known| want.count > known.count || want.placed.len() < known.placed);
+            let grown = known.is_none_or(|known| {
+                want.count > known.count
+                    || want.placed.len() < known.placed
+                    || want.affinity != known.affinity
+            });
             for role in want.roles() {
                 self.plan.revive.extend(grown.then(|| role.clone()));
                 self.plan.roles.insert(role);

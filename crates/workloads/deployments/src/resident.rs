@@ -106,6 +106,7 @@ impl<'a> Assessment<'a> {
 
     /// Stops the instances that are detached or due for their upgrade, and starts `service` for those without a task.
     pub(crate) fn converge_resident(&mut self, service: &'a Arc<Service>) {
+        self.adopt_resident(service);
         if self.mode == Mode::Active {
             self.stop_residents(&service.spec);
         }
@@ -136,6 +137,7 @@ impl<'a> Assessment<'a> {
                 avoided: Default::default(),
                 vacancies,
                 only: None,
+                affinity: Default::default(),
             });
         }
     }

@@ -37,7 +37,8 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
 fn describe(want: &Want, actual: &Actual) -> Option<Vec<Shape>> {
     let spec = &want.service.spec;
     let fit = want.fit(actual);
-    if let Some(only) = &want.only {
+    let home = want.affinity.agents.as_deref().filter(|_| want.affinity.unplaced.is_none());
+    if let Some(only) = want.only.as_ref().or(home) {
         // Each shape names its agent, so that the masters make room there and add no machine for it.
         let shape = |agent: &Agent| {
             let is_full = !fit.lacks(agent, &agent.free).is_empty();
@@ -46,7 +47,7 @@ fn describe(want: &Want, actual: &Actual) -> Option<Vec<Shape>> {
         return only.iter().filter_map(|id| actual.agent(*id)).map(shape).collect();
     }
     let (usable, useless): (Vec<&Agent>, Vec<&Agent>) =
-        actual.agents().partition(|agent| fit.lacks(agent, &agent.total).is_empty());
+        actual.agents().partition(|agent| want.allows(agent.id) && fit.lacks(agent, &agent.total).is_empty());
     // The launch queue shows why offers were declined, so a service that fits nowhere sees some first, if there are any.
     let has_seen_offers = actual.waiting.get(&want.key()).is_some_and(|waiting| waiting.offers.processed > 0);
     let is_offered = |agent: &&Agent| {

@@ -7,6 +7,7 @@ mod pinned;
 mod placement;
 mod properties;
 mod resident;
+mod sharing;
 mod sizing;
 mod storage;
 mod vectors;

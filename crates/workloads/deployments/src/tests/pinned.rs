@@ -17,7 +17,7 @@ fn db(cmd: &str, instances: u32, mut more: Value) -> Spec {
     app("/db", cmd, instances, more)
 }
 
-fn on(host: &str) -> Value {
+pub(super) fn on(host: &str) -> Value {
     json!({"constraints": [["hostname", "IS", host]]})
 }
 

@@ -167,7 +167,12 @@ fn random_histories_keep_the_properties() {
     let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         let run = std::panic::AssertUnwindSafe(|| {
-            (history(seed), super::resident::history(seed), super::pinned::history(seed))
+            (
+                history(seed),
+                super::resident::history(seed),
+                super::pinned::history(seed),
+                super::sharing::history(seed),
+            )
         });
         assert!(std::panic::catch_unwind(run).is_ok(), "seed {seed}");
     }

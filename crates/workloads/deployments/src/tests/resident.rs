@@ -18,7 +18,7 @@ fn db(cmd: &str, instances: u32, mut more: Value) -> Spec {
     app("/db", cmd, instances, more)
 }
 
-fn cluster(agents: u64, cpus: u64, seed: u64) -> Cluster {
+pub(super) fn cluster(agents: u64, cpus: u64, seed: u64) -> Cluster {
     let with_disk = |id| {
         let mut agent = agent(id, cpus, "*");
         agent
