@@ -285,3 +285,42 @@ volumes: {rows: {x-proffer: {size: 8m}}}"#;
     assert_eq!(sizes().await, [2, 1, 3]);
     ran_on();
 }
+
+#[tokio::test]
+async fn a_renamed_service_takes_over_its_host_directory() {
+    let test = "a_renamed_service_takes_over_its_host_directory";
+    let Some((cluster, _registry)) = cluster(test, 2, "cpus:2;mem:2GiB").await else { return };
+    let services = Services::on(cluster, 1).await;
+    let cli = Cli(&services.cluster);
+    let dir = cli.0.dir().join("volumes/db");
+    let add = |name: &str, more: &str| {
+        let text = format!(
+            r#"
+services:
+  {name}:
+    image: lib/box:1
+    network_mode: host
+    volumes: ["{}:/data"]
+    stop_grace_period: 1m
+    healthcheck: {{test: [CMD, ls, /ready], interval: 1s}}
+    command: [sh, -c, 'trap "echo stop >>/data/log; exit" TERM; echo $$PROFFER_AGENT_ID >>/data/log; touch /ready; sleep 3600 & wait']
+    {more}"#,
+            dir.display()
+        );
+        format!("service add {}", write(cli.0, "compose.yaml", &text))
+    };
+    cli.exits(0, &format!("{} --wait", add("db", ""))).await;
+    let rename = add("pg", "");
+    assert!(cli.exits(6, &rename).await.1.contains("--prune"));
+    cli.exits(0, &format!("{rename} --prune --wait")).await;
+
+    let elsewhere = add("pg", "x-proffer: {constraints: [[hostname, IS, typo]]}");
+    assert!(cli.exits(6, &elsewhere).await.1.contains("stale or empty data"));
+    cli.exits(0, &format!("{elsewhere} --force")).await;
+    cli.exits(0, "service rollback shop/pg --wait").await;
+
+    let log = fs::read_to_string(dir.join("log")).expect("the services' log");
+    let lines = Vec::from_iter(log.lines());
+    assert!(lines.len() >= 3 && lines.chunks(2).all(|it| [lines[0], "stop"].starts_with(it)), "{log}");
+    ran_on();
+}

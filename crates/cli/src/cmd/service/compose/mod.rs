@@ -82,6 +82,7 @@ pub(super) async fn add(
     shared::check(cluster, project).await?;
     let orphans = Orphans::find(cluster, project).await?;
     if !prune {
+        orphans.check_kept()?;
         orphans.warn();
     }
     if args.dry_run {
@@ -109,7 +110,9 @@ pub(super) async fn add(
         access::change(&cluster.admin, Order::PutSecret(order)).await?;
     }
 
-    let mut all = Changed::default();
+    // The daemon makes a new writer wait only for one that is removed. Otherwise the two would share the directory.
+    let kept_volumes = if prune { orphans.remove_replaced(cluster).await? } else { Vec::new() };
+    let mut all = Changed { kept_volumes, ..Changed::default() };
     for (index, step) in project.steps.iter().enumerate() {
         let apps = match step {
             Step::Deploy(apps) => apps,
@@ -141,7 +144,7 @@ pub(super) async fn add(
 
     let mut removed = Vec::new();
     if prune {
-        all.kept_volumes = orphans.remove(cluster).await?;
+        all.kept_volumes.extend(orphans.remove_rest(cluster).await?);
         removed = orphans.ids();
     }
     let ports = ports(cluster, project, &mut all.warnings).await?;

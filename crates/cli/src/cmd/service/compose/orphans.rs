@@ -1,11 +1,11 @@
 //! The services and jobs that a project created, and that its files no longer have.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_compose::{Project, job_id};
 use proffer_jobs::status::JobDetail;
 use proffer_marathon::status::{Changed, ServiceDetail};
-use proffer_marathon::{Labels, ParsedLabels, PathId};
+use proffer_marathon::{Labels, ParsedLabels, PathId, Spec, parse_app};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -19,6 +19,23 @@ use crate::render::text::clean;
 pub(super) struct Orphans {
     services: Vec<PathId>,
     jobs: Vec<String>,
+    /// Those of `services` whose host directory a new service writes to, with that service and the directory.
+    replaced: BTreeMap<PathId, (PathId, String)>,
+}
+
+/// The app, if it is pinned to a host directory.
+fn writer(app: &Value, group: &PathId) -> Option<Spec> {
+    Some(Spec::from(parse_app(app, group).ok()?.0)).filter(|spec| spec.pinned_directories().next().is_some())
+}
+
+/// Returns the volumes that are kept.
+async fn remove_services(cluster: &Cluster, ids: Vec<&PathId>) -> Result<Vec<String>, Failure> {
+    let mut kept = Vec::new();
+    for id in ids {
+        let changed: Option<Changed> = call(cluster, "DELETE", &format!("services{id}?force=true")).await?;
+        kept.extend(changed.into_iter().flat_map(|it| it.kept_volumes));
+    }
+    Ok(kept)
 }
 
 /// `None` if the object has been removed meanwhile.
@@ -43,14 +60,24 @@ impl Orphans {
         let wanted =
             BTreeSet::from_iter(project.apps().chain(project.jobs()).filter_map(|it| it["id"].as_str()));
         let mut orphans = Self::default();
-        for id in api::services(cluster).await?.iter().filter_map(|service| service.id.parse::<PathId>().ok())
-        {
+        let services = api::services(cluster).await?;
+        let existing = BTreeSet::from_iter(services.iter().filter_map(|it| it.id.parse::<PathId>().ok()));
+        let writers = project.apps().filter_map(|app| writer(app, &project.group));
+        let added = Vec::from_iter(writers.filter(|spec| !existing.contains(spec.id())));
+        for id in existing {
             if id.parent() == project.group
                 && !wanted.contains(id.as_str())
                 && !project.inactive.contains(&id)
             {
                 let detail: Option<ServiceDetail> = call(cluster, "GET", &format!("services{id}")).await?;
-                orphans.services.extend(detail.filter(|it| is_own(&it.labels)).map(|_| id));
+                let Some(detail) = detail.filter(|it| is_own(&it.labels)) else { continue };
+                let successor = writer(&detail.definition, &project.group).and_then(|old| {
+                    added.iter().find_map(|new| {
+                        Some((new.id().clone(), old.common_directory(new)?.display().to_string()))
+                    })
+                });
+                orphans.replaced.extend(successor.map(|it| (id.clone(), it)));
+                orphans.services.push(id);
             }
         }
         let (group, inactive) =
@@ -80,14 +107,26 @@ impl Orphans {
         }
     }
 
+    /// Refuses what looks like a rename without `--prune`, which would run both services on one directory.
+    pub(super) fn check_kept(&self) -> Result<(), Failure> {
+        let Some((old, (new, path))) = self.replaced.first_key_value() else { return Ok(()) };
+        let what = format!(
+            "{new} would write to {} together with {old}, which is no longer in the project",
+            clean(path)
+        );
+        Err(Failure::new(Code::Conflict, what)
+            .next(format!("add --prune to stop {old} first, or keep it in the file to run both")))
+    }
+
     /// Returns the volumes that are kept.
-    pub(super) async fn remove(&self, cluster: &Cluster) -> Result<Vec<String>, Failure> {
-        let mut kept = Vec::new();
-        for id in &self.services {
-            let changed: Option<Changed> =
-                call(cluster, "DELETE", &format!("services{id}?force=true")).await?;
-            kept.extend(changed.into_iter().flat_map(|it| it.kept_volumes));
-        }
+    pub(super) async fn remove_replaced(&self, cluster: &Cluster) -> Result<Vec<String>, Failure> {
+        remove_services(cluster, self.replaced.keys().collect()).await
+    }
+
+    /// Returns the volumes that are kept.
+    pub(super) async fn remove_rest(&self, cluster: &Cluster) -> Result<Vec<String>, Failure> {
+        let rest = Vec::from_iter(self.services.iter().filter(|id| !self.replaced.contains_key(*id)));
+        let kept = remove_services(cluster, rest).await?;
         for id in &self.jobs {
             call::<Value>(cluster, "DELETE", &format!("jobs/{id}?stop=true")).await?;
         }
