@@ -45,6 +45,15 @@ impl Order<'_> {
                 return Err(Failure::new(Code::Conflict, clean(&what))
                     .next("it keeps its volume; run `replace` again"));
             }
+            if let Some(pod) = changed.last().filter(|pod| verb == "promote" && !pod.leads) {
+                let what = format!(
+                    "{} was not promoted, because it fell behind or another command intervened",
+                    pod.name
+                );
+                return Err(
+                    Failure::new(Code::Conflict, clean(&what)).next("it is ready now; run the command again")
+                );
+            }
         }
         if verb == "remove" {
             let names: Vec<String> = args.indexes.0.iter().map(|index| format!("{kind}-{index}")).collect();
@@ -113,7 +122,7 @@ impl Order<'_> {
             ("stop", Some(pod)) => pod.state == PodState::Stopped,
             // A stopped pod stays stopped.
             ("restart" | "replace", Some(pod)) if pod.state == PodState::Stopped => true,
-            ("promote", Some(pod)) => pod.state == PodState::Ready && pod.leads,
+            ("promote", Some(pod)) => pod.state == PodState::Ready && (pod.leads || now.summary.settled),
             (verb, Some(pod)) => {
                 pod.state == PodState::Ready && (verb == "start" || pod.task.as_ref() != old_task)
             }

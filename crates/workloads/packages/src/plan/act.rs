@@ -172,7 +172,7 @@ impl Actor<'_, '_> {
             let waiting = self.stop(name, task);
             // A replacement elsewhere shares nothing with a task that cannot be reached.
             let is_elsewhere = pod.place.as_ref().is_none_or(|place| place.agent != task.agent);
-            if !(pod.runs() && is_elsewhere && self.is_away(task)) {
+            if !(pod.runs() && is_elsewhere && survey.is_away(task)) {
                 stopping = Some(waiting);
             }
         }
@@ -223,19 +223,16 @@ impl Actor<'_, '_> {
         })
     }
 
-    fn is_away(&self, task: &Task) -> bool {
-        let agent = self.survey.actual.cluster.agent(task.agent);
-        task.state == TaskState::Unreachable || agent.is_none_or(|agent| agent.state() == AgentState::Away)
-    }
-
     fn running(&mut self, pod: &Pod, name: &TaskName, task: &Task, placing: Option<Note>) -> Note {
         let (survey, id) = (self.survey, &name.pod);
         let host = survey.actual.cluster.host(task.agent);
         if survey.leader(&id.kind) == Some((name, false)) && survey.electable(id).is_some() {
             return self.hook(id, HookKind::Lead, name);
         } else if survey.needs_probe(name) {
-            return self.hook(id, HookKind::Health, name);
-        } else if let Some(why) = survey.why_not_leading(id).filter(|_| !self.is_away(task)) {
+            return self.hook(id, survey.probe(id), name);
+        } else if survey.successor(&id.kind) == Some(name) {
+            return self.hook(id, HookKind::Follows, name);
+        } else if let Some(why) = survey.why_not_leading(id).filter(|_| !survey.is_away(task)) {
             return note(PodState::Pending, why);
         } else if survey.ready(id).is_none() {
             let waiting = match (&task.state, task.running_since_ms) {
@@ -296,6 +293,13 @@ impl Actor<'_, '_> {
         match installation.hand_over_hook(id) {
             Some(hook) if installation.check_discard(id, false).is_ok() => self.hook(id, hook, task),
             Some(_) => note(PodState::Pending, format!("waiting for the other {} pods to catch up", id.kind)),
+            None if installation.pods[id].replacing => note(
+                PodState::Pending,
+                format!(
+                    "waiting for another {} pod to take the lead; `restart` cancels its replacement",
+                    id.kind
+                ),
+            ),
             None => note(PodState::Pending, format!("waiting for another {} pod to take the lead", id.kind)),
         }
     }
@@ -384,7 +388,7 @@ impl Actor<'_, '_> {
         if !task.kill_sent {
             let is_present = survey.installation.pods.get(id).is_some_and(|pod| pod.goal != Goal::Gone);
             let serves = matches!(task.state, TaskState::Running { ready: None | Some(true), .. })
-                && !self.is_away(task);
+                && !survey.is_away(task);
             let has_hook =
                 is_present && serves && matches!(survey.command(id, HookKind::BeforeStop), Ok(Some(_)));
             let has_ended =
@@ -394,7 +398,7 @@ impl Actor<'_, '_> {
             }
             self.actions.kill.push(name.clone());
         }
-        if self.is_away(task) {
+        if survey.is_away(task) {
             let host = survey.actual.cluster.host(task.agent);
             return note(
                 PodState::Unreachable,
@@ -410,7 +414,7 @@ impl Actor<'_, '_> {
         let phase =
             |id: &PodId| survey.installation.release().plan.phases().take_while(|it| it.0 != id.kind).count();
         let later =
-            survey.all_tasks().find(|(name, task)| phase(&name.pod) > phase(id) && !self.is_away(task));
+            survey.all_tasks().find(|(name, task)| phase(&name.pod) > phase(id) && !survey.is_away(task));
         let waiting = match later {
             Some((name, _)) => Some(format!("waiting for {} to stop", name.pod)),
             None => {

@@ -240,8 +240,12 @@ impl Actual {
             self.tasks.insert(name, Task { agent, state, running_since_ms, kill_sent });
             return;
         };
-        // A follower has to be healthy after its leader's end.
-        self.hooks.retain(|hook, it| hook.task != name && (hook.kind != HookKind::Health || it.running));
+        // What a follower has shown before its leader's end is no longer valid.
+        let is_probe = |hook: &HookId| {
+            hook.task.package == name.package
+                && matches!(hook.kind, HookKind::Health | HookKind::BeforeSwitchover | HookKind::Follows)
+        };
+        self.hooks.retain(|hook, it| hook.task != name && (!is_probe(hook) || it.running));
         if known.is_some_and(|task| !task.kill_sent) {
             let key = (name.package.clone(), name.pod.clone());
             let was_stable = since.is_some_and(|since| since + STABLE_MS <= now);

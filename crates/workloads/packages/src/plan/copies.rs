@@ -203,6 +203,7 @@ impl Survey<'_> {
             }
             let agent = volume.and_then(|volume| self.actual.cluster.agent(volume.agent));
             pod.lost = pod.has_volume && !is_usable;
+            pod.adoptable = pod.lost && self.is_adoptable(id);
             pod.away = agent.is_some_and(|agent| agent.state() != AgentState::Open);
             pod.unreachable = agent.is_some_and(|agent| agent.state() == AgentState::Away);
         }
@@ -250,7 +251,9 @@ impl Survey<'_> {
     /// Whether a running follower is cut off when its leader stops. Earlier, the cause could be a lost leader, which it has to
     /// replace.
     fn misses_leaders_end(&self, id: &PodId, pod: &Pod) -> bool {
-        let Some((name, _)) = self.leader(&id.kind) else { return pod.unreachable };
+        let Some((name, _)) = self.leader(&id.kind) else {
+            return pod.unreachable || self.fails_switchover(id);
+        };
         let task = &self.actual.tasks[name];
         let serves = matches!(task.state, TaskState::Running { ready: Some(true), .. })
             && !task.kill_sent

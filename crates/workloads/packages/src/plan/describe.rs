@@ -22,6 +22,7 @@ impl Survey<'_> {
             let (state, waiting) = actions.notes[*id].clone();
             let (place, crash) = (pod.place.as_ref(), self.crash(id));
             let task = self.task(id).or_else(|| self.tasks(id).first().copied());
+            let leads = self.leader(&id.kind).is_some_and(|(task, confirmed)| confirmed && task.pod == **id);
             records::Pod {
                 name: id.to_string(),
                 kind: id.kind.clone(),
@@ -30,8 +31,9 @@ impl Survey<'_> {
                 waiting,
                 current: pod.release == installation.target
                     && turn.drifts.get(id).is_none_or(|it| *it == Drift::None),
-                leads: self.leader(&id.kind).is_some_and(|(task, confirmed)| confirmed && task.pod == **id),
+                leads,
                 serves: state == PodState::Ready
+                    || (leads && installed && self.is_good(id))
                     || (pod.goal == Goal::Run
                         && self.is_good(id)
                         && installation.replication(&id.kind) == Replication::Peers),

@@ -67,6 +67,7 @@ pub(crate) struct PodType {
     lead: Option<Command>,
     caught_up: Option<Command>,
     before_replace: Option<Command>,
+    before_switchover: Option<Command>,
     /// The command of `health`.
     #[serde(skip)]
     probe: Option<Command>,
@@ -176,10 +177,13 @@ pub(crate) enum HookKind {
     BeforeReplace,
     /// Runs in a follower before it is chosen to lead.
     Health,
+    BeforeSwitchover,
+    /// Runs in a follower before the leader is stopped for it.
+    Follows,
 }
 
 impl HookKind {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::AfterReady,
         Self::BeforeStop,
         Self::BeforeRemove,
@@ -188,6 +192,8 @@ impl HookKind {
         Self::CaughtUp,
         Self::BeforeReplace,
         Self::Health,
+        Self::BeforeSwitchover,
+        Self::Follows,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -200,6 +206,8 @@ impl HookKind {
             "caught_up",
             "before_replace",
             "health",
+            "before_switchover",
+            "caught_up",
         ][self as usize]
     }
 }
@@ -254,20 +262,17 @@ impl Plan {
 
 impl PodType {
     pub(crate) fn hook(&self, kind: HookKind) -> Option<&Command> {
-        let Self {
-            after_ready,
-            before_stop,
-            before_remove,
-            after_remove,
-            lead,
-            caught_up,
-            before_replace,
-            probe,
-            ..
-        } = self;
-        [after_ready, before_stop, before_remove, after_remove, lead, caught_up, before_replace, probe]
-            [kind as usize]
-            .as_ref()
+        match kind {
+            HookKind::AfterReady => self.after_ready.as_ref(),
+            HookKind::BeforeStop => self.before_stop.as_ref(),
+            HookKind::BeforeRemove => self.before_remove.as_ref(),
+            HookKind::AfterRemove => self.after_remove.as_ref(),
+            HookKind::Lead => self.lead.as_ref(),
+            HookKind::CaughtUp | HookKind::Follows => self.caught_up.as_ref(),
+            HookKind::BeforeReplace => self.before_replace.as_ref(),
+            HookKind::Health => self.probe.as_ref(),
+            HookKind::BeforeSwitchover => self.before_switchover.as_ref(),
+        }
     }
 
     pub(crate) fn most(&self) -> u32 {
@@ -287,6 +292,9 @@ impl PodType {
         }
         if self.synchronous && (self.lead.is_none() || self.caught_up.is_none()) {
             return Err("`synchronous` needs `lead` and `caught_up`".into());
+        }
+        if self.before_switchover.is_some() && (self.lead.is_none() || self.caught_up.is_none()) {
+            return Err("`before_switchover` needs `lead` and `caught_up`".into());
         }
         if self.shared_log == Some(true) && !self.synchronous {
             return Err("`shared_log` needs `synchronous`".into());

@@ -29,6 +29,14 @@ pub struct PodId {
     pub index: u32,
 }
 
+impl PodId {
+    /// The pod and its incarnation in a volume's name without the role, such as `broker-0.1`.
+    pub fn of_claim(name: &str) -> Option<(Self, u32)> {
+        let (id, incarnation) = name.split_once('.').unwrap_or((name, "0"));
+        Some((id.to_owned().try_into().ok()?, incarnation.parse().ok()?))
+    }
+}
+
 impl fmt::Display for PodId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.kind, self.index)
@@ -101,6 +109,8 @@ pub(crate) struct Pod {
     pub uids: BTreeMap<u32, u64>,
     /// Its volume has existed, and cannot be used now.
     pub lost: bool,
+    /// An agent has an unclaimed volume with the name of the lost one.
+    pub adoptable: bool,
     /// The agent with its volume takes no tasks.
     pub away: bool,
     /// That agent is not connected.
@@ -372,9 +382,7 @@ impl Installation {
 
     /// The pod and incarnation that have this claim, if the target release gives that type a volume.
     pub(crate) fn parse_claim(&self, claim: &str) -> Option<(PodId, u32)> {
-        let name = claim.rsplit_once('/')?.1;
-        let (id, incarnation) = name.split_once('.').unwrap_or((name, "0"));
-        let (id, incarnation) = (PodId::try_from(id.to_owned()).ok()?, incarnation.parse().ok()?);
+        let (id, incarnation) = PodId::of_claim(claim.rsplit_once('/')?.1)?;
         let has_volume = self.release().shapes.get(&id.kind).is_some_and(|shape| shape.disk_bytes > 0);
         let is_valid = has_volume && incarnation <= INCARNATION_MAX && self.claim(&id, incarnation) == claim;
         is_valid.then_some((id, incarnation))

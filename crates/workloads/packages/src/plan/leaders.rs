@@ -18,6 +18,8 @@ pub(crate) struct Leader {
     pub confirmed: bool,
     /// The pod that is to lead next.
     pub successor: Option<u32>,
+    /// Its task was stopped on purpose, so not even an asynchronous write may be lost.
+    pub stopped: bool,
 }
 
 impl Installation {
@@ -57,7 +59,6 @@ impl Installation {
     pub(crate) fn must_pass_lead(&self, id: &PodId) -> bool {
         let pod = &self.pods[id];
         self.replication(&id.kind) == Replication::Leader
-            && !self.has_shared_log(&id.kind)
             && self.leaders.get(&id.kind).is_some_and(|leader| leader.index == id.index)
             && pod.data.is_current()
             && !pod.lost
@@ -108,21 +109,25 @@ impl<'a> Survey<'a> {
             }
     }
 
-    fn is_leaving(&self, id: &PodId) -> bool {
+    pub(crate) fn may_succeed(&self, id: &PodId, pod: &Pod) -> bool {
+        self.may_lead(id, pod) && !pod.unreachable && !self.is_leaving(id)
+    }
+
+    pub(crate) fn is_leaving(&self, id: &PodId) -> bool {
         let pod = &self.installation.pods[id];
         pod.replacing
             || (pod.goal == Goal::Empty && self.installation.must_pass_lead(id))
             || self.agent(id).is_some_and(|agent| agent.state() == AgentState::Draining)
     }
 
-    /// Whether the task is next to lead, once it has passed its health check. The masters list a task as running for a while
+    /// Whether the task is next to lead, once it has passed its probe. The masters list a task as running for a while
     /// after its machine has failed, and choosing it demotes the former leader.
     pub(crate) fn needs_probe(&self, task: &TaskName) -> bool {
         let id = &task.pod;
         self.installation.leaders.get(&id.kind).is_some_and(|leader| leader.index != id.index)
             && self.leader(&id.kind).is_none()
             && self.choose(&id.kind) == Some(task)
-            && !self.is_done(id, HookKind::Health, Some(task))
+            && !self.is_done(id, self.probe(id), Some(task))
     }
 
     fn choose(&self, kind: &str) -> Option<&'a TaskName> {
@@ -134,7 +139,8 @@ impl<'a> Survey<'a> {
             return None;
         }
         let preferred = known.and_then(|leader| leader.successor).or_else(|| installation.leader_index(kind));
-        let candidates = installation.of_kind(kind).filter(|(id, pod)| self.may_lead(id, pod));
+        let candidates =
+            installation.of_kind(kind).filter(|(id, pod)| self.may_lead(id, pod) && !self.awaits_restart(id));
         // Waiting for a task that is starting spares the others a restart.
         let is_near = |id: &PodId| {
             let is_starting = self.task(id).is_some_and(|(_, task)| task.state == TaskState::Starting);
@@ -142,10 +148,7 @@ impl<'a> Survey<'a> {
                 || (is_starting && Some(id.index) == preferred && self.crash(id).is_none())
         };
         let near = candidates.map(|(id, _)| id).filter(|id| is_near(id));
-        let is_unhealthy = |id: &PodId| {
-            let probe = self.task(id).and_then(|(task, _)| self.hook(id, HookKind::Health, task).1);
-            probe.is_some_and(|probe| probe.failures.is_some())
-        };
+        let is_unhealthy = |id: &PodId| self.failures(id, self.probe(id)) > 0;
         self.electable(
             near.min_by_key(|id| (is_unhealthy(id), self.is_leaving(id), Some(id.index) != preferred))?,
         )
@@ -161,14 +164,16 @@ impl<'a> Survey<'a> {
                     continue;
                 }
                 let is_done = !confirmed && self.is_done(id, HookKind::Lead, Some(task));
-                next.leaders.entry(kind.clone()).and_modify(|leader| leader.confirmed |= is_done);
-                let takes_over = |(other, pod): (&PodId, &Pod)| {
-                    self.may_lead(other, pod)
-                        && self.ready(other).is_some()
-                        && !pod.unreachable
-                        && !self.is_leaving(other)
+                let is_able = |index: &u32| {
+                    installation.peers(id).any(|(it, pod)| it.index == *index && self.may_succeed(it, pod))
                 };
-                if self.is_leaving(id) && installation.peers(id).any(takes_over) {
+                let checked = self.successor(kind).filter(|it| self.may_stop_for(id, it));
+                next.leaders.entry(kind.clone()).and_modify(|leader| {
+                    leader.confirmed |= is_done;
+                    leader.successor =
+                        checked.map(|it| it.pod.index).or_else(|| leader.successor.filter(is_able));
+                });
+                if checked.is_some() {
                     next.renew(id);
                 }
             } else if let Some(task) = self.choose(kind) {
@@ -180,7 +185,7 @@ impl<'a> Survey<'a> {
                 let leader = Leader { index: id.index, task: task.to_string(), ..Leader::default() };
                 let has_moved =
                     next.leaders.insert(kind.clone(), leader).is_some_and(|it| it.index != id.index);
-                if has_moved {
+                if has_moved || self.must_resync(id) {
                     // The others may have writes that the new leader lacks, and only a stale pod may drop those.
                     next.demote_peers(id, installation.has_hook(kind, HookKind::CaughtUp));
                 }

@@ -24,6 +24,7 @@ mod replace;
 mod settle;
 mod stored;
 mod survey;
+mod switchover;
 #[cfg(test)]
 mod tests;
 

@@ -211,9 +211,6 @@ impl Installation {
             return Err(format!("the agent of {id} is drained, deactivated or not connected"));
         }
         leader.successor = (former != *id).then_some(id.index);
-        if former != *id && self.pods.contains_key(&former) {
-            self.renew(&former);
-        }
         Ok(())
     }
 
@@ -290,9 +287,12 @@ impl Installation {
 
     fn add(&mut self, id: &PodId, goal: Goal) {
         let target = self.target;
+        // Its volume was spared, because no other one has all writes.
+        let is_spared = self.replication(&id.kind) == Replication::Leader && self.lacks_safe_copy(&id.kind);
         let pod = self.renew(id);
         if pod.goal == Goal::Gone {
-            if pod.emptied || pod.doomed.contains(&pod.incarnation) {
+            if pod.emptied || (pod.doomed.contains(&pod.incarnation) && !(is_spared && pod.data.is_current()))
+            {
                 pod.reincarnate();
                 pod.replaces = None;
             }

@@ -118,6 +118,14 @@ impl<'a> Survey<'a> {
             && (want.disk_bytes == 0 || self.volume(id).is_some_and(fits))
     }
 
+    /// Whether `proffer volume adopt` would give the pod its volume back.
+    pub(crate) fn is_adoptable(&self, id: &PodId) -> bool {
+        let (claim, record) = (self.claim(id), self.volume(id));
+        let mut all = record.into_iter().chain(&*self.actual.cluster.copies);
+        record.is_none_or(|it| !it.is_usable() && it.state != VolumeState::Restoring)
+            && all.any(|it| it.name == claim && it.state == VolumeState::Unclaimed)
+    }
+
     /// Why the pod cannot run in its place, whatever is free there.
     pub(crate) fn obstacle(&self, id: &PodId) -> Option<String> {
         let pod = &self.installation.pods[id];
@@ -125,8 +133,15 @@ impl<'a> Survey<'a> {
         let advice =
             "restore it with `proffer volume restore`, or replace the pod to start with an empty one";
         pod.place.as_ref()?;
+        if needs_volume && self.is_adoptable(id) {
+            return Some(format!(
+                "an agent has its volume as UNCLAIMED; run `proffer volume adopt {claim}` to recover the data"
+            ));
+        }
         let Some(agent @ Agent { host, .. }) = self.agent(id) else {
-            return Some(format!("the agent with the volume {claim} is gone; {advice}"));
+            return Some(format!(
+                "the agent with the volume {claim} is gone; rejoin its node and run `proffer volume adopt {claim}`, {advice}"
+            ));
         };
         let volume = match agent.state() {
             AgentState::Away => return Some(format!("its agent {host} is not connected")),
@@ -134,16 +149,10 @@ impl<'a> Survey<'a> {
             AgentState::Open => return None,
             _ => return Some(format!("its agent {host} is drained or deactivated")),
         };
-        let adopt = format!("run `proffer volume adopt {claim}`");
-        let is_copy = |it: &Volume| it.name == claim && it.state == VolumeState::Unclaimed;
         let why = match volume.map(|volume| volume.state) {
             None | Some(VolumeState::Destroying) => format!("no longer exists; {advice}"),
             Some(VolumeState::Ready) => format!("cannot be created: {}", volume?.problem.as_ref()?),
             Some(VolumeState::Restoring) => "is being restored".to_owned(),
-            Some(VolumeState::Unclaimed) => format!("is not in the masters' records; {adopt}"),
-            Some(state) if self.actual.cluster.copies.iter().any(is_copy) => {
-                format!("is {}, but an agent has one with its name; {adopt}", state.name().to_lowercase())
-            }
             Some(state) => format!("is {}; {advice}", state.name().to_lowercase()),
         };
         Some(format!("its volume {claim} {why}"))

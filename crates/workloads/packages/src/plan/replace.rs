@@ -15,6 +15,9 @@ impl Pod {
 
 impl Installation {
     pub(crate) fn replace(&mut self, id: &PodId, delete_data: bool, accepts_loss: bool) -> Result<(), Error> {
+        if !accepts_loss {
+            self.check_adoption(id)?;
+        }
         self.check_discard(id, accepts_loss)?;
         let hands_over = !accepts_loss && self.needs_hand_over(id)?;
         let pod = self.pods.entry(id.clone()).or_default();
@@ -25,6 +28,22 @@ impl Installation {
             self.renew(id).reincarnate();
         }
         Ok(())
+    }
+
+    /// Refuses to abandon a volume that can be recovered, unless the other pods have complete copies.
+    fn check_adoption(&self, id: &PodId) -> Result<(), Error> {
+        let pod = &self.pods[id];
+        let is_copied = self.replication(&id.kind) != Replication::None
+            && self.hand_over_hook(id).is_none()
+            && !self.lacks_safe_copy(&id.kind);
+        if !pod.adoptable || pod.data == Data::New || is_copied {
+            return Ok(());
+        }
+        let claim = self.claim(id, pod.incarnation);
+        Err(Error::Conflict(format!(
+            "{id} would start empty, although an agent still has its volume. Recover the data with `proffer volume adopt \
+             {claim}`, or add --accept-data-loss"
+        )))
     }
 
     /// The hook that moves the data that only this pod has. Followers and the members of a quorum have complete copies.
@@ -100,7 +119,11 @@ impl Survey<'_> {
         for (id, pod) in installation.pods.iter().filter(|(_, pod)| pod.replacing) {
             let is_done = match installation.hand_over_hook(id) {
                 Some(hook) => self.is_done(id, hook, self.task(id).map(|it| it.0)),
-                None => pod.data == Data::Stale && !installation.lacks_safe_copy(&id.kind),
+                None => {
+                    pod.data == Data::Stale
+                        && !installation.lacks_safe_copy(&id.kind)
+                        && installation.leaders.get(&id.kind).is_some_and(|it| it.confirmed)
+                }
             };
             if is_done {
                 next.renew(id).reincarnate();

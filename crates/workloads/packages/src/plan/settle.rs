@@ -34,7 +34,7 @@ impl Survey<'_> {
     fn round(&self) -> Installation {
         let mut next = self.installation.clone();
         // What the volumes contain comes first, because removals and leaders depend on it.
-        let contents = [Self::recovery, Self::volumes, Self::lapses, Self::catch_ups];
+        let contents = [Self::recovery, Self::volumes, Self::planned_stops, Self::lapses, Self::catch_ups];
         let pods = [
             Self::removals,
             Self::replacements,
@@ -100,7 +100,9 @@ impl Survey<'_> {
 
     /// A volume that the user has given up may turn out to be the last one with all writes.
     pub(crate) fn may_destroy(&self, kind: &str) -> bool {
-        self.installation.deletes_all || !self.installation.lacks_safe_copy(kind)
+        let installation = self.installation;
+        installation.deletes_all
+            || !(installation.lacks_safe_copy(kind) || installation.awaits_switchover(kind))
     }
 
     /// Records the reservations and volumes that the masters have made, and gives up places that are lost.

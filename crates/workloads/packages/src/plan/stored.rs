@@ -29,8 +29,9 @@ impl Installation {
     /// would forget a hand-over while keeping the order to delete the volume.
     pub fn unknown_to_0_4(&self) -> Option<&'static str> {
         let mut types = self.releases.values().flat_map(|release| release.plan.pod.values());
-        if types.any(|it| it.shared_log.is_some() || it.hook(HookKind::BeforeReplace).is_some()) {
-            return Some("plans with `before_replace` or `shared_log`");
+        let hooks = [HookKind::BeforeReplace, HookKind::BeforeSwitchover];
+        if types.any(|it| it.shared_log.is_some() || hooks.iter().any(|hook| it.hook(*hook).is_some())) {
+            return Some("plans with `before_replace`, `before_switchover` or `shared_log`");
         }
         self.pods
             .values()

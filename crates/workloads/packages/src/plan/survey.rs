@@ -10,7 +10,7 @@ use crate::plan::copies::{Data, Replication};
 use crate::plan::format::HookKind;
 use crate::plan::installation::{Goal, Pod};
 use crate::plan::render::{Rendered, Renderer};
-use crate::plan::{Actual, HookId, Installation, PodId, TaskName, TaskState, Volume};
+use crate::plan::{Actual, AgentState, HookId, Installation, PodId, TaskName, TaskState, Volume};
 
 /// Without a readiness check, a task is ready after this time. A program that exits at once then stops an update.
 pub(crate) const UNCHECKED_MS: u64 = 1_000;
@@ -147,7 +147,12 @@ impl<'a> Survey<'a> {
         kind: HookKind,
         task: &TaskName,
     ) -> (HookId, Option<&'a HookState>) {
-        let epoch = if task.pod == *id { task.epoch } else { self.installation.pods[id].epoch };
+        let epoch = match kind {
+            // Each order needs a check of its own.
+            HookKind::Follows => self.installation.changed_ms,
+            _ if task.pod == *id => task.epoch,
+            _ => self.installation.pods[id].epoch,
+        };
         let hook = HookId { task: task.clone(), kind, epoch };
         let state = self.actual.hooks.get(&hook);
         (hook, state)
@@ -157,6 +162,17 @@ impl<'a> Survey<'a> {
     pub(crate) fn is_done(&self, id: &PodId, kind: HookKind, task: Option<&TaskName>) -> bool {
         let state = task.and_then(|task| self.hook(id, kind, task).1);
         state.is_some_and(|state| state.succeeded) || self.command(id, kind) == Ok(None)
+    }
+
+    /// How often in a row a hook has failed in the pod's task.
+    pub(crate) fn failures(&self, id: &PodId, kind: HookKind) -> u32 {
+        let state = self.task(id).and_then(|(task, _)| self.hook(id, kind, task).1);
+        state.and_then(|it| it.failures.as_ref()).map_or(0, |it| it.count)
+    }
+
+    pub(crate) fn is_away(&self, task: &Task) -> bool {
+        let agent = self.actual.cluster.agent(task.agent);
+        task.state == TaskState::Unreachable || agent.is_none_or(|agent| agent.state() == AgentState::Away)
     }
 
     /// Where the `after_remove` of a pod runs.
@@ -233,10 +249,9 @@ impl<'a> Survey<'a> {
                     .render(&task.pod, installation.pods[&task.pod].release)
                     .is_ok_and(|it| it.fingerprint == task.fingerprint)
         };
-        let hook = self.task(id).and_then(|(task, _)| self.hook(id, HookKind::CaughtUp, task).1);
         installation.pods[id].data == Data::Stale
             && self.may_catch_up(id)
-            && hook.is_none_or(|hook| hook.failures.is_none())
+            && self.failures(id, HookKind::CaughtUp) == 0
             && self.leader(&id.kind).is_some_and(knows_peers)
     }
 

@@ -10,7 +10,7 @@ use crate::plan::records::{PodData, PodState, Status};
 use crate::plan::{Installation, Release, Verb};
 
 const REPLACE: Verb = Verb::Replace { delete_data: true };
-const PAIR: &str = r#"
+pub(super) const PAIR: &str = r#"
 phases = ["db:serial"]
 [pod.db]
 count = "{{controllers}}"
@@ -21,9 +21,10 @@ volume = { path = "/data", size = 1 }
 lead = { command = ["lead", "{{pod.name}}"] }
 caught_up = { command = ["follow", "{{pod.name}}"] }
 "#;
-const CHECKED: &str = "synchronous = true\nready = { command = ['ready'] }\nhealth = { command = ['probe'] }";
+pub(super) const CHECKED: &str = "synchronous = true\nready = { command = ['ready'] }\nhealth = { command = ['probe'] }\n\
+    before_switchover = { command = ['has_end'] }";
 
-fn pair(more: &str) -> Cluster {
+pub(super) fn pair(more: &str) -> Cluster {
     let mut cluster = Cluster::new(2);
     cluster.install(&format!("{PAIR}{more}"), json!({"controllers": 2}));
     assert_eq!(cluster.took(&["lead", "follow"]), ["lead db-0", "follow db-1"]);
@@ -67,7 +68,7 @@ fn a_synchronous_follower_that_was_down_does_not_replace_a_stopped_leader() {
             "unreachable" => cluster.set_away(agent, true),
             "disconnected" => cluster.masters.agent(agent).unreachable = true,
             "unready" => cluster.set(&task, running(Some(false))),
-            _ => _ = cluster.failing.insert("probe"),
+            _ => cluster.failing.extend(["probe", "has_end"]),
         }
         cluster.run().order("db-0", Verb::Stop);
         if fault == "unreported" {
@@ -96,7 +97,7 @@ fn an_update_passes_the_lead_unless_the_follower_cannot_catch_up() {
     assert!(cluster.pod("db-1").leads);
     cluster.failing.insert("follow");
     let log = cluster.update(json!({"motto": "newer"})).took(&["kill", "lead"]);
-    assert_eq!(log, ["kill db-0", "kill db-1", "lead db-1"]);
+    assert_eq!(log, ["kill db-0", "kill db-1", "kill db-0", "lead db-1"]);
 }
 
 #[test]
@@ -104,7 +105,9 @@ fn a_leader_keeps_its_volume_until_another_pod_leads() {
     for verb in [REPLACE, Verb::Remove { delete_data: true, force: false }] {
         let mut cluster = pair(CHECKED);
         cluster.stored = cluster.ordered("db-0", verb, false).ok();
-        cluster.event();
+        while cluster.took(&["kill db-0"]).is_empty() {
+            assert!(cluster.event());
+        }
         let log = cluster.crash("db-1").run().took(&["lead", "destroy"]);
         assert_eq!(log, ["lead db-0", "lead db-1", "destroy services/log/db-0"]);
     }
@@ -137,7 +140,10 @@ fn a_drain_moves_the_lead_and_scaling_down_keeps_the_leader() {
         (vec!["follow db-0".into()], "stale".into())
     );
     cluster.order("db-0", Verb::Promote);
-    assert_eq!(cluster.took(&["kill", "lead", "follow"]), ["kill db-1", "lead db-0", "follow db-1"]);
+    assert_eq!(
+        cluster.took(&["kill", "lead", "follow"]),
+        ["follow db-0", "kill db-1", "lead db-0", "follow db-1"]
+    );
 }
 
 #[test]

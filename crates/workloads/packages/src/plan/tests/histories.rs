@@ -316,8 +316,41 @@ impl History {
                 self.advance(until_deadline);
                 self.cluster.on(agent).iter().for_each(|name| self.cluster.set(name, ended("drained")));
             }
+            6 if self.system.kind == Kind::AsyncPair && self.is_installed() => self.cut_replication(),
             _ => self.heal(),
         }
+    }
+
+    /// Only planned stops happen meanwhile, because a crash may lose asynchronous commits.
+    fn cut_replication(&mut self) {
+        self.heal();
+        for pod in ["db-0", "db-1"] {
+            self.send(pod, Verb::Add { start: true }, false);
+            self.send(pod, Verb::Start, false);
+        }
+        self.advance(150);
+        let cut_at = self.below(2);
+        for round in 0..3 {
+            if round == cut_at {
+                self.say("replication is cut");
+                self.system.is_cut = true;
+            }
+            self.system.write(&self.cluster, 1);
+            let verbs = [
+                Verb::Restart,
+                Verb::Restart,
+                Verb::Stop,
+                Verb::Promote,
+                Verb::Replace { delete_data: true },
+            ];
+            let (pod, verb) = (format!("db-{}", self.below(2)), self.pick(verbs).unwrap());
+            self.send(&pod, verb, false);
+            let events = [3, 60][self.below(2)];
+            self.advance(events);
+        }
+        self.advance(60);
+        self.say("replication works");
+        self.system.is_cut = false;
     }
 
     fn heal(&mut self) {

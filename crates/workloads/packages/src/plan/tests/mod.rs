@@ -6,6 +6,7 @@ mod lifecycle;
 mod placement;
 mod rendering;
 mod replacement;
+mod switchover;
 mod system;
 
 use crate::Package;

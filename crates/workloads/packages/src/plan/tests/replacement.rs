@@ -5,8 +5,8 @@ use serde_json::json;
 use super::cluster::Cluster;
 use super::lifecycle::three_brokers;
 use super::{LOG, WEB};
-use crate::plan::Verb;
 use crate::plan::records::PodData;
+use crate::plan::{Verb, Volume, VolumeState};
 
 const REPLACE: Verb = Verb::Replace { delete_data: true };
 
@@ -74,4 +74,23 @@ fn a_pod_on_an_unreachable_agent_is_replaced_at_once() {
     let agent = cluster.task("broker-2").1.agent;
     cluster.disconnect(agent, true).order("broker-2", REPLACE);
     assert_eq!(cluster.took(&["empty", "create"]), ["create services/log/broker-2.1"]);
+}
+
+#[test]
+fn a_volume_that_can_be_adopted_is_abandoned_only_with_consent() {
+    let mut cluster = Cluster::new(2);
+    cluster.install(&format!("{WEB}volume = {{ path = 'data', size = 1 }}"), json!({}));
+    let [gone, agent] = ["web-0", "web-1"].map(|pod| cluster.task(pod).1.agent);
+    let (name, adopt) = ("services/log/web-0", "`proffer volume adopt services/log/web-0`");
+    assert!(cluster.remove_agent(gone).pod("web-0").waiting.unwrap().contains(adopt));
+    let found = Volume { agent, state: VolumeState::Unclaimed, ..cluster.masters.volumes[name].clone() };
+    // Beside the lost record, or in its place.
+    for key in ["copy", name] {
+        let mut cluster = cluster.clone();
+        cluster.masters.volumes.insert(key.into(), found.clone());
+        let hint = cluster.run().pod("web-0").waiting.unwrap();
+        assert!(hint.contains(adopt) && !hint.contains("replace"), "{hint}");
+        assert!(refusal(&cluster, "web-0", REPLACE).contains(adopt));
+        assert!(cluster.ordered("web-0", REPLACE, true).is_ok());
+    }
 }

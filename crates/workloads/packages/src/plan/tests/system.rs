@@ -38,7 +38,9 @@ impl Kind {
         };
         let more = match self {
             Self::Pair => "shared_log = true",
-            Self::AsyncPair => "health = { command = ['probe'] }",
+            Self::AsyncPair => {
+                "health = { command = ['probe'] }\nbefore_switchover = { command = ['has_end'] }"
+            }
             _ => "",
         };
         format!(
@@ -64,6 +66,10 @@ pub(super) struct System {
     pub may_lose: bool,
     /// The volumes that the user has given up, and whether they have to be handed over first.
     pub confirmed: BTreeMap<String, bool>,
+    /// Replication is interrupted, and no check has noticed.
+    pub is_cut: bool,
+    /// The tasks whose last record is the end of a leader, which need not be the latest one.
+    saw_end: BTreeSet<TaskName>,
     last_write: u64,
     leader: Option<TaskName>,
     /// The tasks that get new writes, other than the leader.
@@ -84,6 +90,8 @@ impl System {
             acknowledged: Writes::new(),
             may_lose: false,
             confirmed: BTreeMap::new(),
+            is_cut: false,
+            saw_end: BTreeSet::new(),
             last_write: 0,
             leader: None,
             in_sync: BTreeSet::new(),
@@ -126,7 +134,7 @@ impl System {
                 .is_some_and(|task| !(drops_absent && task.state == TaskState::Unreachable))
         });
         if self.leader.take_if(|name| !cluster.tasks.contains_key(name)).is_some() {
-            self.in_sync.clear();
+            self.saw_end.extend(std::mem::take(&mut self.in_sync).into_iter().filter(|_| !self.is_cut));
         }
         for (name, task) in &cluster.tasks {
             let is_stale = task.spec.env.get("POD_DATA").is_none_or(|data| data == "stale");
@@ -156,7 +164,10 @@ impl System {
     /// Lets a running task overwrite its volume with that of the leader, or of a task that is in sync.
     pub(super) fn follow(&mut self, cluster: &Cluster, name: &TaskName) {
         let task = &cluster.tasks[name];
-        if !matches!(task.state, TaskState::Running { .. }) || self.leader.as_ref() == Some(name) {
+        if self.is_cut
+            || !matches!(task.state, TaskState::Running { .. })
+            || self.leader.as_ref() == Some(name)
+        {
             return;
         }
         let knows_it_is_stale = task.spec.env.get("POD_DATA").is_some_and(|data| data == "stale");
@@ -179,6 +190,7 @@ impl System {
         if let Some(source) = source {
             self.volumes.insert(task.claim.clone(), self.volumes[&cluster.tasks[&source].claim].clone());
             self.former_leaders.remove(&task.claim);
+            self.saw_end.remove(name);
             self.in_sync.insert(name.clone());
         }
     }
@@ -200,7 +212,8 @@ impl System {
 
     /// A client writes, if the system accepts that now. `choice` selects a shard, or an asynchronous commit.
     pub(super) fn write(&mut self, cluster: &Cluster, choice: usize) -> bool {
-        let mut targets = Vec::from_iter(self.leader.iter().chain(&self.in_sync));
+        let mut targets =
+            Vec::from_iter(self.leader.iter().chain(self.in_sync.iter().filter(|_| !self.is_cut)));
         let is_accepted = match self.kind {
             Kind::AsyncPair if choice % 2 == 1 => true,
             Kind::Pair | Kind::AsyncPair | Kind::Mirror => {
@@ -239,10 +252,12 @@ impl System {
         match &*hook.argv[0] {
             "caught_up" => {
                 let is_awaited = self.awaited(cluster).contains(&&*name.pod.to_string());
-                let succeeds = self.in_sync.contains(name) && (!self.kind.is_pair() || is_awaited);
+                let succeeds =
+                    !self.is_cut && self.in_sync.contains(name) && (!self.kind.is_pair() || is_awaited);
                 self.caught_up.extend(succeeds.then(|| name.clone()));
                 succeeds
             }
+            "has_end" => self.saw_end.contains(name),
             "join" => hook.argv[1].split_whitespace().all(|pod| {
                 let (id, installation) = (super::id(pod), cluster.installed());
                 let volume = installation.pods.get(&id).map(|it| installation.claim(&id, it.incarnation));

@@ -1,0 +1,105 @@
+//! A planned stop of a leader loses neither writes nor the service.
+
+use serde_json::json;
+
+use super::cluster::Cluster;
+use super::copies::{CHECKED, PAIR, pair};
+use crate::plan::Verb;
+use crate::plan::records::PodData;
+
+const REPLACE: Verb = Verb::Replace { delete_data: true };
+
+fn stop_leader(cluster: &mut Cluster, how: &str) {
+    let agent = cluster.task("db-0").1.agent;
+    let (pod, verb) = match how {
+        "drain" => return cluster.masters.agent(agent).draining = true,
+        "update" => return cluster.stored = Some(cluster.updated(&json!({"motto": "new"}))),
+        "promote" => ("db-1", Verb::Promote),
+        "restart" => ("db-0", Verb::Restart),
+        "stop" => ("db-0", Verb::Stop),
+        "replace" => ("db-0", REPLACE),
+        _ => ("db-0", Verb::Remove { delete_data: true, force: how == "force" }),
+    };
+    cluster.stored = cluster.ordered(pod, verb, false).ok();
+}
+
+#[test]
+fn a_follower_without_the_last_writes_is_not_promoted() {
+    for how in ["restart", "update", "promote", "replace", "remove", "force", "stop", "drain"] {
+        let mut cluster = pair(CHECKED);
+        let agent = cluster.task("db-0").1.agent;
+        stop_leader(&mut cluster, how);
+        assert!(cluster.clone().run().pod("db-1").leads, "{how}");
+        while cluster.took(&["kill db-0"]).is_empty() {
+            assert!(cluster.event(), "{how}");
+        }
+        cluster.failing.extend(["follow", "has_end"]);
+        cluster.fail_over();
+        assert_eq!(cluster.run().pod("db-1").data, Some(PodData::Stale), "{how}");
+        match how {
+            "force" => _ = cluster.order("db-0", Verb::Add { start: true }),
+            "stop" => _ = cluster.order("db-0", Verb::Start),
+            _ => cluster.masters.agent(agent).draining = false,
+        }
+        assert_eq!(cluster.run().took(&["lead", "destroy"]), ["lead db-0"], "{how}");
+        assert!(cluster.pod("db-0").serves, "{how}");
+    }
+}
+
+#[test]
+fn a_leader_serves_until_its_successor_responds() {
+    for more in [CHECKED, "", "synchronous = true\nshared_log = true"] {
+        for how in ["promote", "replace", "remove", "drain"] {
+            let mut cluster = pair(more);
+            cluster.failing.insert("follow");
+            stop_leader(&mut cluster, how);
+            assert_eq!(cluster.run().took(&["kill"]), [""; 0], "{how}");
+            assert!(cluster.pod("db-0").serves && !cluster.detail().summary.settled, "{how}");
+            cluster.failing.clear();
+            assert!(cluster.run().pod("db-1").leads, "{how}");
+        }
+    }
+}
+
+#[test]
+fn a_replaced_leader_keeps_its_volume_until_lead_has_succeeded() {
+    let mut cluster = pair(CHECKED);
+    cluster.failing.insert("lead");
+    assert_eq!(cluster.order("db-0", REPLACE).took(&["create", "destroy"]), [""; 0]);
+}
+
+#[test]
+fn without_the_hook_a_synchronous_leader_keeps_the_lead_through_a_restart() {
+    let mut cluster = pair("synchronous = true");
+    cluster.order("db-0", Verb::Restart).update(json!({"motto": "new"}));
+    assert_eq!(cluster.took(&["lead"]), ["lead db-0"; 2]);
+    assert!(cluster.order("db-0", Verb::Stop).pod("db-1").leads);
+}
+
+#[test]
+fn an_order_for_a_lost_leader_does_not_prevent_the_failover() {
+    for verb in [Verb::Restart, Verb::Stop, REPLACE] {
+        let mut cluster = pair(CHECKED);
+        let agent = cluster.task("db-0").1.agent;
+        cluster.failing.insert("has_end");
+        cluster.disconnect(agent, true).order("db-0", verb).remove_agent(agent);
+        assert!(cluster.pod("db-1").leads, "{verb:?}");
+    }
+}
+
+#[test]
+fn the_hook_needs_caught_up_and_is_unknown_to_release_0_4() {
+    assert!(pair(CHECKED).installed().unknown_to_0_4().is_some());
+    assert!(super::release(&PAIR.replace("caught_up", "before_switchover"), json!({})).is_err());
+}
+
+#[test]
+fn a_leader_that_came_back_is_not_stopped_again_for_the_same_follower() {
+    let mut cluster = pair(&format!("{CHECKED}\nshared_log = true"));
+    stop_leader(&mut cluster, "replace");
+    while cluster.took(&["kill"]).is_empty() {
+        assert!(cluster.event());
+    }
+    cluster.failing.extend(["follow", "has_end"]);
+    assert_eq!(cluster.run().took(&["kill", "lead"]), ["lead db-0"]);
+}
