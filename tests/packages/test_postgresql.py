@@ -170,6 +170,15 @@ def absence(cluster: Cluster) -> None:
     db.verb("start", "server-0")
     db.check()
 
+    print("A standby that receives nothing, but still looks ready, does not replace a primary that restarts.")
+    db.shell("server-1", 'kill -STOP "$(psql -Atc "select pid from pg_stat_wal_receiver")"')
+    db.sql("select pg_terminate_backend(pid, 60000) from pg_stat_replication")
+    db.sql("set synchronous_commit = off", "insert into commits default values")
+    db.commits += 1
+    db.verb("restart", "server-0")
+    db.check()
+    assert db.primary() == "server-0"
+
     print("A primary is replaced after a switchover, and a single server only with consent.")
     db.verb("replace", "server-0", "--delete-data", "--yes")
     db.check()

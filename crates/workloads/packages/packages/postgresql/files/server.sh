@@ -1,4 +1,4 @@
-# server.sh start [SETTING...] | lead | caught_up | ready | health
+# server.sh start [SETTING...] | lead | caught_up | before_switchover | ready | health
 #
 # `start` supervises the server. It follows the primary until the hook `lead` chooses this pod, and only then accepts
 # writes. The other verbs communicate with it through files in $run.
@@ -47,6 +47,9 @@ lead)
     exit
     ;;
 caught_up)
+    # An idle primary's WAL can still end with its previous shutdown, which `before_switchover` would take for the next
+    # one. The transaction id makes the commit flush this record.
+    until there "select txid_current(), pg_create_restore_point('proffer')" > /dev/null; do sleep 0.5; done
     # An earlier version of this package accepts any client as its synchronous standby, hence the check of the setting.
     named="position('\"proffer-$POD_NAME\"' in current_setting('synchronous_standby_names')) > 0"
     until
@@ -60,6 +63,19 @@ caught_up)
     do sleep 0.2; done
     touch "$run/caught_up" && is_streaming
     exit
+    ;;
+before_switchover)
+    # A primary's last record is its shutdown checkpoint. Replay may lag, so this reads the WAL that was received.
+    end=$(here 'select greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn())') || fail 'the standby does not respond'
+    segment=$(ls "$PGDATA/pg_wal" | grep -xE '[0-9A-F]{24}' | tail -n 1)
+    position=$((16#${end%/*} << 32 | 16#${end#*/}))
+    # The record's size depends on the version, and it may span a page header.
+    for ((start = position - 120; start >= position - 200; start -= 8)); do
+        printf -v lsn %X/%X $((start >> 32)) $((start & 0xFFFFFFFF))
+        pg_waldump --path="$PGDATA/pg_wal" --timeline=$((16#${segment:0:8})) --start="$lsn" --end="$end" 2> /dev/null |
+            tail -n 1 | grep -q '^rmgr: XLOG .* desc: CHECKPOINT_SHUTDOWN ' && exit
+    done
+    fail "this standby's WAL ends at $end, before the primary's shutdown"
     ;;
 ready)
     if [ -e "$run/leading" ]; then pg_isready --quiet; else is_streaming; fi
@@ -156,7 +172,9 @@ start_server() {
     if [ -e "$PGDATA/standby.signal" ]; then
         raised=$(raised_limits) || fail 'the server rejects its configuration; check the option `settings`'
     fi
-    postgres "${flags[@]}" $raised -c primary_conninfo="${hosts:+$primary application_name=proffer-$POD_NAME}" &
+    # A primary's shutdown waits this long for a lost standby. The default would use up the grace period.
+    local sender="application_name=proffer-$POD_NAME options=--wal_sender_timeout=20s"
+    postgres "${flags[@]}" $raised -c primary_conninfo="${hosts:+$primary $sender}" &
     server=$!
 }
 
