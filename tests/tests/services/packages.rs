@@ -167,6 +167,28 @@ async fn a_pod_is_replaced_only_if_the_new_one_has_room() {
 }
 
 #[tokio::test]
+async fn a_replaced_volume_does_not_pass_for_the_live_one() {
+    if !is_root("a_replaced_volume_does_not_pass_for_the_live_one") {
+        return;
+    }
+    let services = Services::start(volumes::options(1), 1).await;
+    services.api.ok("POST", PACKAGES, install(json!({}))).await;
+    settled(&services).await;
+    let cli = async |line: &str| volumes::cli(&services.cluster, line).await;
+    good(cli("package pod notes replace node 0 --yes --accept-data-loss --timeout 100s").await);
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("old.tar");
+    let [backup, restore] =
+        ["backup", "restore"].map(|verb| format!("volume {verb} services/notes/node-0 {}", file.display()));
+    for line in [&backup, &restore, "volume show services/notes/node-0", "volume list"] {
+        let ran = cli(line).await;
+        assert!(ran.stderr.contains("its pod uses services/notes/node-0.1"), "{ran:?}");
+    }
+    assert!(!file.exists());
+    good(cli(&format!("{backup} --unused")).await);
+}
+
+#[tokio::test]
 async fn an_outdated_form_destroys_nothing() {
     if !is_root("an_outdated_form_destroys_nothing") {
         return;

@@ -20,6 +20,9 @@ pub(crate) struct BackupArgs {
     /// Back it up even while tasks use it. Files that change meanwhile may be inconsistent.
     #[arg(long)]
     pub(crate) live: bool,
+    /// Allow a volume that a package's pod no longer uses since it was replaced.
+    #[arg(long)]
+    pub(crate) unused: bool,
 }
 
 #[derive(Debug, Args)]
@@ -43,4 +46,7 @@ pub(crate) struct RestoreArgs {
     /// Let several tasks use a new volume at once [default: as recorded in the backup].
     #[arg(long)]
     pub(crate) shared: bool,
+    /// Allow a name that a package's pod does not use, because it has another volume.
+    #[arg(long)]
+    pub(crate) unused: bool,
 }

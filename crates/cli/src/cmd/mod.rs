@@ -20,6 +20,7 @@ mod logs;
 pub(crate) mod master;
 pub(crate) mod network;
 pub(crate) mod package;
+mod pod_volume;
 pub(crate) mod reset;
 pub(crate) mod role;
 pub(crate) mod run;

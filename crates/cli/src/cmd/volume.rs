@@ -13,9 +13,9 @@ use proffer_types::volume::{VolumeName, VolumeState};
 use proffer_types::{AgentId, ErrorReason, Resources};
 use tokio::time::Instant;
 
-use super::{Cluster, confirm};
+use super::{Cluster, confirm, pod_volume};
 use crate::args::Format;
-use crate::args::volume::{Filter, OneCopy, ReservationVerb, Reserved, VolumeVerb};
+use crate::args::volume::{Filter, Named, OneCopy, ReservationVerb, Reserved, VolumeVerb};
 use crate::fail::{Code, Failure};
 use crate::ids::{self, Use};
 use crate::render::{Out, tell, text};
@@ -26,11 +26,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn volume(cluster: &Cluster, verb: VolumeVerb, out: &Out) -> Result<(), Failure> {
     let admin = &cluster.admin;
+    match &verb {
+        VolumeVerb::Backup(args) => pod_volume::check(cluster, &args.copy.volume, args.unused).await?,
+        VolumeVerb::Restore(args) => pod_volume::check(cluster, &args.volume, args.unused).await?,
+        VolumeVerb::Show(Named { volume })
+        | VolumeVerb::Grow { named: Named { volume }, .. }
+        | VolumeVerb::Create { name: volume, .. }
+        | VolumeVerb::Adopt(OneCopy { volume, .. })
+        | VolumeVerb::Destroy { copy: OneCopy { volume, .. }, .. } => {
+            pod_volume::check(cluster, volume, true).await?
+        }
+        VolumeVerb::List(_) => {}
+    }
     match verb {
         VolumeVerb::List(given) => {
             let mut volumes = list(cluster, &filter(cluster, &given).await?).await?;
             volumes.retain(|volume| volume.orphan || !given.orphans);
-            out.list(&volumes)
+            out.list(&volumes)?;
+            if out.format() == Format::Table && !out.is_quiet() {
+                pod_volume::annotate(&volumes);
+            }
+            Ok(())
         }
         VolumeVerb::Show(named) => out.show(&read(cluster, &named.volume).await?),
         VolumeVerb::Create { name, size, agent, disk, shared, label } => {
@@ -82,7 +98,7 @@ pub(crate) async fn read(cluster: &Cluster, name: &VolumeName) -> Result<Volume,
     Ok(Volume::new(cluster.admin.volume(&name.to_string()).await?, cluster.cell()))
 }
 
-async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Vec<Volume>, Failure> {
+pub(super) async fn list(cluster: &Cluster, filter: &VolumeFilter) -> Result<Vec<Volume>, Failure> {
     let rows = cluster.admin.volumes(filter).await?;
     Ok(rows.into_iter().map(|row| Volume::new(row, cluster.cell())).collect())
 }
