@@ -111,6 +111,8 @@ impl Pump {
                 Item::Event(event) => self.event(&seen, event).await?,
             }
         }
+        let is_pending = |launch| seen.task(launch).is_some_and(|task| !task.pending.is_empty());
+        self.session.state().delivered.prune(is_pending);
         Ok(())
     }
 
@@ -231,6 +233,9 @@ impl Pump {
                 (self.adapter.driver.clone(), self.sight.clone(), self.session.header);
             // Waiting for each commit would slow down the stream when many tasks are killed.
             tokio::spawn(async move { driver.call(sight, Call::Acknowledge { call, acks }).await });
+            return Ok(());
+        }
+        if !self.session.state().delivered.advance(launch, status) {
             return Ok(());
         }
         if converted.state() == State::TaskKilling && !self.knows_killing() {

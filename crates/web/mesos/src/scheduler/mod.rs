@@ -2,6 +2,7 @@
 
 mod accept;
 mod calls;
+mod delivered;
 mod events;
 mod session;
 mod subscribe;

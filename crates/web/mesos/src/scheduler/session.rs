@@ -12,6 +12,7 @@ use proffer_types::command::CallId;
 use proffer_types::{AgentId, AgentInfo, Caller, CellTag, OfferId, Role};
 use tokio::sync::Notify;
 
+use super::delivered::Delivered;
 use crate::convert::framework::Profile;
 
 /// The most bytes of the adapter's own events that wait for a client. Beyond it, the client loses its stream.
@@ -72,6 +73,7 @@ pub(super) struct State {
     /// Records of events that the adapter creates. Calls must not wait for the client to read them.
     backlog: VecDeque<Vec<u8>>,
     pub(super) backlog_bytes: usize,
+    pub(super) delivered: Delivered,
 }
 
 /// An outstanding offer.
@@ -87,7 +89,14 @@ pub(super) struct Held {
 impl State {
     pub(super) fn new(profile: Profile) -> Self {
         let (offers, accepts, backlog) = Default::default();
-        Self { profile: Arc::new(profile), offers, accepts, backlog, backlog_bytes: 0 }
+        Self {
+            profile: Arc::new(profile),
+            offers,
+            accepts,
+            backlog,
+            backlog_bytes: 0,
+            delivered: Delivered::default(),
+        }
     }
 
     pub(super) fn is_retry(&self, accept: u128) -> bool {
