@@ -65,8 +65,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Retry delay if the agent does not name one.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long a terminal status waits behind statuses of which the agent accepts none. The task holds its resources meanwhile.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A call without an answer in this time is repeated on a new connection.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -189,9 +187,7 @@ impl Handle {
     /// Reports a task's new status. Returns when the agent has stored it. Statuses are sent in the order in which the
     /// returned futures are first polled.
     ///
-    /// This waits while the task's backlog on the agent is full; other tasks are not delayed. If the task's terminal
-    /// status is queued and the agent has accepted nothing for a minute, the statuses before it fail with
-    /// [`UpdateError::UnknownLaunch`], so that the task can end.
+    /// This waits while the task's backlog on the agent is full; other tasks are not delayed.
     pub async fn update(&self, launch: LaunchId, status: Status) -> Result<(), UpdateError> {
         if status.data.len() > STATUS_DATA_BYTES_MAX {
             return Err(UpdateError::TooLong);
@@ -219,7 +215,7 @@ impl Handle {
         result.await.map_err(|_| gone())?
     }
 
-    /// Ends [`run`] after all earlier reports are stored, or have waited for a minute at a full backlog.
+    /// Ends [`run`] after all earlier reports are stored.
     pub fn stop(&self) {
         self.stop.notify_one();
     }
@@ -331,7 +327,7 @@ impl Tasks {
         said.seq += 1;
         said.state = Some(state);
         if state.is_terminal() {
-            // The agent has more room for a task that ends, and `STALL_TIMEOUT` counts from here.
+            // The agent has more room for a task that ends.
             said.stall = None;
         }
         Ok(ExecutorUpdate { launch, seq: said.seq, state, message, exit_code, signal, healthy, ready, data })
@@ -368,7 +364,6 @@ impl Tasks {
     /// The agent has responded to a call with the statuses `sent`.
     fn answered(&mut self, sent: &[ExecutorUpdate], response: &pb::UpdateResponse, now: Instant) {
         let mut stored: BTreeMap<_, _> = sent.iter().map(|update| (update.launch, update.seq)).collect();
-        let mut abandoned = Vec::new();
         for (launch, last) in &mut stored {
             let Some(said) = self.live.get_mut(launch) else { continue };
             let before = said.stall.take();
@@ -376,10 +371,6 @@ impl Tasks {
             let since = before.filter(|stall| stall.seq == seq).map_or(now, |stall| stall.since);
             said.stall =
                 Some(Stall { seq, since, retry_at: now + (now - since).clamp(BACKOFF_MIN, BACKOFF_MAX) });
-            let has_ended = self.stopping || said.state.is_some_and(TaskState::is_terminal);
-            if has_ended && now - since >= STALL_TIMEOUT {
-                abandoned.push(*launch);
-            }
             *last = seq.saturating_sub(1);
         }
         for (update, answer) in std::mem::take(&mut self.queue) {
@@ -390,8 +381,6 @@ impl Tasks {
                     self.live.remove(&launch);
                     self.done.insert(launch);
                 }
-            } else if !is_terminal && abandoned.contains(&launch) {
-                let _ = answer.send(Err(UpdateError::UnknownLaunch(launch)));
             } else {
                 self.queue.push_back((update, answer));
             }
@@ -657,9 +646,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_end_of_a_task_abandons_stalled_statuses() {
+    fn stalled_statuses_outlast_a_long_outage() {
         let (mut tasks, start) = (Tasks::default(), Instant::now());
-        let at = |timeouts| start + STALL_TIMEOUT * timeouts;
+        let at = |hours| start + Duration::from_secs(3_600) * hours;
         tasks.take_new(vec![task(1)]);
         say(&mut tasks, 1, Status::new(TaskState::Running)).unwrap();
         let (answer, mut second) = oneshot::channel();
@@ -669,8 +658,8 @@ mod tests {
         say(&mut tasks, 1, Status::new(TaskState::Killed)).unwrap();
         call(&mut tasks, at(2), &[(1, 1)]);
         assert_eq!(call(&mut tasks, at(3), &[(1, 2)]).len(), 3);
-        assert_eq!(call(&mut tasks, at(4), &[(1, 2)]), [(1, 2), (1, 3)], "progress restarts the timeout");
-        assert_eq!(second.try_recv(), Ok(Err(UpdateError::UnknownLaunch(LaunchId(1)))));
-        assert_eq!(call(&mut tasks, at(5), &[]), [(1, 3)]);
+        assert_eq!(call(&mut tasks, at(4), &[(1, 2)]), [(1, 2), (1, 3)]);
+        assert_eq!(call(&mut tasks, at(5), &[]), [(1, 2), (1, 3)]);
+        assert_eq!(second.try_recv(), Ok(Ok(())));
     }
 }
