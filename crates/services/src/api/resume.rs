@@ -1,25 +1,36 @@
 //! `/proffer/v1/resume`: undoes a teardown of the framework. Idempotent.
 
 use proffer_jobs::Jobs;
-use proffer_marathon::status::{Changed, Resumed};
+use proffer_marathon::status::Resumed;
 use proffer_types::Action;
 
 use super::call::Call;
+use super::change::Outcome;
 use super::fault::{Reply, ok};
 
 pub(super) async fn route(call: &Call) -> Reply {
     call.only("POST")?;
     call.access.require_for_cluster(Action::EndFramework)?;
-    let outcome = call.derive(true, |desired, request| {
-        let mut edit = desired.edit(request.now);
-        for id in desired.tree().services().keys() {
-            if let Some(instances) = desired.size_before_teardown(id) {
-                edit.scale(id, instances);
+    let (mut deployments, mut services, mut failure) = (Vec::new(), Vec::new(), None);
+    for batch in call.view.desired.resume_batches() {
+        let outcome = call.derive(true, move |desired, request| {
+            let mut edit = desired.edit(request.now);
+            for id in &batch {
+                if let Some(instances) = desired.size_before_teardown(id) {
+                    edit.scale(id, instances);
+                }
             }
+            Ok(desired.submit(edit.finish()?, request)?)
+        });
+        match outcome.await.map(Outcome::record) {
+            Ok(changed) => {
+                deployments.extend(changed.deployment);
+                services.extend(changed.services);
+            }
+            // One team's limit must not keep the others suspended.
+            Err(fault) => failure = Some(fault),
         }
-        Ok(desired.submit(edit.finish()?, request)?)
-    });
-    let Changed { deployment, services, .. } = outcome.await?.record();
+    }
     let packages = call.services.packages.resume().await?;
     let (snapshot, mut jobs) = (call.services.jobs.snapshot(), Vec::new());
     for entry in snapshot.jobs.all().filter(|entry| entry.is_suspended()) {
@@ -30,5 +41,5 @@ pub(super) async fn route(call: &Call) -> Reply {
         };
         jobs.extend(call.services.jobs.change(entry.id(), resume).await?);
     }
-    ok(&Resumed { deployment, services, jobs, packages })
+    failure.map_or_else(|| ok(&Resumed { deployments, services, jobs, packages }), Err)
 }

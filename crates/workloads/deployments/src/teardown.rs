@@ -1,8 +1,10 @@
 //! Suspension of all services after a teardown of the framework.
 
-use proffer_marathon::PathId;
+use std::collections::BTreeMap;
 
-use crate::Desired;
+use proffer_marathon::{PathId, team_of};
+
+use crate::{DEPLOYMENTS_MAX, Desired};
 
 impl Desired {
     /// Ends all deployments, and scales every service to 0. Unlike an edit, this cannot be refused. Idempotent.
@@ -23,5 +25,29 @@ impl Desired {
     /// How many instances a service had before a teardown, if it has been suspended ever since.
     pub fn size_before_teardown(&self, id: &PathId) -> Option<u32> {
         self.facts.get(id)?.suspended
+    }
+
+    /// The suspended services, divided into deployments so that one that fails to start locks no other project. A team
+    /// gets a single deployment if its groups depend on each other, or would use up its limit.
+    pub fn resume_batches(&self) -> Vec<Vec<PathId>> {
+        let mut teams: BTreeMap<_, BTreeMap<_, Vec<PathId>>> = BTreeMap::new();
+        for (id, service) in
+            self.tree.services().iter().filter(|(id, _)| self.size_before_teardown(id).is_some())
+        {
+            let groups = teams.entry(team_of(service.spec.role())).or_default();
+            groups.entry(id.parent()).or_default().push(id.clone());
+        }
+        let crosses = |id: &PathId| self.tree.dependencies_of(id).iter().any(|it| it.parent() != id.parent());
+        let (mut batches, mut merged) = (Vec::new(), Vec::new());
+        for groups in teams.into_values() {
+            if groups.len() > DEPLOYMENTS_MAX / 2 || groups.values().flatten().any(crosses) {
+                merged.push(groups.into_values().flatten().collect());
+            } else {
+                batches.extend(groups.into_values());
+            }
+        }
+        // A deployment waits only for dependencies whose own deployment has begun.
+        batches.extend(merged);
+        batches
     }
 }

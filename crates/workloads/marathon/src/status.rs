@@ -372,8 +372,8 @@ pub struct Changed {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Resumed {
-    /// The deployment that starts the services.
-    pub deployment: Option<String>,
+    /// The deployments that start the services.
+    pub deployments: Vec<String>,
     /// The ids of the services.
     pub services: Vec<String>,
     /// The ids of the jobs.

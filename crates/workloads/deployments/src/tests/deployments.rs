@@ -26,6 +26,22 @@ fn state(cluster: &Cluster, id: &str) -> (DeploymentState, String) {
 }
 
 #[test]
+fn teams_and_projects_resume_separately() {
+    let mut cluster = Cluster::new(2, 20);
+    cluster.put([
+        app("/a/x/db", "db", 1, json!({"role": "a"})),
+        app("/a/y/web", "web", 1, json!({"role": "a", "dependencies": ["/a/x/db"]})),
+        app("/b/x/db", "db", 1, json!({"role": "b"})),
+        app("/b/y/db", "db", 1, json!({"role": "b"})),
+        app("/b/y/idle", "idle", 0, json!({"role": "b"})),
+    ]);
+    assert_eq!(
+        cluster.desired.suspend_all().resume_batches(),
+        [vec![path("/b/x/db")], vec![path("/b/y/db")], vec![path("/a/x/db"), path("/a/y/web")]]
+    );
+}
+
+#[test]
 fn dependencies_start_first_and_stop_last() {
     let mut cluster = Cluster::new(2, 20);
     let id = cluster
