@@ -7,12 +7,15 @@ use proffer_registry::Registry;
 use proffer_types::call::{MasterChange, MasterNews};
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
+use proffer_types::framework::SERVICES_NAME;
 use proffer_types::states::Standing;
-use proffer_types::{Master, MasterId, level};
+use proffer_types::{FrameworkInfo, FrameworkState, Master, MasterId, level};
 
 /// The most masters, those that only receive the log among them. Five vote at most in practice: each further one makes
 /// every change slower.
 const MASTERS_MAX: usize = 7;
+/// The framework label in which `proffer-services` reports the latest cluster version that it supports, since 0.5.
+const VERSION_LABEL: &str = "cluster_version";
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,15 +206,30 @@ impl View<'_> {
         };
         let silent = with_level(&|level| level == 0);
         let old = with_level(&|level| level > 0 && level < level::KNOWN);
+        let services = self.registry.name_owner(SERVICES_NAME).and_then(|id| self.registry.framework(id));
         let reason = if !silent.is_empty() {
             format!("unreachable masters may run an older version: {}", list(&silent))
         } else if !old.is_empty() {
             format!("these masters still run an older version: {}. Upgrade them first", list(&old))
+        } else if let Some(reason) = services.and_then(|it| older_services(&it.info, it.state)) {
+            reason
         } else {
             return Ok(Action::Propose(MasterChange::FinishUpgrade { level: level::KNOWN }));
         };
         Err(not_now(reason))
     }
+}
+
+/// Why the service framework blocks the end of an upgrade. An older daemon would stay active, and misread new grants.
+fn older_services(info: &FrameworkInfo, state: FrameworkState) -> Option<String> {
+    let version = info.labels.get(VERSION_LABEL).and_then(|text| text.parse().ok()).unwrap_or(0);
+    (state == FrameworkState::Connected && version < level::KNOWN).then(|| {
+        format!(
+            "the active proffer-services, on the host {:?}, still runs an older version. Upgrade and restart it and its \
+             standbys, then run `proffer admin finish-upgrade` again",
+            info.hostname
+        )
+    })
 }
 
 /// What the leader has noticed of the masters, which the log does not say yet.
@@ -255,5 +273,23 @@ pub(super) fn standing(master: &Master, conf: &Conf) -> Standing {
         Standing::Voter
     } else {
         Standing::Learner
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_services_daemon_blocks_the_upgrade_while_it_is_active() {
+        let mut info = FrameworkInfo { hostname: "master-2".into(), ..FrameworkInfo::default() };
+        assert!(older_services(&info, FrameworkState::Connected).unwrap().contains("master-2"));
+        let stopped = FrameworkState::Disconnected { deadline: proffer_types::ClusterTime(0) };
+        assert_eq!(older_services(&info, stopped), None);
+        for (version, blocks) in [(level::KNOWN - 1, true), (level::KNOWN, false), (level::KNOWN + 1, false)]
+        {
+            info.labels.insert(VERSION_LABEL.into(), version.to_string());
+            assert_eq!(older_services(&info, FrameworkState::Connected).is_some(), blocks, "{version}");
+        }
     }
 }

@@ -89,6 +89,7 @@ fn a_rolling_upgrade_and_its_rollback_restart_no_task() {
     cluster.stage("rolled-back");
 
     cluster.switch(&MASTERS, Version::Current);
+    cluster.released_services_block_the_upgrade();
     cluster.switch(&["node-1"], Version::Current);
     cluster.you.on("master-1", "proffer admin finish-upgrade");
     cluster.stage("finished");
@@ -182,6 +183,21 @@ impl<'a> Cluster<'a> {
             self.you.on(name, &format!("systemctl stop proffer-{daemon}\nrm /var/log/proffer/{daemon}.log\nsystemctl start proffer-{daemon}"));
             self.settle();
         }
+    }
+
+    /// Makes a released `proffer-services` the active one under current masters, and then upgrades it.
+    fn released_services_block_the_upgrade(&self) {
+        for name in MASTERS {
+            self.you.on(name, "systemctl stop proffer-services");
+        }
+        let bin = self.you.machine("master-3").bin.display();
+        self.you.on("master-3", &format!("ln -f {bin}/released/proffer-services {bin}/master-3"));
+        self.you.on("master-3", "systemctl restart proffer-master");
+        self.settle();
+        // The leader may not have heard from the restarted master yet, which is another reason to refuse.
+        let refusals = "proffer admin finish-upgrade 2>&1 | grep -c 'the active proffer-services'";
+        self.you.until(YOU, refusals, |_| true);
+        self.switch(&MASTERS, Version::Current);
     }
 
     fn elect(&self, id: usize) {
