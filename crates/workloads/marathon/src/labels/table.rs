@@ -61,7 +61,8 @@ table! {
     /// Followed by a path: the text of that file.
     FILE = "PROFFER_FILE:": Tasks, Restarts, Editors, AsField;
     /// In a Compose project: the directories that consist of such files, as a JSON list of paths.
-    COPIED_DIRS = "PROFFER_COPIED_DIRS": Tasks, Restarts, Viewers, AsField;
+    /// The CLI of 0.4 omits it for the same project, so a change only applies from the next launch.
+    COPIED_DIRS = "PROFFER_COPIED_DIRS": Tasks, KeepsRunning, Viewers, AsField;
     /// Bare names in the named network, separated by commas.
     ALIASES = "PROFFER_ALIASES": Tasks, Restarts, Viewers, AsField;
     /// `true` leaves out `HOST` and `PORT`, which many images take for the address to listen on.

@@ -24,7 +24,7 @@ fn each_label_restarts_instances_or_not() {
         ("PROFFER_MIN_HEALTHY", "1s", false),
         ("PROFFER_BLUE_GREEN", "true", false),
         ("PROFFER_FILE:a", "text", true),
-        ("PROFFER_COPIED_DIRS", "[]", true),
+        ("PROFFER_COPIED_DIRS", "[]", false),
         ("PROFFER_ALIASES", "db", true),
         ("PROFFER_PLAIN_ENV", "true", true),
         ("PROFFER_PINNED", "true", true),
