@@ -43,6 +43,7 @@ pub(super) async fn create(admin: &AdminClient, args: TokenArgs, out: &Out) -> R
         // Also with --quiet: it is about who can do what.
         notice.into_iter().for_each(|notice| tell!("proffer: {notice}"));
         asked.iter().for_each(|grant| super::warn_if_shared(account, grant));
+        asked.iter().for_each(|grant| super::warn_if_modifiers_dropped(before, grant));
         super::warn_if_not_withheld(admin, account, &args.grant).await;
         return Ok(());
     };

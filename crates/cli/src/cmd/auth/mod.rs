@@ -7,10 +7,12 @@ pub(crate) mod machines;
 mod status;
 pub(crate) mod tokens;
 
+use std::collections::BTreeSet;
+
 use proffer_client::AdminClient;
 use proffer_client::access::{
-    self, CheckAccessRequest, CheckAccessResponse, Order, RemoveAccount, ReplaceKeys, RequireEncryption,
-    RevokeNode, RevokeToken, RotateAuthority,
+    self, Account, CheckAccessRequest, CheckAccessResponse, Order, RemoveAccount, ReplaceKeys,
+    RequireEncryption, RevokeNode, RevokeToken, RotateAuthority,
 };
 use proffer_identity::token::Token;
 use proffer_types::access::{NodeKind, Protection};
@@ -33,7 +35,13 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
         AuthVerb::Token(TokenVerb::Create(args)) => create::create(&cluster.admin, args, out).await?,
         AuthVerb::Grant(args) => {
             let (account, grant) = given(&args);
+            let before = match access::get(&cluster.admin).await.map_err(Failure::from) {
+                // The denial to report and to audit is that of the grant.
+                Err(failure) if failure.code == Code::Denied => Vec::new(),
+                read => read?.accounts,
+            };
             tokens::grant(&cluster.admin, &account, &grant).await?;
+            warn_if_modifiers_dropped(before.iter().find(|it| it.name == account), &grant);
             warn_if_shared(&account, &grant);
             warn_if_not_withheld(&cluster.admin, &account, &[args.grant]).await;
             let sentence = format!("{account} has {grant}{}", as_users(&grant.users));
@@ -112,6 +120,36 @@ fn given(args: &GrantArgs) -> (String, Grant) {
 
 fn permissions(grant: &Grant) -> Vec<&'static str> {
     grant.permissions.iter().map(|permission| permission.name()).collect()
+}
+
+/// A grant replaces the one with the same policy, role and users, and does not inherit its modifiers.
+fn warn_if_modifiers_dropped(before: Option<&Account>, new: &Grant) {
+    let Some(account) = before else { return };
+    let held = account.grants.iter().filter_map(|it| it.to_record().ok());
+    for warning in held.filter_map(|old| dropped_modifiers(&text::clean(&account.name), &old, new)) {
+        crate::render::tell!("proffer: warning: {warning}");
+    }
+}
+
+fn dropped_modifiers(account: &str, old: &Grant, new: &Grant) -> Option<String> {
+    let replaces = (old.policy, &old.roles) == (new.policy, &new.roles)
+        && BTreeSet::from_iter(&old.users) == BTreeSet::from_iter(&new.users);
+    let mut dropped = old.modifiers();
+    dropped.retain(|(permission, added)| new.permissions.contains(permission) != *added);
+    if !replaces || dropped.is_empty() {
+        return None;
+    }
+    let effects = Vec::from_iter(dropped.iter().map(|(permission, added)| match added {
+        true => format!("no longer gives {account} {permission}"),
+        false => format!("gives {account} {permission}, which was withheld"),
+    }));
+    let changed = BTreeSet::from_iter(dropped.iter().map(|(permission, _)| *permission));
+    let kept = Grant { permissions: &new.permissions ^ &changed, ..new.clone() };
+    Some(format!(
+        "this grant replaces {old} and {}\n  to keep the earlier modifiers: proffer auth grant {account} {kept}{}",
+        effects.join(", and "),
+        user_flag(&new.users)
+    ))
 }
 
 /// A modifier applies to one grant only, so another grant on the same roles can defeat it.
@@ -252,6 +290,23 @@ fn warn_if_shared(account: &str, grant: &Grant) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_grant_reports_the_modifiers_that_it_drops() {
+        let grant = |text, user: &str| GrantExpression::parse(text).unwrap().with_users(vec![user.into()]);
+        let old = grant("operator-task.privileged:eng", "(any)");
+        let warning = |text, user| dropped_modifiers("bob", &old, &grant(text, user));
+        let text = warning("operator-network.change:eng", "(any)").unwrap();
+        assert!(text.contains("gives bob task.privileged, which was withheld"), "{text}");
+        let advised = text.split(' ').nth_back(2).unwrap();
+        assert!(grant(advised, "(any)").permissions.is_empty(), "{text}");
+        assert_eq!(warning(advised, "(any)"), None);
+        assert_eq!(warning("operator:ads", "(any)"), None);
+        assert_eq!(warning("operator+task.privileged:eng", "root"), None);
+        let added = grant("operator+task.privileged:eng", "root");
+        let lost = dropped_modifiers("bob", &added, &grant("operator:eng", "root")).unwrap();
+        assert!(lost.contains("no longer gives bob task.privileged"), "{lost}");
+    }
 
     #[test]
     fn an_explanation_names_the_grant_that_decides_or_would() {
