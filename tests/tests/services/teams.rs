@@ -433,12 +433,31 @@ async fn privileges_need_a_permission_and_the_agents_consent_and_are_audited() {
     );
     good(teams.sh("any", run).await);
     modifiers_add_and_withhold_permissions(&teams).await;
+    a_dry_run_needs_the_permissions_of_the_real_add(&teams).await;
     until("the audit line", LIMIT, async || {
         let lines = teams.sh("admin", "grep -rh --include=audit.jsonl task.privileged .").await.stdout;
         lines.lines().any(|line| line.contains("audited") && line.contains("--privileged")).then_some(())
     })
     .await;
     teams.dev.interrupt().await;
+}
+
+async fn a_dry_run_needs_the_permissions_of_the_real_add(teams: &Teams) {
+    let setup = "proffer auth token create deploy --grant framework-network.change:eng > deploy.token
+                 echo 'services: {web: {image: \"127.0.0.1:1/none\"}}' > plain.yaml
+                 echo '{services: {web: {secrets: [s]}}, secrets: {s: {environment: HOME}}}' > secret.yaml";
+    teams.ok("admin", setup).await;
+    let add = "proffer service add --project eng/dry plain.yaml";
+    let is_denied = async |more: &str, permission: &str| {
+        for flag in ["--dry-run", ""] {
+            let denial = teams.refused("deploy", &format!("{add} {more} {flag}"), 4).await;
+            assert!(denial.contains(permission), "{denial}");
+        }
+    };
+    is_denied("", "network.change").await;
+    teams.ok("admin", "proffer network create dry --role eng").await;
+    teams.ok("deploy", &format!("{add} --dry-run")).await;
+    is_denied("secret.yaml", "secret.change").await;
 }
 
 async fn modifiers_add_and_withhold_permissions(teams: &Teams) {
@@ -462,6 +481,7 @@ async fn modifiers_add_and_withhold_permissions(teams: &Teams) {
         ("admin", "auth grant ci viewer+network.change:eng", true, ""),
         ("lead", "auth token create ci", false, "network.change"),
         ("admin", "auth grant any operator-task.privileged:ops", true, "still has task.privileged"),
+        ("admin", "auth grant bob operator-network.change:/ --as-user '(any)'", true, "was withheld"),
         (
             "admin",
             "auth grant proffer-services framework-task.privileged:/ --as-user '(any)'",

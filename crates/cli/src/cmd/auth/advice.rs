@@ -95,6 +95,19 @@ pub(crate) async fn refine(
     if !(is_refused || (failure.code == Code::Denied && advises)) {
         return failure;
     }
+    match require(cluster, needs, user).await {
+        Ok(()) => failure,
+        Err(Failure { what, next, .. }) if next.is_empty() => Failure { what, ..failure },
+        Err(denial) => Failure { code: failure.code, ..denial },
+    }
+}
+
+/// Fails with a denial about the first of `needs` that the caller is known to lack.
+pub(crate) async fn require(
+    cluster: &Cluster,
+    needs: Vec<(Permission, Subtree)>,
+    user: Option<String>,
+) -> Result<(), Failure> {
     for (action, roles) in needs {
         let request = CheckAccessRequest {
             action: action.name().into(),
@@ -105,14 +118,15 @@ pub(crate) async fn refine(
                 .unwrap_or_default(),
             ..Default::default()
         };
-        let Ok(answer) = access::check(&cluster.admin, request).await else { break };
+        // Older masters do not know every permission.
+        let Ok(answer) = access::check(&cluster.admin, request).await else { continue };
         let Some(grant) = answer.grant.filter(|_| !answer.allowed) else { continue };
         let caller = clean(&answer.caller);
         let account = caller.strip_prefix("account ").unwrap_or(&caller);
         let users = super::user_flag(&grant.users);
-        let failure = match grant.roles == "*" {
-            true => failure.next("or name a role that the account has a grant on, with --role"),
-            false => failure,
+        let next = match grant.roles == "*" {
+            true => "or name a role that the account has a grant on, with --role",
+            false => "",
         };
         let place = match roles {
             Subtree::All => "for the whole cluster".to_owned(),
@@ -124,7 +138,7 @@ pub(crate) async fn refine(
             grant.policy,
             grant.roles
         );
-        return Failure { what, ..failure };
+        return Err(Failure::new(Code::Denied, what).next(next));
     }
-    failure
+    Ok(())
 }

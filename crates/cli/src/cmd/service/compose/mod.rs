@@ -5,11 +5,12 @@ mod orphans;
 mod shared;
 
 use proffer_client::access::{self, Order, PutSecret};
-use proffer_client::networks::NewNetwork;
+use proffer_client::networks::{NewNetwork, admits};
 use proffer_compose::{Project, Step};
 use proffer_marathon::preview::Preview;
 use proffer_marathon::status::{Changed, ServiceDetail};
-use proffer_types::access::Protection;
+use proffer_types::Role;
+use proffer_types::access::{Permission, Protection, Subtree};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -17,6 +18,7 @@ use self::files::Definition;
 use self::orphans::Orphans;
 use super::{announce, apply, get, preview, wait};
 use crate::args::service::{AddArgs, FileArgs};
+use crate::cmd::auth::advice;
 use crate::cmd::{Cluster, job};
 use crate::fail::{Code, Failure};
 use crate::render::text::clean;
@@ -80,6 +82,7 @@ pub(super) async fn add(
     }
     require_secured(cluster, project).await?;
     shared::check(cluster, project).await?;
+    require_permissions(cluster, project).await?;
     let orphans = Orphans::find(cluster, project).await?;
     if !prune {
         orphans.check_kept()?;
@@ -96,10 +99,7 @@ pub(super) async fn add(
             )));
     }
     if let Some(name) = &project.network {
-        let role = proffer_types::Role::new(project.role());
-        let role = role.map_err(|error| {
-            Failure::new(Code::Usage, format!("the project's name is not a role: {error}"))
-        })?;
+        let role = role_of(project)?;
         if cluster.admin.ensure_network(&NewNetwork::new(name, role)).await? && !cluster.quiet {
             tell!("network {name} created");
         }
@@ -169,6 +169,26 @@ async fn require_secured(cluster: &Cluster, project: &Project) -> Result<(), Fai
             .next("use one, such as `proffer dev --secure`, or pass the values in environment"));
     }
     Ok(())
+}
+
+fn role_of(project: &Project) -> Result<Role, Failure> {
+    Role::new(project.role())
+        .map_err(|error| Failure::new(Code::Usage, format!("the project's name is not a role: {error}")))
+}
+
+/// The daemon's preview covers neither the network nor the secrets, which this command writes itself.
+async fn require_permissions(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
+    let mut needs = Vec::new();
+    if let Some(name) = &project.network {
+        let role = role_of(project)?;
+        if !cluster.admin.networks().await?.iter().any(|it| it.name == *name && admits(it, &role)) {
+            needs.push((Permission::ChangeNetworks, Subtree::Below(role)));
+        }
+    }
+    if !project.secrets.is_empty() {
+        needs.push((Permission::ChangeSecret, Subtree::Below(role_of(project)?)));
+    }
+    advice::require(cluster, needs, None).await
 }
 
 fn dry_run(project: &Project, planned: Preview, removed: &[String], out: &Out) -> Result<(), Failure> {
