@@ -10,6 +10,7 @@ mod keys;
 mod merge;
 mod network;
 mod order;
+mod placement;
 mod project;
 mod resources;
 mod service;
@@ -25,6 +26,7 @@ use std::path::{Path, PathBuf};
 use proffer_marathon::{PathId, Problem, Warning};
 use serde_json::{Value, json};
 
+pub use placement::{Placement, Site, Unplaced};
 pub use project::translate;
 
 /// The largest Compose file or file of variables.

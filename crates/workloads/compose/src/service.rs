@@ -90,13 +90,6 @@ impl Service<'_> {
         for key in ["ports", "healthcheck", "init"].into_iter().filter(|key| field.get(key).is_set()) {
             field.get(key).warn("is ignored, because this service is a job");
         }
-        let writes_to_host =
-            |it: &Value| it["mode"] == "RW" && it["hostPath"].as_str().is_some_and(|it| it.starts_with('/'));
-        if volumes.iter().any(writes_to_host) && !field.get("x-proffer").get("run").has("placement") {
-            field.get("volumes").warn(
-                "each run of a job can write to another agent's directory; choose the agent in x-proffer.run.placement",
-            );
-        }
         let restart = self.restart();
         if let Some(retries) = restart.strip_prefix("on-failure:") {
             labels.insert(labels::RETRIES.into(), retries.into());

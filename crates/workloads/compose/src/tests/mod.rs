@@ -1,5 +1,6 @@
 mod input;
 mod mapping;
+mod placement;
 mod reading;
 mod refusals;
 

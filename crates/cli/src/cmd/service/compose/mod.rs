@@ -3,6 +3,7 @@
 pub(super) mod files;
 mod orphans;
 mod shared;
+mod sites;
 
 use proffer_client::access::{self, Order, PutSecret};
 use proffer_client::networks::{NewNetwork, admits};
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 
 use self::files::Definition;
 use self::orphans::Orphans;
+use self::sites::Sites;
 use super::{announce, apply, get, preview, wait};
 use crate::args::service::{AddArgs, FileArgs};
 use crate::cmd::auth::advice;
@@ -88,6 +90,7 @@ pub(super) async fn add(
         orphans.check_kept()?;
         orphans.warn();
     }
+    let mut sites = Box::pin(Sites::check(cluster, project)).await?;
     if args.dry_run {
         return dry_run(project, planned, &if prune { orphans.ids() } else { Vec::new() }, out).map(|()| 0);
     }
@@ -117,8 +120,11 @@ pub(super) async fn add(
         let apps = match step {
             Step::Deploy(apps) => apps,
             Step::Run(definition) => {
-                let ran =
-                    Box::pin(job::run_once(cluster, definition, project.role(), change.wait.timeout)).await;
+                let run = async {
+                    let placed = sites.place(cluster, project, index, definition).await?;
+                    job::run_once(cluster, &placed, project.role(), change.wait.timeout).await
+                };
+                let ran = Box::pin(run).await;
                 ran.map_err(|failure| Failure {
                     what: format!("{}\n  {INCOMPLETE}", failure.what),
                     ..failure

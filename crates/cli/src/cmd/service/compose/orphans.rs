@@ -39,7 +39,7 @@ async fn remove_services(cluster: &Cluster, ids: Vec<&PathId>) -> Result<Vec<Str
 }
 
 /// `None` if the object has been removed meanwhile.
-async fn call<T: DeserializeOwned>(
+pub(super) async fn call<T: DeserializeOwned>(
     cluster: &Cluster,
     method: &str,
     route: &str,
