@@ -23,7 +23,7 @@ pub struct Request {
     pub author: String,
     /// Whether to cancel the deployments that lock the same services.
     pub force: bool,
-    /// Whether pinned services may leave their data. Unlike `force`, no command implies it.
+    /// Whether pinned services may leave, split or share their data. Unlike `force`, no command implies it.
     pub may_move: bool,
     /// The services that the request names. Those that are held are deployed even if they do not change.
     pub named: Vec<PathId>,
@@ -344,6 +344,11 @@ impl Desired {
             next.tree = Arc::new(target);
         }
         next.transfer_pins(self, &changed, request)?;
+        if !request.may_move {
+            // A revert restores what was accepted before, but a removed service may have a successor by now.
+            let ids = changed.iter().filter(|id| deployment.reverts.is_none() || self.tree.get(id).is_none());
+            next.check_conflicts(self, ids, &request.author)?;
+        }
         let exempt =
             deployment.reverts.is_some() || deployment.changes.values().all(|it| it.action == Action::Stop);
         let deployment = next.begin(deployment);

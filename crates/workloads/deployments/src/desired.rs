@@ -45,6 +45,9 @@ pub(crate) struct Facts {
     /// the service, as the directories do.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pins: Vec<Pin>,
+    /// The account that made it a writer of host directories.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub author: String,
     /// Its former host directories, newest first, until another service takes them over.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<Released>,
@@ -56,8 +59,8 @@ pub(crate) struct Facts {
 impl Facts {
     /// Forgets the last deployment.
     pub(crate) fn release(&mut self, stable: Option<Version>) {
-        let Self { victims, residency, pins, released, suspended, .. } = std::mem::take(self);
-        *self = Self { stable, victims, residency, pins, released, suspended, ..Self::default() };
+        let Self { victims, residency, pins, author, released, suspended, .. } = std::mem::take(self);
+        *self = Self { stable, victims, residency, pins, author, released, suspended, ..Self::default() };
     }
 }
 

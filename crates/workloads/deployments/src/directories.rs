@@ -30,7 +30,6 @@ pub(crate) enum Scope<'a> {
     Project { team: &'a str, group: &'a str, name: Option<&'a str> },
     Team(&'a str),
     Account(&'a str),
-    All,
 }
 
 impl<'a> Scope<'a> {
@@ -52,17 +51,25 @@ pub(crate) fn overlapping<'a, S: Copy + Ord, T>(
     scope: S,
     path: &'a Path,
 ) -> impl Iterator<Item = &'a T> {
+    overlapping_entries(index, scope, path).map(|(_, value)| value)
+}
+
+pub(crate) fn overlapping_entries<'a, S: Copy + Ord, T>(
+    index: &'a ByPath<'a, S, T>,
+    scope: S,
+    path: &'a Path,
+) -> impl Iterator<Item = (&'a Path, &'a T)> {
     let inside =
         index.range((scope, path)..).take_while(move |(key, _)| key.0 == scope && key.1.starts_with(path));
-    let around = path.ancestors().skip(1).filter_map(move |outer| index.get(&(scope, outer)));
-    inside.map(|(_, value)| value).chain(around)
+    let around = path.ancestors().skip(1).filter_map(move |outer| index.get_key_value(&(scope, outer)));
+    inside.chain(around).map(|(key, value)| (key.1, value))
 }
 
 /// The time of a directory that is still in use.
 const IN_USE: u64 = u64::MAX;
 
 /// For each directory: where it has been written, and until when.
-type Locations<'a> = ByPath<'a, Scope<'a>, BTreeMap<&'a [Pin], u64>>;
+pub(crate) type Locations<'a> = ByPath<'a, Scope<'a>, BTreeMap<&'a [Pin], u64>>;
 
 impl Desired {
     pub(crate) fn pins(&self, id: &PathId) -> &[Pin] {
@@ -83,6 +90,16 @@ impl Desired {
         request: &Request,
     ) -> Result<(), Refusal> {
         changed.iter().filter_map(|id| before.tree.get(id)).for_each(|old| self.release(&old.spec, request));
+        for id in changed {
+            let writes = self.tree.get(id).is_some_and(|it| it.spec.pinned_directories().next().is_some());
+            self.change_facts(id, |facts| {
+                if !writes {
+                    facts.author.clear();
+                } else if facts.author.is_empty() {
+                    facts.author.clone_from(&request.author);
+                }
+            });
+        }
         let known = self.clone();
         let specs = changed.iter().filter_map(|id| Some(&known.tree.get(id)?.spec));
         let (mut locations, mut taken, mut moves) = (None, BTreeSet::new(), Vec::new());
@@ -95,9 +112,6 @@ impl Desired {
             } else {
                 let locations = locations.get_or_insert_with(|| known.locations(before));
                 let Some(pins) = locate(locations, spec, known.pins(id), &request.author) else {
-                    if before.tree.get(id).is_none() && !request.may_move {
-                        known.check_return(locations, spec)?;
-                    }
                     continue;
                 };
                 for scope in [Scope::Team(team_of(spec.role())), Scope::Account(&request.author)] {
@@ -141,7 +155,7 @@ impl Desired {
         }
     }
 
-    fn locations<'a>(&'a self, before: &'a Desired) -> Locations<'a> {
+    pub(crate) fn locations<'a>(&'a self, before: &'a Desired) -> Locations<'a> {
         let mut all = Locations::new();
         let mut add = |scope, path, pins: &'a [Pin], at_ms: u64| {
             if !pins.is_empty() {
@@ -151,9 +165,8 @@ impl Desired {
         };
         for (id, facts) in self.facts.iter() {
             if let Some(spec) = before.tree.get(id).map(|it| &it.spec) {
-                for scope in [Scope::project(spec), Scope::All] {
-                    spec.pinned_directories().for_each(|path| add(scope, path, &facts.pins, IN_USE));
-                }
+                spec.pinned_directories()
+                    .for_each(|path| add(Scope::project(spec), path, &facts.pins, IN_USE));
             }
             for it in &facts.released {
                 for scope in [Scope::Team(&it.team), Scope::Account(&it.author)] {
@@ -162,22 +175,6 @@ impl Desired {
             }
         }
         all
-    }
-
-    /// A project that is added under its former name still has its pins, and would start beside the renamed one.
-    fn check_return(&self, locations: &Locations, spec: &Spec) -> Result<(), Refusal> {
-        let (id, pins) = (spec.id(), self.pins(spec.id()));
-        let is_taken =
-            |path: &&Path| locations.get(&(Scope::All, *path)).is_some_and(|it| it.contains_key(pins));
-        match pins.iter().find(|pin| pin.suits(spec)).zip(spec.pinned_directories().find(is_taken)) {
-            Some((pin, path)) => Err(Refusal::Moves(format!(
-                "{id} would write to {} on {}, which a service of another project has taken over. Remove that service \
-                 first, or run both with --force (force=true in the API)",
-                path.display(),
-                pin.host
-            ))),
-            None => Ok(()),
-        }
     }
 
     /// `moves` has the pins that the constraints of their services now exclude.

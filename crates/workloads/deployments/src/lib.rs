@@ -8,6 +8,7 @@ mod actual;
 mod assess;
 mod autoscale;
 mod changes;
+mod conflicts;
 mod deployment;
 mod desired;
 mod directories;

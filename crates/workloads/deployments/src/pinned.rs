@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proffer_marathon::status::Cause;
-use proffer_marathon::{Constraint, Service, Spec};
+use proffer_marathon::{Constraint, Operator, Service, Spec};
 use serde::{Deserialize, Serialize};
 
 use crate::assess::{Assessment, Member, Mode};
@@ -18,6 +18,11 @@ pub(crate) const MOVE: &str = "copying the directory to another agent, and addin
 
 pub(crate) fn host_constraints(spec: &Spec) -> impl Iterator<Item = &Constraint> {
     spec.constraints().iter().filter(|it| it.field() == "@hostname")
+}
+
+/// Whether it asks for several hosts, and so cannot follow one directory.
+pub(crate) fn spreads(spec: &Spec) -> bool {
+    spec.instances() > 1 && host_constraints(spec).any(|it| it.operator() == Operator::Unique)
 }
 
 /// The agent on which one instance has its data.

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use proffer_cluster::{Fit, Usable};
 use proffer_marathon::labels::PINNED;
 use proffer_marathon::status::Cause;
-use proffer_marathon::{Operator, PathId, Service, Spec, team_of};
+use proffer_marathon::{PathId, Service, Spec, team_of};
 
 use crate::assess::Assessment;
 use crate::directories::{ByPath, Released, Scope, group_of, overlapping};
-use crate::pinned::{Pin, host_constraints};
+use crate::pinned::{Pin, spreads};
 use crate::{Actual, Agent, AgentId, Desired, Obstacle};
 
 /// Where the instances of a want may start, because of a shared directory.
@@ -228,9 +228,7 @@ impl Assessment<'_> {
             {
                 return only.iter().all(|agent| pins.iter().any(|pin| pin.refreshed(actual).agent == *agent));
             }
-            let spreads =
-                spec.instances() > 1 && host_constraints(spec).any(|it| it.operator() == Operator::Unique);
-            if spreads || want.only.is_some() || want.vacancies.iter().any(|it| it.home.is_some()) {
+            if spreads(spec) || want.only.is_some() || want.vacancies.iter().any(|it| it.home.is_some()) {
                 return true;
             }
             // A renamed resident service has pins, and no volumes yet.

@@ -3,7 +3,7 @@
 //! | Key | Value |
 //! |---|---|
 //! | `deploy:ID` | a deployment |
-//! | `facts:shop_web` | whether the service is held, its stable version, the instances that must stop, the numbers of resident ones, wiped volumes, pins, former host directories, its size before a teardown |
+//! | `facts:shop_web` | whether the service is held, its stable version, the instances that must stop, the numbers of resident ones, wiped volumes, pins and their account, former host directories, its size before a teardown |
 //! | `delay:shop_web` | its last failure and its backoff |
 //! | `earlier:shop_web:MILLISECONDS` | a version that is still in use |
 

@@ -67,7 +67,7 @@ fn a_former_name_finds_the_data_where_it_is_now() {
     let mut cluster = running("/srv/db");
     remove(&mut cluster, "/shop/db");
     cluster.deploy(service("/store/db", "/srv/db"));
-    assert!(refusal(&mut cluster, false, service("/shop/db", "/srv/db")).contains("taken over"));
+    assert!(refusal(&mut cluster, false, service("/shop/db", "/srv/db")).contains("as /store/db of"));
     cluster.deploy(with("/store/db", "/srv/db", on("n2")));
     remove(&mut cluster, "/store/db");
     cluster.settle();
@@ -104,7 +104,7 @@ fn unrelated_services_are_not_tied() {
         (system, service("/shop/b", system), [1, 1, 0]),
         ("/srv/db:ro", service("/shop/b", "/srv/db:ro"), [1, 1, 0]),
         ("/srv/db", service("/shop/b", "/srv/db2 /:ro"), [1, 1, 0]),
-        ("/srv/db", service("/ads/b", "/srv/db"), [1, 1, 0]),
+        ("/srv/db", service("/ads/b", "/srv/db:ro"), [1, 1, 0]),
         ("/srv/db", with("/shop/b", "/srv/db", on("n2")), [0, 1, 1]),
         ("/srv/db", with("/shop/b", "/srv/db", json!({"labels": {PINNED: "false"}})), [1, 1, 0]),
         ("/srv/db", with("/shop/b", "/srv/db", json!({"labels": {PER_AGENT: "true"}})), [1, 2, 1]),
@@ -178,6 +178,80 @@ fn the_old_version_does_not_start_at_the_pin_of_a_new_directory() {
     assert_eq!(resumed.spread(), [0, 2, 0]);
     cluster.change(cluster.desired.roll_back(&change, &cluster.request(false)).unwrap().0);
     assert_eq!(cluster.spread(), [1, 1, 0]);
+}
+
+fn accept(cluster: &mut Cluster, specs: impl IntoIterator<Item = Spec>) {
+    cluster.try_edit(false, |edit| specs.into_iter().for_each(|spec| edit.put(spec))).unwrap();
+    cluster.settle();
+}
+
+/// `/shop/db` writes to `/v/g` on agent 1, and `/shop/y` to `/v/h` on agent 2. Neither has a constraint.
+fn apart() -> Cluster {
+    let mut cluster = running("/v/g");
+    cluster.deploy(with("/shop/y", "/v/h", on("n2")));
+    accept(&mut cluster, [service("/shop/db", "/v/g"), service("/shop/y", "/v/h")]);
+    cluster
+}
+
+#[test]
+fn directories_on_two_hosts_need_force_once() {
+    let cases = [
+        ("/shop/bk", "/v/g:ro /v/h:ro"),
+        ("/shop/bk", "/v:ro"),
+        ("/shop/bk", "/v/g /v/h"),
+        ("/shop/db", "/v/g /v/h"),
+        ("/shop/db", "/v/new /v/h:ro"),
+    ];
+    for (id, mounts) in cases {
+        let mut cluster = apart();
+        let why = refusal(&mut cluster, false, service(id, mounts));
+        assert!(why.contains("on n1") && why.contains("/v/h is on n2"), "{why}");
+        cluster.deploy(service(id, mounts));
+        accept(&mut cluster, [service(id, mounts)]);
+        accept(&mut cluster, [with(id, mounts, json!({"cmd": "v2"}))]);
+    }
+}
+
+#[test]
+fn services_that_swap_directories_swap_hosts() {
+    let mut cluster = apart();
+    for (db, y, agents) in [("/v/h", "/v/g", [2, 1]), ("/v/g", "/v/h", [1, 2])] {
+        accept(&mut cluster, [service("/shop/db", db), service("/shop/y", y)]);
+        let agent_of = |cmd| cluster.tasks.values().find(|it| it.cmd() == cmd).unwrap().status.agent.0;
+        assert_eq!(["db", "y"].map(agent_of), agents);
+    }
+}
+
+#[test]
+fn a_writer_in_a_second_project_needs_force_within_a_team_or_account() {
+    let mut cluster = running("/srv/db");
+    cluster.fail_over();
+    let other = || json!({"role": "c2"});
+    for (author, more, is_accepted) in
+        [("ada", other(), false), ("bob", json!({}), false), ("bob", other(), true), ("ada", on("n2"), true)]
+    {
+        let mut edit = cluster.desired.edit(cluster.now);
+        // The subgroup has the role of the first project by default.
+        edit.put(with(if more == other() { "/c2/db" } else { "/shop/c2/db" }, "/srv/db", more));
+        let request = Request { author: author.into(), ..cluster.request(false) };
+        assert_eq!(cluster.desired.submit(edit.finish().unwrap(), &request).is_ok(), is_accepted, "{author}");
+    }
+    cluster.deploy(with("/c2/db", "/srv/db", on("n1")));
+    accept(&mut cluster, [service("/c2/db", "/srv/db")]);
+}
+
+#[test]
+fn a_second_instance_needs_force() {
+    let mut cluster = running("/srv/db");
+    let sized = |size: u32| with("/shop/db", "/srv/db", json!({"instances": size}));
+    for size in [1, 0] {
+        accept(&mut cluster, [sized(size)]);
+        assert!(refusal(&mut cluster, false, sized(2)).contains("empty directory"));
+    }
+    cluster.deploy(sized(2));
+    for size in [2, 0, 2] {
+        accept(&mut cluster, [sized(size)]);
+    }
 }
 
 /// A project is renamed, changed and given other constraints, never with --force. Its database must never run
