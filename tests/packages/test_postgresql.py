@@ -171,13 +171,19 @@ def absence(cluster: Cluster) -> None:
     db.check()
 
     print("A standby that receives nothing, but still looks ready, does not replace a primary that restarts.")
-    db.shell("server-1", 'kill -STOP "$(psql -Atc "select pid from pg_stat_wal_receiver")"')
-    db.sql("select pg_terminate_backend(pid, 60000) from pg_stat_replication")
-    db.sql("set synchronous_commit = off", "insert into commits default values")
-    db.commits += 1
-    db.verb("restart", "server-0")
-    db.check()
-    assert db.primary() == "server-0"
+    for is_killed in (False, True):
+        db.shell("server-1", 'kill -STOP "$(psql -Atc "select pid from pg_stat_wal_receiver")"')
+        db.sql("select pg_terminate_backend(pid, 60000) from pg_stat_replication")
+        db.sql("set synchronous_commit = off", "insert into commits default values")
+        db.commits += 1
+        if is_killed:
+            task = db.task("server-0")
+            cluster.call("kill", task)
+            until("a new task", lambda: cluster.pod(db.name, "server-0").get("task") not in (None, task))
+        else:
+            db.verb("restart", "server-0")
+        db.check()
+        assert db.primary() == "server-0"
 
     print("A primary is replaced after a switchover, and a single server only with consent.")
     db.verb("replace", "server-0", "--delete-data", "--yes")

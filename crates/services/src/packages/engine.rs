@@ -140,6 +140,9 @@ impl Engine {
             // The cause may be its agent or its volume.
             self.listed_ms = None;
         }
+        if is_shutdown(view.status.state, view.status.reason) {
+            self.state.actual.shut_down(&name);
+        }
         self.state.actual.report(name, view.agent, state, now_ms());
     }
 
@@ -371,6 +374,18 @@ impl Engine {
 
 fn role(step: &Step) -> Role {
     holder(&step.claim).role
+}
+
+/// Whether a task is ending or has ended on purpose. A kill for a failed health check counts as a crash.
+fn is_shutdown(state: State, reason: Reason) -> bool {
+    state == State::Finished
+        || matches!(
+            reason,
+            Reason::KilledByOperator
+                | Reason::KillRequested
+                | Reason::AgentDraining
+                | Reason::FrameworkRemoved
+        )
 }
 
 fn task_state(status: &Status) -> TaskState {

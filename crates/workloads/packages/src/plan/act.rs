@@ -226,6 +226,11 @@ impl Actor<'_, '_> {
     fn running(&mut self, pod: &Pod, name: &TaskName, task: &Task, placing: Option<Note>) -> Note {
         let (survey, id) = (self.survey, &name.pod);
         let host = survey.actual.cluster.host(task.agent);
+        if let Some((leader, at_ms)) = survey.leader_probe(id)
+            && self.is_due(at_ms)
+        {
+            self.hook(&leader.pod, HookKind::Health, leader);
+        }
         if survey.leader(&id.kind) == Some((name, false)) && survey.electable(id).is_some() {
             return self.hook(id, HookKind::Lead, name);
         } else if survey.needs_probe(name) {

@@ -1,6 +1,6 @@
 //! What the cluster reports, and what this instance remembers of failures and hooks. None of it is stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use proffer_cluster::{AgentId, AgentState, Cluster};
@@ -102,6 +102,7 @@ pub(crate) struct Task {
     pub agent: AgentId,
     pub state: TaskState,
     pub running_since_ms: Option<u64>,
+    pub unready_since_ms: Option<u64>,
     pub kill_sent: bool,
 }
 
@@ -173,6 +174,8 @@ pub struct Actual {
     pub(crate) away_since_ms: BTreeMap<AgentId, u64>,
     pub(crate) tasks: BTreeMap<TaskName, Task>,
     pub(crate) crashes: BTreeMap<(String, PodId), Crash>,
+    /// The tasks that were shut down on purpose, until their pods start again.
+    pub(crate) shutdowns: BTreeSet<TaskName>,
     pub(crate) hooks: BTreeMap<HookId, HookState>,
     pub(crate) refusals: BTreeMap<String, Failures>,
 }
@@ -225,6 +228,8 @@ impl Actual {
     pub fn report(&mut self, name: TaskName, agent: AgentId, state: TaskState, now: u64) {
         if name.is_pull() {
             return self.report_pull(name, state, now);
+        } else if state == TaskState::Starting {
+            self.shutdowns.retain(|it| (&it.package, &it.pod) != (&name.package, &name.pod));
         } else if state == TaskState::Unreachable {
             self.hooks.retain(|hook, _| hook.task != name || hook.kind != HookKind::CaughtUp);
         } else if matches!(state, TaskState::Running { ready: Some(false), .. }) {
@@ -236,8 +241,17 @@ impl Actual {
         let TaskState::Ended { message, image_failed } = state else {
             let running_since_ms =
                 since.or_else(|| matches!(state, TaskState::Running { .. }).then_some(now));
+            let is_unready = matches!(state, TaskState::Running { ready: Some(false), .. });
+            let earlier = known.as_ref().and_then(|task| task.unready_since_ms);
+            if is_unready && earlier.is_none() {
+                // The cause may be the failure of its leader, which therefore needs a new probe.
+                let is_peer =
+                    |it: &TaskName| it.package == name.package && it.pod.kind == name.pod.kind && *it != name;
+                self.hooks.retain(|hook, _| hook.kind != HookKind::Health || !is_peer(&hook.task));
+            }
+            let unready_since_ms = is_unready.then_some(earlier.unwrap_or(now));
             let kill_sent = known.is_some_and(|task| task.kill_sent);
-            self.tasks.insert(name, Task { agent, state, running_since_ms, kill_sent });
+            self.tasks.insert(name, Task { agent, state, running_since_ms, unready_since_ms, kill_sent });
             return;
         };
         // What a follower has shown before its leader's end is no longer valid.
@@ -259,6 +273,11 @@ impl Actual {
     pub fn killed(&mut self, name: &TaskName) {
         self.tasks.entry(name.clone()).and_modify(|task| task.kill_sent = true);
         self.pulls.entry(TaskName { nonce: 0, ..name.clone() }).and_modify(|pull| pull.kill_sent = true);
+    }
+
+    /// Notes that a task is ending or has ended on purpose, for example by `proffer kill`.
+    pub fn shut_down(&mut self, name: &TaskName) {
+        self.shutdowns.insert(name.clone());
     }
 
     /// Notes that a hook has been started.
@@ -283,6 +302,7 @@ impl Actual {
     /// Forgets the failures of an installation that no longer exists.
     pub fn forget(&mut self, gone: &Installation) {
         self.crashes.retain(|(name, _), _| *name != gone.name);
+        self.shutdowns.retain(|task| task.package != gone.name);
         self.pulls.retain(|task, _| task.package != gone.name);
         self.refusals.retain(|claim, _| !gone.owns(claim));
     }

@@ -6,10 +6,12 @@ use serde::{Deserialize, Serialize};
 use crate::plan::format::{HookKind, PodType};
 use crate::plan::installation::{Goal, Pod};
 use crate::plan::records::State;
-use crate::plan::{Actual, AgentState, Installation, PodId, Survey, TaskState, VolumeState};
+use crate::plan::{Actual, AgentState, Installation, PodId, Survey, TaskName, TaskState, VolumeState};
 
 /// After a restore of the masters, an agent can be listed as connected before its tasks' states have arrived.
 const REPORTS_MS: u64 = 5_000;
+/// How long a follower may be unready and stay current. It can reconnect meanwhile, or a failing leader's own check can report.
+const CUT_OFF_MS: u64 = 30_000;
 
 /// What is known about the contents of a pod's volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -224,7 +226,11 @@ impl Survey<'_> {
                 (Replication::Leader, Data::Unknown) if peers.any(|(_, it)| it.data.is_current()) => {
                     Data::Stale
                 }
-                (Replication::Leader, Data::Current) if self.is_left_behind(id, pod) => Data::Stale,
+                (Replication::Leader, Data::Current)
+                    if self.is_left_behind(id, pod) || self.is_cut_off(id) =>
+                {
+                    Data::Stale
+                }
                 (Replication::Peers, Data::Current) if !self.is_live(id) => {
                     let serves = |(id, other): (&PodId, &Pod)| other.data.is_current() && self.is_live(id);
                     let others = installation.peers(id).filter(|(_, it)| it.belongs() || it.runs());
@@ -260,6 +266,25 @@ impl Survey<'_> {
             && !self.actual.away_since_ms.contains_key(&task.agent)
             && self.hook(&name.pod, HookKind::BeforeStop, name).1.is_none();
         serves && self.task(&name.pod).is_none_or(|(own, _)| own != name) && self.ready(id).is_none()
+    }
+
+    /// When to probe the leader of a current follower that is not ready. The masters list a leader as ready for a while after its
+    /// machine has failed, and that follower has to replace it.
+    pub(crate) fn leader_probe(&self, id: &PodId) -> Option<(&TaskName, u64)> {
+        let installation = self.installation;
+        let (since, (leader, _)) = (self.task(id)?.1.unready_since_ms?, self.leader(&id.kind)?);
+        let may_lapse = installation.pods[id].data == Data::Current
+            && installation.replication(&id.kind) == Replication::Leader
+            && !installation.has_shared_log(&id.kind);
+        (may_lapse && self.is_led(&id.kind)).then_some((leader, since + CUT_OFF_MS))
+    }
+
+    /// Whether the leader has shown that it works, long after this follower stopped being ready.
+    fn is_cut_off(&self, id: &PodId) -> bool {
+        self.leader_probe(id).is_some_and(|(leader, at_ms)| {
+            at_ms <= self.now
+                && self.hook(&leader.pod, HookKind::Health, leader).1.is_some_and(|it| it.succeeded)
+        })
     }
 
     /// Whether the pod should run `caught_up` once it is ready.

@@ -23,7 +23,7 @@ impl<'a> Survey<'a> {
         for (kind, leader) in &mut next.leaders {
             let Some(name) = TaskName::parse(&leader.task) else { continue };
             let Some(pod) = self.installation.pods.get(&name.pod) else { continue };
-            let is_ordered = pod.epoch != name.epoch || !pod.runs();
+            let is_ordered = pod.epoch != name.epoch || !pod.runs() || self.actual.shutdowns.contains(&name);
             let is_drained = self.agent(&name.pod).is_some_and(|it| it.state() == AgentState::Draining);
             let task = self.leader(kind).map(|(name, _)| &self.actual.tasks[name]);
             let is_reachable = match task {
@@ -61,7 +61,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Whether a leader takes requests.
-    fn is_led(&self, kind: &str) -> bool {
+    pub(crate) fn is_led(&self, kind: &str) -> bool {
         self.leader(kind).is_some_and(|(task, confirmed)| confirmed && self.ready(&task.pod) == Some(task))
     }
 
@@ -90,7 +90,7 @@ impl<'a> Survey<'a> {
                 other.index == leader.index
                     && self.may_succeed(other, pod)
                     && self.obstacle(other).is_none()
-                    && self.crash(other).is_none()
+                    && self.crash(other).is_none_or(|crash| crash.task.to_string() == leader.task)
             })
     }
 

@@ -155,6 +155,12 @@ impl Cluster {
         self
     }
 
+    /// `proffer kill`. The engine may see nothing but the task's end.
+    pub(super) fn kill(&mut self, name: &TaskName) {
+        self.actual.shut_down(name);
+        self.set(name, ended("killed by an operator"));
+    }
+
     pub(super) fn disconnect(&mut self, agent: AgentId, away: bool) -> &mut Self {
         self.set_away(agent, away);
         self.run()

@@ -86,7 +86,25 @@ fn a_synchronous_follower_that_was_down_does_not_replace_a_stopped_leader() {
 fn a_follower_that_has_lost_its_leader_takes_over() {
     let mut cluster = pair(CHECKED);
     cluster.set(&cluster.task("db-1").0.clone(), running(Some(false)));
-    assert_eq!(cluster.run().crash("db-0").run().took(&["probe", "lead"]), ["probe", "lead db-1"]);
+    cluster.failing.insert("probe");
+    cluster.run().log.clear();
+    cluster.failing.clear();
+    assert_eq!(cluster.crash("db-0").run().took(&["probe", "lead"]), ["probe", "lead db-1"]);
+}
+
+#[test]
+fn an_unready_follower_becomes_stale_only_if_its_leader_responds() {
+    let mut cluster = pair(CHECKED);
+    let task = cluster.task("db-1").0.clone();
+    cluster.set(&task, running(Some(false)));
+    assert_eq!(data(cluster.run()), [PodData::Current, PodData::Stale]);
+    assert_eq!(cluster.clone().crash("db-0").run().took(&["lead"]), ["lead db-0"]);
+    cluster.set(&task, running(Some(true)));
+    assert_eq!(cluster.run().took(&["kill", "follow"]), ["follow db-1"]);
+
+    cluster.failing.insert("probe");
+    cluster.set(&task, running(Some(false)));
+    assert_eq!(data(cluster.run()), [PodData::Current; 2]);
 }
 
 #[test]

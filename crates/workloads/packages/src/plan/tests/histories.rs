@@ -344,7 +344,14 @@ impl History {
                 Verb::Replace { delete_data: true },
             ];
             let (pod, verb) = (format!("db-{}", self.below(2)), self.pick(verbs).unwrap());
-            self.send(&pod, verb, false);
+            let task = self.cluster.tasks.keys().find(|name| name.pod == id(&pod)).cloned();
+            if let Some(task) = task.filter(|_| self.below(3) == 0) {
+                self.say(format_args!("an operator kills {pod}"));
+                self.cluster.kill(&task);
+                self.system.observe(&self.cluster);
+            } else {
+                self.send(&pod, verb, false);
+            }
             let events = [3, 60][self.below(2)];
             self.advance(events);
         }

@@ -47,6 +47,18 @@ fn a_follower_without_the_last_writes_is_not_promoted() {
 }
 
 #[test]
+fn a_kill_by_an_operator_is_checked_and_a_later_crash_is_not() {
+    for (more, keeps_lead) in [(CHECKED, false), ("synchronous = true", true)] {
+        let mut cluster = pair(more);
+        cluster.kill(&cluster.task("db-0").0.clone());
+        assert_eq!(cluster.clone().run().pod("db-0").leads, keeps_lead);
+        cluster.failing.insert("has_end");
+        assert_eq!(cluster.run().took(&["lead"]), ["lead db-0"]);
+        assert_eq!(cluster.crash("db-0").run().took(&["lead"]), ["lead db-1"]);
+    }
+}
+
+#[test]
 fn a_leader_serves_until_its_successor_responds() {
     for more in [CHECKED, "", "synchronous = true\nshared_log = true"] {
         for how in ["promote", "replace", "remove", "drain"] {
