@@ -147,7 +147,9 @@ impl Builder<'_> {
                 "device" | "cap-add" | "cap-drop" => {}
                 "pid" if value == "host" => {}
                 "env" => self.spec.env.extend([pair()]),
-                "label" if pair().0.starts_with("mesos.") => {}
+                "label"
+                    if pair().0.starts_with("mesos.")
+                        || proffer_types::legacy::labels::is_reserved(&pair().0) => {}
                 "label" => self.spec.labels.extend([pair()]),
                 "user" => self.spec.user.clone_from(value),
                 "workdir" => self.container.working_directory.clone_from(value),
