@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn unknown_parts_and_flags_without_effect_are_refused() {
         for (flags, expected) in [
-            ("--long vm", "stories, cgroup-v2, sim, planted, java, spark, dist, toil, fuzz"),
+            ("--long vm", "stories, cgroup-v2, sim, planted, java, spark, dist, upgrade, toil, fuzz"),
             ("--long fuzz -p proffer-wal", "runs alone"),
             ("--long fuzz --seeds 5", "only to the part `sim`"),
         ] {

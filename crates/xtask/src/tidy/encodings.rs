@@ -19,11 +19,16 @@ const CONFINED: &[(&[&str], &[&str])] = &[
         &[LEGACY],
     ),
     (&["\\0proffer.", "preempted for role \"", "\"evicted: "], &[LEGACY]),
-    (&["\"device_problem.", "\"network_mtu\"", "\"network_overlaps\"", "\"network_failure\""], &[LEGACY]),
+    (&["\"device_problem.", "\"network_mtu\""], &[LEGACY]),
     // Errors about a malformed message name the fields, which have the names of the attributes.
     (
-        &["\"cannot_start_tasks\"", "\"tasks_hold_more\"", "\"firewall_drops\""],
+        &["\"cannot_start_tasks\"", "\"network_overlaps\"", "\"network_failure\"", "\"firewall_drops\""],
         &[LEGACY, "crates/wire/src/from_proto/conditions.rs"],
+    ),
+    // `explain` has a cause of the same name.
+    (
+        &["\"tasks_hold_more\""],
+        &[LEGACY, "crates/wire/src/from_proto/conditions.rs", "crates/web/queries/src/explain.rs"],
     ),
     // Tasks are still told their address in variables, and released constants keep their paths.
     (
