@@ -191,7 +191,7 @@ pub(crate) struct WaitArgs {
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
-    /// Replace a deployment that is still changing the same services, or move a service away from its host directory.
+    /// Replace a deployment that is still changing the same services, or confirm a change that risks a host directory's data.
     #[arg(long)]
     pub(crate) force: bool,
 }
