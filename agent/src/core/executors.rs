@@ -204,7 +204,8 @@ impl Core {
     fn must_defer(&self, executor: LaunchId, update: &ExecutorUpdate, ending: &BTreeSet<LaunchId>) -> bool {
         let own = self.held.get(&update.launch).filter(|task| task.executor() == Some(executor));
         let Some(task) = own.filter(|task| update.seq > task.heard && !task.forget) else { return false };
-        let is_ending = task.kill.or(self.held[&executor].kill).is_some() || ending.contains(&update.launch);
+        let is_ending =
+            task.kill.or_else(|| self.held[&executor].kill).is_some() || ending.contains(&update.launch);
         let limit = if is_ending { Backlog::ENDING } else { Backlog::RUNNING };
         !update.state.is_terminal() && task.updates.has_reached(limit)
     }

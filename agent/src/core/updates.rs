@@ -51,7 +51,7 @@ impl Updates {
     pub(super) fn listed(&self) -> Status {
         let oldest = self.unconfirmed.front().filter(|_| self.is_lossless);
         oldest
-            .or(self.newest())
+            .or_else(|| self.newest())
             .cloned()
             .unwrap_or_else(|| Status::new(TaskState::Staging, Reason::None, Source::Agent))
     }

@@ -31,6 +31,7 @@ pub trait Events: Send + Sync {
 }
 
 /// An item of [`Events`].
+#[expect(clippy::large_enum_variant, reason = "nearly every item is an event")]
 pub enum Item {
     /// The first item. `state` has the statuses that are not acknowledged.
     Open {

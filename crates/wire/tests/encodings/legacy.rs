@@ -99,7 +99,7 @@ fn labels_and_variables_of_a_record_decide_nothing() {
     for _ in 0..500 {
         let mut spec = plain();
         let link = dice.maybe(|dice| {
-            dice.maybe(|_| Link::Cni("lan".into())).unwrap_or(Link::Overlay([10, 0, 0, 9].into()))
+            dice.maybe(|_| Link::Cni("lan".into())).unwrap_or_else(|| Link::Overlay([10, 0, 0, 9].into()))
         });
         link.iter().for_each(|_| spec.join_network(&Membership::new("shop")));
         let (cap_drop, host_pid) = (Vec::from_iter(dice.maybe(|_| "ALL".to_owned())), dice.below(4) == 0);

@@ -127,7 +127,7 @@ pub(super) fn result(spec: &TaskSpec, status: &Status) -> Option<v1::CheckStatus
 /// Whether a status reports a new result of the health check, and not of the other check.
 pub(super) fn is_of_health(spec: &TaskSpec, status: &Status) -> bool {
     let newest =
-        status.checks().into_iter().max_by_key(|result| result.last_success_ms.max(result.last_failure_ms));
+        status.checks().iter().max_by_key(|result| result.last_success_ms.max(result.last_failure_ms));
     spec.readiness.is_none()
         || (spec.health.is_some() && newest.is_none_or(|result| result.kind == CheckKind::Health))
 }
