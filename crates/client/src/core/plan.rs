@@ -55,7 +55,19 @@ pub enum Step {
 /// The tasks of a [`Step::Start`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Definitions(#[doc(hidden)] pub command::Operation);
+pub struct Definitions(pub(crate) command::Operation);
+
+impl Definitions {
+    #[doc(hidden)]
+    pub fn record(&self) -> &command::Operation {
+        &self.0
+    }
+
+    #[doc(hidden)]
+    pub fn record_mut(&mut self) -> &mut command::Operation {
+        &mut self.0
+    }
+}
 
 impl Step {
     /// Launches tasks that share one definition. Unlike a [`Launch`], this is not limited to the fields of a `TaskSpec`.

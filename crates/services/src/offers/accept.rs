@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proffer_client::{Accepted, CallError, Definitions, Handle, Offer, Plan, RefusedTask, Step};
+use proffer_client::{Accepted, CallError, Handle, Offer, Plan, RefusedTask, Step};
 use proffer_types::command::Operation;
 use proffer_types::command::Refusal::{self as Code, Atomic, Group};
 use proffer_types::limits::{ACCEPT_CONVERSIONS_MAX, ACCEPT_TASKS_MAX};
@@ -67,14 +67,16 @@ impl<T> Draft<T> {
 
     fn push(&mut self, mut step: Step) {
         self.conversions += usize::from(matches!(step, Step::Convert(_)));
-        if let Step::Start(Definitions { 0: operation, .. }) = &mut step {
+        if let Step::Start(definitions) = &mut step {
+            let operation = definitions.record_mut();
             for task in operation.tasks().filter_map(|(_, task)| task.as_ref().ok()) {
                 self.tasks += 1;
                 self.bytes += task.env.iter().map(|(name, it)| name.len() + it.len()).sum::<usize>() as u64;
             }
             // Tasks that share a spec are one operation, so that the spec is sent once.
             if let Some(Step::Start(last)) = self.plan.steps.last_mut()
-                && let (Operation::Launch(last), Operation::Launch(next)) = (&mut last.0, &mut *operation)
+                && let (Operation::Launch(last), Operation::Launch(next)) =
+                    (last.record_mut(), &mut *operation)
                 && Arc::ptr_eq(&last.spec, &next.spec)
             {
                 return last.tasks.append(&mut next.tasks);

@@ -62,7 +62,7 @@ fn a_service_that_cannot_be_launched_fails_alone() {
     let (_, tasks, accept) = placed();
     let (plan, offer) = (&accept.plans[0], offer("services"));
     let [Step::Start(operation)] = &plan.steps[..] else { panic!("one launch: {plan:?}") };
-    let launched: Vec<_> = operation.0.tasks().collect();
+    let launched: Vec<_> = operation.record().tasks().collect();
     let [(spec, Ok(task))] = launched[..] else { panic!("one task: {launched:?}") };
     assert_eq!((&*task.name, &*task.env["HOST"]), ("good", "10.0.0.4"));
     assert!(offer.resources.contains(&spec.resources) && spec.resources.cpus_milli() == 1_000);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use proffer_client::admin::Error;
 use proffer_client::sealed::{Sealed, from_text, role_of, to_text};
 use proffer_client::volumes::{Volume, VolumeFilter};
-use proffer_client::{CallError, Conversion, Definitions, Handle, Labels, Plan, Step};
+use proffer_client::{CallError, Conversion, Handle, Labels, Plan, Step};
 use proffer_packages::plan::{Installation, Origin, Provenance};
 use proffer_types::Role;
 use proffer_types::command::Operation;
@@ -44,7 +44,8 @@ pub(super) async fn protect(
                 let origin = owner.origin(&volume.name.to_string());
                 volume.labels.extend(label(handle, role, origin).await.map_err(failed)?);
             }
-            Step::Start(Definitions { 0: Operation::Launch(launch), .. }) => {
+            Step::Start(definitions) => {
+                let Operation::Launch(launch) = definitions.record_mut() else { continue };
                 seal(handle, role, &mut launch.spec).await.map_err(failed)?
             }
             _ => {}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{data, labels, message};
-use crate::record::{ExecutorSpec, LaunchOrder, Status, Task, TaskSpec};
+use crate::record::{AgentStatus, ExecutorSpec, LaunchOrder, Status, Task, TaskSpec};
 
 /// A struct literal in which the fields before the semicolon are cloned from `$from`.
 macro_rules! copy {
@@ -74,6 +74,19 @@ impl Task {
             created_wall_ms, started_wall_ms, finished_wall_ms, group, kind, preemption;
             spec, status, agent_status, pending: self.pending.iter().map(Status::to_frozen).collect()
         })
+    }
+}
+
+impl From<&crate::Task> for crate::snapshot::TaskImage {
+    fn from(frozen: &crate::Task) -> Self {
+        let (spec, status) = (TaskSpec::from_frozen(&frozen.spec), Status::from_frozen(&frozen.status));
+        let agent_status = AgentStatus::beside(&status, frozen.agent_status().map(Status::from_frozen));
+        Self::from(&copy!(frozen => Task {
+            launch_id, task_id, name, framework, agent, role, digest, env, array, resources, agent_seq, kill, created_at,
+            created_wall_ms, started_wall_ms, finished_wall_ms, group, kind, preemption;
+            assignment: super::assignment(&spec, &frozen.env), spec: Arc::new(spec), status, agent_status,
+            pending: frozen.pending.iter().map(Status::from_frozen).collect()
+        }))
     }
 }
 
