@@ -287,7 +287,9 @@ impl Broker {
             }
             _ => PATIENCE_MS,
         };
-        ((begun_at + wait_ms).min(end), end)
+        // An earlier recall would return preempted resources to the victims, whose retries would be killed again.
+        let held_until = self.preemptor.held_until(&live.offer.role, live.offer.agent).unwrap_or(0);
+        ((begun_at + wait_ms).max(held_until).min(end), end)
     }
 
     /// Arms the timer of a live offer.

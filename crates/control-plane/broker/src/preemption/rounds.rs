@@ -93,6 +93,12 @@ impl Preemptor {
         self.pauses.get(role).is_some_and(|pause| pause.until > now)
     }
 
+    /// Until when resources of an agent are kept for a role, if any were freed for it there.
+    pub(crate) fn held_until(&self, role: &Role, agent: AgentId) -> Option<u64> {
+        let handover = self.handovers.get(role)?;
+        self.earmarks.contains_key(&(role.clone(), agent)).then_some(handover.active_at + HOLD_MS)
+    }
+
     pub(crate) fn note_launch(&mut self, role: &Role, amounts: &Quantities, now: u64) {
         if let Some(handover) = self.handovers.get_mut(role) {
             handover.launched = handover.launched.saturating_add(amounts);

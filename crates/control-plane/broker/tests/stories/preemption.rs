@@ -120,6 +120,21 @@ fn notice_then_kill_then_the_role_gets_what_was_freed() {
 }
 
 #[test]
+fn a_slow_framework_keeps_what_was_freed_for_the_whole_handover() {
+    for demand in [None, Some(2), Some(5)] {
+        let mut f = Filled::new();
+        demand.into_iter().for_each(|count| f.demand(count));
+        f.pass(NOTICE_MS + 1_500);
+        f.kills().iter().for_each(|task| f.h.status(&f.agent, *task, 2, TaskState::Killed));
+        for (ms, is_returned) in [(9_000, false), (2_000, true)] {
+            f.pass(ms);
+            let has_cpus = f.h.offers(&f.batch).iter().any(|offer| offer.resources.cpus_milli() > 0);
+            assert_eq!(has_cpus, is_returned, "{demand:?}");
+        }
+    }
+}
+
+#[test]
 fn what_is_freed_first_is_kept_until_the_whole_shape_fits() {
     let mut f = Filled::new();
     let demand = Demand {
