@@ -133,7 +133,12 @@ impl Images {
         let (name, digest) = match store.held(&key) {
             Some(digest) => (name, digest),
             None => {
-                let pinned = store.pin(&name).await?;
+                let (pinned, outage) = store.pin_or_cached(&name).await?;
+                if let Some(error) = outage.as_ref().map(|error| chain(error)) {
+                    tracing::warn!(error, image = %pinned.name, "the registry is unavailable; using the cached image");
+                    let _ = news
+                        .send(News::Making { launch, message: format!("using the cached image: {error}") });
+                }
                 store.hold(&key, pinned.image)?;
                 (pinned.name, pinned.image)
             }

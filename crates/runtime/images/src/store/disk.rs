@@ -348,7 +348,12 @@ impl Disk {
         }
         let layers = layers.map(|layer| self.dir.join(LAYERS).join(layer.hex()));
         let files = layers.flat_map(|layer| [layer.join(ABOUT), layer.join(DURABLE), layer]);
-        for path in files.chain([self.dir.clone(), self.dir.join("lock"), self.dir.join(LAYERS)]) {
+        for path in files.chain([
+            self.dir.clone(),
+            self.dir.join("lock"),
+            self.dir.join(super::tags::FILE),
+            self.dir.join(LAYERS),
+        ]) {
             bytes += match fs::symlink_metadata(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => 0,
                 metadata => metadata.map_err(|source| failed(source, &path))?.blocks() * 512,

@@ -8,6 +8,7 @@ mod layer;
 mod prune;
 mod pull;
 mod resolve;
+mod tags;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;

@@ -63,6 +63,12 @@ impl Store {
         if let Some(archived) = archived {
             self.inner.state().archives.remember(archived, image);
         }
+        let (store, tagged) = (self.clone(), reference.clone());
+        worker::read(move || {
+            store.inner.note_tag(&tagged, named);
+            Ok(())
+        })
+        .await?;
         let name = reference.with_digest(named);
         // A new index can lead to a cached image. Once that is recorded, a HEAD request is enough for its tag.
         if reference.path().is_none() && self.permits(reference, image) {

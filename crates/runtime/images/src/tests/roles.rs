@@ -184,3 +184,21 @@ async fn public_images_and_their_layers_are_shared() {
     all.open.add("whole", &small());
     pull(&store, &all.open.name("other:whole")).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn during_an_outage_a_cached_tag_serves_only_its_own_role() {
+    if !is_root("during_an_outage_a_cached_tag_serves_only_its_own_role") {
+        return;
+    }
+    let all = Registries::start().await;
+    let (store, name) = (all.place.open(), all.private.name("a:1"));
+    let eng = all.role(&store, "eng", "b");
+    pull(&eng, &name).await.unwrap();
+    for (status, caller, is_served) in
+        [(503, &eng, true), (503, &store, false), (403, &eng, false), (404, &eng, false)]
+    {
+        all.private.behave(Manners { status: Some((status, "no")), ..Manners::default() });
+        let image = caller.pin_or_cached(&reference(&name)).await.ok().map(|(pinned, _)| pinned.image);
+        assert_eq!(image, is_served.then(|| small().digest()), "{status}");
+    }
+}
