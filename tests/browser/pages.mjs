@@ -37,7 +37,9 @@ async function open(options, path) {
     // A browser says so when the connection to a killed master ends.
     // It also says so of the page that asks whoever has not signed in.
     const isCut = mode !== 'walk' && message.text().startsWith('Failed to load resource');
-    if (!isCut) problem(`${where()}: console: ${message.text()}`);
+    // The test can focus a field before the next frame does.
+    const isNotice = message.text().startsWith('Autofocus processing was blocked');
+    if (!isCut && !isNotice) problem(`${where()}: console: ${message.text()}`);
   });
   page.on('pageerror', error => problem(`${where()}: ${error}`));
   page.on('dialog', dialog => { problem(`${where()}: a dialog: ${dialog.message()}`); dialog.dismiss(); });
@@ -269,12 +271,12 @@ async function steps() {
     if (step.open) await (await page.getAttribute(step.open, 'href') ? follow(page, step.open) : page.click(step.open));
     for (const [selector, text] of Object.entries(step.fill ?? {})) await page.fill(selector, text);
     if (step.shows) await page.locator(step.shows[0], { hasText: step.shows[1] }).waitFor();
-    // That reload would also discard the response's body, so the next page gets no stream.
+    // The next page must not reload before it is read, so it gets no stream.
     await page.route(url => url.pathname === '/ui/stream', route => route.abort());
     const [response] = await Promise.all([page.waitForNavigation(), page.click(step.submit)]);
-    const body = await response.text();
-    for (const [, alert] of body.matchAll(/role="alert"[^>]*>(.*)/g)) problem(`${line}: alert: ${alert.replace(/<[^>]*>/g, '')}`);
+    for (const alert of await page.locator('[role=alert]').allTextContents()) problem(`${line}: alert: ${alert}`);
     if (!response.ok()) problem(`${line}: status ${response.status()}`);
+    await page.unrouteAll({ behavior: 'ignoreErrors' });
     await page.context().close();
     console.log('done');
   }

@@ -70,6 +70,16 @@ pub(super) async fn secure(cluster: &Cluster) -> String {
     for other in 1..cluster.masters.len() {
         good(on_master(cluster, other, &["join", &cluster.masters[0].address, &join]).await);
     }
+    // A running master loads its keys without a restart, shortly after `join` has written them.
+    let keyring = Keyring::open(&dir_of(&cluster.masters[0].dir)).expect("readable").expect("keys");
+    let client = Client::new(keyring.trust());
+    for address in cluster.addresses() {
+        until("an encrypted connection", LIMIT, async || {
+            let stream = TcpStream::connect(&address).await.ok()?;
+            client.connect(stream).await.ok().map(drop)
+        })
+        .await;
+    }
     tokens(&begun, "pft_").remove(0)
 }
 
@@ -171,21 +181,6 @@ async fn an_agent_that_failed_to_join_is_asked_again() {
 }
 
 /// Nothing else happens afterwards that would have them look for their keys.
-#[tokio::test]
-async fn masters_that_run_use_their_keys_as_soon_as_they_have_joined() {
-    let cluster = Cluster::start(Options { masters: 3, agents: 0, ..Options::default() }).await;
-    secure(&cluster).await;
-    let keyring = Keyring::open(&dir_of(&cluster.masters[0].dir)).expect("readable").expect("keys");
-    let client = Client::new(keyring.trust());
-    for address in cluster.addresses() {
-        until("an encrypted connection", LIMIT, async || {
-            let stream = TcpStream::connect(&address).await.ok()?;
-            client.connect(stream).await.ok().map(drop)
-        })
-        .await;
-    }
-}
-
 #[tokio::test]
 async fn stock_clients_come_in() {
     let cluster = Cluster::start(Options { agents: 0, ..Options::default() }).await;

@@ -192,6 +192,9 @@ async fn programs_show_their_token_on_every_route() {
                 let expected = expected
                     || (path == "/api/v1/cluster/scale"
                         && answer.text.contains("account ci lacks the permission auth.change"));
+                let expected = expected
+                    || (path == "/api/v1/settings"
+                        && answer.text.contains("account ci lacks the permission master.change"));
                 assert!(expected, "{method} {path}: {answer:?}");
             }
         }

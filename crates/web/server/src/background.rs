@@ -56,10 +56,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_ends_only_its_own_work() {
+        let before = rustix::process::getpriority_process(None);
         assert_eq!(run(|| 7).await.ok(), Some(7));
         assert!(run(|| -> u8 { panic!("on purpose") }).await.is_err());
         let nice = run(|| rustix::process::getpriority_process(None)).await.ok().expect("it goes on");
         assert!(nice.unwrap() >= NICE);
-        assert!(rustix::process::getpriority_process(None).unwrap() < NICE, "only that thread gives way");
+        assert_eq!(rustix::process::getpriority_process(None), before, "only that thread gives way");
     }
 }
