@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 /// Messages of the admin API that the SDK exposes, and that can still gain fields.
-const OPEN: [&str; 11] = [
+const OPEN: [&str; 13] = [
     "AllowNetworkRequest",
     "CheckNetworkResponse",
+    "ClusterSetting",
     "CreateNetworkRequest",
     "DenyNetworkRequest",
     "GetNetworkResponse",
@@ -15,6 +16,7 @@ const OPEN: [&str; 11] = [
     "NetworkRule",
     "NetworkTask",
     "RemoveNetworkRequest",
+    "SetSettingRequest",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -8,6 +8,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use proffer_types::agent::Contact;
 use proffer_types::command::AdminId;
 use proffer_types::{
     AgentId, CellTag, ClusterId, ClusterTime, ErrorReason, FrameworkId, MasterId, RequestId, TaskId,
@@ -245,15 +246,22 @@ impl AdminClient {
 
     /// Lists agents.
     pub async fn agents(&self) -> Result<Vec<AgentRow>, Error> {
+        Ok(self.agents_with_contact().await?.into_iter().map(|(row, _)| row).collect())
+    }
+
+    #[doc(hidden)]
+    pub async fn agents_with_contact(&self) -> Result<Vec<(AgentRow, Contact)>, Error> {
         let what = "list agents";
         self.pages(what, async |token| {
             let request = pb::ListAgentsRequest { read: fresh(), page: Some(pb::Page { size: 0, token }) };
             let answer = self.ask(what, async |mut c| c.list_agents(request.clone()).await).await?;
-            Ok((answer.view, answer.agents, answer.next))
+            let contact = |id| answer.contacts.get(&id).and_then(|name| Contact::from_name(name));
+            let agents = answer.agents.into_iter().map(|it| (contact(it.agent_id).unwrap_or_default(), it));
+            Ok((answer.view, agents.collect(), answer.next))
         })
         .await?
         .into_iter()
-        .map(|agent| self.parsed(what, from_proto::agent_row(agent)))
+        .map(|(contact, agent)| Ok((self.parsed(what, from_proto::agent_row(agent))?, contact)))
         .collect()
     }
 

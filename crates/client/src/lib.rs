@@ -58,6 +58,7 @@ pub mod roles;
 pub mod scaling;
 pub mod scheduler;
 pub mod sealed;
+pub mod settings;
 mod store;
 pub mod volumes;
 

@@ -52,6 +52,18 @@ impl Handle {
         })
     }
 
+    #[doc(hidden)]
+    pub async fn certificates(
+        &self,
+        request: pb::GetCertificatesRequest,
+    ) -> Result<pb::GetCertificatesResponse, Error> {
+        let call = |channel| {
+            let (mut client, request) = (SchedulerServiceClient::new(channel), request.clone());
+            async move { client.get_certificates(request).await }
+        };
+        self.admin.ask_any("read the edge proxy's certificates", call).await
+    }
+
     /// Decrypts a result of [`Handle::seal`]. It is refused with `UNSEALABLE` if the cluster does not have its key.
     pub async fn unseal(&self, value: &[u8]) -> Result<Vec<u8>, Error> {
         let request = pb::UnsealRequest { value: value.to_vec().into() };

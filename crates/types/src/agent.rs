@@ -98,6 +98,29 @@ pub enum AgentState {
     },
 }
 
+named_enum!(
+    /// How long an agent has been silent, in the stages before it is unreachable. Its next attachment resets this.
+    #[derive(Default)]
+    Contact {
+        /// It responds, or its silence is not suspicious.
+        #[default]
+        Normal = 0 "NORMAL",
+        /// It has announced that it stops while its tasks keep running.
+        Restarting = 1 "RESTARTING",
+        /// Traffic avoids its tasks.
+        Suspect = 2 "SUSPECT",
+        /// Its tasks also no longer count towards limits, so that stateless ones can be replaced.
+        Missing = 3 "MISSING",
+    }
+);
+
+impl Contact {
+    /// Whether the machine may be down.
+    pub fn is_silent(self) -> bool {
+        self >= Self::Suspect
+    }
+}
+
 /// An agent's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Agent {
@@ -110,6 +133,7 @@ pub struct Agent {
     pub boot_id: BootId,
     /// Where it is in its life.
     pub state: AgentState,
+    pub contact: Contact,
     /// The number of the last launch or kill assigned to it. Numbers of one agent rise by one.
     pub last_seq: u64,
     /// What its non-terminal tasks hold, without revocable resources.
@@ -132,6 +156,11 @@ impl Agent {
     /// Whether tasks can be sent to it, as far as the replicated state knows.
     pub fn is_reachable(&self) -> bool {
         self.state == AgentState::Reachable
+    }
+
+    /// Whether the health of its tasks is unknown.
+    pub fn is_silent(&self) -> bool {
+        self.contact.is_silent() || !self.is_reachable()
     }
 
     /// What is neither used nor, as the record knows, promised; `None` if more is used than there is.

@@ -145,6 +145,12 @@ pub enum Call {
     SetRoles { call: AdminId, order: RoleOrder },
     /// An operator changes named networks.
     ChangeNetwork { call: AdminId, order: NetworkOrder<String> },
+    /// An operator changes a cluster-wide setting.
+    SetSetting { call: AdminId, order: crate::settings::SettingOrder },
+    /// An agent is about to exit, and its tasks keep running.
+    AgentStopping { connection: ConnectionId },
+    /// An agent no longer reaches the machines of these agents.
+    AgentLostPeers { connection: ConnectionId, peers: Vec<AgentId> },
     /// An agent lists all volumes that it holds.
     AgentVolumes { connection: ConnectionId, volumes: Vec<VolumeReport> },
     /// An agent estimates how much revocable tasks may hold in total. Not logged.
@@ -228,6 +234,7 @@ impl Call {
             | Self::ChangeAccess { .. }
             | Self::Claim { .. }
             | Self::SetRoles { .. }
+            | Self::SetSetting { .. }
             | Self::ChangeNetwork { .. }
             | Self::AgentVolumes { .. }
             | Self::AgentRevocable { .. }
@@ -235,6 +242,8 @@ impl Call {
             | Self::AgentListing { .. }
             | Self::AgentStatuses { .. }
             | Self::AgentAlive { .. }
+            | Self::AgentStopping { .. }
+            | Self::AgentLostPeers { .. }
             | Self::AgentCleaned { .. }
             | Self::AgentMessage { .. }
             | Self::AgentGone { .. } => None,

@@ -395,6 +395,9 @@ impl Canonical for TaskSpec {
         if !self.report_checks.is_empty() {
             (121u8, &self.report_checks).encode(out);
         }
+        if self.traffic != Default::default() {
+            (151u8, &self.traffic).encode(out);
+        }
     }
 }
 
@@ -515,6 +518,9 @@ impl Canonical for Agent {
         }
         if self.claims != Arc::default() {
             (160u8, &self.claims).encode(out);
+        }
+        if self.contact != crate::agent::Contact::Normal {
+            (3u8, self.contact.number()).encode(out);
         }
     }
 }

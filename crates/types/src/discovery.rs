@@ -4,7 +4,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use crate::canonical::{Canonical, Sink};
 use crate::network::{NetworkRecord, TunnelRecord};
-use crate::record::Task;
+use crate::record::{Status, Task};
 use crate::{AgentId, Role, TaskState, ports};
 
 /// The most DNS names of a task.
@@ -15,6 +15,8 @@ pub const NAME_BYTES_MAX: usize = 128;
 pub const PORTS_MAX: usize = 128;
 /// The most VIPs of a port.
 pub const VIPS_MAX: usize = 8;
+/// The longest [`Traffic::shutdown_delay_ms`].
+pub const SHUTDOWN_DELAY_MAX_MS: u64 = 300_000;
 /// The domain that contains each framework's domain.
 pub const DOMAIN: &str = "mesos";
 /// The domain that contains each framework's VIPs.
@@ -45,6 +47,17 @@ impl Discovery {
     pub fn is_published(&self) -> bool {
         !self.names.is_empty() || self.ports.iter().any(|port| !port.vips.is_empty())
     }
+}
+
+/// How traffic reaches and leaves a task.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Traffic {
+    /// Its aliases resolve to addresses that outlive it.
+    pub stable_address: bool,
+    /// The ports in its named network to which the edge proxy may connect.
+    pub edge_ports: Vec<u16>,
+    /// How long it keeps running after a requested kill has withdrawn it, if its name has another good task.
+    pub shutdown_delay_ms: u64,
 }
 
 /// The description of one of a task's ports.
@@ -181,11 +194,14 @@ pub fn is_serving(task: &Task) -> bool {
 
 /// Whether a task is running, has no kill order, and passes its health and readiness checks.
 pub fn is_good(task: &Task) -> bool {
+    is_serving(task) && passes_checks(task, &task.status)
+}
+
+fn passes_checks(task: &Task, status: &Status) -> bool {
     // An executor may report results although the spec has no check.
     let passes = |result: Option<bool>, is_checked: bool| result.unwrap_or(!is_checked);
-    is_serving(task)
-        && passes(task.status.healthy, task.spec.health_checks().next().is_some())
-        && passes(task.status.ready, task.spec.readiness.is_some())
+    passes(status.healthy, task.spec.health_checks().next().is_some())
+        && passes(status.ready, task.spec.readiness.is_some())
 }
 
 /// A task's host ports with their descriptions, in the order of `PORT0`, `PORT1` and so on.
@@ -217,7 +233,16 @@ fn ports_and_member(task: &Task) -> (Vec<(u16, NamedPort)>, Option<Member>) {
         held.clear();
     }
     let member = task.network().and_then(|(network, address)| {
-        Some(Member { network, address: address?, aliases: membership.aliases.clone(), ports })
+        let (aliases, traffic) = (membership.aliases.clone(), &task.spec.traffic);
+        let stable_names = if traffic.stable_address { aliases.clone() } else { Vec::new() };
+        Some(Member {
+            network,
+            address: address?,
+            aliases,
+            ports,
+            stable_names,
+            edge_ports: traffic.edge_ports.clone(),
+        })
     });
     (held, member)
 }
@@ -276,13 +301,22 @@ pub struct TaskRecord {
     pub agent: AgentId,
     /// Its agent's advertised address.
     pub address: IpAddr,
-    /// See [`is_good`].
-    pub good: bool,
+    pub preference: Preference,
     /// As in [`Discovery::names`].
     pub names: Vec<String>,
     /// Its host ports, in order.
     pub ports: Vec<(u16, NamedPort)>,
     pub member: Option<Member>,
+}
+
+/// A name leads to those of its tasks that have the highest preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Preference {
+    /// It does not pass its checks.
+    Failing,
+    /// It passed them before its agent fell silent. A database's primary thus stays ahead of its standby.
+    Silent,
+    Good,
 }
 
 /// What a task has in its named network.
@@ -294,21 +328,51 @@ pub struct Member {
     pub aliases: Vec<String>,
     /// Its container ports. The first are those that [`TaskRecord::ports`] lead to.
     pub ports: Vec<(u16, NamedPort)>,
+    /// The aliases that have stable addresses. Unlike `aliases`, they are listed from its launch to its end.
+    pub stable_names: Vec<String>,
+    /// As in [`Traffic::edge_ports`].
+    pub edge_ports: Vec<u16>,
+}
+
+impl Member {
+    /// Whether nodes have rules for it.
+    pub fn has_rules(&self) -> bool {
+        !self.stable_names.is_empty() || !self.edge_ports.is_empty()
+    }
 }
 
 impl TaskRecord {
+    /// Its preference on a node that cannot reach the agents `lost`.
+    pub fn preference_without(&self, lost: &std::collections::BTreeSet<u64>) -> Preference {
+        if lost.contains(&self.agent.0) { self.preference.min(Preference::Silent) } else { self.preference }
+    }
+
     /// The record of a task; `None` if agents are not to resolve it.
-    pub fn of(task: &Task, address: IpAddr, framework: &str) -> Option<Self> {
-        let (ports, member) = ports_and_member(task);
+    pub fn of(task: &Task, address: IpAddr, framework: &str, is_silent: bool) -> Option<Self> {
+        let status =
+            if task.status.state == TaskState::Unreachable { task.agent_status()? } else { &task.status };
+        let preference = match (passes_checks(task, status), is_silent) {
+            (true, false) => Preference::Good,
+            (true, true) => Preference::Silent,
+            (false, _) => Preference::Failing,
+        };
+        let is_serving = status.state == TaskState::Running && task.kill.is_none();
+        let (mut ports, mut member) = ports_and_member(task);
         let has_names = !framework.is_empty() && task.spec.discovery.is_published();
         let has_aliases = member.as_ref().is_some_and(|member| !member.aliases.is_empty());
-        (is_serving(task) && (has_names || has_aliases)).then(|| Self {
+        if !is_serving {
+            // Its connections stay until it has ended, or has been given up.
+            let is_gone = task.is_terminal() || (is_silent && task.kill.is_some());
+            let member = member.as_mut().filter(|member| member.has_rules() && !is_gone)?;
+            (member.aliases, member.ports, ports) = Default::default();
+        }
+        (has_names || has_aliases).then(|| Self {
             framework: framework.to_owned(),
             role: task.role.tenant().unwrap_or_else(|| task.role.clone()),
             agent: task.agent,
             address,
-            good: is_good(task),
-            names: task.spec.discovery.names.clone(),
+            preference,
+            names: if is_serving { task.spec.discovery.names.clone() } else { Vec::new() },
             ports,
             member,
         })
@@ -318,6 +382,12 @@ impl TaskRecord {
 impl Canonical for Discovery {
     fn encode(&self, out: &mut dyn Sink) {
         (&self.names, &self.ports).encode(out);
+    }
+}
+
+impl Canonical for Traffic {
+    fn encode(&self, out: &mut dyn Sink) {
+        (self.stable_address, (&self.edge_ports, self.shutdown_delay_ms)).encode(out);
     }
 }
 
@@ -339,7 +409,7 @@ mod tests {
 
     use super::*;
     use crate::container::{Check, Probe, ProbePort};
-    use crate::record::{Status, TaskSpec};
+    use crate::record::TaskSpec;
     use crate::task::KillOrder;
     use crate::{ClusterTime, FrameworkId, LaunchId, Reason, Resources, Source, TaskId, level};
 
@@ -397,7 +467,10 @@ mod tests {
     #[test]
     fn a_task_is_good_between_its_first_passed_check_and_its_kill_order() {
         let mut task = task();
-        let good = |task: &Task| TaskRecord::of(task, [192, 0, 2, 1].into(), "m").map(|record| record.good);
+        let good = |task: &Task| {
+            TaskRecord::of(task, [192, 0, 2, 1].into(), "m", false)
+                .map(|it| it.preference == Preference::Good)
+        };
         assert_eq!(good(&task), Some(false));
         task.status.ready = Some(true);
         assert_eq!(good(&task), Some(true));

@@ -16,6 +16,8 @@ pub const FIRST: u32 = 1;
 /// of images; 6 adds tasks with more than about 8 KiB of files or data; 7 adds everything that is new in version 0.3,
 /// 8 what is new in 0.4, and 9 what is new in 0.5.
 pub const KNOWN: u32 = V0_5;
+/// The framework label in which `proffer-services` reports its [`KNOWN`] version for `finish-upgrade`, since 0.5.
+pub const LABEL: &str = "cluster_version";
 /// The level of logs that can have keys, accounts and secrets.
 pub const ACCESS: u32 = 3;
 /// The level of logs that can have another cluster key than the first.
@@ -81,6 +83,7 @@ impl Command {
             | Self::SetRoles { .. }
             | Self::ReportVolumes { .. } => V0_3,
             Self::ChangeNetwork { .. } => V0_4,
+            Self::NoteContact { .. } | Self::SetSetting { .. } => V0_5,
             // Proposed only when every master has said that it knows the new level.
             Self::Upgrade { .. }
             | Self::AddMaster { .. }

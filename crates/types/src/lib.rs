@@ -52,6 +52,7 @@ pub mod record;
 pub mod resources;
 pub mod roles;
 #[doc(hidden)]
+pub mod settings;
 pub mod snapshot;
 #[doc(hidden)]
 pub mod states;

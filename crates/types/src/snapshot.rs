@@ -88,6 +88,8 @@ pub struct Meta {
     pub last_finished: u64,
     /// When the last disaster recovery took place.
     pub recovered_at: Option<ClusterTime>,
+    /// The cluster-wide settings that have a value.
+    pub settings: std::collections::BTreeMap<crate::settings::Name, crate::settings::Setting>,
 }
 
 /// What there is once of the rules for who may come in.
@@ -265,7 +267,8 @@ in_order! {
 
 impl Canonical for Meta {
     fn encode(&self, out: &mut dyn Sink) {
-        let Self { level, cluster, masters, time, applied, last_id, last_finished, recovered_at } = self;
+        let Self { level, cluster, masters, time, applied, last_id, last_finished, recovered_at, settings } =
+            self;
         let addresses: Vec<(MasterId, String)> = masters.iter().map(|m| (m.id, m.address.clone())).collect();
         (level, cluster).encode(out);
         (addresses, time).encode(out);
@@ -279,6 +282,9 @@ impl Canonical for Meta {
         }
         if let Some(at) = recovered_at {
             (160u8, at).encode(out);
+        }
+        for (name, setting) in settings {
+            (5u8, (name.number(), setting)).encode(out);
         }
     }
 }

@@ -436,6 +436,13 @@ impl SchedulerService for Fake {
         Err(status::unsupported("Seal"))
     }
 
+    async fn get_certificates(
+        &self,
+        _: Request<pb::GetCertificatesRequest>,
+    ) -> Answer<pb::GetCertificatesResponse> {
+        Err(status::unsupported("GetCertificates"))
+    }
+
     async fn unseal(&self, _: Request<pb::UnsealRequest>) -> Answer<pb::UnsealResponse> {
         Err(status::unsupported("Unseal"))
     }
@@ -587,6 +594,13 @@ impl AdminService for Fake {
 
     async fn get_volume(&self, _: Request<admin::GetVolumeRequest>) -> Answer<admin::GetVolumeResponse> {
         Err(status::unsupported("GetVolume"))
+    }
+
+    async fn list_settings(
+        &self,
+        _: Request<admin::ListSettingsRequest>,
+    ) -> Answer<admin::ListSettingsResponse> {
+        Err(status::unsupported("ListSettings"))
     }
 
     async fn list_networks(

@@ -337,6 +337,10 @@ pub enum Command {
     SetRoles { call: AdminId, order: RoleOrder },
     /// An operator changes named networks.
     ChangeNetwork { call: AdminId, order: NetworkOrder },
+    /// A cluster-wide setting changes.
+    SetSetting { call: AdminId, order: crate::settings::SettingOrder },
+    /// An agent has reached a later stage of silence during this attachment.
+    NoteContact { agent: AgentId, attachment: u64, contact: crate::agent::Contact },
     /// All volumes that an agent holds.
     ReportVolumes {
         agent: AgentId,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::container::{Burst, Check, Container, HealthCheck, Network, Probe, UserNamespace};
-use crate::discovery::Discovery;
+use crate::discovery::{Discovery, Traffic};
 use crate::host_access::HostAccess;
 use crate::legacy::Spelling;
 use crate::limits::{KILL_GRACE_MS, SPEC_BYTES_MAX};
@@ -36,6 +36,7 @@ pub struct TaskSpec {
     pub membership: Option<Membership>,
     /// Its shared devices, capabilities and privileges. Set them with [`Self::set_host_access`].
     pub host_access: HostAccess,
+    pub traffic: Traffic,
     pub spelling: Spelling,
 }
 
@@ -70,6 +71,7 @@ impl Default for TaskSpec {
             report_checks: Vec::new(),
             membership: None,
             host_access: HostAccess::default(),
+            traffic: Traffic::default(),
             spelling: Spelling::default(),
         }
     }
@@ -111,6 +113,7 @@ impl TaskSpec {
     pub fn level(&self) -> u32 {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
+            _ if self.traffic != Traffic::default() => level::V0_5,
             _ if self.has_need(features::NAMED_NETWORKS) || self.has_need(features::HOST_ACCESS) => {
                 level::V0_4
             }

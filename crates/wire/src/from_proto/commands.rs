@@ -8,6 +8,7 @@ use proffer_types::command::{
 use proffer_types::limits::GROUP_TASKS_MAX;
 use proffer_types::maintenance::ServiceOrder;
 use proffer_types::record::TaskSpec;
+use proffer_types::settings::{Name, SettingOrder};
 use proffer_types::store::{Expect, StateWrite};
 use proffer_types::{AgentId, ClusterTime, FrameworkId, LaunchId, MasterId, SessionId, TaskLaunch, level};
 use prost::Message;
@@ -180,6 +181,23 @@ fn command(body: Body, problems: &mut Problems) -> Option<Command> {
             order: proffer_types::roles::RoleOrder {
                 changes: each(given.changes, &ROOT, "changes", problems, super::roles::logged)?,
                 force: given.force,
+            },
+        },
+        Body::NoteContact(given) => Command::NoteContact {
+            agent: AgentId(given.agent),
+            attachment: given.attachment,
+            contact: there(
+                proffer_types::agent::Contact::from_number(given.contact),
+                ROOT.field("contact"),
+                problems,
+            )?,
+        },
+        Body::SetSetting(given) => Command::SetSetting {
+            call: admin_id(given.call, ROOT.field("call"), problems)?,
+            order: SettingOrder {
+                name: there(Name::from_number(given.name), ROOT.field("name"), problems)?,
+                value: given.value,
+                is_import: given.is_import,
             },
         },
         Body::ChangeNetwork(given) => Command::ChangeNetwork {

@@ -1,8 +1,8 @@
 //! DNS names, named ports and endpoints.
 
 use proffer_types::discovery::{
-    Discovery, Endpoint, Member, NAME_RULE, NAMES_MAX, NamedPort, PORTS_MAX, Protocol, Record, TaskRecord,
-    VIPS_MAX, Vip, is_label, is_name,
+    Discovery, Endpoint, Member, NAME_RULE, NAMES_MAX, NamedPort, PORTS_MAX, Preference, Protocol, Record,
+    SHUTDOWN_DELAY_MAX_MS, TaskRecord, Traffic, VIPS_MAX, Vip, is_label, is_name,
 };
 use proffer_types::{AgentId, FrameworkId};
 
@@ -111,6 +111,8 @@ pub fn endpoint_record(given: agent::EndpointRecord) -> Result<Record, Malformed
                 network: member.network_id,
                 address: member.address.into(),
                 aliases: member.aliases,
+                stable_names: member.stable_names,
+                edge_ports: edge_ports(member.edge_ports, &at, problems)?,
                 ports: numbered(
                     member.ports,
                     discovery(member.discovery, &at.field("member"), problems)?.ports,
@@ -122,11 +124,32 @@ pub fn endpoint_record(given: agent::EndpointRecord) -> Result<Record, Malformed
             role: role(&given.role, at.field("role"), problems)?,
             agent: AgentId(given.agent_id),
             address,
-            good: given.good,
+            preference: match (given.good, given.was_good) {
+                (true, _) => Preference::Good,
+                (false, true) => Preference::Silent,
+                (false, false) => Preference::Failing,
+            },
             names,
             ports: numbered(given.ports, ports),
             member,
         }))
+    })
+}
+
+pub(super) fn traffic(given: Option<pb::Traffic>, at: &Path<'_>, problems: &mut Problems) -> Option<Traffic> {
+    let pb::Traffic { stable_address, edge_ports: ports, shutdown_delay_ms } = given.unwrap_or_default();
+    if shutdown_delay_ms > SHUTDOWN_DELAY_MAX_MS {
+        return problems
+            .invalid(at.field("shutdown_delay_ms"), format_args!("at most {SHUTDOWN_DELAY_MAX_MS}"));
+    }
+    Some(Traffic { stable_address, edge_ports: edge_ports(ports, at, problems)?, shutdown_delay_ms })
+}
+
+fn edge_ports(given: Vec<u32>, at: &Path<'_>, problems: &mut Problems) -> Option<Vec<u16>> {
+    let ports: Option<Vec<u16>> = given.into_iter().map(|port| port.try_into().ok()).collect();
+    let ports = ports.filter(|ports| ports.len() <= PORTS_MAX);
+    ports.or_else(|| {
+        problems.invalid(at.field("edge_ports"), format_args!("must list at most {PORTS_MAX} ports"))
     })
 }
 
@@ -172,13 +195,15 @@ mod tests {
             role: proffer_types::Role::star(),
             agent: AgentId(1),
             address,
-            good: true,
+            preference: Preference::Silent,
             names,
             ports: [31_001, 31_000].into_iter().zip(ports).collect(),
             member: Some(Member {
                 network: 5,
                 address: [10, 64, 0, 2].into(),
                 aliases: vec!["my_db".into()],
+                stable_names: vec!["my_db".into()],
+                edge_ports: vec![80],
                 ports: [80, 81].into_iter().zip(valid().ports).collect(),
             }),
         };

@@ -22,6 +22,7 @@ mod records;
 pub(crate) mod resources;
 mod roles;
 mod runnable;
+mod settings;
 pub(crate) mod snapshot;
 mod store;
 pub(crate) mod tasks;
@@ -50,6 +51,7 @@ pub use executors::{executor_events, executor_message, executor_subscribe, execu
 pub use interactive::{event_row, exec_start, file_name, sandbox_path, usage_interval, window_size};
 pub use networks::{allow_network, create_network, deny_network, remove_network};
 pub use roles::{named_role, set_roles, task_need, what_if};
+pub use settings::set_setting;
 pub use snapshot::segment;
 pub use store::{keep_alive, put_state, state_entry, state_page, subscribe_by_name};
 pub use tasks::check_results;

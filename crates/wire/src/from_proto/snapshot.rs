@@ -4,6 +4,7 @@ use proffer_types::claim::Claims;
 use proffer_types::command::{Answer, Rejection};
 use proffer_types::event::{Group, LaunchKind};
 use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, Window};
+use proffer_types::settings::{Name, Setting};
 use proffer_types::snapshot::{
     AdminAnswerImage, AnswerImage, FinishedImage, Meta, Segment, SessionImage, SpecImage, TaskImage,
 };
@@ -118,7 +119,10 @@ fn meta(given: pb::Meta, problems: &mut Problems) -> Option<Meta> {
         0 => None,
         _ => Some(cluster(&given.cluster, ROOT.field("cluster"), problems)?),
     };
+    let setting =
+        |(name, pb::Setting { set, imported })| Some((Name::from_number(name)?, Setting { set, imported }));
     Some(Meta {
+        settings: there(given.settings.into_iter().map(setting).collect(), ROOT.field("settings"), problems)?,
         level: given.state_version,
         cluster,
         masters: each(given.masters, &ROOT, "masters", problems, master)?,
@@ -158,6 +162,11 @@ fn agent(given: pb::Agent, at: &Path<'_>, problems: &mut Problems) -> Option<Age
         last_seq: given.last_seq,
         used: resources(given.used, at.field("used"), problems)?,
         attachment: given.attachment,
+        contact: there(
+            proffer_types::agent::Contact::from_number(given.contact),
+            at.field("contact"),
+            problems,
+        )?,
         registered_at: ClusterTime(given.registered_at_ms),
         registered_wall_ms: given.registered_wall_ms,
         service: match (given.service, given.drain) {

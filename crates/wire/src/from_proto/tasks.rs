@@ -100,6 +100,7 @@ pub(crate) fn task_spec(
         needs: needs?.into_iter().collect(),
         labels: labels?,
         discovery: discovery?,
+        traffic: super::discovery::traffic(spec.traffic, &at.field("traffic"), problems)?,
         container: container?,
         burst: container::burst(spec.burst),
         health: all(health)?,

@@ -1,6 +1,6 @@
 //! The table. A method without a row does not exist for clients.
 
-use proffer_types::level::{FIRST, V0_3, V0_4};
+use proffer_types::level::{FIRST, V0_3, V0_4, V0_5};
 
 use super::Kind::{Agent, Boolean, Integer, Labels, Number, Text, Time};
 use super::rpcs;
@@ -22,6 +22,7 @@ rpcs! {
             WatchState: RunFramework, Read, gives_stream;
             Seal: RunFramework, Read;
             Unseal: RunFramework, Read;
+            GetCertificates: RunFramework, Read;
             Accept: RunFramework, Write, mutates;
             Decline: RunFramework, Vital, mutates;
             Suppress: RunFramework, Vital, mutates;
@@ -63,6 +64,7 @@ rpcs! {
             ListReservations: ViewVolumes, Read;
             ListRoles: ViewFrameworks, Read;
             GetRole: ViewFrameworks, Read;
+            ListSettings: ViewCluster, Read;
             ListNetworks: ViewVolumes, Read;
             GetNetwork: ViewVolumes, Read;
             CheckNetwork: ViewAgents, Read;
@@ -172,6 +174,12 @@ rpcs! {
             }],
             force: given.or_default("force"),
         }
+
+        SetSetting(SetSettingRequest, SetSettingResponse) = set_setting: ChangeMasters, Write, V0_5, "change a setting";
+        "/api/v1/settings" "setSetting" "Change a cluster-wide setting" {
+            name: Text "Such as `network-pool`. Required",
+            value: Text "Its new value, or `default`. Required",
+        } => |given| { name: given.need("name")?, value: given.need("value")?, is_import: false, }
 
         CreateNetwork(CreateNetworkRequest, CreateNetworkResponse) = create_network:
             ChangeNetworks, Write, V0_4, "create a network";

@@ -76,6 +76,8 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::ReportVolumes(_) => 161,
         Body::SetRoles(_) => 230,
         Body::ChangeNetwork(_) => 240,
+        Body::NoteContact(_) => 250,
+        Body::SetSetting(_) => 251,
     }
 }
 
@@ -87,7 +89,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         ATTACH_AGENT => Some(4),
         STATUSES => Some(3),
         REGISTER_AGENT | CHANGE_ACCESS => Some(2),
-        16..=39 | 45..=46 | 100..=101 | 160..=161 | 230 | 240 => Some(1),
+        16..=39 | 45..=46 | 100..=101 | 160..=161 | 230 | 240 | 250..=251 => Some(1),
         _ => None,
     }
 }
@@ -246,6 +248,17 @@ fn body(command: &Command, level: u32) -> Body {
             call: Some(admin_id(call)),
             changes: order.changes.iter().map(super::roles::logged).collect(),
             force: order.force,
+        }),
+        Command::NoteContact { agent, attachment, contact } => Body::NoteContact(pb::NoteContact {
+            agent: agent.0,
+            attachment: *attachment,
+            contact: contact.number().into(),
+        }),
+        Command::SetSetting { call, order } => Body::SetSetting(pb::SetSetting {
+            call: Some(admin_id(call)),
+            name: order.name.number().into(),
+            value: order.value.clone(),
+            is_import: order.is_import,
         }),
         Command::ChangeNetwork { call, order } => Body::ChangeNetwork(pb::ChangeNetwork {
             call: Some(admin_id(call)),

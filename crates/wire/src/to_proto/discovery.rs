@@ -1,6 +1,6 @@
 //! DNS names, named ports and endpoints.
 
-use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Record, Vip};
+use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Preference, Record, Traffic, Vip};
 
 use crate::admin::v1 as admin;
 use crate::agent::v1 as agent;
@@ -68,7 +68,8 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
             framework: task.framework.clone(),
             role: task.role.as_str().into(),
             agent_id: task.agent.0,
-            good: task.good,
+            good: task.preference == Preference::Good,
+            was_good: task.preference == Preference::Silent,
             discovery: Some(pb::Discovery {
                 names: task.names.clone(),
                 ports: task.ports.iter().map(|(_, port)| named_port(port)).collect(),
@@ -78,6 +79,8 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
                 network_id: member.network,
                 address: member.address.to_bits(),
                 aliases: member.aliases.clone(),
+                stable_names: member.stable_names.clone(),
+                edge_ports: member.edge_ports.iter().copied().map(u32::from).collect(),
                 ports: member.ports.iter().map(|(port, _)| u32::from(*port)).collect(),
                 discovery: Some(pb::Discovery {
                     names: Vec::new(),
@@ -88,4 +91,12 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
             tunnel: None,
         },
     }
+}
+
+pub(super) fn traffic(traffic: &Traffic) -> Option<pb::Traffic> {
+    (*traffic != Traffic::default()).then(|| pb::Traffic {
+        stable_address: traffic.stable_address,
+        edge_ports: traffic.edge_ports.iter().copied().map(u32::from).collect(),
+        shutdown_delay_ms: traffic.shutdown_delay_ms,
+    })
 }

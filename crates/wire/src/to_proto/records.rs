@@ -185,6 +185,7 @@ pub(crate) fn task_spec(spec: &TaskSpec, level: u32) -> pb::TaskSpec {
         host_access: (is_typed && spec.host_access != HostAccess::default())
             .then(|| tasks::host_access(&spec.host_access)),
         discovery: super::discovery::discovery(&spec.discovery),
+        traffic: super::discovery::traffic(&spec.traffic),
         container: container::container(&spec.container),
         burst: container::burst(spec.burst),
         health_check: spec.health.as_ref().map(container::health_check),

@@ -130,6 +130,12 @@ fn body(segment: &Segment, level: u32) -> Body {
             applied: meta.applied,
             last_id: meta.last_id,
             last_finished: meta.last_finished,
+            settings: meta
+                .settings
+                .clone()
+                .into_iter()
+                .map(|(name, it)| (name.number().into(), pb::Setting { set: it.set, imported: it.imported }))
+                .collect(),
             recovered_at_ms: meta.recovered_at.map(|at| at.0),
         }),
         Segment::Agents(agents) => {
@@ -242,6 +248,7 @@ fn agent(agent: &Agent, level: u32) -> pb::Agent {
         last_seq: agent.last_seq,
         used: Some(resources(&agent.used)),
         attachment: agent.attachment,
+        contact: agent.contact.number().into(),
         registered_at_ms: agent.registered_at.0,
         registered_wall_ms: agent.registered_wall_ms,
         service: match agent.service {

@@ -26,6 +26,7 @@ pub fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         membership: spec.membership.as_ref().map(membership),
         host_access: (spec.host_access != HostAccess::default()).then(|| host_access(&spec.host_access)),
         discovery: super::discovery::discovery(&spec.discovery),
+        traffic: super::discovery::traffic(&spec.traffic),
         container: container::container(&spec.container),
         burst: container::burst(spec.burst),
         health_check: spec.health.as_ref().map(container::health_check),

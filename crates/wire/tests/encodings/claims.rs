@@ -203,6 +203,7 @@ fn commands_and_segments_come_back_as_they_were() {
         attachment: 0,
         registered_at: ClusterTime(0),
         registered_wall_ms: 0,
+        contact: proffer_types::agent::Contact::Missing,
         service: AgentService::Active,
         windows: Vec::new(),
         claims: claims.into(),

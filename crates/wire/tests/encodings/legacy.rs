@@ -116,7 +116,7 @@ fn labels_and_variables_of_a_record_decide_nothing() {
 
         let (mut env, assignment) = (texts(dice), link.map(|link| Box::new(Assignment { network: 7, link })));
         assignment.iter().for_each(|assignment| assignment.export(&mut env));
-        assert_delivered(LaunchOrder { env, assignment, ..crate::calls::order(taken) });
+        assert_delivered(LaunchOrder { env, assignment, ..crate::streams::order(taken) });
     }
 }
 

@@ -8,3 +8,4 @@ mod legacy;
 mod log;
 mod networks;
 mod roles;
+mod streams;

@@ -1,0 +1,114 @@
+//! Settings that must be equal on all masters, and so are in the log.
+
+use core::net::IpAddr;
+
+use ipnet::IpNet;
+
+use crate::canonical::{Canonical, Sink};
+use crate::{Role, names, network};
+
+/// The value that selects the built-in behavior, whatever the configuration files say.
+pub const DEFAULT: &str = "default";
+/// `proffer-services` stores what it imports from its configuration under this prefix and the setting's name.
+pub const IMPORT_PREFIX: &str = "setting:";
+const VALUE_BYTES_MAX: usize = 16 << 10;
+
+named_enum!(
+    /// A cluster-wide setting.
+    Name {
+        /// The range from which named networks get their subnets.
+        NetworkPool = 1 "network-pool",
+        /// The secret with the edge proxy's default certificate.
+        EdgeCertificate = 2 "edge-certificate",
+        /// The load balancers in front of the edge proxy.
+        EdgeTrustedProxies = 3 "edge-trusted-proxies",
+        /// Whether the edge proxy logs requests.
+        EdgeAccessLog = 4 "edge-access-log",
+    }
+);
+
+impl Name {
+    /// The canonical form of a value.
+    ///
+    /// # Errors
+    /// What the value must be.
+    pub fn normalize(self, value: &str) -> Result<String, String> {
+        match (self, value.trim()) {
+            (_, DEFAULT) => Ok(DEFAULT.into()),
+            (_, "") => Err(format!("is empty: use `{DEFAULT}` for the built-in behavior")),
+            (_, value) if value.len() > VALUE_BYTES_MAX => {
+                Err(format!("is longer than {VALUE_BYTES_MAX} bytes"))
+            }
+            (Self::NetworkPool, value) => network::parse_subnet(value).map(|pool| pool.to_string()),
+            (Self::EdgeCertificate, value) => parse_secret(value).map(|_| value.into()),
+            (Self::EdgeTrustedProxies, value) => parse_networks(value).map(|all| format_networks(&all)),
+            (Self::EdgeAccessLog, "true" | "on") => Ok("true".into()),
+            (Self::EdgeAccessLog, "false" | "off") => Ok("false".into()),
+            (Self::EdgeAccessLog, _) => Err("must be true or false".into()),
+        }
+    }
+}
+
+/// The stored values of a setting.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Setting {
+    /// By `proffer cluster set`.
+    pub set: Option<String>,
+    /// From a daemon's configuration, or from `proffer init`.
+    pub imported: Option<String>,
+}
+
+impl Setting {
+    /// The value in force; `None` for the built-in behavior.
+    pub fn value(&self) -> Option<&str> {
+        self.set.as_deref().or(self.imported.as_deref()).filter(|value| *value != DEFAULT)
+    }
+
+    /// Whether a daemon with this configured value must store it. A missing value erases none that is in force, because
+    /// the files of a new or restored master may lack it.
+    pub fn must_import(&self, configured: Option<&str>) -> bool {
+        self.imported.as_deref() != configured && (configured.is_some() || self.set.is_some())
+    }
+}
+
+/// Replaces one of a setting's two values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingOrder {
+    pub name: Name,
+    pub value: Option<String>,
+    pub is_import: bool,
+}
+
+/// Parses `ROLE/NAME`.
+///
+/// # Errors
+/// What the text must be.
+pub fn parse_secret(text: &str) -> Result<(Role, String), String> {
+    let parts = text.rsplit_once('/').filter(|(_, name)| names::check_name(name).is_ok());
+    let secret = parts.and_then(|(role, name)| Some((Role::new(role).ok()?, name.to_owned())));
+    secret.ok_or_else(|| "must name a secret as ROLE/NAME, such as proffer/edge".to_owned())
+}
+
+/// Parses addresses and networks that are separated by commas, or `none`.
+///
+/// # Errors
+/// The first invalid item.
+pub fn parse_networks(text: &str) -> Result<Vec<(IpAddr, u8)>, String> {
+    let network = |word: &str| match word.parse().or_else(|_| word.parse::<IpAddr>().map(IpNet::from)) {
+        Ok(network) => Ok((network.network(), network.prefix_len())),
+        Err(_) => Err(format!("`{word}` is neither an IP address nor a network such as 10.0.0.0/24")),
+    };
+    text.split(',').map(str::trim).filter(|word| !["", "none"].contains(word)).map(network).collect()
+}
+
+/// The inverse of [`parse_networks`].
+pub fn format_networks(networks: &[(IpAddr, u8)]) -> String {
+    let words = Vec::from_iter(networks.iter().map(|(address, bits)| format!("{address}/{bits}")));
+    if words.is_empty() { "none".into() } else { words.join(",") }
+}
+
+impl Canonical for Setting {
+    fn encode(&self, out: &mut dyn Sink) {
+        (&self.set, &self.imported).encode(out);
+    }
+}
