@@ -66,6 +66,9 @@ pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change])
             (Permission::ChangeRoles, changes.join(", ") + if order.force { " (forced)" } else { "" })
         }
         Command::ChangeNetwork { order, .. } => (Permission::ChangeNetworks, network(order)),
+        Command::SetSetting { order, .. } => {
+            (Permission::ChangeMasters, format!("set {} {}", order.name, order.value.as_ref()?))
+        }
         Command::Upgrade { level, .. } => (Permission::ChangeMasters, format!("level {level}")),
         Command::AddMaster { master, address, .. } => {
             (Permission::ChangeMasters, format!("add {} at {address}", master.0))

@@ -428,6 +428,7 @@ pub(crate) fn connection_of(call: &Call) -> Option<ConnectionId> {
         | Call::AgentListing { connection, .. }
         | Call::AgentStatuses { connection, .. }
         | Call::AgentAlive { connection, .. }
+        | Call::AgentStopping { connection }
         | Call::AgentVolumes { connection, .. }
         | Call::AgentRevocable { connection, .. }
         | Call::AgentCleaned { connection, .. }

@@ -24,6 +24,7 @@ STORAGE: dict[str, dict[str, Any]] = {
     "list_volumes": {},
     "adopt_volume": {},
     "destroy_volume": {},
+    "set_setting": {"name": "network-pool", "value": "10.64.0.0/10"},
     "create_network": {"name": "shop", "roles": "db", "subnet": "10.64.0.0/24"},
     "allow_network": {"from_": "nodes", "ports": "80"},
     "get_network": {},

@@ -361,6 +361,8 @@ async fn each_method_is_open_to_those_whom_the_table_names() {
                 Some(rights) => rights.authorize(&Caller::anonymous(), rpc.permission(), object).is_ok(),
                 None => rpc.permission() == Permission::Ask,
             };
+            // No account but that of the services daemon reads a key back.
+            let allowed = allowed && (rpc != Rpc::GetCertificates || *name == "root");
             if let_in != allowed {
                 wrong.entry(name).or_default().push(format!("{rpc:?}: {told}"));
             }

@@ -14,8 +14,6 @@ use proffer_types::{FrameworkInfo, FrameworkState, Master, MasterId, level};
 /// The most masters, those that only receive the log among them. Five vote at most in practice: each further one makes
 /// every change slower.
 const MASTERS_MAX: usize = 7;
-/// The framework label in which `proffer-services` reports the latest cluster version that it supports, since 0.5.
-const VERSION_LABEL: &str = "cluster_version";
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -222,7 +220,7 @@ impl View<'_> {
 
 /// Why the service framework blocks the end of an upgrade. An older daemon would stay active, and misread new grants.
 fn older_services(info: &FrameworkInfo, state: FrameworkState) -> Option<String> {
-    let version = info.labels.get(VERSION_LABEL).and_then(|text| text.parse().ok()).unwrap_or(0);
+    let version = info.labels.get(level::LABEL).and_then(|text| text.parse().ok()).unwrap_or(0);
     (state == FrameworkState::Connected && version < level::KNOWN).then(|| {
         format!(
             "the active proffer-services, on the host {:?}, still runs an older version. Upgrade and restart it and its \
@@ -288,7 +286,7 @@ mod tests {
         assert_eq!(older_services(&info, stopped), None);
         for (version, blocks) in [(level::KNOWN - 1, true), (level::KNOWN, false), (level::KNOWN + 1, false)]
         {
-            info.labels.insert(VERSION_LABEL.into(), version.to_string());
+            info.labels.insert(level::LABEL.into(), version.to_string());
             assert_eq!(older_services(&info, FrameworkState::Connected).is_some(), blocks, "{version}");
         }
     }

@@ -2,7 +2,7 @@ use proffer_raft::{Entry as LogEntry, RoleChange};
 use proffer_types::access::{AccessOrder, KeyId, NodeKind};
 use proffer_types::command::{Command, Entry, Rejection};
 use proffer_types::record::Rights;
-use proffer_types::{AgentInfo, BootId, ClusterTime, FrameworkInfo, RequestId, Role as FrameworkRole};
+use proffer_types::{AgentInfo, BootId, ClusterTime, FrameworkInfo, RequestId, Role as FrameworkRole, level};
 
 use super::*;
 

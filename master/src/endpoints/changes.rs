@@ -82,7 +82,8 @@ impl Tracker {
         for id in registry.agents_changed_since(before) {
             let [old, new] = [before, registry].map(|registry| registry.agent(id));
             have_agents_changed |= old.and_then(agent_record) != new.and_then(agent_record);
-            if old.and_then(|agent| agent.info.address) != new.and_then(|agent| agent.info.address) {
+            let in_tasks = |agent: &Agent| (agent.info.address, agent.is_silent());
+            if old.map(in_tasks) != new.map(in_tasks) {
                 launches.extend(registry.launches_on_agent(id).map(|task| task.launch_id));
             }
         }
@@ -93,7 +94,8 @@ impl Tracker {
 fn task_record(registry: &Registry, domains: &Domains, launch: LaunchId) -> Option<Record> {
     let task = registry.task(launch).filter(|task| !task.is_executor() || task.network().is_some())?;
     let domain = domains.get(&task.framework).map_or("", String::as_str);
-    TaskRecord::of(task, registry.agent(task.agent)?.info.address?, domain).map(Record::Task)
+    let agent = registry.agent(task.agent)?;
+    TaskRecord::of(task, agent.info.address?, domain, agent.is_silent()).map(Record::Task)
 }
 
 fn has_networks(registry: &Registry) -> bool {

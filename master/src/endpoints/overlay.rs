@@ -6,12 +6,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use proffer_registry::Registry;
 use proffer_types::discovery::Record;
 use proffer_types::network::{Ipv4Net, NetworkRecord, Peer, TUNNEL_RANGE, TunnelRecord, underlay_mtu};
-use proffer_types::{Agent, AgentId, features};
+use proffer_types::{Agent, AgentId, Role, features};
 
 /// The most agents that take part without a block. Each costs every other agent a route.
 const GUESTS_MAX: usize = 1_000;
 
-/// The agents that take part, with their blocks. One without a block does so only if a rule lets the nodes into a network.
+/// The agents that take part, with their blocks. One without a block does so for its edge proxy, or if a rule lets the nodes into a network.
 fn participants(registry: &Registry) -> BTreeMap<AgentId, Vec<Ipv4Net>> {
     let overlays = || registry.networks().filter_map(|network| network.overlay());
     let mut agents: BTreeMap<AgentId, Vec<Ipv4Net>> = BTreeMap::new();
@@ -20,9 +20,14 @@ fn participants(registry: &Registry) -> BTreeMap<AgentId, Vec<Ipv4Net>> {
             agents.entry(lease.agent).or_default().push(overlay.block_at(*first));
         }
     }
-    if overlays().flat_map(|overlay| &overlay.allow).any(|rule| rule.from == Peer::Nodes) {
-        let able = registry.agents().filter(|agent| agent.info.features.contains(features::NAMED_NETWORKS));
-        for agent in able.take(GUESTS_MAX) {
+    let admits_nodes = overlays().flat_map(|overlay| &overlay.allow).any(|rule| rule.from == Peer::Nodes);
+    if admits_nodes || !agents.is_empty() {
+        let has_edge = |agent: &Agent| {
+            agent.info.resources.entries().iter().any(|it| it.attribution.role().is_some_and(Role::is_edge))
+        };
+        let guests = registry.agents().filter(|agent| admits_nodes || has_edge(agent));
+        for agent in guests.filter(|it| it.info.features.contains(features::NAMED_NETWORKS)).take(GUESTS_MAX)
+        {
             agents.entry(agent.id).or_default();
         }
     }

@@ -203,7 +203,10 @@ impl AdminService for Admin {
             let rows = view.registry.agents().filter(|a| a.id.0 > after);
             let row = |agent: &Agent| to_proto::agent_row(&rows::agent_row(&view, agent, &offered));
             let (agents, next) = cut(&view, &page, rows, |a| a.id.0, row);
-            pb::ListAgentsResponse { view: Some(stamp(&view)), agents, next }
+            let listed = agents.iter().filter_map(|row| view.registry.agent(AgentId(row.agent_id)));
+            let silent = listed.filter(|agent| agent.contact != proffer_types::agent::Contact::Normal);
+            let contacts = silent.map(|agent| (agent.id.0, agent.contact.name().to_owned())).collect();
+            pb::ListAgentsResponse { view: Some(stamp(&view)), agents, next, contacts }
         });
         Ok(Response::new(response.await?))
     }
@@ -343,6 +346,18 @@ impl AdminService for Admin {
             pb::ListReservationsResponse { view: Some(stamp(&view)), reservations, next }
         });
         Ok(Response::new(response.await?))
+    }
+
+    async fn list_settings(
+        &self,
+        request: Request<pb::ListSettingsRequest>,
+    ) -> Result<Response<pb::ListSettingsResponse>, Status> {
+        let sight = connection(&request)?.sight();
+        let view = self.view(sight, from_proto::read_options(request.into_inner().read)).await?;
+        Ok(Response::new(pb::ListSettingsResponse {
+            view: Some(stamp(&view)),
+            settings: view.registry.settings(),
+        }))
     }
 
     async fn list_networks(

@@ -213,11 +213,14 @@ impl Listener {
     }
 
     async fn hear(&mut self, mut message: pb::AgentMessage) -> Result<(), Status> {
-        // For the metrics only: nothing is decided by it.
-        let figures = message.items.iter_mut().find_map(|item| match &mut item.item {
-            Some(pb::agent_item::Item::Pong(pong)) => pong.figures.take(),
-            _ => None,
-        });
+        let (mut figures, mut is_stopping, mut peers) = (None, false, Vec::new());
+        for item in &mut message.items {
+            if let Some(pb::agent_item::Item::Pong(pong)) = &mut item.item {
+                figures = pong.figures.take().or(figures);
+                is_stopping |= pong.stopping;
+                peers.extend(pong.lost_agent_ids.drain(..).map(AgentId));
+            }
+        }
         if let Some(subscribe) = self.subscribe.take()
             && let Some(pb::AgentItem { item: Some(pb::agent_item::Item::Hello(hello)) }) =
                 message.items.first()
@@ -273,7 +276,11 @@ impl Listener {
             self.tell_statuses(&mut statuses).await?;
             self.tell(call).await?;
         }
-        self.tell_statuses(&mut statuses).await
+        self.tell_statuses(&mut statuses).await?;
+        if !peers.is_empty() {
+            self.tell(Call::AgentLostPeers { connection, peers }).await?;
+        }
+        if is_stopping { self.tell(Call::AgentStopping { connection }).await } else { Ok(()) }
     }
 
     async fn tell_statuses(&self, statuses: &mut Vec<(LaunchId, TaskStatus)>) -> Result<(), Status> {

@@ -72,7 +72,11 @@ pub(super) async fn check(
             (id, probe(&relay, sight, id, agent_ids).await)
         });
     }
-    for (id, results) in probes.join_all().await.into_iter().collect::<BTreeMap<_, _>>() {
+    let probed = BTreeMap::from_iter(probes.join_all().await);
+    // An agent that is stopped, or cannot take part, has its own entry. Packets to it say nothing about the path.
+    let mut tested = agents.clone();
+    tested.retain(|id, _| probed.get(id).is_some_and(Result::is_ok));
+    for (id, results) in probed {
         let from = agents[&id];
         match results {
             Err(status) => {
@@ -81,7 +85,7 @@ pub(super) async fn check(
             Ok(results) => {
                 response.mtu = results.mtu;
                 let room = PROBLEMS_MAX.saturating_sub(response.problems.len());
-                response.problems.extend(explain(from, &results, &agents, overlay.port).take(room));
+                response.problems.extend(explain(from, &results, &tested, overlay.port).take(room));
             }
         }
     }
@@ -122,6 +126,9 @@ fn explain<'a>(
     lost.map(move |(kind, to)| {
         let (one, other) = (text(from), text(to));
         let message = match kind {
+            "tunnel_blocked" if [from, to].iter().any(|it| !it.info.conditions.firewall_drops.is_empty()) => format!(
+                "{other} answers a ping, but not through the tunnel: change the firewall as listed here, and check again"
+            ),
             "tunnel_blocked" => format!(
                 "{other} answers a ping, but not through the tunnel: allow UDP port {port} between {one} and {other} in \
                  both directions, and ICMP on the links proffer-*"
@@ -132,8 +139,8 @@ fn explain<'a>(
                 results.mtu
             ),
             _ => format!(
-                "{other} answers neither through the tunnel nor outside it: check that the node is up, and that UDP port \
-                 {port} passes between {one} and {other}"
+                "{other} answers neither through the tunnel nor outside it: check the route from {one}, and that the agent \
+                 advertises the right address. If the site blocks pings, also check UDP port {port}"
             ),
         };
         problem(from, Some(to), kind, message)

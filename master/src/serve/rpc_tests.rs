@@ -41,7 +41,15 @@ fn every_call_of_a_framework_but_a_read_may_have_taken_effect() {
     let harmless: Vec<Rpc> = calls.filter(|rpc| !rpc.mutates()).copied().collect();
     assert_eq!(
         harmless,
-        [Rpc::KeepAlive, Rpc::GetState, Rpc::WatchState, Rpc::Seal, Rpc::Unseal, Rpc::Reconcile]
+        [
+            Rpc::KeepAlive,
+            Rpc::GetState,
+            Rpc::WatchState,
+            Rpc::Seal,
+            Rpc::Unseal,
+            Rpc::GetCertificates,
+            Rpc::Reconcile
+        ]
     );
 }
 

@@ -129,6 +129,16 @@ impl SchedulerService for Scheduler {
         sealed::seal(&self.handle, &self.keeper, &client, request.into_inner()).await.map(Response::new)
     }
 
+    async fn get_certificates(
+        &self,
+        request: Request<pb::GetCertificatesRequest>,
+    ) -> Result<Response<pb::GetCertificatesResponse>, Status> {
+        let client = connection(&request)?;
+        sealed::certificates(&self.handle, &self.keeper, &client, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
     async fn unseal(
         &self,
         request: Request<pb::UnsealRequest>,

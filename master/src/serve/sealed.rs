@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proffer_identity::keyring::DataKeys;
-use proffer_types::access::Protection;
+use proffer_types::access::{Protection, SERVICES_ACCOUNT};
 use proffer_types::event::AgentOrder;
 use proffer_types::limits::STATE_PUT_BYTES_MAX;
 use proffer_types::record::{LaunchOrder, TaskSpec};
@@ -59,6 +59,43 @@ pub(super) async fn unseal(
     let value = value
         .ok_or_else(|| status::status(Code::FailedPrecondition, ErrorReason::Unsealable, why.into(), &[]))?;
     Ok(pb::UnsealResponse { value: value.to_vec().into() })
+}
+
+/// The services daemon could also give these secrets to a task. No other account can read a secret back.
+pub(super) async fn certificates(
+    handle: &Handle,
+    keeper: &Keeper,
+    connection: &Connection,
+    request: pb::GetCertificatesRequest,
+) -> Result<pb::GetCertificatesResponse, Status> {
+    const RESPONSE_BYTES_MAX: usize = 1 << 20;
+    if &*connection.caller().principal != SERVICES_ACCOUNT {
+        connection.may(Action::ActAsMaster, Object::Cluster)?;
+    }
+    let registry = handle.state().await.map_err(|refusal| status::refused(&refusal))?.registry;
+    let (mut response, mut bytes) = (pb::GetCertificatesResponse::default(), 0);
+    for (id, known) in request.known {
+        let (role, name) = proffer_types::settings::parse_secret(&id).map_err(|why| invalid("known", why))?;
+        connection.may(Action::UseSecret, Object::Role { role: &role, own: true, user: None })?;
+        let secret = registry.access().secret(&role, &name);
+        let fingerprint =
+            secret.map(|it| [it.version, it.wall_ms].map(u64::to_be_bytes).concat()).unwrap_or_default();
+        if known == fingerprint || bytes > RESPONSE_BYTES_MAX {
+            continue;
+        }
+        let mut pem = String::new();
+        if let Some(secret) = secret {
+            pem = String::from_utf8_lossy(&keeper.open_secret(secret).await.map_err(refused)?).into_owned();
+        }
+        if !pem.contains("-----BEGIN CERTIFICATE-----") {
+            pem.clear();
+        }
+        bytes += pem.len();
+        response
+            .changed
+            .insert(id, pb::get_certificates_response::Secret { fingerprint: fingerprint.into(), pem });
+    }
+    Ok(response)
 }
 
 /// Decrypts the sealed variables and files of launches. After an error, the agent gets the orders in its next session.

@@ -171,6 +171,14 @@ impl World {
             return;
         }
         if !reboot && self.agents[n].live.is_some() && self.rng.percent(50) {
+            if let Some(link) =
+                self.agents[n].live.as_ref().and_then(|live| live.link).filter(|link| link % 3 == 0)
+            {
+                self.send_up(
+                    link,
+                    Up::Call(Box::new(Call::AgentStopping { connection: ConnectionId(link) })),
+                );
+            }
             // It crashes between two effects: of the node's core, or of its own.
             let after = self.rng.below(8);
             if self.rng.percent(50) {

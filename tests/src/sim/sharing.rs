@@ -131,7 +131,10 @@ impl World {
     /// An entry was applied for the first time.
     pub(crate) fn check_sharing(&mut self, change: &Difference<'_>) {
         let Difference { before, after, old, new, .. } = change;
-        for agent in after.agents().filter(|agent| !agent.is_reachable()) {
+        for agent in after
+            .agents()
+            .filter(|it| !it.is_reachable() || it.contact == proffer_types::agent::Contact::Missing)
+        {
             self.checker.absences.0.insert(agent.id, after.last_id());
         }
         self.checker.counts.role_changes += u64::from(old.roles().ne(new.roles()));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proffer_allocator::Event;
 use proffer_registry::{Change, Order, Registry};
 use proffer_types::access::KeyId;
+use proffer_types::agent::Contact;
 use proffer_types::call::ConnectionId;
 use proffer_types::command::{Attach, Command, Held};
 use proffer_types::event::{ALL_SEEN, AgentOrder, AgentRefusal, FrameworkEvent, Hello, StreamEnd, grouped};
@@ -341,7 +342,7 @@ impl Broker {
     /// Stops offering an agent that is not attached.
     fn pause(&mut self, registry: &Registry, agent: AgentId) {
         self.rescind_of_agent(agent);
-        if registry.agent(agent).is_some_and(|record| record.is_reachable()) {
+        if registry.agent(agent).is_some_and(|it| it.is_reachable() && it.contact != Contact::Missing) {
             self.tell(Event::AgentPaused { agent });
         }
     }

@@ -137,6 +137,7 @@ impl Broker {
     fn on_change(&mut self, registry: &Registry, change: &Change, all: &[Change]) {
         match change {
             Change::AgentUnreachable { agent } => self.agent_lost(registry, *agent, registry.time(), all),
+            Change::ContactChanged { agent, contact } => self.contact_changed(registry, *agent, *contact),
             Change::AgentRemoved { agent } => self.agent_removed(*agent, all),
             Change::ServiceChanged { agent, .. } => self.service_changed(registry, *agent),
             Change::Access(AccessChange::NodeRevoked { key }) => self.part_with(registry, *key),

@@ -159,6 +159,10 @@ impl Broker {
             Call::ChangeAccess { call, order } => {
                 self.propose_admin(registry, caller, reply, call, Command::ChangeAccess { call, order });
             }
+            Call::SetSetting { call, order } => {
+                let result = self.set_setting(registry, sight, reply, call, order);
+                self.answer_refusal(reply, result);
+            }
             Call::SetRoles { call, order } => {
                 let result = self.set_roles(registry, sight, reply, call, order);
                 self.answer_refusal(reply, result);
@@ -199,6 +203,8 @@ impl Broker {
                 }
             }
             Call::AgentAlive { connection, ping } => self.agent_answered(registry, connection, ping),
+            Call::AgentLostPeers { connection, peers } => self.agent_lost_peers(registry, connection, &peers),
+            Call::AgentStopping { connection } => self.agent_stopping(registry, connection),
             Call::AgentCleaned { connection, launches } => {
                 self.heard(connection);
                 self.agent_cleaned(registry, connection, &launches);

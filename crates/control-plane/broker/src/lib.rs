@@ -23,7 +23,9 @@ mod quota;
 mod revocable;
 mod rights;
 mod roles;
+mod settings;
 mod standby;
+mod suspicion;
 mod timers;
 pub mod what_if;
 
@@ -186,6 +188,8 @@ pub struct Broker {
     retries: BTreeMap<LaunchId, Retry>,
     timers: BTreeSet<(u64, Timer)>,
     last_applied_ms: u64,
+    /// When most agents were last silent at once.
+    mass_silence_at: u64,
     effects: Vec<Effect>,
 }
 
@@ -229,6 +233,7 @@ impl Broker {
             retries: BTreeMap::new(),
             timers: BTreeSet::new(),
             last_applied_ms: now.0,
+            mass_silence_at: now.0,
             effects: Vec::new(),
         };
         broker.load(registry);
@@ -272,9 +277,11 @@ impl Broker {
             }
             self.agents.insert(agent.id, AgentSession::absent(self.now));
             self.watch(agent.id);
+            self.contact_changed(registry, agent.id, agent.contact);
             self.arm_service(registry, agent.id);
         }
         self.load_preemption(registry);
+        self.arm_probe();
         self.at(self.now + self.settings.heartbeat_ms, Timer::Heartbeat);
         self.at(self.now + limits::TICK_MS, Timer::Tick);
     }

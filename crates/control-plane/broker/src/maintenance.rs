@@ -43,7 +43,7 @@ impl Broker {
         let Some(record) = registry.agent(agent) else { return };
         // Even if only something was planned: new offers tell of it.
         self.rescind_of_agent(agent);
-        if record.is_reachable() && !record.takes_tasks() {
+        if !record.is_silent() && !record.takes_tasks() {
             self.tell(Event::AgentPaused { agent });
         }
         self.resume(registry, agent);
@@ -78,7 +78,12 @@ impl Broker {
         }
     }
 
-    fn tell_unavailability(&mut self, registry: &Registry, agent: AgentId, connection: ConnectionId) {
+    pub(crate) fn tell_unavailability(
+        &mut self,
+        registry: &Registry,
+        agent: AgentId,
+        connection: ConnectionId,
+    ) {
         let unavailability =
             registry.agent(agent).and_then(|record| record.unavailability(ClusterTime(self.now)));
         let event = FrameworkEvent::Unavailability { agent, unavailability };

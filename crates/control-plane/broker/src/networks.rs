@@ -71,7 +71,7 @@ impl Broker {
                 }
                 NetworkOrder::Create {
                     definition,
-                    settings: self.settings.networks,
+                    settings: self.network_settings(registry),
                     by_team: for_cluster.is_err(),
                 }
             }

@@ -39,6 +39,10 @@ pub(crate) enum Timer {
     Retry(LaunchId),
     /// An agent has been silent.
     Silence(AgentId),
+    /// Look for suspect agents, and for settings to import.
+    Probe,
+    /// A missing agent's tasks stop counting towards limits.
+    Discount(AgentId),
     /// An agent has been unreachable for too long.
     Expiry(AgentId),
     /// An attached agent has not answered, while a second one with its identity waits.
@@ -106,6 +110,11 @@ impl Broker {
             Timer::Trial(framework) => self.trial_is_due(framework),
             Timer::Retry(launch) => self.repeat_statuses(registry, due, launch, repeats),
             Timer::Silence(agent) => self.check_silence(registry, agent),
+            Timer::Probe => {
+                self.probe(registry);
+                self.import_settings(registry);
+            }
+            Timer::Discount(agent) => self.discount(registry, agent),
             Timer::Expiry(agent) => self.remove_expired(registry, agent),
             Timer::Newcomer(agent) => self.admit_newcomer(registry, agent),
             Timer::Service(agent) => self.service_is_due(registry, agent),

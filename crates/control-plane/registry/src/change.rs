@@ -160,6 +160,8 @@ pub enum Change {
         /// Whether it was unreachable.
         returned: bool,
     },
+    /// An agent has reached a later stage of silence.
+    ContactChanged { agent: AgentId, contact: proffer_types::agent::Contact },
     /// An agent became unreachable.
     AgentUnreachable { agent: AgentId },
     /// An agent's record was removed.

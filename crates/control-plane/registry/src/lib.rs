@@ -19,6 +19,7 @@ mod networks;
 mod preemption;
 mod recovery;
 mod roles;
+mod settings;
 mod snapshot;
 mod state;
 mod store;

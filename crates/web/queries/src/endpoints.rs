@@ -19,7 +19,11 @@ pub fn of_task(registry: &Registry, task: &Task) -> Vec<Endpoint> {
     let text =
         |agent: &Agent| agent.info.address.map_or_else(|| agent.info.hostname.clone(), |ip| ip.to_string());
     let address = registry.agent(task.agent).map(text).unwrap_or_default();
-    discovery::endpoints(task, &address, domain(registry, task.framework))
+    let mut endpoints = discovery::endpoints(task, &address, domain(registry, task.framework));
+    if registry.agent(task.agent).is_some_and(Agent::is_silent) {
+        endpoints.iter_mut().for_each(|endpoint| endpoint.healthy = false);
+    }
+    endpoints
 }
 
 /// Whether a task holds any port, or declares one in its named network.

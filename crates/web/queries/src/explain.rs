@@ -690,6 +690,10 @@ pub fn task(view: &View, task: &Task) -> Explanation {
             format!("{name} waits for its agent on {host}.")
         }
         TaskState::Staging | TaskState::Starting => format!("{name} is being started on {host}."),
+        TaskState::Running if view.registry.agent(task.agent).is_some_and(|agent| agent.is_silent()) => {
+            causes.push(cause("agent_away", None, "Its agent is not responding", "Its health is unknown."));
+            format!("{name} was last seen running on {host}.")
+        }
         TaskState::Running if status.healthy == Some(false) => {
             advice = Some("try the check by hand with `proffer exec`".into());
             causes.push(cause("unhealthy", None, "Its health check fails", &text::clean(&status.message)));

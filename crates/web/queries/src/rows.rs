@@ -79,13 +79,17 @@ pub fn find_task<'a>(
 /// A task as the API shows it. `retired` says that the registry no longer has it.
 pub fn task_row(view: &View, task: &Task, retired: bool) -> TaskRow {
     let unverified = task.spec.container.downloads.iter().filter(|download| download.sha256.is_none());
+    let mut status = task.status.to_frozen();
+    if !status.state.is_terminal() && view.registry.agent(task.agent).is_some_and(|agent| agent.is_silent()) {
+        (status.healthy, status.ready) = (None, None);
+    }
     TaskRow {
         task_id: task.task_id.clone(),
         framework: task.framework,
         agent: task.agent,
         name: if task.name.is_empty() { task.task_id.as_str().to_owned() } else { task.name.clone() },
         role: task.role.clone(),
-        status: task.status.to_frozen(),
+        status,
         resources: task.resources.without_claims(),
         created_ms: task.created_wall_ms,
         started_ms: task.started_wall_ms,

@@ -11,11 +11,13 @@ use proffer_types::event::Refused;
 use proffer_types::framework::SERVICES_NAME;
 use proffer_types::maintenance::GoneAgent;
 use proffer_types::record::Task;
+use proffer_types::settings::{Name, Setting};
 use proffer_types::volume::{PersistentVolume, VolumeName};
 use proffer_types::{
     Action, Agent, AgentId, ClusterId, Denied, Framework, FrameworkId, LaunchId, Master, Resources, Role,
     Sight, TaskId,
 };
+use proffer_wire::admin::v1::ClusterSetting;
 
 /// See the module's documentation. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -58,6 +60,15 @@ impl Seen {
     }
 
     // What belongs to nobody.
+
+    /// All cluster-wide settings.
+    pub fn settings(&self) -> Vec<ClusterSetting> {
+        let row = |name: &Name| {
+            let Setting { set, imported } = self.registry.setting(*name);
+            proffer_wire::message!(ClusterSetting { name: name.to_string(), set, imported })
+        };
+        Name::ALL.iter().map(row).collect()
+    }
 
     pub fn cluster(&self) -> Option<ClusterId> {
         self.registry.cluster()

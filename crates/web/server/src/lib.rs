@@ -38,6 +38,7 @@ mod service_editor;
 mod service_pages;
 mod service_views;
 mod session;
+mod settings;
 mod sort;
 mod terminal;
 mod token;

@@ -117,6 +117,11 @@ fn rest() -> Api {
     let all = route("/api/v1/reservations", Rpc::ListReservations, "listReservations", summary);
     api.add(volumes::reservations, all.query(filters));
 
+    api.add(
+        super::settings::list,
+        route("/api/v1/settings", Rpc::ListSettings, "listSettings", "Cluster-wide settings"),
+    );
+
     let all = route("/api/v1/networks", Rpc::ListNetworks, "listNetworks", "Named networks, oldest first");
     api.add(super::networks::list, all.query([PAGE_SIZE, PAGE_TOKEN]));
     let (path, summary) = ("/api/v1/networks/{network}", "A network with its agents and tasks");

@@ -111,7 +111,18 @@ fn notice(service: &Service, now_ms: u64) -> Option<Notice> {
         Status::Deploying if is_slow && service.waiting.is_some() => {
             (NoticeKind::Waits, "is still deploying")
         }
-        _ => return None,
+        _ => {
+            let (id, host) = (&service.id, service.only_host.as_ref()?);
+            return Some(Notice {
+                kind: NoticeKind::Waits,
+                title: format!("{id} runs on one machine"),
+                text: format!(
+                    "All {} instances are on {host}. Restart the service to spread them.",
+                    service.instances
+                ),
+                href: service_url(id),
+            });
+        }
     };
     let counted = if service.has_health_checks { "healthy" } else { "running" };
     let why = service.waiting.as_deref().unwrap_or_default();

@@ -71,10 +71,13 @@ impl Harness {
 
     /// Another leader takes over with the same log.
     pub(crate) fn new_leader(&mut self) {
+        self.new_leader_with(Settings::default());
+    }
+
+    pub(crate) fn new_leader_with(&mut self, settings: Settings) {
         self.term += 1;
         self.held.clear();
-        let next =
-            Broker::begin(Settings::default(), epoch(self.term), 0, self.registry.time(), &self.registry);
+        let next = Broker::begin(settings, epoch(self.term), 0, self.registry.time(), &self.registry);
         let old = std::mem::replace(&mut self.broker, next);
         for effect in old.end() {
             self.effect(effect);

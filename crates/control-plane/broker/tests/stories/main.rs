@@ -15,6 +15,8 @@ mod quota;
 mod reservations;
 mod revocable;
 mod rights;
+mod settings;
 mod standby;
+mod suspicion;
 mod victims;
 mod volumes;

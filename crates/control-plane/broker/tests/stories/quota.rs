@@ -23,7 +23,7 @@ fn guarantee(name: &str, amounts: &str) -> RoleChange {
     RoleChange { role: role(name), guarantee: parse_guarantee(amounts).ok(), ..RoleChange::default() }
 }
 
-fn limit(name: &str, amounts: &str) -> RoleChange {
+pub(crate) fn limit(name: &str, amounts: &str) -> RoleChange {
     RoleChange { role: role(name), limit: Limit::parse(amounts).ok(), ..RoleChange::default() }
 }
 
@@ -31,7 +31,7 @@ fn order(changes: &[RoleChange], force: bool) -> Call {
     Call::SetRoles { call: AdminId::default(), order: RoleOrder { changes: changes.to_vec(), force } }
 }
 
-fn cluster(agents: usize) -> (Harness, Vec<TestAgent>) {
+pub(crate) fn cluster(agents: usize) -> (Harness, Vec<TestAgent>) {
     let mut h = Harness::new();
     let change = MasterChange::FinishUpgrade { level: level::KNOWN };
     h.call(Call::ChangeMasters { call: AdminId::default(), change });
@@ -45,18 +45,18 @@ impl Harness {
         self.answers[&reply].as_ref().err().map(Refused::to_string).unwrap_or_default()
     }
 
-    fn set_roles(&mut self, changes: &[RoleChange], force: bool) -> String {
+    pub(crate) fn set_roles(&mut self, changes: &[RoleChange], force: bool) -> String {
         let reply = self.call(order(changes, force));
         self.refusal_text(reply)
     }
 
-    fn offered_cpus(&self, name: &str) -> u64 {
+    pub(crate) fn offered_cpus(&self, name: &str) -> u64 {
         let offers = self.broker.offers().filter(|live| live.offer.role == role(name));
         offers.map(|live| live.offer.resources.cpus_milli()).sum::<u64>() / 1_000
     }
 
     /// Launches so many tasks of one CPU on each agent, in a framework that then wants nothing more.
-    fn fill(&mut self, name: &str, each: usize) {
+    pub(crate) fn fill(&mut self, name: &str, each: usize) {
         let mut framework = self.framework(&[name]);
         let offers = self.offers(&framework);
         self.call(Call::Suppress { call: framework.call_id(), roles: Vec::new() });

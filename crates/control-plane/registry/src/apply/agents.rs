@@ -1,5 +1,6 @@
 //! Agents: registration, loss of contact, removal, and the statuses they report.
 
+use proffer_types::agent::Contact;
 use proffer_types::claim::Claims;
 use proffer_types::command::Rejection;
 use proffer_types::maintenance::AfterDrain;
@@ -39,6 +40,7 @@ impl Step<'_> {
             instance,
             boot_id,
             state: AgentState::Reachable,
+            contact: Contact::Normal,
             last_seq: 0,
             used: Resources::new(),
             attachment: 0,
@@ -52,6 +54,21 @@ impl Step<'_> {
         self.state.index.instances.insert(instance, id);
         self.tell(Change::AgentRegistered { agent: id, repeated: false });
         self.bind_agent(id);
+        Ok(())
+    }
+
+    pub(super) fn note_contact(
+        &mut self,
+        agent: AgentId,
+        attachment: u64,
+        contact: Contact,
+    ) -> Result<(), Rejection> {
+        let record = self.state.agents.get_mut(&agent).ok_or(Rejection::UnknownAgent)?;
+        if record.attachment != attachment || !record.is_reachable() || contact <= record.contact {
+            return Err(Rejection::Stale);
+        }
+        record.contact = contact;
+        self.tell(Change::ContactChanged { agent, contact });
         Ok(())
     }
 

@@ -64,6 +64,7 @@ impl Step<'_> {
         record.info = attach.info.clone();
         record.boot_id = attach.boot_id;
         record.state = AgentState::Reachable;
+        record.contact = proffer_types::agent::Contact::Normal;
         record.attachment += 1;
         // Such an agent never reports volumes.
         if record.claims.unreported && !record.info.features.contains(features::PERSISTENT_VOLUMES) {

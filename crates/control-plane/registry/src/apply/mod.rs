@@ -76,6 +76,9 @@ impl Step<'_> {
             }
             Command::AttachAgent(attach) => self.attach_agent(attach)?,
             Command::MarkUnreachable { agent, attachment } => self.mark_unreachable(*agent, *attachment)?,
+            Command::NoteContact { agent, attachment, contact } => {
+                self.note_contact(*agent, *attachment, *contact)?
+            }
             Command::RemoveAgent { agent } => self.remove_agent(*agent)?,
             Command::OpenSession { framework, origin, info } => {
                 self.open_session(*framework, *origin, info)?
@@ -117,6 +120,10 @@ impl Step<'_> {
             Command::ChangeAccess { call, order } => {
                 self.admin_call(call, |step| step.change_access(order));
             }
+            Command::SetSetting { call, order } => self.admin_call(call, |step| {
+                step.state.set_setting(order);
+                Ok::<(), Rejection>(())
+            }),
             Command::SetRoles { call, order } => self.admin_call(call, |step| step.set_roles(order)),
             Command::ChangeNetwork { call, order } => {
                 self.admin_call(call, |step| step.change_network(order))

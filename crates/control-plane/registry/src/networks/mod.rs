@@ -26,11 +26,11 @@ pub enum NetworkError {
     )]
     TeamLimit { team: String, limit: u32 },
     #[error(
-        "the masters have no pool of subnets: an operator can set their --network-pool, such as 10.64.0.0/10, or create the network with --subnet"
+        "the masters have no pool of subnets: an administrator can run `proffer cluster set network-pool 10.64.0.0/10` with a range that the site does not use, or create the network with --subnet"
     )]
     NoPool,
     #[error(
-        "the pool {0} has no free subnet: remove a network, or ask an operator to enlarge the masters' --network-pool"
+        "the pool {0} has no free subnet: remove a network, or ask an administrator to enlarge it with `proffer cluster set network-pool`"
     )]
     PoolExhausted(Ipv4Net),
     #[error(

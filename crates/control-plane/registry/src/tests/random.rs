@@ -517,6 +517,7 @@ fn kind(change: &Change) -> &'static str {
         Change::AgentUnreachable { .. } => "agent unreachable",
         Change::AgentRemoved { .. } => "agent removed",
         Change::ServiceChanged { .. } => "service changed",
+        Change::ContactChanged { .. } => "contact changed",
         Change::AgentDueDone { .. } => "agent due",
         Change::Preemption { .. } => "preemption",
         Change::RoleChanged { .. } => "role changed",

@@ -1,0 +1,68 @@
+//! The stages of an agent's silence, and what exempts it from them.
+
+use proffer_types::agent::Contact::{self, Missing, Normal, Restarting, Suspect};
+use proffer_types::call::Call;
+use proffer_types::event::AgentOrder;
+
+use crate::harness::{Harness, TestAgent};
+use crate::quota::{cluster, limit};
+
+/// Lets time pass while `alive` respond to pings. Returns the stage of every agent.
+fn after(h: &mut Harness, seconds: u64, alive: &[TestAgent]) -> Vec<Contact> {
+    for _ in 0..seconds {
+        h.pass(1_000);
+        for &TestAgent { connection, .. } in alive {
+            for order in h.orders(connection) {
+                if let AgentOrder::Ping { n } = order {
+                    h.tell(Call::AgentAlive { connection, ping: n });
+                }
+            }
+        }
+    }
+    h.registry.agents().map(|agent| agent.contact).collect()
+}
+
+#[test]
+fn a_silent_agent_becomes_suspect_and_then_frees_its_part_of_a_limit() {
+    let (mut h, agents) = cluster(3);
+    h.fill("eng", 1);
+    h.set_roles(&[limit("eng", "cpus:3")], false);
+    h.framework(&["eng"]);
+    for (seconds, contact, cpus) in
+        [(9, Normal, 0), (1, Suspect, 0), (9, Suspect, 0), (1, Missing, 0), (2, Missing, 1)]
+    {
+        assert_eq!(after(&mut h, seconds, &agents[1..]), [contact, Normal, Normal]);
+        assert_eq!(h.offered_cpus("eng"), cpus);
+    }
+}
+
+#[test]
+fn an_announced_restart_outlasts_an_election_and_ends_with_the_next_session() {
+    let (mut h, mut agents) = cluster(3);
+    h.tell(Call::AgentStopping { connection: agents[0].connection });
+    h.new_leader();
+    agents[1..].iter_mut().for_each(|agent| drop(h.attach(agent)));
+    assert_eq!(after(&mut h, 60, &agents[1..]), [Restarting, Normal, Normal]);
+    h.attach(&mut agents[0]);
+    assert_eq!(after(&mut h, 11, &agents[1..]), [Suspect, Normal, Normal]);
+}
+
+#[test]
+fn no_agent_is_suspect_while_most_are_silent_or_just_after() {
+    let (mut h, agents) = cluster(3);
+    assert_eq!(after(&mut h, 40, &agents[2..]), [Normal; 3]);
+    assert_eq!(after(&mut h, 9, &agents[1..]), [Normal; 3]);
+    assert_eq!(after(&mut h, 3, &agents[1..]), [Suspect, Normal, Normal]);
+}
+
+#[test]
+fn a_peer_can_make_only_a_stopped_agent_suspect() {
+    let (mut h, agents) = cluster(3);
+    h.tell(Call::AgentStopping { connection: agents[0].connection });
+    h.tell(Call::AgentLostPeers {
+        connection: agents[2].connection,
+        peers: vec![agents[0].id, agents[1].id],
+    });
+    assert_eq!(after(&mut h, 1, &agents[1..]), [Suspect, Normal, Normal]);
+    assert_eq!(after(&mut h, 20, &agents[1..]), [Missing, Normal, Normal]);
+}

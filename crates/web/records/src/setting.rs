@@ -1,0 +1,32 @@
+//! Cluster-wide settings.
+
+use proffer_types::settings::DEFAULT;
+use proffer_wire::admin::v1 as pb;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// A setting that is equal on all masters.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct ClusterSetting {
+    pub name: String,
+    /// `default` for the built-in behavior.
+    pub value: String,
+    /// `set`, `imported` or `built-in`.
+    pub source: String,
+    /// Present if a configuration file has another value.
+    pub warning: Option<String>,
+}
+
+impl From<pb::ClusterSetting> for ClusterSetting {
+    fn from(given: pb::ClusterSetting) -> Self {
+        let (value, source, ignored) = match (given.set, given.imported) {
+            (Some(set), imported) => (set, "set", imported),
+            (None, Some(imported)) => (imported, "imported", None),
+            (None, None) => (DEFAULT.to_owned(), "built-in", None),
+        };
+        let warning = (ignored.filter(|ignored| *ignored != value)).map(|ignored| {
+            format!("{ignored} in a master machine's configuration is ignored: remove it there")
+        });
+        Self { name: given.name, value, source: source.into(), warning }
+    }
+}
