@@ -80,6 +80,17 @@ async fn networks_are_closed_to_each_other_until_a_rule_opens_them() {
     )
     .await;
 
+    for agent in 0..2 {
+        let own = "ip -br link | grep -o '^proffer[^ @]*'";
+        on_node(
+            &cluster,
+            agent,
+            &format!("{own} | xargs -I LINK ip link set LINK address 02:11:22:33:44:55"),
+        );
+    }
+    a0.connect(in_a).await;
+    bridged.connect(private).await;
+
     on_node(&cluster, 0, "nft flush ruleset; ip link delete $(ip -o link show type vxlan | cut -d: -f2)");
     nodes[0].connect(private).await;
     a0.connect(outside).await;
@@ -210,6 +221,9 @@ async fn the_smallest_mtu_applies_and_check_names_what_drops_packets() {
         .await
         .expect("curl");
     assert!(String::from_utf8_lossy(&page.stdout).contains("allow UDP port 4789"), "{page:?}");
+
+    cluster.agents[1].signal(nix::sys::signal::Signal::SIGTERM);
+    expect(&["not_tested"]).await;
     ran_on();
 }
 

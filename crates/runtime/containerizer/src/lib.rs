@@ -139,6 +139,14 @@ pub trait Containerizer: Send {
     /// Whether a process is one of a container's. With plain processes this is best effort: a task can deny its own.
     fn holds(&self, launch: LaunchId, pid: i32) -> bool;
 
+    /// Mounts `source` at `path` in a running container that has lost its own file there, and sees the node's.
+    ///
+    /// # Errors
+    /// The kernel refuses, or the container has just ended.
+    fn restore_file(&self, _launch: LaunchId, _path: &str, _source: &std::path::Path) -> std::io::Result<()> {
+        Ok(())
+    }
+
     /// Asks for the master's side of the terminal of a container that was given one, to write to and to
     /// [`resize`](crate::resize), non-blocking. What the container writes to it is in its logs, as standard output: who
     /// reads here takes that away.

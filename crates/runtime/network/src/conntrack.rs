@@ -46,21 +46,41 @@ fn forget_each(socket: &mut Socket, port: u16) -> io::Result<()> {
     delete(socket, conversations.iter())
 }
 
-/// Forgets every connection whose client or server has one of these addresses.
-pub(crate) fn forget_hosts(socket: &mut Socket, is_wanted: impl Fn(Ipv4Addr) -> bool) -> io::Result<()> {
-    const CTA_TUPLE_REPLY: u16 = 2;
-    const CTA_TUPLE_IP: u16 = 1;
-    const CTA_IP_V4_SRC: u16 = 1;
-    let source = |content: &[u8], direction| {
-        let tuple = attribute(content.get(HEADER.len()..)?, direction)?;
-        crate::route::address(attribute(attribute(tuple, CTA_TUPLE_IP)?, CTA_IP_V4_SRC)?)
-    };
+/// An entry of conntrack.
+pub(crate) struct Connection {
+    pub(crate) client: Ipv4Addr,
+    /// Before any translation.
+    pub(crate) destination: Ipv4Addr,
+    pub(crate) server: Ipv4Addr,
+    /// It is TCP, and the server has responded.
+    pub(crate) is_established: bool,
+}
+
+impl Connection {
+    fn read(content: &[u8]) -> Option<Self> {
+        const CTA_TUPLE_REPLY: u16 = 2;
+        const CTA_STATUS: u16 = 3;
+        const CTA_TUPLE_IP: u16 = 1;
+        const CTA_IP_V4_SRC: u16 = 1;
+        const CTA_IP_V4_DST: u16 = 2;
+        const IPS_SEEN_REPLY: u8 = 2;
+        let nested = |path: &[u16]| {
+            path.iter().try_fold(content.get(HEADER.len()..)?, |outer, kind| attribute(outer, *kind))
+        };
+        let address = |direction, end| crate::route::address(nested(&[direction, CTA_TUPLE_IP, end])?);
+        let is_tcp = nested(&[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM])? == [libc::IPPROTO_TCP as u8];
+        Some(Self {
+            client: address(CTA_TUPLE_ORIG, CTA_IP_V4_SRC)?,
+            destination: address(CTA_TUPLE_ORIG, CTA_IP_V4_DST)?,
+            server: address(CTA_TUPLE_REPLY, CTA_IP_V4_SRC)?,
+            is_established: is_tcp && nested(&[CTA_STATUS])?.last()? & IPS_SEEN_REPLY != 0,
+        })
+    }
+}
+
+pub(crate) fn forget_where(socket: &mut Socket, is_stale: impl Fn(Connection) -> bool) -> io::Result<()> {
     let all = socket.dump(message(IPCTNL_MSG_CT_GET), &HEADER, |_| ())?;
-    let directions = [CTA_TUPLE_ORIG, CTA_TUPLE_REPLY];
-    delete(
-        socket,
-        all.iter().filter(|it| directions.iter().any(|way| source(it, *way).is_some_and(&is_wanted))),
-    )
+    delete(socket, all.iter().filter(|content| Connection::read(content).is_some_and(&is_stale)))
 }
 
 fn delete<'a>(socket: &mut Socket, conversations: impl Iterator<Item = &'a Vec<u8>>) -> io::Result<()> {

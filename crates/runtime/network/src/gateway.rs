@@ -264,7 +264,9 @@ impl Gateway {
             return Ok(false);
         }
         let to_open = self.links_to_open(&mut sockets.route)?;
-        Ok(route::index(&self.link).is_ok_and(|index| index == ready.pair.gateway)
+        let links = route::links(&mut sockets.route).map_err(Error::kernel("list the node's links"))?;
+        let wanted = (&self.link, ready.pair.gateway, Some(port(ready.shared.subnet).mac));
+        Ok(links.iter().any(|link| (&link.name, link.index, link.mac) == wanted)
             && to_open.iter().map(|(link, _)| link).eq(&ready.opened)
             && to_open.iter().all(|(_, value)| *value == FORWARDING_OURS)
             && guard::is_enforced(&mut sockets.route, &ready.opened)

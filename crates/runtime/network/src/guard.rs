@@ -50,6 +50,7 @@ enum Rule {
 
 /// Makes the rules fit `links`, which may forward to containers only. No links, no rules.
 pub(crate) fn enforce(socket: &mut Socket, links: &[String]) -> io::Result<()> {
+    crate::precedence::enforce(socket)?;
     let Some((found, wanted)) = compare(socket, links)? else {
         if !links.is_empty() {
             tracing::warn!(

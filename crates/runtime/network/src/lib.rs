@@ -72,6 +72,7 @@ mod nftables;
 mod options;
 pub mod overlay;
 mod ports;
+mod precedence;
 mod record;
 mod redirect;
 mod route;

@@ -47,21 +47,26 @@ pub(crate) struct Link {
     pub(crate) mtu: u32,
     pub(crate) alias: String,
     pub(crate) is_up: bool,
+    pub(crate) mac: Option<Mac>,
 }
 
 pub(crate) fn links(socket: &mut Socket) -> io::Result<Vec<Link>> {
     let answers = socket.dump(RTM_GETLINK, &link_header(0, false), |_| ())?;
-    let read = |content: &Vec<u8>| {
+    Ok(answers.iter().filter_map(|content| Link::read(content)).collect())
+}
+
+impl Link {
+    pub(crate) fn read(content: &[u8]) -> Option<Self> {
         let (header, attributes) = content.split_at_checked(16)?;
-        Some(Link {
+        Some(Self {
             index: number(&header[4..8])?,
             name: text(attribute(attributes, IFLA_IFNAME)?),
             mtu: number(attribute(attributes, IFLA_MTU)?)?,
             alias: attribute(attributes, IFLA_IFALIAS).map(text).unwrap_or_default(),
             is_up: number(&header[8..12])? & libc::IFF_UP as u32 != 0,
+            mac: attribute(attributes, IFLA_ADDRESS).and_then(|bytes| bytes.try_into().ok()),
         })
-    };
-    Ok(answers.iter().filter_map(read).collect())
+    }
 }
 
 /// The IPv4 addresses of this namespace with their networks, each with the index of its link.

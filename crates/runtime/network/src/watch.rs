@@ -1,4 +1,5 @@
-//! A thread that reacts to changes of the nftables ruleset, and of the node's addresses, routing rules and forwarding.
+//! A thread that reacts to changes of the nftables ruleset, and of the node's addresses, routing rules, forwarding
+//! and our own links.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::AsFd;
@@ -8,6 +9,8 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::netlink::{Notification, Socket};
+use crate::options::PREFIX;
+use crate::route::Link;
 use crate::{Error, nftables};
 
 /// The shortest pause between two reactions, so that a burst of changes causes few.
@@ -71,8 +74,10 @@ impl Watch {
                 libc::RTNLGRP_IPV4_RULE,
                 libc::RTNLGRP_IPV4_NETCONF,
             ])?;
+            let links = Socket::route()?;
+            links.subscribe(&[libc::RTNLGRP_LINK])?;
             let (stopped, stop) = io::pipe()?;
-            let sources = Sources { ruleset, routing, stopped };
+            let sources = Sources { ruleset, routing, links, stopped };
             let thread =
                 std::thread::Builder::new().name("network".into()).spawn(move || sources.run(what, react))?;
             Ok(Self { stop: Some(stop), thread: Some(thread) })
@@ -92,6 +97,7 @@ impl Drop for Watch {
 struct Sources {
     ruleset: Socket,
     routing: Socket,
+    links: Socket,
     stopped: PipeReader,
 }
 
@@ -115,15 +121,18 @@ impl Sources {
                 return;
             }
             changes = Changes::default();
+            // Lower ends have no alias, and change with the containers on them.
+            let is_own = |link: Link| link.name.starts_with(PREFIX) && !link.alias.is_empty();
             let complete = self.ruleset.drain(|notification| changes.note(notification))
-                & self.routing.drain(|_| changes.routing = true);
+                & self.routing.drain(|_| changes.routing = true)
+                & self.links.drain(|it| changes.routing |= Link::read(it.content).is_some_and(is_own));
             changes.unknown = has_failed || !complete;
         }
     }
 
     /// Waits for `pause`, or without one for a notification. Returns `false` if the thread is to stop.
     fn wait(&self, pause: Option<Duration>) -> bool {
-        let all = [self.stopped.as_fd(), self.ruleset.as_fd(), self.routing.as_fd()];
+        let all = [self.stopped.as_fd(), self.ruleset.as_fd(), self.routing.as_fd(), self.links.as_fd()];
         let mut fds = all.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         // An interrupted wait only causes an early reaction.
         let _ = match pause {

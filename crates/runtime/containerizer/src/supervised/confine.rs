@@ -71,7 +71,8 @@ impl Confinement {
     ) -> Result<Option<u32>, Error> {
         let private = match spec.container.users {
             UserNamespace::Private => true,
-            UserNamespace::Default => users.private,
+            // Named networks recognize the edge proxy by a group of the node.
+            UserNamespace::Default => users.private && !spec.role.is_edge(),
             UserNamespace::Host => false,
         };
         let refused = |why: &str| Error::Refused { field: "container.users".into(), why: why.into() };
@@ -160,6 +161,11 @@ impl Confinement {
             }
             Self::Nothing(dirs) => is_marked(dirs, launch, pid),
         }
+    }
+
+    pub(crate) fn any_process(&self, launch: LaunchId) -> Option<i32> {
+        let Self::Cgroups(tree) = self else { return None };
+        tree.group(launch).processes().ok()?.into_iter().min()
     }
 
     /// Sends SIGKILL to them all, once.

@@ -156,11 +156,14 @@ impl Machine {
                 found
             }
         };
-        let account = account.map_err(|why| Unfit {
+        let mut account = account.map_err(|why| Unfit {
             reason: Reason::UserRefused,
             message: why.to_string(),
             no_room: false,
         })?;
+        if spec.role.is_edge() && ids.is_none() && self.options.isolation == Isolation::Linux {
+            account.gid = crate::overlay::EDGE_GROUP;
+        }
         if spec.privileges.has_capabilities() && account.uid != 0 {
             let message = format!(
                 "only root has capabilities, but the task would run as user {}: set its user to root",

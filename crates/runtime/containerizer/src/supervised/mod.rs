@@ -24,6 +24,7 @@ mod moved;
 mod protocol;
 mod records;
 mod recover;
+mod remount;
 mod remove;
 mod replies;
 mod requests;
@@ -309,6 +310,10 @@ impl Containerizer for Supervised {
 
     fn listener(&mut self, launch: LaunchId, answer: Answer<OwnedFd>) {
         self.command(Command::Ask(launch, Thing::Listener, answer));
+    }
+
+    fn restore_file(&self, launch: LaunchId, path: &str, source: &std::path::Path) -> std::io::Result<()> {
+        self.confinement.any_process(launch).map_or(Ok(()), |pid| remount::cover(pid, path, source))
     }
 
     fn holds(&self, launch: LaunchId, pid: i32) -> bool {

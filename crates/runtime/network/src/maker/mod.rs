@@ -217,7 +217,14 @@ impl Maker {
             }
             let is_tampered = changes.touch(&state.overlay.table(), own);
             let is_due = state.overlay.plan.own.is_some() && (is_tampered || changes.touch_routing());
-            if is_due { state.sync_overlay(is_tampered) } else { Ok(()) }
+            if is_due {
+                state.sync_overlay(is_tampered)
+            } else if changes.touch_routing() {
+                crate::precedence::enforce(&mut state.sockets.route)
+                    .map_err(Error::kernel("write the routing rules"))
+            } else {
+                Ok(())
+            }
         })
     }
 

@@ -79,7 +79,7 @@ impl State {
             address == needed
                 || blocks.iter().any(|block| block.contains(&address)) && !self.addresses.contains(&address)
         };
-        conntrack::forget_hosts(&mut self.sockets.netfilter, is_free)
+        conntrack::forget_where(&mut self.sockets.netfilter, |it| is_free(it.client) || is_free(it.server))
             .map_err(Error::kernel("delete an address's conntrack entries"))?;
         self.released = Some(BTreeSet::new());
         Ok(())

@@ -57,6 +57,8 @@ pub(super) enum End {
     Client,
     /// Who accepted its connection, after any redirection.
     Server,
+    /// Where its connection was sent, before any redirection.
+    FirstDestination,
 }
 
 /// The expressions of one rule.
@@ -113,6 +115,7 @@ impl Rule<'_, '_> {
             End::Source => self.payload(NETWORK_HEADER, 12, 4, NFT_REG_1 as u32),
             End::Destination => self.payload(NETWORK_HEADER, 16, 4, NFT_REG_1 as u32),
             End::Client => self.load_connection(libc::NFT_CT_SRC_IP, Some(ORIGINAL)),
+            End::FirstDestination => self.load_connection(libc::NFT_CT_DST_IP, Some(ORIGINAL)),
             End::Server => self.load_connection(libc::NFT_CT_SRC_IP, Some(REPLY)),
         }
     }
@@ -124,6 +127,24 @@ impl Rule<'_, '_> {
         self.load_connection(libc::NFT_CT_PROTO_SRC, Some(REPLY));
         self.compare_by(libc::NFT_CMP_GTE, &first.to_be_bytes())
             .compare_by(libc::NFT_CMP_LTE, &last.to_be_bytes())
+    }
+
+    /// Matches one of `count` packets, at random. Unlike `numgen`, this needs no further kernel module.
+    pub(super) fn one_in(&mut self, count: u32) -> &mut Self {
+        self.meta(libc::NFT_META_PRANDOM);
+        self.compare_by(libc::NFT_CMP_LTE, &(u32::MAX / count).to_be_bytes())
+    }
+
+    /// Its socket belongs to this Unix group.
+    pub(super) fn socket_group(&mut self, gid: u32) -> &mut Self {
+        self.meta(libc::NFT_META_SKGID);
+        self.compare(true, &gid.to_ne_bytes())
+    }
+
+    /// Translates its destination address, and keeps the port.
+    pub(super) fn send_to(&mut self, address: std::net::Ipv4Addr) {
+        self.immediate(NFT_REG_1 as u32, |data| data.bytes(NFTA_DATA_VALUE, &address.octets()));
+        self.translate(libc::NFT_NAT_DNAT as u32, None);
     }
 
     /// It is an ICMP error about a connection.

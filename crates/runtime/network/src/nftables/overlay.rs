@@ -3,6 +3,7 @@
 //! Every packet is judged by the client and the server of its connection, and none passes for being established. So a connection
 //! stops in both directions as soon as its rule is removed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::Ipv4Addr;
 
@@ -12,16 +13,17 @@ use libc::{
     NF_IP_PRI_RAW, NFT_MSG_DELTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWSET, NFT_MSG_NEWSETELEM,
 };
 
-use super::expression::End::{Client, Destination, Server, Source};
+use super::expression::End::{Client, Destination, FirstDestination, Server, Source};
 use super::expression::Verdict::{Accept, Drop};
 use super::expression::{Rule, Way};
 use super::*;
-use crate::overlay::{EXEMPT_MARK, NamedNetwork, ROUTE_MARK, TUNNEL_RANGE};
+use crate::overlay::{EDGE_GROUP, EXEMPT_MARK, NamedNetwork, ROUTE_MARK, STABLE_RANGE, TUNNEL_RANGE};
 
 const NETWORKS: &str = "networks";
 const PEERS: &str = "peers";
 /// Not `policy`, which is a keyword of `nft`: a saved ruleset could not be loaded again.
 const POLICY: &str = "access";
+const TCP: u8 = libc::IPPROTO_TCP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
 /// A list of elements is one attribute, which has at most 64 KiB.
 const ELEMENTS_PER_MESSAGE: usize = 1_000;
@@ -37,6 +39,10 @@ pub(crate) struct Table {
     pub(crate) tunnel: Option<(String, u16, Vec<Ipv4Addr>)>,
     /// This node's address inside the tunnel.
     pub(crate) inner: Ipv4Addr,
+    /// See [`Stable`](crate::overlay::Stable).
+    pub(crate) backends: BTreeMap<(Ipv4Net, Ipv4Addr), Vec<Ipv4Addr>>,
+    /// This node's blocks.
+    pub(crate) blocks: Vec<Ipv4Net>,
     pub(crate) link_local: bool,
     pub(crate) redirects: Vec<Redirect>,
 }
@@ -119,7 +125,7 @@ impl Table {
         chain.add(|it| it.listed(Source, false, NETWORKS).verdict(Accept));
         chain.add(|it| it.address(Destination, true, LOOPBACK).verdict(Drop));
         if !self.link_local {
-            for protocol in [UDP, libc::IPPROTO_TCP as u8] {
+            for protocol in [UDP, TCP] {
                 chain.add(|it| {
                     it.address(Destination, true, LINK_LOCAL)
                         .protocol(protocol)
@@ -146,6 +152,12 @@ impl Table {
             chain.add(|it| it.address(Destination, true, TUNNEL_RANGE).go_to(POLICY));
         };
         let mut chain = self.chain(batch, "in", "filter", NF_INET_PRE_ROUTING, NF_IP_PRI_FILTER);
+        // A stable address without a backend. The client repeats its SYN, and so connects once there is one.
+        for (_, link) in &self.links {
+            chain.add(|it| {
+                it.link(Way::In, true, link).address(Destination, true, STABLE_RANGE).verdict(Drop)
+            });
+        }
         // Another machine that routes through this node is not one of the `nodes`.
         chain.add(|it| {
             from_outside(it)
@@ -160,6 +172,17 @@ impl Table {
         chain.add(|it| {
             it.marked(true, EXEMPT_MARK).listed(Destination, true, NETWORKS).mark_connection(EXEMPT_MARK)
         });
+        for network in &self.networks {
+            for port in &network.edge_ports {
+                chain.add(|it| {
+                    it.socket_group(EDGE_GROUP)
+                        .address(Destination, true, network.subnet)
+                        .protocol(TCP)
+                        .destination_port(*port)
+                        .mark_connection(EXEMPT_MARK)
+                });
+            }
+        }
         enter(&mut chain);
     }
 
@@ -217,7 +240,28 @@ impl Table {
                 .iter()
                 .for_each(|redirect| chain.add(|it| it.link(Way::In, true, link).redirect(redirect)));
         }
+        chain.add(|it| it.address(Destination, false, STABLE_RANGE).verdict(Accept));
+        for ((subnet, address), backends) in &self.backends {
+            let Some((_, link)) = self.links.iter().find(|(own, _)| own == subnet) else { continue };
+            for (backend, left) in backends.iter().zip((1..=backends.len() as u32).rev()) {
+                chain.add(|it| {
+                    it.address(Destination, true, (*address).into())
+                        .link(Way::In, true, link)
+                        .one_in(left)
+                        .send_to(*backend)
+                });
+            }
+        }
         let mut chain = self.chain(batch, "out", "nat", NF_INET_POST_ROUTING, NF_IP_PRI_NAT_SRC);
+        // A backend sees its client's address, unless it is that client.
+        let local =
+            self.backends.values().flatten().filter(|it| self.blocks.iter().any(|block| block.contains(*it)));
+        for own in BTreeSet::from_iter(local.map(|it| Ipv4Net::from(*it))) {
+            chain.add(|it| {
+                it.address(Source, true, own).address(Destination, true, own).come_from_first_destination()
+            });
+        }
+        chain.add(|it| it.address(FirstDestination, true, STABLE_RANGE).verdict(Accept));
         chain.add(|it| {
             it.listed(Destination, true, NETWORKS).address(Source, true, LOOPBACK).come_from(self.inner)
         });

@@ -38,8 +38,6 @@ const FRA_DPORT_RANGE: u16 = 24;
 const FR_ACT_PROHIBIT: u8 = 8;
 
 const VNI: u32 = 7_077;
-/// Before those of `guard.rs`, which would drop replies from outside.
-const RULE_PRIORITY: u32 = 32_750;
 
 fn send(
     socket: &mut Socket,
@@ -116,6 +114,11 @@ pub(super) fn start_link(socket: &mut Socket, index: u32, mtu: u32, alias: &str)
         link.number(IFLA_MTU, mtu);
         link.bytes(IFLA_IFALIAS, alias.as_bytes());
     })
+}
+
+/// The kernel then drops the link's neighbours.
+pub(super) fn set_mac(socket: &mut Socket, index: u32, mac: Mac) -> io::Result<()> {
+    send(socket, RTM_NEWLINK, 0, &link_header(index, false), |link| link.bytes(IFLA_ADDRESS, &mac))
 }
 
 /// Makes `wanted` the only address of a link that has those in `found`.
@@ -245,12 +248,12 @@ impl Rule {
         ))
     }
 
-    fn send(&self, socket: &mut Socket, kind: u16, flags: u16, table: u32) -> io::Result<()> {
+    fn send(&self, socket: &mut Socket, kind: u16, flags: u16, table: u32, priority: u32) -> io::Result<()> {
         let prefix = if let Self::Within(_, subnet) = self { subnet.prefix_len() } else { 0 };
         let mut header = guard::header(prefix, 0, FR_ACT_TO_TBL);
         header[2] = prefix;
         send(socket, kind, flags, &header, |rule| {
-            rule.number(FRA_PRIORITY, RULE_PRIORITY);
+            rule.number(FRA_PRIORITY, priority);
             rule.number(FRA_TABLE, table);
             rule.bytes(FRA_PROTOCOL, &[guard::PROTOCOL]);
             match self {
@@ -271,9 +274,17 @@ impl Rule {
 /// Makes `wanted` the rules that lead to a table.
 pub(super) fn set_rules(socket: &mut Socket, table: u32, wanted: &BTreeSet<Rule>) -> io::Result<()> {
     let all = socket.dump(RTM_GETRULE, &guard::header(0, 0, 0), |_| ())?;
-    let found: BTreeSet<Rule> = all.iter().filter_map(|content| Rule::read(content, table)).collect();
-    found.difference(wanted).try_for_each(|rule| removed(rule.send(socket, RTM_DELRULE, 0, table)))?;
-    wanted.difference(&found).try_for_each(|rule| rule.send(socket, RTM_NEWRULE, CREATE, table))
+    let read =
+        |it: &Vec<u8>| Some((number(attribute(it.get(12..)?, FRA_PRIORITY)?)?, Rule::read(it, table)?));
+    let (found, first) = (Vec::from_iter(all.iter().filter_map(read)), crate::precedence::first(&all));
+    for rule in
+        wanted.iter().filter(|rule| !found.iter().any(|(priority, it)| *priority == first && it == *rule))
+    {
+        rule.send(socket, RTM_NEWRULE, CREATE, table, first)?;
+    }
+    crate::precedence::enforce(socket)?;
+    let mut stale = found.iter().filter(|(priority, rule)| *priority != first || !wanted.contains(rule));
+    stale.try_for_each(|(priority, rule)| removed(rule.send(socket, RTM_DELRULE, 0, table, *priority)))
 }
 
 /// Makes every send to a UDP port fail in the socket's namespace.

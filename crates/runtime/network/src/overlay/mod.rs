@@ -27,10 +27,15 @@ use crate::options::{PREFIX, overlap};
 use crate::route::{self, Link, Mac};
 use crate::{Error, Options, Protocol, nftables, sysctl};
 use kernel::{Route, Rule};
-pub use probe::{Reach, probe};
+pub use probe::{Reach, probe, respond};
 
 /// The addresses that nodes have inside the tunnel. The first is every container's gateway.
 pub const TUNNEL_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 128, 0, 0), 9);
+/// The addresses that outlive a service's tasks. The client's node translates them.
+pub const STABLE_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(248, 0, 0, 0), 6);
+/// The Unix group of the edge proxy, by which its connections are recognized. Distributions and systemd leave it unused, and
+/// other tasks cannot choose one of the node's groups.
+pub const EDGE_GROUP: u32 = 65_524;
 /// The bit of a socket's mark (`SO_MARK`) that exempts its connections from the policy.
 pub const EXEMPT_MARK: u32 = 0x40_0000;
 /// The bit of a packet's mark that admits it to the agent's routing table.
@@ -50,6 +55,16 @@ pub struct Plan {
     pub peers: BTreeMap<u64, Peer>,
     /// The tunnel's UDP port.
     pub port: u16,
+    pub stable: Stable,
+}
+
+/// The stable addresses that this node's containers can use.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stable {
+    /// Where new connections go, by the clients' subnet and the address.
+    pub backends: BTreeMap<(Ipv4Net, Ipv4Addr), Vec<Ipv4Addr>>,
+    /// The tasks whose established connections are kept.
+    pub tasks: BTreeSet<Ipv4Addr>,
 }
 
 /// A network and its policy.
@@ -60,6 +75,8 @@ pub struct NamedNetwork {
     /// Its containers reach nothing outside named networks.
     pub internal: bool,
     pub allow: Vec<Allow>,
+    /// The TCP ports to which the edge proxy may connect.
+    pub edge_ports: BTreeSet<u16>,
 }
 
 /// Lets connections into a network.
@@ -117,6 +134,8 @@ pub(crate) struct Overlay {
     pairs: BTreeMap<Ipv4Net, Pair>,
     /// What the table of nftables was last written from.
     installed: Option<nftables::overlay::Table>,
+    /// The stable addresses for which conntrack was last cleaned.
+    cleaned: Stable,
 }
 
 impl Overlay {
@@ -128,6 +147,7 @@ impl Overlay {
             plan: Plan::default(),
             pairs: BTreeMap::new(),
             installed: None,
+            cleaned: Stable::default(),
         }
     }
 
@@ -218,6 +238,15 @@ impl Overlay {
         for link in links.iter().filter(|link| link.alias == self.owner && !wanted.contains(&&link.name)) {
             route::remove(socket, &link.name).map_err(Error::kernel("remove a link of a named network"))?;
         }
+        // Peers and containers derive these addresses, and never learn that other software has changed one.
+        for link in links.iter().filter(|link| wanted.contains(&&link.name)) {
+            let is_tunnel = tunnel.as_ref() == Some(&link.name);
+            let expected = if is_tunnel { mac(own.inner) } else { gateway::port(TUNNEL_RANGE).mac };
+            if link.mac != Some(expected) {
+                kernel::set_mac(socket, link.index, expected)
+                    .map_err(Error::kernel("restore a link's MAC address"))?;
+            }
+        }
         let exists = |name: &str| links.iter().any(|link| link.name == name);
         if let Some(name) = tunnel.as_deref().filter(|name| !exists(name)) {
             // The kernel would share the port with another VXLAN device, whose traffic the rules for this port would then drop.
@@ -247,6 +276,8 @@ impl Overlay {
             tunnel: tunnel.clone().map(|name| (name, port, remote.iter().map(|peer| peer.address).collect())),
             networks: networks.clone(),
             inner: own.inner,
+            backends: self.plan.stable.backends.clone(),
+            blocks: own.blocks.clone(),
             link_local: self.options.link_local,
             redirects: self.options.redirects.clone(),
         };
@@ -303,6 +334,26 @@ impl Overlay {
         kernel::set_rules(socket, number, &rules)
             .map_err(Error::kernel("write the routing rules of named networks"))?;
         self.pairs = pairs;
+        self.forget_withdrawn(&mut sockets.netfilter, &own.blocks)
+            .map_err(Error::kernel("delete the conntrack entries of withdrawn tasks"))
+    }
+
+    /// The kernel chooses a backend at a connection's first packet, and keeps it for as long as packets come.
+    fn forget_withdrawn(&mut self, socket: &mut Socket, blocks: &[Ipv4Net]) -> io::Result<()> {
+        let stable = &self.plan.stable;
+        if *stable != self.cleaned {
+            let routed = BTreeSet::from_iter(
+                stable.backends.iter().flat_map(|((_, address), all)| all.iter().map(|it| (*address, *it))),
+            );
+            crate::conntrack::forget_where(socket, |it| {
+                let is_kept = routed.contains(&(it.destination, it.server))
+                    || (it.is_established && stable.tasks.contains(&it.server));
+                STABLE_RANGE.contains(&it.destination)
+                    && !is_kept
+                    && blocks.iter().any(|block| block.contains(&it.client))
+            })?;
+            self.cleaned.clone_from(stable);
+        }
         Ok(())
     }
 
@@ -354,8 +405,8 @@ impl Overlay {
             return Ok(false);
         }
         (self.pairs, self.installed) = (BTreeMap::new(), None);
-        kernel::set_rules(&mut sockets.route, self.number(), &BTreeSet::new()).map_err(failed())?;
         links.iter().try_for_each(|link| route::remove(&mut sockets.route, &link.name)).map_err(failed())?;
+        kernel::set_rules(&mut sockets.route, self.number(), &BTreeSet::new()).map_err(failed())?;
         nftables::remove(&mut sockets.netfilter, &self.table()).map_err(failed())?;
         Ok(true)
     }

@@ -48,6 +48,15 @@ pub fn probe(peers: &[Peer], mtu: u32) -> Result<Vec<Reach>, Error> {
     Ok(inside.chunks(2).map(reach).collect())
 }
 
+/// Whether each address responds. Blocks for about a second if one does not.
+///
+/// # Errors
+/// If the kernel refuses a raw socket.
+pub fn respond(addresses: &[Ipv4Addr]) -> Result<Vec<bool>, Error> {
+    ping(&Vec::from_iter(addresses.iter().map(|address| (*address, SMALL))))
+        .map_err(Error::kernel("send test packets"))
+}
+
 /// Whether each address answers a packet of its size.
 fn ping(targets: &[(Ipv4Addr, usize)]) -> io::Result<Vec<bool>> {
     static RUNS: AtomicU16 = AtomicU16::new(0);
