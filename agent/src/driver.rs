@@ -8,6 +8,7 @@ use proffer_support::telemetry::service;
 use proffer_types::RequestId;
 use proffer_types::agent::firewall::Chain;
 use proffer_types::event::AgentOrder;
+use proffer_wire::agent::v1 as pb;
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
@@ -30,6 +31,8 @@ const QUESTIONS_QUEUED: usize = 16;
 /// Events of one kind that are read before their effects are performed. A batch keeps a launch from starting if its
 /// kill follows at once. The limit keeps a long replay from delaying the first launches.
 const BATCH: usize = 256;
+/// How long a stopping agent waits for the leader.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often old sandboxes and logs are collected.
 const GC_PERIOD: Duration = Duration::from_secs(600);
 
@@ -42,6 +45,7 @@ enum Question {
     Devices(Box<Inventory>),
     Usage(Oversubscription, Vec<Sample>, NodeMemory),
     Stop,
+    StopAnnounced,
 }
 
 /// Controls a running driver. Cheap to clone.
@@ -90,6 +94,11 @@ impl Handle {
         memory: NodeMemory,
     ) {
         let _ = self.questions.send(Question::Usage(settings, samples, memory)).await;
+    }
+
+    /// Like [`stop`](Self::stop), and tells the leader that the silence which follows is no failure.
+    pub(crate) async fn stop_announced(&self) {
+        let _ = self.questions.send(Question::StopAnnounced).await;
     }
 
     /// Ends the driver. Tasks and their supervisors go on.
@@ -212,6 +221,8 @@ impl Driver {
         gc.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut scan = interval(volumes::SCAN_PERIOD);
         scan.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut files = interval(Duration::from_secs(1));
+        files.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.look_at_the_clock();
             self.effects.perform(&mut self.core)?;
@@ -223,7 +234,7 @@ impl Driver {
             let wanted = self.core.wants_session() || self.effects.stream.is_some();
             self.wanted.send_if_modified(|before| std::mem::replace(before, wanted) != wanted);
             let deadline = self.core.deadline_ms().map(|ms| self.begun + Duration::from_millis(ms + 1));
-            let deadline = deadline.into_iter().chain(self.effects.send_at).min();
+            let deadline = deadline.into_iter().chain(self.effects.deadline()).min();
             tokio::select! {
                 Some(event) = self.session.recv() => {
                     self.look_at_the_clock();
@@ -284,8 +295,13 @@ impl Driver {
                         self.core.on_usage(settings, &samples, memory);
                     }
                     Question::Stop => return Ok(()),
+                    Question::StopAnnounced => {
+                        let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, self.announce_stop()).await;
+                        return Ok(());
+                    }
                 },
                 () = sleep_until(deadline.unwrap_or(self.begun)), if deadline.is_some() => {}
+                _ = files.tick() => self.restore_files(false),
                 _ = scan.tick() => self.core.on_volumes_tick(),
                 _ = gc.tick() => {
                     self.effects.containerizer.gc(GcPolicy::default());
@@ -293,6 +309,22 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// Returns when the leader has closed the session. Orders that arrive meanwhile are repeated in the next one.
+    async fn announce_stop(&mut self) {
+        let (Some(stream), Some(epoch)) = (&self.effects.stream, self.core.session_epoch()) else { return };
+        self.wanted.send_replace(false);
+        let mut message = proffer_wire::to_proto::agent_message(self.core.identity().agent, Some(epoch), &[]);
+        let pong = pb::Pong { stopping: true, ..pb::Pong::default() };
+        message.items.push(pb::AgentItem { item: Some(pb::agent_item::Item::Pong(pong)) });
+        if stream.outbound.send(message).await.is_ok() {
+            while let Some(session::Event::Orders { .. }) = self.session.recv().await {}
+        }
+    }
+
+    fn restore_files(&self, all: bool) {
+        self.effects.makers.discovery.restore_files(&self.core, self.effects.containerizer.as_ref(), all);
     }
 
     fn look_at_the_clock(&mut self) {
@@ -402,6 +434,7 @@ impl Driver {
                 tracing::info!("recovery is complete");
                 // Not when a master is reached: tasks need the agent also while there is none.
                 service::ready();
+                self.restore_files(true);
             }
             containers::Event::OrphanRemoved { launch } => {
                 tracing::warn!(launch.id = launch.0, "removed a container that the agent has no record of");

@@ -107,7 +107,9 @@ pub(crate) struct Effects {
     reports: Vec<AgentReport>,
     batching: Batching,
     /// When they are sent at the latest.
-    pub(crate) send_at: Option<Instant>,
+    send_at: Option<Instant>,
+    /// Kills that wait for their task's shutdown delay: when each is due, and its grace period.
+    delayed_kills: std::collections::BTreeMap<LaunchId, (Instant, u64)>,
 }
 
 impl Effects {
@@ -135,6 +137,7 @@ impl Effects {
             reports: Vec::new(),
             batching: Batching::default(),
             send_at: None,
+            delayed_kills: Default::default(),
         };
         (effects, wished)
     }
@@ -166,6 +169,13 @@ impl Effects {
 
     /// Performs all effects that the core has. After an error the agent must end.
     pub(crate) fn perform(&mut self, core: &mut Core) -> Result<(), Error> {
+        self.delayed_kills.retain(|launch, (due, grace_ms)| {
+            let is_due = *due <= Instant::now();
+            if is_due {
+                self.containerizer.kill(*launch, *grace_ms);
+            }
+            !is_due
+        });
         let containerizer = &mut self.containerizer;
         let effects = core.take_effects(&mut |framework| containerizer.assign(framework));
         let mut records: Vec<Record> = Vec::new();
@@ -238,9 +248,12 @@ impl Effects {
             }
             Effect::Kill { launch, grace_ms } => {
                 tracing::info!(launch.id = launch.0, grace_ms, "killing a task");
-                self.containerizer.kill(launch, grace_ms);
+                self.kill(core, launch, grace_ms);
             }
-            Effect::Forget(launch) => self.containerizer.forget(launch),
+            Effect::Forget(launch) => {
+                self.delayed_kills.remove(&launch);
+                self.containerizer.forget(launch);
+            }
             Effect::OpenData { ticket, principal, action, launch, expires_ms } => {
                 self.open_data(core, ticket, &principal, action, launch, expires_ms);
             }
@@ -254,6 +267,28 @@ impl Effects {
             Effect::Stop(fatal) => return Err(fatal.into()),
         }
         Ok(())
+    }
+
+    /// When [`perform`](Self::perform) must be called again.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.delayed_kills.values().map(|(due, _)| *due).chain(self.send_at).min()
+    }
+
+    /// Clients keep connecting to a task until its withdrawal has reached them. Kills with a deadline cannot wait for that.
+    fn kill(&mut self, core: &Core, launch: LaunchId, grace_ms: u64) {
+        let is_requested =
+            |kill: proffer_types::task::KillOrder| kill.reason == proffer_types::Reason::KillRequested;
+        let held = core
+            .launch(launch)
+            .filter(|it| it.phase == crate::core::Phase::Running && it.kill.is_some_and(is_requested));
+        let order = held.and_then(|held| held.order).filter(|order| order.spec.traffic.shutdown_delay_ms > 0);
+        match (self.delayed_kills.remove(&launch), order) {
+            (None, Some(order)) if grace_ms > 0 && self.makers.discovery.has_substitute(order) => {
+                let due = Instant::now() + Duration::from_millis(order.spec.traffic.shutdown_delay_ms);
+                self.delayed_kills.insert(launch, (due, grace_ms));
+            }
+            _ => self.containerizer.kill(launch, grace_ms),
+        }
     }
 
     fn launch(&mut self, core: &Core, order: &LaunchOrder, instance: InstanceId) {
@@ -395,6 +430,7 @@ impl Effects {
         for item in messages.iter_mut().flat_map(|message| &mut message.items) {
             if let Some(Item::Pong(pong)) = &mut item.item {
                 pong.figures = Some(self.meter.figures(core));
+                pong.lost_agent_ids.extend(self.makers.discovery.lost());
             }
         }
         let now = Instant::now();

@@ -61,6 +61,8 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     // The containerizer resolves symbolic links, and accepts only image layers under the real path.
     config.work_dir = std::fs::canonicalize(&config.work_dir)
         .with_context(|| format!("resolve {}", config.work_dir.display()))?;
+    let volume_store = volumes::Store::new(&config.work_dir, &config.volume_disks);
+    crate::public::check_change(&config.work_dir, config.public, &volume_store)?;
     let hostname = config.hostname.clone().map_or_else(detect::hostname, Ok)?;
     let keys = Keys::open(&config.work_dir, &hostname, !config.no_enrol)?;
     let (to_driver, container) = mpsc::unbounded_channel();
@@ -90,8 +92,9 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     }
     if config.public {
         crate::public::make_public(&mut info);
+    } else if config.edge {
+        crate::public::add_edge(&mut info);
     }
-    let volume_store = volumes::Store::new(&config.work_dir, &config.volume_disks);
     let disks = volumes::offered(&config.volume_disks, &volume_store)?;
     info.resources.add(&if config.public { disks.reserved_for(&Role::public()) } else { disks })?;
     let mut scanner = (options.isolation == Isolation::Linux).then(|| {
@@ -421,7 +424,16 @@ async fn watch_signals(handle: Handle, flags: Flags, level: Level) {
         }
     }
     service::stopping();
-    handle.stop().await;
+    if is_shutting_down().await { handle.stop().await } else { handle.stop_announced().await }
+}
+
+/// Whether systemd is stopping the machine, and the tasks with it.
+async fn is_shutting_down() -> bool {
+    const SHUTDOWN_OUTPUT: &[u8] = b"stopping";
+    let state =
+        tokio::process::Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
+    let state = tokio::time::timeout(std::time::Duration::from_secs(2), state).await;
+    matches!(state, Ok(Ok(output)) if output.stdout.starts_with(SHUTDOWN_OUTPUT))
 }
 
 fn reload(flags: &Flags, level: &Level) {

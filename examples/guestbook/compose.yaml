@@ -1,13 +1,6 @@
 services:
   web:
     image: nginx:1.27
-    # nginx must look `app` up again when that is replaced, so it is told the container's DNS server.
-    command:
-      - sh
-      - -c
-      - |
-        echo "resolver $$(sed -n '/^nameserver /{s///p;q}' /etc/resolv.conf) valid=1s;" > /etc/nginx/conf.d/dns.conf
-        exec nginx -g 'daemon off;'
     ports: ["10080:80"]
     volumes: ["./nginx.conf:/etc/nginx/conf.d/default.conf:ro"]
     depends_on: [app]

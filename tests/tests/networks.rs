@@ -8,4 +8,5 @@ mod overlay;
 mod site;
 mod software;
 mod speed;
+mod stable;
 mod workloads;

@@ -32,6 +32,9 @@ pub struct Flags {
     /// 80, 443 and 10000-20000, unless --resources lists ports(slave_public)
     #[arg(long, env = "PROFFER_PUBLIC", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     public: Option<String>,
+    /// Run the edge proxy on this agent, beside ordinary tasks. A public agent always does
+    #[arg(long, env = "PROFFER_EDGE", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
+    edge: Option<String>,
     /// IP address at which this node's tasks are reached, used in offers, DNS and the edge proxy [default: the local
     /// address of the route to the masters]
     #[arg(long, env = "PROFFER_ADVERTISE", value_name = "ADDRESS")]
@@ -196,6 +199,7 @@ impl Flags {
             ("runtime-dir", &self.runtime_dir),
             ("resources", &self.resources),
             ("public", &self.public),
+            ("edge", &self.edge),
             ("advertise", &self.advertise),
             ("attributes", &self.attributes),
             ("hostname", &self.hostname),

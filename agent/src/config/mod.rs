@@ -61,6 +61,8 @@ pub struct Config {
     pub resources: Option<Resources>,
     /// Whether everything is reserved for `slave_public`.
     pub public: bool,
+    /// Whether it runs the edge proxy without being public.
+    pub edge: bool,
     /// The address at which tasks are reached; `None` to detect it.
     pub advertise: Option<IpAddr>,
     /// Facts about the node.
@@ -156,6 +158,7 @@ impl Config {
             work_dir: reader.get("work-dir", parse_dir).unwrap_or(defaults.work_dir),
             runtime_dir: reader.get("runtime-dir", parse_dir).unwrap_or(defaults.runtime_dir),
             resources: devices::read_resources(reader, &mut declared),
+            edge: reader.get("edge", parse_bool).unwrap_or(false),
             public: reader.get("public", parse_bool).unwrap_or(false),
             advertise: reader.get("advertise", advertise::parse),
             attributes: reader.get_list("attributes", ";", parse_attributes).unwrap_or_default(),
@@ -327,6 +330,7 @@ impl Default for Config {
             runtime_dir: "/run/proffer".into(),
             resources: None,
             public: false,
+            edge: false,
             advertise: None,
             attributes: BTreeMap::new(),
             hostname: None,

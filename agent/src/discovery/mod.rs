@@ -5,6 +5,7 @@
 //!   server     which process serves, and at which address
 //!   table      the endpoint table (journal.rs)
 //!   masters    the masters' addresses
+//!   lost       the agents that this node cannot reach
 //!   log        the server's errors, which the agent copies to its own log
 //!   etc/       `hosts` and `resolv.conf` of tasks without an image
 //! <work>/endpoints   a recent copy of the table, for a reboot
@@ -12,8 +13,9 @@
 
 mod journal;
 mod process;
+mod restore;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -82,6 +84,10 @@ impl Files {
 
     fn masters(&self) -> PathBuf {
         self.dir().join("masters")
+    }
+
+    fn lost(&self) -> PathBuf {
+        self.dir().join("lost")
     }
 
     fn log(&self) -> PathBuf {
@@ -176,7 +182,9 @@ impl Claim {
         let saved = config.work_dir.join(SAVED);
         let table = Table::load(&files.table()).or_else(|| Table::load(&saved)).unwrap_or_default();
         let (leader, leaders) = watch::channel(Leader::default());
+        let _ = fs::remove_file(files.lost());
         let node = Arc::new(Node {
+            lost: Mutex::default(),
             overlay: watch::Sender::new(overlay_records(table.records())),
             names: Mutex::new(Names { hostname, address, dns }),
             serving: server.map(|server| Mutex::new(Serving { server, table, masters: None })),
@@ -200,9 +208,10 @@ pub struct Discovery(Option<Arc<Node>>);
 struct Node {
     files: Files,
     names: Mutex<Names>,
+    lost: Mutex<BTreeSet<u64>>,
     serving: Option<Mutex<Serving>>,
     leader: watch::Sender<Leader>,
-    /// The records of networks and tunnels in the table.
+    /// The records of networks, tunnels, and the tasks that need rules.
     overlay: watch::Sender<BTreeMap<u64, Record>>,
 }
 
@@ -213,7 +222,10 @@ struct Serving {
 }
 
 fn overlay_records<'a>(all: impl IntoIterator<Item = &'a pb::EndpointRecord>) -> BTreeMap<u64, Record> {
-    let wanted = all.into_iter().filter(|record| record.network.is_some() || record.tunnel.is_some());
+    let has_rules = |it: &pb::MemberRecord| !it.stable_names.is_empty() || !it.edge_ports.is_empty();
+    let wanted = all.into_iter().filter(|it| {
+        it.network.is_some() || it.tunnel.is_some() || it.member.as_ref().is_some_and(has_rules)
+    });
     wanted.filter_map(|record| Some((record.id, from_proto::endpoint_record(record.clone()).ok()?))).collect()
 }
 
@@ -230,6 +242,33 @@ impl Discovery {
     /// The records of networks and tunnels; `None` without a table.
     pub(crate) fn overlay(&self) -> Option<watch::Receiver<BTreeMap<u64, Record>>> {
         Some(self.0.as_ref().filter(|node| node.serving.is_some())?.overlay.subscribe())
+    }
+
+    /// The agents that this node cannot reach.
+    pub(crate) fn lost(&self) -> BTreeSet<u64> {
+        self.0.as_ref().map(|node| lock(&node.lost).clone()).unwrap_or_default()
+    }
+
+    /// Makes names and stable addresses avoid the tasks of these agents.
+    pub(crate) fn set_lost(&self, agents: BTreeSet<u64>) {
+        let Some(node) = self.0.as_ref().filter(|_| self.lost() != agents) else { return };
+        // After a failure, the next call tries again.
+        if journal::replace(&node.files.lost(), serde_json::json!(agents).to_string().as_bytes()).is_ok() {
+            tracing::info!(?agents, "the agents that do not respond through the tunnel have changed");
+            *lock(&node.lost) = agents;
+            node.overlay.send_modify(|_| {});
+            if let Some(serving) = node.serving() {
+                serving.server.notify(&node.files);
+            }
+        }
+    }
+
+    /// Whether another good task has the main name of this launch.
+    pub(crate) fn has_substitute(&self, order: &proffer_types::record::LaunchOrder) -> bool {
+        let Some(serving) = self.0.as_ref().and_then(|node| node.serving()) else { return false };
+        let others = serving.table.records().filter(|it| it.good && it.id != order.launch.0);
+        let mut names = others.filter_map(|it| it.discovery.as_ref()?.names.first());
+        names.any(|name| Some(name) == order.spec.discovery.names.first())
     }
 
     /// Adds the request for the table to a Hello, and notes the address that it advertises.

@@ -252,8 +252,10 @@ impl Follower {
             given => given.to_vec(),
         };
         let masters = fs::read(self.files.masters()).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let lost = fs::read(self.files.lost()).ok().and_then(|text| serde_json::from_slice(&text).ok());
         let mut state = self.state.write();
         state.upstreams = upstreams;
+        state.zone.lost = lost.unwrap_or_default();
         if let Some(Masters { leader, all }) = masters {
             (state.zone.leader, state.zone.masters) = (leader, all);
         }

@@ -20,6 +20,7 @@ pub use addresses::{Addresses, DNS_PORT, PROXY_PORT, VIP_PREFIX};
 pub use proxy::serve_vips;
 pub use resolver::{name_servers, with_name_server, with_search_domain};
 pub use server::serve_dns;
+pub(crate) use zone::preferred;
 pub use zone::{NETWORK_DOMAIN, Zone};
 
 /// What the servers respond from.

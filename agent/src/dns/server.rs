@@ -19,7 +19,7 @@ use crate::dns::zone::Answer;
 use crate::dns::{Addresses, NETWORK_DOMAIN, Shared, sample};
 
 /// How long clients may cache a response, also a negative one (seconds).
-const TTL: u32 = 5;
+const TTL: u32 = 1;
 /// The most records in a response. With their targets' addresses, so many SRV records always fit into a message.
 const RECORDS_MAX: usize = 256;
 const TCP_IDLE: Duration = Duration::from_secs(10);

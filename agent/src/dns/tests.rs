@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use hickory_server::proto::op::{Message, Query, ResponseCode};
 use hickory_server::proto::rr::{Name, RData, Record as Rr, RecordType};
-use proffer_types::discovery::{Member, NamedPort, Protocol, Record, TaskRecord, Vip, names_of_path};
+use proffer_types::discovery::{
+    Member, NamedPort, Preference, Protocol, Record, TaskRecord, Vip, names_of_path,
+};
 use proffer_types::network::{NetworkRecord, Peer, PortRange, Rule};
 use proffer_types::{AgentId, Role};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,7 +32,7 @@ fn task(path: &str, role: &str, n: u64, good: bool) -> Record {
         role: Role::new(role).unwrap(),
         agent: AgentId(n),
         address: ip(n),
-        good,
+        preference: if good { Preference::Good } else { Preference::Failing },
         names: names_of_path(path),
         ports: vec![(31_001, http), (31_000, stats)],
         member: None,
@@ -105,8 +107,14 @@ fn put_network(zone: &mut Zone, n: u8, internal: bool, allow: Vec<Rule>) {
         (100 + u64::from(n), format!("net{n}"), format!("10.{n}.0.0/16").parse().unwrap());
     let Record::Task(mut task) = task(&format!("/{name}/db"), "eng", 1, true) else { unreachable!() };
     let ports = std::mem::take(&mut task.ports).into_iter().map(|(_, named)| (5432, named)).take(1).collect();
-    task.member =
-        Some(Member { network: id, address: [10, n, 0, 2].into(), aliases: vec!["my_db".into()], ports });
+    task.member = Some(Member {
+        network: id,
+        address: [10, n, 0, 2].into(),
+        aliases: vec!["my_db".into()],
+        ports,
+        stable_names: Vec::new(),
+        edge_ports: Vec::new(),
+    });
     zone.put(id, Record::Network(NetworkRecord { name, subnet, internal, port: 4789, allow }));
     zone.put(id + 100, Record::Task(task));
 }
@@ -262,7 +270,7 @@ async fn responses_follow_the_protocol() {
     let found = query(server, "Web-Shop.MARATHON.mesos.", RecordType::A, false).await;
     assert_eq!(
         (found.answers.len(), found.answers[0].ttl, &found.answers[0].data),
-        (1, 5, &RData::from(ip(1)))
+        (1, 1, &RData::from(ip(1)))
     );
     for (name, code) in [
         ("web-shop.marathon.mesos.", ResponseCode::NoError),
@@ -420,5 +428,18 @@ async fn the_proxy_tries_another_backend_and_resets_if_there_is_none() {
         let mut response = String::new();
         let read = client.read_to_string(&mut response).await;
         assert_eq!(read.ok().map(|_| response.as_str()), wanted);
+    }
+}
+
+#[test]
+fn a_silent_task_comes_after_good_ones_and_before_failing_ones() {
+    let mut zone = Zone::default();
+    for (n, preference) in [(1, Preference::Failing), (2, Preference::Silent), (3, Preference::Good)] {
+        let Record::Task(task) = task("/db", "eng", n, true) else { unreachable!() };
+        zone.put(n, Record::Task(TaskRecord { preference, ..task }));
+        assert_eq!(
+            format!("{:?}", zone.lookup(&["db", "marathon", "mesos"], Addresses::BRIDGE)),
+            format!("Addresses([{}])", ip(n))
+        );
     }
 }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use proffer_types::discovery::{NamedPort, Record, TaskRecord, is_label};
+use proffer_types::discovery::{NamedPort, Preference, Record, TaskRecord, is_label};
 
 use crate::dns::addresses::{Addresses, VIP_SLOTS, hash};
 use crate::dns::members::Networks;
+use crate::networks::stable;
 
 /// The domain that contains each named network's domain.
 pub const NETWORK_DOMAIN: &str = "internal";
@@ -43,6 +44,8 @@ enum Kind {
     Vip,
     /// A bare name, under the id of its network.
     Alias,
+    /// A stable address, under the id of its network.
+    Stable,
     /// The host name of an agent.
     Host,
     /// All agents, under the empty key.
@@ -55,6 +58,8 @@ pub struct Zone {
     /// The leading master.
     pub leader: Vec<SocketAddr>,
     pub masters: Vec<SocketAddr>,
+    /// The agents that this node cannot reach.
+    pub lost: BTreeSet<u64>,
     records: BTreeMap<u64, Record>,
     pub(crate) networks: Networks,
     /// The ids of records by [`key`].
@@ -67,6 +72,10 @@ pub struct Zone {
 /// A name in a framework's domain with its labels reversed, so that the names under it sort directly after it.
 fn key<'a>(framework: &str, labels: impl DoubleEndedIterator<Item = &'a str>) -> String {
     labels.rev().fold(format!("{framework}."), |key, label| key + label + ".")
+}
+
+fn stable_key(network: u64, name: &str) -> String {
+    format!("{network}.{}", stable::address(network, name))
 }
 
 /// The first label of a task's own name.
@@ -106,16 +115,20 @@ fn keys(id: u64, record: &Record) -> Vec<(Kind, String)> {
                     .iter()
                     .map(|alias| (Kind::Alias, key(&member.network.to_string(), alias.split('.'))))
             });
-            in_domain.filter(|_| !task.framework.is_empty()).chain(aliases).collect()
+            let stable = task.member.iter().flat_map(|it| {
+                it.stable_names.iter().map(|name| (Kind::Stable, stable_key(it.network, name)))
+            });
+            in_domain.filter(|_| !task.framework.is_empty()).chain(aliases).chain(stable).collect()
         }
         Record::Network(_) | Record::Tunnel(_) => Vec::new(),
     }
 }
 
-/// Keeps the items of good tasks, or all if there are none.
-fn preferred<T>(items: impl Iterator<Item = (bool, T)>) -> Vec<T> {
-    let (good, others): (Vec<_>, Vec<_>) = items.partition(|(good, _)| *good);
-    (if good.is_empty() { others } else { good }).into_iter().map(|(_, item)| item).collect()
+/// Keeps the items with the highest preference.
+pub(crate) fn preferred<T>(items: impl Iterator<Item = (Preference, T)>) -> Vec<T> {
+    let items = Vec::from_iter(items);
+    let best = items.iter().map(|(preference, _)| *preference).max();
+    items.into_iter().filter(|(preference, _)| Some(*preference) == best).map(|(_, item)| item).collect()
 }
 
 impl Zone {
@@ -199,15 +212,38 @@ impl Zone {
         }
     }
 
+    /// The stable address of a name, or the client's own if it has that name: servers bind to what their name resolves to.
+    fn stable(&self, network: u64, name: &str, client: IpAddr) -> Option<IpAddr> {
+        let has_name =
+            |task: &TaskRecord| task.member.iter().flat_map(|it| &it.stable_names).any(|it| it == name);
+        let holders = self.tasks(Kind::Stable, &stable_key(network, name));
+        let (_, oldest) = holders.first()?;
+        if holders.iter().any(|(_, task)| own_address(task) == client && has_name(task)) {
+            return Some(client);
+        }
+        // Names whose addresses collide resolve to their instances. So does one that also has tasks without a stable address.
+        let serving = self.tasks(Kind::Alias, &key(&network.to_string(), name.split('.')));
+        let is_uniform =
+            holders.iter().chain(&serving).all(|(_, task)| has_name(task) && task.role == oldest.role);
+        is_uniform.then(|| stable::address(network, name).into())
+    }
+
     /// As [`lookup`](Self::lookup), and with the aliases of the named network that `client` is in.
     pub(crate) fn lookup_for(&self, client: IpAddr, labels: &[&str], addresses: Addresses) -> Answer {
         let Some((id, network)) = self.networks.of(client) else { return self.lookup(labels, addresses) };
         let key = |alias: &[&str]| key(&id.to_string(), alias.iter().copied());
-        let aliased = |alias: &[&str]| {
+        let instances = |alias: &[&str]| {
             let found = preferred(
-                self.tasks(Kind::Alias, &key(alias)).iter().map(|(_, it)| (it.good, own_address(it))),
+                self.tasks(Kind::Alias, &key(alias))
+                    .iter()
+                    .map(|(_, it)| (it.preference_without(&self.lost), own_address(it))),
             );
             (!found.is_empty()).then_some(Answer::Addresses(found))
+        };
+        let aliased = |alias: &[&str]| {
+            let stable =
+                self.stable(id, &alias.join("."), client).map(|address| Answer::Addresses(vec![address]));
+            stable.or_else(|| instances(alias)).or_else(|| instances(alias.strip_prefix(&["tasks"])?))
         };
         match (labels, self.lookup(labels, addresses)) {
             ([alias @ .., name, NETWORK_DOMAIN], _) if *name == network.name => {
@@ -299,9 +335,9 @@ impl Zone {
             .iter()
             .find(|tasks| !tasks.is_empty())
         {
-            Some(tasks) => {
-                Answer::Addresses(preferred(tasks.iter().map(|(_, task)| (task.good, address(task)))))
-            }
+            Some(tasks) => Answer::Addresses(preferred(
+                tasks.iter().map(|(_, task)| (task.preference_without(&self.lost), address(task))),
+            )),
             None => self.empty(Kind::Name, &key),
         }
     }
@@ -324,7 +360,7 @@ impl Zone {
             let target = format!("{}.{framework}.mesos", target(id, task).unwrap_or_default());
             let ports = task.ports.iter().filter(|(_, named)| is_wanted(named));
             let service = |port: u16| Service { target: target.clone(), at: (task.address, port).into() };
-            found.extend(ports.map(|(port, _)| (task.good, service(*port))));
+            found.extend(ports.map(|(port, _)| (task.preference_without(&self.lost), service(*port))));
         }
         match preferred(found.into_iter()) {
             found if !found.is_empty() => Answer::Services(found),
@@ -352,7 +388,10 @@ impl Zone {
                 // Everybody reaches a published port.
                 let published = task.ports.get(index).map(|(port, _)| SocketAddr::new(task.address, *port));
                 let mut ways = [SocketAddr::new(own_address(task), *own)].into_iter().chain(published);
-                found.extend(ways.find(|way| self.networks.permit(client, *way)).map(|way| (task.good, way)));
+                found.extend(
+                    ways.find(|way| self.networks.permit(client, *way))
+                        .map(|way| (task.preference_without(&self.lost), way)),
+                );
             }
         }
         preferred(found.into_iter())

@@ -118,7 +118,7 @@ impl Names {
 
     /// The files of a container without an image that differ from those which its supervisor has mounted for all. Usually there
     /// are none.
-    pub(super) fn node_files(&self, order: &LaunchOrder) -> Vec<File> {
+    pub(crate) fn node_files(&self, order: &LaunchOrder) -> Vec<File> {
         let asked = &order.spec.container;
         let hosts = (!asked.hostname.is_empty()).then(|| match asked.network {
             Network::Bridge => self.hosts(Network::Host, ""),

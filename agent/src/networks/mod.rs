@@ -1,7 +1,9 @@
 //! Named networks on the node: installs the overlay from the endpoint table, and makes launches wait for their network.
 
 pub(crate) mod cni;
+mod paths;
 mod plan;
+pub(crate) mod stable;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -30,6 +32,18 @@ struct Installed {
     failure: Option<String>,
 }
 
+impl Installed {
+    fn is_ready(&self, network: u64, address: Ipv4Addr, resolves_itself: bool) -> bool {
+        self.plan.hosts(network, address) && (!resolves_itself || self.plan.stable.tasks.contains(&address))
+    }
+}
+
+/// Whether a launch must be in the table before it starts, or its own name would resolve to the stable address.
+fn resolves_itself(order: &LaunchOrder) -> bool {
+    order.spec.traffic.stable_address
+        && order.spec.membership.as_ref().is_some_and(|it| !it.aliases.is_empty())
+}
+
 /// The agent's handle on named networks. The default has none. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Networks {
@@ -47,6 +61,7 @@ impl Networks {
         news: mpsc::UnboundedSender<News>,
     ) -> Self {
         let networks = Self { cni: Some(Arc::new(cni)), ..Self::default() };
+        tokio::spawn(paths::watch(networks.installed.subscribe(), discovery.clone()));
         tokio::spawn(networks.clone().follow(Arc::new(options), discovery, news));
         networks
     }
@@ -59,14 +74,18 @@ impl Networks {
     async fn follow(self, options: Arc<Options>, discovery: Discovery, news: mpsc::UnboundedSender<News>) {
         let Some(mut records) = discovery.overlay() else { return };
         let (mut agent, mut reported, mut is_clear) = (self.agent.subscribe(), Underlay::default(), false);
+        let mut repair_at = tokio::time::Instant::now();
         loop {
             let (id, address) =
                 (*agent.borrow_and_update(), discovery.names().and_then(|names| names.address));
-            let plan = plan::of(&records.borrow_and_update(), id, address);
+            let plan = plan::of(&records.borrow_and_update(), id, address, &discovery.lost());
             let is_empty = plan.networks.is_empty();
             // A node that has never had a network stays untouched.
             let is_idle = is_empty && (is_clear || !options.networks().directory.exists());
-            if id.is_some() && !is_idle {
+            // Most changes of tasks concern other nodes' networks.
+            let is_due = repair_at <= tokio::time::Instant::now() || self.installed.borrow().plan != plan;
+            if id.is_some() && !is_idle && is_due {
+                repair_at = tokio::time::Instant::now() + REPAIR_PERIOD;
                 let options = options.clone();
                 let applying = tokio::task::spawn_blocking(move || {
                     let applied =
@@ -88,7 +107,7 @@ impl Networks {
             tokio::select! {
                 changed = records.changed() => if changed.is_err() { return },
                 _ = agent.changed() => {}
-                () = tokio::time::sleep(REPAIR_PERIOD), if !is_idle => {}
+                () = tokio::time::sleep_until(repair_at), if id.is_some() && !is_idle => {}
             }
         }
     }
@@ -97,8 +116,9 @@ impl Networks {
     pub(crate) fn at_hand(&self, order: &LaunchOrder) -> Option<NamedAddress> {
         let (network, address) = (order.assignment.as_ref()?.network, assigned(order));
         let installed = self.installed.borrow();
-        let address = address
-            .filter(|address| installed.failure.is_none() && installed.plan.hosts(network, *address))?;
+        let address = address.filter(|address| {
+            installed.failure.is_none() && installed.is_ready(network, *address, resolves_itself(order))
+        })?;
         Some(NamedAddress { address, namespace: None })
     }
 
@@ -113,7 +133,7 @@ impl Networks {
             (Some(Assignment { link: Link::Cni(config), .. }), Some(cni)) => Some(cni.attach(order, config)),
             _ => None,
         };
-        let mut installed = self.installed.subscribe();
+        let (mut installed, resolves_itself) = (self.installed.subscribe(), resolves_itself(order));
         async move {
             if let Some(attaching) = by_plugins {
                 return attaching.await;
@@ -123,7 +143,8 @@ impl Networks {
             let Some(Assignment { network, link: Link::Overlay(address) }) = assignment else {
                 return Err(unassigned());
             };
-            let installed = installed.wait_for(|installed| installed.plan.hosts(network, address)).await;
+            let installed =
+                installed.wait_for(|installed| installed.is_ready(network, address, resolves_itself)).await;
             match &installed.map_err(|_| unassigned())?.failure {
                 None => Ok(NamedAddress { address, namespace: None }),
                 Some(failure) => Err((Reason::LaunchFailed, format!("set up the task's network: {failure}"))),

@@ -139,7 +139,7 @@ impl Secured {
                 // The library takes a stream of its own, not one of another crate.
                 let (near, mut far) = tokio::io::duplex(1 << 16);
                 let mut first = [0];
-                if socket.peek(&mut first).await.is_err() {
+                if !matches!(socket.peek(&mut first).await, Ok(1)) {
                     return;
                 }
                 if first != [22] {

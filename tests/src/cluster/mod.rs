@@ -459,12 +459,16 @@ impl Cluster {
         left
     }
 
+    #[allow(
+        clippy::print_stderr,
+        reason = "there the logs follow the panic, which a truncated report then still has"
+    )]
     fn print_logs(&self) {
         for daemon in self.masters.iter().chain(&self.agents).chain(&self.services) {
             let text = daemon.log_text();
             let lines: Vec<&str> = text.lines().collect();
-            println!("==> {} at {}, {} lines <==", daemon.name, daemon.address, lines.len());
-            lines.iter().skip(lines.len().saturating_sub(LOG_LINES)).for_each(|line| println!("{line}"));
+            eprintln!("==> {} at {}, {} lines <==", daemon.name, daemon.address, lines.len());
+            lines.iter().skip(lines.len().saturating_sub(LOG_LINES)).for_each(|line| eprintln!("{line}"));
         }
     }
 }

@@ -1,0 +1,46 @@
+//! Finds the nodes that this one cannot reach. The masters may still reach them, or be out of reach themselves.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proffer_containerizer::overlay::respond;
+use tokio::sync::watch;
+
+use super::Installed;
+use crate::discovery::Discovery;
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// More nodes than this take turns.
+const PEERS_PER_ROUND: usize = 64;
+/// A node is lost after this many rounds without a response.
+const MISSES: u8 = 2;
+
+pub(super) async fn watch(mut installed: watch::Receiver<Installed>, discovery: Discovery) {
+    // Only nodes that have responded once are listed, because a firewall may drop all pings.
+    let (mut misses, mut next) = (BTreeMap::<u64, u8>::new(), 0);
+    loop {
+        let (agents, addresses): (Vec<u64>, Vec<_>) = {
+            let found = installed
+                .wait_for(|it| !misses.is_empty() || (it.plan.own.is_some() && !it.plan.peers.is_empty()));
+            let Ok(installed) = found.await else { return };
+            let peers = &installed.plan.peers;
+            misses.retain(|agent, _| installed.plan.own.is_some() && peers.contains_key(agent));
+            let round =
+                peers.range(next..).chain(peers.range(..next)).filter(|_| installed.plan.own.is_some());
+            round.take(PEERS_PER_ROUND).map(|(agent, peer)| (*agent, peer.inner)).unzip()
+        };
+        next = agents.last().map_or(0, |last| last + 1);
+        let Ok(responses) = tokio::task::spawn_blocking(move || respond(&addresses)).await else { return };
+        for (agent, has_responded) in agents.into_iter().zip(responses.unwrap_or_default()) {
+            if has_responded {
+                misses.insert(agent, 0);
+            } else if let Some(count) = misses.get_mut(&agent) {
+                *count = count.saturating_add(1);
+            }
+        }
+        discovery.set_lost(
+            misses.iter().filter(|(_, count)| **count >= MISSES).map(|(agent, _)| *agent).collect(),
+        );
+        tokio::time::sleep(PAUSE).await;
+    }
+}
