@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_marathon::{Constraint, Operator};
+use proffer_types::agent::Contact;
 use proffer_types::host_access::Consent;
 use proffer_types::{AgentId, Quantities, Role};
 
@@ -34,6 +35,7 @@ pub struct Agent {
     /// What tasks hold that is not reserved. Preemption may free it.
     pub lent: Quantities,
     pub disconnected: bool,
+    pub contact: Contact,
     /// Whether it has been disconnected for longer than the masters' timeout.
     pub unreachable: bool,
     /// Whether its tasks have to leave.
@@ -68,11 +70,24 @@ impl Agent {
 
     /// Whether its offers can be expected. A short disconnect only delays them.
     pub fn takes_tasks(&self) -> bool {
-        !(self.unreachable || self.draining || self.closed)
+        !(self.is_silent() || self.draining || self.closed)
     }
 
-    pub fn is_public(&self) -> bool {
-        self.total.keys().any(Role::is_public)
+    /// Whether it is suspect or unreachable.
+    pub fn is_silent(&self) -> bool {
+        self.unreachable || self.contact.is_silent()
+    }
+
+    /// Whether it has announced a restart, and the masters' timeout has not passed.
+    pub fn is_restarting(&self) -> bool {
+        self.contact == Contact::Restarting && !self.unreachable
+    }
+
+    /// The reservation that has the edge proxy's ports, if the agent is to run one.
+    pub fn edge_pool(&self) -> Option<&Quantities> {
+        let of = |is_wanted: fn(&Role) -> bool| self.total.iter().find(|(role, _)| is_wanted(role));
+        let own = of(Role::is_edge).filter(|(_, pool)| !pool.ports().is_empty());
+        Some(own.or_else(|| of(Role::is_public))?.1)
     }
 
     /// What is neither reserved nor used.

@@ -211,7 +211,7 @@ impl<'a> Fit<'a> {
             shorts.push(Short::Role);
         }
         shorts.append(&mut self.violations(agent));
-        if agent.unreachable {
+        if agent.is_silent() {
             shorts.push(Short::Unreachable);
         } else if agent.draining || agent.closed {
             shorts.push(Short::Maintenance);

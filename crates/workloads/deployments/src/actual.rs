@@ -18,6 +18,8 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Waiting {
     pub since_ms: u64,
+    /// Since when it has declined offers that fit, to spread better, without a launch.
+    pub deferred_ms: Option<u64>,
     /// What the last plan wanted, and how many instances were placed then.
     pub count: u32,
     pub placed: usize,
@@ -31,6 +33,7 @@ pub struct Actual {
     instances: BTreeMap<PathId, Arc<BTreeMap<u128, Arc<Instance>>>>,
     pub(crate) cluster: Cluster,
     pub(crate) draining: BTreeSet<AgentId>,
+    silent: BTreeSet<AgentId>,
     /// The reservations of instances that have no task.
     pub(crate) idle: Arc<Vec<(Owner, AgentId)>>,
     volumes: Arc<Volumes>,
@@ -45,6 +48,8 @@ pub struct Actual {
     pub obstacles: Arc<BTreeMap<PathId, crate::Obstacle>>,
     /// The notes of the [`Autoscaler`](crate::Autoscaler). Only explanations use them.
     pub scaling: Arc<BTreeMap<PathId, String>>,
+    /// For services whose old instances wait for a silent edge proxy: its agent. Only explanations use this.
+    pub awaited_proxies: BTreeMap<PathId, AgentId>,
     entropy: u128,
 }
 
@@ -69,10 +74,11 @@ impl Actual {
         let (id, task, state) = (report.task.instance.clone(), report.task.clone(), report.state);
         let (agent, at_ms) = (report.agent, report.at_ms);
         let host = self.agent(agent).map(|agent| agent.host.clone()).unwrap_or_default();
+        let silent = self.silent.contains(&agent);
         let service = Arc::make_mut(self.instances.entry(id.service.clone()).or_default());
         let instance = Arc::make_mut(service.entry(id.uuid).or_insert_with(|| {
             let route = Route::default();
-            Arc::new(Instance { id: id.clone(), agent, tasks: Vec::new(), route, stop: None })
+            Arc::new(Instance { id: id.clone(), agent, tasks: Vec::new(), route, stop: None, silent })
         }));
         let at = instance.tasks.iter().position(|known| known.id == task).unwrap_or_else(|| {
             instance.tasks.push(Task::staging(task.clone(), Vec::new(), at_ms));
@@ -196,13 +202,32 @@ impl Actual {
         });
         (self.idle, self.volumes) = (Arc::new(idle.collect()), Arc::new(by_owner(&cluster)));
         self.cluster = cluster;
+        self.mark_silent();
         true
+    }
+
+    fn mark_silent(&mut self) {
+        let silent = BTreeSet::from_iter(self.agents().filter(|it| it.contact.is_silent()).map(|it| it.id));
+        if silent == self.silent {
+            return;
+        }
+        let outdated = self.all_instances().filter(|it| it.silent != silent.contains(&it.agent));
+        for id in Vec::from_iter(outdated.map(|it| it.id.clone())) {
+            if let Some(instance) = self.instance_mut(&id) {
+                instance.silent = !instance.silent;
+            }
+        }
+        self.silent = silent;
     }
 
     /// Takes what an offer shows of an agent, ahead of the next picture. Its reservations must be unchanged.
     pub fn set_agent(&mut self, agent: Agent) {
         _ = if agent.draining { self.draining.insert(agent.id) } else { self.draining.remove(&agent.id) };
+        let has_changed = agent.contact.is_silent() != self.silent.contains(&agent.id);
         self.cluster.set_agent(agent);
+        if has_changed {
+            self.mark_silent();
+        }
     }
 
     /// The volumes of a service in all roles, whether or not it exists.

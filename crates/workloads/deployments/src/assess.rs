@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proffer_marathon::{DeployPolicy, PathId, Service, Sizing, Spec, UnreachableStrategy, Version};
+use proffer_types::agent::Contact;
 
 use crate::desired::Delay;
 use crate::instance::Fitness;
@@ -30,6 +31,18 @@ pub(crate) fn min_healthy_ms(spec: &Spec) -> u64 {
         None if unchecked && spec.sizing() == Sizing::PerAgent => UNCHECKED_MIN_HEALTHY_MS,
         _ => policy.min_healthy_ms,
     }
+}
+
+/// Whether a replacement may start while the instance is possibly still running.
+fn is_replaced_early(spec: &Spec) -> bool {
+    let strategy = spec.upgrade_strategy();
+    let stops_first =
+        strategy.maximum_over_capacity.mul_ceil(1) == 0 && strategy.minimum_health_capacity.mul_floor(1) == 0;
+    !stops_first
+        && spec.unreachable_strategy() == UnreachableStrategy::default()
+        && spec.sizing() != Sizing::PerAgent
+        && !spec.is_resident()
+        && spec.written_directories().next().is_none()
 }
 
 /// What may be done to a service now.
@@ -69,6 +82,11 @@ impl Member<'_> {
 
     pub(crate) fn is_good(&self) -> bool {
         self.fitness == Fitness::Good && !self.ending
+    }
+
+    /// Whether its agent is suspect or unreachable.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.instance.silent || self.is_unreachable()
     }
 
     pub(crate) fn is_unreachable(&self) -> bool {
@@ -199,8 +217,24 @@ impl<'a> Assessment<'a> {
 
     /// Whether all instances are good and nothing else runs. A kill on an unreachable agent is not waited for.
     pub(crate) fn is_at_target(&self) -> bool {
-        let settled = |it: &Member| if it.ending { it.is_unreachable() } else { it.current };
+        let settled = |it: &Member| if it.ending { it.lost || it.is_unreachable() } else { it.current };
         self.good_new >= self.size() && self.victims.is_empty() && self.members.iter().all(settled)
+    }
+
+    /// A restarting agent that may have clients of the service. It learns of no change in a named network until it is back.
+    pub(crate) fn outdated_client(&self) -> Option<&'a proffer_cluster::Agent> {
+        let network = self.target.filter(|_| self.size() > 0)?.spec.network()?;
+        let is_routed = self.members.iter().any(|it| it.instance.route != Route::NotRouted);
+        let peers = self
+            .desired
+            .tree
+            .services()
+            .iter()
+            .filter(|(id, it)| *id != self.id && it.spec.network() == Some(network));
+        self.actual.agents().filter(|agent| agent.is_restarting()).find(|agent| {
+            (is_routed && agent.edge_pool().is_some())
+                || peers.clone().flat_map(|(id, _)| self.actual.instances(id)).any(|it| it.agent == agent.id)
+        })
     }
 
     fn wake_at(&mut self, at_ms: u64) {
@@ -226,6 +260,7 @@ impl<'a> Assessment<'a> {
         let mut known: Option<(Version, Option<&Arc<Service>>)> = config.map(|config| (config, target));
         let instances = actual.instances(self.id);
         self.members.reserve(instances.size_hint().0);
+        let mut expired = Vec::new();
         for instance in instances {
             let own = instance.id.config();
             if known.is_none_or(|(config, _)| config != own) {
@@ -250,24 +285,31 @@ impl<'a> Assessment<'a> {
             let mut lost = false;
             if fitness == Fitness::Unreachable
                 && !self.is_pinned()
-                && let Some(since_ms) = instance.unreachable_ms()
-                && let Some(UnreachableStrategy::Enabled(times)) =
-                    target.map(|it| it.spec.unreachable_strategy())
+                && let Some(spec) = target.map(|it| &it.spec)
+                && let UnreachableStrategy::Enabled(times) = spec.unreachable_strategy()
             {
-                lost = self.is_due(since_ms + u64::from(times.inactive_after_seconds) * 1000);
-                let unwanted = !current && self.mode == Mode::Active;
-                if lost
-                    && !ending
-                    && (unwanted || self.is_due(since_ms + u64::from(times.expunge_after_seconds) * 1000))
-                {
-                    self.victims.push(instance.id.uuid);
+                let mut is_expired = true;
+                if let Some(since_ms) = instance.unreachable_ms() {
+                    lost = self.is_due(since_ms + u64::from(times.inactive_after_seconds) * 1000);
+                    is_expired = lost
+                        && ((!current && self.mode == Mode::Active)
+                            || self.is_due(since_ms + u64::from(times.expunge_after_seconds) * 1000));
+                } else if actual.agent(instance.agent).is_some_and(|it| it.contact == Contact::Missing) {
+                    let own = known.and_then(|(_, service)| service);
+                    lost = is_replaced_early(spec) && own.is_some_and(|it| is_replaced_early(&it.spec));
                 }
+                expired.extend((lost && is_expired && !ending).then_some(instance.id.uuid));
             }
             let leftover = !current && stable != Some(own);
             let draining = !actual.draining.is_empty() && actual.draining.contains(&instance.agent);
             let member = Member { instance, fitness, current, leftover, draining, doomed, ending, lost };
             self.good_new += u32::from(current && member.is_good());
             self.members.push(member);
+        }
+        // A kill withdraws an instance's names, and it may be the only one that serves.
+        let keeps_last = || self.size() > 0 && target.is_some_and(|it| is_replaced_early(&it.spec));
+        if !expired.is_empty() && (!keeps_last() || self.members.iter().any(Member::is_good)) {
+            self.victims.append(&mut expired);
         }
     }
 
@@ -361,18 +403,7 @@ impl<'a> Assessment<'a> {
     }
 
     pub(crate) fn want(&mut self, service: &Arc<Service>, count: u32) {
-        let (placed, others, vacancies, affinity) = Default::default();
-        let avoided = self.desired.avoided(service, self.now);
-        let mut want = Want {
-            service: service.clone(),
-            count,
-            placed,
-            others,
-            avoided,
-            vacancies,
-            only: None,
-            affinity,
-        };
+        let mut want = Want { avoided: self.desired.avoided(service, self.now), ..Want::new(service, count) };
         for member in self.members.iter().filter(|member| !member.lost && !member.draining) {
             let same = member.instance.id.config() == service.last_config_change_at;
             if same { &mut want.placed } else { &mut want.others }.push(member.instance.agent);

@@ -18,7 +18,7 @@ pub fn status(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Stat
 }
 
 fn is_running(member: &Member) -> bool {
-    member.instance.state() == State::Running
+    member.instance.state() == State::Running && !member.instance.silent
 }
 
 fn status_of(actual: &Actual, service: &Assessment, now: u64) -> Status {
@@ -42,7 +42,7 @@ fn status_of(actual: &Actual, service: &Assessment, now: u64) -> Status {
         }
         _ if service.size() == 0 => Status::Suspended,
         _ if running >= service.size() => Status::Running,
-        _ if service.count(|member| member.is_unreachable()) + running >= service.size() => Status::Waiting,
+        _ if service.count(|member| member.is_unknown()) + running >= service.size() => Status::Waiting,
         _ => Status::Deploying,
     }
 }
@@ -74,6 +74,7 @@ pub fn summary(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Opt
         version: definition.version.to_string(),
         deployment: desired.deployment_of(id).map(|deployment| deployment.id.clone()),
         scaling: crate::explain::scaling(&service),
+        only_host: service.only_host(),
         waiting: (explanation.cause != Cause::None).then_some(explanation.message),
     })
 }

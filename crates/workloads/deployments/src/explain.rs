@@ -321,10 +321,24 @@ impl<'a> Explainer<'a> {
         let short = service.good_new < service.needed();
         let help = "the agent's return, or `proffer agent gone` if it will not return";
         about(Cause::Routing, "being added to the edge proxy", None, &|it| it.fitness == Fitness::Joining)
-            .or_else(|| about(Cause::Routing, "finishing the edge proxy's requests", None, &leaving))
-            .or_else(|| about(Cause::Stopping, "stopping", None, &|it| it.ending && !it.is_unreachable()))
             .or_else(|| {
-                about(Cause::AgentUnreachable, "unreachable", Some(help), &|it| short && it.is_unreachable())
+                let host = self.actual.cluster.host(*self.actual.awaited_proxies.get(service.id)?);
+                let state = format!("kept until the edge proxy on {host} confirms its new routes");
+                about(Cause::Routing, &state, Some(help), &leaving)
+            })
+            .or_else(|| about(Cause::Routing, "finishing the edge proxy's requests", None, &leaving))
+            .or_else(|| {
+                let is_held = |it: &Member| it.doomed && it.instance.stop.is_none();
+                let host = &self.members(is_held).and_then(|_| service.outdated_client())?.host;
+                let state =
+                    format!("kept for clients on {host} until its stopped agent is back or unreachable");
+                about(Cause::Routing, &state, Some("starting that agent"), &is_held)
+            })
+            .or_else(|| about(Cause::Stopping, "stopping", None, &|it| it.ending && !it.is_unknown()))
+            .or_else(|| {
+                about(Cause::AgentUnreachable, "unreachable", Some(help), &|it| {
+                    it.is_unknown() && (short || (it.ending && !it.lost && !it.is_unreachable()))
+                })
             })
             .or_else(|| {
                 let message = format!("Stopping {}.", counted(service.victims.len() as u32, "instance"));

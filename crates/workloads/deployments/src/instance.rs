@@ -215,6 +215,8 @@ pub struct Instance {
     pub route: Route,
     /// What was done to stop it.
     pub stop: Option<Stop>,
+    /// Whether its agent is suspect, so that its health is unknown.
+    pub silent: bool,
 }
 
 impl Instance {
@@ -243,9 +245,10 @@ impl Instance {
         self.tasks.iter().any(|task| task.state.is_terminal() && task.state != State::Finished)
     }
 
-    /// False if any task is unhealthy; `None` if no task has a result.
+    /// False if any task is unhealthy; `None` if no task has a current result.
     pub fn healthy(&self) -> Option<bool> {
-        self.tasks.iter().filter(|task| !task.state.is_terminal()).filter_map(|task| task.healthy).min()
+        let known = self.tasks.iter().filter(|task| !self.silent && !task.state.is_terminal());
+        known.filter_map(|task| task.healthy).min()
     }
 
     /// Whether it should get requests: it runs, passes the checks of `spec` and is not ending.
@@ -253,8 +256,20 @@ impl Instance {
         !self.is_ending() && self.fitness(Some(spec)) == Fitness::Good
     }
 
+    /// Whether it may still be serving on a silent agent. It gets requests if no other instance can.
+    pub fn is_last_resort(&self) -> bool {
+        (self.silent || self.unreachable_ms().is_some())
+            && !self.is_ending()
+            && self.tasks.iter().all(|task| task.started_ms.is_some() && task.healthy != Some(false))
+    }
+
     pub(crate) fn fitness(&self, spec: Option<&Spec>) -> Fitness {
-        self.tasks.iter().map(|task| task.fitness(spec)).min().unwrap_or(Fitness::Unreachable)
+        self.tasks
+            .iter()
+            .map(|task| task.fitness(spec))
+            .min()
+            .filter(|_| !self.silent)
+            .unwrap_or(Fitness::Unreachable)
     }
 
     /// Since when its fitness is what it is.

@@ -27,6 +27,7 @@ mod resize;
 mod rolling;
 mod sharing;
 mod shortfall;
+mod spread;
 mod stored;
 mod teardown;
 #[cfg(test)]

@@ -59,7 +59,7 @@ impl Pin {
         let id = self.agent.0;
         let (cause, state, remedy) = match actual.agent(self.agent) {
             None => (Cause::Volume, "was removed", "joining that node again; or".to_owned()),
-            Some(agent) if agent.unreachable => (
+            Some(agent) if agent.is_silent() => (
                 Cause::AgentUnreachable,
                 "is unreachable",
                 format!("the agent's return; or `proffer agent gone {id:x}`, then"),
@@ -176,17 +176,7 @@ impl<'a> Assessment<'a> {
         let agents = BTreeSet::from_iter(vacant.iter().map(|pin| pin.agent));
         let count = room.min(agents.len() as u32);
         if count > 0 {
-            let (placed, others, avoided, vacancies) = Default::default();
-            self.request(Want {
-                service: service.clone(),
-                count,
-                placed,
-                others,
-                avoided,
-                vacancies,
-                only: Some(agents),
-                affinity: Default::default(),
-            });
+            self.request(Want { only: Some(agents), ..Want::new(service, count) });
         } else if without_pin > elsewhere {
             self.want(service, without_pin - elsewhere);
         }

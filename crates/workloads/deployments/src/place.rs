@@ -1,7 +1,7 @@
 //! Matches wanted instances with offers.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use proffer_cluster::{Accepts, Cluster, Fit, Usable, quantities, scalars};
@@ -10,6 +10,7 @@ use proffer_types::Role;
 
 use crate::reserve::{Room, room};
 use crate::resident::Vacancy;
+use crate::spread::Spread;
 use crate::{
     Actual, Agent, AgentId, Binding, Instance, InstanceId, Owner, PUBLIC_ROLE, Pools, Rejection, Route,
     Storage, Task, TaskId, Want,
@@ -19,6 +20,8 @@ use crate::{
 const LAUNCHES_MAX: usize = 1_000;
 /// How long a service declines an agent on which it has failed, while a better one has room that is not offered yet.
 const AVOID_MS: u64 = 10_000;
+/// How long a service waits for offers that spread it better. Declined offers return after the same time.
+const SPREAD_MS: u64 = 5_000;
 
 /// Free resources of one agent, offered in one role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,8 +69,8 @@ pub struct TaskLaunch {
 /// Places as many of `wants` as fit, and adds them to `actual` as staging. Offers of unknown agents are not used.
 /// After 1,000 instances it stops, and the next plan revives offers for the rest.
 ///
-/// Agents on which the configuration has failed repeatedly come last. Of the others, those without an instance of another
-/// configuration come first, then those with the fewest instances of the service.
+/// Agents on which the configuration has failed repeatedly come last. Of the others, those with the fewest instances in
+/// their zone and then of their own come first, then those without an instance of another configuration.
 pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) -> Vec<Launch> {
     let cluster = actual.cluster.clone();
     let slot = |(index, offer): (usize, &Offer)| {
@@ -77,9 +80,7 @@ pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) ->
     };
     let slots: Vec<Slot> = offers.iter().enumerate().filter_map(slot).collect();
     let offered = slots.iter().map(|slot| slot.agent.id).collect();
-    let has_gpus = slots.iter().any(|slot| slot.agent.has_gpus());
-    let mut placer =
-        Placer { slots, offered, has_gpus, next: 0, launches: Vec::new(), groups: BTreeSet::new() };
+    let mut placer = Placer { slots, offered, next: 0, launches: Vec::new(), groups: BTreeSet::new() };
     if !placer.slots.is_empty() {
         wants.iter().for_each(|want| placer.place(want, &cluster, actual, now));
     }
@@ -127,9 +128,8 @@ impl Slot<'_> {
 
 struct Placer<'a> {
     slots: Vec<Slot<'a>>,
-    /// The agents of `slots`, and whether one of them has GPUs.
+    /// The agents of `slots`.
     offered: BTreeSet<AgentId>,
-    has_gpus: bool,
     /// Where the next service begins, so that services spread over the agents too.
     next: usize,
     launches: Vec<Launch>,
@@ -144,15 +144,16 @@ impl<'a> Placer<'a> {
         let claims = Vec::from_iter(spec.claims());
         let mut fit = Fit::of(spec, &features).among(spec.instances(), &claims, cluster, &want.placed);
         let others: BTreeSet<AgentId> = want.others.iter().copied().collect();
-        let mut loads: BTreeMap<AgentId, u32> = BTreeMap::new();
-        want.placed.iter().for_each(|agent| *loads.entry(*agent).or_default() += 1);
+        let mut spread = Spread::new(want, cluster);
         let mut waiting = actual.waiting.remove(&want.key());
-        let is_patient = waiting.as_ref().is_some_and(|waiting| now < waiting.since_ms + AVOID_MS);
+        let waited_ms = waiting.as_ref().map_or(u64::MAX, |waiting| now.saturating_sub(waiting.since_ms));
+        let may_defer = waiting
+            .as_ref()
+            .is_some_and(|it| it.deferred_ms.is_none_or(|since| now.abs_diff(since) < SPREAD_MS));
+        let mut has_deferred = false;
         // A resident instance with volumes has no choice of agent.
-        let spares_gpus = spec.resources().milli_gpus == 0
-            && want.only.is_none()
-            && want.vacancies.iter().all(|vacancy| vacancy.home.is_none())
-            && self.has_gpus;
+        let has_choice = want.only.is_none() && want.vacancies.iter().all(|vacancy| vacancy.home.is_none());
+        let spares_gpus = spec.resources().milli_gpus == 0 && has_choice;
         // A failure on an agent counts for more than its GPUs.
         let penalty = |agent: &Agent| {
             let failures = want.avoided.get(&agent.id).copied().unwrap_or(0);
@@ -173,18 +174,19 @@ impl<'a> Placer<'a> {
             && group.is_none_or(|it| !self.groups.contains(it))
         {
             let turn = unranked.next();
-            let Some((rank, turn)) =
-                turn.map(|turn| ((0, false, 0), turn)).or_else(|| Some(ranked.pop()?).map(|Reverse(it)| it))
+            let Some((rank, turn)) = turn
+                .map(|turn| ((0, (0, 0), false), turn))
+                .or_else(|| Some(ranked.pop()?).map(|Reverse(it)| it))
             else {
                 break;
             };
             let at = (first + turn) % count;
             let slot = &mut self.slots[at];
-            let load = loads.get(&slot.agent.id).copied().unwrap_or(0);
-            if !want.allows(slot.agent.id) || (want.only.is_some() && load > 0) {
+            let load = spread.load(slot.agent);
+            if !want.allows(slot.agent.id) || (want.only.is_some() && load.1 > 0) {
                 continue;
             }
-            let actual_rank = (penalty(slot.agent), others.contains(&slot.agent.id), load);
+            let actual_rank = (penalty(slot.agent), load, others.contains(&slot.agent.id));
             if actual_rank != rank {
                 ranked.push(Reverse((actual_rank, turn)));
                 continue;
@@ -195,7 +197,7 @@ impl<'a> Placer<'a> {
                     && !self.offered.contains(&agent.id)
                     && fit.lacks(agent, &agent.free).is_empty()
             };
-            if rank.0 > 0 && is_patient && cluster.agents().any(is_better) {
+            if rank.0 > 0 && waited_ms < AVOID_MS && cluster.agents().any(is_better) {
                 break;
             }
             let public =
@@ -203,6 +205,22 @@ impl<'a> Placer<'a> {
             let own = slot.offer.role.as_str() == spec.role();
             if !own && !public {
                 // The same resources are offered in the service's own role.
+                continue;
+            }
+            let is_awaited = |agent: &Agent| {
+                !self.offered.contains(&agent.id)
+                    && !agent.disconnected
+                    && want.allows(agent.id)
+                    && penalty(agent) <= rank.0
+            };
+            if has_choice
+                && may_defer
+                && fit.lacks(slot.agent, &slot.free).is_empty()
+                && spread.defer(load, &fit, is_awaited)
+            {
+                has_deferred = true;
+                ranked.push(Reverse((rank, turn)));
+                missing -= 1;
                 continue;
             }
             let found = if !own && !spec.accepts(PUBLIC_ROLE) {
@@ -233,16 +251,19 @@ impl<'a> Placer<'a> {
             self.launches.push(launch(&want.service, slot, resident, ordinals.next(), actual, now));
             if is_new {
                 fit.add(slot.agent);
-                loads.insert(slot.agent.id, load + 1);
+                spread.add(slot.agent);
             }
-            ranked.push(Reverse(((rank.0, rank.1, load + u32::from(is_new)), turn)));
+            ranked.push(Reverse(((rank.0, spread.load(slot.agent), rank.2), turn)));
             self.next = at + 1;
             self.groups.extend(group.cloned());
             missing -= 1;
         }
+        if let Some(waiting) = waiting.as_mut().map(Arc::make_mut) {
+            waiting.deferred_ms =
+                waiting.deferred_ms.filter(|_| used.is_empty()).or_else(|| has_deferred.then_some(now));
+        }
         // The next instance of a pinned service may need an offer that is declined now.
-        if ((missing > 0 && self.launches.len() == LAUNCHES_MAX)
-            || (missing < want.count && spec.is_pinned()))
+        if ((missing > 0 && self.launches.len() == LAUNCHES_MAX) || (!used.is_empty() && spec.is_pinned()))
             && let Some(waiting) = &mut waiting
         {
             // The rest then looks like a want that has grown.
@@ -311,6 +332,7 @@ fn launch(
         task.ports.push(number);
     }
     actual.insert(Instance {
+        silent: false,
         id: instance.clone(),
         agent: slot.agent.id,
         tasks: tasks.iter().map(|task| Task::staging(task.id.clone(), task.ports.clone(), now)).collect(),

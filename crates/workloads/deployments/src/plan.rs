@@ -36,6 +36,11 @@ pub struct Want {
 }
 
 impl Want {
+    pub(crate) fn new(service: &Arc<Service>, count: u32) -> Self {
+        let (placed, others, avoided, vacancies, only, affinity) = Default::default();
+        Self { service: service.clone(), count, placed, others, avoided, vacancies, only, affinity }
+    }
+
     pub(crate) fn key(&self) -> (PathId, Version) {
         (self.service.id().clone(), self.service.last_config_change_at)
     }
@@ -230,9 +235,11 @@ impl<'a> Planner<'a> {
     /// Stores the new victims, and withdraws or kills those that are stored.
     fn stop(&mut self, service: &Assessment) {
         let doomed = || service.members.iter().filter(|member| member.doomed).map(|member| member.instance);
+        let is_held = std::cell::LazyCell::new(|| service.outdated_client().is_some());
         for instance in doomed().filter(|instance| instance.stop != Some(Stop::Killed)) {
             let running = instance.state() == State::Running;
             match instance.route {
+                _ if running && instance.stop.is_none() && *is_held => {}
                 Route::Joining | Route::In if running => self.plan.withdraw.push(instance.id.clone()),
                 Route::Leaving if running => {}
                 _ => {

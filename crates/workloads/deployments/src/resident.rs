@@ -179,7 +179,7 @@ impl<'a> Assessment<'a> {
                 VolumeState::Lost => {
                     (Cause::Volume, "whose agent was removed", Some(format!("{restore}, or {destroy}")))
                 }
-                _ if agent.is_none_or(|agent| agent.unreachable) => (
+                _ if agent.is_none_or(|agent| agent.is_silent()) => (
                     Cause::AgentUnreachable,
                     "whose agent is unreachable",
                     Some(format!(

@@ -165,6 +165,9 @@ pub struct Service {
     /// For a per-agent or autoscaled service: what sets its number of instances, as sentences.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scaling: Option<String>,
+    /// The host that has all of its instances, although another agent has room.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub only_host: Option<String>,
 }
 
 /// A service with its details.

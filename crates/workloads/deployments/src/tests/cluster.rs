@@ -11,6 +11,7 @@ use proffer_cluster::testing::{self, Masters};
 use proffer_cluster::{port_ranges, quantities};
 use proffer_marathon::status::{Cause, Explanation, Status};
 use proffer_marathon::{Edit, Options, Service, Sizing, Spec};
+use proffer_types::agent::Contact;
 
 use super::path;
 use crate::assess::{Mode, assess};
@@ -26,7 +27,7 @@ pub(super) struct Record {
     /// The masters know this, and a snapshot does not show it.
     pub kill_ordered: bool,
     pub resources: Pools,
-    /// Its state on the agent while that is unreachable.
+    /// Its state on the agent while that is silent.
     hidden: Option<State>,
 }
 
@@ -39,6 +40,7 @@ impl Record {
         let spec = &self.service.spec;
         self.status.state == State::Running
             && !self.kill_ordered
+            && self.hidden.is_none()
             && (self.status.healthy == Some(true) || !spec.has_health_checks())
             && (self.status.was_ready || !spec.has_readiness_checks())
     }
@@ -168,10 +170,11 @@ impl Cluster {
 
     /// Forgets everything but the store and the masters' snapshot.
     pub(super) fn fail_over(&mut self) {
-        let before = self.traffic();
+        let (before, observed) = (self.traffic(), self.actual.cluster.clone());
         self.desired =
             Desired::load(self.desired.tree().clone(), Options::default(), self.store.clone()).unwrap();
         self.actual = Actual::new(self.below(usize::MAX) as u128);
+        self.actual.observe(observed);
         for record in self.tasks.values() {
             self.actual.update(record.status.clone());
             if self.proxy.contains(&record.status.task.instance) {
@@ -229,7 +232,9 @@ impl Cluster {
         }
         for task in &plan.kill {
             let record = &self.tasks[task];
-            let serving = record.status.state == State::Running && self.proxy.contains(&task.instance);
+            let serving = record.status.state == State::Running
+                && record.hidden.is_none()
+                && self.proxy.contains(&task.instance);
             assert!(!serving, "property 7: {task} is killed while it gets requests");
             let was_good = record.is_good() && !record.service.spec.labels().contains_key("ROUTED");
             self.tasks.get_mut(task).unwrap().kill_ordered = true;
@@ -245,8 +250,8 @@ impl Cluster {
             self.check_floor(id);
         }
         let mut offers = Vec::new();
-        for agent in self.actual.agents().filter(|it| !it.unreachable && !it.draining) {
-            let public = agent.is_public();
+        for agent in self.actual.agents().filter(|it| !it.unreachable && !it.draining && !it.disconnected) {
+            let public = agent.total.keys().any(proffer_types::Role::is_public);
             if let Some(role) =
                 plan.roles.iter().find(|role| role.as_str().starts_with("slave_public/") == public)
             {
@@ -446,7 +451,28 @@ impl Cluster {
         }
     }
 
+    /// Takes a reachable agent to the next stage of its silence. `set_unreachable` ends it.
+    pub(super) fn silence(&mut self, index: usize) {
+        let agent = self.agent(index);
+        if agent.unreachable {
+            return;
+        }
+        agent.contact = if agent.contact.is_silent() { Contact::Missing } else { Contact::Suspect };
+        agent.disconnected = true;
+        for record in self.tasks.values_mut().filter(|it| it.status.agent.0 == index as u64) {
+            record.hidden = Some(record.status.state);
+        }
+        self.cycle();
+    }
+
     pub(super) fn set_unreachable(&mut self, agent: usize, unreachable: bool) {
+        if !self.agent(agent).unreachable {
+            (self.agent(agent).contact, self.agent(agent).disconnected) = (Contact::Normal, false);
+            self.tasks
+                .values_mut()
+                .filter(|it| it.status.agent.0 == agent as u64)
+                .for_each(|it| it.hidden = None);
+        }
         if std::mem::replace(&mut self.agent(agent).unreachable, unreachable) == unreachable {
             return;
         }

@@ -195,3 +195,26 @@ fn timers_do_not_wait_for_a_clock_that_was_set_back() {
     cluster.wait(21_000);
     assert_eq!(cluster.why("/a").cause, Cause::Held);
 }
+
+#[test]
+fn only_a_stateless_instance_is_replaced_before_its_agent_is_unreachable() {
+    let directory =
+        json!({"container": {"volumes": [{"containerPath": "/data", "hostPath": "/srv/a", "mode": "RW"}]}});
+    let stated = json!({"unreachableStrategy": {"inactiveAfterSeconds": 0, "expungeAfterSeconds": 600}});
+    for (agents, more, launches) in
+        [(2, json!({}), 2), (1, json!({}), 1), (2, strategy(0.0, 0.0), 1), (2, directory, 1), (2, stated, 1)]
+    {
+        let mut cluster = Cluster::new(agents, 4);
+        cluster.deploy(app("/a", "v1", 1, more));
+        let first = cluster.tasks_of("/a").remove(0);
+        let agent = cluster.tasks[&first].status.agent.0 as usize;
+        for launches in [1, launches] {
+            cluster.silence(agent);
+            cluster.settle();
+            let healthy =
+                crate::summary(&cluster.desired, &cluster.actual, &path("/a"), cluster.now).unwrap().healthy;
+            assert_eq!((cluster.launched.len(), healthy as usize), (launches, launches - 1));
+            assert_eq!(cluster.tasks[&first].kill_ordered, launches == 2);
+        }
+    }
+}

@@ -45,7 +45,7 @@ fn an_upgrade_prefers_free_agents_and_is_not_blocked_by_unique() {
     let unique = json!({"constraints": [["hostname", "UNIQUE"]]});
     let mut cluster = constrained(2, json!(["hostname", "UNIQUE"]));
     cluster.put([app("/a", "v2", 2, unique)]);
-    assert_eq!(cluster.spread(), [2, 1, 1]);
+    assert_eq!(cluster.spread(), [1, 2, 1], "the free agent, and then the other zone");
     cluster.settle();
     assert_eq!(cluster.census(), "v2=2");
 }
@@ -316,4 +316,61 @@ fn agents_with_gpus_are_the_last_choice_of_services_without() {
     assert_eq!(cluster.spread(), [1, 2]);
     cluster.deploy(app("/b", "v1", 3, json!({"gpus": 1})));
     assert_eq!((cluster.spread(), cluster.why("/b").cause), (vec![3, 2], Cause::NoAgentFits));
+}
+
+/// A service that waits for three agents, which are offered one at a time as to a role with a limit. Returns what each gets.
+fn offered_in_turn(
+    instances: u32,
+    cpus: [u64; 3],
+    zones: [&str; 3],
+    order: &[usize],
+    pause_ms: u64,
+) -> [usize; 3] {
+    let mut cluster = Cluster::new(0, 0);
+    cluster.put([app("/a", "a", instances, json!({}))]);
+    let Cluster { desired, mut actual, now, .. } = cluster;
+    let agents = [0, 1, 2].map(|n| {
+        let zone = (!zones[n].is_empty()).then(|| ("zone".into(), zones[n].into()));
+        Agent { attributes: zone.into_iter().collect(), ..agent(n as u64, cpus[n], "*") }
+    });
+    agents.iter().for_each(|agent| actual.set_agent(agent.clone()));
+    let mut counts = [0; 3];
+    for (&n, turn) in order.iter().zip(0..) {
+        // It has waited for its role's limit first.
+        let now = now + 60_000 + turn * pause_ms;
+        let (agent, resources) = (agents[n].id, agents[n].free.clone());
+        let offer = Offer { agent, role: super::role("services"), resources, ..Offer::default() };
+        let plan = plan(&desired, &actual, now);
+        counts[n] += place(&plan.wants, &[offer], &mut actual, now).len();
+    }
+    counts
+}
+
+#[test]
+fn instances_are_spread_whichever_offer_comes_first() {
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        assert_eq!(offered_in_turn(3, [8; 3], [""; 3], &order, 0), [1; 3]);
+        assert_eq!(offered_in_turn(300, [400; 3], [""; 3], &order, 0), [100; 3]);
+        assert_eq!(offered_in_turn(4, [8; 3], ["x", "x", "y"], &order, 0), [1, 1, 2]);
+    }
+}
+
+#[test]
+fn spreading_waits_neither_for_a_full_agent_nor_for_long() {
+    assert_eq!(offered_in_turn(6, [8, 1, 0], [""; 3], &[0], 0), [5, 0, 0]);
+    assert_eq!(offered_in_turn(6, [8; 3], [""; 3], &[0, 0], 5_000), [6, 0, 0]);
+}
+
+#[test]
+fn a_service_on_one_host_is_reported_and_its_next_deployment_spreads_it() {
+    let only_host = |it: &Cluster| summary(&it.desired, &it.actual, &path("/a"), it.now).unwrap().only_host;
+    let mut cluster = Cluster::new(1, 8);
+    cluster.deploy(app("/a", "v1", 2, json!({})));
+    assert_eq!(only_host(&cluster), None, "there is no other agent");
+    cluster.masters.join(agent(1, 8, "*"));
+    cluster.cycle();
+    assert_eq!(only_host(&cluster).as_deref(), Some("n0"));
+    cluster.deploy(app("/a", "v2", 2, json!({})));
+    assert_eq!((cluster.spread(), only_host(&cluster)), (vec![1, 1], None));
+    assert_eq!(only_host(&constrained(2, json!(["hostname", "CLUSTER"]))), None);
 }

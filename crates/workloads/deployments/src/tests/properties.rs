@@ -91,10 +91,13 @@ pub(super) fn control_randomly(cluster: &mut Cluster) {
 }
 
 pub(super) fn disturb(cluster: &mut Cluster) {
-    let running = cluster.tasks.iter().filter(|(_, record)| record.status.state == State::Running);
+    let running = cluster.tasks.iter().filter(|(_, it)| {
+        it.status.state == State::Running && !cluster.masters.agents[&it.status.agent].disconnected
+    });
     let running: Vec<TaskId> = running.map(|(id, _)| id.clone()).collect();
     let (task, agent, on) = (cluster.pick(&running), cluster.below(4), cluster.below(3) == 0);
-    match (cluster.below(7), task) {
+    match (cluster.below(9), task) {
+        (7 | 8, _) => cluster.silence(agent % 2),
         (0, Some(task)) => cluster.report(&task, |status| status.state = State::Failed),
         (1, Some(task)) if cluster.tasks[&task].service.spec.has_health_checks() => {
             cluster.report(&task, |status| status.healthy = Some(false));

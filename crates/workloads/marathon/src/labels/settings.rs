@@ -5,6 +5,7 @@ use crate::invalid::quote;
 use crate::validate::is_single_instance;
 use crate::{Autoscale, Decimal, DeployPolicy, Labels, Problem, Sizing, duration_ms, limits};
 
+const SHUTDOWN_DELAY_MAX_MS: u64 = 300_000;
 const DEFAULT_WINDOW_MS: u64 = 300_000;
 
 /// What a definition's labels ask for, besides its [files](super::ParsedLabels::files).
@@ -18,6 +19,10 @@ pub struct Settings {
     pub plain_env: bool,
     /// The Compose project.
     pub project: Option<String>,
+    /// Whether the aliases resolve to addresses that outlive the instances.
+    pub stable_address: bool,
+    /// How long an instance keeps running after its names were withdrawn.
+    pub shutdown_delay_ms: Option<u64>,
     pub(crate) pinned: Option<bool>,
     pub(crate) sizing: Sizing,
     pub(crate) deploy: DeployPolicy,
@@ -35,6 +40,12 @@ impl Settings {
             aliases: labels.get(key::ALIASES).map(names),
             plain_env: labels.get(key::PLAIN_ENV).is_some_and(|text| text.eq_ignore_ascii_case("true")),
             project: labels.get(key::PROJECT).cloned(),
+            stable_address: reader
+                .flag(key::STABLE_ADDRESS)
+                .unwrap_or_else(|| labels.contains_key(key::PROJECT)),
+            shutdown_delay_ms: reader.read(key::SHUTDOWN_DELAY, "a duration from 0s to 5m", |text| {
+                duration_ms(text).filter(|ms| *ms <= SHUTDOWN_DELAY_MAX_MS)
+            }),
             deploy: reader.deploy_policy(),
             pinned: reader.flag(key::PINNED),
             sizing: reader.sizing(),

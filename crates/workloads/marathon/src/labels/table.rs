@@ -74,6 +74,10 @@ table! {
     PINNED = "PROFFER_PINNED": Services, Restarts, Viewers, AsLabel;
     /// `true` for one instance on every matching agent. The masters read it from the task.
     PER_AGENT = "PROFFER_PER_AGENT": Services, Restarts, Viewers, AsLabel;
+    /// Whether the aliases resolve to addresses that outlive the instances.
+    STABLE_ADDRESS = "PROFFER_STABLE_ADDRESS": Services, Restarts, Viewers, AsLabel;
+    /// How long an instance keeps running after its names were withdrawn.
+    SHUTDOWN_DELAY = "PROFFER_SHUTDOWN_DELAY": Services, Restarts, Viewers, AsLabel;
     /// The autoscaler's bounds and targets.
     AUTOSCALE = "PROFFER_AUTOSCALE": Services, KeepsRunning, Viewers, AsLabel;
     /// How long a deployment may make no progress.

@@ -11,6 +11,12 @@ use crate::plan::{AgentState, PodId, Survey, TaskState, VolumeState};
 const KEPT: &str = "its data is kept; `proffer volume destroy` or an uninstall with --delete-data deletes it";
 
 impl Survey<'_> {
+    fn is_healthy(&self, id: &PodId) -> bool {
+        let agent =
+            self.installation.pods[id].place.as_ref().and_then(|it| self.actual.cluster.agent(it.agent));
+        self.ready(id).is_some() && !agent.is_some_and(|agent| agent.contact.is_silent())
+    }
+
     /// Everything but the framework's id. `agent_text` formats an agent's id.
     pub fn describe(&self, agent_text: &dyn Fn(AgentId) -> String) -> Detail {
         let (installation, release) = (self.installation, self.installation.release());
@@ -109,7 +115,7 @@ impl Survey<'_> {
             needs_decision: !undecided.is_empty(),
             instances,
             running: present.iter().filter(|(id, _)| is_running(id)).count() as u32,
-            healthy: present.iter().filter(|(id, _)| self.ready(id).is_some()).count() as u32,
+            healthy: present.iter().filter(|(id, _)| self.is_healthy(id)).count() as u32,
             cpus_milli: shapes.clone().map(|shape| shape.cpus_milli).sum(),
             mem_bytes: shapes.clone().map(|shape| shape.mem_bytes).sum(),
             disk_bytes: shapes.map(|shape| shape.disk_bytes).sum(),
@@ -146,7 +152,7 @@ impl Survey<'_> {
                     address,
                     port,
                     dns: installation.dns(id),
-                    healthy: self.ready(id).is_some(),
+                    healthy: self.is_healthy(id),
                     pod: id.to_string(),
                     url: endpoint.scheme.as_ref().map(|scheme| format!("{scheme}://{host}:{port}")),
                 });
