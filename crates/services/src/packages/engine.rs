@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proffer_client::orders::DestroyVolumeRequest;
-use proffer_client::{Handle, Offer, TaskView};
+use proffer_client::{Acknowledgement, Handle, Offer, TaskView};
 use proffer_cluster::Requests;
 use proffer_packages::plan::{
     Actions, Hook, HookId, Installation, Operation, Step, Survey, TaskName, TaskState, holder,
@@ -42,6 +42,8 @@ pub(super) struct Engine {
     hooks: FuturesUnordered<LocalBoxFuture<'static, (HookId, Result<(), String>)>>,
     offers: Vec<Offer>,
     changes: Vec<Change>,
+    /// Ends of tasks, with their packages.
+    unacknowledged: Vec<(String, Acknowledgement)>,
     /// The steps for which offers have been requested.
     requested: Vec<Step>,
     /// The demand that went with them.
@@ -70,6 +72,7 @@ impl Engine {
             hooks: FuturesUnordered::new(),
             offers: Vec::new(),
             changes: Vec::new(),
+            unacknowledged: Vec::new(),
             requested: Vec::new(),
             stated: Requests::default(),
             listed_ms: None,
@@ -111,6 +114,7 @@ impl Engine {
     fn take(&mut self, message: Message) {
         match message {
             Message::Task(view) => self.report(&view, task_state(&view.status)),
+            Message::Acknowledge(package, deferred) => self.unacknowledged.push((package, deferred)),
             Message::Gone(view) => {
                 let message = "the cluster no longer has this task".to_owned();
                 self.report(&view, TaskState::Ended { message, image_failed: false });
@@ -188,10 +192,15 @@ impl Engine {
             return Ok(now_ms() + PERIOD_MS.0);
         }
         let now = now_ms();
+        let mut settled = std::mem::take(&mut self.unacknowledged);
         for installation in Vec::from_iter(self.state.installations.values().cloned()) {
             if let Err(error) = self.save(&installation, now, false).await? {
                 warn!(package = installation.name, %error, "cannot store the state of a package");
+                self.unacknowledged.extend(settled.extract_if(.., |(name, _)| *name == installation.name));
             }
+        }
+        for (_, acknowledgement) in settled {
+            acknowledgement.send().await;
         }
         self.records.seal_plain(&self.state.installations, now).await?;
         for change in std::mem::take(&mut self.changes) {
@@ -377,7 +386,7 @@ fn role(step: &Step) -> Role {
 }
 
 /// Whether a task is ending or has ended on purpose. A kill for a failed health check counts as a crash.
-fn is_shutdown(state: State, reason: Reason) -> bool {
+pub(super) fn is_shutdown(state: State, reason: Reason) -> bool {
     state == State::Finished
         || matches!(
             reason,

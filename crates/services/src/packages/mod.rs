@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_client::roles::RoleRow;
-use proffer_client::{Offer, TaskView};
+use proffer_client::{Acknowledgement, EventStream, Offer, TaskView};
 use proffer_packages::plan::{Actual, Installation, TaskName};
 use tokio::sync::{mpsc, watch};
 
@@ -32,6 +32,8 @@ type Change = crate::handle::Change<Snapshot, Installation>;
 
 enum Message {
     Task(Box<TaskView>),
+    /// To be sent once the facts of this package are stored.
+    Acknowledge(String, Acknowledgement),
     /// The masters no longer have this task.
     Gone(Box<TaskView>),
     /// There is a new leader, which may have been restored from a backup.
@@ -84,7 +86,20 @@ impl Packages {
         Ok((Self { snapshots, messages, term: term.clone() }, engine.run(inbox)))
     }
 
-    pub(crate) fn on_task(&self, view: &TaskView) {
+    /// Takes the status in the stream's last event. The masters keep a deliberate end until it is stored, because the next active
+    /// instance would take a task that has vanished for a crash, and promote a follower without `before_switchover`.
+    pub(crate) fn on_update(&self, view: &TaskView, stream: &mut EventStream) {
+        self.on_task(view);
+        if view.status.state.is_terminal()
+            && engine::is_shutdown(view.status.state, view.status.reason)
+            && let Some(name) = TaskName::parse(view.task.as_str())
+            && let Some(deferred) = stream.defer_acknowledgement()
+        {
+            self.send(Message::Acknowledge(name.package, deferred));
+        }
+    }
+
+    fn on_task(&self, view: &TaskView) {
         if TaskName::parse(view.task.as_str()).is_some() {
             self.send(Message::Task(Box::new(view.clone())));
         }
