@@ -160,3 +160,13 @@ groups:
           summary: A deployment has been running for {{ $value | humanizeDuration }}
           description: >-
             `proffer deployment list` shows what it waits for. Promote it, fix the cause, or cancel it.
+
+      - alert: ProfferEdgeCertificateExpires
+        expr: min by (secret) (proffer_edge_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The certificate {{ $labels.secret }} expires within 14 days, or cannot be used
+          description: >-
+            Store a new one with `proffer secret put {{ $labels.secret }}`. The edge proxies load it without a restart.

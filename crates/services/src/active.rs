@@ -80,6 +80,8 @@ pub(crate) enum Outcome {
     Scaling(std::collections::BTreeMap<proffer_marathon::PathId, String>),
     /// An Accept has changed reservations or volumes, or has tried to.
     Converted,
+    /// The cluster's upgrade is finished.
+    Upgraded,
     Refused(Purpose, Refusal),
     NotKilled(InstanceId),
     Request(offers::Request),
@@ -90,6 +92,9 @@ pub(crate) enum Outcome {
         task: proffer_types::TaskId,
         cause: String,
     },
+    EdgeInputs(edge::settings::Inputs),
+    /// A router's report that did not come through its agent.
+    RouterReport(AgentId, Vec<u8>),
     Committed(Desired, Result<(), store::Error>),
 }
 
@@ -199,7 +204,9 @@ impl Active {
         let options = Options { enforce_new_groups: secured, ..Options::default() };
         // Nothing may be written, launched, killed or acknowledged before the format is checked.
         let store = Store::open(handle.clone()).await?;
-        store.upgrade(admin.cluster_version().await?).await?;
+        let mut launcher = Launcher::default();
+        launcher.cluster_version = admin.cluster_version().await?;
+        store.upgrade(launcher.cluster_version).await?;
         crate::teardown::complete(&store, &options, &views).await?;
         let filter = TaskFilter { framework: Some(identity.framework), ..TaskFilter::default() };
         let (loaded, task_rows, listing) =
@@ -216,7 +223,11 @@ impl Active {
         tasks.restore(&desired, &views, &task_rows?, now);
         let (jobs, scheduler) = crate::jobs::Link::start(&term, &views, tasks.actual.cluster()).await?;
         edge.exposure().into_iter().for_each(|warning| warn!("{warning}"));
-        let edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
+        let mut settings = edge::settings::Reader::new(term.clone(), &edge);
+        let mut edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
+        if let Ok(Some(inputs)) = Box::pin(settings.read(Default::default())).await {
+            edge.on_inputs(inputs);
+        }
 
         let framework = identity.framework.text(cell);
         info!(framework, services = desired.tree().services().len(), tasks = views.len(), "active");
@@ -230,6 +241,7 @@ impl Active {
             cell,
             checks: tasks.checks.clone(),
         }));
+        let settings = Box::pin(settings.follow(view.clone()));
         metrics.follow(view.clone(), jobs.client.snapshots.clone());
         let (changes_in, changes) = mpsc::channel(CHANGES_WAITING);
         let (orders_in, orders) = mpsc::unbounded_channel();
@@ -251,11 +263,12 @@ impl Active {
         workers.spawn(offers::calls::perform(term.clone(), info, orders));
         workers.spawn(scheduler);
         workers.spawn(crate::api::serve(services, handle.serve_api()));
+        let upgrading = term.clone();
         let active = Self {
             term,
             packages,
             jobs,
-            launcher: Launcher::default(),
+            launcher,
             metrics,
             tasks,
             agents,
@@ -280,8 +293,9 @@ impl Active {
         let background = async {
             tokio::select! {
                 error = engine => error,
-                error = Box::pin(store::format::follow(store, admin)) => error.into(),
+                error = Box::pin(store::format::follow(upgrading)) => error.into(),
                 never = autoscaler => match never {},
+                never = settings => match never {},
             }
         };
         Ok((active, Box::pin(background)))
@@ -295,7 +309,7 @@ impl Active {
                 if newest.is_none_or(|newest| newest.status.position() <= view.status.position()) {
                     self.tasks.on_update(&self.desired, &view, now_ms());
                     self.edge.on_task(&view, now_ms());
-                    self.packages.on_task(&view);
+                    self.packages.on_update(&view, stream);
                     self.jobs.on_update(&view, stream);
                 }
             }
@@ -339,6 +353,7 @@ impl Active {
             Outcome::Agents(cluster) => return Ok(self.agents.replace(&mut self.tasks.actual, cluster)),
             Outcome::Obstacles(found) => self.tasks.actual.obstacles = Arc::new(found),
             Outcome::Scaling(notes) => self.tasks.actual.scaling = Arc::new(notes),
+            Outcome::Upgraded => self.launcher.cluster_version = proffer_types::level::V0_5,
             Outcome::Converted => self.agents.refresh.notify_one(),
             Outcome::Refused(purpose, refusal) => {
                 if refusal.cause == Cause::VolumeChanged {
@@ -352,6 +367,8 @@ impl Active {
             Outcome::RouterRefused { agent, task, cause } => {
                 self.edge.on_ended(agent, &task, &cause, now_ms())
             }
+            Outcome::EdgeInputs(inputs) => self.edge.on_inputs(inputs),
+            Outcome::RouterReport(agent, data) => self.edge.on_message(agent, &data),
             Outcome::Committed(desired, result) => self.on_committed(desired, result)?,
         }
         Ok(true)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use proffer_client::Offer;
 use proffer_cluster::{Agent, AgentId, Cluster, pools};
 use proffer_deployments::Actual;
+use proffer_types::agent::Contact;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -46,9 +47,13 @@ impl Agents {
                 Agent { attributes: attributes(&offer.attributes), problem: problem(), ..Agent::clone(known) }
             }
             Some(known) if known.takes_tasks() => return,
-            Some(known) => {
-                Agent { unreachable: false, draining: false, closed: false, ..Agent::clone(known) }
-            }
+            Some(known) => Agent {
+                contact: Contact::Normal,
+                unreachable: false,
+                draining: false,
+                closed: false,
+                ..Agent::clone(known)
+            },
             None => Agent {
                 id,
                 host: offer.hostname.clone(),

@@ -5,11 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use ipnet::IpNet;
 use proffer_support::settings::{Problems, Reader, parse_bool, parse_number};
 use proffer_support::telemetry::Format;
 use proffer_types::Role;
-use proffer_types::names::check_name;
+use proffer_types::settings::{parse_networks, parse_secret};
 use proffer_types::text::{parse_addresses, parse_listen};
 
 /// Read if it exists and `--config` names no other file.
@@ -34,13 +33,13 @@ pub struct Flags {
     /// Serve /metrics on this address, without authentication, also as a standby
     #[arg(long, env = "PROFFER_METRICS_LISTEN", value_name = "IP:PORT")]
     metrics_listen: Option<String>,
-    /// The edge proxy's HTTP port on public agents, which must offer it [default: 80]
+    /// The edge proxy's HTTP port, which its agents must offer [default: 80]
     #[arg(long, env = "PROFFER_EDGE_HTTP_PORT", value_name = "PORT")]
     edge_http_port: Option<String>,
-    /// The edge proxy's HTTPS port on public agents, which must offer it [default: 443]
+    /// The edge proxy's HTTPS port, which its agents must offer [default: 443]
     #[arg(long, env = "PROFFER_EDGE_HTTPS_PORT", value_name = "PORT")]
     edge_https_port: Option<String>,
-    /// Whether the edge proxy listens on all addresses of a public agent, or only on its advertised one [default: all]
+    /// Whether the edge proxy listens on all addresses of its agent, or only on its advertised one [default: all]
     #[arg(long, env = "PROFFER_EDGE_BIND", value_name = "all|advertised")]
     edge_bind: Option<String>,
     /// A secret with the edge proxy's certificate chain and key, as PEM, such as proffer/edge [default: a self-signed certificate]
@@ -105,11 +104,6 @@ impl Config {
             "all" | "advertised" => Ok(text == "advertised"),
             _ => Err(format!("`{text}` is neither all nor advertised")),
         };
-        let secret = |text: &str| {
-            let parts = text.rsplit_once('/').filter(|(_, name)| check_name(name).is_ok());
-            let secret = parts.and_then(|(role, name)| Some((Role::new(role).ok()?, name.to_owned())));
-            secret.ok_or_else(|| "must name a secret as ROLE/NAME, such as proffer/edge".to_owned())
-        };
         let config = Self {
             masters: reader
                 .get("masters", |text| parse_addresses(text, MASTER_PORT))
@@ -119,7 +113,7 @@ impl Config {
             edge_http_port: reader.get("edge-http-port", port).unwrap_or(80),
             edge_https_port: reader.get("edge-https-port", port).unwrap_or(443),
             edge_bind_advertised: reader.get("edge-bind", is_advertised).unwrap_or(false),
-            edge_certificate: reader.get("edge-certificate", secret),
+            edge_certificate: reader.get("edge-certificate", parse_secret),
             edge_trusted_proxies: reader.get("edge-trusted-proxies", parse_networks),
             log: reader
                 .get("log", filter)
@@ -134,14 +128,6 @@ impl Config {
         }
         reader.finish(config)
     }
-}
-
-fn parse_networks(text: &str) -> Result<Vec<(IpAddr, u8)>, String> {
-    let network = |word: &str| match word.parse().or_else(|_| word.parse::<IpAddr>().map(IpNet::from)) {
-        Ok(network) => Ok((network.network(), network.prefix_len())),
-        Err(_) => Err(format!("`{word}` is neither an IP address nor a network such as 10.0.0.0/24")),
-    };
-    text.split(',').map(str::trim).filter(|word| !["", "none"].contains(word)).map(network).collect()
 }
 
 impl Flags {

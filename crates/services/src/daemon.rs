@@ -24,8 +24,6 @@ use crate::store;
 
 /// The framework's name, which is also its DNS domain and the path of its API.
 pub(crate) const NAME: &str = "marathon";
-/// The framework label with the latest cluster version that this daemon supports. The masters' `finish-upgrade` reads it.
-const VERSION_LABEL: &str = "cluster_version";
 /// The pause after a failure, and between two reads of the token file.
 const RETRY: Duration = Duration::from_secs(1);
 /// After an abdication, standbys have this long to take over before this instance competes again.
@@ -141,7 +139,7 @@ async fn term(
         roles: vec![role.clone()],
         failover_timeout_ms: limits::FAILOVER_TIMEOUT_MAX_MS,
         hostname: hostname.trim().to_owned(),
-        labels: [(VERSION_LABEL.into(), level::KNOWN.to_string())].into(),
+        labels: [(level::LABEL.into(), level::KNOWN.to_string())].into(),
         ..FrameworkInfo::default()
     };
     let options = Options { suppressed: [role].into(), volumes: true, ..Options::default() };

@@ -27,6 +27,7 @@ pub(crate) struct Launcher {
     described: BTreeSet<(PathId, Version)>,
     /// The number of instances that were last placed.
     pub(crate) placed: usize,
+    pub(crate) cluster_version: u32,
 }
 
 impl Launcher {
@@ -66,7 +67,9 @@ impl Launcher {
             let ids = Vec::from_iter(launch.tasks.iter().map(|task| task.id.clone()));
             let purpose = Purpose::Instance(offer.agent, ids.clone());
             // One invalid spec would make the leader refuse the whole call, with the launches of other services.
-            if let Err(message) = draft.add(purpose, |stock| steps(offer, launch, stock, tasks)) {
+            if let Err(message) =
+                draft.add(purpose, |stock| steps(offer, launch, stock, tasks, self.cluster_version))
+            {
                 tasks.refuse(desired, &ids, offer.agent, &message, now);
             } else if let Some(instance) = tasks.actual.instance(&launch.instance).cloned() {
                 tasks.announce(desired, &instance);
@@ -111,6 +114,7 @@ fn steps(
     launch: &planner::Launch,
     stock: &mut Stock,
     tasks: &Tasks,
+    cluster_version: u32,
 ) -> Result<Vec<Step>, String> {
     let chosen = launch.tasks.iter().map(|task| &task.resources);
     let (resources, conversions) = stock.launch(launch.binding.as_ref(), chosen)?;
@@ -125,6 +129,9 @@ fn steps(
         specs.into_iter().zip(&launch.tasks).zip(resources).enumerate()
     {
         spec.resources = resources;
+        if cluster_version >= proffer_types::level::V0_5 {
+            spec.traffic = task_spec::traffic(&launch.service.spec);
+        }
         if launch.service.spec.is_bridge() && spec.container.hostname.is_empty() {
             // With the node's name, the container could not resolve that name to the node.
             spec.container.hostname = format!("{:012x}", launch.instance.uuid & 0xffff_ffff_ffff);

@@ -100,14 +100,20 @@ fn gauges(view: Option<&View>, now: u64) -> Catalogue {
         &[],
         "Age of the oldest deployment that is not paused",
     );
-    let Some(View { desired, actual, .. }) = view else { return list };
+    let expiry = list.gauges(
+        "proffer_edge_certificate_expiry_timestamp_seconds",
+        &["secret"],
+        "When a certificate of the edge proxy expires; 0 if its secret is unusable",
+    );
+    let Some(View { desired, actual, edge, .. }) = view else { return list };
+    edge.expiries().into_iter().for_each(|(secret, at)| expiry.set(&[secret.as_str()], at as f64));
     active.set(&[], 1.0);
     let mut statuses = Vec::new();
     let (mut wanted, mut running, mut healthy) = (0, 0, 0);
     for (id, service) in desired.tree().services() {
         statuses.push(proffer_deployments::status(desired, actual, id, now));
         wanted += service.spec.instances();
-        for instance in actual.instances(id).filter(|instance| instance.state() == State::Running) {
+        for instance in actual.instances(id).filter(|it| it.state() == State::Running && !it.silent) {
             let spec = &desired.configuration(id, instance.id.config()).unwrap_or(service).spec;
             running += 1;
             healthy += u32::from(!spec.has_health_checks() || instance.healthy() == Some(true));

@@ -6,6 +6,7 @@ use proffer_client::rows::AgentRow;
 use proffer_client::volumes::{Reservation, Volume, VolumeFilter};
 use proffer_client::{AdminClient, admin};
 use proffer_cluster::{Agent, Cluster, Holder, VolumeState, pools};
+use proffer_types::agent::Contact;
 use proffer_types::resources::milli;
 use proffer_types::states::{MaintenanceState, Reachability};
 use proffer_types::{AgentId, AttributeValue, Quantities, Resources, Role, legacy, volume};
@@ -15,20 +16,20 @@ use proffer_wire::from_proto::reserved_amounts;
 pub(crate) async fn list(admin: &AdminClient) -> Result<(Cluster, Vec<Volume>), admin::Error> {
     let all = VolumeFilter::default();
     let (agents, reservations, volumes) =
-        tokio::try_join!(admin.agents(), admin.reservations(&all), admin.volumes(&all))?;
+        tokio::try_join!(admin.agents_with_contact(), admin.reservations(&all), admin.volumes(&all))?;
     let mut claims: BTreeMap<u64, (Vec<&Reservation>, Vec<&Volume>)> = BTreeMap::new();
     for reservation in reservations.iter().filter(|it| it.dynamic && it.disk.is_empty()) {
         claims.entry(reservation.agent_id).or_default().0.push(reservation);
     }
     volumes.iter().for_each(|volume| claims.entry(volume.agent_id).or_default().1.push(volume));
-    let agents = agents.into_iter().map(|row| {
+    let agents = agents.into_iter().map(|(row, contact)| {
         let (reservations, volumes) = claims.remove(&row.id.0).unwrap_or_default();
-        agent(row, &reservations, &volumes)
+        agent(row, contact, &reservations, &volumes)
     });
     Ok((Cluster::new(agents, volumes.iter().map(volume).collect()), volumes))
 }
 
-fn agent(row: AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> Agent {
+fn agent(row: AgentRow, contact: Contact, reservations: &[&Reservation], volumes: &[&Volume]) -> Agent {
     let (total, free) = as_offered(&row, reservations, volumes);
     let plain = |all: &Resources| all.unreserved_part().cloned().unwrap_or_default();
     let amounts = |list: &Vec<_>| plain(&reserved_amounts(list.clone()).unwrap_or_default().flattened());
@@ -51,6 +52,7 @@ fn agent(row: AgentRow, reservations: &[&Reservation], volumes: &[&Volume]) -> A
         // A row has what tasks use of dynamic reservations among its unreserved amounts.
         lent: reservations.iter().fold(plain(&row.used), |rest, it| rest.without(&amounts(&it.used))),
         disconnected: !row.connected,
+        contact,
         unreachable: row.state == Reachability::Unreachable,
         draining: row.drain.is_some(),
         closed: row.service == MaintenanceState::Deactivated,

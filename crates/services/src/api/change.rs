@@ -142,6 +142,8 @@ pub(super) struct Target {
     pub tree: Tree,
     named: Vec<PathId>,
     warnings: Vec<String>,
+    /// Why it would disable a route that is serving.
+    outage: Option<String>,
 }
 
 /// Applies `edit` to a copy of the tree, and checks the result.
@@ -174,8 +176,9 @@ pub(super) fn target(
         warnings.extend(volumes::risk(&service.spec));
     }
     warnings.extend(volumes::other_writers(old, &tree, access));
-    warnings.extend(view.edge.warnings_for(&tree, &view.desired, &view.actual));
-    Ok(Target { tree, named, warnings })
+    let (of_routes, outage) = view.edge.preview(&tree, &view.desired, &view.actual);
+    warnings.extend(of_routes);
+    Ok(Target { tree, named, warnings, outage })
 }
 
 /// Why an instance would not fit even on an empty cluster.
@@ -220,8 +223,15 @@ impl Call {
         let mentions = |key: &[u8]| self.incoming.request.body.windows(key.len()).any(|part| part == key);
         let may_join = mentions(b"\"networks\"") || mentions(b"\"ipAddress\"");
         let (networks, is_dry_run) = (if may_join { self.networks().await } else { None }, self.is_dry_run());
+        let missing = self.missing_certificates().await;
         self.commit(force, move |view, now, force| {
-            let Target { tree, named, mut warnings } = target(view, now, &access, edit)?;
+            let Target { tree, named, mut warnings, outage } = target(view, now, &access, edit)?;
+            let no_certificate = super::certificates::newly_missing(view.desired.tree(), &tree, &missing);
+            if may_move || is_dry_run {
+                warnings.extend(no_certificate);
+            } else if let Some(why) = outage.or(no_certificate) {
+                return Err(Fault::rule("/labels", why));
+            }
             match networks.and_then(|networks| missing_network(view.desired.tree(), &tree, &networks)) {
                 // A client may test its definitions before it creates their network.
                 Some(why) if is_dry_run => warnings.push(why),

@@ -4,6 +4,7 @@
 mod access;
 mod apps;
 mod call;
+mod certificates;
 mod change;
 mod deployments;
 mod dry_run;

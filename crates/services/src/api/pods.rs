@@ -109,7 +109,8 @@ fn status(call: &Call, pod: &Service) -> Value {
 
 fn instance_status(view: &View, current: &Service, instance: &Instance) -> Value {
     let service = view.desired.configuration(current.id(), instance.id.config()).map_or(current, |it| it);
-    let is_healthy = !service.spec.has_health_checks() || instance.healthy() == Some(true);
+    let is_healthy =
+        !instance.silent && (!service.spec.has_health_checks() || instance.healthy() == Some(true));
     let status = match instance.state() {
         State::Staging | State::Starting => "STAGING",
         State::Running if is_healthy => "STABLE",

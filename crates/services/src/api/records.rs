@@ -81,14 +81,19 @@ fn tasks(view: &View, service: &Service, instance: &Instance) -> Vec<Task> {
     let one = |task: &proffer_deployments::Task| Task {
         id: task.id.to_string(),
         container: task.id.container.clone(),
-        state: task.state.name().to_owned(),
+        state: if instance.silent && task.state == proffer_deployments::State::Running {
+            "UNKNOWN"
+        } else {
+            task.state.name()
+        }
+        .to_owned(),
         agent: view.agent_text(instance.agent),
         host: view.actual.agent(instance.agent).map(|agent| agent.host.clone()).unwrap_or_default(),
         address: host(view, instance).to_owned(),
         network_address: task.address.map(|ip| ip.to_string()),
         ports: task.ports.clone(),
-        healthy: task.healthy,
-        ready: task.ready,
+        healthy: task.healthy.filter(|_| !instance.silent),
+        ready: task.ready.filter(|_| !instance.silent),
         version: instance.id.config().to_string(),
         current: instance.id.config() == service.last_config_change_at,
         started_ms: task.started_ms,

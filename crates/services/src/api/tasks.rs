@@ -203,6 +203,9 @@ pub(super) fn ip_addresses(address: &str) -> Value {
 }
 
 fn health(view: &View, task: &Task) -> Value {
+    if view.actual.instance(&task.id.instance).is_some_and(|instance| instance.silent) {
+        return json!([]);
+    }
     // An agent before 0.3 reports only one result for all checks.
     let whole = task.healthy.map(|passing| CheckResult { passing, ..CheckResult::default() });
     let mut results = results(view, &task.id, CheckKind::Health);

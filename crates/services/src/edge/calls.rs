@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::router::Claims;
+use crate::router::{Channel, Claims};
 use proffer_client::Handle;
 use proffer_types::{AgentId, TaskId};
 use tokio::sync::mpsc;
@@ -14,6 +14,7 @@ use crate::active::{Outcome, Term};
 use crate::offers::Accept;
 use crate::store::{Error, Store};
 
+const DIRECT_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(super::CONFIRM_MS);
 /// The start of the keys of claims in the state store.
 const CLAIMS: &str = "edge:";
 /// Most claims that are stored, so that they leave room for services. The others go by the age of the configuration.
@@ -31,6 +32,13 @@ pub(crate) enum Call {
     /// Send a table to the router of an agent.
     Send {
         agent: AgentId,
+        messages: Arc<Vec<Vec<u8>>>,
+    },
+    /// Send a table, or only ask for a report, without the agent.
+    SendDirectly {
+        agent: AgentId,
+        address: std::net::IpAddr,
+        channel: Channel,
         messages: Arc<Vec<Vec<u8>>>,
     },
     Store(Claims),
@@ -65,6 +73,21 @@ pub(crate) async fn perform(term: Term, mut stored: Claims, mut calls: mpsc::Unb
                 drop(handle.shutdown_executor(agent, &launch::executor_id()).await);
             }
             Call::Send { agent, messages } => drop(sends.spawn(send(handle.clone(), agent, messages))),
+            Call::SendDirectly { agent, address, channel, messages } => {
+                let term = term.clone();
+                let exchange = async move {
+                    for message in messages.iter() {
+                        channel.exchange(address, message.clone()).await?;
+                    }
+                    term.report(Outcome::RouterReport(agent, channel.exchange(address, Vec::new()).await?));
+                    std::io::Result::Ok(())
+                };
+                sends.spawn(async move {
+                    if let Ok(Err(error)) = tokio::time::timeout(DIRECT_TIMEOUT, exchange).await {
+                        debug!(%error, %address, "cannot reach an edge proxy without its agent");
+                    }
+                });
+            }
             Call::Store(claims) => {
                 if let Err(error) = save(&term.store, &mut stored, claims).await {
                     warn!(%error, "cannot store which services hold the virtual hosts and service ports");

@@ -123,7 +123,7 @@ pub(super) fn router(
 }
 
 fn steps(config: &EdgeConfig, agent: &Agent, task_id: TaskId, stock: &mut Stock) -> Option<Vec<Step>> {
-    let (has, owned) = (agent.features.as_ref()?, agent.total.get(&Role::public())?.ports());
+    let (has, owned) = (agent.features.as_ref()?, agent.edge_pool()?.ports());
     // It holds no service ports: they change while it runs, and each held port is a variable of the task.
     let ports = port_ranges([config.http_port, config.https_port]).intersection(owned);
     let port = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);

@@ -1,8 +1,9 @@
-//! The edge proxy, as the daemon sees it: it runs a router on each public agent, sends it the routing table, and tells
+//! The edge proxy, as the daemon sees it: it runs a router on each edge agent, sends it the routing table, and tells
 //! the planner when an instance has joined or left. [`Edge`] does no I/O; [`calls`] performs what it asks for.
 
 pub(crate) mod calls;
 mod launch;
+pub(crate) mod settings;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,8 @@ pub use status::EdgeStatus;
 const CONFIRM_MS: u64 = 5_000;
 /// How long open requests have to end after that, or a new instance to accept a connection.
 const DRAIN_MS: u64 = 10_000;
+/// A route's timeout extends the time for open requests up to this, which is half the default progress deadline.
+const DRAIN_MAX_MS: u64 = 300_000;
 /// A table that is not confirmed is sent again after this time.
 const RESEND_MS: u64 = 1_000;
 /// Shortest time between two launches of a router on one agent.
@@ -44,9 +47,23 @@ struct Router {
     sent: (Generation, u64),
     /// When its kill was last ordered.
     killed_ms: Option<u64>,
+    /// Since when requests over its channel are unanswered.
+    unanswered_ms: Option<u64>,
 }
 
 impl Router {
+    /// Whether it may be serving clients.
+    fn may_serve(&self) -> bool {
+        matches!(self.state, TaskState::Running | TaskState::Unreachable) && self.killed_ms.is_none()
+    }
+
+    /// Whether nothing has reached it for so long that waiting is pointless.
+    fn is_silent(&self, now: u64) -> bool {
+        let has_channel = self.report.as_ref().is_some_and(|report| report.channel.is_some());
+        (self.state == TaskState::Unreachable && !has_channel)
+            || self.unanswered_ms.is_some_and(|since| now >= since + CONFIRM_MS)
+    }
+
     fn confirmed(&self) -> Generation {
         self.report.as_ref().map(|report| report.generation).unwrap_or_default()
     }
@@ -60,9 +77,11 @@ struct Wait {
     since_ms: u64,
     /// When the last router confirmed it, or was given up on.
     confirmed_ms: Option<u64>,
+    /// It leaves a service that is to keep serving.
+    has_successor: bool,
 }
 
-/// What is known of the launches on one public agent.
+/// What is known of the launches on one agent.
 #[derive(Debug, Default)]
 struct Attempts {
     /// Since when it lacks a router.
@@ -80,6 +99,9 @@ pub(crate) struct Edge {
     resolved: Option<(Desired, Vec<(PathId, Version)>)>,
     routes: Arc<Routes>,
     table: Table,
+    inputs: Option<Arc<settings::Inputs>>,
+    /// Whether the table lacks their last change.
+    has_new_inputs: bool,
     routers: BTreeMap<AgentId, Router>,
     attempts: BTreeMap<AgentId, Attempts>,
     waits: BTreeMap<InstanceId, Wait>,
@@ -99,11 +121,32 @@ impl Edge {
     ) -> Self {
         let (routers, attempts, waits, calls) = Default::default();
         let routes = Arc::new(Routes { claims, ..Routes::default() });
-        let table = Table { generation: (session.0, 0), routes: Vec::new() };
-        let mut edge =
-            Self { config, resolved: None, routes, table, routers, attempts, waits, revive: false, calls };
+        let table = Table { generation: (session.0, 0), ..Table::default() };
+        let mut edge = Self {
+            config,
+            resolved: None,
+            routes,
+            inputs: None,
+            has_new_inputs: false,
+            table,
+            routers,
+            attempts,
+            waits,
+            revive: false,
+            calls,
+        };
         tasks.iter().for_each(|view| edge.on_task(view, now));
         edge
+    }
+
+    pub(crate) fn on_inputs(&mut self, inputs: settings::Inputs) {
+        // A launch fails if its secret is missing, and the table has the value anyway. Routers of 0.4 need it as a file.
+        let secret = inputs.options.default_certificate.as_deref().filter(|it| !inputs.is_missing(it));
+        self.config.certificate = secret.and_then(|it| proffer_types::settings::parse_secret(it).ok());
+        self.config.trusted_proxies.clone_from(&inputs.options.trusted_proxies);
+        self.has_new_inputs |= self.table.options.as_ref() != Some(&inputs.options);
+        self.table.options = Some(inputs.options.clone());
+        self.inputs = Some(Arc::new(inputs));
     }
 
     /// Takes the status of any task of the framework.
@@ -127,8 +170,17 @@ impl Edge {
     }
 
     fn add_router(&mut self, agent: AgentId, task: TaskId, state: TaskState) {
-        self.routers
-            .insert(agent, Router { task, state, report: None, sent: Default::default(), killed_ms: None });
+        self.routers.insert(
+            agent,
+            Router {
+                task,
+                state,
+                report: None,
+                sent: Default::default(),
+                killed_ms: None,
+                unanswered_ms: None,
+            },
+        );
     }
 
     /// A router has ended, or its launch was refused.
@@ -153,7 +205,7 @@ impl Edge {
 
     pub(crate) fn on_message(&mut self, agent: AgentId, data: &[u8]) {
         if let (Some(router), Ok(report)) = (self.routers.get_mut(&agent), serde_json::from_slice(data)) {
-            router.report = Some(report);
+            (router.report, router.unanswered_ms) = (Some(report), None);
             self.attempts.entry(agent).or_default().failure = None;
         }
     }
@@ -204,26 +256,41 @@ impl Edge {
         }
         let mut waits = std::mem::take(&mut self.waits);
         waits.retain(|id, wait| {
-            let is_over = self.is_over(id, wait, now);
+            let is_over = self.is_over(actual, id, wait, now);
             if is_over {
                 changes.push((id.clone(), if wait.route == Route::Joining { Route::In } else { Route::Out }));
             }
             !is_over
         });
+        let overdue = waits.iter().filter(|(_, wait)| now >= wait.since_ms + CONFIRM_MS);
+        actual.awaited_proxies = overdue
+            .filter_map(|(id, wait)| Some((id.service.clone(), self.blocker(actual, wait)?)))
+            .collect();
         self.waits = waits;
         for (id, route) in changes {
             actual.set_route(&id, route);
         }
     }
 
-    /// Withdraw, then confirmation by every live router, then the end of open requests. Each step has a time limit.
-    fn is_over(&self, id: &InstanceId, wait: &mut Wait, now: u64) -> bool {
-        let live = || self.routers.values().filter(|router| router.state != TaskState::Unreachable);
+    /// The agent of a router that may know only instances which are about to stop. It is waited for without a time limit
+    /// while no other router has confirmed, and during an announced restart.
+    fn blocker(&self, actual: &Actual, wait: &Wait) -> Option<AgentId> {
+        let routers = || self.routers.iter().filter(|(_, router)| wait.has_successor && router.may_serve());
+        let has_confirmed = |router: &Router| router.confirmed() >= wait.generation;
+        let is_confirmed =
+            routers().any(|(_, it)| has_confirmed(it) && it.report.as_ref().is_some_and(|it| it.serving));
+        let mut late = routers().filter(|(_, router)| !has_confirmed(router)).map(|(agent, _)| *agent);
+        late.find(|agent| !is_confirmed || actual.agent(*agent).is_some_and(|agent| agent.is_restarting()))
+    }
+
+    /// Withdraw, then confirmation by every live router, then the end of open requests.
+    fn is_over(&self, actual: &Actual, id: &InstanceId, wait: &mut Wait, now: u64) -> bool {
+        let live = || self.routers.values().filter(|router| !router.is_silent(now));
         let is_coming =
             |attempts: &Attempts| attempts.wanted_ms.is_some_and(|since| now < since + CONFIRM_MS);
         let is_awaited = live().any(|router| router.confirmed() < wait.generation)
             || (wait.route == Route::Joining && self.attempts.values().any(is_coming));
-        if is_awaited && now < wait.since_ms + CONFIRM_MS {
+        if (is_awaited && now < wait.since_ms + CONFIRM_MS) || self.blocker(actual, wait).is_some() {
             return false;
         }
         let server = server_id(id);
@@ -233,7 +300,29 @@ impl Edge {
                 let busy = if wait.route == Route::Joining { &report.joining } else { &report.draining };
                 report.truncated || busy.contains(&server)
             });
-        !is_busy || now >= *wait.confirmed_ms.get_or_insert(now) + DRAIN_MS
+        let limit_ms = if wait.route == Route::Joining { DRAIN_MS } else { self.drain_ms(id) };
+        !is_busy || now >= *wait.confirmed_ms.get_or_insert(now) + limit_ms
+    }
+
+    fn drain_ms(&self, id: &InstanceId) -> u64 {
+        let ports = self.routes.configurations.get(&(id.service.clone(), id.config())).into_iter().flatten();
+        let timeouts = ports.filter_map(|(_, route)| self.routes.routes[*route].behaviour.timeout_ms);
+        timeouts.fold(DRAIN_MS, u64::max).min(DRAIN_MAX_MS)
+    }
+
+    /// The draining agents whose instances have left, if a router elsewhere can take their clients.
+    fn vacated(&self, actual: &Actual) -> Vec<AgentId> {
+        let stays = |(agent, router): (&AgentId, &Router)| {
+            actual.agent(*agent).is_some_and(|it| it.takes_tasks())
+                && router.may_serve()
+                && router.report.as_ref().is_some_and(|it| it.serving)
+        };
+        let is_vacated = |agent: &AgentId| {
+            actual.agent(*agent).is_some_and(|it| it.draining)
+                && self.routers.iter().any(stays)
+                && actual.all_instances().all(|it| it.agent != *agent)
+        };
+        self.routers.keys().copied().filter(is_vacated).collect()
     }
 
     /// Launches routers on `offers` and sends the table, once `plan` is applied to `actual`. Adds its needs to `plan`.
@@ -247,21 +336,39 @@ impl Edge {
     ) {
         self.update_table(desired, actual, plan, now);
         let mut wake = self.launch_routers(actual, plan, offers, now);
-        let mut messages = None;
+        let (mut messages, vacated) = (None, self.vacated(actual));
         for (agent, router) in &mut self.routers {
             // A kill can be lost, and the router gets no more tables after it.
             let must_kill = match router.killed_ms {
-                None => self.table.routes.is_empty() && self.waits.is_empty(),
+                None => vacated.contains(agent) || (self.table.routes.is_empty() && self.waits.is_empty()),
                 Some(at) => router.state == TaskState::Running && now >= at + CONFIRM_MS,
             };
             if must_kill {
                 router.killed_ms = Some(now);
                 self.calls.push(Call::Kill(router.task.clone()));
             }
-            if router.state != TaskState::Running
-                || router.killed_ms.is_some()
-                || router.confirmed() >= self.table.generation
+            let is_behind = router.confirmed() < self.table.generation;
+            if let Some(Ok(address)) =
+                actual.agent(*agent).filter(|it| it.disconnected).map(|it| it.address.parse())
+                && let Some(channel) = router.report.as_ref().and_then(|report| report.channel.clone())
+                && (is_behind || !self.waits.is_empty())
             {
+                if now >= router.sent.1 + RESEND_MS {
+                    router.sent = (self.table.generation, now);
+                    router.unanswered_ms.get_or_insert(now);
+                    let messages = is_behind
+                        .then(|| messages.get_or_insert_with(|| Arc::new(self.table.messages())).clone());
+                    self.calls.push(Call::SendDirectly {
+                        agent: *agent,
+                        address,
+                        channel,
+                        messages: messages.unwrap_or_default(),
+                    });
+                }
+                wake.push(router.sent.1 + RESEND_MS);
+                continue;
+            }
+            if router.state != TaskState::Running || router.killed_ms.is_some() || !is_behind {
                 continue;
             }
             // One table is under way at a time, so a burst of changes is sent as its result.
@@ -272,26 +379,50 @@ impl Edge {
             }
             wake.push(router.sent.1 + RESEND_MS);
         }
-        let is_over = self.waits.iter().any(|(id, wait)| self.is_over(id, &mut { *wait }, now));
+        let is_over = self.waits.iter().any(|(id, wait)| self.is_over(actual, id, &mut { *wait }, now));
         wake.extend((!self.waits.is_empty()).then_some(if is_over { now } else { now + RESEND_MS / 4 }));
         plan.wake_ms = wake.into_iter().chain(plan.wake_ms).min();
     }
 
     fn update_table(&mut self, desired: &Desired, actual: &Actual, plan: &Plan, now: u64) {
         let mut routes = self.routes.routes.clone();
-        let mut joining = BTreeSet::new();
+        let (mut joining, mut silent) = (BTreeSet::new(), vec![BTreeMap::new(); routes.len()]);
         for ((id, config), ports) in &self.routes.configurations {
             for instance in actual.instances(id).filter(|instance| instance.id.config() == *config) {
-                let Some(spec) = serving_spec(desired, instance) else { continue };
-                joining.extend((instance.route == Route::Joining).then_some(&instance.id));
+                let Some(Service { spec, .. }) = desired.configuration(id, *config).map(Arc::as_ref) else {
+                    continue;
+                };
+                let serves = instance.serves(spec);
+                if !serves && !instance.is_last_resort() {
+                    continue;
+                }
+                joining.extend((serves && instance.route == Route::Joining).then_some(&instance.id));
                 for (index, route) in ports {
                     let server =
                         address(actual, instance, spec, *index).map(|at| (server_id(&instance.id), at));
-                    routes[*route].servers.extend(server);
+                    if serves { &mut routes[*route].servers } else { &mut silent[*route] }.extend(server);
                 }
             }
         }
-        if routes != self.table.routes || self.table.generation.1 == 0 {
+        for (route, silent) in routes.iter_mut().zip(silent).filter(|(route, _)| route.servers.is_empty()) {
+            route.servers = silent;
+        }
+        let has_peers = actual.agents().filter(|agent| agent.edge_pool().is_some()).count() > 1;
+        if let Some(options) = &mut self.table.options {
+            self.has_new_inputs |= std::mem::replace(&mut options.has_peers, has_peers) != has_peers;
+            let relay_to =
+                Vec::from_iter(self.routers.iter().filter(|_| has_peers).filter_map(|(agent, router)| {
+                    let address =
+                        actual.agent(*agent).filter(|agent| agent.disconnected)?.address.parse().ok()?;
+                    Some((address, router.report.as_ref()?.channel.clone()?))
+                }));
+            self.has_new_inputs |= options.relay_to != relay_to;
+            options.relay_to = relay_to;
+        }
+        if std::mem::take(&mut self.has_new_inputs)
+            || routes != self.table.routes
+            || self.table.generation.1 == 0
+        {
             self.table.generation.1 += 1;
             self.table.routes = routes;
         }
@@ -302,8 +433,18 @@ impl Edge {
         });
         let leaving = plan.withdraw.iter().filter(|id| is_leaving(id)).map(|id| (id, Route::Leaving));
         for (id, route) in joining.into_iter().map(|id| (id, Route::Joining)).chain(leaving) {
-            let wait = Wait { route, generation: self.table.generation, since_ms: now, confirmed_ms: None };
+            let wait = Wait {
+                route,
+                has_successor: false,
+                generation: self.table.generation,
+                since_ms: now,
+                confirmed_ms: None,
+            };
             self.waits.entry(id.clone()).or_insert(wait);
+        }
+        for (id, wait) in &mut self.waits {
+            wait.has_successor = wait.route == Route::Leaving
+                && desired.tree().get(&id.service).is_some_and(|it| it.spec.instances() > 0);
         }
     }
 
@@ -317,7 +458,7 @@ impl Edge {
     ) -> Vec<u64> {
         let mut wake = Vec::new();
         self.attempts.retain(|agent, _| actual.agent(*agent).is_some());
-        for agent in actual.agents().filter(|agent| agent.is_public()) {
+        for agent in actual.agents().filter(|agent| agent.edge_pool().is_some()) {
             let attempts = self.attempts.entry(agent.id).or_default();
             if self.table.routes.is_empty() || !agent.takes_tasks() || self.routers.contains_key(&agent.id) {
                 attempts.wanted_ms = None;
@@ -395,7 +536,6 @@ fn address(actual: &Actual, instance: &Instance, spec: &Spec, index: usize) -> O
     };
     let ip: IpAddr = match is_published {
         true => actual.agent(instance.agent)?.address.parse().ok()?,
-        // The network needs a rule for `nodes`.
         false => task.address?.into(),
     };
     Some(SocketAddr::new(ip, *task.ports.get(index)?))

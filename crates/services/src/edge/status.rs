@@ -1,17 +1,17 @@
 //! The edge proxy's addresses and problems, for each service.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::router::{Mode, Route, Routes, has_labels};
 use proffer_deployments::{Actual, Desired};
 use proffer_marathon::status::Endpoint;
 use proffer_marathon::{PathId, Tree};
-use proffer_types::{TaskState, features};
+use proffer_types::TaskState;
 
 use super::{CONFIRM_MS, Edge, earlier_in_use, launch};
 
-/// The edge proxy on one public agent.
+/// The edge proxy on one agent.
 #[derive(Clone, Debug, Default)]
 struct Site {
     host: String,
@@ -19,6 +19,7 @@ struct Site {
     serving: bool,
     problem: Option<String>,
     closed_ports: BTreeMap<u16, String>,
+    rejected: BTreeSet<String>,
 }
 
 /// The state of the edge proxy at one moment.
@@ -28,14 +29,15 @@ pub struct EdgeStatus {
     /// For each route, whether it has a server.
     has_servers: Vec<bool>,
     sites: Vec<Site>,
+    inputs: Arc<super::settings::Inputs>,
+    now: u64,
     http_port: u16,
     https_port: u16,
 }
 
 impl Edge {
     pub(crate) fn status(&self, actual: &Actual, now: u64) -> EdgeStatus {
-        let public = actual.agents().filter(|agent| agent.is_public());
-        let sites = public.map(|agent| {
+        let sites = actual.agents().filter(|agent| agent.edge_pool().is_some()).map(|agent| {
             let (router, attempts) = (self.routers.get(&agent.id), self.attempts.get(&agent.id));
             let report = router
                 .filter(|router| router.state == TaskState::Running)
@@ -43,16 +45,11 @@ impl Edge {
             let is_late = attempts
                 .and_then(|attempts| attempts.wanted_ms)
                 .is_some_and(|since| now >= since + CONFIRM_MS);
-            let has_secrets = agent.features.as_ref().is_none_or(|has| has.contains(features::MOUNTS));
             let problem = match report {
                 _ if agent.unreachable => Some("the agent is unreachable".to_owned()),
-                Some(report)
-                    if report.problem.is_none() && self.config.certificate.is_some() && !has_secrets =>
-                {
-                    Some(
-                        "HTTPS uses a self-signed certificate: secrets need an agent with isolation linux"
-                            .to_owned(),
-                    )
+                _ if agent.contact.is_silent() => Some("the agent is not responding".to_owned()),
+                Some(report) if report.channel.is_none() && report.problem.is_none() => {
+                    Some("it runs an earlier release: kill its task to replace it".to_owned())
                 }
                 Some(report) => report.problem.clone(),
                 None if router.is_none() && (agent.draining || agent.closed) => {
@@ -66,8 +63,9 @@ impl Edge {
             Site {
                 host: agent.host.clone(),
                 address: agent.address.clone(),
-                serving: report.is_some_and(|report| report.serving),
+                serving: report.is_some_and(|report| report.serving) && !agent.contact.is_silent(),
                 problem,
+                rejected: report.map(|report| report.rejected.clone()).unwrap_or_default(),
                 closed_ports: report.map(|report| report.closed_ports.clone()).unwrap_or_default(),
             }
         });
@@ -75,6 +73,8 @@ impl Edge {
             routes: Arc::clone(&self.routes),
             has_servers: self.table.routes.iter().map(|route| !route.servers.is_empty()).collect(),
             sites: sites.collect(),
+            inputs: self.inputs.clone().unwrap_or_default(),
+            now,
             http_port: self.config.http_port,
             https_port: self.config.https_port,
         }
@@ -82,6 +82,35 @@ impl Edge {
 }
 
 impl EdgeStatus {
+    /// The secrets that routes name for their certificates.
+    pub(super) fn secrets(&self) -> impl Iterator<Item = &String> {
+        self.routes.routes.iter().flat_map(|route| route.certificates.values())
+    }
+
+    /// When the certificate in each secret expires, in Unix seconds. One that cannot be used counts as expired.
+    pub(crate) fn expiries(&self) -> BTreeMap<&String, i64> {
+        let broken = self.inputs.problems.keys().chain(self.sites.iter().flat_map(|site| &site.rejected));
+        let read = self.inputs.certificates.iter().map(|(secret, it)| (secret, it.expires_s));
+        read.chain(broken.map(|secret| (secret, 0))).collect()
+    }
+
+    fn certificate_problem(&self, route: &Route, host: &str) -> Option<String> {
+        let own = route.certificates.get(host);
+        let secret = own.or(self.inputs.options.default_certificate.as_ref())?;
+        let problem = match self.inputs.problems.get(secret) {
+            Some(problem) => problem.clone(),
+            None if self.sites.iter().any(|site| site.rejected.contains(secret)) => {
+                "was rejected by HAProxy: its key must match, be strong enough, and have no passphrase"
+                    .to_owned()
+            }
+            // A service with the default certificate may not use HTTPS at all.
+            None => {
+                self.inputs.certificates.get(secret).filter(|_| own.is_some())?.problem(host, self.now)?
+            }
+        };
+        Some(format!("the certificate {secret} {problem}"))
+    }
+
     /// The routes of a service: the index of its port, the route, and whether that has a server.
     fn routes(&self, id: &PathId) -> impl Iterator<Item = (usize, &Route, bool)> {
         let ports = self.routes.services.get(id).into_iter().flatten();
@@ -118,16 +147,42 @@ impl EdgeStatus {
         endpoints
     }
 
-    /// The wrong labels and the conflicts that the changed services would have if `tree` were deployed.
-    pub(crate) fn warnings_for(&self, tree: &Tree, desired: &Desired, actual: &Actual) -> Vec<String> {
+    /// The wrong labels and the conflicts that the changed services would have if `tree` were deployed, and the error if a new
+    /// one comes with the loss of a route that is serving.
+    pub(crate) fn preview(
+        &self,
+        tree: &Tree,
+        desired: &Desired,
+        actual: &Actual,
+    ) -> (Vec<String>, Option<String>) {
         let changed = tree.changed_since(desired.tree());
         if !changed.iter().filter_map(|id| tree.get(id)).any(|service| has_labels(&service.spec)) {
-            return Vec::new();
+            return Default::default();
         }
         let services = tree.services().values().map(Arc::as_ref);
         let routes = Routes::resolve(services, &earlier_in_use(desired, actual), &self.routes.claims);
         let own = routes.warnings.iter().filter(|(id, _)| changed.contains(*id));
-        own.flat_map(|(id, all)| all.iter().map(move |warning| format!("{id}: {warning}"))).collect()
+        let outage = own.clone().find_map(|(id, all)| {
+            let new = Vec::from_iter(
+                routes.services.get(id).into_iter().flatten().map(|(_, at)| &routes.routes[*at]),
+            );
+            let is_kept = |old: &Route| {
+                old.matches.iter().all(|it| new.iter().any(|route| route.matches.contains(it)))
+                    && old.ports.iter().all(|it| new.iter().any(|route| route.ports.contains(it)))
+            };
+            self.routes(id).find(|(_, route, has_servers)| *has_servers && !is_kept(route))?;
+            // Leaving the group is the usual way to withdraw a service.
+            let mut causes = all.iter().filter(|it| it.path != "/labels/HAPROXY_GROUP");
+            let cause =
+                causes.find(|it| self.routes.warnings.get(id).is_none_or(|known| !known.contains(it)))?;
+            Some(format!(
+                "{id} would lose a route that is serving ({cause}): correct the label, or use --force"
+            ))
+        });
+        (
+            own.flat_map(|(id, all)| all.iter().map(move |warning| format!("{id}: {warning}"))).collect(),
+            outage,
+        )
     }
 
     /// What keeps the edge proxy from serving a service as its labels ask.
@@ -139,11 +194,17 @@ impl EdgeStatus {
         }
         if self.sites.is_empty() {
             problems.push(
-                "the edge proxy runs on public agents, and the cluster has none: add one with `proffer join --public`, \
+                "no agent runs the edge proxy: add one with `proffer join --edge` or `proffer join --public`, \
                  or start `proffer dev` with `--public-agents 1`"
                     .to_owned(),
             );
         }
+        let hosts = self
+            .routes(id)
+            .flat_map(|(_, route, _)| route.matches.iter().map(move |(host, _)| (route, host)));
+        problems.extend(BTreeSet::from_iter(
+            hosts.filter_map(|(route, host)| self.certificate_problem(route, host)),
+        ));
         let ports: Vec<u16> =
             self.routes(id).flat_map(|(_, route, _)| self.listeners(route)).map(|(port, ..)| port).collect();
         for Site { host, problem, closed_ports, .. } in &self.sites {

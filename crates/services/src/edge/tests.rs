@@ -92,6 +92,15 @@ impl Bench {
         self.edge.on_message(AGENT, &report.message());
     }
 
+    fn add_confirming_router(&mut self) {
+        let other = AgentId(8);
+        self.edge.on_task(&TaskView { agent: other, ..router(TaskState::Running) }, self.now);
+        self.edge.on_message(
+            other,
+            &Report { generation: self.edge.table.generation, serving: true, ..Report::default() }.message(),
+        );
+    }
+
     fn withdrawn() -> Self {
         let mut bench = Self::new(State::Running);
         bench.turn(DRAIN_MS);
@@ -154,6 +163,7 @@ fn an_instance_is_killed_only_after_its_requests_or_the_time_limits() {
     let mut bench = Bench::withdrawn();
     bench.now += 60_000;
     bench.edge.on_synced(&[], &[], bench.now);
+    bench.add_confirming_router();
     assert_eq!([CONFIRM_MS - 1, 1].map(|ms| bench.turn(ms).0), [Route::Leaving, Route::Out]);
 }
 
@@ -162,7 +172,10 @@ fn problems_of_a_router_are_shown_for_the_service() {
     let mut bench = Bench::new(State::Running);
     bench.turn(0);
     let closed_ports = [(443, "in use".to_owned()), (19_999, "of another service".to_owned())].into();
-    bench.edge.on_message(AGENT, &Report { serving: true, closed_ports, ..Report::default() }.message());
+    let channel = Some(crate::router::Channel::new(80));
+    bench
+        .edge
+        .on_message(AGENT, &Report { serving: true, closed_ports, channel, ..Report::default() }.message());
     let (status, id) = (bench.edge.status(&bench.actual, bench.now), &bench.instance.service);
     assert_eq!(status.problems(id), ["edge proxy on n1: cannot listen on port 443: in use"]);
     let endpoints = status.endpoints(id);
@@ -204,6 +217,81 @@ fn an_instance_that_was_ready_once_is_still_ready_for_the_next_daemon() {
         assert_eq!(
             tasks.actual.instance(&bench.instance).unwrap().tasks[0].was_ready,
             first_success_ms.is_some()
+        );
+    }
+}
+
+#[test]
+fn a_silent_router_is_waited_for_only_while_no_other_confirms() {
+    let mut bench = Bench::withdrawn();
+    bench.edge.on_task(&router(TaskState::Unreachable), bench.now);
+    assert_eq!(bench.turn(600_000).0, Route::Leaving);
+    assert_eq!(bench.actual.awaited_proxies.get(&bench.instance.service), Some(&AGENT));
+    bench.add_confirming_router();
+    assert_eq!(bench.turn(1).0, Route::Out);
+}
+
+#[test]
+fn a_silent_instance_is_routed_only_if_it_is_the_last() {
+    let mut bench = Bench::new(State::Running);
+    let agent = bench.actual.agent(AGENT).unwrap().clone();
+    bench.actual.set_agent(Agent { id: AgentId(8), address: "10.0.0.2".into(), ..agent.clone() });
+    bench.actual.set_agent(Agent { contact: proffer_types::agent::Contact::Suspect, ..agent });
+    let servers = |bench: &mut Bench| {
+        bench.turn(1);
+        Vec::from_iter(bench.edge.table.routes[0].servers.values().map(ToString::to_string))
+    };
+    assert_eq!(servers(&mut bench), ["10.0.0.1:31000"]);
+    let instance = InstanceId { uuid: bench.instance.uuid + 1, ..bench.instance.clone() };
+    let task = proffer_deployments::TaskId { instance, container: None, attempt: 1 };
+    bench.actual.update(Status {
+        ports: Some(vec![31_001]),
+        ..Status::new(task, AgentId(8), State::Running, bench.now)
+    });
+    assert_eq!(servers(&mut bench), ["10.0.0.2:31001"]);
+}
+
+#[test]
+fn open_requests_get_the_timeout_of_their_route() {
+    for (timeout_ms, limit_ms) in [(60_000, 60_000), (3_600_000, DRAIN_MAX_MS)] {
+        let mut bench = Bench::withdrawn();
+        Arc::make_mut(&mut bench.edge.routes).routes[0].behaviour.timeout_ms = Some(timeout_ms);
+        bench.confirm(true);
+        assert_eq!(
+            [1, limit_ms - 1, 1].map(|ms| bench.turn(ms).0),
+            [Route::Leaving, Route::Leaving, Route::Out]
+        );
+    }
+}
+
+#[test]
+fn a_router_leaves_a_draining_agent_once_another_one_serves() {
+    let mut bench = Bench::new(State::Running);
+    bench.add_confirming_router();
+    bench.actual.set_agent(Agent { id: AgentId(8), draining: true, ..Agent::default() });
+    for expected in [false, true] {
+        bench.turn(1);
+        assert_eq!(bench.calls.iter().any(|call| matches!(call, Call::Kill(_))), expected);
+        bench.confirm(false);
+    }
+}
+
+#[test]
+fn a_route_may_be_withdrawn_on_purpose_but_not_by_a_typo() {
+    let mut bench = Bench::new(State::Running);
+    bench.turn(DRAIN_MS);
+    for (group, label, is_refused) in [
+        ("external", "HAPROXY_0_VHOST", false),
+        ("internal", "HAPROXY_0_VHOST", false),
+        ("external", "HAPROXY_O_VHOST", true),
+    ] {
+        let app = json!({"id": "/web", "cmd": "x", "labels": {"HAPROXY_GROUP": group, label: "b.com"}});
+        let mut edit = bench.desired.edit(bench.now);
+        edit.put(parse_app(&app, &PathId::root()).unwrap().0);
+        let status = bench.edge.status(&bench.actual, bench.now);
+        assert_eq!(
+            status.preview(&edit.finish().unwrap(), &bench.desired, &bench.actual).1.is_some(),
+            is_refused
         );
     }
 }

@@ -6,7 +6,7 @@ use std::os::fd::RawFd;
 use std::path::Path;
 
 use crate::router::labels::{Balance, Mode};
-use crate::router::{Route, Settings};
+use crate::router::{Channel, Route, Settings, channel};
 
 /// A failed connection is retried on another server, so this check only spares later requests the wait.
 const SERVER_OPTIONS: &str = "check inter 2s fastinter 250ms downinter 250ms rise 1 fall 3";
@@ -27,15 +27,27 @@ const HTTP_FRONTEND: &str = "  mode http
   timeout http-keep-alive 8s
   option idle-close-on-response
   option forwardfor
-  http-request set-var(txn.host) req.hdr(host),field(1,:),lower
+  http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.)
 ";
+
+/// Without the query, which often has tokens. HAProxy escapes what the client has sent.
+const HTTP_LOG: &str = "  log stdout len 4096 format raw local0
+  option dontlognull
+  log-format '%tr %ci %ft %{+Q,+E}[var(txn.host)] %HM %{+Q,+E}HPO %HV %ST %B %Ta %ts %b %si:%sp'
+";
+const TCP_LOG: &str = "  log stdout format raw local0\n  log-format '%t %ci %ft %B %Tt %ts %b %si:%sp'\n";
+/// The file with the certificates and their host names, in the router's directory.
+pub(super) const CERTIFICATE_LIST: &str = "certificates.list";
 
 /// What a configuration depends on besides the routes.
 pub(crate) struct Frame<'a> {
     pub(crate) settings: &'a Settings,
     /// The listening sockets, by port.
     pub(crate) sockets: BTreeMap<u16, RawFd>,
-    pub(crate) certificate: &'a Path,
+    /// The router's directory.
+    pub(crate) dir: &'a Path,
+    pub(crate) channel: &'a Channel,
+    pub(crate) access_log: bool,
 }
 
 /// The section `global`, which differs for each process.
@@ -56,20 +68,27 @@ pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: bool) -> Str
     routes.sort_by_key(|route| route.name.as_str());
     let Settings { http_port, https_port, .. } = *frame.settings;
     let mut out = DEFAULTS.to_owned();
-    let http = HTTP_FRONTEND.to_owned() + &forwarded_headers(frame.settings);
-    let tls = format!(" ssl crt '{}' alpn http/1.1", frame.certificate.display());
+    let (http_log, tcp_log) = if frame.access_log { (HTTP_LOG, TCP_LOG) } else { ("", "") };
+    let tcp = format!("  mode tcp\n{tcp_log}");
+    let http = HTTP_FRONTEND.to_owned() + http_log + &forwarded_headers(frame.settings);
+    let tls = format!(" ssl crt-list '{}' alpn h2,http/1.1", frame.dir.join(CERTIFICATE_LIST).display());
     for (name, port, options) in [("http", http_port, ""), ("https", https_port, tls.as_str())] {
         if let Some(fd) = frame.sockets.get(&port) {
             out += &format!("frontend {name}\n  bind fd@{fd}{options}\n{http}");
+            out += &format!("  use_backend channel if {{ var(txn.host) -m str {} }}\n", frame.channel.host);
             virtual_hosts(&mut out, &routes);
         }
     }
+    out += &format!(
+        "backend channel\n  mode http\n  http-request set-log-level silent\n  server router 'unix@{}'\n",
+        frame.dir.join(channel::SOCKET).display()
+    );
     out += "backend none\n  mode http\n  http-request return status 503 content-type text/plain \
             string \"No service has this host name and path.\\n\"\n";
     for route in routes {
         let own = route.ports.iter().filter(|port| ![http_port, https_port].contains(port));
         for (port, fd) in own.filter_map(|port| Some((port, frame.sockets.get(port)?))) {
-            let mode = if route.mode() == Mode::Http { http.as_str() } else { "  mode tcp\n" };
+            let mode = if route.mode() == Mode::Http { &http } else { &tcp };
             out += &format!("frontend port_{port}\n  bind fd@{fd}\n{mode}  default_backend {}\n", route.name);
         }
         backend(&mut out, route, https_port);
@@ -116,11 +135,16 @@ fn virtual_hosts(out: &mut String, routes: &[&Route]) {
             route.matches.iter().map(|(host, path)| (host.as_str(), path.as_str(), route.name.as_str())),
         );
     }
-    // The first rule that matches wins, so a longer prefix comes first.
-    rules.sort_by(|a, b| b.cmp(a));
+    rules.extend(routes.iter().flat_map(|route| &route.foreign).map(|host| (host.as_str(), "", "none")));
+    // The first rule that matches wins. Longer prefixes come first, and wildcards last.
+    rules.sort_by_key(|(host, path, name)| {
+        (host.starts_with('*'), *name == "none", std::cmp::Reverse((*host, *path, *name)))
+    });
+    rules.dedup();
     for (host, path, name) in rules {
         let path = if path.is_empty() { String::new() } else { format!(" {{ path_beg {path} }}") };
-        *out += &format!("  use_backend {name} if {{ var(txn.host) -m str {host} }}{path}\n");
+        let (part, host) = host.strip_prefix("*.").map_or(("", host), |domain| (",field(2,.,0)", domain));
+        *out += &format!("  use_backend {name} if {{ var(txn.host){part} -m str {host} }}{path}\n");
     }
     *out += "  default_backend none\n";
 }
@@ -136,6 +160,9 @@ fn backend(out: &mut String, route: &Route, https_port: u16) {
     // Without idle connections to servers, a server that has no session can be stopped.
     let mode = if route.mode() == Mode::Http { "http\n  option http-server-close" } else { "tcp" };
     *out += &format!("backend {}\n  mode {mode}\n  balance {balance}\n", route.name);
+    if let Some(ms) = route.behaviour.timeout_ms {
+        *out += &format!("  timeout server {ms}\n  timeout tunnel {ms}\n");
+    }
     if route.behaviour.sticky {
         // The services of one host name need different cookies.
         let stem = route.stem();

@@ -1,6 +1,7 @@
 //! The router as an executor: it gets tables as framework messages, so it needs no credentials.
 
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use proffer_client::executor::{self, Ended, Executor, ExecutorTask, Handle, Status};
@@ -20,13 +21,27 @@ const REPEAT: Duration = Duration::from_secs(2);
 /// # Errors
 /// This process was not started as an executor, or the agent ends it.
 pub async fn run() -> Result<(), Ended> {
-    let (tables, stop) = (watch::Sender::new(None), watch::Sender::new(None));
-    executor::run(Edge { assembly: Assembly::default(), tables, stop, launch: None }).await
+    executor::run(Edge::default()).await
 }
 
-struct Edge {
-    assembly: Assembly,
+/// Takes the daemon's messages from the agent and from the channel.
+#[derive(Default)]
+struct Inbox {
+    assembly: Mutex<Assembly>,
     tables: watch::Sender<Option<Table>>,
+}
+
+impl Inbox {
+    fn push(&self, message: &[u8]) {
+        if let Some(table) = self.assembly.lock().unwrap_or_else(PoisonError::into_inner).push(message) {
+            self.tables.send_replace(Some(table));
+        }
+    }
+}
+
+#[derive(Default)]
+struct Edge {
+    inbox: Arc<Inbox>,
     /// The grace period, once the task is to end.
     stop: watch::Sender<Option<Duration>>,
     launch: Option<LaunchId>,
@@ -36,12 +51,12 @@ impl Executor for Edge {
     fn on_launch(&mut self, handle: &Handle, tasks: Vec<ExecutorTask>) {
         for task in tasks {
             let is_first = *self.launch.get_or_insert(task.launch) == task.launch;
-            let (handle, tables, stop) = (handle.clone(), self.tables.subscribe(), self.stop.subscribe());
+            let (handle, inbox, stop) = (handle.clone(), self.inbox.clone(), self.stop.subscribe());
             tokio::spawn(async move {
                 let failed = |message| Status { message, ..Status::new(TaskState::Failed) };
                 let end = match serde_json::from_slice(&task.data) {
                     Ok(settings) if is_first => {
-                        serve(&handle, task.launch, settings, tables, stop).await;
+                        serve(&handle, task.launch, settings, inbox, stop).await;
                         Status::new(TaskState::Killed)
                     }
                     Ok(_) => failed("this executor already has a router".into()),
@@ -62,9 +77,7 @@ impl Executor for Edge {
     }
 
     fn on_message(&mut self, _: &Handle, data: Vec<u8>) {
-        if let Some(table) = self.assembly.push(&data) {
-            self.tables.send_replace(Some(table));
-        }
+        self.inbox.push(&data);
     }
 
     fn on_shutdown(&mut self, handle: &Handle, grace: Duration) {
@@ -79,7 +92,7 @@ async fn serve(
     handle: &Handle,
     launch: LaunchId,
     settings: Settings,
-    mut tables: watch::Receiver<Option<Table>>,
+    inbox: Arc<Inbox>,
     mut stop: watch::Receiver<Option<Duration>>,
 ) {
     // Calls to the agent wait while it restarts, and must not hold up the supervision of HAProxy.
@@ -87,6 +100,16 @@ async fn serve(
     let reporter = tokio::spawn(report(handle.clone(), launch, reports.subscribe()));
     // The working directory is the sandbox. Its absolute path may be too long for a Unix socket.
     let mut router = Router::new(settings, PathBuf::from("."));
+    let (mut tables, latest) = (inbox.tables.subscribe(), reports.subscribe());
+    tokio::spawn(super::relay::run(tables.clone(), router.channel.clone()));
+    let respond = move |message: &[u8]| {
+        inbox.push(message);
+        latest.borrow().clone().map(Report::message).unwrap_or_default()
+    };
+    match tokio::net::UnixListener::bind(super::channel::SOCKET) {
+        Ok(listener) => drop(tokio::spawn(router.channel.clone().serve(listener, respond))),
+        Err(error) => tracing::warn!(%error, "this proxy will get no routes while its agent is stopped"),
+    }
     let mut sent_at = Instant::now();
     let grace = loop {
         if let Some(grace) = *stop.borrow_and_update() {

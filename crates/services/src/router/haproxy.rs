@@ -53,6 +53,21 @@ fn cannot_run(error: io::Error) -> String {
     }
 }
 
+fn command(mode: &str, config: &Path) -> Command {
+    let mut command = Command::new(PROGRAM);
+    command.args([mode, "-f"]).arg(config).stdin(Stdio::null()).kill_on_drop(true);
+    command
+}
+
+/// HAProxy's alerts if it rejects a configuration.
+pub(super) async fn check(config: &Path) -> Result<Option<String>, String> {
+    let checked = timeout(TIMEOUT, command("-c", config).output()).await;
+    let checked = checked.map_err(|_| "`haproxy -c` timed out".to_owned())?.map_err(cannot_run)?;
+    let output = String::from_utf8_lossy(&checked.stderr);
+    let alerts: Vec<&str> = output.lines().filter(|line| line.contains("[ALERT]")).collect();
+    Ok((!checked.status.success()).then(|| alerts.join(" ").chars().take(EXCERPT_CHARS).collect()))
+}
+
 impl Process {
     /// Checks the configuration, starts a process and waits until it serves. `number` names its files in `dir`.
     pub(crate) async fn start(
@@ -65,19 +80,9 @@ impl Process {
         let open_files = getrlimit(Resource::Nofile).maximum.unwrap_or(1 << 32);
         std::fs::write(&file, config::global(&socket, open_files) + proxies)
             .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
-        let command = |mode: &str| {
-            let mut command = Command::new(PROGRAM);
-            command.args([mode, "-f"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
-            command
-        };
-        let checked = timeout(TIMEOUT, command("-c").output()).await;
-        let checked = checked.map_err(|_| "`haproxy -c` timed out".to_owned())?.map_err(cannot_run)?;
-        if !checked.status.success() {
-            let output = String::from_utf8_lossy(&checked.stderr);
-            let alerts: Vec<&str> = output.lines().filter(|line| line.contains("[ALERT]")).collect();
-            let excerpt: String = alerts.join(" ").chars().take(EXCERPT_CHARS).collect();
+        if let Some(alerts) = check(&file).await? {
             return Err(format!(
-                "HAProxy rejected its configuration (it must be version 2.6 or later): {excerpt}"
+                "HAProxy rejected its configuration (it must be version 2.6 or later): {alerts}"
             ));
         }
         let servers = |route: &Route| {
@@ -87,7 +92,7 @@ impl Process {
         let bare = |route: &Route| (route.name.clone(), Route { servers: BTreeMap::new(), ..route.clone() });
         let routes = routes.iter().map(bare).collect();
         let mut process =
-            Self { child: command("-db").spawn().map_err(cannot_run)?, socket, backends, routes };
+            Self { child: command("-db", &file).spawn().map_err(cannot_run)?, socket, backends, routes };
         let deadline = Instant::now() + TIMEOUT;
         while process.ask("show info").await.is_err() {
             if !process.is_running() || Instant::now() > deadline {
@@ -211,7 +216,23 @@ impl Process {
         column: &str,
         value: &str,
     ) -> Result<BTreeSet<String>, String> {
-        let csv = self.ask(&format!("show stat {backend} 4 -1")).await?;
+        self.select(&format!("{backend} 4"), 1, column, value).await
+    }
+
+    /// The backends that have no server up.
+    pub(crate) async fn backends_down(&self) -> Result<BTreeSet<String>, String> {
+        self.select("-1 2", 0, "status", "DOWN").await
+    }
+
+    /// The cell `key` of those statistics that have `value` in `column`.
+    async fn select(
+        &self,
+        scope: &str,
+        key: usize,
+        column: &str,
+        value: &str,
+    ) -> Result<BTreeSet<String>, String> {
+        let csv = self.ask(&format!("show stat {scope} -1")).await?;
         let mut rows = csv.lines().map(|line| line.split(',').collect::<Vec<_>>());
         let Some(at) = rows.next().and_then(|header| header.iter().position(|name| *name == column)) else {
             return Ok(BTreeSet::new());
@@ -219,7 +240,7 @@ impl Process {
         // `* ` precedes the last result while a check is in progress.
         let has_value =
             |row: &Vec<&str>| row.get(at).is_some_and(|cell| cell.trim_start_matches("* ") == value);
-        Ok(rows.filter(has_value).filter_map(|row| row.get(1).map(|id| (*id).to_owned())).collect())
+        Ok(rows.filter(has_value).filter_map(|row| row.get(key).map(|id| (*id).to_owned())).collect())
     }
 
     async fn ask(&self, command: &str) -> Result<String, String> {

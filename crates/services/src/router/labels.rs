@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use proffer_marathon::{Labels, Spec, Warning, limits};
+use proffer_marathon::{Spec, Warning, duration_ms, limits};
+use proffer_types::Role;
+use proffer_types::settings::parse_secret;
 use serde::{Deserialize, Serialize};
 
 const PREFIX: &str = "HAPROXY_";
@@ -13,6 +15,7 @@ const NAMES_MAX: usize = 32;
 /// Most combinations of host name and path of one service. Each is a rule that every request may be compared with.
 const RULES_MAX: usize = 256;
 const HOST_BYTES_MAX: usize = 253;
+const TIMEOUTS_MS: std::ops::RangeInclusive<u64> = 1_000..=86_400_000;
 const PATH_BYTES_MAX: usize = 200;
 
 /// What HAProxy understands of the traffic.
@@ -43,6 +46,9 @@ pub(crate) struct Behaviour {
     pub(crate) balance: Balance,
     pub(crate) sticky: bool,
     pub(crate) redirect_to_https: bool,
+    /// How long a server may be silent.
+    #[serde(default)]
+    pub(crate) timeout_ms: Option<u64>,
 }
 
 /// What the labels ask for one port of a service.
@@ -52,6 +58,8 @@ pub(crate) struct Exposed {
     pub(crate) hosts: Vec<String>,
     pub(crate) paths: Vec<String>,
     pub(crate) port: Option<u16>,
+    /// The secret with the certificate for its host names.
+    pub(crate) certificate: Option<(Role, String)>,
     pub(crate) behaviour: Behaviour,
 }
 
@@ -99,7 +107,7 @@ pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
             continue;
         }
         is_selected = true;
-        match exposed(labels, index, port.service_port, &mut warnings) {
+        match read_port(spec, index, port.service_port, &mut warnings) {
             Ok(None) => {}
             Ok(Some(exposed)) => {
                 rules += exposed.hosts.len() * exposed.paths.len().max(1);
@@ -126,8 +134,13 @@ pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
     (all, warnings)
 }
 
-fn exposed(
-    labels: &Labels,
+/// The same without the warnings.
+pub(crate) fn exposed(spec: &Spec) -> Vec<Exposed> {
+    read(spec).0
+}
+
+fn read_port(
+    spec: &Spec,
     index: usize,
     service_port: u16,
     warnings: &mut Vec<Warning>,
@@ -135,7 +148,7 @@ fn exposed(
     let label = |name: &str| format!("{PREFIX}{index}_{name}");
     let mut exposed = Exposed { index, ..Exposed::default() };
     let (mut mode, mut port) = (None, service_port);
-    for (key, value) in labels {
+    for (key, value) in spec.labels().iter() {
         let Some((_, name)) = indexed(key).filter(|(of, _)| *of == index) else { continue };
         let wrong = |message: &str| warning(key, message);
         let word = value.trim().to_ascii_lowercase();
@@ -145,7 +158,7 @@ fn exposed(
             "ENABLED" if flag()? => {}
             "ENABLED" => return Ok(None),
             "VHOST" => {
-                let message = "must be 1 to 32 host names separated by commas, such as www.example.com";
+                let message = "must be 1 to 32 host names separated by commas, such as www.example.com or *.example.com";
                 exposed.hosts = list(&word, is_host).ok_or_else(|| wrong(message))?;
             }
             "PATH" => {
@@ -166,6 +179,18 @@ fn exposed(
                     _ => return Err(wrong("must be roundrobin, leastconn, random, source or uri")),
                 }
             }
+            "TIMEOUT" => {
+                let timeout = duration_ms(&word).filter(|ms| TIMEOUTS_MS.contains(ms));
+                exposed.behaviour.timeout_ms =
+                    Some(timeout.ok_or_else(|| wrong("must be a duration from 1s to 24h, such as 5m"))?);
+            }
+            "SSL_CERT" => {
+                let is_own =
+                    |(role, _): &(Role, _)| Role::new(spec.role()).is_ok_and(|own| own.team() == role.team());
+                let message = "must name a secret of the service's team as ROLE/NAME";
+                exposed.certificate =
+                    Some(parse_secret(value.trim()).ok().filter(is_own).ok_or_else(|| wrong(message))?);
+            }
             "STICKY" => exposed.behaviour.sticky = flag()?,
             "REDIRECT_TO_HTTPS" => exposed.behaviour.redirect_to_https = flag()?,
             // It may be an access restriction, so the port must not be exposed without it.
@@ -181,8 +206,13 @@ fn exposed(
             "must be http for a virtual host, sticky sessions or balancing by URI",
         ));
     }
-    if !has_hosts && (behaviour.redirect_to_https || !exposed.paths.is_empty()) {
-        warnings.push(warning(&label("VHOST"), "is missing, so PATH and REDIRECT_TO_HTTPS have no effect"));
+    if !has_hosts
+        && (exposed.certificate.is_some() || behaviour.redirect_to_https || !exposed.paths.is_empty())
+    {
+        warnings.push(warning(
+            &label("VHOST"),
+            "is missing, so PATH, SSL_CERT and REDIRECT_TO_HTTPS have no effect",
+        ));
     }
     exposed.port = Some(port).filter(|port| limits::EDGE_PORTS.contains(port));
     if exposed.port.is_none() && (port != 0 || !has_hosts) {
@@ -206,7 +236,7 @@ pub(crate) fn named(spec: &Spec, is_held: impl Fn(&str) -> bool) -> Vec<Exposed>
             hosts: hosts.into_iter().filter(|host| is_held(host)).collect(),
             paths: words(label("PATH")).filter(|it| is_path(it)).take(NAMES_MAX).map(str::to_owned).collect(),
             port: Some(label("PORT").parse().unwrap_or(port.service_port)),
-            behaviour: Behaviour::default(),
+            ..Exposed::default()
         })
     });
     all.collect()
@@ -237,7 +267,13 @@ fn is_host(host: &str) -> bool {
             && !label.starts_with('-')
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    host.len() <= HOST_BYTES_MAX && host.split('.').all(is_label)
+    let name = host.strip_prefix("*.").filter(|domain| domain.contains('.')).unwrap_or(host);
+    host.len() <= HOST_BYTES_MAX && name.split('.').all(is_label)
+}
+
+/// The wildcard that covers a host name. As in certificates, it stands for exactly one label.
+pub(crate) fn wildcard_of(host: &str) -> Option<String> {
+    Some(format!("*.{}", host.split_once('.').filter(|(first, _)| *first != "*")?.1))
 }
 
 fn is_path(path: &str) -> bool {

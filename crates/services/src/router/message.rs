@@ -14,6 +14,7 @@ const HEADER_BYTES: usize = 32;
 /// Most ids in each list of a report, and most of its port problems. With these it fits one message.
 const IDS_MAX: usize = 600;
 const PORTS_MAX: usize = 100;
+const REJECTED_MAX: usize = 20;
 
 /// The daemon's session and a counter. Sessions increase, so a router never goes back to a former daemon's table.
 pub type Generation = (u64, u64);
@@ -40,12 +41,51 @@ pub struct Settings {
 pub struct Table {
     pub generation: Generation,
     pub routes: Vec<Route>,
+    /// `None` from a daemon that has not read them. The router then keeps those that it has.
+    pub options: Option<Options>,
+}
+
+/// The settings that change while a router runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Options {
+    /// See [`Settings::trusted_proxies`].
+    pub trusted_proxies: Option<Vec<(IpAddr, u8)>>,
+    pub access_log: bool,
+    /// Whether other nodes also run a proxy.
+    pub has_peers: bool,
+    /// The routers whose agents are disconnected. The daemon may not reach them, so the others pass the table on.
+    pub relay_to: Vec<(IpAddr, super::Channel)>,
+    /// The secret for host names without their own certificate.
+    pub default_certificate: Option<String>,
+    /// By their secrets.
+    pub certificates: BTreeMap<String, Pem>,
+}
+
+/// A certificate chain and its key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pem(pub String);
+
+impl std::fmt::Debug for Pem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Pem(..)")
+    }
+}
+
+/// Routers of 0.4 keep running after an upgrade, and expect a list of routes. So the first route carries the options.
+#[derive(Serialize, Deserialize)]
+struct Item<R, O> {
+    #[serde(flatten)]
+    route: R,
+    options: Option<O>,
 }
 
 impl Table {
     /// The table as messages, to be sent in order.
     pub fn messages(&self) -> Vec<Vec<u8>> {
-        let json = serde_json::to_vec(&self.routes).expect("routes have only strings as keys");
+        let mut options = self.options.as_ref();
+        let items = Vec::from_iter(self.routes.iter().map(|route| Item { route, options: options.take() }));
+        let json = serde_json::to_vec(&items).expect("routes have only strings as keys");
         let size = EXECUTOR_MESSAGE_BYTES_MAX - HEADER_BYTES;
         let message = |(n, chunk): (usize, &[u8])| {
             let header = [self.generation.0, self.generation.1, (n * size) as u64, json.len() as u64];
@@ -78,8 +118,15 @@ impl Assembly {
         if (self.json.len() as u64) < number(3) {
             return None;
         }
-        match serde_json::from_slice(&self.json) {
-            Ok(routes) => Some(Table { generation, routes }),
+        match serde_json::from_slice::<Vec<Item<Route, Options>>>(&self.json) {
+            Ok(mut items) => {
+                let options = items.first_mut().and_then(|item| item.options.take());
+                Some(Table {
+                    generation,
+                    options,
+                    routes: items.into_iter().map(|item| item.route).collect(),
+                })
+            }
             Err(error) => {
                 tracing::warn!(%error, "cannot read the routing table; keeping the previous one");
                 None
@@ -106,6 +153,10 @@ pub struct Report {
     pub problem: Option<String>,
     /// The ports that it cannot listen on, and why.
     pub closed_ports: BTreeMap<u16, String>,
+    /// The secrets whose current values HAProxy has rejected.
+    pub rejected: BTreeSet<String>,
+    /// How to reach it without its agent.
+    pub channel: Option<super::Channel>,
 }
 
 impl Report {
@@ -116,6 +167,7 @@ impl Report {
             *ids = std::mem::take(ids).into_iter().take(IDS_MAX).collect();
         }
         self.closed_ports = self.closed_ports.into_iter().take(PORTS_MAX).collect();
+        self.rejected = self.rejected.into_iter().take(REJECTED_MAX).collect();
         serde_json::to_vec(&self).expect("a report has only strings and numbers as keys")
     }
 }

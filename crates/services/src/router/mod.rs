@@ -1,21 +1,26 @@
 //! The edge proxy: configures and controls HAProxy.
 //!
 //! The service daemon turns marathon-lb labels into [`Routes`], adds the addresses of instances, and sends the [`Table`]
-//! to a *router* on each public agent. A router is an executor ([`run`]) that supervises the node's HAProxy and sends
+//! to a *router* on each edge or public agent. A router is an executor ([`run`]) that supervises the node's HAProxy and sends
 //! back a [`Report`].
 
+mod certificates;
+mod channel;
 mod config;
 mod executor;
 mod haproxy;
+mod isolation;
 mod labels;
 mod message;
+mod relay;
 mod routes;
 mod supervisor;
 #[cfg(test)]
 mod tests;
 
+pub use channel::Channel;
 pub use executor::run;
 pub use labels::Mode;
-pub(crate) use labels::has_labels;
-pub use message::{Generation, Report, Settings, Table};
+pub(crate) use labels::{exposed, has_labels, wildcard_of};
+pub use message::{Generation, Options, Pem, Report, Settings, Table};
 pub use routes::{Claims, Route, Routes};

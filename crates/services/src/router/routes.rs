@@ -18,6 +18,12 @@ pub struct Route {
     pub(crate) behaviour: Behaviour,
     /// Host names with path prefixes. An empty prefix matches every path.
     pub matches: BTreeSet<(String, String)>,
+    /// Other roles' host names under its wildcards, whether or not they are routed.
+    #[serde(default)]
+    pub(crate) foreign: BTreeSet<String>,
+    /// For host names: the secrets with their certificates.
+    #[serde(default)]
+    pub certificates: BTreeMap<String, String>,
     /// The service ports.
     pub ports: BTreeSet<u16>,
     /// The instances that get traffic, by ids of hexadecimal digits.
@@ -123,6 +129,13 @@ impl<'a> Applicant<'a> {
 }
 
 impl Claim {
+    /// Who has it. A host name that nobody has yet belongs to the role with its wildcard.
+    fn holder_in<'a>(&self, claims: &'a Claims) -> Option<&'a String> {
+        let of_wildcard =
+            || claims.get(&format!("host:{}", labels::wildcard_of(self.key.strip_prefix("host:")?)?));
+        claims.get(&self.key).or_else(of_wildcard)
+    }
+
     /// Whether `holder` is its service, deployment group or role. The index of a port can change between versions.
     fn is_kin(&self, holder: &str) -> bool {
         let without_index = |text: &str| text.rsplit_once(' ').map_or(text, |(name, _)| name).to_owned();
@@ -186,8 +199,9 @@ impl Routes {
         let mut owners: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
         for (at, (applicant, claims)) in applicants.iter().zip(claims).enumerate() {
             let (index, mode) = (applicant.exposed.index, applicant.exposed.behaviour.mode);
-            let taken =
-                claims.iter().find(|claim| self.claims.get(&claim.key).is_some_and(|by| *by != claim.holder));
+            let taken = claims
+                .iter()
+                .find(|claim| claim.holder_in(&self.claims).is_some_and(|by| *by != claim.holder));
             let (label, why) = match taken {
                 // The other service is not named: its role may be hidden from the reader.
                 Some(claim) => (claim.label, format!("another service already uses {}", claim.what)),
@@ -217,11 +231,22 @@ impl Routes {
     /// keeps the routes, and needs no new HAProxy process.
     fn group(&mut self, entries: Entries, applicants: &[Applicant<'_>], current: usize) {
         let mut groups: BTreeMap<_, Route> = BTreeMap::new();
+        let foreign = foreign_names(&self.claims);
         for (entry, members) in entries {
             let Some(&first) = members.first() else { continue };
+            // The current definition decides for old instances too, and comes first.
+            let deciding = members.iter().filter(|at| **at < current || **at == first);
+            let secret = deciding
+                .filter_map(|at| applicants[*at].exposed.certificate.as_ref())
+                .map(|(role, name)| format!("{role}/{name}"))
+                .next();
             let route = groups.entry((first, Reverse(members.len()), members)).or_default();
             _ = match entry {
-                Entry::Path(host, path) => route.matches.insert((host, path)),
+                Entry::Path(host, path) => {
+                    route.foreign.extend(foreign.get(&host).into_iter().flatten().cloned());
+                    route.certificates.extend(secret.map(|secret| (host.clone(), secret)));
+                    route.matches.insert((host, path))
+                }
                 Entry::Port(port) => route.ports.insert(port),
             };
         }
@@ -246,6 +271,19 @@ impl Routes {
             self.routes.push(Route { name, behaviour, ..route });
         }
     }
+}
+
+/// For each wildcard, the host names under it that other roles had first.
+fn foreign_names(claims: &Claims) -> BTreeMap<String, Vec<String>> {
+    let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (host, role) in claims.iter().filter_map(|(key, role)| Some((key.strip_prefix("host:")?, role))) {
+        if let Some(wildcard) = labels::wildcard_of(host)
+            && claims.get(&format!("host:{wildcard}")).is_some_and(|other| other != role)
+        {
+            names.entry(wildcard).or_default().push(host.to_owned());
+        }
+    }
+    names
 }
 
 /// What a configuration holds in `before` and still names, whether or not its labels are valid.
@@ -284,7 +322,8 @@ fn admit_earlier(entries: &mut Entries, applicants: &[Applicant<'_>], first: usi
         for entry in applicant.entries() {
             let members = || entries.get(&entry).into_iter().flatten().map(|at| &applicants[*at]);
             let wanted = applicant.claims(&entry);
-            let is_free = wanted.iter().all(|claim| claims.get(&claim.key).is_none_or(|by| claim.is_kin(by)));
+            let is_free =
+                wanted.iter().all(|claim| claim.holder_in(&claims).is_none_or(|by| claim.is_kin(by)));
             let is_own = members().any(|member| member.service.id() == applicant.service.id());
             if (is_free || is_own) && members().all(|it| it.configuration() != applicant.configuration()) {
                 wanted.into_iter().for_each(|claim| _ = claims.entry(claim.key).or_insert(claim.holder));

@@ -3,10 +3,12 @@
 //! The router owns the listening sockets, and every HAProxy process inherits them. So a port that is in use affects only
 //! its own route, and connections wait in the backlog while a process is replaced or restarted.
 
+#![allow(unsafe_code, reason = "inherited sockets are known only by number")]
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write};
 use std::net::TcpListener;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,9 +19,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
+use crate::router::certificates::Certificates;
 use crate::router::config::{self, Frame};
 use crate::router::haproxy::Process;
-use crate::router::{Report, Route, Settings, Table};
+use crate::router::{Channel, Options, Report, Route, Settings, Table, isolation};
 
 /// Pause between two steps while servers join or drain, and otherwise.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
@@ -49,11 +52,17 @@ pub(crate) struct Router {
     pub(crate) starts: u64,
     failure: Option<(Instant, String)>,
     certificate_problem: Option<String>,
+    certificates: Certificates,
+    options: Option<Options>,
+    pub(super) channel: Channel,
     /// The servers of the table by backend and id, with the time since which each is waited for.
     joining: BTreeMap<(String, String), Option<Instant>>,
     /// The servers of the table that HAProxy has been given.
     admitted: BTreeSet<(String, String)>,
     is_busy: bool,
+    /// The ports that refuse connections, and when that was last decided.
+    cut_off: BTreeSet<u16>,
+    cut_off_at: Instant,
 }
 
 impl Router {
@@ -63,6 +72,9 @@ impl Router {
             |port: u16| Some((port, std::env::var(format!("PROFFER_LISTEN_FD_{port}")).ok()?.parse().ok()?));
         Self {
             inherited: [settings.http_port, settings.https_port].into_iter().filter_map(inherited).collect(),
+            channel: Channel::new(settings.http_port),
+            certificates: Certificates::default(),
+            options: None,
             settings,
             dir,
             listeners: BTreeMap::new(),
@@ -75,6 +87,8 @@ impl Router {
             joining: BTreeMap::new(),
             admitted: BTreeSet::new(),
             is_busy: false,
+            cut_off: BTreeSet::new(),
+            cut_off_at: Instant::now(),
         }
     }
 
@@ -84,7 +98,12 @@ impl Router {
         if self.current.take_if(|process| !process.is_running()).is_some() {
             warn!("HAProxy has exited; restarting it");
         }
-        let closed_ports = self.listen(table);
+        if let Some(options) = &table.options {
+            self.certificates.update(&self.dir, options, &table.routes).await;
+            self.settings.trusted_proxies.clone_from(&options.trusted_proxies);
+            self.options = Some(options.clone());
+        }
+        let mut closed_ports = self.listen(table);
         self.note_joining(table);
         let table = &self.admit(table).await;
         self.replace_if_needed(table).await;
@@ -102,6 +121,10 @@ impl Router {
         self.is_busy = self.current.is_some() && !(joining.is_empty() && draining.is_empty());
         let problem =
             self.failure.as_ref().map(|(_, why)| why.clone()).or_else(|| self.certificate_problem.clone());
+        self.check_isolation(table).await;
+        closed_ports.extend(
+            self.cut_off.iter().map(|port| (*port, "its node reaches none of the instances".to_owned())),
+        );
         let serving = self.current.is_some();
         Report {
             generation: table.generation,
@@ -111,7 +134,53 @@ impl Router {
             truncated: false,
             problem,
             closed_ports,
+            rejected: self.certificates.rejected(),
+            channel: Some(self.channel.clone()),
         }
+    }
+
+    pub(super) fn listener(&self, port: u16) -> Option<BorrowedFd<'_>> {
+        // SAFETY: the agent has passed it to this process, which never closes it.
+        let inherited = self.inherited.get(&port).map(|fd| unsafe { BorrowedFd::borrow_raw(*fd) });
+        self.listeners.get(&port).map(AsFd::as_fd).or(inherited)
+    }
+
+    /// Closing the socket would not do: other processes have it too, and only the agent can bind a port below 1024.
+    fn stop_listening(&self, port: u16) {
+        // A second shutdown would mark the socket as closed for reading, and all later connections would inherit that.
+        if let Some(listener) =
+            self.listener(port).filter(|it| rustix::net::sockopt::socket_acceptconn(it) == Ok(true))
+        {
+            let _ = rustix::net::shutdown(listener, rustix::net::Shutdown::Read);
+        }
+    }
+
+    async fn check_isolation(&mut self, table: &Table) {
+        let Some(process) = self.current.as_ref().filter(|_| self.cut_off_at.elapsed() >= IDLE_PAUSE) else {
+            return;
+        };
+        let ports = isolation::cut_off(
+            process,
+            table,
+            [self.settings.http_port, self.settings.https_port],
+            &self.cut_off,
+        )
+        .await;
+        if ports != self.cut_off {
+            warn!(?ports, "the ports that reach no instance have changed");
+        }
+        // Repeated, because each new HAProxy process makes its sockets listen.
+        ports.iter().for_each(|port| self.stop_listening(*port));
+        let fails_to_listen =
+            |port: &&u16| self.listener(**port).is_some_and(|it| rustix::net::listen(it, BACKLOG).is_err());
+        let ports = self.cut_off.difference(&ports).filter(fails_to_listen).chain(&ports).copied().collect();
+        if !self.cut_off.is_subset(&ports) {
+            // HAProxy has paused these listeners.
+            self.shape.clear();
+            self.replace_if_needed(table).await;
+            ports.iter().for_each(|port| self.stop_listening(*port));
+        }
+        (self.cut_off, self.cut_off_at) = (ports, Instant::now());
     }
 
     /// Waits until the next step is due.
@@ -130,7 +199,7 @@ impl Router {
 
     /// Stops listening, and gives open connections `grace` to end.
     pub(crate) async fn stop(mut self, grace: Duration) {
-        self.listeners.clear();
+        self.listeners.keys().chain(self.inherited.keys()).for_each(|port| self.stop_listening(*port));
         let all = async {
             if let Some(process) = &self.current {
                 process.retire().await;
@@ -172,17 +241,23 @@ impl Router {
         closed
     }
 
-    fn render(&self, table: &Table, certificate: &Path, servers: bool) -> String {
+    fn render(&self, table: &Table, servers: bool) -> String {
         let own = self.listeners.iter().map(|(port, listener)| (*port, listener.as_raw_fd()));
         let sockets = own.chain(self.inherited.clone()).collect();
-        config::proxies(&Frame { settings: &self.settings, sockets, certificate }, &table.routes, servers)
+        let access_log = self.options.as_ref().is_some_and(|options| options.access_log);
+        let frame =
+            Frame { settings: &self.settings, sockets, dir: &self.dir, channel: &self.channel, access_log };
+        config::proxies(&frame, &table.routes, servers)
     }
 
     /// Starts a new process if there is none, or if more than servers has changed. The old one serves until then.
     async fn replace_if_needed(&mut self, table: &Table) {
         // A process takes no servers for a route that has lost a host name or port, even one that has no listener.
         let entries = BTreeMap::from_iter(table.routes.iter().map(|it| (&it.name, (&it.matches, &it.ports))));
-        let shape = format!("{}{entries:?}", self.render(table, Path::new(""), false));
+        let certificates =
+            self.certificates.list(&self.default_certificate().unwrap_or_default(), &table.routes);
+        let shape =
+            format!("{}{entries:?}{certificates}{}", self.render(table, false), self.certificates.revision);
         if self.current.is_some() && shape == self.shape {
             self.failure = None;
             return;
@@ -209,19 +284,29 @@ impl Router {
         }
     }
 
+    /// The file from the task's launch serves until the daemon has sent a value of the secret.
+    fn default_certificate(&self) -> Option<PathBuf> {
+        let Some(options) = &self.options else { return self.settings.certificate.clone() };
+        self.certificates
+            .path(options.default_certificate.as_ref()?)
+            .or_else(|| self.settings.certificate.clone())
+    }
+
+    async fn start_with(&self, table: &Table, certificate: &Path) -> Result<Process, String> {
+        std::fs::write(
+            self.dir.join(config::CERTIFICATE_LIST),
+            self.certificates.list(certificate, &table.routes),
+        )
+        .map_err(|error| format!("cannot write the list of certificates: {error}"))?;
+        Process::start(&self.dir, self.starts, &self.render(table, true), &table.routes).await
+    }
+
     /// A certificate that HAProxy rejects must not take the plain routes down, so a self-signed one replaces it.
     async fn start(&mut self, table: &Table) -> Result<Process, String> {
         self.starts += 1;
         let mut problem = None;
-        if let Some(certificate) = self.settings.certificate.clone() {
-            match Process::start(
-                &self.dir,
-                self.starts,
-                &self.render(table, &certificate, true),
-                &table.routes,
-            )
-            .await
-            {
+        if let Some(certificate) = self.default_certificate() {
+            match self.start_with(table, &certificate).await {
                 Ok(process) => {
                     self.certificate_problem = None;
                     return Ok(process);
@@ -231,9 +316,7 @@ impl Router {
         }
         let certificate =
             self.self_signed().map_err(|error| format!("cannot create a certificate: {error}"))?;
-        let process =
-            Process::start(&self.dir, self.starts, &self.render(table, &certificate, true), &table.routes)
-                .await?;
+        let process = self.start_with(table, &certificate).await?;
         self.certificate_problem = problem.map(|why| {
             format!("HTTPS uses a self-signed certificate: the secret must be a PEM file with a certificate and its key. {why}")
         });

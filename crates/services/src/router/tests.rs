@@ -116,7 +116,7 @@ fn the_holder_keeps_what_a_disabled_route_asks_for() {
         for mistake in [
             ("0_VHOST", "a.com,ads.com"),
             ("0_BALANCE", "leastcon"),
-            ("0_VHOST", "A.com,*.a.com,new.com"),
+            ("0_VHOST", "A.com,*a.com,new.com"),
             ("0_PATH", "api"),
             ("GROUP", "externl"),
         ] {
@@ -218,12 +218,16 @@ fn cookies_do_not_depend_on_the_members_of_a_deployment_group() {
 #[test]
 fn a_table_survives_lost_messages_and_an_older_one_is_ignored() {
     let servers = (0..3_000).map(|n| (format!("{n:032x}"), SocketAddr::from(([10, 0, 0, 1], n)))).collect();
-    let table = Table { generation: (7, 1), routes: vec![Route { servers, ..Route::default() }] };
+    let table =
+        Table { options: None, generation: (7, 1), routes: vec![Route { servers, ..Route::default() }] };
     let (messages, mut assembly) = (table.messages(), Assembly::default());
     assert_eq!(messages.len(), 3);
     assert_eq!((assembly.push(&messages[0]), assembly.push(&messages[2])), (None, None));
     assert_eq!(messages.iter().filter_map(|message| assembly.push(message)).collect::<Vec<_>>(), [table]);
-    assert_eq!(assembly.push(&Table { generation: (6, 99), routes: Vec::new() }.messages()[0]), None);
+    assert_eq!(
+        assembly.push(&Table { options: None, generation: (6, 99), routes: Vec::new() }.messages()[0]),
+        None
+    );
 }
 
 /// A server that responds with its name, or for `/echo` with the request. For `/slow` it adds a permit to `arrived` and waits for one of `release`.
@@ -311,8 +315,11 @@ async fn haproxy_routes_drains_and_is_restarted() {
             &[("0_VHOST", "b.com"), ("0_REDIRECT_TO_HTTPS", "true"), ("0_BALANCE", "random")],
         ),
     ];
-    let mut table =
-        Table { generation: (1, 1), routes: Routes::resolve(&services, &[], &Claims::new()).routes };
+    let mut table = Table {
+        options: None,
+        generation: (1, 1),
+        routes: Routes::resolve(&services, &[], &Claims::new()).routes,
+    };
     let (arrived, release) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
     let serve = |name| backend(name, arrived.clone(), release.clone());
     for (route, name) in table.routes.iter_mut().zip(["web", "api", "raw"]) {
@@ -335,7 +342,7 @@ async fn haproxy_routes_drains_and_is_restarted() {
 
     // First at run time, then together with a change that needs a new process.
     for (old, new, starts) in [("web1", "web2", 1), ("web2", "web3", 2)] {
-        let slow = tokio::spawn(get(at(19_080), "a.com", "/slow"));
+        let slow = tokio::spawn(get(at(19_080), "a.com.", "/slow"));
         arrived.acquire().await.unwrap().forget();
         table.routes[0].servers = [(new.to_owned(), serve(new).await)].into();
         table.routes.truncate(5 - starts as usize);
@@ -374,8 +381,11 @@ async fn forwarded_headers_are_kept_only_from_trusted_proxies() {
         app("/web", "a", 1, 0, &[("0_VHOST", "a.com")]),
         app("/tls", "a", 2, 0, &[("0_VHOST", "b.com"), ("0_REDIRECT_TO_HTTPS", "true")]),
     ];
-    let mut table =
-        Table { generation: (1, 1), routes: Routes::resolve(&services, &[], &Claims::new()).routes };
+    let mut table = Table {
+        options: None,
+        generation: (1, 1),
+        routes: Routes::resolve(&services, &[], &Claims::new()).routes,
+    };
     let server = backend("web", Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0))).await;
     table.routes.iter_mut().for_each(|route| _ = route.servers.insert("web1".into(), server));
     let network = |first: u8| Some(vec![([first, 0, 0, 0].into(), 8)]);
@@ -408,4 +418,155 @@ async fn forwarded_headers_are_kept_only_from_trusted_proxies() {
         assert_eq!(response.starts_with("HTTP/1.1 301"), !keeps_protocol, "{response}");
         router.stop(Duration::from_secs(10)).await;
     }
+}
+
+#[test]
+fn a_wildcard_and_a_certificate_stay_within_their_role() {
+    let services = [
+        app("/first", "b", 1, 0, &[("0_VHOST", "first.a.com")]),
+        app("/all", "a", 2, 0, &[("0_VHOST", "*.a.com"), ("0_SSL_CERT", "a/site")]),
+        app("/own", "a", 3, 0, &[("0_VHOST", "own.a.com")]),
+        app("/late", "b", 4, 0, &[("0_VHOST", "late.a.com")]),
+        app("/thief", "b", 5, 0, &[("0_VHOST", "b.com"), ("0_SSL_CERT", "a/site")]),
+        app("/greedy", "b", 6, 0, &[("0_VHOST", "*.com")]),
+    ];
+    assert_eq!(routed(&Routes::resolve(&services, &[], &Claims::new())), ["/all", "/first", "/own"]);
+}
+
+#[tokio::test]
+async fn certificates_follow_the_host_names_and_a_bad_one_changes_nothing() {
+    if ["haproxy", "curl"].iter().any(|program| std::process::Command::new(program).output().is_err()) {
+        return println!(
+            "SKIPPED: certificates_follow_the_host_names_and_a_bad_one_changes_nothing: needs haproxy and curl"
+        );
+    }
+    let services = [
+        app("/first", "b", 1, 0, &[("0_VHOST", "first.a.com"), ("0_PATH", "/b")]),
+        app("/all", "a", 2, 0, &[("0_VHOST", "*.a.com"), ("0_SSL_CERT", "a/site")]),
+        app("/quick", "a", 3, 0, &[("0_VHOST", "quick.com"), ("0_TIMEOUT", "1s")]),
+    ];
+    let mut table =
+        Table { routes: Routes::resolve(&services, &[], &Claims::new()).routes, ..Table::default() };
+    for (route, name) in table.routes.iter_mut().zip(["first", "all", "quick"]) {
+        route.servers.insert(
+            name.into(),
+            backend(name, Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0))).await,
+        );
+    }
+    let (dir, ip) = (tempfile::tempdir().unwrap(), at(0).ip());
+    let settings = Settings {
+        bind: ip,
+        http_port: 17_080,
+        https_port: 17_443,
+        agent_ports: vec![(17_000, 17_999)],
+        certificate: None,
+        trusted_proxies: None,
+    };
+    let mut router = Router::new(settings, dir.path().to_owned());
+    let [default, old, new] = [(); 3].map(|()| {
+        rcgen::generate_simple_self_signed(["*.a.com".into(), "first.a.com".into(), "x.a.com".into()])
+            .unwrap()
+    });
+    let https = async |host: &str, path: &str, trusted: String| {
+        std::fs::write(dir.path().join("ca"), trusted).unwrap();
+        let line = format!(
+            "-s --noproxy * --cacert ca -w :%{{http_version}} --connect-to ::{ip}:17443 https://{host}{path}"
+        );
+        let output =
+            tokio::process::Command::new("curl").args(line.split(' ')).current_dir(dir.path()).output().await;
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    for (certificate, key, served, rejected) in
+        [(&old, &old, &old, 0), (&new, &old, &old, 1), (&new, &new, &new, 0)]
+    {
+        let certificates =
+            [("proffer/edge", &default, &default), ("a/site", certificate, key)].map(|(secret, it, key)| {
+                (secret.to_owned(), Pem(it.cert.pem() + &key.signing_key.serialize_pem()))
+            });
+        table.options = Some(Options {
+            default_certificate: Some("proffer/edge".into()),
+            certificates: certificates.into(),
+            ..Options::default()
+        });
+        assert_eq!(settle(&mut router, &table).await.rejected.len(), rejected);
+        assert_eq!(https("x.a.com", "/", served.cert.pem()).await, "all:2");
+        assert_eq!(https("first.a.com", "/b", default.cert.pem()).await, "first:2");
+    }
+    for (host, path, status) in
+        [("first.a.com", "/", 503), ("a.com", "/", 503), ("y.x.a.com", "/", 503), ("quick.com", "/slow", 504)]
+    {
+        assert!(get(at(17_080), host, path).await.starts_with(&format!("HTTP/1.1 {status}")), "{host}");
+    }
+    assert!(
+        std::fs::read_to_string(dir.path().join("haproxy.cfg")).unwrap().contains("timeout server 1000\n")
+    );
+    router.stop(Duration::from_secs(10)).await;
+}
+
+#[tokio::test]
+async fn a_proxy_that_reaches_no_instance_leaves_its_clients_to_its_peers() {
+    if std::process::Command::new("haproxy").arg("-v").output().is_err() {
+        return println!(
+            "SKIPPED: a_proxy_that_reaches_no_instance_leaves_its_clients_to_its_peers: needs haproxy"
+        );
+    }
+    let (dir, agent_ports, (certificate, trusted_proxies)) =
+        (tempfile::tempdir().unwrap(), vec![(19_000, 19_999)], Default::default());
+    let settings = Settings {
+        bind: at(0).ip(),
+        http_port: 19_680,
+        https_port: 19_643,
+        agent_ports,
+        certificate,
+        trusted_proxies,
+    };
+    let mut router = Router::new(settings, dir.path().to_owned());
+    let mut routes =
+        Routes::resolve([&app("/web", "a", 1, 19_601, &[("0_VHOST", "a.com")])], &[], &Default::default())
+            .routes;
+    // The kernel reports multicast addresses as unreachable for TCP, and sends nothing.
+    routes[0].servers = [1, 2].map(|n| (n.to_string(), SocketAddr::from(([224, 0, 0, n], 80)))).into();
+    let mut table = Table {
+        routes,
+        options: Some(Options { has_peers: true, ..Options::default() }),
+        ..Table::default()
+    };
+    let mut until_closed = async |table: &Table, ports: &[u16]| {
+        let waiting = async {
+            while router.step(table).await.closed_ports.keys().ne(ports) {
+                router.pause().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), waiting).await.unwrap();
+        router.pause().await;
+        router.step(table).await;
+        for port in ports {
+            assert!(TcpStream::connect(at(*port)).await.is_err());
+        }
+    };
+    until_closed(&table, &[19_601, 19_643, 19_680]).await;
+    until_closed(&Table { options: None, ..table.clone() }, &[]).await;
+    until_closed(&table, &[19_601, 19_643, 19_680]).await;
+    table.routes[0].servers.pop_last();
+    until_closed(&table, &[19_601]).await;
+    assert!(get(at(19_680), "b.com", "/").await.contains("503"));
+    // A node that refuses connections is in reach.
+    table.routes[0].servers.insert("3".into(), at(19_699));
+    until_closed(&table, &[]).await;
+    assert!(get(at(19_680), "a.com", "/").await.contains("503"));
+
+    let mut idle = TcpStream::connect(at(19_601)).await.unwrap();
+    assert!(
+        tokio::time::timeout(Duration::from_millis(200), idle.read_u8()).await.is_err(),
+        "it waits for a request"
+    );
+    drop(idle);
+
+    // The agent's supervisor may hold a copy of a listener.
+    let _copy = router.listener(19_680).unwrap().try_clone_to_owned().unwrap();
+    router.stop(Duration::from_secs(60)).await;
+    assert_eq!(
+        TcpStream::connect(at(19_680)).await.unwrap_err().kind(),
+        std::io::ErrorKind::ConnectionRefused
+    );
 }

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
-use proffer_client::{AdminClient, Expect};
+use proffer_client::Expect;
 use proffer_types::level;
 
 use super::{Backend, Error, Store, decode};
+use crate::active::{Outcome, Term};
 
 pub(super) const KEY: &str = "format";
 /// The only format that releases up to 0.4 accept.
@@ -45,10 +46,13 @@ impl<B: Backend> Store<B> {
 }
 
 /// Upgrades the store as soon as the cluster's upgrade is finished. Returns only if that write fails.
-pub(crate) async fn follow(store: Store, admin: AdminClient) -> Error {
+pub(crate) async fn follow(term: Term) -> Error {
     loop {
-        match store.upgrade(admin.cluster_version().await.unwrap_or(0)).await {
-            Ok(true) => return std::future::pending().await,
+        match term.store.upgrade(term.admin.cluster_version().await.unwrap_or(0)).await {
+            Ok(true) => {
+                term.report(Outcome::Upgraded);
+                return std::future::pending().await;
+            }
             Ok(false) | Err(Error::Refused(_)) => tokio::time::sleep(PERIOD).await,
             Err(error) => return error,
         }

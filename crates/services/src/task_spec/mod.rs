@@ -85,6 +85,7 @@ impl Needs {
 pub fn needs(spec: &Spec) -> Result<Needs, Invalid> {
     let mut needs = Needs { roles: roles(spec)?, ..Needs::default() };
     sample(spec)?.iter().for_each(|task| needs.add(task));
+    needs.secrets.extend(crate::router::exposed(spec).into_iter().filter_map(|port| port.certificate));
     Ok(needs)
 }
 
@@ -185,6 +186,21 @@ fn instance(
     match spec {
         Spec::App(app) => Ok(vec![copies::protect(validated(app::task(&context, app)?)?, spec.settings())]),
         Spec::Pod(pod) => pod::tasks(&context, pod),
+    }
+}
+
+/// How traffic reaches and leaves the service's tasks.
+pub(crate) fn traffic(spec: &Spec) -> discovery::Traffic {
+    /// For the withdrawal to reach all nodes, and for their DNS responses to expire.
+    const SHUTDOWN_DELAY_MS: u64 = 2_000;
+    let (ports, is_member) = (spec.ports(), spec.network().is_some());
+    let routed =
+        crate::router::exposed(spec).into_iter().map(|it| &ports[it.index]).filter(|port| !port.published);
+    let default_delay_ms = if is_member || !ports.is_empty() { SHUTDOWN_DELAY_MS } else { 0 };
+    discovery::Traffic {
+        stable_address: is_member && spec.settings().stable_address,
+        edge_ports: routed.map(|port| port.container_port).take(discovery::PORTS_MAX).collect(),
+        shutdown_delay_ms: spec.settings().shutdown_delay_ms.unwrap_or(default_delay_ms),
     }
 }
 

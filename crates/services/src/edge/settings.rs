@@ -1,0 +1,197 @@
+//! Follows the cluster's settings and the secrets with certificates, and imports this daemon's own configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use proffer_client::RefusedKind;
+use proffer_types::settings::{IMPORT_PREFIX, Name, Setting, format_networks, parse_networks};
+use proffer_wire::scheduler::v1::GetCertificatesRequest;
+use tokio::sync::watch;
+use tracing::{debug, warn};
+use x509_parser::extensions::GeneralName;
+
+use super::EdgeConfig;
+use crate::View;
+use crate::active::{Outcome, Term};
+use crate::router::{Options, Pem, wildcard_of};
+
+/// No event reports a change of either.
+const PERIOD: Duration = Duration::from_secs(2);
+const MISSING: &str = "does not exist: store it with `proffer secret put`";
+const DAY_S: i64 = 86_400;
+/// A service warns this long before its certificate expires.
+const WARNING_S: i64 = 14 * DAY_S;
+
+/// What the first certificate of a secret says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Certificate {
+    pub(crate) expires_s: i64,
+    names: BTreeSet<String>,
+}
+
+impl Certificate {
+    fn parse(text: &str) -> Option<Self> {
+        let mut blocks = x509_parser::pem::Pem::iter_from_buffer(text.as_bytes()).map_while(Result::ok);
+        let block = blocks
+            .find(|block| block.label == "CERTIFICATE")
+            .filter(|_| text.contains("PRIVATE KEY-----"))?;
+        let leaf = block.parse_x509().ok()?;
+        let others = leaf.subject_alternative_name().ok()?.into_iter().flat_map(|it| &it.value.general_names);
+        let others =
+            others.filter_map(|name| if let GeneralName::DNSName(name) = name { Some(*name) } else { None });
+        let names = leaf.subject().iter_common_name().filter_map(|name| name.as_str().ok()).chain(others);
+        Some(Self {
+            expires_s: leaf.validity().not_after.timestamp(),
+            names: names.map(str::to_ascii_lowercase).collect(),
+        })
+    }
+
+    /// Why clients of this host name reject it, or soon will.
+    pub(super) fn problem(&self, host: &str, now_ms: u64) -> Option<String> {
+        let is_named =
+            self.names.contains(host) || wildcard_of(host).is_some_and(|it| self.names.contains(&it));
+        match self.expires_s - (now_ms / 1_000).cast_signed() {
+            _ if !is_named => Some(format!("is not valid for {host}")),
+            ..0 => Some("has expired".into()),
+            left @ 0..WARNING_S => Some(format!("expires within {} days", left / DAY_S + 1)),
+            _ => None,
+        }
+    }
+}
+
+/// What the edge proxy needs from the masters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Inputs {
+    pub(super) options: Options,
+    /// The last usable value of each secret.
+    pub(super) certificates: BTreeMap<String, Certificate>,
+    /// What is wrong with their current values.
+    pub(super) problems: BTreeMap<String, String>,
+}
+
+impl Inputs {
+    pub(super) fn is_missing(&self, secret: &str) -> bool {
+        self.problems.get(secret).is_some_and(|problem| problem == MISSING)
+    }
+}
+
+pub(crate) struct Reader {
+    term: Term,
+    configured: BTreeMap<Name, String>,
+    warned: BTreeSet<Name>,
+    secrets: GetCertificatesRequest,
+    inputs: Inputs,
+}
+
+impl Reader {
+    pub(crate) fn new(term: Term, config: &EdgeConfig) -> Self {
+        let certificate =
+            config.certificate.as_ref().map(|(role, name)| (Name::EdgeCertificate, format!("{role}/{name}")));
+        let proxies =
+            config.trusted_proxies.as_deref().map(|all| (Name::EdgeTrustedProxies, format_networks(all)));
+        let (warned, secrets, inputs) = Default::default();
+        Self { term, configured: certificate.into_iter().chain(proxies).collect(), warned, secrets, inputs }
+    }
+
+    /// `secrets` are those that routes name. Returns `None` if the leader is too old to have settings.
+    pub(crate) async fn read(&mut self, mut secrets: BTreeSet<String>) -> anyhow::Result<Option<Inputs>> {
+        let listed = match self.term.admin.settings().await {
+            Err(error) if error.refused().is_some_and(|it| it.kind == RefusedKind::Unimplemented) => {
+                return Ok(None);
+            }
+            listed => listed?,
+        };
+        for row in listed {
+            let Some(name) = Name::from_name(&row.name).filter(|name| *name != Name::NetworkPool) else {
+                continue;
+            };
+            let setting = self.import(name, Setting { set: row.set, imported: row.imported }).await;
+            let (options, value) = (&mut self.inputs.options, setting.value());
+            match name {
+                Name::EdgeCertificate => options.default_certificate = value.map(str::to_owned),
+                Name::EdgeTrustedProxies => {
+                    options.trusted_proxies = value.and_then(|it| parse_networks(it).ok())
+                }
+                Name::EdgeAccessLog => options.access_log = value == Some("true"),
+                Name::NetworkPool => {}
+            }
+        }
+        secrets.extend(self.inputs.options.default_certificate.clone());
+        self.read_secrets(&secrets).await?;
+        Ok(Some(self.inputs.clone()))
+    }
+
+    async fn import(&mut self, name: Name, mut setting: Setting) -> Setting {
+        let own = self.configured.get(&name).cloned();
+        if setting.set.is_some() && own.is_some() && setting.set != own && self.warned.insert(name) {
+            warn!(
+                "{name} in this daemon's configuration is ignored: `proffer cluster settings` shows the value in force"
+            );
+        }
+        if setting.must_import(own.as_deref()) {
+            let write = (format!("{IMPORT_PREFIX}{name}"), own.clone().map(String::into_bytes));
+            if let Err(error) = self.term.store.put_plain(vec![write]).await {
+                debug!(%error, %name, "cannot import a setting; trying again later");
+            }
+            setting.imported = own;
+        }
+        setting
+    }
+
+    async fn read_secrets(&mut self, wanted: &BTreeSet<String>) -> anyhow::Result<()> {
+        let (Inputs { options, certificates, problems }, known) = (&mut self.inputs, &mut self.secrets.known);
+        options.certificates.retain(|secret, _| wanted.contains(secret));
+        certificates.retain(|secret, _| wanted.contains(secret));
+        problems.retain(|secret, _| wanted.contains(secret));
+        *known = wanted
+            .iter()
+            .map(|secret| (secret.clone(), known.get(secret).cloned().unwrap_or_default()))
+            .collect();
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let (changed, absence) = match self.term.handle.certificates(self.secrets.clone()).await {
+            Err(error) if error.refused().is_some_and(|it| it.kind == RefusedKind::Denied) => {
+                (BTreeMap::new(), "cannot be read: proffer-services needs the token that its master provides")
+            }
+            response => (response?.changed, MISSING),
+        };
+        for (secret, value) in changed {
+            self.secrets.known.insert(secret.clone(), value.fingerprint);
+            let pem = value.pem.replace('\u{feff}', "").replace("----------", "-----\n-----");
+            let Some(certificate) = Certificate::parse(&pem) else {
+                problems.insert(secret, "must be a PEM file with a certificate chain and its key".into());
+                continue;
+            };
+            problems.remove(&secret);
+            certificates.insert(secret.clone(), certificate);
+            options.certificates.insert(secret, Pem(pem));
+        }
+        let absent = self.secrets.known.iter().filter(|(_, fingerprint)| fingerprint.is_empty());
+        problems.extend(absent.map(|(secret, _)| (secret.clone(), absence.to_owned())));
+        Ok(())
+    }
+
+    /// Reports the inputs whenever they change.
+    pub(crate) async fn follow(mut self, mut views: watch::Receiver<Arc<View>>) -> std::convert::Infallible {
+        let (mut reported, mut secrets) = (None, BTreeSet::new());
+        loop {
+            drop(
+                tokio::time::timeout(
+                    PERIOD,
+                    views.wait_for(|view| view.edge.secrets().any(|it| !secrets.contains(it))),
+                )
+                .await,
+            );
+            secrets = views.borrow().edge.secrets().cloned().collect();
+            match self.read(secrets.clone()).await {
+                Ok(Some(inputs)) if reported.as_ref() != Some(&inputs) => {
+                    self.term.report(Outcome::EdgeInputs(reported.insert(inputs).clone()))
+                }
+                Ok(_) => {}
+                Err(error) => debug!(%error, "cannot read the edge proxy's settings"),
+            }
+        }
+    }
+}
