@@ -157,7 +157,7 @@ pub(crate) enum Verb {
     /// List and inspect agents, the nodes of the cluster.
     #[command(subcommand)]
     Agent(AgentVerb),
-    /// Grow and shrink the cluster.
+    /// Grow and shrink the cluster, and change its settings.
     #[command(subcommand)]
     Cluster(cluster::ClusterVerb),
     /// List, inspect and tear down frameworks, the clients that launch tasks.

@@ -72,6 +72,9 @@ pub(crate) struct JoinArgs {
     /// Make this a public agent: its resources are reserved for slave_public, and it can run the edge proxy.
     #[arg(long)]
     pub(crate) public: bool,
+    /// Run the edge proxy on this agent, beside ordinary tasks.
+    #[arg(long, conflicts_with = "public")]
+    pub(crate) edge: bool,
     /// Agent work directory, for a new configuration file [default: /var/lib/proffer/agent].
     #[arg(long, value_name = "DIR", value_parser = directory)]
     pub(crate) work_dir: Option<PathBuf>,

@@ -28,6 +28,18 @@ pub(crate) enum ClusterVerb {
     },
     /// Show the progress of the current or last scaling operation.
     Scaling,
+    /// List the settings that are equal on all masters, and where their values come from.
+    Settings,
+    /// Change a cluster-wide setting. It needs no restart, is part of backups, and overrides configuration files.
+    #[command(after_help = "Examples:\n  proffer cluster set network-pool 10.64.0.0/10\n  \
+        proffer cluster set edge-certificate proffer/edge\n  proffer cluster set edge-trusted-proxies 10.0.5.0/24,192.0.2.7\n  \
+        proffer cluster set edge-access-log true")]
+    Set {
+        /// The setting, as `proffer cluster settings` lists it.
+        name: String,
+        /// Its value, or `default` for the built-in behavior.
+        value: String,
+    },
     /// The provider of `proffer dev`: each machine is an agent on this machine.
     #[command(hide = true)]
     LocalProvider {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use proffer_client::orders::SetSettingRequest;
 use proffer_client::scaling::{self, ScaleClusterRequest};
-use proffer_records::Scaling;
+use proffer_records::{ClusterSetting, Scaling};
 use proffer_types::states::ScalingState;
 
 use super::Cluster;
@@ -21,6 +22,18 @@ pub(crate) async fn cluster(cluster: &Cluster, verb: ClusterVerb, out: &Out) -> 
         ClusterVerb::Scale { agents, deadline, detach } => {
             let drain_deadline_ms = Some(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
             scale(cluster, ScaleClusterRequest { agents: Some(agents), drain_deadline_ms }, detach, out).await
+        }
+        ClusterVerb::Settings => {
+            out.list(&Vec::from_iter(cluster.admin.settings().await?.into_iter().map(ClusterSetting::from)))
+        }
+        ClusterVerb::Set { name, value } => {
+            let mut request = SetSettingRequest::default();
+            (request.name, request.value) = (name.clone(), value);
+            cluster.admin.order(request).await?;
+            let stored = cluster.admin.settings().await?.into_iter().find(|setting| setting.name == name);
+            let setting = ClusterSetting::from(stored.unwrap_or_default());
+            setting.warning.iter().for_each(|warning| tell!("warning: {}", clean(warning)));
+            out.said(&setting, &format!("{name} is now {}", clean(&setting.value)))
         }
         ClusterVerb::Scaling => {
             let state = Scaling::from(scaling::state(&cluster.admin).await?);

@@ -5,10 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use proffer_client::access::{self, GetAccessResponse, Order, Secure};
+use proffer_client::orders::SetSettingRequest;
+use proffer_client::settings::ClusterSetting;
 use proffer_client::{AdminClient, credentials};
 use proffer_identity::keyring::Keyring;
 use proffer_types::MasterId;
 use proffer_types::access::{NodeKind, Protection, SERVICES_ACCOUNT};
+use proffer_types::level;
+use proffer_types::network::{Ipv4Net, overlap};
 use proffer_types::record::Grant;
 use proffer_types::states::MasterRole;
 use toml::Value;
@@ -52,6 +56,9 @@ pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     if access.accounts.iter().any(|account| account.name != SERVICES_ACCOUNT) {
         return missing(&admin, &access, &args, out).await;
     }
+    if !runs {
+        choose_network_pool(&admin).await?;
+    }
     let pin = tokens::pin(&access)?;
     let masters = tokens::join_token(&admin, pin, NodeKind::Master, None, None).await?;
     let agents = tokens::join_token(&admin, pin, NodeKind::Agent, None, None).await?;
@@ -59,6 +66,38 @@ pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     tokens::grant(&admin, ADMIN, &grant).await?;
     let own = tokens::account_token(&admin, pin, ADMIN, Some(ADMIN_TTL), &[]).await?;
     print(&master.advertise, &access, [&masters, &agents, &own], out)
+}
+
+/// Gives a new cluster the first pool to which this machine has no route of its own.
+async fn choose_network_pool(admin: &AdminClient) -> Result<(), Failure> {
+    let name = proffer_types::settings::Name::NetworkPool.name();
+    let is_chosen = |it: &ClusterSetting| it.name == name && (it.set.is_some() || it.imported.is_some());
+    if admin.cluster_version().await? < level::V0_5 || admin.settings().await?.iter().any(is_chosen) {
+        return Ok(());
+    }
+    let Some(pool) = free_pool(&std::fs::read_to_string("/proc/net/route").unwrap_or_default()) else {
+        crate::render::tell!("named networks need an unused range: `proffer cluster set {name} RANGE`");
+        return Ok(());
+    };
+    let mut request = SetSettingRequest::default();
+    (request.name, request.value, request.is_import) = (name.into(), pool.to_string(), true);
+    admin.order(request).await?;
+    crate::render::tell!(
+        "named networks will use {pool}; if your site does, run `proffer cluster set {name} RANGE`"
+    );
+    Ok(())
+}
+
+/// `routes` is the text of `/proc/net/route`.
+fn free_pool(routes: &str) -> Option<Ipv4Net> {
+    let route = |line: &str| {
+        let column =
+            |n| Some(u32::from_str_radix(line.split_whitespace().nth(n)?, 16).ok()?.to_ne_bytes().into());
+        Ipv4Net::with_netmask(column(1)?, column(7)?).ok().filter(|route| route.prefix_len() >= 8)
+    };
+    let mut pools =
+        ["10.64.0.0/10", "10.128.0.0/10", "172.24.0.0/13"].into_iter().filter_map(|it| it.parse().ok());
+    pools.find(|pool| !routes.lines().filter_map(route).any(|route| overlap(route, *pool)))
 }
 
 /// The settings of a cluster's first master.
@@ -218,4 +257,13 @@ mod tests {
         let one = text("b.toml", &["--listen", "127.0.0.1:7000"]);
         assert!(one.contains("listen = \"127.0.0.1:7000\"\nadvertise = \"127.0.0.1:7000\"\n"), "{one}");
     }
+}
+
+#[test]
+fn the_pool_avoids_the_routes_of_the_machine() {
+    let pool =
+        |to, mask| free_pool(&format!("eth0 {to} 00000000 0001 0 0 0 {mask}")).map(|it| it.to_string());
+    assert_eq!(pool("00000000", "00000000").as_deref(), Some("10.64.0.0/10"));
+    assert_eq!(pool("0001410A", "00FFFFFF").as_deref(), Some("10.128.0.0/10"));
+    assert_eq!(pool("0000000A", "000000FF").as_deref(), Some("172.24.0.0/13"));
 }

@@ -35,13 +35,15 @@ use crate::render::{Out, tell};
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
 /// A token of the other kind than the node is already.
 const OTHER_KIND: [ErrorReason; 2] = [ErrorReason::NodeOfOtherKind, ErrorReason::JoinTokenForOther];
+/// The subdirectory of an agent's work directory that holds a new master's key until it has joined.
+const MASTER_STAGING: &str = "joining-master";
 
 pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     node::needs_root(&args.places, "join")?;
     let text = token(&args)?;
     let token = Token::parse_as(Kind::Join, &text).map_err(|error| mistyped(&error))?;
     let mut before = Before::read(&args)?;
-    check_public(&args)?;
+    check_exposure(&args)?;
     let reached = reach(&args.addresses.0, Trust::pin(token.pin()).at_any_date());
     let glimpse =
         with_progress(out, &format!("connecting to {}", args.addresses.0.join(", ")), reached).await?;
@@ -64,8 +66,8 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     if let Some(problem) = &joined.problem {
         tell!("proffer: the node is registered, but will not be able to connect: {problem}");
     }
-    if args.public && joined.master.is_some() {
-        tell!("proffer: this token is for masters, so --public is ignored");
+    if let Some(flag) = exposure(&args).filter(|_| joined.master.is_some()) {
+        tell!("proffer: this token is for masters, so --{flag} is ignored");
     }
     let node = match (&joined.master, key) {
         (Some(keys), key) => Node::Master(
@@ -102,13 +104,19 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     out.said(&record, &sentence)
 }
 
+/// The given flag, and setting of that name, that makes an agent face the outside.
+fn exposure(args: &JoinArgs) -> Option<&'static str> {
+    args.public.then_some("public").or_else(|| args.edge.then_some("edge"))
+}
+
 /// Existing settings take precedence over flags, and an agent must not stay private unnoticed.
-fn check_public(args: &JoinArgs) -> Result<(), Failure> {
+fn check_exposure(args: &JoinArgs) -> Result<(), Failure> {
+    let Some(flag) = exposure(args) else { return Ok(()) };
     let path = Daemon::Agent.settings(&args.places);
-    if !args.public || File::read(&path)?.is_none_or(|file| file.text("public").as_deref() == Some("true")) {
+    if File::read(&path)?.is_none_or(|file| file.text(flag).as_deref() == Some("true")) {
         return Ok(());
     }
-    let what = format!("--public is given, but {} exists and does not have `public = true`", path.display());
+    let what = format!("--{flag} is given, but {} exists and does not have `{flag} = true`", path.display());
     Err(Failure::new(Code::Conflict, what)
         .next("add that line, restart the agent if it is running, and run this again"))
 }
@@ -185,10 +193,17 @@ async fn ask(args: &JoinArgs, token: &str, before: &Before) -> Result<(Joined, K
     if before.agent.is_some() {
         // Opened once more, because it is to be changed.
         let keys = Staged::make(&before.work_dir)?.keys;
-        let joined = access::join(addresses, token, keys.key(), &host, None).await;
-        return joined
-            .map(|joined| (joined, Key::Agent(keys)))
-            .map_err(|error| or_reset(error, Daemon::Agent, &before.work_dir, "an agent"));
+        match access::join(addresses, token, keys.key(), &host, None).await {
+            Ok(joined) => return Ok((joined, Key::Agent(keys))),
+            // The token is for masters, and this machine's master gets a key of its own.
+            Err(JoinError::Call(error)) if is_for_other(&error) => {}
+            Err(error) => return Err(or_reset(error, Daemon::Agent, &before.work_dir, "an agent")),
+        }
+        if let (Some(old), None) = (&before.master, &before.keyring)
+            && !has_state(&old.data_dir)
+        {
+            return Err(master::lost_data(args, old));
+        }
     }
     if let Some(keyring) = &before.keyring {
         let key = keyring.credentials(&[], SystemTime::now()).map_err(root::unusable)?;
@@ -201,7 +216,10 @@ async fn ask(args: &JoinArgs, token: &str, before: &Before) -> Result<(Joined, K
     }
     // A master from before the cluster was secured keeps its id.
     let id = before.master.as_ref().filter(|_| before.keyring.is_none()).map(|master| MasterId(master.id));
-    let staged = Staged::make(&before.work_dir)?;
+    let staged = match before.agent {
+        Some(_) => Staged::make(&before.work_dir.join(MASTER_STAGING))?,
+        None => Staged::make(&before.work_dir)?,
+    };
     match access::join(addresses, token, staged.keys.key(), &host, id).await {
         Ok(joined) => Ok((joined, Key::Staged(staged))),
         Err(error) => {
@@ -332,7 +350,7 @@ async fn agent(
         let dirs = [("work-dir", &args.work_dir), ("runtime-dir", &args.runtime_dir)];
         settings.extend(dirs.into_iter().filter_map(|(key, dir)| Some((key, path_value(dir.as_ref()?)))));
         settings.extend(args.listen.map(|listen| ("listen", Value::from(listen.to_string()))));
-        settings.extend(args.public.then_some(("public", Value::from(true))));
+        settings.extend(exposure(args).map(|flag| (flag, Value::from(true))));
         if let Some(given) = &args.advertise {
             let address = given.parse::<SocketAddr>().map_err(|_| {
                 Failure::new(

@@ -8,6 +8,7 @@ mod record;
 pub(crate) mod role;
 mod rows;
 pub(crate) mod service;
+mod setting;
 mod table;
 mod volume;
 

@@ -6,7 +6,7 @@ use super::{Cell, Out, Record, text};
 use crate::args::Format;
 use crate::fail::Failure;
 
-fn cell(value: &str) -> Cell {
+pub(super) fn cell(value: &str) -> Cell {
     text::or_dash(text::clean(value)).into()
 }
 

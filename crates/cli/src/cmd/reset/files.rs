@@ -16,7 +16,8 @@ use crate::node::failed;
 const MASTER_STATE: [&str; 6] = ["after-recovery", "snapshot", "log", "identity.tmp", "identity", "lock"];
 const MASTER_KEYS: [&str; 6] =
     ["recovery-key-shown", "required", "required.new", "keyring.new", "unused.json", "keyring.json"];
-const AGENT_RECORDS: [&str; 6] = ["masters", "masters.tmp", "lost", "reserve", "identity.tmp", "identity"];
+const AGENT_RECORDS: [&str; 7] =
+    ["ordinary", "masters", "masters.tmp", "lost", "reserve", "identity.tmp", "identity"];
 /// Directories with one entry per launch.
 const LAUNCHES: [&str; 5] = ["sandboxes", "logs", "groups", "files", "layers"];
 /// They are not tied to a cluster, and the next agent prunes them.

@@ -51,6 +51,15 @@ fn tasks(detail: &ServiceDetail) -> Vec<String> {
     ids
 }
 
+/// Names the agents whose tasks [`tasks`] leaves out although they have output.
+fn unreachable(detail: &ServiceDetail) -> Option<String> {
+    let lost =
+        detail.tasks.iter().filter(|task| TaskState::from_name(&task.state) == Some(TaskState::Unreachable));
+    let hosts = Vec::from_iter(BTreeSet::from_iter(lost.map(|task| task.host.as_str()))).join(", ");
+    (!hosts.is_empty())
+        .then(|| format!("cannot read the output of tasks on unreachable agents: {}", clean(&hosts)))
+}
+
 pub(super) fn framework(detail: &ServiceDetail) -> Result<FrameworkId, Failure> {
     let parsed = FrameworkId::parse(&detail.framework);
     Ok(parsed.map_err(|_| Failure::new(Code::Failed, "proffer-services named no valid framework"))?.1)
@@ -123,7 +132,16 @@ async fn read_all(
     let id = &args.id.service;
     let framework = framework(&detail)?;
     let mut new = first_tasks(cluster, args, &detail).await?;
-    if !cluster.quiet {
+    let unreachable = unreachable(&detail).filter(|_| !args.previous);
+    if let Some(what) = &unreachable {
+        if new.is_empty() && !args.follow {
+            let next =
+                "output is kept on the agent: try again when `proffer agent list` shows it as connected";
+            return Err(Failure::new(Code::Unavailable, what).next(next));
+        }
+        tell!("proffer: {what}");
+    }
+    if !cluster.quiet && (!new.is_empty() || unreachable.is_none()) {
         if new.is_empty() && args.since.is_some() {
             tell!("proffer: no task of {id} has run in that period");
         } else if new.is_empty() {
@@ -229,4 +247,24 @@ pub(super) fn short(task: &str) -> String {
     let (Some(container), Some(instance)) = (parts.next(), parts.next()) else { return task.into() };
     let end = instance.get(instance.len().saturating_sub(8)..).unwrap_or(instance);
     if container == "_app" { end.into() } else { format!("{end} {container}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreachable_agents_are_named_once() {
+        let named = |tasks: &[(&str, TaskState)]| {
+            let tasks = tasks.iter().map(|(host, state)| proffer_marathon::status::Task {
+                host: (*host).into(),
+                state: state.name().into(),
+                ..Default::default()
+            });
+            unreachable(&ServiceDetail { tasks: tasks.collect(), ..Default::default() })
+        };
+        let (running, lost) = (("n1", TaskState::Running), ("n2", TaskState::Unreachable));
+        assert_eq!(named(&[running]), None);
+        assert!(named(&[lost, running, lost]).unwrap().ends_with("agents: n2"));
+    }
 }
