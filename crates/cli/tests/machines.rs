@@ -8,7 +8,7 @@
 #[allow(
     dead_code,
     unreachable_pub,
-    reason = "another crate has it for its tests, and this one cuts nobody off"
+    reason = "another crate has it for its tests, and this one uses only a part"
 )]
 mod net;
 
@@ -18,6 +18,8 @@ mod manual;
 mod operator;
 #[path = "machines/purge.rs"]
 mod purge;
+#[path = "machines/reference/mod.rs"]
+mod reference;
 #[path = "machines/released.rs"]
 mod released;
 #[path = "machines/reuse.rs"]
@@ -79,4 +81,35 @@ fn five_machines_become_a_cluster_by_the_lines_that_init_prints() {
     let (code, refused) = you.bad(&masters);
     assert!(code == 4 && refused.contains("used up"), "{code}: {refused}");
     assert_eq!(you.good("ls /etc/proffer /var/lib/proffer 2>/dev/null || true"), "", "nothing is written");
+}
+
+#[test]
+fn agents_become_masters_too_and_keep_their_tasks() {
+    let Some(site) = site("agents_become_masters_too_and_keep_their_tasks", ["m1", "a1", "a2"]) else {
+        return;
+    };
+    let [m1, a1, a2] = &site.machines[..] else { panic!("three machines") };
+    let [masters, agents, _] = lines(&m1.good("proffer init"));
+    a1.good(&agents);
+    m1.good("proffer run -d --cpus 0.1 -- sleep 3600");
+    let state = || {
+        a1.good("until pgrep -xf 'sleep 3600'; do sleep 0.1; done; sha256sum /var/lib/proffer/agent/keys/node.key")
+    };
+    let before = state();
+    a2.good(&agents);
+    for machine in [a1, a2] {
+        assert!(machine.good(&masters).contains("is master"));
+        for again in [&masters, &agents] {
+            assert!(machine.good(again).contains("already joined"));
+        }
+    }
+
+    m1.good("timeout 120 sh -c 'while proffer master list | grep learner; do sleep 0.2; done'");
+    a1.good("pid=$(pgrep -x proffer-master); kill $pid; while [ -e /proc/$pid/exe ]; do sleep 0.1; done");
+    a1.good("rm -r /var/lib/proffer/master/* /var/lib/proffer/master-keys/*");
+    let printed = m1.good("proffer auth join-token --master");
+    let line = printed.lines().find(|line| line.contains("pfj_")).expect("a command");
+    assert!(a1.bad(line).1.contains("--replace 2"), "a master without its votes must not keep its id");
+    assert!(a1.good(&format!("{line} --replace 2")).contains("is master 4"));
+    assert_eq!(state(), before);
 }

@@ -1,5 +1,5 @@
 //! The project's verbs: `cargo xtask test`, `test-vm`, `test-dist`, `dist`, `dev`, `demo`, `images`, `lint`, `ci`,
-//! `api`, `sim`, `chaos`, `fuzz`, `bench`, `java`.
+//! `api`, `sim`, `chaos`, `site`, `fuzz`, `bench`, `java`.
 //!
 //! This crate refuses to know what the product knows: it builds and runs the programs, and looks at the machine from
 //! outside. It links none of the product's crates, so that it works while they do not compile.
@@ -21,6 +21,7 @@ mod java;
 mod lint;
 mod process;
 mod sim;
+mod site;
 mod test;
 mod tidy;
 mod vm;
@@ -72,6 +73,8 @@ enum Verb {
     Sim(sim::Args),
     /// Inject faults into a real cluster in network namespaces, and check what its clients and tasks observed.
     Chaos(chaos::Args),
+    /// Build the manual's site of three machines, inject faults, and measure the outages that its visitors see.
+    Site(site::Args),
     /// Fuzz the parsers with cargo-fuzz, one at a time.
     Fuzz(fuzz::Args),
     /// Measure; one JSON object per result.
@@ -98,6 +101,7 @@ fn main() -> ExitCode {
         Verb::Images(args) => images::run(&args),
         Verb::Sim(args) => sim::run(&args),
         Verb::Chaos(args) => chaos::run(&args),
+        Verb::Site(args) => site::run(&args),
         Verb::Fuzz(args) => fuzz::run(&args),
         Verb::Bench(args) => bench::run(&args),
     };

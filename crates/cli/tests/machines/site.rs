@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -37,8 +38,10 @@ pub(crate) struct Machine {
     pub(crate) dir: PathBuf,
     pub(crate) bin: PathBuf,
     network: String,
-    first: Child,
-    pid: String,
+    /// Its number in the [`Net`].
+    pub(crate) node: u8,
+    /// While it is on: the parent of its first process, and the id of that process.
+    first: Mutex<Option<(Child, String)>>,
 }
 
 impl Machine {
@@ -49,14 +52,15 @@ impl Machine {
             fs::create_dir_all(dir.join(part)).map_err(|error| error.to_string())?;
         }
         let network = format!("/run/netns/{}", net.namespace(node));
-        let (first, pid) = begin(name, &dir, bin, &network)?;
-        Ok(Self { name, address, dir, bin: bin.to_owned(), network, first, pid })
+        let first = Mutex::new(Some(begin(name, &dir, bin, &network)?));
+        Ok(Self { name, address, dir, bin: bin.to_owned(), network, node, first })
     }
 
     /// Runs a line in a shell, as root of this machine.
     pub(crate) fn shell(&self, line: &str) -> Output {
         let mut command = Command::new("nsenter");
-        command.args(["-t", &self.pid, "-m", "-n", "-p", "-u", "--", "sh", "-c", line]).stdin(Stdio::null());
+        let pid = self.first().as_ref().expect("the machine is on").1.clone();
+        command.args(["-t", &pid, "-m", "-n", "-p", "-u", "--", "sh", "-c", line]).stdin(Stdio::null());
         command.env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
         command.output().expect("nsenter starts")
     }
@@ -91,10 +95,27 @@ impl Machine {
         ["master.log", "services.log", "agent.log"].map(log).concat()
     }
 
-    fn end(&mut self) {
+    fn first(&self) -> MutexGuard<'_, Option<(Child, String)>> {
+        self.first.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Starts it again after [`Self::end`], with a new boot id and no daemons.
+    pub(crate) fn boot(&self) {
+        *self.first() =
+            Some(begin(self.name, &self.dir, &self.bin, &self.network).expect("it has run before"));
+        // A user namespace may mount /proc only while one mount of it is entirely visible.
+        self.good(
+            "set -e; mkdir /run/proc; mount -t proc proc /run/proc; cd /proc/sys/kernel/random
+             cat uuid >/run/boot_id; mount --bind /run/boot_id boot_id",
+        );
+    }
+
+    /// Kills all its processes.
+    pub(crate) fn end(&self) {
+        let Some((mut parent, pid)) = self.first().take() else { return };
         // All others end with the first process of a machine, and its parent returns after the last of them.
-        let _ = kill(Pid::from_raw(self.pid.parse().expect("a number")), Signal::SIGKILL);
-        let _ = self.first.wait();
+        let _ = kill(Pid::from_raw(pid.parse().expect("a number")), Signal::SIGKILL);
+        let _ = parent.wait();
     }
 }
 
@@ -105,8 +126,8 @@ impl Drop for Machine {
             return;
         }
         // Cgroups are the host's, and outlive the machine.
-        if let Ok((first, pid)) = begin(self.name, &self.dir, &self.bin, &self.network) {
-            (self.first, self.pid) = (first, pid);
+        if let Ok(first) = begin(self.name, &self.dir, &self.bin, &self.network) {
+            *self.first() = Some(first);
             let cleaned = self.shell("proffer-agent --clean-up");
             if !cleaned.status.success() {
                 println!("{}: --clean-up: {}", self.name, text(&cleaned.stderr));
@@ -147,7 +168,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 /// Machines with the programs, and what they stand on.
 pub(crate) struct Site {
     pub(crate) machines: Vec<Machine>,
-    _net: Net,
+    pub(crate) net: Net,
     _dir: tempfile::TempDir,
     _bin: tempfile::TempDir,
 }
@@ -179,7 +200,7 @@ pub(crate) fn site<const N: usize>(test: &str, names: [&'static str; N]) -> Opti
         Ok(net)
     });
     match net {
-        Ok(net) => Some(Site { machines: made, _net: net, _dir: dir, _bin: bin }),
+        Ok(net) => Some(Site { machines: made, net, _dir: dir, _bin: bin }),
         Err(missing) => {
             println!("SKIPPED: {test}: {missing}");
             None

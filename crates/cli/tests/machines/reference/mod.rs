@@ -1,0 +1,85 @@
+//! The site of `docs/site.md` under faults, as its visitors see it. `cargo xtask site` sets the variables for a long run.
+
+mod faults;
+mod growth;
+mod verdict;
+mod visitors;
+mod workload;
+
+use std::collections::BTreeSet;
+use std::env::var;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use self::faults::{Kind, Round};
+use self::verdict::Verdict;
+use self::visitors::Visitors;
+use crate::operator::Operator;
+use crate::site::{PROGRAMS, site};
+
+const PAGE: &str = include_str!("../../../../../docs/site.md");
+const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
+
+#[test]
+fn three_machines_recover_and_lose_no_row() {
+    let number = |name| var(name).ok().map(|text| text.parse::<u64>().expect(name));
+    let length = number("PROFFER_SITE_MINUTES").map(Duration::from_mins);
+    let seed = number("PROFFER_SITE_SEED").unwrap_or(1);
+    let Some(site) = site("three_machines_recover_and_lose_no_row", HOSTS) else {
+        return assert!(length.is_none(), "this machine cannot run the site");
+    };
+    if let Ok(dir) = var("PROFFER_SITE_PROGRAMS") {
+        for program in PROGRAMS {
+            std::fs::copy(format!("{dir}/{program}"), site.machines[0].bin.join(program)).expect(program);
+        }
+    }
+    let mut operator = Operator::new(&site, PAGE);
+    operator.on(HOSTS[0], workload::NEW_CERTIFICATE);
+    for heading in ["Machines", "Teams", "Certificate", "Backups and alerts"] {
+        operator.follow(heading, 1);
+    }
+    assert_eq!(operator.not_followed(), BTreeSet::new());
+    workload::create(&operator);
+    workload::check_setup(&operator);
+    workload::await_recovery(&operator);
+
+    let visitors = Visitors::start(&site);
+    let (began, mut verdict) = (Instant::now(), Verdict::default());
+    let short = [Round {
+        number: 1,
+        kind: Kind::Reboot,
+        machine: workload::database_machine(&operator),
+        overlap: None,
+    }];
+    let rounds: Box<dyn Iterator<Item = Round>> = match length {
+        Some(Duration::ZERO) => Box::new(std::iter::empty()),
+        Some(length) => Box::new(
+            faults::schedule(seed)
+                .take_while(move |it| it.number <= Kind::ALL.len() || began.elapsed() < length),
+        ),
+        None => Box::new(short.into_iter()),
+    };
+    for round in rounds {
+        println!("{} s: {round:?}", began.elapsed().as_secs());
+        let start = Instant::now();
+        let full_size = round.run(&site, &operator);
+        workload::await_recovery(&operator);
+        verdict.add(round.kind, start, full_size, &visitors.take_failures());
+    }
+    let (served, rows) = visitors.stop();
+    workload::check_results(&operator, &rows);
+    let Some(length) = length else { return };
+
+    let idle = growth::during(&operator, || std::thread::sleep(length / 10));
+    let churn = growth::of_peaks(&operator, number("PROFFER_SITE_CHURN").unwrap_or(0) as usize);
+    let missed = Vec::from_iter(verdict.missed().chain(growth::excessive(&idle, &churn)));
+    println!(
+        "{}",
+        json!({
+            "name": "site", "seed": seed, "seconds": began.elapsed().as_secs(), "served": served, "rows": rows.len(),
+            "events": verdict, "growth": {"churn": churn, "idle": idle}, "missed": missed,
+        })
+    );
+    assert!(missed.is_empty(), "{missed:#?}");
+}

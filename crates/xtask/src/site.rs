@@ -1,0 +1,49 @@
+//! `cargo xtask site`: the test of the reference site, for longer and with its targets.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::process::{self, Limit};
+use crate::test::prerequisites;
+use crate::{install, workspace};
+
+const TEST: &str = "reference::three_machines_recover_and_lose_no_row";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// How long to inject faults. Unless it is 0, a run continues until every kind has occurred, and then idles for a tenth of this time.
+    #[arg(long, default_value_t = 20)]
+    minutes: u32,
+    /// Then run this many thousand short tasks, and check that no daemon grows. The first third must fill the masters' histories.
+    #[arg(long, default_value_t = 0)]
+    churn: u32,
+    /// The seed of the schedule.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Test the programs in this directory instead of those that are built.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+/// Returns whether every target was met.
+pub(crate) fn run(args: &Args) -> Result<bool> {
+    ensure!(nix::unistd::geteuid().is_root(), "the site's machines are namespaces: run this as root");
+    let mut command = Command::new(workspace::root().join("tests/isolate.sh"));
+    if let Some(dir) = &args.programs {
+        command.env(
+            "PROFFER_SITE_PROGRAMS",
+            dir.canonicalize().with_context(|| format!("open {}", dir.display()))?,
+        );
+    }
+    prerequisites::check(&["proffer-cli"]);
+    let built = workspace::build(&[&workspace::PACKAGES[..], &["--bins", "--test", "machines"]].concat())?;
+    let tests = built.iter().find(|it| it.name == "machines").context("the test was not built")?;
+    command.arg(&tests.program).args([TEST, "--exact", "--nocapture"]).env("PATH", install::path());
+    command
+        .env("PROFFER_SITE_MINUTES", args.minutes.to_string())
+        .env("PROFFER_SITE_CHURN", args.churn.to_string())
+        .env("PROFFER_SITE_SEED", args.seed.to_string());
+    Ok(process::show(command, Limit::NONE)?.ok())
+}
