@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::batching::Batching;
 use crate::core::{Core, Disconnect, Effect, Fatal, Place, Record, container_spec, executor_task};
 use crate::data::{self, Ticket, Wakers, Wish};
+use crate::delayed_kills::DelayedKills;
 use crate::devices::with_devices;
 use crate::executors::Served;
 use crate::history::History;
@@ -108,8 +109,7 @@ pub(crate) struct Effects {
     batching: Batching,
     /// When they are sent at the latest.
     send_at: Option<Instant>,
-    /// Kills that wait for their task's shutdown delay: when each is due, and its grace period.
-    delayed_kills: std::collections::BTreeMap<LaunchId, (Instant, u64)>,
+    delayed_kills: DelayedKills,
 }
 
 impl Effects {
@@ -137,7 +137,7 @@ impl Effects {
             reports: Vec::new(),
             batching: Batching::default(),
             send_at: None,
-            delayed_kills: Default::default(),
+            delayed_kills: DelayedKills::default(),
         };
         (effects, wished)
     }
@@ -169,13 +169,9 @@ impl Effects {
 
     /// Performs all effects that the core has. After an error the agent must end.
     pub(crate) fn perform(&mut self, core: &mut Core) -> Result<(), Error> {
-        self.delayed_kills.retain(|launch, (due, grace_ms)| {
-            let is_due = *due <= Instant::now();
-            if is_due {
-                self.containerizer.kill(*launch, *grace_ms);
-            }
-            !is_due
-        });
+        for (launch, grace_ms) in self.delayed_kills.take_due(core, &self.makers.discovery) {
+            self.containerizer.kill(launch, grace_ms);
+        }
         let containerizer = &mut self.containerizer;
         let effects = core.take_effects(&mut |framework| containerizer.assign(framework));
         let mut records: Vec<Record> = Vec::new();
@@ -248,10 +244,12 @@ impl Effects {
             }
             Effect::Kill { launch, grace_ms } => {
                 tracing::info!(launch.id = launch.0, grace_ms, "killing a task");
-                self.kill(core, launch, grace_ms);
+                if !self.delayed_kills.delay(core, launch, grace_ms) {
+                    self.containerizer.kill(launch, grace_ms);
+                }
             }
             Effect::Forget(launch) => {
-                self.delayed_kills.remove(&launch);
+                self.delayed_kills.forget(launch);
                 self.containerizer.forget(launch);
             }
             Effect::OpenData { ticket, principal, action, launch, expires_ms } => {
@@ -271,24 +269,7 @@ impl Effects {
 
     /// When [`perform`](Self::perform) must be called again.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.delayed_kills.values().map(|(due, _)| *due).chain(self.send_at).min()
-    }
-
-    /// Clients keep connecting to a task until its withdrawal has reached them. Kills with a deadline cannot wait for that.
-    fn kill(&mut self, core: &Core, launch: LaunchId, grace_ms: u64) {
-        let is_requested =
-            |kill: proffer_types::task::KillOrder| kill.reason == proffer_types::Reason::KillRequested;
-        let held = core
-            .launch(launch)
-            .filter(|it| it.phase == crate::core::Phase::Running && it.kill.is_some_and(is_requested));
-        let order = held.and_then(|held| held.order).filter(|order| order.spec.traffic.shutdown_delay_ms > 0);
-        match (self.delayed_kills.remove(&launch), order) {
-            (None, Some(order)) if grace_ms > 0 && self.makers.discovery.has_substitute(order) => {
-                let due = Instant::now() + Duration::from_millis(order.spec.traffic.shutdown_delay_ms);
-                self.delayed_kills.insert(launch, (due, grace_ms));
-            }
-            _ => self.containerizer.kill(launch, grace_ms),
-        }
+        self.delayed_kills.deadlines().chain(self.send_at).min()
     }
 
     fn launch(&mut self, core: &Core, order: &LaunchOrder, instance: InstanceId) {

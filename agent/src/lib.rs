@@ -8,6 +8,7 @@ mod batching;
 pub mod config;
 pub mod core;
 mod data;
+mod delayed_kills;
 pub mod detect;
 mod devices;
 pub mod discovery;

@@ -57,6 +57,10 @@ impl Table {
         Some(table)
     }
 
+    pub(super) fn get(&self, id: u64) -> Option<&EndpointRecord> {
+        self.records.get(&id)
+    }
+
     /// Applies a complete change, and appends it to the file if that has room.
     pub(super) fn apply(&mut self, change: EndpointTable) {
         self.file = self.file.take().and_then(|(mut file, room)| {

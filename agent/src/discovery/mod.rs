@@ -263,12 +263,16 @@ impl Discovery {
         }
     }
 
-    /// Whether another good task has the main name of this launch.
-    pub(crate) fn has_substitute(&self, order: &proffer_types::record::LaunchOrder) -> bool {
-        let Some(serving) = self.0.as_ref().and_then(|node| node.serving()) else { return false };
-        let others = serving.table.records().filter(|it| it.good && it.id != order.launch.0);
-        let mut names = others.filter_map(|it| it.discovery.as_ref()?.names.first());
-        names.any(|name| Some(name) == order.spec.discovery.names.first())
+    /// Whether another good task has the main name of this killed launch. `None` until the table shows the kill: orders
+    /// overtake changes of the table, so it may lack the successor too.
+    pub(crate) fn has_substitute(&self, order: &proffer_types::record::LaunchOrder) -> Option<bool> {
+        fn main_name(record: &pb::EndpointRecord) -> Option<&String> {
+            record.discovery.as_ref()?.names.first()
+        }
+        let Some(serving) = self.0.as_ref().and_then(|node| node.serving()) else { return Some(false) };
+        let is_withdrawn = serving.table.get(order.launch.0).and_then(main_name).is_none();
+        let mut names = serving.table.records().filter(|it| it.good).filter_map(main_name);
+        is_withdrawn.then(|| names.any(|name| Some(name) == order.spec.discovery.names.first()))
     }
 
     /// Adds the request for the table to a Hello, and notes the address that it advertises.
