@@ -300,6 +300,7 @@ impl Worker {
             Ok(Err(status)) => self.failed(address, &status),
             Ok(Ok(response)) => self.serve(address, (stream, encrypted), response.into_inner(), closed).await,
         };
+        self.discovery.set_session(false);
         if !matches!(outcome, Outcome::Served) {
             self.note_failure(address, why.clone());
         }
@@ -378,6 +379,7 @@ impl Worker {
                 self.spread_ms = *reattach_spread_ms;
                 self.cluster = Some(*cluster);
                 *served = true;
+                self.discovery.set_session(true);
             }
         }
     }

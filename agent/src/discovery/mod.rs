@@ -6,6 +6,7 @@
 //!   table      the endpoint table (journal.rs)
 //!   masters    the masters' addresses
 //!   lost       the agents that this node cannot reach
+//!   outdated   exists while it cannot reach a leader either
 //!   log        the server's errors, which the agent copies to its own log
 //!   etc/       `hosts` and `resolv.conf` of tasks without an image
 //! <work>/endpoints   a recent copy of the table, for a reboot
@@ -88,6 +89,10 @@ impl Files {
 
     fn lost(&self) -> PathBuf {
         self.dir().join("lost")
+    }
+
+    fn outdated(&self) -> PathBuf {
+        self.dir().join("outdated")
     }
 
     fn log(&self) -> PathBuf {
@@ -183,8 +188,10 @@ impl Claim {
         let table = Table::load(&files.table()).or_else(|| Table::load(&saved)).unwrap_or_default();
         let (leader, leaders) = watch::channel(Leader::default());
         let _ = fs::remove_file(files.lost());
+        let _ = fs::remove_file(files.outdated());
         let node = Arc::new(Node {
             lost: Mutex::default(),
+            current_from: Mutex::default(),
             overlay: watch::Sender::new(overlay_records(table.records())),
             names: Mutex::new(Names { hostname, address, dns }),
             serving: server.map(|server| Mutex::new(Serving { server, table, masters: None })),
@@ -209,6 +216,8 @@ struct Node {
     files: Files,
     names: Mutex<Names>,
     lost: Mutex<BTreeSet<u64>>,
+    /// From when the table is taken to be the leader's. `None` without a session.
+    current_from: Mutex<Option<Instant>>,
     serving: Option<Mutex<Serving>>,
     leader: watch::Sender<Leader>,
     /// The records of networks, tunnels, and the tasks that need rules.
@@ -247,6 +256,18 @@ impl Discovery {
     /// The agents that this node cannot reach.
     pub(crate) fn lost(&self) -> BTreeSet<u64> {
         self.0.as_ref().map(|node| lock(&node.lost).clone()).unwrap_or_default()
+    }
+
+    /// Notes that a session has opened or ended. The leader sends nothing if the table is current, so it gets a moment.
+    pub(crate) fn set_session(&self, is_open: bool) {
+        if let Some(node) = &self.0 {
+            *lock(&node.current_from) = is_open.then(|| Instant::now() + TICK);
+        }
+    }
+
+    /// Whether the table follows a leader's.
+    pub(crate) fn is_current(&self) -> bool {
+        self.0.as_ref().is_some_and(|node| node.is_current())
     }
 
     /// Makes names and stable addresses avoid the tasks of these agents.
@@ -303,6 +324,8 @@ impl Discovery {
             serving.table.apply(change);
             // The next tick tries again, and reports a failure.
             let _ = serving.table.sync(&node.files.table());
+            *lock(&node.current_from) = Some(Instant::now());
+            let _ = fs::remove_file(node.files.outdated());
             serving.server.notify(&node.files);
             node.overlay.send_if_modified(|records| {
                 let (count, has_news) = (records.len(), !changed.is_empty());
@@ -327,6 +350,10 @@ impl Discovery {
 impl Node {
     fn serving(&self) -> Option<MutexGuard<'_, Serving>> {
         self.serving.as_ref().map(lock)
+    }
+
+    fn is_current(&self) -> bool {
+        lock(&self.current_from).is_some_and(|from| from <= Instant::now())
     }
 
     async fn follow_masters(self: Arc<Self>, mut leaders: watch::Receiver<Leader>) {
@@ -430,6 +457,11 @@ impl Keeper {
         serving.server.ensure(files)?;
         if !files.masters().exists() {
             serving.write_masters(files)?;
+        }
+        match (!self.node.is_current() && !lock(&self.node.lost).is_empty(), files.outdated().exists()) {
+            (true, false) => fs::write(files.outdated(), "")?,
+            (false, true) => fs::remove_file(files.outdated())?,
+            _ => {}
         }
         synced
     }

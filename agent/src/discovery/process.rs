@@ -231,6 +231,8 @@ struct Follower {
 
 impl Follower {
     async fn refresh(&mut self) {
+        // The agent removes this file after it has written the table, so it is read first.
+        let is_outdated = self.files.outdated().exists();
         // Without a readable file the last table stays in use.
         let changes = self.table.changes().unwrap_or_default();
         let records = || changes.iter().flat_map(|change| &change.records);
@@ -273,6 +275,7 @@ impl Follower {
                 }
             }
         }
+        state.doubtful = if is_outdated { state.zone.lost_addresses() } else { Default::default() };
     }
 
     async fn start_proxy(&self) -> Result<LocalRedirects> {

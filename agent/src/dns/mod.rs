@@ -5,6 +5,7 @@
 
 mod addresses;
 mod forward;
+mod hold;
 mod members;
 mod proxy;
 mod resolver;
@@ -13,7 +14,8 @@ mod server;
 mod tests;
 mod zone;
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub use addresses::{Addresses, DNS_PORT, PROXY_PORT, VIP_PREFIX};
@@ -29,6 +31,8 @@ pub struct State {
     pub zone: Zone,
     /// The DNS servers to which other names are forwarded.
     pub upstreams: Vec<SocketAddr>,
+    /// Addresses that are out of reach, and whose tasks may have been replaced without this node's knowledge.
+    pub(crate) doubtful: BTreeSet<IpAddr>,
 }
 
 /// A [`State`] that can be changed while it is served. Cheap to clone.

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use crate::dns::forward::Forwarder;
 use crate::dns::zone::Answer;
-use crate::dns::{Addresses, NETWORK_DOMAIN, Shared, sample};
+use crate::dns::{Addresses, NETWORK_DOMAIN, Shared, hold, sample};
 
 /// How long clients may cache a response, also a negative one (seconds).
 const TTL: u32 = 1;
@@ -89,7 +89,7 @@ impl Handler {
             return failed(response, ResponseCode::Refused);
         }
         let client = request.src();
-        match self.lookup(question.name(), client) {
+        match self.lookup(question.name(), client).await {
             Answer::Foreign => {
                 let mut servers = self.state.read().upstreams.clone();
                 servers.retain(|server| *server != self.own);
@@ -105,13 +105,13 @@ impl Handler {
         }
     }
 
-    fn lookup(&self, name: &Name, client: SocketAddr) -> Answer {
+    async fn lookup(&self, name: &Name, client: SocketAddr) -> Answer {
         // A dot inside a label must not look like the end of one.
         let text = |label: &[u8]| String::from_utf8_lossy(label).to_ascii_lowercase().replace('.', " ");
         let labels: Vec<String> = name.iter().map(text).collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let addresses = if client.ip().is_loopback() { self.addresses } else { Addresses::BRIDGE };
-        self.state.read().zone.lookup_for(client.ip(), &labels, addresses)
+        hold::answer(&self.state, |zone| zone.lookup_for(client.ip(), &labels, addresses)).await
     }
 }
 

@@ -443,3 +443,23 @@ fn a_silent_task_comes_after_good_ones_and_before_failing_ones() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_doubtful_answer_waits_for_the_next_table() {
+    let shared = Shared::default();
+    {
+        let mut state = shared.write();
+        put_network(&mut state.zone, 1, false, Vec::new());
+        state.zone.lost.insert(1);
+        state.doubtful = state.zone.lost_addresses();
+        assert_eq!(state.doubtful, [ip(1), IpAddr::from([10, 1, 0, 2])].into());
+    }
+    let ask =
+        || hold::answer(&shared, |zone| zone.lookup(&["db-net1", "marathon", "mesos"], Addresses::BRIDGE));
+    assert_eq!(ask().await, Answer::Addresses(vec![ip(1)]), "no table has arrived");
+    let replace = async {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        shared.write().zone.put(999, task("/net1/db", "eng", 2, true));
+    };
+    assert_eq!(tokio::join!(ask(), replace).0, Answer::Addresses(vec![ip(2)]));
+}

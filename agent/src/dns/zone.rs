@@ -132,6 +132,17 @@ pub(crate) fn preferred<T>(items: impl Iterator<Item = (Preference, T)>) -> Vec<
 }
 
 impl Zone {
+    /// The addresses of the tasks on the agents that this node cannot reach.
+    pub(crate) fn lost_addresses(&self) -> BTreeSet<IpAddr> {
+        let addresses = |record: &Record| match record {
+            Record::Task(task) if self.lost.contains(&task.agent.0) => {
+                Some([task.address, own_address(task)])
+            }
+            _ => None,
+        };
+        self.records.values().filter_map(addresses).flatten().collect()
+    }
+
     /// Adds or replaces a record.
     pub fn put(&mut self, id: u64, record: Record) {
         self.remove(id);

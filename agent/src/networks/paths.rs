@@ -14,6 +14,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PEERS_PER_ROUND: usize = 64;
 /// A node is lost after this many rounds without a response.
 const MISSES: u8 = 2;
+/// Its tasks may have been replaced meanwhile, so it stays lost until the table is current, or for this many responses.
+const PROBATION: u8 = 10;
 
 pub(super) async fn watch(mut installed: watch::Receiver<Installed>, discovery: Discovery) {
     // Only nodes that have responded once are listed, because a firewall may drop all pings.
@@ -32,10 +34,9 @@ pub(super) async fn watch(mut installed: watch::Receiver<Installed>, discovery: 
         next = agents.last().map_or(0, |last| last + 1);
         let Ok(responses) = tokio::task::spawn_blocking(move || respond(&addresses)).await else { return };
         for (agent, has_responded) in agents.into_iter().zip(responses.unwrap_or_default()) {
-            if has_responded {
-                misses.insert(agent, 0);
-            } else if let Some(count) = misses.get_mut(&agent) {
-                *count = count.saturating_add(1);
+            if has_responded || misses.contains_key(&agent) {
+                let count = misses.entry(agent).or_default();
+                *count = next_count(*count, has_responded, discovery.is_current());
             }
         }
         discovery.set_lost(
@@ -43,4 +44,22 @@ pub(super) async fn watch(mut installed: watch::Receiver<Installed>, discovery: 
         );
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+fn next_count(misses: u8, has_responded: bool, is_table_current: bool) -> u8 {
+    match has_responded {
+        false => (misses + 1).min(MISSES + PROBATION),
+        true if is_table_current || misses <= MISSES => 0,
+        true => misses - 1,
+    }
+}
+
+#[test]
+fn a_node_returns_with_the_table_or_after_its_probation() {
+    let after =
+        |start, rounds, responds| (0..rounds).fold(start, |count, _| next_count(count, responds, false));
+    let lost = after(0, u8::MAX, false);
+    assert_eq!(next_count(lost, true, true), 0);
+    assert!(after(lost, PROBATION, true) >= MISSES);
+    assert_eq!(after(lost, PROBATION + 1, true), 0);
 }
