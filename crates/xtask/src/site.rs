@@ -19,6 +19,9 @@ pub(crate) struct Args {
     /// Then run this many thousand short tasks, and check that no daemon grows. The first third must fill the masters' histories.
     #[arg(long, default_value_t = 0)]
     churn: u32,
+    /// Run only the rounds of one kind, named as in the results: `partition`, `power_cut`, `drain` and so on.
+    #[arg(long, value_name = "KIND")]
+    only: Option<String>,
     /// The seed of the schedule.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -43,6 +46,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     command.arg(&tests.program).args([TEST, "--exact", "--nocapture"]).env("PATH", install::path());
     command
         .env("PROFFER_SITE_MINUTES", args.minutes.to_string())
+        .envs(args.only.iter().map(|kind| ("PROFFER_SITE_ONLY", kind)))
         .env("PROFFER_SITE_CHURN", args.churn.to_string())
         .env("PROFFER_SITE_SEED", args.seed.to_string());
     Ok(process::show(command, Limit::NONE)?.ok())

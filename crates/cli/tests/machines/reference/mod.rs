@@ -26,6 +26,9 @@ fn three_machines_recover_and_lose_no_row() {
     let number = |name| var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let length = number("PROFFER_SITE_MINUTES").map(Duration::from_mins);
     let seed = number("PROFFER_SITE_SEED").unwrap_or(1);
+    let only = var("PROFFER_SITE_ONLY")
+        .ok()
+        .map(|name| serde_json::from_value::<Kind>(json!(name)).expect("--only"));
     let Some(site) = site("three_machines_recover_and_lose_no_row", HOSTS) else {
         return assert!(length.is_none(), "this machine cannot run the site");
     };
@@ -56,7 +59,8 @@ fn three_machines_recover_and_lose_no_row() {
         Some(Duration::ZERO) => Box::new(std::iter::empty()),
         Some(length) => Box::new(
             faults::schedule(seed)
-                .take_while(move |it| it.number <= Kind::ALL.len() || began.elapsed() < length),
+                .take_while(move |it| it.number <= Kind::ALL.len() || began.elapsed() < length)
+                .filter(move |it| only.is_none_or(|kind| it.kind == kind)),
         ),
         None => Box::new(short.into_iter()),
     };

@@ -31,6 +31,7 @@ impl Verdict {
         worst.rounds += 1;
         worst.full_size_ms = worst.full_size_ms.max(full_size.as_millis());
         for (sent, cause) in failures {
+            println!("  failed after {:.1?}: {cause}", sent.duration_since(start));
             *worst.failures.entry(cause.clone()).or_default() += 1;
             worst.outage_ms = worst.outage_ms.max(sent.duration_since(start).as_millis());
         }
