@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::router::{Mode, Route, Routes, has_labels};
+use crate::router::{Mode, NOT_SELECTED, Route, Routes, has_labels};
 use proffer_deployments::{Actual, Desired};
 use proffer_marathon::status::Endpoint;
 use proffer_marathon::{PathId, Tree};
@@ -172,7 +172,7 @@ impl EdgeStatus {
             };
             self.routes(id).find(|(_, route, has_servers)| *has_servers && !is_kept(route))?;
             // Leaving the group is the usual way to withdraw a service.
-            let mut causes = all.iter().filter(|it| it.path != "/labels/HAPROXY_GROUP");
+            let mut causes = all.iter().filter(|it| it.message != NOT_SELECTED);
             let cause =
                 causes.find(|it| self.routes.warnings.get(id).is_none_or(|known| !known.contains(it)))?;
             Some(format!(

@@ -283,6 +283,8 @@ fn a_route_may_be_withdrawn_on_purpose_but_not_by_a_typo() {
     for (group, label, is_refused) in [
         ("external", "HAPROXY_0_VHOST", false),
         ("internal", "HAPROXY_0_VHOST", false),
+        ("external2", "HAPROXY_0_VHOST", false),
+        ("extrenal", "HAPROXY_0_VHOST", true),
         ("external", "HAPROXY_O_VHOST", true),
     ] {
         let app = json!({"id": "/web", "cmd": "x", "labels": {"HAPROXY_GROUP": group, label: "b.com"}});

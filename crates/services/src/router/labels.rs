@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 const PREFIX: &str = "HAPROXY_";
 /// The group that the edge serves.
 const GROUP: &str = "external";
+/// The warning for a service in another group.
+pub(crate) const NOT_SELECTED: &str =
+    "the edge proxy does not route this service: it needs a TCP port and HAPROXY_GROUP=external";
 /// Most host names, and most paths, of one port.
 const NAMES_MAX: usize = 32;
 /// Most combinations of host name and path of one service. Each is a rule that every request may be compared with.
@@ -79,6 +82,11 @@ fn indexed(label: &str) -> Option<(usize, &str)> {
     Some((index.parse().ok()?, name))
 }
 
+/// `internal` and names like `external2` are usual for the groups of other proxies.
+fn is_misspelled(group: &str) -> bool {
+    !group.starts_with(GROUP) && proffer_marathon::nearest(group, &[GROUP, "internal"]) == Some(GROUP)
+}
+
 /// The ports that a service exposes.
 pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
     let (labels, mut all, mut warnings) = (spec.labels(), Vec::new(), Vec::new());
@@ -104,6 +112,10 @@ pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
     for (index, port) in ports.iter().enumerate().filter(|(_, port)| port.protocol.tcp()) {
         let groups = labels.get(&format!("{PREFIX}{index}_GROUP")).or_else(|| labels.get("HAPROXY_GROUP"));
         if !groups.is_some_and(|groups| words(groups).any(|group| group == GROUP || group == "*")) {
+            if let Some(group) = groups.and_then(|groups| words(groups).find(|group| is_misspelled(group))) {
+                let message = format!("port {index} is in the group `{group}`; did you mean `{GROUP}`?");
+                warnings.push(warning("HAPROXY_GROUP", message));
+            }
             continue;
         }
         is_selected = true;
@@ -127,9 +139,7 @@ pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
         }
     }
     if !is_selected {
-        let message =
-            "the edge proxy does not route this service: it needs a TCP port and HAPROXY_GROUP=external";
-        warnings.push(warning("HAPROXY_GROUP", message));
+        warnings.push(warning("HAPROXY_GROUP", NOT_SELECTED));
     }
     (all, warnings)
 }

@@ -21,6 +21,6 @@ mod tests;
 pub use channel::Channel;
 pub use executor::run;
 pub use labels::Mode;
-pub(crate) use labels::{exposed, has_labels, wildcard_of};
+pub(crate) use labels::{NOT_SELECTED, exposed, has_labels, wildcard_of};
 pub use message::{Generation, Options, Pem, Report, Settings, Table};
 pub use routes::{Claims, Route, Routes};
