@@ -16,7 +16,7 @@ pub(crate) struct Args {
     /// How long to inject faults. Unless it is 0, a run continues until every kind has occurred, and then idles for a tenth of this time.
     #[arg(long, default_value_t = 20)]
     minutes: u32,
-    /// Then run this many thousand short tasks, and check that no daemon grows. The first third must fill the masters' histories.
+    /// Then run this many thousand short tasks, and check that no daemon grows. The first third must fill the masters' histories: use 330 or more.
     #[arg(long, default_value_t = 0)]
     churn: u32,
     /// Run only the rounds of one kind, named as in the results: `partition`, `power_cut`, `drain` and so on.

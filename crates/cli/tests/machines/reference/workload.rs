@@ -53,13 +53,15 @@ pub(super) fn deploy(operator: &Operator, host: &str, version: usize) {
     }
 }
 
-/// A thousand short tasks, and in every third round a deployment.
+/// A thousand short tasks, and in every third round a deployment. Large secrets fill the log as soon as the tasks fill their history.
 pub(super) fn churn(operator: &Operator, round: usize) {
     if round.is_multiple_of(3) {
         await_recovery(operator);
         deploy(operator, HOSTS[0], round);
     }
     operator.on(HOSTS[0], "proffer run --array 1-1000 --cpus 0.2 --mem 32MiB -- true");
+    operator
+        .on(HOSTS[0], "for _ in $(seq 12); do openssl rand -hex 32000 | proffer secret put ads/churn; done");
 }
 
 pub(super) fn roll_back(operator: &Operator, host: &str) {
