@@ -165,6 +165,11 @@ impl Process {
                 }
                 commands.push(format!("set server {path} state ready"));
             }
+            // The checks lag behind at the end of a partition, and a backend without a server that is up responds with 503 at once.
+            if self.loses_last_server_up(route).await? {
+                let staying = route.servers.keys().filter(|id| servers.contains_key(*id));
+                commands.extend(staying.map(|id| format!("set server {}/{id} health up", route.name)));
+            }
             for (id, (_, phase)) in servers.iter_mut().filter(|(id, _)| !route.servers.contains_key(*id)) {
                 if *phase == Phase::Serving {
                     commands.push(format!("set server {}/{id} state maint", route.name));
@@ -180,6 +185,18 @@ impl Process {
             }
         }
         Ok(())
+    }
+
+    /// Whether some servers are up, and `route` has none of them.
+    async fn loses_last_server_up(&self, route: &Route) -> Result<bool, String> {
+        let serving = self.backends[&route.name].iter().filter(|(_, (_, phase))| *phase == Phase::Serving);
+        let (staying, leaving): (Vec<_>, Vec<_>) =
+            serving.map(|(id, _)| id).partition(|id| route.servers.contains_key(*id));
+        if leaving.is_empty() {
+            return Ok(false);
+        }
+        let down = self.servers_with(&route.name, "status", "DOWN").await?;
+        Ok(staying.iter().all(|id| down.contains(*id)) && leaving.iter().any(|id| !down.contains(*id)))
     }
 
     /// Notes which withdrawn servers have no sessions left, and deletes those that have been idle for a while.
@@ -243,7 +260,7 @@ impl Process {
         Ok(rows.filter(has_value).filter_map(|row| row.get(key).map(|id| (*id).to_owned())).collect())
     }
 
-    async fn ask(&self, command: &str) -> Result<String, String> {
+    pub(super) async fn ask(&self, command: &str) -> Result<String, String> {
         let exchange = async {
             let mut stream = UnixStream::connect(&self.socket).await?;
             stream.write_all(format!("{command}\n").as_bytes()).await?;

@@ -505,25 +505,11 @@ async fn certificates_follow_the_host_names_and_a_bad_one_changes_nothing() {
 
 #[tokio::test]
 async fn a_proxy_that_reaches_no_instance_leaves_its_clients_to_its_peers() {
-    if std::process::Command::new("haproxy").arg("-v").output().is_err() {
-        return println!(
-            "SKIPPED: a_proxy_that_reaches_no_instance_leaves_its_clients_to_its_peers: needs haproxy"
-        );
-    }
-    let (dir, agent_ports, (certificate, trusted_proxies)) =
-        (tempfile::tempdir().unwrap(), vec![(19_000, 19_999)], Default::default());
-    let settings = Settings {
-        bind: at(0).ip(),
-        http_port: 19_680,
-        https_port: 19_643,
-        agent_ports,
-        certificate,
-        trusted_proxies,
+    let Some((_dir, mut router, mut routes)) =
+        web_router("a_proxy_that_reaches_no_instance_leaves_its_clients_to_its_peers", 19_600)
+    else {
+        return;
     };
-    let mut router = Router::new(settings, dir.path().to_owned());
-    let mut routes =
-        Routes::resolve([&app("/web", "a", 1, 19_601, &[("0_VHOST", "a.com")])], &[], &Default::default())
-            .routes;
     // The kernel reports multicast addresses as unreachable for TCP, and sends nothing.
     routes[0].servers = [1, 2].map(|n| (n.to_string(), SocketAddr::from(([224, 0, 0, n], 80)))).into();
     let mut table = Table {
@@ -569,4 +555,48 @@ async fn a_proxy_that_reaches_no_instance_leaves_its_clients_to_its_peers() {
         TcpStream::connect(at(19_680)).await.unwrap_err().kind(),
         std::io::ErrorKind::ConnectionRefused
     );
+}
+
+/// A router at the ports `base` + 80 and + 43, and a route for `a.com` and the port `base` + 1.
+fn web_router(test: &str, base: u16) -> Option<(tempfile::TempDir, Router, Vec<Route>)> {
+    if std::process::Command::new("haproxy").arg("-v").output().is_err() {
+        println!("SKIPPED: {test}: needs haproxy");
+        return None;
+    }
+    let settings = Settings {
+        bind: at(0).ip(),
+        http_port: base + 80,
+        https_port: base + 43,
+        agent_ports: vec![(19_000, 19_999)],
+        certificate: None,
+        trusted_proxies: None,
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let router = Router::new(settings, dir.path().to_owned());
+    let web = app("/web", "a", 1, base + 1, &[("0_VHOST", "a.com")]);
+    Some((dir, router, Routes::resolve([&web], &[], &Claims::new()).routes))
+}
+
+#[tokio::test]
+async fn servers_that_are_down_are_tried_when_the_last_other_one_leaves() {
+    let Some((_dir, mut router, routes)) =
+        web_router("servers_that_are_down_are_tried_when_the_last_other_one_leaves", 19_700)
+    else {
+        return;
+    };
+    let mut table = Table { routes, ..Table::default() };
+    let _near = TcpListener::bind(at(19_798)).await.unwrap();
+    table.routes[0].servers = [("near".into(), at(19_798)), ("far".into(), at(19_799))].into();
+    router.step(&table).await;
+    let (process, name) = (router.current.as_ref().unwrap(), table.routes[0].name.clone());
+    // As if its check were waiting for a timeout.
+    for command in [format!("disable health {name}/far"), format!("set server {name}/far health down")] {
+        assert_eq!(process.ask(&command).await.unwrap().trim(), "");
+    }
+    table.routes[0].servers.remove("near");
+    let far = TcpListener::bind(at(19_799)).await.unwrap();
+    tokio::spawn(axum::serve(far, axum::Router::new().fallback(async || "far")).into_future());
+    router.step(&table).await;
+    assert!(get(at(19_780), "a.com", "/").await.ends_with("far"));
+    assert_eq!(router.starts, 1);
 }
