@@ -18,7 +18,7 @@ async fn an_address_follows_its_service_to_another_machine() {
         good(cli(cluster, &format!("network create {name} --role *")).await);
     }
     let client = Host::run(cluster, "client", 0, "--network shop").await;
-    let stranger = Host::run(cluster, "stranger", 0, "--network other").await;
+    let outsider = Host::run(cluster, "outsider", 0, "--network other").await;
     let (sender, mut first) = (client.within(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket"), None);
     for host in ["n0", "n1"] {
         let marker = marker();
@@ -35,7 +35,7 @@ async fn an_address_follows_its_service_to_another_machine() {
         let (stream, seen) = client.connect(stable).await;
         assert_eq!(seen, client.address);
         app.connect(stable).await;
-        assert!(!stranger.reaches(stable));
+        assert!(!outsider.reaches(stable));
 
         let receiver = app.within(|| UdpSocket::bind("0.0.0.0:80")).expect("a socket");
         receiver.set_read_timeout(Some(SILENCE)).expect("a socket");
