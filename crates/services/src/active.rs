@@ -396,6 +396,7 @@ impl Active {
             self.agents.refresh.notify_one();
         }
         self.edge.after_plan(&self.desired, &self.tasks.actual, &mut plan, &mut self.offers.held, now);
+        self.offers.held_for_tasks().for_each(|offer| self.edge.withhold_ports(offer));
         self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
         plan.kill.iter().for_each(|task| self.offers.send(Call::Kill(task.clone())));
         let requests = proffer_deployments::requests(&plan, &self.tasks.actual);

@@ -3,6 +3,7 @@
 
 pub(crate) mod calls;
 mod launch;
+mod quarantine;
 pub(crate) mod settings;
 mod status;
 #[cfg(test)]
@@ -105,6 +106,7 @@ pub(crate) struct Edge {
     routers: BTreeMap<AgentId, Router>,
     attempts: BTreeMap<AgentId, Attempts>,
     waits: BTreeMap<InstanceId, Wait>,
+    quarantine: quarantine::Quarantine,
     /// Whether offers that were declined may now fit a router.
     revive: bool,
     pub(crate) calls: Vec<Call>,
@@ -119,7 +121,7 @@ impl Edge {
         tasks: &[TaskView],
         now: u64,
     ) -> Self {
-        let (routers, attempts, waits, calls) = Default::default();
+        let (routers, attempts, waits, quarantine, calls) = Default::default();
         let routes = Arc::new(Routes { claims, ..Routes::default() });
         let table = Table { generation: (session.0, 0), ..Table::default() };
         let mut edge = Self {
@@ -132,6 +134,7 @@ impl Edge {
             routers,
             attempts,
             waits,
+            quarantine,
             revive: false,
             calls,
         };
@@ -384,8 +387,13 @@ impl Edge {
         plan.wake_ms = wake.into_iter().chain(plan.wake_ms).min();
     }
 
+    /// Removes the ports that another team's outdated routes may lead to.
+    pub(crate) fn withhold_ports(&self, offer: &mut Offer) {
+        self.quarantine.withhold(offer);
+    }
+
     fn update_table(&mut self, desired: &Desired, actual: &Actual, plan: &Plan, now: u64) {
-        let mut routes = self.routes.routes.clone();
+        let (mut routes, mut targets) = (self.routes.routes.clone(), Vec::new());
         let (mut joining, mut silent) = (BTreeSet::new(), vec![BTreeMap::new(); routes.len()]);
         for ((id, config), ports) in &self.routes.configurations {
             for instance in actual.instances(id).filter(|instance| instance.id.config() == *config) {
@@ -400,6 +408,9 @@ impl Edge {
                 for (index, route) in ports {
                     let server =
                         address(actual, instance, spec, *index).map(|at| (server_id(&instance.id), at));
+                    if let Some((_, at)) = server.as_ref().filter(|_| spec.ports()[*index].published) {
+                        targets.push((instance.agent, at.port(), Role::new(spec.role()).unwrap_or_default()));
+                    }
                     if serves { &mut routes[*route].servers } else { &mut silent[*route] }.extend(server);
                 }
             }
@@ -426,6 +437,8 @@ impl Edge {
             self.table.generation.1 += 1;
             self.table.routes = routes;
         }
+        let confirmed = Vec::from_iter(self.routers.values().map(Router::confirmed));
+        self.quarantine.update(targets, self.table.generation, &confirmed);
         let is_leaving = |id| actual.instance(id).is_some_and(|instance| instance.route == Route::Leaving);
         self.waits.retain(|id, wait| match wait.route {
             Route::Joining => joining.contains(id),

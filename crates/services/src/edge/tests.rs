@@ -297,3 +297,28 @@ fn a_route_may_be_withdrawn_on_purpose_but_not_by_a_typo() {
         );
     }
 }
+
+#[test]
+fn other_teams_get_no_port_that_a_silent_router_still_knows() {
+    let offered = |bench: &Bench, role: &str| {
+        let mut offer = Offer {
+            id: proffer_types::OfferId::default(),
+            agent: AGENT,
+            role: Role::new(role).unwrap(),
+            resources: proffer_types::Resources::parse("ports:[31000-31001]").unwrap(),
+            hostname: "n1".into(),
+            attributes: [].into(),
+            unavailability: None,
+        };
+        bench.edge.withhold_ports(&mut offer);
+        Vec::from_iter(offer.resources.ports().values())
+    };
+    let mut bench = Bench::withdrawn();
+    let own = bench.desired.tree().services().values().next().unwrap().spec.role().to_owned();
+    bench.add_confirming_router();
+    assert_eq!(bench.turn(CONFIRM_MS).0, Route::Out);
+    assert_eq!([offered(&bench, "other"), offered(&bench, &own)], [vec![31_001], vec![31_000, 31_001]]);
+    bench.confirm(false);
+    bench.turn(1);
+    assert_eq!(offered(&bench, "other"), [31_000, 31_001]);
+}

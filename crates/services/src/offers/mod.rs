@@ -64,6 +64,11 @@ impl Offers {
         }
     }
 
+    /// The held offers for services and jobs. Packages choose their ports before they get an offer.
+    pub(crate) fn held_for_tasks(&mut self) -> impl Iterator<Item = &mut Offer> {
+        self.held.iter_mut().filter(|offer| !self.packages.roles.contains_key(&offer.role))
+    }
+
     /// Divides the held offers, and requests further ones. Within a role the order is: packages, a gang whose demand is
     /// stated, services, other jobs. `requests` are those of the services, and `place` returns their draft for each offer.
     /// Returns the offers that the packages and the jobs must accept or decline.
