@@ -105,6 +105,7 @@ async fn run_waits_for_an_exclusive_volume_and_says_why() {
     hold(&cluster, "db/pg", "first").await;
     assert_eq!(show(&cluster, "db/pg").await["users"][0]["task_id"], "first");
     let second = waiting(&cluster, "db/pg", "/first uses it").await;
+    assert_eq!(json(cli(&cluster, "volume grow db/pg --size 32MiB -o json").await)["size_bytes"], 32 << 20);
     refused(&cli(&cluster, "volume destroy db/pg --yes").await, 6, "first");
     good(cli(&cluster, "kill first").await);
     assert_eq!(printed(second).await, "kept\n");

@@ -36,7 +36,7 @@ pub(crate) enum VolumeVerb {
         #[arg(long, value_name = "KEY=VALUE", value_parser = label)]
         label: Vec<(String, String)>,
     },
-    /// Increase the size of a volume. An exclusive one must not be in use.
+    /// Increase the size of a volume, also while it is in use.
     Grow {
         #[command(flatten)]
         named: Named,

@@ -186,6 +186,12 @@ impl Broker {
             Change::StatusConfirmed { launch, agent, task_seq } => {
                 self.send_confirm(registry, *agent, *launch, *task_seq)
             }
+            Change::TaskGrew { launch, before } => {
+                if let Some(task) = registry.task(*launch) {
+                    self.tell(Event::Returned(grant(task.framework, &task.role, task.agent, before)));
+                    self.tell(Event::Used(grant(task.framework, &task.role, task.agent, &task.resources)));
+                }
+            }
             Change::ResourcesReturned { framework, role, agent, resources, .. } => {
                 // The allocator has already forgotten the tasks of a removed agent.
                 if self.agents.contains_key(agent) && registry.agent(*agent).is_some() {

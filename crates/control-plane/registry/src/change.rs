@@ -177,6 +177,8 @@ pub enum Change {
     AgentDueDone { agent: AgentId },
     /// An agent's reservations or volumes have changed. Comes before the tasks that the same entry launches.
     ClaimsChanged { agent: AgentId },
+    /// A live task holds more than `before`, because its exclusive volume has grown. Follows [`Self::ClaimsChanged`].
+    TaskGrew { launch: LaunchId, before: Resources },
     /// A volume's record is new, or has another state or size. `state` is `None` if the record was removed.
     VolumeChanged { name: VolumeName, uid: u64, agent: AgentId, state: Option<VolumeState> },
     /// A role has other settings.

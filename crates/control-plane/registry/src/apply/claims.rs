@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proffer_types::AgentId;
 use proffer_types::claim::{ClaimOrder, Claims};
 use proffer_types::command::Rejection;
 use proffer_types::volume::{PersistentVolume, VolumeCondition, VolumeInfo, VolumeState};
+use proffer_types::{AgentId, Resources, VolumeName};
 
 use super::Step;
 use super::calls::Reply;
@@ -21,7 +21,25 @@ impl Step<'_> {
         }
         let edits = draft.edits;
         self.commit(edits);
+        if let ClaimOrder::Grow { name, .. } = order {
+            self.grow_holder(name);
+        }
         Reply::default()
+    }
+
+    /// The resources of an exclusive volume's user include the volume.
+    fn grow_holder(&mut self, name: &VolumeName) -> Option<()> {
+        let volume = self.state.volume(name)?;
+        let task = self.state.volume_users(volume).find(|task| task.resources.volume(name).is_some())?;
+        let (launch, agent, before) = (task.launch_id, task.agent, task.resources.clone());
+        let grown = |held: &Resources| {
+            held.filter(|it| it.volume_name().as_ref() != Some(name)).checked_add(&volume.resources()).ok()
+        };
+        let (resources, used) = (grown(&before)?, grown(&self.state.agent(agent)?.used)?);
+        self.state.tasks.get_mut(&launch)?.resources = resources;
+        self.state.agents.get_mut(&agent)?.used = used;
+        self.tell(Change::TaskGrew { launch, before });
+        Some(())
     }
 
     pub(super) fn report_volumes(

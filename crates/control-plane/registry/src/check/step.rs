@@ -79,9 +79,13 @@ fn task_step(a: &Task, b: &Task) -> Result<(), Violation> {
 
 fn end_step(a: &Task, b: &Task) -> Result<(), Violation> {
     let id = a.launch_id;
+    let without_sizes = |task: &Task| {
+        (task.resources.filter(|it| !it.is_volume()), Vec::from_iter(task.resources.volumes().map(|it| it.0)))
+    };
     let same = a.task_id == b.task_id
         && (a.framework, a.agent, a.digest, a.agent_seq) == (b.framework, b.agent, b.digest, b.agent_seq)
-        && (&a.resources, a.group, &a.kind) == (&b.resources, b.group, &b.kind)
+        && (a.group, &a.kind) == (b.group, &b.kind)
+        && (a.resources == b.resources || without_sizes(a) == without_sizes(b))
         && a.created_at == b.created_at;
     ensure("what a task is does not change", same, || format!("{id:?}"))?;
     let (from, to) = (&a.status, &b.status);

@@ -92,7 +92,7 @@ impl<'s> Draft<'s> {
                 self.check_new(volume, false)?;
                 self.create(agent, volume, from, VolumeState::Creating)
             }
-            Conversion::Grow { name, bytes } => self.grow(existing(name)?, *bytes, offered),
+            Conversion::Grow { name, bytes } => self.grow(existing(name)?, *bytes, offered, false),
             Conversion::Destroy { name } => {
                 let volume = existing(name)?;
                 require(!mounted.contains(name), Refusal::InUse)?;
@@ -179,11 +179,12 @@ impl<'s> Draft<'s> {
         volume: &PersistentVolume,
         bytes: u64,
         pool: &Resources,
+        may_be_held: bool,
     ) -> Result<Edit, Refusal> {
         require((volume.info.bytes..=AMOUNT_MAX).contains(&bytes), Refusal::InvalidOperation)?;
         require(volume.is_usable(), Refusal::VolumeUnavailable)?;
-        // A task's resources never change, and those of an exclusive volume's user include the volume.
-        require(volume.info.shared || self.state.volume_users(volume).next().is_none(), Refusal::InUse)?;
+        let is_held = !volume.info.shared && self.state.volume_users(volume).next().is_some();
+        require(may_be_held || !is_held, Refusal::InUse)?;
         let mut sources: Vec<Attribution> =
             [Some(volume.reservation.clone()), volume.reservation.unreserve()]
                 .into_iter()

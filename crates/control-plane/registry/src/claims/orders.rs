@@ -5,7 +5,7 @@ use proffer_types::command::Refusal;
 use proffer_types::resources::ScalarKind;
 use proffer_types::volume::{Labels, NewVolume, PersistentVolume, VolumeState, check_labels};
 use proffer_types::{
-    Agent, AgentId, Attribution, ClusterTime, Quantities, Resources, Role, VolumeName, features,
+    Agent, AgentId, Attribution, ClusterTime, Quantities, Resources, Role, VolumeName, features, level,
 };
 
 use super::draft::{Draft, Edit, is_replaceable, require, reserve, unreserve};
@@ -102,7 +102,7 @@ impl<'s> Draft<'s> {
             ClaimOrder::Grow { name, bytes } => {
                 let volume = state.volume(name).ok_or(Refusal::UnknownVolume)?;
                 let agent = agent_of(volume.agent).map_err(|_| Refusal::VolumeUnavailable)?;
-                let edit = self.grow(volume, *bytes, &self.free(agent));
+                let edit = self.grow(volume, *bytes, &self.free(agent), state.level() >= level::V0_5);
                 (agent, edit.map_err(|why| if why == Refusal::NotOffered { Refusal::NoRoom } else { why })?)
             }
             ClaimOrder::Destroy { name, agent } => {

@@ -521,7 +521,7 @@ fn kind(change: &Change) -> &'static str {
         Change::AgentDueDone { .. } => "agent due",
         Change::Preemption { .. } => "preemption",
         Change::RoleChanged { .. } => "role changed",
-        Change::ClaimsChanged { .. } => "claims changed",
+        Change::ClaimsChanged { .. } | Change::TaskGrew { .. } => "claims changed",
         Change::VolumeChanged { .. } => "volume changed",
         Change::FrameworkAdded { .. } => "framework added",
         Change::SessionOpened { .. } => "session opened",

@@ -78,7 +78,8 @@ fn an_exclusive_volume_has_one_user_until_that_is_terminal() {
     assert_eq!(answer(&changes).outcomes, [Some(Refusal::AgentUnavailable), Some(Refusal::InUse)]);
     lab.lose(agent);
     assert_eq!(lab.claim(destroy_pg()), Err(Refusal::InUse));
-    assert_eq!(lab.claim(ClaimOrder::Grow { name: name(PG), bytes: 2 * GIB }), Err(Refusal::InUse));
+    lab.run(Command::Upgrade { call: AdminId::default(), level: proffer_types::level::KNOWN });
+    assert_eq!(lab.claim(ClaimOrder::Grow { name: name(PG), bytes: 2 * GIB }), Ok(()));
 
     lab.attach(agent);
     lab.report(launch, 2, TaskState::Killed);
