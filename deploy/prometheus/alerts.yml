@@ -170,3 +170,14 @@ groups:
           summary: The certificate {{ $labels.secret }} expires within 14 days, or cannot be used
           description: >-
             Store a new one with `proffer secret put {{ $labels.secret }}`. The edge proxies load it without a restart.
+
+      - alert: ProfferVolumeFillsUp
+        expr: max by (volume) (proffer_volume_used_ratio) >= 0.8
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The volume {{ $labels.volume }} is {{ $value | humanizePercentage }} full
+          description: >-
+            `proffer volume grow {{ $labels.volume }} --size SIZE` enlarges it while it is in use. For a package, raise its
+            option for the disk with `proffer package upgrade`.

@@ -105,7 +105,15 @@ fn gauges(view: Option<&View>, now: u64) -> Catalogue {
         &["secret"],
         "When a certificate of the edge proxy expires; 0 if its secret is unusable",
     );
+    let used = list.gauges(
+        "proffer_volume_used_ratio",
+        &["volume"],
+        "The part of a persistent volume's size that is used",
+    );
     let Some(View { desired, actual, edge, .. }) = view else { return list };
+    for (name, volume) in actual.cluster().volumes.iter() {
+        used.set(&[name.as_str()], volume.used_percent as f64 / 100.0);
+    }
     edge.expiries().into_iter().for_each(|(secret, at)| expiry.set(&[secret.as_str()], at as f64));
     active.set(&[], 1.0);
     let mut statuses = Vec::new();

@@ -68,6 +68,7 @@ fn volume(row: &Volume) -> proffer_cluster::Volume {
         host: row.hostname.clone(),
         disk: given(&row.disk),
         bytes: row.size_bytes,
+        used_percent: row.used_bytes.unwrap_or(0) / (row.size_bytes / 100).max(1),
         state: VolumeState::named(&row.state),
         problem: given(&row.message).filter(|_| row.state == volume::VolumeState::Creating),
     }

@@ -118,6 +118,8 @@ pub struct Volume {
     /// The extra disk; `None` for the work directory's.
     pub disk: Option<String>,
     pub bytes: u64,
+    /// How much of its size is used, as far as its agent has reported.
+    pub used_percent: u64,
     pub state: VolumeState,
     /// Why its agent cannot create it.
     pub problem: Option<String>,

@@ -55,7 +55,17 @@ impl Masters {
     pub fn create(&mut self, agent: AgentId, NewVolume { name, bytes, disk, .. }: NewVolume) {
         self.created += 1;
         let (uid, host, state) = (self.created, self.agent(agent).host.clone(), VolumeState::Ready);
-        let volume = Volume { name: name.clone(), uid, agent, host, disk, bytes, state, problem: None };
+        let volume = Volume {
+            name: name.clone(),
+            uid,
+            agent,
+            host,
+            disk,
+            bytes,
+            used_percent: 0,
+            state,
+            problem: None,
+        };
         assert_eq!(self.volumes.insert(name, volume), None, "a volume is replaced");
     }
 
