@@ -130,6 +130,37 @@ impl Vip {
     }
 }
 
+/// A VIP that `proffer-services` moves between running tasks, by writing to its state. No other task can have its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FloatingVip {
+    pub vip: Vip,
+    /// The id of the task that it leads to; empty if there is none.
+    pub task: String,
+    /// The name of that task's port.
+    pub port: String,
+}
+
+impl FloatingVip {
+    /// The prefix of their keys.
+    pub const PREFIX: &str = "floating-vip:";
+
+    /// Its key and value.
+    pub fn to_state(&self) -> (String, Vec<u8>) {
+        let Self { vip, task, port } = self;
+        (format!("{}{}:{}", Self::PREFIX, vip.name, vip.port), format!("{port} {task}").into_bytes())
+    }
+
+    /// The inverse of [`to_state`](Self::to_state).
+    pub fn from_state(key: &str, value: &[u8]) -> Option<Self> {
+        let (port, task) = str::from_utf8(value).ok()?.split_once(' ')?;
+        Some(Self {
+            vip: Vip::parse(key.strip_prefix(Self::PREFIX)?).ok()?,
+            task: task.into(),
+            port: port.into(),
+        })
+    }
+}
+
 /// What [`is_name`] requires, for error messages.
 pub const NAME_RULE: &str =
     "must be at most 128 bytes: DNS labels of 1 to 63 characters from a-z, 0-9, `-` and `_`, joined by dots";

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_registry::Registry;
-use proffer_types::discovery::{self, Record, TaskRecord};
+use proffer_types::discovery::{self, FloatingVip, Record, TaskRecord, VIPS_MAX};
+use proffer_types::framework::SERVICES_NAME;
 use proffer_types::{Agent, AgentId, FrameworkId, LaunchId};
 
 use super::table::{Changes, Entry};
@@ -11,8 +12,8 @@ use super::table::{Changes, Entry};
 /// Agents that are in the table. Every agent gets all of them, so more would make the cost grow with the square of their number.
 const AGENTS_MAX: usize = 1_000;
 
-/// The names of the frameworks that have a DNS domain.
-type Domains = BTreeMap<FrameworkId, String>;
+/// The names and floating VIPs of the frameworks that have a DNS domain.
+type Domains = BTreeMap<FrameworkId, (String, Vec<FloatingVip>)>;
 
 /// Remembers what the table was last derived from.
 #[derive(Default)]
@@ -35,7 +36,9 @@ impl Tracker {
     /// The records that may differ from those at the last call.
     pub(super) fn advance(&mut self, registry: &Registry) -> Changes {
         let owners = registry.name_owners().filter(|owner| discovery::is_domain(&owner.info.name));
-        let domains: Domains = owners.map(|owner| (owner.id, owner.info.name.clone())).collect();
+        let domains: Domains = owners
+            .map(|owner| (owner.id, (owner.info.name.clone(), floating_vips(registry, owner.id))))
+            .collect();
         let (launches, have_agents_changed) = self.changed(registry, &domains);
         let (was_empty, mut changes) = (self.tasks.is_empty(), Changes::new());
         for launch in launches {
@@ -93,9 +96,24 @@ impl Tracker {
 
 fn task_record(registry: &Registry, domains: &Domains, launch: LaunchId) -> Option<Record> {
     let task = registry.task(launch).filter(|task| !task.is_executor() || task.network().is_some())?;
-    let domain = domains.get(&task.framework).map_or("", String::as_str);
+    let (domain, floating) = domains.get(&task.framework).map_or(("", &[][..]), |it| (&it.0, &it.1));
     let agent = registry.agent(task.agent)?;
-    TaskRecord::of(task, agent.info.address?, domain, agent.is_silent()).map(Record::Task)
+    let mut record = TaskRecord::of(task, agent.info.address?, domain, agent.is_silent())?;
+    for (_, port) in record.ports.iter_mut().chain(record.member.iter_mut().flat_map(|it| &mut it.ports)) {
+        port.vips.retain(|vip| floating.iter().all(|it| it.vip.name != vip.name));
+        let own = floating.iter().filter(|it| it.task == task.task_id.as_str() && it.port == port.name);
+        port.vips.extend(own.map(|it| it.vip.clone()));
+        port.vips.truncate(VIPS_MAX);
+    }
+    Some(Record::Task(record))
+}
+
+fn floating_vips(registry: &Registry, framework: FrameworkId) -> Vec<FloatingVip> {
+    if registry.name_owner(SERVICES_NAME) != Some(framework) {
+        return Vec::new();
+    }
+    let store = registry.store(framework);
+    store.scan(FloatingVip::PREFIX, "").filter_map(|it| FloatingVip::from_state(&it.key, &it.value)).collect()
 }
 
 fn has_networks(registry: &Registry) -> bool {
