@@ -3,6 +3,7 @@
 //! A [`Zone`] holds the endpoint table and decides what a name means, without I/O. [`serve_dns`] and [`serve_vips`] put it on
 //! sockets. All sockets are on the node's loopback (see [`Addresses`]), so other machines cannot use them.
 
+mod abandoned;
 mod addresses;
 mod forward;
 mod hold;

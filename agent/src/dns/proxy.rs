@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use crate::dns::abandoned::Watchers;
 use crate::dns::{Addresses, Shared, sample};
 
 /// The most connections. Further ones are reset.
@@ -29,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Proxies each connection that was redirected to `listener`. Never returns.
 pub async fn serve_vips(listener: TcpListener, state: Shared) {
-    let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let (connections, watchers) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Watchers::default());
     loop {
         let Ok((client, from)) = listener.accept().await else {
             sleep(PAUSE).await;
@@ -40,19 +41,28 @@ pub async fn serve_vips(listener: TcpListener, state: Shared) {
             continue;
         };
         let vip = sockopt::ip_original_dst(&client).ok();
-        let backends = vip.and_then(|vip| {
-            Some(state.read().zone.backends(from.ip(), Addresses::slot(*vip.ip())?, vip.port()))
-        });
-        let state = state.clone();
+        let Some(vip) = vip.and_then(|vip| Some((Addresses::slot(*vip.ip())?, vip.port()))) else {
+            reset(&client);
+            continue;
+        };
+        let backends = state.read().zone.backends(from.ip(), vip.0, vip.1);
+        let (state, watchers) = (state.clone(), watchers.clone());
         tokio::spawn(async move {
-            relay(client, from.ip(), sample(backends.unwrap_or_default(), ATTEMPTS_MAX), &state).await;
+            let abandoned = |backend| watchers.abandoned((from.ip(), vip, backend), &state);
+            relay(client, from.ip(), sample(backends, ATTEMPTS_MAX), &state, abandoned).await;
             drop(permit);
         });
     }
 }
 
 /// Connects `client` to the first of `backends` that accepts. The policy must let its address, `from`, reach them.
-pub(crate) async fn relay(mut client: TcpStream, from: IpAddr, backends: Vec<SocketAddr>, state: &Shared) {
+pub(crate) async fn relay<F: Future<Output = ()>>(
+    mut client: TcpStream,
+    from: IpAddr,
+    backends: Vec<SocketAddr>,
+    state: &Shared,
+    abandoned: impl Fn(SocketAddr) -> F,
+) {
     for backend in backends {
         let is_member = state.read().zone.networks.of(backend.ip()).is_some();
         let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, connect(backend, is_member)).await else {
@@ -71,6 +81,7 @@ pub(crate) async fn relay(mut client: TcpStream, from: IpAddr, backends: Vec<Soc
         tokio::select! {
             copied = tokio::io::copy_bidirectional(&mut client, &mut server) => if copied.is_ok() { return },
             () = revoked, if is_member => {}
+            () = abandoned(backend) => {}
         }
         reset(&server);
         break;
@@ -79,7 +90,7 @@ pub(crate) async fn relay(mut client: TcpStream, from: IpAddr, backends: Vec<Soc
 }
 
 /// The node's rules would judge a connection into a named network by the proxy's address, and not by its client's.
-async fn connect(backend: SocketAddr, is_exempt: bool) -> io::Result<TcpStream> {
+pub(super) async fn connect(backend: SocketAddr, is_exempt: bool) -> io::Result<TcpStream> {
     let socket = if backend.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if is_exempt {
         setsockopt(&socket, Mark, &EXEMPT_MARK)?;

@@ -424,7 +424,9 @@ async fn the_proxy_tries_another_backend_and_resets_if_there_is_none() {
             client.shutdown().await.unwrap();
         }
         let accepted = front.accept().await.unwrap().0;
-        tokio::spawn(async move { proxy::relay(accepted, ip(99), backends, &Shared::default()).await });
+        tokio::spawn(async move {
+            proxy::relay(accepted, ip(99), backends, &Shared::default(), |_| std::future::pending()).await
+        });
         let mut response = String::new();
         let read = client.read_to_string(&mut response).await;
         assert_eq!(read.ok().map(|_| response.as_str()), wanted);
