@@ -334,6 +334,7 @@ impl Active {
             }
             ClusterEvent::Rescinded(ids) => self.offers.held.retain(|offer| !ids.contains(&offer.id)),
             ClusterEvent::AgentLost { .. } | ClusterEvent::AgentUnavailability { .. } => {
+                self.packages.on_agents_changed();
                 self.agents.refresh.notify_one();
             }
             ClusterEvent::Disconnected => {

@@ -342,3 +342,37 @@ async fn a_package_needs_the_grants_of_its_tasks() {
     assert_eq!(oli.get(PACKAGES).await, json!({"packages": []}));
     assert_eq!(oli.get("/proffer/v1/services").await, json!({"services": []}));
 }
+
+#[tokio::test]
+async fn a_vip_follows_the_lead_and_no_service_can_take_it() {
+    if !is_root("a_vip_follows_the_lead_and_no_service_can_take_it") {
+        return;
+    }
+    let serve = "echo ${POD_NAME:-service} >index.html; exec python3 -m http.server -b 127.0.0.1 $PORT0";
+    let services = Services::start(volumes::options(1), 1).await;
+    let ports = json!([{"port": 0, "labels": {"VIP_0": "main.notes:80"}}]);
+    let app = json!({"id": "/other", "cmd": serve, "cpus": 0.1, "mem": 64, "portDefinitions": ports});
+    services.api.ok("POST", "/v2/apps", app).await;
+    let reaches = async |name: &str| {
+        let get = "run -- curl -s --noproxy * main.notes.marathon.l4lb.thisdcos.directory";
+        until(name, LIMIT, async || {
+            (volumes::cli(&services.cluster, get).await.stdout.trim() == name).then_some(())
+        })
+        .await;
+    };
+    reaches("service").await;
+
+    let mut request = install(json!({}));
+    request["package"]["plan.toml"] = format!(
+        "endpoints.web = {{ pod = 'node', port = 'web', leader_vip = 'main:80' }}\n[pod.node]\ncount = 2\ncpus = 0.1\nmem = 64\n\
+         ports = ['web']\nargv = ['sh', '-c', '{serve}']\nready = {{ tcp = 'web' }}\nlead = {{ command = ['true'] }}"
+    )
+    .into();
+    services.api.ok("POST", PACKAGES, request).await;
+    settled(&services).await;
+    reaches("node-0").await;
+    services.api.ok("POST", &format!("{NOTES}/pods/node/1/promote"), Value::Null).await;
+    reaches("node-1").await;
+    services.api.ok("DELETE", NOTES, Value::Null).await;
+    reaches("service").await;
+}

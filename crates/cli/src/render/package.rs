@@ -123,12 +123,13 @@ pub(crate) struct Shown<'a> {
     endpoints: &'a [Endpoint],
     options: &'a Value,
     secrets: &'a Value,
+    warnings: &'a [String],
 }
 
 impl<'a> Shown<'a> {
     pub(crate) fn of(detail: &'a Detail) -> Self {
-        let Detail { summary, pods, endpoints, options, secrets, .. } = detail;
-        Self { summary, pods, endpoints, options, secrets }
+        let Detail { summary, pods, endpoints, options, secrets, warnings, .. } = detail;
+        Self { summary, pods, endpoints, options, secrets, warnings }
     }
 }
 
@@ -237,6 +238,7 @@ fn table<R: Record>(out: &Out, rows: &[R]) -> String {
 }
 
 pub(crate) fn installed(out: &Out, detail: &Detail, about: &About) -> String {
+    warn(&detail.warnings);
     let notes = about.post_install_notes.clone().unwrap_or_default();
     let notes = render(&notes, &detail.context, Escape::None).unwrap_or(notes);
     format!(
@@ -255,5 +257,10 @@ pub(crate) fn show(out: &Out, detail: &Detail) -> Result<(), Failure> {
             clean(&format!("{} {} on {}: {}", left.kind, left.name, left.host, left.note)) + "\n"
         }),
     );
+    let vips = std::collections::BTreeSet::from_iter(
+        detail.endpoints.iter().filter_map(|it| it.leader_vip.as_ref()),
+    );
+    text.extend(vips.into_iter().map(|vip| format!("Tasks reach the leader at {}\n", clean(vip))));
+    text.extend(detail.warnings.iter().map(|warning| format!("warning: {}\n", clean(warning))));
     out.said(&Shown::of(detail), &text)
 }

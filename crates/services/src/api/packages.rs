@@ -328,11 +328,19 @@ fn detail(call: &Call, snapshot: &Snapshot, installation: &Installation) -> Deta
     let mut detail = survey.describe(&|agent| call.view.agent_text(agent));
     detail.framework.clone_from(&call.view.framework);
     detail.summary.name = installations::shown_name(&call.access, snapshot, installation);
-    if !call.access.changes(&installation.role) {
+    if call.access.changes(&installation.role) {
+        detail.warnings.extend(installation.notices());
+    } else {
         (detail.options, detail.given, detail.context, detail.secrets) = Default::default();
-        let sentences =
-            detail.pods.iter_mut().map(|pod| &mut pod.waiting).chain([&mut detail.summary.waiting]);
-        sentences.flatten().for_each(|text| text.truncate(text.find(OUTPUT).unwrap_or(text.len())));
+        let sentences = detail
+            .pods
+            .iter_mut()
+            .map(|pod| &mut pod.waiting)
+            .chain([&mut detail.summary.waiting, &mut detail.rolled_back]);
+        sentences
+            .flatten()
+            .chain(&mut detail.warnings)
+            .for_each(|text| text.truncate(text.find(OUTPUT).unwrap_or(text.len())));
     }
     detail
 }

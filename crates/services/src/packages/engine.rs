@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use proffer_client::orders::DestroyVolumeRequest;
+use proffer_client::orders::{DestroyVolumeRequest, GrowVolumeRequest};
 use proffer_client::{Acknowledgement, Handle, Offer, TaskView};
 use proffer_cluster::Requests;
 use proffer_packages::plan::{
@@ -33,13 +33,16 @@ const STEPS_MAX: usize = 16;
 pub(crate) const OUTPUT: &str = "; its last output: ";
 const OUTPUT_CHARS_MAX: usize = 300;
 
+/// A hook that succeeds may have printed a warning.
+type HookResult = (HookId, Result<Option<String>, String>);
+
 pub(super) struct Engine {
     term: Term,
     records: PackageRecords,
     origins: secrets::Origins,
     state: Snapshot,
     snapshots: watch::Sender<Arc<Snapshot>>,
-    hooks: FuturesUnordered<LocalBoxFuture<'static, (HookId, Result<(), String>)>>,
+    hooks: FuturesUnordered<LocalBoxFuture<'static, HookResult>>,
     offers: Vec<Offer>,
     changes: Vec<Change>,
     /// Ends of tasks, with their packages.
@@ -123,6 +126,7 @@ impl Engine {
                 (self.must_reload, self.listed_ms) = (true, None);
                 self.offers.clear();
             }
+            Message::AgentsChanged => self.listed_ms = None,
             Message::Offers(offers) => {
                 // An offer for a pod that lacked room means that there is room now, which preemption keeps only briefly.
                 if offers.iter().any(|offer| self.stated.roles.get(&offer.role).is_some_and(Option::is_some))
@@ -212,6 +216,7 @@ impl Engine {
             self.publish();
             reply(result);
         }
+        self.records.put_vips(&self.state.installations).await?;
         self.publish();
 
         let decide =
@@ -288,6 +293,11 @@ impl Engine {
             let result =
                 self.term.admin.unreserve(agent, &holder.role, &amount.into(), holder.labels()).await;
             self.operated(&claim, result.map_err(|error| error.to_string()));
+        }
+        for (name, size_bytes) in actions.grow {
+            let result =
+                self.term.admin.order(GrowVolumeRequest { call: None, name: name.clone(), size_bytes }).await;
+            self.operated(&name, result.map_err(|error| error.to_string()));
         }
         for (AgentId(agent_id), name) in actions.destroy {
             info!(volume = name, "destroying a volume of a package");
@@ -410,28 +420,31 @@ fn task_state(status: &Status) -> TaskState {
     }
 }
 
-async fn run_hook(handle: Handle, Hook { id, argv, timeout_ms }: Hook) -> (HookId, Result<(), String>) {
+async fn run_hook(handle: Handle, Hook { id, argv, timeout_ms }: Hook) -> HookResult {
     let run = async {
         let task = TaskId::new(&id.task.to_string()).map_err(|error| error.to_string())?;
         let finished = timeout(Duration::from_millis(timeout_ms), handle.run_in(&task, argv)).await;
         let finished = finished.map_err(|_| format!("it did not end within {} s", timeout_ms / 1_000))?;
         let finished = finished.map_err(|error| error.to_string())?;
         let cause = match (finished.exit_code, finished.signal) {
-            (Some(0), _) => return Ok(()),
+            (Some(0), _) => {
+                return Ok(
+                    last_line(&finished.stdout).and_then(|it| Some(it.strip_prefix("warning: ")?.to_owned()))
+                );
+            }
             _ if !finished.message.is_empty() => finished.message,
             (Some(code), _) => format!("exited with code {code}"),
             (_, signal) => format!("terminated by signal {}", signal.unwrap_or(0)),
         };
-        let output = String::from_utf8_lossy(if finished.stderr.is_empty() {
-            &finished.stdout
-        } else {
-            &finished.stderr
-        });
-        let last = output.lines().rfind(|line| !line.trim().is_empty());
-        let last = last
-            .map(|line| String::from_iter(line.chars().filter(|c| !c.is_control()).take(OUTPUT_CHARS_MAX)));
+        let last = last_line(if finished.stderr.is_empty() { &finished.stdout } else { &finished.stderr });
         Err(last.map_or_else(|| cause.clone(), |line| format!("{cause}{OUTPUT}{line}")))
     };
     let result = run.await;
     (id, result)
+}
+
+fn last_line(output: &[u8]) -> Option<String> {
+    let output = String::from_utf8_lossy(output);
+    let line = output.lines().rfind(|line| !line.trim().is_empty())?;
+    Some(line.chars().filter(|c| !c.is_control()).take(OUTPUT_CHARS_MAX).collect())
 }

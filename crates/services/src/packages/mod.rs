@@ -38,6 +38,7 @@ enum Message {
     Gone(Box<TaskView>),
     /// There is a new leader, which may have been restored from a backup.
     Synced,
+    AgentsChanged,
     Offers(Vec<Offer>),
     Change(Change),
 }
@@ -109,6 +110,10 @@ impl Packages {
         self.send(Message::Synced);
         changed.iter().for_each(|view| self.on_task(view));
         gone.iter().for_each(|view| self.send(Message::Gone(Box::new(view.clone()))));
+    }
+
+    pub(crate) fn on_agents_changed(&self) {
+        self.send(Message::AgentsChanged);
     }
 
     pub(crate) fn offer(&self, offers: Vec<Offer>) {

@@ -7,6 +7,7 @@ use proffer_client::Handle;
 use proffer_client::sealed::{Sealed, role_of};
 use proffer_packages::plan::Installation;
 use proffer_types::Role;
+use proffer_types::discovery::FloatingVip;
 use proffer_types::team::team_of;
 
 use super::{Error, Store, decode, encode, record, unreadable};
@@ -21,11 +22,13 @@ pub(crate) struct PackageRecords {
     /// The records that are not encrypted.
     plain: BTreeSet<String>,
     asked_ms: u64,
+    /// The keys and values of the floating VIPs.
+    vips: BTreeMap<String, Vec<u8>>,
 }
 
 impl PackageRecords {
     pub(crate) fn new(store: &Store) -> Self {
-        Self { store: store.clone(), plain: BTreeSet::new(), asked_ms: 0 }
+        Self { store: store.clone(), plain: BTreeSet::new(), asked_ms: 0, vips: BTreeMap::new() }
     }
 
     pub(crate) async fn load(&mut self) -> Result<BTreeMap<String, Arc<Installation>>, Error> {
@@ -42,7 +45,29 @@ impl PackageRecords {
             self.plain.extend(is_plain.then(|| installation.name.clone()));
             installations.insert(installation.name.clone(), Arc::new(installation));
         }
+        self.vips
+            .extend(handle.get_state(FloatingVip::PREFIX).await?.into_iter().map(|it| (it.key, it.value)));
         Ok(installations)
+    }
+
+    /// Tells the masters which tasks lead. They cannot read the installations.
+    pub(crate) async fn put_vips(
+        &mut self,
+        installations: &BTreeMap<String, Arc<Installation>>,
+    ) -> Result<(), Error> {
+        let vips = BTreeMap::from_iter(
+            installations.values().flat_map(|it| it.floating_vips()).map(|it| it.to_state()),
+        );
+        let changed = BTreeSet::from_iter(
+            vips.keys().chain(self.vips.keys()).filter(|key| vips.get(*key) != self.vips.get(*key)),
+        );
+        let writes = changed.into_iter().map(|key| (key.clone(), vips.get(key).cloned())).collect();
+        match self.store.put_plain(writes).await {
+            Ok(()) => self.vips = vips,
+            Err(error @ Error::Refused(_)) => tracing::warn!(%error, "cannot store the VIPs of packages"),
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Replaces or deletes a record atomically, within its team's share if `is_limited`.

@@ -70,6 +70,13 @@ pub(super) async fn update(
         }
         _ => failure,
     })?;
+    if let Some(why) = &detail.rolled_back {
+        return Err(Failure::new(
+            Code::Failed,
+            clean(&format!("the change of {name} was rolled back, because {why}")),
+        )
+        .next("it runs with its earlier version and options"));
+    }
     let summary = &detail.summary;
     let done = format!("{name} runs {} {}, revision {}", summary.package, summary.version, summary.revision);
     out.said(&render::Shown::of(&detail), &clean(&done))

@@ -31,6 +31,8 @@ pub struct Actions {
     pub unreserve: Vec<(AgentId, String, Quantities)>,
     /// The agent and name of each volume to destroy.
     pub destroy: Vec<(AgentId, String)>,
+    /// The name and new size of each volume to grow while it is in use.
+    pub grow: Vec<(String, u64)>,
     /// When to survey again if nothing happens.
     pub wake_ms: Option<u64>,
     pub(crate) notes: BTreeMap<PodId, Note>,
@@ -177,8 +179,12 @@ impl Actor<'_, '_> {
             }
         }
         let pulling = self.pull(id);
+        self.actions
+            .grow
+            .extend(survey.growth(id).filter(|_| survey.is_growing(id)).map(|it| (survey.claim(id), it)));
+        let checking = survey.unchecked(id).map(|task| self.hook(id, HookKind::BeforeUpdate, task));
         let (state, waiting) = match (pod.goal, current, stopping) {
-            (_, Some((name, task)), _) => self.running(pod, name, task, placing.or(pulling)),
+            (_, Some((name, task)), _) => self.running(pod, name, task, placing.or(pulling).or(checking)),
             (_, _, Some(stopping)) => stopping,
             (Goal::Stop, ..) => (PodState::Stopped, None),
             (Goal::Remove, ..) => match survey.heir(id) {
@@ -200,6 +206,9 @@ impl Actor<'_, '_> {
                 let advice =
                     "`restart` cancels its replacement, and `replace --accept-data-loss` skips the hand-over";
                 (state, waiting.map(|it| format!("{it}; {advice}")))
+            }
+            (_, PodState::Failing) if let Some(cause) = survey.lack_of_space(id) => {
+                (state, waiting.map(|it| format!("{cause}; {it}")))
             }
             _ => (state, waiting),
         }
@@ -231,19 +240,22 @@ impl Actor<'_, '_> {
         {
             self.hook(&leader.pod, HookKind::Health, leader);
         }
-        if survey.leader(&id.kind) == Some((name, false)) && survey.electable(id).is_some() {
+        if survey.is_silent(task) {
+            return note(PodState::Unreachable, format!("its agent {host} is unreachable"));
+        } else if survey.outdated_leader(&id.kind) == Some(name) {
+            return self.hook(id, HookKind::WaitFor, name);
+        } else if survey.leader(&id.kind) == Some((name, false)) && survey.electable(id).is_some() {
             return self.hook(id, HookKind::Lead, name);
         } else if survey.needs_probe(name) {
             return self.hook(id, survey.probe(id), name);
-        } else if survey.successor(&id.kind) == Some(name) {
+        } else if survey.successor(&id.kind) == Some(name)
+            || (survey.may_have_taken_over(id) && survey.ready(id).is_some())
+        {
             return self.hook(id, HookKind::Follows, name);
         } else if let Some(why) = survey.why_not_leading(id).filter(|_| !survey.is_away(task)) {
             return note(PodState::Pending, why);
         } else if survey.ready(id).is_none() {
             let waiting = match (&task.state, task.running_since_ms) {
-                (TaskState::Unreachable, _) => {
-                    return note(PodState::Unreachable, format!("its agent {host} is unreachable"));
-                }
                 (TaskState::Killing, _) => return note(PodState::Stopping, "its task is being killed"),
                 (_, None) => format!("its task is starting on {host}"),
                 _ if survey.is_checked(id) => "its readiness check does not pass yet".to_owned(),
@@ -276,6 +288,8 @@ impl Actor<'_, '_> {
         } else if pod.data.is_behind() && survey.has_double(id) {
             let why = "it cannot catch up until the agent of its earlier task returns or is declared gone";
             return note(PodState::Unreachable, why);
+        } else if survey.can_rejoin(id) {
+            return note(PodState::Starting, "its leader does not wait for it yet");
         } else if pod.data.is_behind() {
             return note(PodState::Starting, format!("waiting for a {} pod to lead", id.kind));
         } else if pod.replacing {

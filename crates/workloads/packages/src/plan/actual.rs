@@ -133,7 +133,7 @@ pub struct HookId {
     /// Where it runs.
     pub task: TaskName,
     pub(crate) kind: HookKind,
-    /// The epoch of the pod that it is about.
+    /// Tells the occasions apart; usually the epoch of the pod that it is about.
     pub(crate) epoch: u64,
 }
 
@@ -147,6 +147,7 @@ impl HookId {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HookState {
     pub running: bool,
+    pub warning: Option<String>,
     pub succeeded: bool,
     pub failures: Option<Failures>,
 }
@@ -192,6 +193,13 @@ impl Actual {
                 self.tasks.get(&hook.task).is_some_and(|it| self.away_since_ms.contains_key(&it.agent));
             !(is_away && state.succeeded && hook.kind == HookKind::CaughtUp)
         });
+        // Machines often fail together, so an earlier probe proves nothing.
+        if cluster
+            .agents()
+            .any(|it| it.is_silent() && self.cluster.agent(it.id).is_none_or(|old| !old.is_silent()))
+        {
+            self.hooks.retain(|hook, state| hook.kind != HookKind::Health || state.running);
+        }
         self.cluster = cluster;
         self.since_ms.get_or_insert(now);
     }
@@ -207,7 +215,7 @@ impl Actual {
     /// Takes the masters' generation, which a restore from a backup increments.
     pub fn set_generation(&mut self, generation: u16) {
         if std::mem::replace(&mut self.generation, generation) != generation {
-            self.hooks.retain(|hook, _| hook.kind != HookKind::CaughtUp);
+            self.hooks.retain(|hook, _| !matches!(hook.kind, HookKind::CaughtUp | HookKind::Follows));
         }
     }
 
@@ -282,15 +290,18 @@ impl Actual {
 
     /// Notes that a hook has been started.
     pub fn hook_started(&mut self, id: HookId) {
+        let is_superseded = |it: &HookId| it.task == id.task && it.kind == id.kind && it.epoch != id.epoch;
+        self.hooks.retain(|hook, _| hook.kind == HookKind::AfterRemove || !is_superseded(hook));
         self.hooks.entry(id).or_default().running = true;
     }
 
-    /// Takes the result of a hook.
-    pub fn hook_ended(&mut self, id: &HookId, result: Result<(), String>, now: u64) {
+    /// Takes the result of a hook. One that succeeds may have printed a warning.
+    pub fn hook_ended(&mut self, id: &HookId, result: Result<Option<String>, String>, now: u64) {
         let Some(hook) = self.hooks.get_mut(id) else { return };
         let earlier = hook.failures.as_ref().map_or(0, |failures| failures.count);
+        let warning = result.clone().ok().flatten();
         let failures = result.err().map(|message| Failures::after(earlier, message, now));
-        *hook = HookState { running: false, succeeded: failures.is_none(), failures };
+        *hook = HookState { running: false, succeeded: failures.is_none(), warning, failures };
     }
 
     /// Takes the result of an operation on a reservation or volume.

@@ -29,6 +29,11 @@ impl Installation {
         if let Some(network) = &self.network {
             context["package"]["network"] = network.as_str().into();
         }
+        for (name, endpoint) in &release.plan.endpoints {
+            if let Some(address) = self.leader_address(endpoint) {
+                context["package"]["leader_vip"][name] = address.into();
+            }
+        }
         context["generated"] = self.generate("", &release.plan.generate, false);
         for kind in release.plan.pod.keys() {
             let mut pods = Vec::new();
@@ -37,6 +42,9 @@ impl Installation {
                 if let Some(ready) = ready {
                     (entry["ready"], entry["leaving"]) =
                         (ready(id).into(), (!pod.is_member() || pod.replacing).into());
+                    let leader = self.leaders.get(kind);
+                    entry["awaited"] = leader.is_some_and(|it| it.awaited.contains(&id.index)).into();
+                    entry["revision"] = leader.and_then(|it| it.revision).unwrap_or(0).into();
                 }
                 pods.push(entry);
             }

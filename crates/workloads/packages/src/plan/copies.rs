@@ -12,6 +12,8 @@ use crate::plan::{Actual, AgentState, Installation, PodId, Survey, TaskName, Tas
 const REPORTS_MS: u64 = 5_000;
 /// How long a follower may be unready and stay current. It can reconnect meanwhile, or a failing leader's own check can report.
 const CUT_OFF_MS: u64 = 30_000;
+/// The same where the leader can then continue alone.
+const CUT_OFF_FAILOVER_MS: u64 = 3_000;
 
 /// What is known about the contents of a pod's volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -164,6 +166,9 @@ impl Survey<'_> {
     pub(crate) fn recovery(&self, next: &mut Installation) {
         if next.generation != self.actual.generation {
             (next.generation, next.recovery) = (self.actual.generation, Some(Recovery::AwaitingAgents));
+            next.leaders
+                .values_mut()
+                .for_each(|leader| (leader.awaited, leader.revision) = Default::default());
             for (id, pod) in &mut next.pods {
                 pod.doomed.clear();
                 // It was waiting for a person then, and must not be trusted now for being the only one.
@@ -249,7 +254,8 @@ impl Survey<'_> {
     fn is_left_behind(&self, id: &PodId, pod: &Pod) -> bool {
         let installation = self.installation;
         let is_follower = installation.leaders.get(&id.kind).is_some_and(|leader| leader.index != id.index);
-        let follows = self.is_live(id) && !self.misses_leaders_end(id, pod);
+        let follows =
+            self.may_need_follower(&id.kind) || (self.is_live(id) && !self.misses_leaders_end(id, pod));
         let is_listed = pod.belongs() || pod.runs() || pod.kept.is_some();
         is_follower && !(is_listed && (follows || installation.has_shared_log(&id.kind)))
     }
@@ -272,11 +278,17 @@ impl Survey<'_> {
     /// machine has failed, and that follower has to replace it.
     pub(crate) fn leader_probe(&self, id: &PodId) -> Option<(&TaskName, u64)> {
         let installation = self.installation;
-        let (since, (leader, _)) = (self.task(id)?.1.unready_since_ms?, self.leader(&id.kind)?);
+        let ((_, task), (leader, _)) =
+            (self.task(id)?, self.leader(&id.kind).filter(|(it, _)| it.pod != *id)?);
+        let at_ms = match self.installation.definition(id).1.failover {
+            true if self.is_silent(task) => 0,
+            true => task.unready_since_ms? + CUT_OFF_FAILOVER_MS,
+            false => task.unready_since_ms? + CUT_OFF_MS,
+        };
         let may_lapse = installation.pods[id].data == Data::Current
             && installation.replication(&id.kind) == Replication::Leader
             && !installation.has_shared_log(&id.kind);
-        (may_lapse && self.is_led(&id.kind)).then_some((leader, since + CUT_OFF_MS))
+        (may_lapse && self.is_led(&id.kind)).then_some((leader, at_ms))
     }
 
     /// Whether the leader has shown that it works, long after this follower stopped being ready.
@@ -289,6 +301,11 @@ impl Survey<'_> {
 
     /// Whether the pod should run `caught_up` once it is ready.
     pub(crate) fn may_catch_up(&self, id: &PodId) -> bool {
+        self.can_rejoin(id) && self.is_awaited(id)
+    }
+
+    /// Whether the pod is behind, and has a source.
+    pub(crate) fn can_rejoin(&self, id: &PodId) -> bool {
         let installation = self.installation;
         let has_source = match installation.replication(&id.kind) {
             Replication::Leader => self.leader(&id.kind).is_some_and(|(task, confirmed)| {
@@ -318,6 +335,8 @@ impl Survey<'_> {
             };
             if is_done {
                 pod.data = Data::Current;
+                let state = task.and_then(|task| self.hook(id, HookKind::CaughtUp, task).1);
+                pod.notify(state.and_then(|state| state.warning.clone()));
             }
         }
     }
@@ -349,9 +368,10 @@ impl Survey<'_> {
                 }
             }
             if has_leader && installation.recovery.is_none() {
-                // A task that was chosen to lead and still runs has had no successor.
+                // A task that was chosen to lead and still runs has had no successor, except by a failover.
                 let leader = self.leader(kind).filter(|(task, _)| {
                     installation.pods.get(&task.pod).is_some_and(|pod| pod.epoch == task.epoch)
+                        && !installation.peers(&task.pod).any(|(id, _)| self.may_have_taken_over(id))
                 });
                 let only = holders.first().filter(|_| holders.len() == 1).map(|(id, _)| *id);
                 let is_unknown = |id: &&PodId| installation.pods[*id].data == Data::Unknown;

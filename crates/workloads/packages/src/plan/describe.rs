@@ -134,6 +134,8 @@ impl Survey<'_> {
             options: release.options.clone(),
             context: installation.context(release, Some(&|id| self.ready(id).is_some())),
             secrets: installation.passwords(release),
+            warnings: self.warnings(),
+            rolled_back: installation.rolled_back.clone(),
             given: release.given.clone(),
             ..Detail::default()
         }
@@ -154,6 +156,7 @@ impl Survey<'_> {
                     dns: installation.dns(id),
                     healthy: self.is_healthy(id),
                     pod: id.to_string(),
+                    leader_vip: installation.leader_address(endpoint),
                     url: endpoint.scheme.as_ref().map(|scheme| format!("{scheme}://{host}:{port}")),
                 });
             }

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Package;
+use proffer_types::discovery::Vip;
 use serde::Deserialize;
 
 const TYPES_MAX: usize = 16;
+const VIPS_MAX: usize = 2;
 const PORTS_MAX: usize = 64;
 const PROBE_SECONDS: u32 = 20;
 const SERIAL: &str = ":serial";
@@ -16,6 +18,11 @@ pub(crate) struct Plan {
     #[serde(default)]
     phases: Vec<String>,
     pub idle_without: Option<String>,
+    #[serde(default)]
+    pub auto_rollback: bool,
+    /// The values of new options in installations that did not have them.
+    #[serde(default)]
+    pub upgrade_defaults: BTreeMap<String, serde_json::Value>,
     #[serde(default)]
     pub generate: BTreeMap<String, Generated>,
     pub pod: BTreeMap<String, PodType>,
@@ -68,12 +75,17 @@ pub(crate) struct PodType {
     caught_up: Option<Command>,
     before_replace: Option<Command>,
     before_switchover: Option<Command>,
+    before_update: Option<Command>,
+    wait_for: Option<Command>,
     /// The command of `health`.
     #[serde(skip)]
     probe: Option<Command>,
     pub synchronous: bool,
     pub shared_log: Option<bool>,
     pub quorum: bool,
+    pub failover: Option<Scalar>,
+    pub keep_lead: bool,
+    pub keep_ports: bool,
 }
 
 /// A value, or a template that gives one.
@@ -180,10 +192,14 @@ pub(crate) enum HookKind {
     BeforeSwitchover,
     /// Runs in a follower before the leader is stopped for it.
     Follows,
+    /// Comes from the target release, and runs in the task that the update would stop.
+    BeforeUpdate,
+    /// Tells a leader which followers to wait for.
+    WaitFor,
 }
 
 impl HookKind {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::AfterReady,
         Self::BeforeStop,
         Self::BeforeRemove,
@@ -194,6 +210,8 @@ impl HookKind {
         Self::Health,
         Self::BeforeSwitchover,
         Self::Follows,
+        Self::BeforeUpdate,
+        Self::WaitFor,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -208,6 +226,8 @@ impl HookKind {
             "health",
             "before_switchover",
             "caught_up",
+            "before_update",
+            "wait_for",
         ][self as usize]
     }
 }
@@ -218,6 +238,8 @@ pub(crate) struct Endpoint {
     pub pod: String,
     pub port: String,
     pub scheme: Option<String>,
+    /// `LABEL:PORT` of a VIP that follows the lead.
+    pub leader_vip: Option<String>,
 }
 
 impl Plan {
@@ -243,12 +265,23 @@ impl Plan {
                 .map(|it| Command { command: it.command.clone(), timeout: Some(PROBE_SECONDS) });
             check_word(kind).and_then(|()| pod.check(package)).map_err(|why| format!("pod.{kind}: {why}"))?;
         }
+        if plan.endpoints.values().filter(|it| it.leader_vip.is_some()).count() > VIPS_MAX {
+            return Err(format!("endpoints: at most {VIPS_MAX} can have a `leader_vip`"));
+        }
         if let Some(kind) = plan.idle_without.as_ref().filter(|kind| !plan.pod.contains_key(*kind)) {
             return Err(format!("idle_without: there is no pod type `{kind}`"));
         }
-        for (name, Endpoint { pod, port, .. }) in &plan.endpoints {
+        for (name, Endpoint { pod, port, leader_vip, .. }) in &plan.endpoints {
             if !plan.pod.get(pod).is_some_and(|pod| pod.ports.contains(port)) {
                 return Err(format!("endpoints.{name}: there is no pod type `{pod}` with a port `{port}`"));
+            }
+            let is_valid = |text: &String| {
+                plan.pod[pod].lead.is_some() && Vip::parse(text).is_ok_and(|it| check_word(&it.name).is_ok())
+            };
+            if !leader_vip.iter().all(is_valid) {
+                return Err(format!(
+                    "endpoints.{name}: `leader_vip` is WORD:PORT, and needs a pod type with `lead`"
+                ));
             }
         }
         Ok(plan)
@@ -270,6 +303,8 @@ impl PodType {
             HookKind::Lead => self.lead.as_ref(),
             HookKind::CaughtUp | HookKind::Follows => self.caught_up.as_ref(),
             HookKind::BeforeReplace => self.before_replace.as_ref(),
+            HookKind::BeforeUpdate => self.before_update.as_ref(),
+            HookKind::WaitFor => self.wait_for.as_ref(),
             HookKind::Health => self.probe.as_ref(),
             HookKind::BeforeSwitchover => self.before_switchover.as_ref(),
         }
@@ -298,6 +333,19 @@ impl PodType {
         }
         if self.shared_log == Some(true) && !self.synchronous {
             return Err("`shared_log` needs `synchronous`".into());
+        }
+        if (self.failover.is_some() || self.keep_lead) && !self.synchronous {
+            return Err("`failover` and `keep_lead` need `synchronous`".into());
+        }
+        if self.wait_for.is_some() != (self.failover.is_some() && self.shared_log != Some(true)) {
+            return Err(
+                "`failover` needs either `wait_for` or `shared_log`, and `wait_for` needs `failover`".into(),
+            );
+        }
+        if self.wait_for.is_some()
+            && (self.most() > 2 || self.health.as_ref().is_none_or(|it| it.command.is_empty()))
+        {
+            return Err("`wait_for` needs `max = 2`, and a command as `health`".into());
         }
         if self.before_replace.is_some() && (self.volume.is_none() || self.lead.is_some() || self.quorum) {
             return Err("`before_replace` needs a `volume`, and neither `lead` nor `quorum`".into());

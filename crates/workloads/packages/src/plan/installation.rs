@@ -119,6 +119,10 @@ pub(crate) struct Pod {
     pub replacing: bool,
     /// Its goal when the uninstall ended it.
     pub kept: Option<Goal>,
+    /// It served until an update stopped it for this release, and has not been ready since.
+    pub on_trial: Option<u32>,
+    /// What its operator should know. An order to stop or restart it clears them.
+    pub notices: BTreeSet<String>,
 }
 
 impl Pod {
@@ -189,6 +193,12 @@ pub struct Installation {
     pub(crate) generation: u16,
     #[serde(default)]
     pub(crate) recovery: Option<Recovery>,
+    /// Why the last update was undone.
+    #[serde(default)]
+    pub(crate) rolled_back: Option<String>,
+    /// The last ports of the pods with `keep_ports`, including removed ones.
+    #[serde(default)]
+    pub(crate) ports: BTreeMap<PodId, BTreeSet<u16>>,
 }
 
 impl Installation {
@@ -232,6 +242,10 @@ impl Installation {
                 )));
             }
         }
+        let release = match earlier {
+            Some(earlier) => release.following(earlier.release())?,
+            None => release,
+        };
         let mut new = Self {
             version: crate::plan::stored::VERSION,
             name: name.to_owned(),
@@ -252,6 +266,8 @@ impl Installation {
             state: State::Installed,
             changed_ms: now,
             deletes_all: false,
+            rolled_back: None,
+            ports: earlier.map(|earlier| earlier.ports.clone()).unwrap_or_default(),
             generation: earlier.map_or(actual.generation, |earlier| earlier.generation),
             recovery: earlier.and_then(|earlier| earlier.recovery),
         };
@@ -306,10 +322,11 @@ impl Installation {
                 new.name, new.version, old.version
             )));
         }
+        let (release, mut next) =
+            (release.following(self.release())?, Self { rolled_back: None, ..self.clone() });
         if release == *self.release() {
-            return Ok(self.clone());
+            return Ok(next);
         }
-        let mut next = self.clone();
         next.last_release += 1;
         next.releases.insert(next.last_release, Arc::new(release));
         next.retarget(next.last_release, now)?;
@@ -323,6 +340,10 @@ impl Installation {
     /// There is none.
     pub fn rollback(&self, now: u64) -> Result<Self, Error> {
         self.require_installed()?;
+        // The user means the update that has been undone already.
+        if self.rolled_back.is_some() {
+            return Ok(Self { rolled_back: None, ..self.clone() });
+        }
         let earlier = self.stable.filter(|stable| *stable != self.target).or(self.previous);
         let name = &self.name;
         let none = || format!("no earlier release of {name} has run; use `proffer package upgrade {name}`");
@@ -338,7 +359,7 @@ impl Installation {
         }
     }
 
-    fn retarget(&mut self, release: u32, now: u64) -> Result<(), Error> {
+    pub(crate) fn retarget(&mut self, release: u32, now: u64) -> Result<(), Error> {
         let before = self.release().shapes.clone();
         (self.target, self.changed_ms) = (release, now);
         self.rescale(&before);

@@ -1,5 +1,7 @@
 //! Which pod of a type with `lead` is chosen, and when.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::plan::copies::{Data, Recovery, Replication};
@@ -20,6 +22,10 @@ pub(crate) struct Leader {
     pub successor: Option<u32>,
     /// Its task was stopped on purpose, so not even an asynchronous write may be lost.
     pub stopped: bool,
+    /// The followers that its task has to wait for. This applies only with a `revision`.
+    pub awaited: BTreeSet<u32>,
+    /// Increases with each change of `awaited`, also across a restore of the masters.
+    pub revision: Option<u64>,
 }
 
 impl Installation {
@@ -76,19 +82,19 @@ impl Installation {
 }
 
 impl<'a> Survey<'a> {
-    /// The task that is chosen to lead and has not ended, and whether `lead` has succeeded.
+    /// The task that is chosen to lead and has neither ended nor been lost, and whether `lead` has succeeded.
     pub(crate) fn leader(&self, kind: &str) -> Option<(&'a TaskName, bool)> {
         let leader = self.installation.leaders.get(kind)?;
         let tasks = self.tasks(&PodId { kind: kind.to_owned(), index: leader.index });
         tasks
             .iter()
-            .find(|(name, _)| name.to_string() == leader.task)
+            .find(|(name, _)| name.to_string() == leader.task && !self.is_lost(name))
             .map(|(name, _)| (*name, leader.confirmed))
     }
 
     /// The pod's task, if `lead` can run in it. A follower with `caught_up` may be ready only while another pod leads.
     pub(crate) fn electable(&self, id: &PodId) -> Option<&'a TaskName> {
-        let (name, task) = self.task(id)?;
+        let (name, task) = self.task(id).filter(|(name, _)| !self.is_lost(name))?;
         let is_running = matches!(task.state, TaskState::Running { .. });
         let skips_check = self.installation.definition(id).0.hook(HookKind::CaughtUp).is_some();
         if is_running && skips_check { Some(name) } else { self.ready(id) }
@@ -143,7 +149,9 @@ impl<'a> Survey<'a> {
             installation.of_kind(kind).filter(|(id, pod)| self.may_lead(id, pod) && !self.awaits_restart(id));
         // Waiting for a task that is starting spares the others a restart.
         let is_near = |id: &PodId| {
-            let is_starting = self.task(id).is_some_and(|(_, task)| task.state == TaskState::Starting);
+            let is_starting = self
+                .task(id)
+                .is_some_and(|(name, task)| task.state == TaskState::Starting && !self.is_lost(name));
             self.electable(id).is_some()
                 || (is_starting && Some(id.index) == preferred && self.crash(id).is_none())
         };
@@ -199,8 +207,7 @@ impl<'a> Survey<'a> {
         let (pod, name) = (&installation.pods[id], &installation.name);
         let source = installation.peers(id).filter(|(_, it)| it.data.exists()).max_by_key(|(_, it)| it.data);
         let is_coming = source.is_some_and(|(other, it)| {
-            it.data.is_current()
-                && self.task(other).is_some_and(|(_, task)| task.state != TaskState::Unreachable)
+            it.data.is_current() && self.task(other).is_some_and(|(_, task)| !self.is_silent(task))
         });
         if installation.replication(kind) != Replication::Leader || pod.data.is_current() || is_coming {
             return None;

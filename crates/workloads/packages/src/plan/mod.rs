@@ -9,6 +9,7 @@ mod actual;
 mod context;
 mod copies;
 mod describe;
+mod failover;
 mod format;
 mod installation;
 mod leaders;
@@ -27,6 +28,8 @@ mod survey;
 mod switchover;
 #[cfg(test)]
 mod tests;
+mod upgrade;
+mod warnings;
 
 pub use act::{Actions, Hook, Launch, Operation, Step};
 pub use actual::{Actual, HookId, TaskName, TaskState};

@@ -158,6 +158,16 @@ impl<'a> Survey<'a> {
         Some(format!("its volume {claim} {why}"))
     }
 
+    /// The ports that the pod has had, if they are free on this agent or held by one of its earlier incarnations.
+    fn former_ports(&self, id: &PodId, agent: &Agent) -> Option<Ranges> {
+        let installation = self.installation;
+        let ports = port_ranges(installation.ports.get(id)?.iter().copied());
+        let earlier = (0..installation.pods[id].incarnation)
+            .filter_map(|it| agent.reserved.get(&holder(&installation.claim(id, it))));
+        let available = earlier.fold(agent.unreserved().ports().clone(), |all, it| all.union(it.ports()));
+        available.contains(&ports).then_some(ports)
+    }
+
     /// The release that decides where a pod goes. It is the target, so that an upgrade can correct a constraint.
     fn rules(&self, id: &PodId) -> &'a release::Shape {
         let installation = self.installation;
@@ -247,7 +257,12 @@ impl<'a, 'b> Placer<'a, 'b> {
             });
             return Err(format!("its agent {} lacks {}", agent.host, lacks.join(" and ")));
         }
-        let ports = pick_ports(&usable_ports(&agent.unreserved()).without(amount.ports()), count, &claim);
+        let free = usable_ports(&agent.unreserved()).without(amount.ports());
+        let ports = match survey.former_ports(id, &agent).filter(|ports| ports.count() == count) {
+            Some(ports) if free.contains(&ports) => ports,
+            Some(_) => return Err("waiting for the release of its ports".into()),
+            None => pick_ports(&free, count, &claim),
+        };
         let ports = Quantities::default().with_ports(ports);
         take(&mut agent.free, needed.saturating_add(&ports));
         self.cluster.set_agent(agent);
@@ -258,7 +273,8 @@ impl<'a, 'b> Placer<'a, 'b> {
         Ok(is_due.then_some(Step { agent: home, claim, operation: Operation::Reserve { amount, create } }))
     }
 
-    /// The agent with room that has no GPUs to waste, then the fewest pods of the type, then the fewest of the package, then the most memory.
+    /// The agent with room that has no GPUs to waste, then the fewest pods of the type, then the pod's former ports,
+    /// then the fewest pods of the package, then the most memory.
     pub(crate) fn choose(&self, id: &PodId) -> Result<AgentId, String> {
         let fit = self.fit(id);
         let (mut best, mut closest, mut excluded) = (None, None, BTreeSet::new());
@@ -272,9 +288,11 @@ impl<'a, 'b> Placer<'a, 'b> {
                 let lacks = shortfall(&free, &quantities(fit.wanted), fit.dynamic_ports);
                 let memory = Reverse(free.scalar(ScalarKind::Memory));
                 if lacks.is_empty() {
+                    let ((peers, pods), changes_ports) =
+                        (self.load(id, agent), self.survey.former_ports(id, agent).is_none());
                     best = best
                         .into_iter()
-                        .chain([(fit.wastes_gpus(agent), self.load(id, agent), memory, agent.id)])
+                        .chain([(fit.wastes_gpus(agent), peers, changes_ports, pods, memory, agent.id)])
                         .min();
                 } else {
                     closest = closest.into_iter().chain([(lacks.len(), memory, lacks, &agent.host)]).min();

@@ -122,8 +122,10 @@ pub struct Detail {
     pub given: Value,
     /// The installations whose options name its pods.
     pub used_by: Vec<String>,
-    /// In the response to a change, what its author should know.
+    /// What its operator should know, or the author of the change that this is the response to.
     pub warnings: Vec<String>,
+    /// Why the last update was undone.
+    pub rolled_back: Option<String>,
 }
 
 /// What a pod's volume contains.
@@ -234,6 +236,9 @@ pub struct Endpoint {
     pub pod: String,
     /// Set if the plan gives a scheme.
     pub url: Option<String>,
+    /// The `HOST:PORT` at which tasks reach this port of whichever pod leads.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_vip: Option<String>,
 }
 
 /// Something that still exists in the cluster.

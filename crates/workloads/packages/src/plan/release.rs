@@ -76,6 +76,7 @@ pub(crate) struct Shape {
     /// 0 without a volume.
     pub disk_bytes: u64,
     pub unique: bool,
+    pub failover: bool,
     pub constraints: Vec<Constraint>,
     /// What the name of the volume's extra disk must match; `None` for the work directory's disk.
     pub disk: Option<Constraint>,
@@ -95,6 +96,17 @@ impl Release {
         let given = if given.is_null() { serde_json::json!({}) } else { given };
         let options = package.options(&given)?;
         Self::try_from(Stored { package, given, options })
+    }
+
+    /// This release with the values that keep the behavior of `earlier`, for options that are new.
+    pub(crate) fn following(self, earlier: &Self) -> Result<Self, Error> {
+        let mut given = self.given.clone();
+        for (name, value) in &self.plan.upgrade_defaults {
+            if earlier.options.get(name).or_else(|| given.get(name)).is_none() {
+                given[name] = value.clone();
+            }
+        }
+        if given == self.given { Ok(self) } else { Self::new(self.package, given) }
     }
 }
 
@@ -150,7 +162,10 @@ fn shape(pod: &PodType, context: &Value) -> Result<Shape, String> {
     if gpus.fract() != 0.0 {
         return Err(format!("gpus: {gpus} is not a whole number"));
     }
-    let (unique, _) = scalar("unique", pod.unique.as_ref().or(Some(&Scalar::Boolean(false))))?;
+    let boolean = |key: &str, value: Option<&Scalar>| {
+        let (text, _) = scalar(key, value.or(Some(&Scalar::Boolean(false))))?;
+        text.parse::<bool>().map_err(|_| format!("{key}: expected true or false, not {text:?}"))
+    };
     let size = pod.volume.as_ref().map(|it| number("volume.size", Some(&it.size), 1.0, AMOUNT_MAX));
     let constraints = Constraint::parse_list(&text("constraints", &pod.constraints, context)?);
     let disk = text("volume.disk", pod.volume.as_ref().map_or("", |it| &it.disk), context)?;
@@ -164,7 +179,8 @@ fn shape(pod: &PodType, context: &Value) -> Result<Shape, String> {
         mem_bytes: (number("mem", pod.mem.as_ref(), 1.0, AMOUNT_MAX)?.ceil() * MIB) as u64,
         gpus_milli: gpus as u64 * 1_000,
         disk_bytes: (size.transpose()?.unwrap_or(0.0).ceil() * MIB) as u64,
-        unique: unique.parse().map_err(|_| format!("unique: expected true or false, not {unique:?}"))?,
+        unique: boolean("unique", pod.unique.as_ref())?,
+        failover: boolean("failover", pod.failover.as_ref())?,
         image: text("image", &pod.image, context)?,
         user: text("user", &pod.user, context)?,
         secrets: Vec::new(),

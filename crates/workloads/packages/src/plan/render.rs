@@ -42,7 +42,7 @@ pub(crate) struct Rendered {
 impl Rendered {
     /// Whether a task of `self` can keep running as one of `other`. `once` has no effect on a task that runs.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
-        (&self.spec, self.disk_bytes, self.fingerprint) == (&other.spec, other.disk_bytes, other.fingerprint)
+        (&self.spec, self.fingerprint) == (&other.spec, other.fingerprint)
     }
 
     pub(crate) fn has_once(&self) -> bool {

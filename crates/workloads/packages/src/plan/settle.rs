@@ -34,7 +34,14 @@ impl Survey<'_> {
     fn round(&self) -> Installation {
         let mut next = self.installation.clone();
         // What the volumes contain comes first, because removals and leaders depend on it.
-        let contents = [Self::recovery, Self::volumes, Self::planned_stops, Self::lapses, Self::catch_ups];
+        let contents = [
+            Self::recovery,
+            Self::volumes,
+            Self::planned_stops,
+            Self::lapses,
+            Self::awaited_followers,
+            Self::catch_ups,
+        ];
         let pods = [
             Self::removals,
             Self::replacements,
@@ -42,6 +49,7 @@ impl Survey<'_> {
             Self::origins,
             Self::leaders,
             Self::progress,
+            Self::rollbacks,
             Self::turns,
         ];
         for part in contents.into_iter().chain(pods).chain([Self::releases as fn(&Self, &mut Installation)]) {
@@ -145,6 +153,15 @@ impl Survey<'_> {
                 held.values().filter_map(|port| u16::try_from(port).ok()).filter(|it| !assigned.contains(it));
             let names = Vec::from_iter(want.ports.iter().filter(|name| !place.ports.contains_key(**name)));
             place.ports.extend(names.into_iter().map(|name| (*name).clone()).zip(spare));
+            if self.installation.definition(id).0.keep_ports && place.ports.len() == want.ports.len() {
+                let ports = BTreeSet::from_iter(place.ports.values().copied());
+                let former =
+                    next.ports.insert(id.clone(), ports.clone()).filter(|it| it.len() == ports.len());
+                let taken = former.and_then(|former| former.difference(&ports).next().copied());
+                pod.notify(taken.map(|port| {
+                    format!("its ports have changed, because {port} is not free on {}", agent.host)
+                }));
+            }
         }
     }
 
@@ -167,6 +184,7 @@ impl Survey<'_> {
         for (id, pod) in next.pods.iter_mut().filter(|(_, pod)| pod.runs()) {
             if let Some(task) = self.ready(id).filter(|_| !pod.proven) {
                 pod.proven = self.is_done(id, HookKind::AfterReady, Some(task));
+                pod.on_trial.take_if(|_| pod.proven);
             }
             let image = &self.installation.definition(id).1.image;
             match self.task(id).map(|(_, task)| &task.state) {
@@ -199,7 +217,8 @@ impl Survey<'_> {
         let (turn, target) = (self.turn(), next.target);
         for (id, restart) in &turn.go {
             if *restart {
-                next.renew(id);
+                let has_served = self.is_good(id) || next.pods[*id].on_trial.is_some();
+                next.renew(id).on_trial = has_served.then_some(target);
             }
             next.pods.entry(PodId::clone(id)).and_modify(|pod| pod.release = target);
         }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::plan::copies::{Data, Replication};
-use crate::plan::format::HookKind;
+use crate::plan::format::{HookKind, PodType};
 use crate::plan::installation::Goal;
 use crate::plan::records::State;
 use crate::plan::{Installation, PodId};
@@ -32,6 +32,20 @@ impl Installation {
         let hooks = [HookKind::BeforeReplace, HookKind::BeforeSwitchover];
         if types.any(|it| it.shared_log.is_some() || hooks.iter().any(|hook| it.hook(*hook).is_some())) {
             return Some("plans with `before_replace`, `before_switchover` or `shared_log`");
+        }
+        let is_newer = |it: &PodType| {
+            it.failover.is_some()
+                || it.keep_lead
+                || it.keep_ports
+                || it.hook(HookKind::BeforeUpdate).is_some()
+        };
+        if self.releases.values().map(|release| &release.plan).any(|plan| {
+            plan.auto_rollback
+                || !plan.upgrade_defaults.is_empty()
+                || plan.pod.values().any(is_newer)
+                || plan.endpoints.values().any(|it| it.leader_vip.is_some())
+        }) {
+            return Some("plans with keys that release 0.4 lacks, such as `failover` or `auto_rollback`");
         }
         self.pods
             .values()

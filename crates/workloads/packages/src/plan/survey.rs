@@ -126,10 +126,11 @@ impl<'a> Survey<'a> {
 
     /// A hook's command and time limit, if the pod has it.
     pub(crate) fn command(&self, id: &PodId, kind: HookKind) -> Result<Option<(Vec<String>, u64)>, String> {
-        if self.installation.definition(id).0.hook(kind).is_none() {
+        let Installation { target, pods, releases, .. } = self.installation;
+        let key = (if kind == HookKind::BeforeUpdate { *target } else { pods[id].release }, true);
+        if releases[&key.0].plan.pod.get(&id.kind).and_then(|it| it.hook(kind)).is_none() {
             return Ok(None);
         }
-        let key = (self.installation.pods[id].release, true);
         // Finding out what is ready may render too.
         let known = self.renderers.borrow_mut().remove(&key);
         let ready = |id: &PodId| self.ready(id).is_some();
@@ -150,6 +151,10 @@ impl<'a> Survey<'a> {
         let epoch = match kind {
             // Each order needs a check of its own.
             HookKind::Follows => self.installation.changed_ms,
+            HookKind::BeforeUpdate => self.installation.target.into(),
+            HookKind::CaughtUp | HookKind::WaitFor => {
+                self.installation.leaders.get(&id.kind).and_then(|it| it.revision).unwrap_or(0)
+            }
             _ if task.pod == *id => task.epoch,
             _ => self.installation.pods[id].epoch,
         };
@@ -199,7 +204,8 @@ impl<'a> Survey<'a> {
             Drift::Restart
         } else if pod.release == target {
             Drift::None
-        } else if self.render(id, pod.release).is_ok_and(|old| old.is_same(&new)) {
+        } else if self.render(id, pod.release).is_ok_and(|old| old.is_same(&new)) && self.growth(id).is_none()
+        {
             Drift::Silent
         } else {
             Drift::Restart
@@ -219,8 +225,11 @@ impl<'a> Survey<'a> {
             let drift = self.drift(id, pod);
             match drift {
                 Drift::Silent => turn.go.push((id, false)),
-                // It has not served in this epoch, so nothing is lost; and it may need its peers to become ready.
-                Drift::Restart if !pod.runs() || (!pod.proven && self.has_room(id)) => {
+                // It does not serve, so nothing is lost; and it may need its peers to become ready, or they may need it.
+                Drift::Restart
+                    if !pod.runs()
+                        || ((!pod.proven || self.keeps_failing(id).is_some()) && self.has_room(id)) =>
+                {
                     turn.go.push((id, true))
                 }
                 _ => {}
@@ -250,7 +259,7 @@ impl<'a> Survey<'a> {
                     .is_ok_and(|it| it.fingerprint == task.fingerprint)
         };
         installation.pods[id].data == Data::Stale
-            && self.may_catch_up(id)
+            && self.can_rejoin(id)
             && self.failures(id, HookKind::CaughtUp) == 0
             && self.leader(&id.kind).is_some_and(knows_peers)
     }
@@ -291,7 +300,12 @@ impl<'a> Survey<'a> {
         if let Some(behind) = behind.filter(|_| next.is_some_and(|id| self.is_good(id) && !is_behind(id))) {
             return Some(behind);
         }
-        let is_prepared = |id: &PodId| self.has_room(id) && self.pulling(id).is_none();
+        let is_prepared = |id: &PodId| {
+            self.has_room(id)
+                && self.pulling(id).is_none()
+                && self.unchecked(id).is_none()
+                && !self.is_growing(id)
+        };
         let go = next.filter(|id| turn.drifts[id] == Drift::Restart && is_prepared(id) && may_go(id));
         turn.go.extend(go.map(|id| (id, true)));
         unled.or(next)

@@ -34,6 +34,7 @@ impl<'a> Survey<'a> {
             let continues =
                 !is_ordered && task.is_some_and(|it| matches!(it.state, TaskState::Running { .. }));
             leader.stopped = (leader.stopped && !continues) || (is_reachable && (is_ordered || is_drained));
+            leader.stopped &= !self.is_lost(&name) && !self.is_given_up(&name);
         }
     }
 
@@ -77,7 +78,7 @@ impl<'a> Survey<'a> {
         self.failures(id, HookKind::BeforeSwitchover) >= ATTEMPTS
     }
 
-    /// Whether a synchronous follower leaves the lead to a leader that only restarts, because it has no hook to show that.
+    /// Whether a synchronous follower leaves the lead to a leader that only restarts: with `keep_lead`, or without a hook to show that.
     pub(crate) fn awaits_restart(&self, id: &PodId) -> bool {
         let installation = self.installation;
         let Some(leader) = installation.leaders.get(&id.kind) else { return false };
@@ -85,7 +86,7 @@ impl<'a> Survey<'a> {
             && leader.successor.is_none()
             && installation.definition(id).0.synchronous
             && !installation.has_shared_log(&id.kind)
-            && self.probe(id) == HookKind::Health
+            && (self.probe(id) == HookKind::Health || installation.definition(id).0.keep_lead)
             && installation.peers(id).any(|(other, pod)| {
                 other.index == leader.index
                     && self.may_succeed(other, pod)

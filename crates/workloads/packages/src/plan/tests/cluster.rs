@@ -232,7 +232,7 @@ impl Cluster {
         if let Some(name) = actions.kill.pop() {
             self.log.push(format!("kill {}", name.pod));
             self.actual.killed(&name);
-            if self.tasks[&name].state != TaskState::Unreachable {
+            if self.masters.agent(self.tasks[&name].agent).state() != AgentState::Away {
                 self.set(&name, TaskState::Killing);
             }
         } else if let Some(hook) = actions.hooks.pop() {
@@ -243,6 +243,9 @@ impl Cluster {
             assert!(self.tasks.values().all(|task| task.claim != name), "{name} is in use");
             self.log.push(format!("destroy {name}"));
             assert_eq!(self.masters.volumes.remove(&name).unwrap().agent, agent);
+        } else if let Some((name, bytes)) = actions.grow.pop() {
+            self.log.push(format!("grow {name}"));
+            self.masters.volumes.get_mut(&name).unwrap().bytes = bytes;
         } else if !actions.steps.is_empty() {
             self.perform(actions.steps.swap_remove(0));
         } else if let Some(hook) = self.hooks.pop_if(|_| !self.holds_hooks) {
@@ -270,15 +273,16 @@ impl Cluster {
     }
 
     pub(super) fn end(&mut self, hook: &Hook, succeeds: bool) {
-        let result = if succeeds { Ok(()) } else { Err("exited with 1".into()) };
+        let result = if succeeds { Ok(None) } else { Err("exited with 1".into()) };
         self.actual.hook_ended(&hook.id, result, self.now);
     }
 
     fn start(&mut self, hook: Hook) {
         assert!(matches!(self.tasks[&hook.id.task].state, TaskState::Running { .. }), "{hook:?}");
         if hook.argv[0] == "lead" {
+            let fails_over = self.installed().fails_over(&hook.id.task.pod.kind);
             assert!(
-                self.tasks.iter().all(|(name, task)| !task.has_led || *name == hook.id.task),
+                fails_over || self.tasks.iter().all(|(name, task)| !task.has_led || *name == hook.id.task),
                 "two leaders"
             );
             self.tasks.get_mut(&hook.id.task).unwrap().has_led = true;

@@ -49,18 +49,30 @@ fn shards_lose_no_write() {
 }
 
 #[allow(clippy::disallowed_methods, reason = "the variable only selects the seeds")]
-fn explore(kind: Kind) {
+pub(super) fn seeds() -> std::ops::Range<u64> {
     let given = std::env::var("PROFFER_PLAN_SEEDS").ok().map(|text| {
         let (first, end) = text.split_once("..").expect("PROFFER_PLAN_SEEDS is FIRST..END");
         first.parse().unwrap()..end.parse().unwrap()
     });
+    given.unwrap_or(SEEDS)
+}
+
+/// SplitMix64.
+pub(super) fn below(state: &mut u64, end: usize) -> usize {
+    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let mixed = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    ((mixed ^ (mixed >> 31)) % end.max(1) as u64) as usize
+}
+
+fn explore(kind: Kind) {
     let failure = |seed| {
         let mut history = History::new(kind, seed);
         catch_unwind(AssertUnwindSafe(|| history.run())).err()?;
         history.cluster.log.dedup();
         Some(format!("{kind:?}, seed {seed}: {}", history.cluster.log.join("; ")))
     };
-    let failures = Vec::from_iter(given.unwrap_or(SEEDS).filter_map(failure).take(3));
+    let failures = Vec::from_iter(seeds().filter_map(failure).take(3));
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
@@ -99,12 +111,8 @@ impl History {
         }
     }
 
-    /// SplitMix64.
     fn below(&mut self, end: usize) -> usize {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % end.max(1) as u64) as usize
+        below(&mut self.random, end)
     }
 
     fn pick<T>(&mut self, items: impl IntoIterator<Item = T>) -> Option<T> {

@@ -1,5 +1,6 @@
 mod cluster;
 mod copies;
+mod failover_histories;
 mod failures;
 mod histories;
 mod lifecycle;
@@ -8,6 +9,7 @@ mod rendering;
 mod replacement;
 mod switchover;
 mod system;
+mod upgrades;
 
 use crate::Package;
 use serde_json::{Value, json};

@@ -1,0 +1,132 @@
+//! Lets a synchronous pair continue on either machine, with the masters as its witness.
+//!
+//! A leader stops waiting only for a follower that is stored as stale, and only one that is stored as current replaces a lost
+//! leader. Both are changes of one record, so at most one of them happens.
+
+use std::collections::BTreeSet;
+
+use proffer_types::agent::Contact;
+use proffer_types::discovery::{FloatingVip, Vip};
+use proffer_types::framework::SERVICES_NAME;
+
+use crate::plan::actual::Task;
+use crate::plan::copies::Data;
+use crate::plan::format::{Endpoint, HookKind};
+use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
+
+impl Installation {
+    /// Whether the target release and those of all pods of the type allow a failover.
+    pub(crate) fn fails_over(&self, kind: &str) -> bool {
+        let own = self.of_kind(kind).filter(|(_, pod)| pod.runs()).map(|(_, pod)| pod.release);
+        [self.target]
+            .into_iter()
+            .chain(own)
+            .all(|it| self.releases[&it].shapes.get(kind).is_some_and(|it| it.failover))
+    }
+
+    pub(crate) fn leader_address(&self, endpoint: &Endpoint) -> Option<String> {
+        self.leader_vip(endpoint).map(|vip| format!("{}:{}", vip.host(SERVICES_NAME), vip.port))
+    }
+
+    fn leader_vip(&self, endpoint: &Endpoint) -> Option<Vip> {
+        let vip = Vip::parse(endpoint.leader_vip.as_ref()?).ok()?;
+        Vip::parse(&format!("{}.{}:{}", vip.name, self.name, vip.port)).ok()
+    }
+
+    /// The VIPs that lead to its leaders.
+    pub fn floating_vips(&self) -> impl Iterator<Item = FloatingVip> {
+        self.release().plan.endpoints.values().filter(|_| !self.is_uninstalled()).filter_map(|endpoint| {
+            let leader = self.leaders.get(&endpoint.pod).filter(|leader| leader.confirmed);
+            let task = leader.map(|leader| leader.task.clone()).unwrap_or_default();
+            Some(FloatingVip { vip: self.leader_vip(endpoint)?, task, port: endpoint.port.clone() })
+        })
+    }
+}
+
+impl<'a> Survey<'a> {
+    /// Whether the task's machine may be down.
+    pub(crate) fn is_silent(&self, task: &Task) -> bool {
+        task.state == TaskState::Unreachable
+            || self.actual.cluster.agent(task.agent).is_some_and(|it| it.is_silent())
+    }
+
+    /// Whether another pod may lead although this task has not ended.
+    pub(crate) fn is_lost(&self, name: &TaskName) -> bool {
+        let agent = self.actual.tasks.get(name).and_then(|task| self.actual.cluster.agent(task.agent));
+        agent.is_some_and(|it| it.unreachable || it.contact == Contact::Missing)
+            && self.installation.fails_over(&name.pod.kind)
+    }
+
+    /// Whether an absent follower stays current. Its leader has failed or fences itself, and may have to be replaced.
+    pub(crate) fn may_need_follower(&self, kind: &str) -> bool {
+        self.installation.fails_over(kind)
+            && self.installation.leaders.get(kind).is_some_and(|leader| !leader.stopped)
+            && self
+                .leader(kind)
+                .is_none_or(|(name, _)| self.is_away(&self.actual.tasks[name]) || self.is_given_up(name))
+    }
+
+    /// Whether a leader was replaced while it could not be reached. Its follower then has the only copy.
+    pub(crate) fn is_given_up(&self, leader: &TaskName) -> bool {
+        self.installation.fails_over(&leader.pod.kind)
+            && self.installation.pods.get(&leader.pod).is_some_and(|pod| !pod.data.exists())
+    }
+
+    /// The running leader, if `wait_for` tells it whom to wait for.
+    fn directed_leader(&self, kind: &str) -> Option<&'a TaskName> {
+        let (installation, (task, confirmed)) = (self.installation, self.leader(kind)?);
+        self.electable(&task.pod).filter(|own| confirmed && *own == task)?;
+        let (definition, shape) = installation.definition(&task.pod);
+        definition.hook(HookKind::WaitFor)?;
+        (shape.failover || installation.leaders[kind].revision.is_some()).then_some(task)
+    }
+
+    /// Decides which followers each leader has to wait for.
+    pub(crate) fn awaited_followers(&self, next: &mut Installation) {
+        let installation = self.installation;
+        for (kind, leader) in &mut next.leaders {
+            let Some(TaskName { pod: id, .. }) = self.directed_leader(kind) else { continue };
+            let may_follow = |id: &PodId| {
+                self.ready(id).is_some_and(|task| !self.is_away(&self.actual.tasks[task]))
+                    && !self.has_double(id)
+            };
+            let peers = installation.peers(id).filter(|(_, pod)| pod.is_member() || pod.runs());
+            let (awaited, released): (Vec<_>, Vec<_>) = peers.partition(|(other, pod)| {
+                pod.data.is_current() || may_follow(other) || !installation.definition(id).1.failover
+            });
+            let awaited = BTreeSet::from_iter(awaited.into_iter().map(|(other, _)| other.index));
+            // After a restore of the masters, this leader may have been deposed.
+            let is_allowed =
+                installation.pods[id].data.is_current() || (released.is_empty() && !awaited.is_empty());
+            if is_allowed && (leader.revision.is_none() || awaited != leader.awaited) {
+                next.last_epoch += 1;
+                (leader.awaited, leader.revision) =
+                    (awaited, Some(u64::from(next.generation) << 32 | next.last_epoch));
+            }
+        }
+    }
+
+    /// The leader, if it has yet to confirm whom it waits for.
+    pub(crate) fn outdated_leader(&self, kind: &str) -> Option<&'a TaskName> {
+        self.installation.leaders.get(kind)?.revision?;
+        self.directed_leader(kind).filter(|task| !self.is_done(&task.pod, HookKind::WaitFor, Some(task)))
+    }
+
+    /// Whether the leader waits for this follower, and no earlier order can change that.
+    pub(crate) fn is_awaited(&self, id: &PodId) -> bool {
+        self.directed_leader(&id.kind).is_none()
+            || (self.installation.leaders[&id.kind].awaited.contains(&id.index)
+                && self.outdated_leader(&id.kind).is_none())
+    }
+
+    /// Whether this pod may have replaced the running leader since the masters' backup. Following it disproves that.
+    pub(crate) fn may_have_taken_over(&self, id: &PodId) -> bool {
+        let pod = &self.installation.pods[id];
+        pod.data == Data::Unknown
+            && (pod.is_member() || pod.runs())
+            && self.installation.has_hook(&id.kind, HookKind::WaitFor)
+            && self.leader(&id.kind).is_some_and(|(task, _)| task.pod != *id)
+            && self.installation.fails_over(&id.kind)
+            && !self.is_done(id, HookKind::Follows, self.ready(id))
+    }
+}

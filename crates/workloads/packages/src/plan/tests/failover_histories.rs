@@ -1,0 +1,291 @@
+//! Random histories of a pair with `failover`, in which deposed leaders keep running and hooks arrive late.
+//!
+//! Whichever task can acknowledge a write has all earlier ones. After the loss of one machine, writes resume without a command.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use proffer_types::AgentId;
+use proffer_types::agent::Contact;
+use serde_json::{Value, json};
+
+use super::cluster::{Cluster, ended, running};
+use super::copies::{CHECKED, pair};
+use super::histories::{below, seeds};
+use super::system::Writes;
+use crate::plan::records::PodData;
+use crate::plan::{AgentState, Hook, Release, TaskName, TaskState, Verb};
+
+const FAILOVER: &str = "max = 2\nunique = true\nfailover = true\nkeep_lead = true\nwait_for = { command = ['wait_for', \
+    '{{leader.db.revision}}', '{{#pods.db}}{{#awaited}}{{name}}{{/awaited}}{{/pods.db}}'] }";
+
+struct History {
+    random: u64,
+    cluster: Cluster,
+    volumes: BTreeMap<String, Writes>,
+    acknowledged: Writes,
+    /// The tasks that accept writes, with the revision of their last order, and whether they wait for a follower.
+    leaders: BTreeMap<TaskName, (u64, bool)>,
+    /// Whether the pods cannot reach each other.
+    is_cut: bool,
+    /// The machine without power.
+    dead: Option<AgentId>,
+    /// All orders so far. Any of them can arrive again.
+    orders: Vec<Hook>,
+}
+
+impl History {
+    fn new(random: u64) -> Self {
+        let mut cluster = pair(&format!("{CHECKED}\n{FAILOVER}"));
+        cluster.holds_hooks = true;
+        let leaders = [(cluster.task("db-0").0.clone(), (0, true))].into();
+        let (volumes, acknowledged, orders) = Default::default();
+        Self { random, cluster, volumes, acknowledged, leaders, is_cut: false, dead: None, orders }
+    }
+
+    fn below(&mut self, end: usize) -> usize {
+        below(&mut self.random, end)
+    }
+
+    fn runs(&self, name: &TaskName) -> bool {
+        self.cluster
+            .tasks
+            .get(name)
+            .is_some_and(|task| Some(task.agent) != self.dead && task.state != TaskState::Starting)
+    }
+
+    fn is_connected(&self, name: &TaskName) -> bool {
+        self.runs(name)
+            && self.cluster.masters.agents[&self.cluster.tasks[name].agent].state() != AgentState::Away
+    }
+
+    /// The leader that a task follows. It never returns to one that lacks acknowledged writes, which stands for an earlier term.
+    fn source(&self, name: &TaskName) -> Option<&TaskName> {
+        let follows = !self.is_cut && self.runs(name) && !self.leaders.contains_key(name);
+        self.leaders.keys().find(|it| follows && self.runs(it) && it.pod != name.pod && self.is_complete(it))
+    }
+
+    fn is_complete(&self, name: &TaskName) -> bool {
+        self.volumes
+            .get(&self.cluster.tasks[name].claim)
+            .unwrap_or(&Writes::new())
+            .is_superset(&self.acknowledged)
+    }
+
+    /// Clients write to every leader. A follower lags behind one that does not wait for it.
+    fn write(&mut self) -> bool {
+        let before = self.acknowledged.len();
+        for (leader, (_, waits)) in self.leaders.clone() {
+            let follower =
+                self.cluster.tasks.keys().find(|it| waits && self.source(it) == Some(&leader)).cloned();
+            if self.runs(&leader) && (!waits || follower.is_some()) {
+                assert!(self.is_complete(&leader), "{leader} acknowledges a write without all earlier ones");
+                self.acknowledged.insert(self.acknowledged.len() as u64);
+                follower.iter().chain([&leader]).for_each(|name| self.complete(name));
+            }
+        }
+        self.acknowledged.len() > before
+    }
+
+    fn complete(&mut self, name: &TaskName) {
+        self.volumes.insert(self.cluster.tasks[name].claim.clone(), self.acknowledged.clone());
+    }
+
+    fn run_hook(&mut self, hook: &Hook) -> bool {
+        let name = &hook.id.task;
+        match &*hook.argv[0] {
+            "lead" => {
+                assert!(self.is_complete(name), "{name} leads without all writes");
+                self.leaders.entry(name.clone()).or_insert((0, true));
+                true
+            }
+            "wait_for" => {
+                let order = (hook.argv[1].parse().unwrap(), hook.argv.len() > 2);
+                let known = self.leaders.get_mut(name).unwrap();
+                *known = order.max(*known);
+                *known == order
+            }
+            "follow" => {
+                self.source(name).is_some_and(|it| self.leaders[it].1).then(|| self.complete(name)).is_some()
+            }
+            _ => true,
+        }
+    }
+
+    fn advance(&mut self, events: usize) {
+        for _ in 0..events {
+            let has_acted = self.cluster.event();
+            self.volumes.retain(|name, _| self.cluster.masters.volumes.contains_key(name));
+            let mut is_busy = has_acted || !self.cluster.hooks.is_empty();
+            if !self.cluster.hooks.is_empty() && self.below(2) == 0 {
+                let index = self.below(self.cluster.hooks.len());
+                let hook = self.cluster.hooks.remove(index);
+                self.orders.extend((hook.argv[0] == "wait_for").then(|| hook.clone()));
+                let succeeds = self.is_connected(&hook.id.task) && self.run_hook(&hook);
+                self.cluster.end(&hook, succeeds);
+            }
+            let index = self.below(self.orders.len() * 3);
+            if let Some(late) = self.orders.get(index).cloned() {
+                self.run_hook(&late);
+            }
+            for (name, task) in self.cluster.tasks.clone() {
+                let state = running(Some(self.leaders.contains_key(&name) || self.source(&name).is_some()));
+                if self.is_connected(&name)
+                    && matches!(task.state, TaskState::Running { .. })
+                    && task.state != state
+                {
+                    self.cluster.set(&name, state);
+                    is_busy = true;
+                }
+            }
+            self.write();
+            if !is_busy {
+                break;
+            }
+        }
+    }
+
+    fn pause(&mut self) {
+        let events = [0, 1, 3, 8, 25][self.below(5)];
+        self.advance(events);
+    }
+
+    /// The masters lose an agent, in stages.
+    fn silence(&mut self, id: AgentId) {
+        for contact in [Contact::Normal, Contact::Suspect, Contact::Missing] {
+            self.pause();
+            let agent = self.cluster.masters.agent(id);
+            (agent.disconnected, agent.contact) = (true, contact.max(agent.contact));
+        }
+        if self.below(2) == 0 {
+            self.pause();
+            self.cluster.set_away(id, true);
+        }
+    }
+
+    fn crash(&mut self, agent: AgentId) {
+        self.cluster.on(agent).iter().for_each(|name| self.cluster.set(name, ended("it has crashed")));
+    }
+
+    fn heal(&mut self) {
+        self.cluster.log.push("> heal".into());
+        self.dead.take().into_iter().for_each(|agent| self.crash(agent));
+        self.is_cut = false;
+        for id in [AgentId(1), AgentId(2)] {
+            let agent = self.cluster.masters.agent(id);
+            agent.contact = Contact::Normal;
+            if std::mem::take(&mut agent.disconnected) {
+                self.cluster.set_away(id, false);
+            }
+        }
+    }
+
+    fn disturb(&mut self) {
+        let (kind, agent, pod) =
+            (self.below(9), AgentId(1 + self.below(2) as u64), ["db-0", "db-1"][self.below(2)]);
+        self.cluster.log.push(format!("> disturbance {kind} of {agent:?} or {pod}"));
+        match kind {
+            0 => self.silence(agent),
+            1 => self.is_cut = true,
+            2 => {
+                (self.is_cut, self.cluster.masters.agent(agent).disconnected) = (true, true);
+                self.silence(agent);
+            }
+            3 => {
+                self.dead.get_or_insert(agent);
+                self.silence(agent);
+            }
+            4 if self.cluster.masters.agent(agent).state() == AgentState::Open => self.crash(agent),
+            5 => self.cluster.fail_over(),
+            6 => {
+                let (motto, count) = (["a", "b"][self.below(2)], 1 + self.below(2));
+                self.update(&json!({"motto": motto, "controllers": count}));
+            }
+            _ => {
+                let verb = [Verb::Restart, Verb::Promote, Verb::Stop, Verb::Replace { delete_data: true }]
+                    [self.below(4)];
+                self.order(pod, verb);
+            }
+        }
+    }
+
+    fn update(&mut self, options: &Value) {
+        let old = self.cluster.installed();
+        let release = Release::new(old.release().package.clone(), options.clone()).unwrap();
+        if let Ok(new) = old.update(release, false, self.cluster.now) {
+            self.cluster.log.push(format!("> update to {options}"));
+            self.cluster.stored = Some(new);
+        }
+    }
+
+    fn order(&mut self, pod: &str, verb: Verb) {
+        self.cluster.log.push(format!("> {verb:?} {pod}"));
+        self.cluster.stored =
+            self.cluster.ordered(pod, verb, false).ok().or_else(|| self.cluster.stored.take());
+    }
+
+    fn run(&mut self) {
+        for _ in 0..4 {
+            self.disturb();
+            if self.below(2) == 0 {
+                self.advance(100);
+                assert!(self.write(), "writes do not resume: {:#?}", self.cluster.detail().pods);
+            }
+            for _ in 0..self.below(5) {
+                self.pause();
+                if self.below(4) == 0 { self.heal() } else { self.disturb() }
+            }
+            self.pause();
+            self.heal();
+            self.update(&json!({"controllers": 2}));
+            ["db-0", "db-1"].into_iter().for_each(|pod| self.order(pod, Verb::Start));
+            self.advance(400);
+            let detail = self.cluster.detail();
+            assert!(detail.summary.settled && self.write(), "it does not settle: {:#?}", detail.pods);
+            assert!(self.cluster.tasks.keys().all(|it| self.is_complete(it)), "a settled pair has one copy");
+        }
+    }
+}
+
+#[test]
+fn a_pair_continues_on_either_machine_and_loses_no_write() {
+    for seed in seeds() {
+        let mut history = History::new(seed);
+        let result = catch_unwind(AssertUnwindSafe(|| history.run()));
+        history.cluster.log.dedup();
+        assert!(result.is_ok(), "Failover, seed {seed}: {}", history.cluster.log.join("; "));
+    }
+}
+
+#[test]
+fn restored_masters_trust_a_leader_only_if_it_is_followed() {
+    for has_failed_over in [false, true] {
+        let mut history = History::new(1);
+        let backup = history.cluster.stored.clone();
+        if has_failed_over {
+            history.silence(history.cluster.task("db-0").1.agent);
+            history.advance(100);
+        }
+        (history.cluster.stored, history.cluster.generation) = (backup, 1);
+        history.cluster.fail_over();
+        history.heal();
+        history.advance(200);
+        let summary = history.cluster.detail().summary;
+        assert_eq!((summary.needs_decision, summary.settled), (has_failed_over, !has_failed_over));
+    }
+}
+
+#[test]
+fn after_both_machines_fail_either_one_suffices() {
+    for pod in ["db-0", "db-1"] {
+        let mut cluster = pair(&format!("{CHECKED}\n{FAILOVER}"));
+        let agent = cluster.task(pod).1.agent;
+        [1, 2].into_iter().for_each(|it| cluster.set_away(AgentId(it), true));
+        assert_eq!(cluster.run().pod("db-1").data, Some(PodData::Current));
+        assert!(cluster.crash(pod).disconnect(agent, false).pod(pod).leads);
+        assert_eq!(
+            cluster.detail().warnings,
+            [format!("{pod} continues alone, and has the only copy of new writes")]
+        );
+    }
+}

@@ -1,0 +1,81 @@
+//! A bad update stops nothing, and a good one reaches the pod that needs it.
+
+use serde_json::json;
+
+use super::cluster::Cluster;
+use super::copies::{CHECKED, PAIR};
+use super::release;
+use crate::plan::Verb;
+
+fn pair(more: &str) -> Cluster {
+    let plan =
+        format!("auto_rollback = true\n{PAIR}{CHECKED}\n{more}").replace("size = 1", "size = '{{disk}}'");
+    let mut cluster = Cluster::new(2);
+    cluster.install(&plan, json!({"controllers": 2})).log.clear();
+    cluster
+}
+
+#[test]
+fn a_bad_update_is_rolled_back_without_stopping_the_leader() {
+    for (motto, kills, cause) in
+        [("typo", &[][..], "its check in db-"), ("crashing", &["kill db-1"], "db-1 did not start")]
+    {
+        let mut cluster = pair("before_update = { command = ['{{motto}}'] }");
+        cluster.update(json!({"motto": "good"})).order("db-0", Verb::Promote).log.clear();
+        cluster.failing.insert("typo");
+        assert_eq!(cluster.update(json!({"motto": motto})).took(&["kill"]), kills);
+        let detail = cluster.detail();
+        assert!(detail.summary.settled && detail.rolled_back.unwrap().starts_with(cause));
+        let detail = cluster.change(|it| it.rollback(0).unwrap()).detail();
+        assert_eq!((&detail.options["motto"], detail.rolled_back), (&json!("good"), None));
+    }
+}
+
+#[test]
+fn a_leader_can_keep_its_lead_through_an_update() {
+    for (more, leader) in [("", "lead db-1"), ("keep_lead = true", "lead db-0")] {
+        assert_eq!(pair(more).update(json!({"motto": "new"})).took(&["lead"]), [leader]);
+    }
+}
+
+#[test]
+fn a_full_volume_is_reported_and_grows_under_its_task() {
+    let mut cluster = pair("");
+    cluster.masters.volumes.get_mut("services/log/db-0").unwrap().used_percent = 97;
+    assert!(cluster.run().detail().warnings[0].starts_with("db-0: its volume is 97% full"));
+    let done = cluster.update(json!({"disk": 200})).took(&["kill", "grow"]);
+    assert_eq!(done, ["grow services/log/db-1", "grow services/log/db-0"]);
+    assert!(cluster.detail().summary.settled);
+}
+
+#[test]
+fn an_update_reaches_a_failing_pod_that_another_waits_for() {
+    let mut cluster = pair("");
+    cluster.update(json!({"motto": "stuck"}));
+    assert!(!cluster.crash("db-0").run().pod("db-0").current);
+    assert!(cluster.crash("db-0").run().crash("db-0").run().pod("db-0").current);
+}
+
+#[test]
+fn a_replaced_pod_keeps_its_ports() {
+    for agents in [2, 3] {
+        let mut cluster = pair("ports = ['sql', 'admin']\nkeep_ports = true");
+        (3..=agents).for_each(|agent| cluster.join(agent));
+        let before = cluster.pod("db-1");
+        let after = cluster.order("db-1", Verb::Replace { delete_data: true }).pod("db-1");
+        assert!(after.serves && after.volume != before.volume);
+        assert_eq!(after.ports, before.ports);
+    }
+}
+
+#[test]
+fn a_new_option_keeps_the_earlier_behavior_unless_it_is_set() {
+    let plan = format!("upgrade_defaults = {{ motto = 'as before' }}\n{PAIR}");
+    let mut earlier = release(PAIR, json!({})).unwrap();
+    let motto = |given, earlier: &_| {
+        release(&plan, given).unwrap().following(earlier).unwrap().options["motto"].clone()
+    };
+    assert_eq!(motto(json!({}), &earlier), "hello");
+    earlier.options.as_object_mut().unwrap().remove("motto");
+    assert_eq!([motto(json!({}), &earlier), motto(json!({"motto": "set"}), &earlier)], ["as before", "set"]);
+}
