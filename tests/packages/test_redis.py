@@ -36,6 +36,14 @@ with Cluster() as cluster:
     cluster.run("package", "rollback", "redis")
     assert cluster.addresses("redis", "redis") == address
 
+    typo = cluster.call("package", "upgrade", "redis", '--set=settings=["maxmemory-policy allkeys-lur"]')
+    assert typo.returncode == 1 and "allkeys-lru" in typo.stderr.partition("rolled back")[2], typo
+    # Leaves only a snapshot, as on a volume with another server's backup.
+    cluster.run("redis", "cli", "SAVE")
+    cluster.run("exec", cluster.pod("redis", "server-0")["task"], "--", "rm", "-r", "/data/appendonlydir")
+    cluster.run("package", "upgrade", "redis", '--set=settings=["maxmemory-policy allkeys-lru"]')
+    assert "allkeys-lru" in cluster.run("redis", "cli", "CONFIG", "GET", "maxmemory-policy")
+
     cluster.run("package", "uninstall", "redis")
     cluster.install("redis")
     assert cluster.run("redis", "cli", "GET", "bird") == "a 'canary'\n"

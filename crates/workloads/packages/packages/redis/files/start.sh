@@ -16,4 +16,8 @@ esac
 
 # Left by a rewrite that was killed.
 rm -f /data/temp-*
+# With a log, Redis ignores a snapshot from a backup. But a snapshot is a valid start of a log.
+if [ -e /data/dump.rdb ] && [ ! -e /data/appendonlydir ] && [ ! -e /data/appendonly.aof ]; then
+    mv /data/dump.rdb /data/appendonly.aof
+fi
 exec redis-server /etc/redis.conf "$@"
