@@ -1,6 +1,8 @@
-"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, restore, upgrade or nightly."""
+"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, restore, upgrade or nightly."""
 
+import json
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -66,7 +68,7 @@ def failover(cluster: Cluster) -> None:
     # More than one WAL segment, which a crash recovery before the rewind must keep.
     db.sql("create table birds as select n, repeat('x', 900) from generate_series(1, 40000) n")
     cluster.answered("postgresql")
-    db.set("servers=2")
+    db.set("servers=2", "failover=false")
     db.sql("update birds set n = -n")
 
     print("A crashed primary is rewound, in both directions.")
@@ -103,7 +105,7 @@ def failover(cluster: Cluster) -> None:
     db.shell(standby, 'touch "$PGDATA.rewinding"; mkdir "$PGDATA.new"; touch "$PGDATA.new/part"; rm "$PGDATA"/base/5/1259')
     cluster.kill(db.name, standby)
     db.check()
-    assert db.shell(standby, 'ls "$PGDATA/.."; psql -Atc "select count(*) > 0 from birds"').split() == ["pg", "t"]
+    assert db.shell(standby, 'ls "$PGDATA/.." | grep ^pg; psql -Atc "select count(*) > 0 from birds"').split() == ["pg", "t"]
 
     print("A standby is ready only while it streams, and keeps running meanwhile.")
     task = db.task(standby)
@@ -194,6 +196,89 @@ def absence(cluster: Cluster) -> None:
     cluster.uninstall(db.name)
 
 
+def alone(cluster: Cluster) -> None:
+    db = Postgres(cluster)
+    cluster.install(SOURCE, "disk=512", "servers=2")
+    url = cluster.json(db.name, "user", "create", "shop")["url"]
+
+    def as_app(statement: str) -> subprocess.CompletedProcess[str]:
+        return cluster.call("run", "--image=postgres:15", "--no-entrypoint", "--", "psql", url, "-qAtc", statement)
+
+    print("Either server continues alone, under one name.")
+    assert as_app("create table orders (); select current_setting('is_superuser')").stdout == "off\n"
+    for pod in ("server-1", "server-0"):
+        db.verb("stop", pod)
+        until("a commit", lambda: as_app("insert into orders default values").returncode == 0)
+        assert "continues alone" in cluster.run("package", "show", db.name)
+        db.verb("start", pod)
+        db.check()
+
+    print("Neither a late order nor ALTER SYSTEM releases the standby.")
+    primary, standby = db.primary(), db.standby()
+    assert "older" in cluster.call("exec", db.task(primary), "--", "bash", "/etc/proffer/postgresql.sh", "wait_for", "1").stderr
+    db.sql("alter system set synchronous_standby_names = ''", "select pg_reload_conf()")
+    until("the setting", lambda: standby in db.sql("show synchronous_standby_names"))
+
+    print("Without its standby and its witness a primary refuses clients, and its last commits are set aside.")
+    task, ports = db.task(primary), cluster.addresses(db.name, "sql")
+    psql = ("exec", task, "--", "psql", "-c")
+    daemon = json.loads((cluster.dir / "cluster/cluster.json").read_text())["services"][0]["pid"]
+    receiver = ("exec", db.task(standby), "--", "pkill", "-f", "postgres: walreceiver")
+    os.kill(daemon, signal.SIGSTOP)
+    try:
+        cluster.run(*receiver, "--signal=STOP")
+        until("a refusal", lambda: "pg_hba.conf" in as_app("select").stderr)
+        cluster.run(*psql, "set synchronous_commit = local; create table unreplicated ()")
+        cluster.call("exec", task, "--", "sh", "-c", "kill -9 -1")
+        cluster.run(*receiver, "--signal=CONT")
+    finally:
+        os.kill(daemon, signal.SIGCONT)
+    until("the report", lambda: "/diverged" in cluster.call("package", "show", db.name).stdout)
+    db.check()
+    assert "COMMIT" in db.shell(primary, 'cd "$PGDATA"/../diverged/*; tar -tf wal.tar.gz; cat commits')
+    db.verb("replace", primary, "--delete-data", "--yes")
+    db.check()
+    assert cluster.addresses(db.name, "sql") == ports
+    cluster.uninstall(db.name)
+
+
+def updates(cluster: Cluster) -> None:
+    db = Postgres(cluster)
+    cluster.install(SOURCE, "disk=512", "servers=2")
+
+    print("A bad update is rolled back, and the primary keeps its task.")
+    task = db.task("server-0")
+    for option, cause in [
+        ('settings=["work_mem=16mb"]', "work_mem"),
+        ('settings=["shared_preload_libraries=absent"]', "server-1 did not start"),
+        ("image=postgres:17", "dump"),
+    ]:
+        failed = cluster.call("package", "upgrade", db.name, "--keep-version", f"--set={option}")
+        assert failed.returncode == 1 and cause in failed.stderr.partition("rolled back")[2], failed
+        db.check()
+        assert db.task("server-0") == task
+
+    print("An update keeps unlogged tables and slots, and a switchover keeps ALTER SYSTEM.")
+    db.sql("create unlogged table notes as select 1", "select pg_create_physical_replication_slot('cdc')")
+    db.set('settings=["default_transaction_isolation=serializable", "max_connections=12"]')
+    assert db.sql("select * from notes, (select slot_name from pg_replication_slots) slots") == "1|cdc"
+    db.sql("alter system set work_mem = '33MB'", "alter system set recovery_target_time = '2020-01-01'")
+    cluster.run(db.name, "switchover", "1")
+    db.check()
+    assert db.sql("show work_mem") == "33MB"
+
+    print("A standby rejoins while superusers hold every connection.")
+    db.verb("stop", "server-0")
+    fill = "for _ in $(seq 16); do until psql -c 'select pg_sleep(600)' 2> /dev/null; do sleep 1; done & done; wait"
+    with subprocess.Popen([PROFFER, "exec", db.task("server-1"), "--", "sh", "-c", fill], env=cluster.env):
+        until("a refusal", lambda: "too many clients" in cluster.call(db.name, "psql", "-c", "select").stderr)
+        db.verb("start", "server-0")
+        cluster.settle(db.name)
+        cluster.kill(db.name, "server-1")
+    db.check()
+    cluster.uninstall(db.name)
+
+
 def restore(cluster: Cluster) -> None:
     old, new = Postgres(cluster, "old"), Postgres(cluster, "new")
 
@@ -254,6 +339,7 @@ def upgrade(cluster: Cluster) -> None:
         cluster.run("package", "upgrade", db.name, f"--from={SOURCE}")
         db.check()
         assert db.accepts(password)
+        assert cluster.json("package", "show", db.name)["options"]["failover"] is False
         cluster.run("package", "rollback", db.name)
         db.check()
         cluster.run("package", "upgrade", db.name, f"--from={SOURCE}")
@@ -278,7 +364,7 @@ def nightly(cluster: Cluster) -> None:
     cluster.uninstall(db.name, copy.name)
 
 
-PARTS = {part.__name__: part for part in (failover, absence, restore, upgrade, nightly)}
+PARTS = {part.__name__: part for part in (failover, absence, alone, updates, restore, upgrade, nightly)}
 with tempfile.TemporaryDirectory(dir="/opt") as backups:
     subprocess.check_call(["mount", "-t", "tmpfs", "-o", "nosuid,size=16m", "proffer-test", backups])
     try:

@@ -1,4 +1,4 @@
-# server.sh start [SETTING...] | lead | caught_up | before_switchover | ready | health
+# server.sh start [SETTING...] | lead | wait_for REVISION [STANDBY] | caught_up | before_switchover | ready | health
 #
 # `start` supervises the server. It follows the primary until the hook `lead` chooses this pod, and only then accepts
 # writes. The other verbs communicate with it through files in $run.
@@ -11,6 +11,8 @@ PATH=$(dirname "$(command -v postgres)"):$PATH
 # One random line for each time that a server began to accept writes. Timelines cannot tell whether two copies share
 # their history, because a restored backup reuses their numbers.
 terms=$PGDATA/proffer_terms
+# The WAL of commits that a new primary lacked.
+diverged=${PGDATA%/*}/diverged
 password=$PGPASSWORD
 unset PGPASSWORD
 
@@ -21,29 +23,47 @@ for entry in $SERVERS; do
     hosts+=,$host ports+=,$port standbys+=,\"proffer-$name\" count=$((count + 1))
 done
 primary="host=${hosts#,} port=${ports#,} user=$role dbname=postgres passfile=$run/pgpass target_session_attrs=primary"
-primary+=" connect_timeout=5 keepalives_idle=10 keepalives_interval=5 keepalives_count=3"
+primary+=" connect_timeout=3 keepalives_idle=5 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=11000"
 this="from pg_stat_replication where application_name = 'proffer-$POD_NAME' and state = 'streaming'"
 
 log() { echo "proffer: $*" >&2; }
 fail() { log "$@"; exit 1; }
 # Overrides what users can set for a role or a database, and keeps passwords out of the log.
 options='-c search_path=pg_catalog -c statement_timeout=0 -c lock_timeout=5s -c default_transaction_read_only=off
-    -c synchronous_commit=local -c password_encryption=scram-sha-256
+    -c synchronous_commit=local -c password_encryption=scram-sha-256 -c default_transaction_isolation=read\ committed
     -c log_statement=none -c log_min_error_statement=panic -c log_min_duration_statement=-1'
+query() { PGOPTIONS=$options timeout "${limit:-20}" psql --no-psqlrc --no-password -qAt --set=ON_ERROR_STOP=1 --dbname="$1" <<< "$2"; }
+# Superusers can take every ordinary connection. Those for replication are counted apart, and also accept SQL.
 sql() {
-    PGOPTIONS=$options timeout "${limit:-20}" psql --no-psqlrc --no-password -qAt --set=ON_ERROR_STOP=1 --dbname="$1" \
-        <<< "$2" 2> /dev/null
+    local error
+    { error=$(query "$@" 2>&1 >&3) && return; } 3>&1
+    [[ $error == *'too many clients'* ]] && query "$1 replication=database" "$2" 2> /dev/null
 }
 here() { sql "user=$role dbname=postgres" "$1"; }
 there() { [ -n "$hosts" ] && sql "$primary" "$1"; }
 control() { LC_ALL=C pg_controldata 2> /dev/null | sed -n "s/^$1: *//p"; }
 is_chosen() { [ -e "$run/chosen" ]; }
 is_stale() { [ "$POD_DATA" = stale ] && [ ! -e "$run/caught_up" ]; }
-is_streaming() { [ -e "$run/following" ] && [ "$(here 'select status from pg_stat_wal_receiver')" = streaming ]; }
+is_streaming() {
+    [ -e "$run/following" ] &&
+        [ "$(here "select status from pg_stat_wal_receiver where last_msg_receipt_time > now() - interval '15s'")" = streaming ]
+}
+# ALTER SYSTEM is not replicated.
+copy_settings() {
+    local file=$PGDATA/postgresql.auto.conf text
+    text=$(limit=3 there "select pg_read_file('${file##*/}')") && [ "$text" != "$(< "$file")" ] || return 0
+    (umask 077 && echo "$text" > "$file.$$") && sync "$file.$$" && mv "$file.$$" "$file" && pg_ctl reload --silent
+}
 
 case $1 in
 lead)
     until touch "$run/chosen" 2> /dev/null && [ -e "$run/leading" ]; do sleep 0.1; done
+    exit
+    ;;
+wait_for)
+    echo "${3:-}" > "$run/order.$$" && mv "$run/order.$$" "$run/orders/$2" && : > "$run/ordered" || exit
+    until read -r applied < "$run/applied" && ((applied >= $2)); do sleep 0.1; done
+    ((applied == $2)) || fail "revision $2 is older than $applied"
     exit
     ;;
 caught_up)
@@ -52,6 +72,9 @@ caught_up)
     until there "select txid_current(), pg_create_restore_point('proffer')" > /dev/null; do sleep 0.5; done
     # An earlier version of this package accepts any client as its synchronous standby, hence the check of the setting.
     named="position('\"proffer-$POD_NAME\"' in current_setting('synchronous_standby_names')) > 0"
+    # Commits wait only once the checkpointer has read that setting, which it does before a checkpoint.
+    until [ "$(there "select $named")" = t ] && limit=50 there checkpoint; do sleep 0.5; done
+    copy_settings
     until
         lsn=$(there "select pg_current_wal_flush_lsn() $this and sync_state = 'sync' and $named limit 1") && [ -n "$lsn" ]
     do sleep 0.5; done
@@ -61,6 +84,8 @@ caught_up)
             [ "$(here "select greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) >= '$lsn'")" = t ] &&
             is_streaming
     do sleep 0.2; done
+    [ -z "$(ls "$diverged" 2> /dev/null)" ] ||
+        echo "warning: it had commits that the next primary lacked, none acknowledged by both servers. Their WAL is in $diverged; delete it when it is no longer needed"
     touch "$run/caught_up" && is_streaming
     exit
     ;;
@@ -91,7 +116,8 @@ health)
 esac
 
 shift
-server= job= raised= cloned= needs_clone= reported= stopping=
+server= job= raised= cloned= needs_clone= reported= stopping= fenced=
+awaited=${standbys#,}
 
 # Sleeps for 0.1 s without starting a process.
 nap() { read -r -t 0.1 <> "$run/never"; }
@@ -105,10 +131,10 @@ tick() {
 }
 trap stopping=yes INT TERM
 is_running() { [ -n "$1" ] && kill -0 "$1" 2> /dev/null; }
-# Sleeps for $1 ticks, or until the server exits or this pod is chosen.
+# Sleeps for $1 ticks, or until the server exits, this pod is chosen or an order arrives.
 pause() {
     for ((ticks = $1; ticks > 0; ticks--)); do
-        { [ -n "$server" ] && ! is_running "$server"; } || { is_chosen && [ ! -e "$run/leading" ]; } && return
+        { [ -n "$server" ] && ! is_running "$server"; } || { is_chosen && [ ! -e "$run/leading" ]; } || [ -e "$run/ordered" ] && return
         tick
     done
 }
@@ -128,8 +154,21 @@ stop_server() {
     server=
 }
 
+write_awaited() {
+    echo "synchronous_standby_names = '${awaited:+FIRST 1 ($awaited)}'" > "$run/awaited.new" && mv "$run/awaited.new" "$run/awaited.conf"
+}
+
+write_hba() {
+    # Only this container's user can reach the socket.
+    {
+        printf 'local %s all trust\n' all replication
+        printf "host %s $role all scram-sha-256\n" postgres replication
+        [ -n "$fenced" ] || cat "$PGDATA/pg_hba.conf"
+    } > "$run/pg_hba.new" && mv "$run/pg_hba.new" "$run/pg_hba.conf"
+}
+
 configure() {
-    mkdir -m 700 "$run" && mkfifo "$run/never" || exit
+    mkdir -m 700 "$run" "$run/orders" && echo 0 > "$run/applied" && write_awaited && mkfifo "$run/never" || exit
     echo "*:*:*:$role:$INTERNAL_PASSWORD"$'\n'"*:*:*:postgres:$password" > "$run/pgpass"
     # PostgreSQL's defaults would let the WAL fill a small volume.
     local eighth=$((DISK / 8 < 16 ? 16 : DISK / 8))
@@ -140,12 +179,17 @@ max_wal_size = $((eighth < 512 ? eighth * 2 : 1024))MB
 min_wal_size = $((eighth < 40 ? eighth * 2 : 80))MB
 max_slot_wal_keep_size = $((eighth * 2))MB
 wal_retrieve_retry_interval = 1s
+include '$run/awaited.conf'
 END
     flags=(-c config_file="$run/postgresql.conf")
     # Of two values the later one takes precedence, and all of them override ALTER SYSTEM.
     [ -z "$hosts" ] || flags+=(-c synchronous_commit=on -c fsync=on -c full_page_writes=on)
     for setting; do flags+=(-c "$setting"); done
-    [ -z "$hosts" ] || flags+=(-c synchronous_standby_names="FIRST $count (${standbys#,})")
+    [ -z "$hosts" ] || $FAILOVER || flags+=(-c synchronous_standby_names="FIRST $count (${standbys#,})")
+    # A point-in-time recovery leaves its settings behind, and a start after a crash or as a standby would obey them.
+    [ -e "$PGDATA/recovery.signal" ] ||
+        flags+=(--recovery_target{,_lsn,_name,_time,_xid}= --{restore,recovery_end,archive_cleanup}_command=)
+    flags+=(-c wal_receiver_timeout=10s -c wal_receiver_status_interval=2s)
     flags+=(-c listen_addresses="$HOST" -c port="$PGPORT" -c unix_socket_directories="$run" -c hba_file="$run/pg_hba.conf")
     flags+=(-c hot_standby=on -c primary_slot_name= -c recovery_min_apply_delay=0 -c recovery_target_timeline=latest)
 }
@@ -162,18 +206,13 @@ raised_limits() {
 }
 
 start_server() {
-    # Only this container's user can reach the socket.
-    {
-        printf 'local %s all trust\n' all replication
-        printf "host %s $role all scram-sha-256\n" postgres replication
-        cat "$PGDATA/pg_hba.conf"
-    } > "$run/pg_hba.conf"
+    write_hba
     raised=
     if [ -e "$PGDATA/standby.signal" ]; then
         raised=$(raised_limits) || fail 'the server rejects its configuration; check the option `settings`'
     fi
     # A primary's shutdown waits this long for a lost standby. The default would use up the grace period.
-    local sender="application_name=proffer-$POD_NAME options=--wal_sender_timeout=20s"
+    local sender="application_name=proffer-$POD_NAME options=--wal_sender_timeout=10s"
     postgres "${flags[@]}" $raised -c primary_conninfo="${hosts:+$primary $sender}" &
     server=$!
 }
@@ -207,8 +246,10 @@ find_primary() {
     local query="select system_identifier || ' ' || coalesce(pg_read_file('${terms##*/}', 0, 1 << 28, true), '')
         from pg_control_system()" found
     [ -n "$hosts" ] || return
-    found=$(there "$query") || { repair_roles "$primary user=postgres" && found=$(there "$query"); } || return
+    found=$(there "$query") || { ! is_chosen && repair_roles "$primary user=postgres" && found=$(there "$query"); } || return
     identifier=${found%% *} history=${found#* }
+    # A deposed primary can still run. This copy then has a term after its last one.
+    [ -z "$history" ] || [[ $(cat "$terms" 2> /dev/null) != "$history"$'\n'* ]]
 }
 is_same_database() { [ "$(control 'Database system identifier')" = "$identifier" ]; }
 is_related() { is_same_database && [[ $history == *"$(tail -n 1 "$terms" 2> /dev/null)"* ]]; }
@@ -236,9 +277,40 @@ initialize() {
     sync "$PGDATA.new/pg_hba.conf" && mv "$PGDATA.new" "$PGDATA" && sync "${PGDATA%/*}" || exit
 }
 
+# Keeps the WAL with the commits that a rewind or a clone is about to drop.
+set_aside() {
+    local wal=$PGDATA/pg_wal last timeline lsn size first segments kept needed free
+    timeline=$(control "Latest checkpoint's TimeLineID") size=$(control 'Bytes per WAL segment')
+    [ -n "$timeline" ] && is_same_database && [ ! -e "$PGDATA/standby.signal" ] || return 0
+    last=$(ls "$wal" | grep -xE '[0-9A-F]{24}' | tail -n 1)
+    timeline=${last:0:8}
+    lsn=$(there "select pg_read_file('pg_wal/' || left(pg_walfile_name(pg_current_wal_lsn()), 8) || '.history', 0, 1 << 20, true)") || return
+    lsn=$(sed -n "s/^$((16#$timeline))\t\([^\t]*\).*/\1/p" <<< "$lsn")
+    kept=$diverged/$timeline-${lsn/\//-}
+    [ -n "$lsn" ] && [ ! -d "$kept" ] || return 0
+    segment() { printf %s%08X%08X "$timeline" $((16#${1%/*})) $((16#${1#*/} / size + $2)); }
+    first=$(segment "$lsn" 0)
+    LC_ALL=C pg_waldump --path="$wal" --timeline=$((16#$timeline)) --start="$lsn" --rmgr=Transaction 2> /dev/null |
+        sed -nE 's/.* tx: +([0-9]+), lsn: ([^,]*),.* desc: (COMMIT[^;]*).*/\2 \1 \3/p' > "$run/commits"
+    # If the first segment has been recycled, all later ones are kept.
+    if [ -e "$wal/$first" ] || [[ $first > $last ]]; then
+        [ -s "$run/commits" ] || return 0
+        last=$(segment "$(tail -n 1 "$run/commits" | cut -d ' ' -f 1)" 1)
+    fi
+    segments=$(cd "$wal" && for name in "$timeline"????????????????; do [[ $name < $first || $name > $last ]] || echo "$name"; done)
+    rm -rf "$diverged.new"
+    needed=$(($(wc -l <<< "$segments") * size >> 20))
+    read -r _ _ _ free _ < <(df -Pm "$wal" | tail -n 1)
+    ((free > needed)) && mkdir -p "$diverged" "$diverged.new" && cp "$run/commits" "$diverged.new" &&
+        tar -C "$wal" -czf "$diverged.new/wal.tar.gz" $segments && sync "$diverged.new"/* "$diverged.new" &&
+        mv "$diverged.new" "$kept" && sync "$diverged" "${diverged%/*}" ||
+        fail "the volume needs $needed MiB of room for commits that the primary lacks; raise the option \`disk\`, or replace $POD_NAME"
+    log "this server has commits that the primary lacks; their WAL is kept in $kept"
+}
+
 # Turns a former primary into a standby.
 rewind() {
-    local command=(pg_rewind --target-pgdata="$PGDATA" --source-server="$primary" --no-ensure-shutdown)
+    local command=(env PGOPTIONS="$options" pg_rewind --target-pgdata="$PGDATA" --source-server="$primary" --no-ensure-shutdown)
     # pg_rewind would do this itself, but its checkpoint would remove the WAL that it then needs.
     if [ "$(control 'Database cluster state')" != 'shut down' ]; then
         await postgres --single "${flags[@]}" -c wal_keep_size=1000TB template1 > /dev/null || return
@@ -301,6 +373,8 @@ join() {
     elif ! is_related && { [ "$POD_DATA" = first ] || { ! is_stale && ! is_same_database; }; }; then
         report "the primary has another database than this current volume; replace the pod with the wrong one"
         return 1
+    elif ! set_aside; then
+        return 1
     elif ! is_related || [ -n "$needs_clone" ]; then
         clone
     elif [ ! -e "$PGDATA/standby.signal" ] && ! { is_stale && rewind; }; then
@@ -324,7 +398,7 @@ startup_waits() {
 
 # Runs a standby until this pod is chosen, or until the server has to be stopped.
 follow() {
-    local receiver= confirmed= status idle=0 title before=
+    local receiver= confirmed= status idle=0 title before= polls=0
     start_server
     while is_running "$server"; do
         is_chosen && return
@@ -336,6 +410,7 @@ follow() {
             stop_server
             return
         elif [ -n "$receiver" ] && [ "$receiver" = "$confirmed" ]; then
+            ((++polls % 15)) || copy_settings
             pause 20
             continue
         fi
@@ -379,7 +454,39 @@ await_primary() {
     done
 }
 
+# Applies the newest order of `wait_for`.
+apply_order() {
+    local revision standby
+    rm "$run/ordered"
+    revision=$(ls "$run/orders" | sort -n | tail -n 1)
+    read -r standby < "$run/orders/$revision"
+    awaited=${standby:+\"proffer-$standby\"} followed_at=$SECONDS
+    write_awaited && kill -HUP "$server" && echo "$revision" > "$run/applied" || exit
+    log "commits wait for ${standby:-no standby}"
+}
+
+# Refuses clients while the standby that it waits for is gone. That one may have been promoted, and then reads here would be
+# outdated and asynchronous commits lost.
+fence() {
+    local before=$fenced
+    # ALTER SYSTEM takes precedence over the package's file.
+    grep -qi '^ *synchronous_standby_names' "$PGDATA/postgresql.auto.conf" &&
+        here 'alter system reset synchronous_standby_names' && kill -HUP "$server"
+    if [ -z "$awaited" ] || [ "$(here "select count(*) from pg_stat_replication where application_name = '${awaited//\"/}'")" != 0 ]; then
+        followed_at=$SECONDS fenced=
+    elif ((SECONDS - followed_at >= 5)); then
+        fenced=yes
+    fi
+    if [ "$fenced" != "$before" ]; then
+        write_hba && kill -HUP "$server"
+        if [ -n "$fenced" ]; then log 'refusing clients: neither the standby nor the masters respond'; else log 'accepting clients again'; fi
+    fi
+    [ -z "$fenced" ] ||
+        here "select pg_terminate_backend(pid) from pg_stat_activity where client_addr is not null and usename <> '$role'" > /dev/null
+}
+
 lead() {
+    local polls=0 followed_at
     rm -f "$run/following"
     [ -d "$PGDATA" ] || fail "this volume has no database; promote the other server, or restore a backup"
     write_terms $(cat "$terms" 2> /dev/null) "$(cat /proc/sys/kernel/random/uuid)" || exit
@@ -397,16 +504,21 @@ lead() {
         start_server
         await_primary
     fi
+    followed_at=$SECONDS
     while is_running "$server"; do
-        repair_roles "user=$role" || repair_roles user=postgres
+        [ ! -e "$run/ordered" ] || apply_order
+        ! $FAILOVER || [ -z "$hosts$fenced" ] || fence
+        ((polls++ % 3)) || repair_roles "user=$role" || repair_roles user=postgres
         : > "$run/answered"
         : > "$run/leading"
-        pause 50
+        pause 15
     done
     wait "$server"
 }
 
 umask 077
+major=$(cat "$PGDATA/PG_VERSION" 2> /dev/null) && [[ $(postgres --version) != *") $major"[!0-9]* ]] &&
+    fail "this image cannot open data of PostgreSQL $major. Install it with --name NEW, then run \`proffer OLD dump | proffer NEW psql\`"
 configure "$@"
 tidy
 [ -d "$PGDATA" ] || [ "$POD_DATA" != first ] || initialize
