@@ -16,41 +16,49 @@ const QUANTITIES: [(&str, &str, i64); 3] = [
     ),
 ];
 
+/// The masters keep 100,000 finished tasks.
+const FILLING_ROUNDS: usize = 105;
+/// With this many large secrets, each phase includes a compaction of the log.
+const SECRETS_PER_LOG: usize = 1_320;
+
 /// By machine and daemon, then by quantity.
 type Usage = BTreeMap<String, BTreeMap<&'static str, i64>>;
 
-fn measure(operator: &Operator) -> Usage {
+fn measure(operator: &Operator, quantities: &[(&'static str, &str, i64)]) -> Usage {
     let daemons =
         HOSTS.into_iter().flat_map(|host| ["master", "services", "agent"].map(|daemon| (host, daemon)));
     let read = |(host, daemon)| {
-        let values = QUANTITIES.map(|(name, command, _)| {
+        let values = quantities.iter().map(|&(name, command, _)| {
             let text = operator
                 .on(host, &format!("daemon={daemon} pid=$(cat /run/proffer-{daemon}.pid); {command}"));
             (name, text.trim().parse().expect("a number"))
         });
-        (format!("{host} {daemon}"), values.into())
+        (format!("{host} {daemon}"), values.collect())
     };
     daemons.map(read).collect()
 }
 
 pub(super) fn during(operator: &Operator, phase: impl FnOnce()) -> Usage {
-    let before = measure(operator);
+    let before = measure(operator, &QUANTITIES);
     phase();
-    between(&before, &measure(operator))
+    between(&before, &measure(operator, &QUANTITIES))
 }
 
-/// Compares the peaks in the last two thirds of the rounds. Single values would not do, because the masters compact their logs
-/// and the agents' caches vary.
+/// Fills the masters' histories, and compares the peaks in the two halves of `rounds`. Single values would not do, because the
+/// masters compact their logs and the agents' caches vary.
 pub(super) fn of_peaks(operator: &Operator, rounds: usize) -> Usage {
     let mut peaks: [Usage; 3] = Default::default();
-    for round in 0..rounds / 3 * 3 {
-        super::workload::churn(operator, round);
-        let usage = measure(operator);
+    let half = rounds / 2;
+    let lengths = [if half == 0 { 0 } else { FILLING_ROUNDS }, half, half];
+    for (round, phase) in (0..3).flat_map(|phase| std::iter::repeat_n(phase, lengths[phase])).enumerate() {
+        super::workload::churn(operator, round, SECRETS_PER_LOG.div_ceil(lengths[phase]));
+        // Adding up the sandboxes would take longer than the round.
+        let usage = measure(operator, &QUANTITIES[..2]);
         if round % 10 == 0 {
             println!("round {round}: {usage:?}");
         }
         for (daemon, values) in usage {
-            let peak = peaks[round / (rounds / 3)].entry(daemon).or_insert_with(|| values.clone());
+            let peak = peaks[phase].entry(daemon).or_insert_with(|| values.clone());
             peak.iter_mut().for_each(|(name, most)| *most = values[name].max(*most));
         }
     }
@@ -58,9 +66,10 @@ pub(super) fn of_peaks(operator: &Operator, rounds: usize) -> Usage {
 }
 
 fn between(before: &Usage, after: &Usage) -> Usage {
-    let of =
-        |daemon: &String| QUANTITIES.map(|(name, ..)| (name, after[daemon][name] - before[daemon][name]));
-    after.keys().map(|daemon| (daemon.clone(), of(daemon).into())).collect()
+    let of = |daemon: &String| {
+        after[daemon].iter().map(|(name, value)| (*name, value - before[daemon][name])).collect()
+    };
+    after.keys().map(|daemon| (daemon.clone(), of(daemon))).collect()
 }
 
 /// Disk space may grow under churn, because sandboxes are kept for a week.

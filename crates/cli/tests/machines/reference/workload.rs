@@ -53,15 +53,21 @@ pub(super) fn deploy(operator: &Operator, host: &str, version: usize) {
     }
 }
 
-/// A thousand short tasks, and in every third round a deployment. Large secrets fill the log as soon as the tasks fill their history.
-pub(super) fn churn(operator: &Operator, round: usize) {
-    if round.is_multiple_of(3) {
+/// A thousand short tasks and some large secrets. Every tenth round also deploys, and reads the tasks' output.
+pub(super) fn churn(operator: &Operator, round: usize, secrets: usize) {
+    let is_tenth = round.is_multiple_of(10);
+    if is_tenth {
         await_recovery(operator);
         deploy(operator, HOSTS[0], round);
     }
-    operator.on(HOSTS[0], "proffer run --array 1-1000 --cpus 0.2 --mem 32MiB -- true");
-    operator
-        .on(HOSTS[0], "for _ in $(seq 12); do openssl rand -hex 32000 | proffer secret put ads/churn; done");
+    let detach = if is_tenth { "" } else { "--detach" };
+    operator.on(HOSTS[0], &format!("proffer run {detach} --array 1-1000 --cpus 0.2 --mem 32MiB -- true"));
+    operator.on(
+        HOSTS[0],
+        &format!(
+            "for _ in $(seq {secrets}); do openssl rand -hex 32000 | proffer secret put ads/churn; done"
+        ),
+    );
 }
 
 pub(super) fn roll_back(operator: &Operator, host: &str) {
@@ -105,7 +111,8 @@ pub(super) fn has_full_size_without(operator: &Operator, host: &str, lost: &str)
 pub(super) fn await_recovery(operator: &Operator) {
     let all = |what: &str, is_good: fn(&Value) -> bool| {
         operator.until(HOSTS[0], &format!("proffer {what} list -o json"), |it| {
-            list(it, &format!("{what}s")).iter().filter(|row| is_good(row)).count() == 3
+            let rows = list(it, &format!("{what}s"));
+            rows.len() >= 3 && rows.iter().all(is_good)
         });
     };
     all("agent", |agent| agent["connected"] == true);
