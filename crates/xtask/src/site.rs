@@ -16,12 +16,15 @@ pub(crate) struct Args {
     /// How long to inject faults. Unless it is 0, a run continues until every kind has occurred, and then idles for a tenth of this time.
     #[arg(long, default_value_t = 20)]
     minutes: u32,
-    /// Then run this many thousand short tasks, and check that no daemon grows. The first third must fill the masters' histories: use 330 or more.
+    /// Then fill the masters' histories, run this many thousand more short tasks, and check that no daemon grows.
     #[arg(long, default_value_t = 0)]
     churn: u32,
     /// Run only the rounds of one kind, named as in the results: `partition`, `power_cut`, `drain` and so on.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
+    /// Add a PostgreSQL pair, and inject faults on its machines instead. Needs `psql`.
+    #[arg(long, conflicts_with_all = ["churn", "only"])]
+    database: bool,
     /// The seed of the schedule.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -39,6 +42,10 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             "PROFFER_SITE_PROGRAMS",
             dir.canonicalize().with_context(|| format!("open {}", dir.display()))?,
         );
+    }
+    if args.database {
+        drop(crate::images::Registry::start(&["postgresql".into()], 0)?);
+        command.env("PROFFER_SITE_IMAGES", workspace::scratch("images/storage")?);
     }
     prerequisites::check(&["proffer-cli"]);
     let built = workspace::build(&[&workspace::PACKAGES[..], &["--bins", "--test", "machines"]].concat())?;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{HOSTS, workload};
 use crate::operator::Operator;
-use crate::site::Site;
+use crate::site::{Machine, Site};
 
 /// How long a machine stays away. This exceeds the masters' timeout for agents.
 const ABSENCE: Duration = Duration::from_secs(90);
@@ -122,26 +122,38 @@ impl Round {
 
     fn lose_machine(self, site: &Site, operator: &Operator, other: &str) -> Duration {
         let (machine, start) = (&site.machines[self.machine], Instant::now());
-        // First, so that its peers get no TCP resets.
-        site.net.cut(machine.node);
-        if self.kind != Kind::Partition {
-            machine.end();
-        }
         let mut short_for = Duration::ZERO;
-        while self.kind != Kind::Reboot && start.elapsed() < ABSENCE {
-            if !workload::has_full_size_without(operator, other, machine.name) {
-                short_for = start.elapsed();
+        without_machine(site, operator, machine, self.kind != Kind::Partition, || {
+            while self.kind != Kind::Reboot && start.elapsed() < ABSENCE {
+                if !workload::has_full_size_without(operator, other, machine.name) {
+                    short_for = start.elapsed();
+                }
+                sleep(Duration::from_secs(1));
             }
-            sleep(Duration::from_secs(1));
-        }
-        site.net.heal(machine.node);
-        if self.kind != Kind::Partition {
-            machine.boot();
-            operator.on(
-                machine.name,
-                "mkdir -p /run/proffer /run/systemd/system; systemctl start proffer-master proffer-agent",
-            );
-        }
+        });
         short_for
+    }
+}
+
+pub(super) fn without_machine(
+    site: &Site,
+    operator: &Operator,
+    machine: &Machine,
+    loses_power: bool,
+    meanwhile: impl FnOnce(),
+) {
+    // First, so that its peers get no TCP resets.
+    site.net.cut(machine.node);
+    if loses_power {
+        machine.end();
+    }
+    meanwhile();
+    site.net.heal(machine.node);
+    if loses_power {
+        machine.boot();
+        operator.on(
+            machine.name,
+            "mkdir -p /run/proffer /run/systemd/system; systemctl start proffer-master proffer-agent",
+        );
     }
 }

@@ -1,5 +1,6 @@
 //! The site of `docs/site.md` under faults, as its visitors see it. `cargo xtask site` sets the variables for a long run.
 
+mod database;
 mod faults;
 mod growth;
 mod verdict;
@@ -44,6 +45,9 @@ fn three_machines_recover_and_lose_no_row() {
     }
     assert_eq!(operator.not_followed(), BTreeSet::new());
     workload::create(&operator);
+    if let Ok(storage) = var("PROFFER_SITE_IMAGES") {
+        return database::run(&site, &operator, &storage, length.unwrap_or_default(), seed);
+    }
     workload::check_setup(&operator);
     workload::await_recovery(&operator);
 
