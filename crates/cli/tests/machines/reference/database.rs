@@ -28,19 +28,18 @@ fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64
 }
 
-/// `storage` is that of a registry with the test image.
-fn install(operator: &Operator, storage: &str) {
+/// Serves the test image from `storage`. A machine that loses its power right after a pull has to pull again.
+fn start_registry(operator: &Operator, host: &str, storage: &str) {
     let path = std::env::var("PATH").expect("a PATH");
-    let settings = json!({"version": "0.1", "storage": {"filesystem": {"rootdirectory": storage}}, "http": {"addr": "127.0.0.1:5000"}});
-    for host in HOSTS {
-        operator.on(
-            host,
-            &format!(
-                "echo '{settings}' >registry.yml; PATH='{path}' setsid docker-registry serve registry.yml >/dev/null 2>&1 &"
-            ),
-        );
-        operator.until(host, "curl -sf 127.0.0.1:5000/v2/", |_| true);
-    }
+    let storage = json!({"filesystem": {"rootdirectory": storage}});
+    let settings = json!({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}});
+    operator.on(host, &format!("echo '{settings}' >registry.yml"));
+    operator.on(host, &format!("PATH='{path}' setsid docker-registry serve registry.yml >/dev/null 2>&1 &"));
+    operator.until(host, "curl -sf 127.0.0.1:5000/v2/", |_| true);
+}
+
+fn install(operator: &Operator, storage: &str) {
+    HOSTS.iter().for_each(|host| start_registry(operator, host, storage));
     operator.on(HOSTS[0], &format!("proffer package install postgresql --set servers=2 --set disk=1024 --set image={IMAGE} --timeout 1s || [ $? = 124 ]"));
     settle(operator);
     let url = operator.on(HOSTS[0], "proffer postgresql user create shop");
@@ -78,7 +77,7 @@ fn await_writes(operator: &Operator, hosts: &[&str]) {
 }
 
 /// Returns the longest pause of the writers on the other machines, including the server's return.
-fn round(site: &Site, operator: &Operator, fault: &str, of_primary: bool) -> u64 {
+fn round(site: &Site, operator: &Operator, storage: &str, fault: &str, of_primary: bool) -> u64 {
     let shown = settle(operator);
     let pods = shown["pods"].as_array().expect("pods");
     let [own, peer] =
@@ -113,6 +112,9 @@ fn round(site: &Site, operator: &Operator, fault: &str, of_primary: bool) -> u64
             await_writes(operator, &others)
         }),
     }
+    if fault == "power cut" {
+        start_registry(operator, machine.name, storage);
+    }
     settle(operator);
     let pause = |host: &&str| {
         let times = ledger(operator, host).into_iter().map(|(_, at)| at).filter(|at| *at > start);
@@ -135,7 +137,7 @@ pub(super) fn run(site: &Site, operator: &Operator, storage: &str, length: Durat
         cases.take_while(|(n, _)| *n < 2 * FAULTS.len() || now_ms() < end_ms)
     {
         let name = format!("{fault} of the {}", if of_primary { "primary" } else { "standby" });
-        let pause_ms = round(site, operator, fault, of_primary);
+        let pause_ms = round(site, operator, storage, fault, of_primary);
         let rows =
             BTreeSet::from_iter(HOSTS.iter().flat_map(|host| ledger(operator, host)).map(|(row, _)| row));
         let stored = operator.on(HOSTS[0], "proffer postgresql psql -U shop -Atc 'table rows'");
