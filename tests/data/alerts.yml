@@ -53,6 +53,8 @@ tests:
         values: 1x20 stale
       - series: proffer_services_deployment_age_seconds{instance="a"}
         values: 1200+60x20 stale
+      - series: proffer_volume_used_ratio{instance="a", volume="db/pg"}
+        values: 0.85x20 stale
       - series: proffer_edge_certificate_expiry_timestamp_seconds{instance="a", secret="proffer/edge"}
         values: 1000000x20 stale
       - series: proffer_jobs_overdue{instance="a", id="backup"}
@@ -64,6 +66,8 @@ tests:
           - labels: '{alertname="ProfferServicesDegraded", status="DELAYED"}'
             value: 1
           - labels: '{alertname="ProfferDeploymentStuck"}'
+            value: 1
+          - labels: '{alertname="ProfferVolumeFillsUp"}'
             value: 1
           - labels: '{alertname="ProfferEdgeCertificateExpires"}'
             value: 1

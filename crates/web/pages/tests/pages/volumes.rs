@@ -141,7 +141,7 @@ fn groups_select_by_state() {
 fn only_possible_actions_are_offered() {
     let mut data = Data::default();
     let actions = |data: &Data, at: usize| dialogs(&pages::volume(&data.frame, &data.volumes.volumes[at]));
-    assert_eq!(actions(&data, 0), [""; 0], "in use");
+    assert_eq!(actions(&data, 0), ["grow"], "in use");
     assert_eq!(actions(&data, 1), ["grow", "destroy"]);
     assert_eq!(actions(&data, 2), ["adopt", "destroy"]);
     assert_eq!(actions(&data, 7), [""; 0], "already destroyed");
