@@ -85,7 +85,7 @@ caught_up)
             is_streaming
     do sleep 0.2; done
     [ -z "$(ls "$diverged" 2> /dev/null)" ] ||
-        echo "warning: it had commits that the next primary lacked, none acknowledged by both servers. Their WAL is in $diverged; delete it when it is no longer needed"
+        echo "warning: it had commits that the next primary lacked, none acknowledged by both servers. Their WAL is in $diverged; to clear this warning, delete that and restart the pod"
     touch "$run/caught_up" && is_streaming
     exit
     ;;
@@ -468,13 +468,15 @@ apply_order() {
 # Refuses clients while the standby that it waits for is gone. That one may have been promoted, and then reads here would be
 # outdated and asynchronous commits lost.
 fence() {
-    local before=$fenced
+    local before=$fenced is_missing=f
     # ALTER SYSTEM takes precedence over the package's file.
     grep -qi '^ *synchronous_standby_names' "$PGDATA/postgresql.auto.conf" &&
         here 'alter system reset synchronous_standby_names' && kill -HUP "$server"
-    if [ -z "$awaited" ] || [ "$(here "select count(*) from pg_stat_replication where application_name = '${awaited//\"/}'")" != 0 ]; then
+    # A query that fails proves nothing, and so changes nothing.
+    [ -z "$awaited" ] || is_missing=$(here "select count(*) = 0 from pg_stat_replication where application_name = '${awaited//\"/}'")
+    if [ "$is_missing" = f ]; then
         followed_at=$SECONDS fenced=
-    elif ((SECONDS - followed_at >= 5)); then
+    elif [ "$is_missing" = t ] && ((SECONDS - followed_at >= 5)); then
         fenced=yes
     fi
     if [ "$fenced" != "$before" ]; then
