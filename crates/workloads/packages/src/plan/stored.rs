@@ -45,7 +45,7 @@ impl Installation {
                 || plan.pod.values().any(is_newer)
                 || plan.endpoints.values().any(|it| it.leader_vip.is_some())
         }) {
-            return Some("plans with keys that release 0.4 lacks, such as `failover` or `auto_rollback`");
+            return Some("plan settings that are new in release 0.5, such as `failover` or `auto_rollback`");
         }
         self.pods
             .values()
